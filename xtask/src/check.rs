@@ -4,7 +4,7 @@ use crate::{lint, prove, real_time, tools};
 
 const FULL_CAMPAIGNS: [(&str, &str); 1] = [("METASTORE_CAMPAIGNS", "full")];
 
-/// Runs every step and stops at the first that fails.
+/// Stops at the first step that fails. The long randomized tests (campaigns) run at their full size.
 pub fn run() -> anyhow::Result<()> {
     lint::run(false)?;
     tools::step("tests", || {

@@ -13,14 +13,13 @@ pub const DIRECTORY: &str = "integrations/flink-ha";
 /// A release of each line (minor version) of Flink that has a JAR. docs/operate/install.md lists them.
 pub const RELEASES: [&str; 6] = ["1.19.3", "1.20.5", "2.0.2", "2.1.3", "2.2.1", "2.3.0"];
 
-/// Maven, for that project.
 pub fn maven(args: &[&str]) -> Command {
     let mut maven = tools::program("mvn", &["--batch-mode", "--no-transfer-progress", "--file", DIRECTORY]);
     maven.args(args);
     maven
 }
 
-/// Compiles the JAR of the source in `root` for one installation into `scratch`, which needs neither Maven nor a network.
+/// Compiles the plugin's source in `root` against the installation `flink`, into `scratch`. Needs no Maven or network.
 pub fn compile(root: &Path, flink: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
     let is_plugin =
         |jar: &Path| jar.file_name().is_some_and(|name| name.to_string_lossy().starts_with("metastore-"));

@@ -9,13 +9,13 @@ use crate::tools;
 
 const DIRECTORY: &str = "crates/dispatcher/console";
 
-/// Returns the command of a script, after it has installed the locked packages.
+/// Installs the locked packages, and returns the command that runs the npm script `name`.
 pub fn script(name: &str) -> anyhow::Result<Command> {
     install()?;
     Ok(npm(&["run", "--silent", name]))
 }
 
-/// Installs the packages of the lock file, unless they are there.
+/// Installs the packages of the lock file, unless they are already installed.
 pub fn install() -> anyhow::Result<()> {
     ensure!(
         tools::on_path("npm"),

@@ -12,7 +12,7 @@ use crate::{shipped, tools};
 pub struct Release {
     pub commit: &'static str,
     pub version: &'static str,
-    /// The features that no earlier release has, as far as a campaign depends on them.
+    /// The features that are new in this release. Only those that an upgrade test depends on are listed.
     adds: &'static [&'static str],
 }
 
@@ -42,7 +42,6 @@ pub const PACKAGE: &str = "package";
 /// Git abbreviates a commit to at least this many digits.
 const SHORT_LEN: usize = 7;
 
-/// Abbreviates a commit.
 pub fn short(commit: &str) -> &str {
     &commit[..SHORT_LEN]
 }
@@ -78,7 +77,8 @@ impl Release {
         Ok(())
     }
 
-    /// A version has no commit before 0.2.0, or if it was built outside a repository. Another commit must have the same code.
+    /// Whether `version`, as `VERSION` or `VERSION+COMMIT`, is a build of this release. A different commit matches only if it
+    /// has the same code. Builds before 0.2.0, and builds outside a repository, print no commit.
     fn matches_version(&self, version: &str) -> bool {
         let (version, commit) = version.split_once('+').unwrap_or((version, ""));
         let diff_args = ["diff", "--quiet", self.commit, commit, "--", "crates", "Cargo.toml", "Cargo.lock"];

@@ -1,6 +1,6 @@
 //! Starts servers on loopback: a cluster of etcd or of `metastored etcd`, or any program that listens on a port.
 //!
-//! They are secured only as far as etcd's flags say, because each is compared with a peer that has the same flags.
+//! The servers get only the security that etcd's flags configure, so that etcd and Metastore are compared on equal terms.
 
 use std::{
     fs::{self, File},

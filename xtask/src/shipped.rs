@@ -1,4 +1,4 @@
-//! Builds the binaries that ship.
+//! Builds the shipped binaries, `metastored` and `metactl`. Each build function returns the directory of its binaries.
 
 use std::path::PathBuf;
 
@@ -7,13 +7,12 @@ use crate::tools;
 /// The shipped packages. Each has one binary of the same name.
 pub const BINARIES: [&str; 2] = ["metastored", "metactl"];
 
-/// Builds them optimized and returns their directory.
 pub fn build_release() -> anyhow::Result<PathBuf> {
     tools::run(tools::cargo(&["build", "--release"]).args(packages()))?;
     Ok(tools::target().join("release"))
 }
 
-/// Builds programs of the package `bench` from the same libraries, and returns their directory.
+/// Builds programs of the package `bench`, with the same compiled libraries as the release build.
 pub fn build_benchmarks(programs: &[&str]) -> anyhow::Result<PathBuf> {
     let mut build = tools::cargo(&["build", "--release", "--package", "bench"]);
     // Without the shipped binaries, cargo resolves other features and LTO settings, and compiles most libraries again.
@@ -22,7 +21,7 @@ pub fn build_benchmarks(programs: &[&str]) -> anyhow::Result<PathBuf> {
     Ok(tools::target().join("release"))
 }
 
-/// Returns the directory that `METASTORE_BIN` names, or else builds them optimized.
+/// Returns the directory that `METASTORE_BIN` names, or else makes a release build.
 pub fn prebuilt_or_release() -> anyhow::Result<PathBuf> {
     prebuilt()?.map_or_else(build_release, Ok)
 }
@@ -37,22 +36,22 @@ pub fn prebuilt() -> anyhow::Result<Option<PathBuf>> {
     Ok(std::env::var_os("METASTORE_BIN").map(std::path::absolute).transpose()?)
 }
 
-/// Builds them as the tests and the demo do, with these environment variables, and returns their directory.
+/// Builds the binaries as the tests and the demo do, with these environment variables.
 pub fn build_for_tests(variables: &[(&str, &str)]) -> anyhow::Result<PathBuf> {
-    // There are no examples. Selecting them resolves the features as `cargo test` does.
+    // The workspace has no examples. `--examples` makes cargo resolve features as `cargo test` does.
     let mut build = tools::cargo(&["build", "--examples"]);
     build.args(BINARIES.into_iter().flat_map(|name| ["--bin", name]));
     tools::run(build.envs(variables.iter().copied()))?;
     Ok(tools::target().join("debug"))
 }
 
-/// Builds them lightly optimized and returns their directory.
+/// Makes a debug build with light optimization.
 pub fn build_debug() -> anyhow::Result<PathBuf> {
     tools::run(tools::cargo(&["build"]).args(packages()).envs(tools::OPTIMIZED))?;
     Ok(tools::target().join("debug"))
 }
 
-/// Cargo's arguments that select them. `--bin` alone would unify features with every default member.
+/// Cargo's arguments that select the shipped packages. `--bin` alone would unify features with every default member.
 pub fn packages() -> impl Iterator<Item = &'static str> {
     BINARIES.into_iter().flat_map(|name| ["--package", name])
 }

@@ -1,11 +1,10 @@
-//! Implements `cargo xtask site`, which builds the manual with mdBook and checks the links in the result.
+//! Implements `cargo xtask site`, which builds the manual in `target/site` with mdBook and checks its links.
 
 use anyhow::{Context as _, ensure};
 
 use crate::tidy::links;
 use crate::tools;
 
-/// Builds the site in `target/site`.
 pub fn run() -> anyhow::Result<()> {
     ensure!(tools::on_path("mdbook"), "mdbook is not on PATH: install mdBook 0.5, such as conda-forge's");
     let site = tools::target().join("site");

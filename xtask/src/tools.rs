@@ -10,7 +10,6 @@ use std::{
 use anyhow::{Context as _, bail};
 use cargo_metadata::MetadataCommand;
 
-/// The workspace's root.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace root").to_owned()
 }
@@ -36,8 +35,8 @@ pub fn cargo(args: &[&str]) -> Command {
     program(&std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()), args)
 }
 
-/// The environment in which cargo optimizes a debug build, for everything that uses real time or runs many seeds. Unlike a
-/// profile, it shares the macros and build scripts of plain `cargo test`. `.ci/run` sets it too.
+/// The environment that makes cargo optimize a debug build, for everything that uses real time or runs many seeds. Unlike
+/// a separate profile, this build reuses the macros and build scripts of plain `cargo test`. `.ci/run` sets it too.
 pub const OPTIMIZED: [(&str, &str); 1] = [("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
 
 /// Runs a program; anything but exit code 0 is an error.

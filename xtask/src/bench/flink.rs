@@ -1,4 +1,5 @@
-//! Runs the benchmarks on real Flink clusters, which are modules in `raft-tests/conformance/systest/benchmarks`.
+//! Implements `cargo xtask bench SUBJECT`, which runs a benchmark on real Flink clusters. The benchmarks are Python
+//! modules in `raft-tests/conformance/systest/benchmarks`.
 
 use clap::ValueEnum;
 

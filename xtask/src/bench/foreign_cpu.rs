@@ -1,4 +1,5 @@
-//! Measures the CPU share of unrelated processes during a benchmark that runs several programs. `load` does so only for itself.
+//! Measures "foreign" CPU time: the share that unrelated processes use during a benchmark. The load generator reports this share
+//! for one of its own runs. This module covers a benchmark that consists of several programs.
 
 use std::fs;
 

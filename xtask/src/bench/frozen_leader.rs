@@ -13,7 +13,7 @@ use crate::{servers::Servers, tools};
 
 pub const KIND: &str = "frozen-leader";
 
-/// The time after the start in which the first election settles.
+/// The wait after the cluster's start, so that the first election can finish.
 const SETTLE: Duration = Duration::from_secs(2);
 /// A put that was forwarded to the frozen leader never returns.
 const PUT_TIMEOUT: Duration = Duration::from_millis(150);
@@ -37,7 +37,7 @@ pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
     Ok(json!({ "pause_ms": started.elapsed().as_secs_f64() * 1000.0 }))
 }
 
-/// Calls the JSON gateway.
+/// Posts `body` to `/v3/METHOD` of etcd's JSON gateway. Fails unless the status is 200.
 pub fn call(address: &str, method: &str, body: &str, timeout: Duration) -> anyhow::Result<Value> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(timeout))?;

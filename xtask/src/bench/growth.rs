@@ -15,17 +15,16 @@ use super::{
 };
 use crate::servers::Servers;
 
-/// The largest factor by which a cost may rise along an axis.
+/// The target: from a smaller size to any larger one, the cost may rise by at most this factor.
 const MAX_RISE: f64 = 1.5;
 
 /// The time that a server gets for background work after it was filled.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-/// One axis along which the store grows.
+/// A quantity that grows, and the operation that is measured at each of its sizes.
 struct Axis {
     /// What `sizes` counts, such as keys.
     unit: &'static str,
-    /// The operation whose cost is measured.
     operation: &'static str,
     sizes: &'static [u32],
     cost: fn(&Peer, u32, &Settings<'_>) -> anyhow::Result<f64>,
@@ -48,13 +47,10 @@ const AXES: [Axis; 4] = [
     Axis { unit: "replicas", operation: "a put, each replica", sizes: &[1, 3, 5], cost: put_per_replica },
 ];
 
-/// The settings that all measurements share.
 pub struct Settings<'a> {
     /// The number of rounds, whose median is reported.
     pub rounds: usize,
-    /// The duration of one round.
     pub seconds: u32,
-    /// The directory for the servers' data.
     pub dir: &'a Path,
 }
 

@@ -1,5 +1,8 @@
-//! Implements `cargo xtask bench`. In each round, it runs the same workload (`bench/src/bin/load`) against Metastore, etcd and
-//! `floor`, a minimal gRPC server. It needs an idle machine, so `cargo xtask check` does not run it.
+//! Implements `cargo xtask bench`. It runs the load generator (`bench/src/bin/load`) against Metastore, etcd and `floor`, a
+//! minimal gRPC server that gives the lower bound of each cost. It then compares the ratios of their results with targets.
+//!
+//! A case is one workload at one cluster size. A round measures a case once on each server. A round counts only if it is "quiet":
+//! unrelated processes used little CPU. `cargo xtask check` runs no benchmarks, because they need an idle machine.
 
 mod flink;
 mod foreign_cpu;
@@ -38,9 +41,8 @@ use workloads::Workload;
 static BIN_DIR: OnceLock<PathBuf> = OnceLock::new();
 /// A measurement is discarded if unrelated processes used this percentage of the machine's CPUs, or more.
 const MAX_FOREIGN_PERCENT: f64 = 5.0;
-/// Immediate attempts at a measurement. Longer disturbances usually last minutes, so the round is then repeated later.
+/// Consecutive attempts at a measurement. A longer disturbance usually lasts minutes, so the round is then repeated later.
 const MAX_ATTEMPTS: usize = 2;
-/// The pause between those attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The flags of `cargo xtask bench`.

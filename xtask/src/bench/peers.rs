@@ -1,4 +1,4 @@
-//! Finds and starts the servers that are compared: Metastore, etcd and `floor`.
+//! Finds and starts the servers that the benchmarks compare: Metastore, etcd and `floor`, a minimal gRPC server.
 
 use std::{path::Path, process::Command};
 
@@ -22,7 +22,6 @@ pub struct Peer {
 enum Program {
     /// A server with etcd's flags: its path, and the arguments before the flags.
     Etcd(String, &'static [&'static str]),
-    /// `floor` in one of its modes.
     Floor(Reference),
 }
 
@@ -55,7 +54,7 @@ pub fn all(names: &[String], bin_dir: &Path) -> anyhow::Result<Vec<Peer>> {
 }
 
 impl Peer {
-    /// Another build of the store.
+    /// The `metastored` in `dir`, which `--baseline` names.
     pub fn baseline(dir: &Path) -> Self {
         let path = dir.join("metastored").display().to_string();
         Self { name: BASELINE, program: Program::Etcd(path, &["etcd"]) }
@@ -66,7 +65,7 @@ impl Peer {
         matches!(self.program, Program::Etcd(..)) || members == 1
     }
 
-    /// Whether this server runs the workload. `floor` runs only those with a target relative to it.
+    /// Whether this server runs the workload. `floor` runs a workload only if one of its targets is a ratio to `floor`.
     pub fn runs_workload(&self, workload: &Workload) -> bool {
         match &self.program {
             Program::Etcd(..) => true,

@@ -1,4 +1,5 @@
-//! Compares the median results with their targets, and formats them as Markdown tables.
+//! Compares the benchmarks' median results with their targets, and formats them as Markdown tables. Each input row is one
+//! measurement of one server in one round. Only "quiet" rounds, which no unrelated process disturbed, have rows.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -34,7 +35,7 @@ pub fn table(rows: &[Value]) -> String {
     table
 }
 
-/// A table of the ratios to another build. Their range over the rounds shows the noise. It is empty without a baseline.
+/// Returns a table of the ratios to the `--baseline` build, or "" without one. The range of the ratios shows the noise.
 pub fn baseline_table(rows: &[Value]) -> String {
     let line = |workload: &Workload, target: &Target| {
         let Target { members, metric, .. } = *target;
@@ -100,7 +101,6 @@ struct Series<'a> {
 }
 
 impl Series<'_> {
-    /// Returns a server's values by round.
     fn by_round(&self, server: &str, members: usize) -> BTreeMap<u64, f64> {
         let is_match = |row: &&Value| row["server"] == server && row["members"] == members;
         let rows = self.rows.iter().filter(|row| row["work"] == *self.workload);
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_workload_without_a_quiet_round_has_a_line_that_says_so() {
+    fn a_workload_without_a_quiet_round_is_reported_in_the_table() {
         let workload = &WORKLOADS[0];
         let rows = [json!({"work": workload.name(), "members": 1})];
         assert_eq!(missing(&rows, workload, 1), None);

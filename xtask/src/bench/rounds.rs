@@ -1,9 +1,9 @@
-//! Repeats rounds that other processes disturbed, so that each median has the requested number of samples.
+//! Repeats the rounds of a benchmark until each median has the requested number of samples. A round is one measurement of
+//! a case, such as a workload. It counts only if it is "quiet": no unrelated process disturbed it.
 
 /// A case gets at most this many attempts per requested round.
 const MAX_ATTEMPTS_PER_ROUND: usize = 4;
 
-/// The outcome of one round of one case.
 pub enum Round {
     /// The measurement is valid.
     Quiet,
@@ -56,7 +56,7 @@ fn shortfall(by_case: &[Counts], required: usize) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Returns the attempted rounds, when two are requested for each of the cases `a` and `b`.
+    /// Requests two rounds of the cases `a` and `b`, and returns each attempt as its case and round, such as `a1`.
     fn attempts(is_disturbed: impl Fn(usize) -> bool) -> Vec<String> {
         let mut attempts = Vec::new();
         let measure = |case: &char, round| {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_is_not_blamed_for_a_server_that_failed() {
+    fn the_warning_distinguishes_a_failed_server_from_a_busy_machine() {
         let warning =
             |quiet, failed| shortfall(&[Counts { quiet, failed }, Counts { quiet: 5, failed: 1 }], 5);
         assert_eq!(warning(5, 2), None);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_on_a_machine_that_is_never_quiet() {
+    fn attempts_are_limited_on_a_machine_that_is_never_quiet() {
         assert_eq!(attempts(|_| true), ["a1", "b1"].repeat(2 * MAX_ATTEMPTS_PER_ROUND));
     }
 }

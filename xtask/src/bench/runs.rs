@@ -5,7 +5,8 @@ use std::process::Command;
 
 use crate::{npm, releases, shipped, tools};
 
-/// Builds this version and, without a `baseline`, the latest release. Prints the result table of `parts`, or of all.
+/// Compares this version with the binaries in `baseline`, or else with a build of the latest release. `parts` selects the
+/// measurements; an empty list selects all.
 pub fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::Result<()> {
     npm::install()?;
     let released = if let Some(baseline) = baseline {

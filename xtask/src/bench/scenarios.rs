@@ -1,5 +1,6 @@
-//! Runs the stress scenarios of `--scenes`: a million keys, a restart with a long log, thousands of watchers, and maintenance
-//! operations while clients write.
+//! Implements `cargo xtask bench --scenes`, which runs stress scenarios on Metastore and etcd: a million keys, a restart with a
+//! long log, thousands of watchers, and maintenance while clients write. [`METRICS`] lists the results and their targets. A round
+//! runs the scenarios on one server. It counts only if it is "quiet": unrelated processes used little CPU.
 
 use std::{
     fmt::Write as _,
@@ -27,7 +28,6 @@ const WATCHERS: &str = "4000";
 /// The time that a server gets for background work after a load.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// The target of a metric.
 enum Target {
     /// At most this fraction of etcd's value.
     FractionOfEtcd(f64),
@@ -41,7 +41,7 @@ enum Target {
 
 use Target::{AtMost, Baseline, FractionOfEtcd, TimesMetric};
 
-/// Which metrics a round measures. Most targets do not depend on etcd, so etcd measures their metrics only in the first round.
+/// Which metrics a round measures. Most targets do not depend on etcd's result, so etcd measures all metrics only in round 1.
 #[derive(Clone, Copy)]
 enum Coverage {
     All,
@@ -66,7 +66,7 @@ impl Coverage {
 const PACED_PUTS: [&str; 4] = ["--rate", "200", "--clients", "8"];
 /// A million puts over 10,000 keys.
 const FEW_KEYS: [&str; 4] = ["--keys", "10000", "--versions", "100"];
-/// The keys that are rewritten in each pass until a checkpoint starts, and the limit on passes.
+/// To grow the log, each pass rewrites this many keys. Metastore must start a checkpoint within [`MAX_REWRITES`] passes.
 const REWRITTEN_KEYS: &str = "50000";
 const MAX_REWRITES: u32 = 60;
 /// The number of puts over which the written bytes are averaged. It spans three checkpoints.
@@ -74,13 +74,13 @@ const OUR_PUTS: f64 = 1e6;
 /// The same for etcd, which commits its backend ten times a second, so that a short run gives the same average.
 const ETCD_PUTS: f64 = 1e5;
 
-const NO_WATCHERS: &str = "put p50 at 10 a second, ms";
+const UNWATCHED_P50: &str = "put p50 at 10 a second, ms";
 const IDLE_P99: &str = "put p99 with 1 M keys, ms";
 
 /// The metrics and their targets, in the order of their measurement.
 const METRICS: [(&str, Target); 17] = [
-    (NO_WATCHERS, Baseline),
-    ("the same with 4,000 watchers, ms", TimesMetric(2.0, NO_WATCHERS)),
+    (UNWATCHED_P50, Baseline),
+    ("the same with 4,000 watchers, ms", TimesMetric(2.0, UNWATCHED_P50)),
     ("20,000 leases expire together: delay until the last is revoked, ms", AtMost(1000.0)),
     ("put p99 meanwhile, ms", AtMost(20.0)),
     ("memory with 1 M keys, idle for 30 s, MiB", FractionOfEtcd(0.5)),
@@ -155,8 +155,8 @@ fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
     (0..METRICS.len()).map(median_at).collect()
 }
 
-/// Measures one round of one server. `rewrites` is the number of passes after which Metastore started a checkpoint, when its log
-/// is longest. The other servers then get the same number.
+/// Measures one round of one server. Metastore's log is longest when it starts a checkpoint, so its round rewrites keys until
+/// then, and stores the number of passes in `rewrites`. The other servers get the same number of passes.
 fn measure_round(peer: &Peer, round: usize, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
     let coverage = if peer.name == OURS || round == 1 { Coverage::All } else { Coverage::VersusEtcd };
     let mut metrics = Vec::from(coverage.unless_skipped(|| watchers_and_leases(peer.start(1, dir)?))?);
@@ -299,10 +299,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_medians_of_what_was_measured_and_no_server_without_a_quiet_round() {
+    fn the_table_ignores_skipped_metrics_and_servers_without_a_quiet_round() {
         let rounds = [9.0, f64::NAN, f64::NAN, 1.0, 2.0].map(|value| vec![value; METRICS.len()]).to_vec();
         let table = summary(&[("metastore", rounds), ("etcd-3.7.3", Vec::new())]);
-        assert!(table.contains(&format!("| {NO_WATCHERS} | 2.0 |  |  |\n")), "{table}");
+        assert!(table.contains(&format!("| {UNWATCHED_P50} | 2.0 |  |  |\n")), "{table}");
         assert!(table.ends_with("| quiet rounds | 5 |  |  |\n"), "{table}");
     }
 

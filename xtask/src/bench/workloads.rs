@@ -23,11 +23,10 @@ pub struct Target {
 /// The server that a target is relative to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reference {
-    /// The reference etcd.
     Etcd,
-    /// `floor bare`.
+    /// `floor bare`: a minimal gRPC server that stores nothing.
     Bare,
-    /// `floor group-commit`.
+    /// `floor group-commit`: the same server, which appends puts to a file with one fdatasync per batch.
     GroupCommit,
 }
 

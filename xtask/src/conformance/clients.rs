@@ -8,7 +8,7 @@ use crate::tools::{self, etcd};
 /// The script's exit code if no client could run.
 const EXIT_NO_CLIENT: i32 = 3;
 
-/// Runs each client that can be installed on this machine.
+/// Skips each client that cannot be installed.
 pub fn run() -> anyhow::Result<Outcome> {
     // Without etcd, the script skips etcdctl and reports that.
     let etcdctl = etcd(tools::ETCD).unwrap_or_default();

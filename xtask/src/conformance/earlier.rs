@@ -20,7 +20,6 @@ pub(super) struct EarlierFlags {
     from_binaries: Option<PathBuf>,
 }
 
-/// An earlier version that is ready to run.
 pub(super) struct Earlier {
     pub source: PathBuf,
     pub binaries: PathBuf,
@@ -59,7 +58,7 @@ pub(super) fn build(commit: &str) -> anyhow::Result<EarlierOrSkip> {
     Ok(Ok(Earlier { source: dir.join("source"), binaries: releases::build(&dir, false)? }))
 }
 
-/// All parts share the worktree and the build of a commit.
+/// Returns the directory of a commit's worktree and build, which all conformance suites share.
 fn directory(commit: &str) -> PathBuf {
     output_dir().join("releases").join(releases::short(commit))
 }

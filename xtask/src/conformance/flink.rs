@@ -1,4 +1,6 @@
-//! Runs the campaigns that need real Flink clusters (`raft-tests/conformance/systest/campaigns/flink`).
+//! Runs the campaigns (end-to-end test scripts) that need real Flink clusters. Most are in
+//! `raft-tests/conformance/systest/campaigns/flink`, and each describes its checks and arguments. A "tour" uses each feature
+//! once. A "line" is a minor version of Flink. The "short form" of a suite is what `--short` runs.
 
 use std::path::{Path, PathBuf};
 
@@ -11,13 +13,13 @@ use crate::{flink_plugin, tools};
 /// The releases on which all campaigns run: the newest of each major version.
 pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
-/// Rounds in which a process is killed; `rounds.py` says how to run more.
+/// The number of rounds of `rounds.py`, each of which kills a process.
 const KILL_ROUNDS: &str = "8";
 
-/// Rounds with a random configuration, on each version.
+/// The number of rounds of the campaign `recovery` on each version, each with a random configuration.
 const RECOVERY_ROUNDS: &str = "8";
 
-/// Prunes of the state directory under kills, on each version.
+/// How often that campaign prunes the state directory while processes are killed, on each version.
 const PRUNE_ROUNDS: &str = "20";
 
 /// Checks in a few seconds that the commands and files of the manual are still accepted.
@@ -26,7 +28,7 @@ const MANUAL_DRY_RUN: (&str, &[&str]) = ("campaigns.flink.manual", &["dry-run"])
 /// The scripts of the part `flink`, with their arguments.
 const SCRIPTS: [(&str, &[&str]); 10] = [
     ("tour.py", &[]),
-    // Every feature of a deployment; then upgrades during which a process is killed.
+    // Every feature of a deployment; then three upgrades, during each of which a process is killed.
     ("campaigns.flink.deployments", &["3"]),
     // The samples of a job with known rates, and each problem of a deployment.
     ("campaigns.flink.health", &["application"]),
@@ -53,7 +55,8 @@ pub(super) fn run(is_short: bool) -> anyhow::Result<Outcome> {
     on_versions(is_short, &binaries()?, if is_short { &short } else { &SCRIPTS })
 }
 
-/// Runs the tests of the node's fake Flink on one release of each line (minor version), on `only_version`, or on the newest.
+/// Checks that a real Flink passes the same tests as the fake Flink that the node's tests use. Runs on `only_version` if it is
+/// set. Otherwise it runs on one release of each line, or in the short form on the newest.
 pub(super) fn contract(is_short: bool, only_version: Option<&str>) -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&[]) {
         return Ok(skipped);
@@ -72,7 +75,7 @@ fn supported_releases() -> Vec<&'static str> {
     ["1.18.1"].into_iter().chain(flink_plugin::RELEASES).collect()
 }
 
-/// Lints and tests the plugin with Maven. Then runs one failover on the newest version, or every fault on each.
+/// Lints and tests the high availability plugin, and runs every fault on each version. The short form runs one failover.
 pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["mvn"]) {
         return Ok(skipped);
@@ -84,7 +87,7 @@ pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Outcome> {
     on_versions(is_short, &binaries, &[("campaigns.flink.ha", if is_short { &["tour"] } else { &[] })])
 }
 
-/// Runs the life of one application and the manual's dry run on the newest version, or every part on each.
+/// Runs the campaign `applications` on each version. The short form runs four parts and the manual's dry run on the newest.
 pub(super) fn applications(is_short: bool) -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
         return Ok(skipped);
@@ -102,7 +105,7 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Outcome> {
     )
 }
 
-/// Follows the manual's pages on the newest version, which they name. The short form starts no JVM.
+/// Runs the commands of the manual's pages on the newest version, which the pages name. The short form starts no JVM.
 pub(super) fn manual(is_short: bool) -> anyhow::Result<Outcome> {
     let services = ["mvn", "minio", "kcat", "prometheus", "prometheus-alertmanager", "amtool"];
     let programs = [&["ip", "unshare", "curl"][..], if is_short { &[] } else { &services }].concat();

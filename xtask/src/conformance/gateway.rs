@@ -1,5 +1,5 @@
-//! Sends the same requests to the JSON gateways of etcd and of a replica, and compares the responses
-//! (`raft-tests/conformance/gateway`).
+//! Sends the same requests to the JSON gateways of etcd and of a replica, and compares the responses. The requests are in
+//! `raft-tests/conformance/gateway`. The head of `requests.txt` there explains their syntax and what must be equal.
 
 use std::{collections::HashMap, fs, path::Path};
 
@@ -128,7 +128,7 @@ impl Client {
         Ok(Response { head: head.to_owned(), body: names.fold(body, |body, name| mask(&body, name)) })
     }
 
-    /// Replaces `$NAME` and `<N>`.
+    /// Replaces `$NAME` with the last value of that field from this server, and `<N>` with N times the letter A.
     fn expand(&self, request: &str) -> anyhow::Result<String> {
         let replace = |text: String, (name, value): (_, &String)| text.replace(&format!("${name}"), value);
         let request = self.captured.iter().fold(request.to_owned(), replace);
@@ -143,8 +143,7 @@ fn field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
     json.split_once(&format!("\"{name}\":"))?.1.split([',', '}']).next()
 }
 
-/// Replaces the value of every field called `name` with its first character if that gives its type, so that a number
-/// never equals a string.
+/// Masks the value of every field called `name`, but keeps its type visible: `"abc"` becomes `"*`, and `12` becomes `0*`.
 fn mask(json: &str, name: &str) -> String {
     let label = format!("\"{name}\":");
     let mut parts = json.split(&label);

@@ -16,7 +16,6 @@ const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Runs the cases against a new replica.
 pub fn run() -> anyhow::Result<Outcome> {
     if !on_path("python3") {
         return Ok(Outcome::Skipped("no python3".into()));

@@ -1,5 +1,5 @@
-//! Runs clusters that mix replicas of an older version and of this one (`raft-tests/src/bin/mixed`). The older version is built
-//! from its commit, in a worktree of its own.
+//! Tests rolling upgrades from older versions to this one: of the replicas while a client writes (`raft-tests/src/bin/mixed`),
+//! and of the dispatchers and nodes while jobs run (`mixed_jobs`). Each older version is built from its commit.
 
 use super::earlier::{self, Earlier, EarlierFlags};
 use super::{Outcome, output_dir};
@@ -8,11 +8,10 @@ use crate::{releases, tools};
 
 /// The oldest commit whose replicas interoperate with the current ones.
 ///
-/// All on-disk formats stay readable, so the peers set this limit. A checkpoint's receiver reports its progress only since
-/// d657598. Before this commit, `Maintenance.Status`, which this test calls constantly, could hang a replica.
+/// All on-disk formats stay readable, so the running peers set this limit. Before d657598, the receiver of a checkpoint did not
+/// report its progress. Before the commit below, `Maintenance.Status`, which this test calls constantly, could hang a replica.
 const OLDEST_COMPATIBLE: &str = "d289b8a372486245230bd915defcf962a964f610";
 
-/// Upgrades a cluster of each older version to this one.
 pub fn run(flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     let release = flags.release().commit;
     let others = if flags.is_set() { &[][..] } else { &[releases::FIRST.commit, OLDEST_COMPATIBLE] };

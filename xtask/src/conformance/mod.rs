@@ -243,7 +243,6 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Returns the directory of the conformance scripts.
 fn scripts() -> PathBuf {
     tools::root().join("raft-tests/conformance")
 }
@@ -260,17 +259,17 @@ fn output_dir() -> PathBuf {
     tools::root().join("target/conformance")
 }
 
-/// Deletes the directory of a part, in which each replica takes 128 MiB.
+/// Deletes the directory of a part. Each replica in it takes 128 MiB of disk.
 fn remove(dir: &Path) -> anyhow::Result<()> {
     if dir.exists() {
-        // Packages are read-only.
+        // Nodes store their packages (the JARs and files of jobs) read-only.
         tools::run(tools::program("chmod", &["-R", "u+w"]).arg(dir))?;
         std::fs::remove_dir_all(dir)?;
     }
     Ok(())
 }
 
-/// Like [`remove`], after a part has passed. A job guard that is still ending may write there, which is no failure.
+/// Like [`remove`], but only warns on failure: the supervisor process of a job may still be writing there while it exits.
 fn clean_up(dir: &Path) {
     if let Err(error) = remove(dir) {
         eprintln!("warning: failed to delete {}: {error:#}", dir.display());

@@ -1,5 +1,6 @@
-//! Installs, changes and upgrades clusters with `metactl cluster`, on hosts with systemd
-//! (`raft-tests/conformance/systest/campaigns/operations`).
+//! Runs the campaigns (end-to-end test scripts) that install, change, upgrade and recover clusters with `metactl cluster`,
+//! on containers with systemd and sshd. This module builds the archives and the `.deb` or `.rpm` packages that they
+//! install. The checks are in `raft-tests/conformance/systest/campaigns/operations`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use crate::releases::{self, Release};
 use crate::shipped::prebuilt_or_debug;
 use crate::{flink_plugin, tools};
 
-/// Starts each kind of installation on an earlier release, and one from the package. The short form has no earlier release.
+/// Installs clusters from an earlier release and from this version's package. `--short` uses no earlier release.
 pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     check_has_deployments(flags.release())?;
     if let Some(reason) = skip_reason(&[&["/usr/sbin/needrestart"], &packages::PROGRAMS[..]].concat())? {
@@ -117,7 +118,8 @@ impl Campaign {
         Ok(Self { scratch: output_dir().join(name), flink: fetch(VERSIONS[1])? })
     }
 
-    /// Creates a release's directory, whose archive has the plugin for one Flink. `root` is the source of `binaries`.
+    /// Creates the directory of a release, with its unpacked archive. `root` is the source tree of `binaries`. The
+    /// archive's Flink plugin is compiled only for this campaign's Flink.
     fn write_archive(&self, name: &str, root: &Path, binaries: &Path) -> anyhow::Result<PathBuf> {
         let out = self.scratch.join(name);
         if out.exists() {

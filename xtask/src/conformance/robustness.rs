@@ -23,7 +23,7 @@ pub enum Fault {
     Cut,
 }
 
-/// Runs the selected fault, or each in turn.
+/// Runs the suite under `--fault`, or else under each fault in turn.
 pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
     if !on_path("go") {
         return Ok(Outcome::Skipped("no Go".into()));

@@ -16,12 +16,12 @@ use crate::{
     shipped, tools,
 };
 
-/// The data sets of `round_trip load`. Only the last has the requested size.
+/// The cases: each is a data set that `round_trip load` writes into etcd. Only the size of the last depends on `--mib`.
 const CASES: [&str; 6] = ["empty", "large-values", "many-levels", "many-users", "restored", "mixed"];
 /// Interval between two readings of a command's memory use.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Runs every case, the last with `mib` MiB of live values.
+/// `mib` is the size of the live values in the last case.
 pub fn run(mib: u64) -> anyhow::Result<Outcome> {
     let etcd = match tools::etcd(tools::ETCD) {
         Ok(dir) => dir,
@@ -65,7 +65,8 @@ impl RoundTrip<'_> {
         let mut server = self.restore_into_metastore("etcd.db", "ours")?;
         self.compare(&expected, "Metastore")?;
         if case == "restored" {
-            // A native restore leaves a state that writes cannot produce: no version has the current revision.
+            // A restore of Metastore's own snapshot format leaves a state that writes cannot produce: no key version has
+            // the current revision.
             let save = format!("--endpoints {} snapshot save native.snap", self.client);
             self.step("metactl snapshot save", &mut self.metastore("metactl", &save))?;
             drop(server);

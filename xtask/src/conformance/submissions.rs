@@ -1,4 +1,5 @@
-//! Submits runs through a load balancer while hosts fail (`raft-tests/conformance/systest/campaigns/submissions`).
+//! Submits jobs through a load balancer while hosts fail, restart and upgrade. No acknowledged submission may be lost.
+//! The test is in `raft-tests/conformance/systest/campaigns/submissions`.
 
 use super::earlier::EarlierFlags;
 use super::{Outcome, on_path, python_module};

@@ -1,4 +1,4 @@
-//! Implements `cargo xtask dist`: writes the archive and the packages, and checks that the archive runs a job.
+//! Implements `cargo xtask dist`: writes the archive, checks that it runs a job, and builds the `.deb` and the `.rpm`.
 
 pub mod packages;
 
@@ -39,8 +39,8 @@ pub fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow
     Ok(())
 }
 
-/// Writes the archive with the binaries in `prebuilt`, or else with a release build. Returns its path, which it gets
-/// only after it has passed its check.
+/// Writes the archive with the binaries in `prebuilt`, or else with a release build, and returns its path. The archive
+/// gets its final name only after it has passed its check.
 pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     let root = tools::root();
     let binaries = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
@@ -57,7 +57,7 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     write_checksums(&tree)?;
     let archive = out.join(format!("{name}.tar.gz"));
     let unchecked = out.join(format!("{name}.unchecked"));
-    // An earlier archive must not pass for this one.
+    // If this build fails, an earlier archive must not be mistaken for its result.
     if archive.exists() {
         fs::remove_file(&archive)?;
     }
@@ -69,7 +69,6 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     Ok(archive)
 }
 
-/// Fails if a binary contains the injected bugs.
 fn reject_injected_bugs(binary: &Path) -> anyhow::Result<()> {
     let bytes = fs::read(binary).with_context(|| format!("reading {}", binary.display()))?;
     if has_marker(&bytes) {
@@ -149,7 +148,7 @@ fn list(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::copy(from, to).with_context(|| format!("copying {} to {}", from.display(), to.display()))?;
-    // Makes the modes independent of the builder's umask.
+    // Makes the modes independent of the umask.
     let mode = if fs::metadata(from)?.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 };
     fs::set_permissions(to, fs::Permissions::from_mode(mode))?;
     Ok(())
@@ -182,7 +181,7 @@ mod tests {
 
     /// The start scripts must find their files at the expected paths.
     #[test]
-    fn the_archive_has_the_scripts_and_their_lists() {
+    fn the_archive_has_executable_scripts_and_non_executable_data_files() {
         let dir = tempfile::tempdir().unwrap();
         let binaries = dir.path().join("built");
         fs::create_dir(&binaries).unwrap();

@@ -48,7 +48,6 @@ pub struct Source {
 }
 
 impl Source {
-    /// This workspace.
     pub fn current() -> Self {
         Self { root: tools::root(), version: VERSION }
     }
@@ -170,7 +169,7 @@ fn build_deb(scratch: &Path, version: &str, out: &Path, compression: Compression
 
 fn lint(package: &Path) -> anyhow::Result<()> {
     let mut lintian = tools::program("lintian", &["--allow-root", "--no-cfg", "--fail-on", "error"]);
-    // This part takes more than half of the time, and its only tag has the level `info`, which is not displayed.
+    // The spelling check takes over half of lintian's time, and reports only at the level `info`, which is not shown.
     lintian.args(["--dont-check-part", "binaries/spelling"]);
     // The caller's stdout is for the paths.
     tools::run(lintian.arg(package).stdout(std::io::stderr()))

@@ -51,7 +51,7 @@ fn section(binary: &str, path: &[&str], first_uses: &mut FirstUses) -> anyhow::R
     Ok(text)
 }
 
-/// Lists a command's arguments. An option that an earlier command has too links to that one.
+/// Lists a command's arguments. If an earlier command has the same option, the entry links to that command.
 fn options(title: &str, arguments: Vec<(String, String)>, first_uses: &mut FirstUses) -> String {
     let mut items: Vec<(String, String)> = Vec::new();
     for (name, text) in

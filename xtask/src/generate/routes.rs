@@ -16,7 +16,6 @@ created the object, or a submitter of the [team](../operate/teams.md) that owns 
 
 ";
 
-/// Returns the page.
 pub fn page(document: &Value) -> String {
     let rows = entries(&document["paths"]).flat_map(|(path, methods)| {
         entries(methods).map(move |(method, operation)| {

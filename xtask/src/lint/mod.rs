@@ -9,7 +9,7 @@ use crate::{npm, shipped, tidy, tools};
 
 const DENY_WARNINGS: &str = "-Dwarnings";
 
-/// Runs every check and stops at the first that fails.
+/// Stops at the first check that fails. `without_compiler` skips clippy and rustdoc.
 pub fn run(without_compiler: bool) -> anyhow::Result<()> {
     tools::step("fmt", || tools::run(&mut tools::cargo(&["fmt", "--all", "--check"])))?;
     tools::step("tidy", tidy::run)?;
@@ -31,7 +31,7 @@ fn dependencies() -> anyhow::Result<()> {
 
 fn clippy() -> anyhow::Result<()> {
     let everything = ["--workspace", "--all-features", "--all-targets"];
-    // `--all-targets` leaves out the second tier.
+    // `--all-targets` leaves out the real-time tests, which have `test = false`.
     let integration_tests = ["--workspace", "--all-features", "--test", "*"];
     // What ships must also compile without the features that tests turn on.
     let shipped: Vec<_> = shipped::packages().collect();

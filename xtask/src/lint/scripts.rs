@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_scripts_are_linted() {
+    fn exempt_scripts_are_not_linted() {
         let scripts = [
             (Language::Shell, "deploy/demo.sh".to_owned()),
             (Language::Shell, "deploy/new.sh".to_owned()),

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{seed, table_cell};
 use crate::tools;
 
-/// An injected bug, as the simulator lists it.
+/// An injected bug, as the simulator lists it. One of `checkers` must catch it within `max_seeds` seeds.
 struct InjectedBug {
     name: String,
     checkers: Vec<String>,
@@ -21,14 +21,13 @@ struct InjectedBug {
     likely_seed: Option<u64>,
 }
 
-/// The first detection of a bug.
 struct Caught {
     seeds_tried: u64,
     seed: u64,
     violation: String,
 }
 
-/// Tests every bug, or `only` one, `jobs` at a time and from seed `first_seed`. Returns their number, or fails if one is not caught.
+/// Tests every bug, or the one that `only` names, `jobs` at a time. Returns the number of bugs, or fails if one is not caught.
 pub fn run(binary: &Path, first_seed: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<usize> {
     let mut bugs = list_bugs(binary)?;
     bugs.retain(|bug| only.is_none_or(|only| bug.name == only));

@@ -142,7 +142,7 @@ impl SeedQueue {
 
 /// Builds the simulator and returns its path. The build contains all injected bugs, which are off unless a run enables one.
 fn build() -> anyhow::Result<PathBuf> {
-    // There are no examples. Selecting them resolves the features as the tests do, so this shares the second tier's build.
+    // No examples exist. `--examples` makes cargo resolve features as for tests, so the real-time tests share this build.
     tools::run(tools::cargo(&["build", "--bin", "prove", "--examples"]).envs(tools::OPTIMIZED))?;
     // A build in the meantime must not replace the simulator in the middle of a run.
     let binary = tools::target().join("debug/prove-with-controls");

@@ -1,4 +1,4 @@
-//! Runs one seed in a process of its own, and reads its JSON report.
+//! Runs the deterministic simulator with one seed, in a process of its own, and reads its JSON report.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -66,7 +66,6 @@ fn longest_cpu_wait(pid: u32) -> Duration {
     Duration::from_nanos(waits.max().unwrap_or(0))
 }
 
-/// Returns the invariant violations in a report.
 pub fn violations(report: &Value) -> Vec<String> {
     let violations = report["violations"].as_array().cloned().unwrap_or_default();
     violations.iter().map(|text| text.as_str().unwrap_or_default().to_owned()).collect()

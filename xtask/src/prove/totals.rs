@@ -1,4 +1,4 @@
-//! Sums the reports of all seeds, and decides whether the run passes.
+//! Sums the simulator's reports of all seeds, and decides whether `cargo xtask prove` passes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,12 +22,12 @@ const SUMMED_FIELDS: [(&str, &str); 9] = [
     ("virtual_ms", "milliseconds of virtual time"),
 ];
 
-/// The number of fault kinds in the simulator, which xtask does not link. Each must take effect in a run of [`COVERAGE_MIN_SEEDS`]
-/// or more seeds.
+/// The number of fault kinds, repeated here because xtask does not link the simulator. Each kind must take effect in a run of
+/// [`COVERAGE_MIN_SEEDS`] or more seeds.
 const FAULT_KINDS: usize = 27;
 const COVERAGE_MIN_SEEDS: u64 = 100;
 const SEEDS_PER_PROGRESS_LINE: u64 = 20;
-/// The number of kinds of responses to the simulated operator. Each must occur in such a run too.
+/// The number of kinds of responses to the simulated operator's maintenance and membership calls. Each must occur in such a run.
 const OPERATOR_RESPONSE_KINDS: usize = 5;
 
 /// The totals and the failures of the seeds so far.
@@ -41,7 +41,6 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Adds a seed's report.
     pub fn add(&mut self, number: u64, report: Result<Value, String>) {
         self.seeds += 1;
         let report = match report {

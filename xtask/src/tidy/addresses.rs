@@ -1,4 +1,4 @@
-//! Checks that the manual's addresses in messages, alerts, units and comments name a page and a heading that exist.
+//! Checks that each reference to the manual (an "address") in a message, an alert, a systemd unit or a comment resolves.
 //!
 //! An address has the form `docs/PART/PAGE.md`, with an optional `#ANCHOR`. [`links`] checks the links of Markdown files.
 

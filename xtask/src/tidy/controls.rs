@@ -1,4 +1,5 @@
-//! Checks that no shipped build enables the injected bugs, and that their feature is forwarded to every crate that has it.
+//! Checks the Cargo feature that compiles in the bugs for the simulator's mutation tests. No shipped build may enable it,
+//! and a crate that has the feature must forward it to each dependency that has it.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +7,8 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
 use crate::tools;
 
-/// The Cargo feature that compiles the injected bugs in.
 pub const FEATURE: &str = "positive-controls";
 
-/// Returns one line for each violation.
 pub fn check() -> anyhow::Result<Vec<String>> {
     let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
     let with_feature: BTreeSet<&str> = metadata

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_rust_is_an_example() {
+    fn only_rust_code_blocks_count_as_examples() {
         assert!(has_example("    /// ```\n    /// f();\n    /// ```\n"));
         assert!(!has_example("//! ```text\n//! a -> b\n//! ```\n"));
     }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 /// Keywords that are followed by the name of the item that they declare.
 const ITEM_KEYWORDS: &[&str] = &["const", "enum", "fn", "mod", "static", "struct", "trait", "type"];
 
-/// A path named in a file.
 pub struct Path<'a> {
     /// The segments, relative to the crate root. A glob ends in `*`.
     pub segments: Vec<&'a str>,
@@ -17,7 +16,6 @@ pub struct Path<'a> {
     pub line: usize,
 }
 
-/// The result of scanning one file.
 #[derive(Default)]
 pub struct Source<'a> {
     /// The file name, relative to `src/`.
@@ -35,7 +33,6 @@ pub struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Scans the text of `file`.
     pub fn parse(file: &'a str, text: &'a str) -> Self {
         let mut module: Vec<_> = file.trim_end_matches(".rs").split('/').collect();
         if module == ["lib"] || module.last() == Some(&"mod") {

@@ -16,7 +16,6 @@ use anyhow::bail;
 
 use crate::tools;
 
-/// Checks every rule, and prints all violations.
 pub fn run() -> anyhow::Result<()> {
     let mut violations = dependencies::check()?;
     violations.extend(reasons::check()?);

@@ -12,7 +12,6 @@ const LEFTOVERS: &[&str] =
 /// Ends of a statement that holds a `watch::Ref` in a variable.
 const HELD_BORROWS: &[&str] = &[".borrow();", ".borrow_and_update();"];
 
-/// Returns one line for each violation.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     for file in files {

@@ -25,7 +25,7 @@ fn contents(jar: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn hello_jar_is_what_its_source_gives() {
+fn the_committed_hello_jar_matches_a_build_of_its_source() {
     let Some(17..) = jdk_version() else {
         return testkit::skip(testkit::Missing::Program("javac 17 or newer"));
     };

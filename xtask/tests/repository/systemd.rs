@@ -1,8 +1,9 @@
-//! Tests the systemd units: systemd accepts them, and signals only the main process, which then stops its own jobs.
+//! Tests the unit files in `deploy/systemd`: `systemd-analyze` accepts them, a stop signals only the main process, and a killed
+//! process has its lease released. Also tests the drop-in file that `prepare-host.sh` writes.
 
 use std::{path::Path, process::Command};
 
-/// A SIGTERM from systemd would end a job before its JobMaster knows about the shutdown, so the job would fail instead of moving.
+/// A SIGTERM from systemd would end a job before its node knows about the shutdown, so the job would fail instead of moving.
 #[test]
 fn only_the_main_process_gets_the_stop_signal() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");
@@ -15,9 +16,9 @@ fn only_the_main_process_gets_the_stop_signal() {
     }
 }
 
-/// `systemctl kill` reaches the supervisor too, so the unit must release the lease.
+/// `systemctl kill` also kills the supervisor process that would release the node's lease, so the unit must release it.
 #[test]
-fn the_lease_is_released_with_the_flags_of_the_start() {
+fn exec_stop_post_releases_the_lease_with_the_flags_of_exec_start() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");
     for role in ["jobmaster", "dispatcher"] {
         let text = std::fs::read_to_string(units.join(format!("metastore-{role}.service"))).unwrap();
@@ -51,9 +52,9 @@ fn systemd_accepts_the_units() {
     assert!(output.status.success() && !stderr.contains("metastore-"), "{stderr}");
 }
 
-/// Runs `prepare-host.sh` on a directory in place of `/`, as a host with these versions of systemd in turn.
+/// Runs `prepare-host.sh` on a temporary directory in place of `/`, with a fake `systemctl` that reports each version in turn.
 #[test]
-fn only_a_systemd_that_knows_the_key_gets_delegate_subgroup() {
+fn delegate_subgroup_is_set_only_for_systemd_254_to_257() {
     let root = tempfile::tempdir().unwrap();
     let mut script = include_str!("../../../deploy/systemd/prepare-host.sh").to_owned();
     for directory in ["/etc/", "/var/", "/run/"] {

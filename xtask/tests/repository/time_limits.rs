@@ -1,4 +1,5 @@
-//! Tests that a hang in a test or in a step of CI ends, and is named.
+//! Tests `.cargo/time-limit`, which runs each test binary, and `.ci/step`, which runs each step of CI. Both must kill a
+//! command that hangs, name it, and keep its output. For `.cargo/time-limit`, that command is this test binary itself.
 
 use std::process::Command;
 
@@ -13,7 +14,7 @@ fn run(command: &mut Command) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-/// Runs this binary as cargo does.
+/// Returns a command that runs this test binary under `.cargo/time-limit`, as cargo does.
 fn runner(args: &[&str]) -> Command {
     let mut runner = Command::new(root().join(".cargo/time-limit"));
     runner.arg(std::env::current_exe().unwrap()).args(args);

@@ -13,11 +13,11 @@ use anyhow::Context as _;
 
 const POLL_TIMEOUT_MS: i32 = 200;
 
-/// The disks of all processes that one thread starts. Their syncs fail once this is dropped.
+/// Controls the sync delay of all processes that one thread starts. Their syncs fail once this value is dropped.
 pub struct SlowDisks(Arc<OnceLock<Duration>>);
 
 impl SlowDisks {
-    /// Applies to the calling thread for the rest of its life, and can be called only once on it.
+    /// Installs the filter on the calling thread for the rest of that thread's life. Call it at most once per thread.
     pub fn install() -> anyhow::Result<Self> {
         let listener =
             install_filter().context("installing a seccomp filter, which needs Linux 5.19 or newer")?;

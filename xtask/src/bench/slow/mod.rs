@@ -1,4 +1,6 @@
-//! Compares the gap in writes after the loss of a leader with etcd's, over a range of slow disks and slow links.
+//! Implements `cargo xtask bench --slow`, which measures the gap: how long Metastore and etcd acknowledge no write after
+//! they lose their leader. A point combines a sync duration, a round-trip time and a signal to the leader. A trial
+//! measures one server at one point. A gap of [`OUTAGE`] or more is an outage.
 
 mod disks;
 mod link;
@@ -19,7 +21,7 @@ use super::peers::{ETCD, Peer};
 use super::report::median;
 use trial::{OUTAGE, Outcome};
 
-/// Our gap may be this many times etcd's.
+/// The target: Metastore's median gap is at most this multiple of etcd's.
 const MAX_RATIO: f64 = 1.5;
 
 /// The points of the sweep.
@@ -158,7 +160,7 @@ fn describe(trials: &[&Outcome]) -> String {
     format!("{} | {}", gaps.join(", "), terms.join(", "))
 }
 
-/// The columns with the ratio and the verdict. A median must not hide an outage of ours, so one is enough to fail.
+/// The columns with the ratio and the verdict. One outage of Metastore fails the point, because a median could hide it.
 fn compare(ours: &[&Outcome], etcd: &[&Outcome]) -> String {
     let gap = |trials: &[&Outcome]| median(trials.iter().map(|trial| trial.gap.as_secs_f64()).collect());
     let (Some(our_gap), Some(etcd_gap)) = (gap(ours), gap(etcd)) else { return " | ".to_owned() };
@@ -181,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_verdict_follows_the_medians_unless_one_trial_of_ours_had_an_outage() {
+    fn the_verdict_compares_medians_but_one_outage_of_metastore_fails_it() {
         let verdict = |ours: [u64; 3], etcd: [u64; 3]| {
             let trial = |gap| Outcome { gap: Duration::from_secs(gap), terms: 1, latency: Duration::ZERO };
             compare(&ours.map(trial).each_ref(), &etcd.map(trial).each_ref())

@@ -1,8 +1,8 @@
-//! Measures the gap in writes at one point, on a new cluster of three.
+//! Measures how long a new cluster of three acknowledges no write (the gap) after its leader gets SIGKILL or SIGTERM.
 //!
 //! The cluster starts with fast disks, which are then slowed. Puts are sent at a fixed rate and do not wait for each other,
 //! so the gap does not depend on a client's timeout. After a warm-up, the leader gets its signal, and the puts go to the
-//! other members. The gap is the longest time without an acknowledgement, from the last one before the signal.
+//! other members. The gap is the longest interval between two acknowledgements that ends after the signal.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
@@ -19,7 +19,7 @@ use super::{disks::SlowDisks, link::SlowLink};
 use crate::bench::{frozen_leader::call, peers::Peer};
 use crate::{servers::Servers, tools};
 
-/// A store that acknowledges no write for this long does not serve.
+/// A store that acknowledges no write for this long has an outage, which ends the trial.
 pub const OUTAGE: Duration = Duration::from_secs(30);
 const MEMBERS: usize = 3;
 /// Both stores time a request out after 7 s.
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 static STARTING: Mutex<()> = Mutex::new(());
 
 pub struct Outcome {
-    /// [`OUTAGE`] if the store did not serve.
+    /// [`OUTAGE`] if the store had an outage.
     pub gap: Duration,
     /// The terms that passed since the disks were slowed.
     pub terms: u64,

@@ -1,4 +1,4 @@
-//! Lists the tests that are expected to fail, and those that the suite skips by itself.
+//! Lists the tests of etcd's `common` suite that must fail against Metastore, and those that the suite skips by itself.
 //!
 //! `TESTING.md` gives the reason for each exclusion.
 
@@ -18,7 +18,7 @@ pub fn all() -> Vec<Exclusion> {
     [alarm].into_iter().chain(early_membership_changes()).chain(authority_header_tests()).collect()
 }
 
-/// These expect a healthy cluster to reject membership changes for its first five seconds.
+/// These tests expect a healthy cluster to reject membership changes for its first five seconds.
 fn early_membership_changes() -> impl Iterator<Item = Exclusion> {
     ["TestMemberAdd/NotLearner", "TestMemberAdd/Learner", "TestMemberRemove"].into_iter().flat_map(|test| {
         ["PeerTLS_and_ClientTLS", "PeerAutoTLS_and_ClientAutoTLS"].map(|cluster| Exclusion {
@@ -28,7 +28,7 @@ fn early_membership_changes() -> impl Iterator<Item = Exclusion> {
     })
 }
 
-/// These wait for a debug line of Go's HTTP/2 library. They get there only after 100 successful puts.
+/// These tests make 100 puts, which must succeed, and then wait for a debug line of Go's HTTP/2 library.
 fn authority_header_tests() -> impl Iterator<Item = Exclusion> {
     let urls = [
         "unix:path",
@@ -54,7 +54,7 @@ fn authority_header_tests() -> impl Iterator<Item = Exclusion> {
 pub fn is_always_skipped(test: &str) -> bool {
     let stub_tests = ["TestDowngradeWith", "TestMoveLeaderWith", "TestSnapshotWith"];
     let needs_several_members = test.starts_with("TestVerifyHashKV") && test.ends_with("/NoTLS");
-    // Single requests with options that etcd's RangeStream rejects, but not a whole cluster.
+    // The suite skips single requests whose options etcd's RangeStream rejects. It must not skip a whole cluster config.
     let unsupported_options = test.starts_with("TestKVGetStream/") && test.matches('/').count() > 1;
     stub_tests.iter().any(|prefix| test.starts_with(prefix)) || needs_several_members || unsupported_options
 }

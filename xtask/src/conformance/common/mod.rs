@@ -24,7 +24,7 @@ use crate::{shipped, tools};
 const PACKAGE: &str = "go.etcd.io/etcd/tests/v3/common";
 /// The time limit of a shard, the tests of one process. The slowest takes about two minutes.
 const SHARD_TIMEOUT: &str = "15m";
-/// The suite starts its servers with an almost empty environment, so the script finds the binary in its own directory.
+/// Stands in for `etcd`. The suite clears most of the environment, so the script finds `metastored` next to itself.
 const ETCD_SCRIPT: &str = "#!/bin/sh\nexec \"${0%/*}/metastored\" etcd \"$@\"\n";
 
 /// Runs the tests whose name contains `--filter`.

@@ -1,10 +1,9 @@
-//! Divides the suite into shards, each of which is one process.
+//! Divides etcd's `common` test suite into shards. A shard is the set of tests that one process runs.
 //!
-//! Every top-level test is a shard. So is every excluded test, because a failing test can crash its process.
+//! Every top-level test is a shard. So is every excluded test (one that must fail), because it can crash its process.
 
 use super::exclusions::Exclusion;
 
-/// The tests that one process runs.
 #[derive(Debug)]
 pub struct Shard {
     /// The full name of a test, which runs with its subtests.
@@ -43,7 +42,6 @@ impl Shard {
         [format!("-test.run={}", pattern(&self.test)), format!("-test.skip={}", skipped_subtests.join("|"))]
     }
 
-    /// The name of the file that keeps the shard's output.
     pub fn log_name(&self) -> String {
         self.test.replace(|c: char| !c.is_ascii_alphanumeric(), "_") + ".log"
     }

@@ -1,4 +1,5 @@
-//! Compares the verbose output of a Go test binary with what its shard (the tests of one process) expects.
+//! Decides from the output of etcd's `common` suite whether a shard (the tests of one process) passed. An excluded test
+//! must fail with one of its expected messages. Every other test must pass, unless the suite always skips it.
 
 use std::collections::BTreeMap;
 use std::iter::Sum;
@@ -17,7 +18,6 @@ pub struct SuiteVerdict {
 }
 
 impl SuiteVerdict {
-    /// The verdict of a shard whose only result is this problem.
     pub fn problem(text: String) -> Self {
         Self { problems: vec![text], ..Self::default() }
     }

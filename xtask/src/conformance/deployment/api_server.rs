@@ -1,4 +1,5 @@
-//! Validates the chart against a real kube-apiserver, which keeps its objects in `metastored etcd`.
+//! Validates the Helm chart against a real kube-apiserver, which keeps its objects in `metastored etcd`. The server must
+//! accept each variant of the chart under its Pod Security Standard, and then a release's installation and upgrades.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +12,6 @@ use super::{Outcome, certificates, containers};
 use crate::shipped::prebuilt_or_debug;
 use crate::tools::{self, step};
 
-/// Submits each variant of the chart, then installs and upgrades a release.
 pub fn run() -> anyhow::Result<Outcome> {
     if let Some(skipped) = containers::skip_reason(&["helm", "kube-apiserver", "kubectl", "openssl"]) {
         return Ok(skipped);

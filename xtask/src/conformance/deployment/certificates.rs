@@ -1,4 +1,4 @@
-//! Provides the chart's Secrets: by OpenSSL in place of cert-manager, or by `deploy/helm/secrets.sh`.
+//! Creates the Helm chart's TLS Secrets, either with OpenSSL in place of cert-manager or with `deploy/helm/secrets.sh`.
 
 use std::fs;
 use std::path::Path;

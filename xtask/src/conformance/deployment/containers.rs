@@ -1,7 +1,8 @@
-//! Runs containers without an engine: each has network, mount and PID namespaces, a read-only root and its own user.
+//! Runs containers without a container engine. Each has network, mount and PID namespaces, a read-only root and its own
+//! user.
 //!
-//! They share a bridge in a further namespace that has no route to the host. Every namespace is held by a child of this
-//! process, so none outlives it.
+//! The containers share a bridge in a separate network namespace (the hub), which has no route to the host. A child of
+//! this process holds each namespace, so no namespace outlives this process.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -48,7 +49,7 @@ impl Process {
     }
 }
 
-/// A network namespace.
+/// A network namespace, and the process that holds it.
 pub struct Namespace(Process);
 
 impl Namespace {
@@ -130,11 +131,11 @@ impl Network {
         Ok(network)
     }
 
-    /// Replaces all names and their hosts.
+    /// Rewrites the containers' `/etc/hosts`. Each entry is a name and the last byte of its address.
     pub fn publish(&self, names: impl IntoIterator<Item = (String, u8)>) -> anyhow::Result<()> {
         let lines = names.into_iter().map(|(name, host)| format!("{SUBNET}.{host} {name}\n"));
         let hosts = self.dir.join("hosts");
-        // In place, because containers have mounted this file.
+        // The file is written in place, because containers have mounted it.
         fs::write(&hosts, lines.chain(["127.0.0.1 localhost\n".to_owned()]).collect::<String>())?;
         Ok(fs::set_permissions(hosts, Permissions::from_mode(0o644))?)
     }
@@ -199,19 +200,19 @@ impl Container {
         tools::run(&mut tools::program("sh", &["-c", &format!("kill -{signal} {}", self.init_pid())]))
     }
 
-    /// Disconnects and kills it, so that its peers see no connection close.
+    /// Disconnects and then kills the container, so that its peers see no connection close.
     pub fn power_off(mut self) -> anyhow::Result<()> {
         self.namespace.shell("ip link delete eth0")?;
         self.signal("KILL")?;
         self.exit_status().map(drop)
     }
 
-    /// Fails with the end of its log if it has exited.
+    /// Fails with the last line of the log if the container has exited.
     pub fn check_running(&mut self) -> anyhow::Result<()> {
         self.process.0.try_wait()?.map_or(Ok(()), |status| self.exit_error(status))
     }
 
-    /// Waits until it exits, which must be with code 0.
+    /// Waits until the container exits. Fails unless the exit code is 0.
     pub fn wait(mut self) -> anyhow::Result<()> {
         let status = self.exit_status()?;
         if status.success() { Ok(()) } else { self.exit_error(status) }

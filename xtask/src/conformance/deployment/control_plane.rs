@@ -121,7 +121,6 @@ impl ControlPlane {
         curl
     }
 
-    /// Reads an object or a list.
     pub fn get(&self, path: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(&tools::output(&mut self.curl(path))?)?)
     }
@@ -134,7 +133,6 @@ impl ControlPlane {
         Ok(serde_json::from_str(&tools::output(self.curl(path).args(flags))?)?)
     }
 
-    /// Lists the namespace's objects of a resource.
     pub fn list(&self, api: &str, resource: &str) -> anyhow::Result<Vec<Value>> {
         Ok(items(&self.get(&path(api, resource))?["items"]).cloned().collect())
     }

@@ -1,4 +1,5 @@
-//! Builds the Dockerfile with Buildah, and runs the compose file's services on the image's file system.
+//! Builds the Dockerfile with Buildah, and runs the compose file's services on the image's file system. The cluster must
+//! run a job, and must not run it again when its trigger id (idempotency key) is resubmitted after a restart.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -16,7 +17,7 @@ use crate::tools::{self, step};
 
 const TAG: &str = "localhost/metastore-conformance";
 
-/// Builds the last stage around binaries of this machine. The base image must be in Buildah's storage.
+/// Builds only the Dockerfile's last stage, with locally built binaries. The base image must be in Buildah's storage.
 pub fn run() -> anyhow::Result<Outcome> {
     if let Some(skipped) = containers::skip_reason(&["buildah", "docker-compose", "mvn"]) {
         return Ok(skipped);
@@ -83,7 +84,7 @@ impl ComposeProject {
         let mut jobs = Vec::new();
         for trigger in ["first", "second"] {
             let servers = self.up()?;
-            // It idles, so that each metactl command can run in it.
+            // This container only sleeps, so that each metactl command can run in it.
             let idle = Spec { command: vec!["sleep".into(), "infinity".into()], ..self.spec("metactl")? };
             let tool = self.start("metactl", idle)?;
             let metactl = |args: &[&str]| tool.exec("metactl", args);
@@ -92,7 +93,7 @@ impl ComposeProject {
             })?;
             jobs.push(run_hello(&metactl, Path::new(HELLO_JAR), "first")?);
             run_hello(&metactl, Path::new(HELLO_JAR), trigger)?;
-            // Unlike the key, this file has the same path on every node.
+            // Unlike a node's private key, this file has the same path on every node.
             expect_hidden_from_jobs(&metactl, "/var/lib/metastore/config.toml")?;
             // All at once, as when the host shuts down.
             servers.values().try_for_each(|server| server.signal("TERM"))?;

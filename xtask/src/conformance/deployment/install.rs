@@ -1,4 +1,4 @@
-//! Checks the two installations without a container, `cargo install` and the archive, outside the checkout.
+//! Installs Metastore with `cargo install` or from the archive, and checks that it runs a job outside the checkout.
 
 use std::fs;
 use std::path::{Path, PathBuf};

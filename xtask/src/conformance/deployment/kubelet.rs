@@ -15,7 +15,6 @@ use super::{HELLO_JAR, certificates, eventually, items, scratch, text};
 use crate::shipped::BINARIES;
 use crate::tools;
 
-/// A pod that the manifests ask for.
 struct Pod {
     spec: Value,
     dns_name: Option<String>,
@@ -67,7 +66,7 @@ impl Cluster {
         self.start_at(name, self.last_host)
     }
 
-    /// Starts a pod at the address that ends in `host`.
+    /// Starts a pod at the address whose last byte is `host`.
     pub fn start_at(&mut self, name: &str, host: u8) -> anyhow::Result<()> {
         let spec = self.container_spec(name).with_context(|| format!("preparing pod {name}"))?;
         self.running.insert(name.to_owned(), self.network.start(name, host, spec)?);
@@ -79,8 +78,8 @@ impl Cluster {
         self.network.start(name, host, spec)
     }
 
-    /// Starts every pod of a StatefulSet that does not run, and waits until all are ready. Their names resolve only
-    /// once every pod is live.
+    /// Starts the stopped pods of all StatefulSets, and waits until all pods are ready. It publishes their DNS names only
+    /// after every pod has passed its startup probe.
     pub fn start_servers(&mut self) -> anyhow::Result<()> {
         let stopped = self
             .pods
@@ -94,14 +93,14 @@ impl Cluster {
         self.wait_for_probe("readinessProbe")
     }
 
-    /// Makes DNS current.
+    /// Points the DNS name of each running pod to its current address.
     pub fn publish_names(&self) -> anyhow::Result<()> {
         let entry =
             |(name, pod): (&String, &Pod)| Some((pod.dns_name.clone()?, self.running.get(name)?.host));
         self.network.publish(self.pods.iter().filter_map(entry))
     }
 
-    /// Takes a pod out of the running ones.
+    /// Removes a pod from `running` and returns its container, which still runs.
     pub fn take(&mut self, name: &str) -> anyhow::Result<Container> {
         self.running.remove(name).with_context(|| format!("pod {name} does not run"))
     }

@@ -35,7 +35,6 @@ pub fn helm(args: &[&str], values: &str) -> Command {
     command
 }
 
-/// Returns the chart's objects.
 pub fn render(values: &str) -> anyhow::Result<Vec<Value>> {
     parse(&tools::output(&mut helm(&["template", RELEASE, CHART, "--namespace", NAMESPACE], values))?)
 }
@@ -58,7 +57,6 @@ fn to_json(yaml: &Yaml) -> Value {
     }
 }
 
-/// Returns the object of this kind and name.
 pub fn find<'a>(objects: &'a [Value], kind: &str, name: &Value) -> anyhow::Result<&'a Value> {
     let found = objects.iter().find(|object| object["kind"] == kind && object["metadata"]["name"] == *name);
     found.with_context(|| format!("there is no {kind} named {name}"))

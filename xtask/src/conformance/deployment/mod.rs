@@ -59,7 +59,7 @@ fn eventually<T>(condition: &str, mut attempt: impl FnMut() -> anyhow::Result<T>
     }
 }
 
-/// Submits the example job under `trigger`, waits for it, and checks its output. Returns the job's id.
+/// Submits the example job with the idempotency key `trigger`, waits for it, and checks its output. Returns the job's id.
 fn run_hello(metactl: &dyn Fn(&[&str]) -> Command, jar: &Path, trigger: &str) -> anyhow::Result<String> {
     let jar = jar.to_string_lossy();
     let submit = ["run", "submit", "--trigger-id", trigger, "--wait", &jar, "1", "1"];

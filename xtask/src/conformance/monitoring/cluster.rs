@@ -1,4 +1,4 @@
-//! Runs a cluster on loopback with `deploy/local-cluster.sh`, together with a backup schedule.
+//! Runs the cluster that the monitoring checks scrape: `deploy/local-cluster.sh` on loopback, and `metactl backup schedule`.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -65,7 +65,6 @@ impl Cluster {
         self.schedule.as_ref().map(|(_, address)| address.as_str())
     }
 
-    /// Returns the base URL of the first dispatcher.
     pub fn dispatcher_url(&self) -> anyhow::Result<String> {
         let url =
             fs::read_to_string(self.dir.join("dispatcher-1.url")).context("reading a dispatcher's URL")?;
@@ -98,7 +97,7 @@ impl Cluster {
         tools::run(check.arg(&self.dir).args(expected_errors))
     }
 
-    /// Reads the names from the directory, where they are also after a start that failed halfway.
+    /// Reads the names of the processes from the cluster's directory, which has them even after a failed start.
     fn names(&self) -> Vec<String> {
         let listing = fs::read_to_string(self.dir.join("cluster")).unwrap_or_default();
         listing.lines().filter_map(|line| Some(line.strip_prefix("name=")?.to_owned())).collect()

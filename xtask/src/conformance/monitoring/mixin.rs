@@ -1,4 +1,5 @@
-//! Evaluates etcd's monitoring mixin, its alert rules and dashboards, with a Prometheus that scrapes three members.
+//! Checks that etcd's monitoring mixin (its alert rules and dashboards) works on three Metastore members. Every query
+//! must have data. A nearly full quota, a killed member and a lost quorum must each fire exactly the expected alerts.
 //!
 //! The mixin comes from etcd's Go module and keeps its default configuration. The rules lose only their `for` delays.
 
@@ -20,7 +21,7 @@ use crate::tools::{self, on_path};
 
 /// The Prometheus job that scrapes all members.
 const ALL_JOB: &str = "etcd";
-/// The job that omits the member that fails first. Only the peer metrics of the others can reveal that failure to it.
+/// The Prometheus job that omits the member that is killed first. It can detect that failure only from peer metrics.
 const SURVIVORS_JOB: &str = "etcd-survivors";
 /// These alerts describe the machine, which may be overloaded.
 const LOAD_DEPENDENT_ALERTS: [&str; 5] = [
@@ -32,7 +33,7 @@ const LOAD_DEPENDENT_ALERTS: [&str; 5] = [
 ];
 
 const QUOTA_MIB: usize = 112;
-/// The fragmentation alert ignores a store below 100 MiB.
+/// The number of 1 MiB values. The fragmentation alert ignores a store below 100 MiB.
 const KEY_COUNT: usize = 101;
 
 /// The dashboard for Grafana 10 is built with Grafonnet. This stands in for the two functions that its queries use.
@@ -106,6 +107,7 @@ fn check(mixin: &Value, binaries: &Path, dir: &Path) -> anyhow::Result<()> {
     // Before the first scrape, because any growth in a short series predicts a full quota.
     tools::step("fill 90% of the quota", || client.put(0..KEY_COUNT))?;
     let prometheus = start_prometheus(mixin, &servers.addresses, dir)?;
+    // There are five targets: three in `ALL_JOB` and two in `SURVIVORS_JOB`.
     wait_until("all members are scraped", || has_data(&prometheus, "count(up == 1) == 5"))?;
 
     let streams = client.open_streams()?;

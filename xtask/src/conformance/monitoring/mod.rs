@@ -1,7 +1,8 @@
-//! Checks `deploy/monitoring`: with promtool, and with a Prometheus that discovers and scrapes two real clusters.
+//! Checks the alert rules and dashboards in `deploy/monitoring`: with promtool, and with a Prometheus that discovers and
+//! scrapes two real clusters. Every query must have data, and each fault must fire exactly the expected alerts.
 //!
-//! The secured cluster suffers one fault after another. The plain one stays healthy, so any alert about it shows a rule
-//! that mixes clusters. It is not secured because its subject is `prometheus.yml`, the config for the loopback default.
+//! The secured cluster gets one fault after another. The plain cluster stays healthy, so an alert about it reveals a rule
+//! that mixes clusters. It is not secured, because it tests `prometheus.yml`, the example config for a default cluster.
 
 mod cluster;
 mod files;
@@ -83,7 +84,7 @@ fn check_live(binaries: &Path, dir: &Path) -> anyhow::Result<()> {
         Prometheus::start(dir, [("prometheus.yml", &plain), ("prometheus-secured.yml", &secured)])?;
     let has_backup = "metastore_backup_last_success_timestamp_seconds > 0";
     wait_until("the first backup is saved", || has_data(&prometheus, has_backup))?;
-    // One failure is no alert, and creates the series of attempts.
+    // One failed job fires no alert, but creates the series that count the attempts (executions) of jobs.
     fail_a_job(&secured)?;
 
     wait_until("discovery finds every process", || check_targets(&prometheus, &[]))?;
@@ -140,7 +141,7 @@ fn check_queries(prometheus: &Prometheus) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails unless exactly the alerts `expected`, without the prefix of their names, fire, all for the secured cluster.
+/// Fails unless exactly the `expected` alerts fire, all for the secured cluster. The names omit the prefix `Metastore`.
 fn check_alerts(prometheus: &Prometheus, expected: &[&str]) -> anyhow::Result<()> {
     let mut firing = BTreeSet::new();
     for rule in prometheus.rules()? {
@@ -163,7 +164,7 @@ fn check_alerts(prometheus: &Prometheus, expected: &[&str]) -> anyhow::Result<()
 
 fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     cluster.run("cluster cert renew dispatcher-1 --valid-for 2d")?;
-    // Its failed jobs also fire MetastoreRunsFailing.
+    // The jobs that fail in this check also fire MetastoreRunsFailing.
     named::check(cluster, prometheus)?;
     cluster.run("run submit --parallelism 9999 examples/hello.jar")?;
     cluster.kill("jobmaster-1")?;
@@ -173,7 +174,7 @@ fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Resul
     let degraded = ["NodeLost", "NoServerNode", "PackageLost", "ReplicaUnavailable", "QuorumAtRisk"];
     let mut expected = [&always_firing[..], &degraded].concat();
     wait_until("a short-lived certificate, failed jobs, a killed node and a killed replica fire", || {
-        // MetastoreRunsWaiting needs 15 minutes of this.
+        // MetastoreRunsWaiting fires only after a run has waited for 15 minutes, so this checks its metric instead.
         let waiting_runs = prometheus.query("metastore_cluster_longest_run_wait_seconds > 0")?;
         ensure!(waiting_runs.len() == 2, "not both dispatchers report the waiting run: {waiting_runs:?}");
         check_alerts(prometheus, &expected)

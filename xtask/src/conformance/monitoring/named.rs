@@ -1,5 +1,5 @@
-//! Checks that the alerts of a deployment and a schedule name them, and end with their problems. Checks the
-//! dashboard of deployments meanwhile.
+//! Creates a failing deployment (a long-running job) and a failing schedule (a cron job). Each must fire an alert that
+//! carries its name, and the alert must end when it is suspended or paused. Also checks the dashboard of deployments.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ pub fn selects_by_name(selector: &str) -> bool {
     selector.starts_with("metastore_deployment_") || selector.starts_with("metastore_schedule_")
 }
 
-/// Leaves a suspended deployment and a paused schedule.
+/// The suspended deployment and the paused schedule remain in the cluster afterwards.
 pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     let jar = tools::root().join("examples/hello.jar");
     let run = serde_json::json!({ "jar": jar, "args": ["0", "0", "1"], "config": { "restart-strategy.type": "none" } });

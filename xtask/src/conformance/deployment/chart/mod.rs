@@ -10,7 +10,7 @@ use super::{Outcome, containers, skip_without};
 use crate::shipped::prebuilt_or_debug;
 use crate::tools::step;
 
-/// Runs every check. The short form needs no control plane, and runs only the default installation's pods.
+/// Runs every check. With `--short`, it needs no control plane, and runs only the default installation's pods.
 pub fn run(is_short: bool) -> anyhow::Result<Outcome> {
     if let Some(skipped) = containers::skip_reason(&["helm", "java", "openssl"]) {
         return Ok(skipped);

@@ -1,4 +1,5 @@
-//! Checks the objects that the chart renders, without running any.
+//! Checks the objects that `helm template` renders from the Helm chart, without a cluster: the rejection of invalid
+//! values, update strategies, backups to S3, pod users, network policies and the DNS names in certificates.
 
 use std::fs;
 use std::path::Path;
@@ -37,19 +38,19 @@ pub fn lint() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the other checks of this module, and reports all that fail.
+/// Runs every check except [`lint`], and reports all that fail.
 pub fn check(binaries: &Path) -> anyhow::Result<()> {
     let objects = render("networkPolicy.jobEgress[0].to[0].ipBlock.cidr=192.0.2.0/24")?;
     let results = [
-        restarts_only_on_delete(&objects),
+        only_the_rollout_pod_restarts_servers(&objects),
         rejects_rollback_to_restore(),
         backs_up_to_s3(),
         requires_user_namespaces(),
         notes_mention_landlock(),
-        leaves_user_to_platform(),
+        lets_the_platform_choose_user_ids(),
         admits_openshift_dns(&objects),
-        requests_short_names(&objects),
-        script_issues_short_names(binaries),
+        certificates_have_all_dns_names(&objects),
+        secrets_script_issues_all_dns_names(binaries),
     ];
     let failures: Vec<_> =
         results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
@@ -61,7 +62,7 @@ fn rendered<'a>(objects: &'a [Value], kind: &str, suffix: &str) -> anyhow::Resul
     find(objects, kind, &format!("{RELEASE}-{suffix}").into())
 }
 
-fn restarts_only_on_delete(objects: &[Value]) -> anyhow::Result<()> {
+fn only_the_rollout_pod_restarts_servers(objects: &[Value]) -> anyhow::Result<()> {
     for role in ["replica", "dispatcher"] {
         let strategy = &rendered(objects, "StatefulSet", role)?["spec"]["updateStrategy"];
         ensure!(strategy["type"] == "OnDelete", "Kubernetes would restart a {role} while another is down");
@@ -131,7 +132,7 @@ fn notes_mention_landlock() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn leaves_user_to_platform() -> anyhow::Result<()> {
+fn lets_the_platform_choose_user_ids() -> anyhow::Result<()> {
     for is_restore in [false, true] {
         let objects = render(&format!("podUser=platform,backup.enabled=true,restore.enabled={is_restore}"))?;
         for object in objects.iter().filter(|object| object["spec"]["template"].is_object()) {
@@ -163,7 +164,7 @@ fn dns_names_of(name: &str) -> [String; 4] {
     [name.to_owned(), format!("{qualified}.svc"), format!("{qualified}.svc.cluster.local"), qualified]
 }
 
-fn requests_short_names(objects: &[Value]) -> anyhow::Result<()> {
+fn certificates_have_all_dns_names(objects: &[Value]) -> anyhow::Result<()> {
     let replica = format!("{RELEASE}-replica-1.{RELEASE}-replica");
     for (certificate, name) in [("dispatcher", RELEASE), ("replica-1", &replica)] {
         let names = &rendered(objects, "Certificate", certificate)?["spec"]["dnsNames"];
@@ -174,7 +175,7 @@ fn requests_short_names(objects: &[Value]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn script_issues_short_names(binaries: &Path) -> anyhow::Result<()> {
+fn secrets_script_issues_all_dns_names(binaries: &Path) -> anyhow::Result<()> {
     let dir = scratch("chart-names")?;
     certificates::write_secrets(&certificates::run_secrets_script(binaries, &dir.join("secure"), 3)?, &dir)?;
     let file = dir.join(format!("{RELEASE}-dispatcher-tls/{RELEASE}-dispatcher-0.crt"));

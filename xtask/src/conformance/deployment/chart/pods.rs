@@ -1,4 +1,8 @@
-//! Runs the chart's pods through the events that Kubernetes causes.
+//! Runs the Helm chart's pods under a simulated kubelet, through restarts, new addresses, power loss, a restore and
+//! growth to five replicas. After each event, the cluster must become healthy and run a job. A trigger id (a submission's
+//! idempotency key) that was used before the event must not create a second job.
+//!
+//! Replicas hold the store, dispatchers serve the REST API, and nodes run jobs. The rollout pod replaces outdated pods.
 
 use std::fs;
 use std::path::Path;
@@ -44,7 +48,7 @@ fn submit_hello(cluster: &Cluster, trigger: &str) -> anyhow::Result<String> {
     run_hello(&|args| cluster.metactl(args), Path::new(HELLO_JAR), trigger)
 }
 
-/// Waits until the verdict is "healthy", and returns the status.
+/// Waits until `metactl cluster status --check` succeeds, and returns the status.
 fn wait_healthy(cluster: &Cluster) -> anyhow::Result<Value> {
     let check = ["cluster", "status", "--check", "-o", "json"];
     let status = eventually("the cluster is healthy", || tools::output(&mut cluster.metactl(&check)))?;
@@ -86,7 +90,7 @@ fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
     expect_hidden_from_jobs(&|args| cluster.metactl(args), NODE_KEY)
 }
 
-/// Calls the functions of `rollout.sh` that ask the servers, with the pod's own variables, certificate and user.
+/// Calls the functions of `rollout.sh` that query the servers, with the rollout pod's variables, certificate and user.
 fn observe_from_rollout(cluster: &mut Cluster) -> anyhow::Result<()> {
     // `replica 7` does not exist, like a pod on a lost host that Kubernetes still reports as ready.
     let script = r#"source /etc/metastore/rollout/rollout.sh; ready='"type": "Ready", "status": "True"'
@@ -117,17 +121,17 @@ fn replace_pods(cluster: &mut Cluster) -> anyhow::Result<()> {
     expect_intact(cluster, "replaced")
 }
 
-/// The dispatchers' connections to the nodes stay open, and lead nowhere.
+/// Powers off both nodes and starts new ones. The dispatchers' connections to the old nodes stay open.
 fn lose_nodes(cluster: &mut Cluster) -> anyhow::Result<()> {
     wait_healthy(cluster)?;
     ["node-0", "node-1"].iter().try_for_each(|name| cluster.take(name)?.power_off())?;
     cluster.start_servers()?;
-    // First, because a status request would use up the dead connections.
+    // The upload of a package (`icp`) comes first, because a status request would discard the dead connections.
     tools::output(&mut cluster.metactl(&["icp", "create", "after:1.0", HELLO_JAR]))?;
     expect_intact(cluster, "vanished")
 }
 
-/// Until DNS is current, every name leads to another process.
+/// Powers off every pod, and restarts it at another pod's address. Until DNS is updated, names lead to the wrong pods.
 fn swap_addresses(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (names, mut hosts): (Vec<_>, Vec<_>) =
         cluster.running.iter().map(|(name, pod)| (name.clone(), pod.host)).unzip();

@@ -1,6 +1,8 @@
-//! Upgrades and rolls back a release under Kubernetes' own controllers, and checks which pods are replaced.
+//! Upgrades and rolls back a Helm release under Kubernetes' own controllers, and checks which pods are replaced.
 //!
-//! `rollout.sh` runs one pass at a time, with the token and the variables of its pod. The servers are faked.
+//! The chart's `rollout.sh` replaces outdated pods, at most one in each pass of its loop. These checks run one pass at a
+//! time, with the token and the variables of the script's pod. No server runs: the checks set each pod's readiness, and
+//! [`FAKE_SERVERS`] responds to the script's requests.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,10 +23,10 @@ const FIRST_CHART_COMMIT: &str = crate::releases::FIRST_WITH_CHART.commit;
 const APPS_API: &str = "apis/apps/v1";
 /// The pods that `rollout.sh` replaces, in its order.
 const SERVERS: [&str; 5] = ["replica-2", "replica-1", "replica-0", "dispatcher-1", "dispatcher-0"];
-/// Replaces the script's requests to servers. Those in `SILENT` do not respond.
+/// Replaces the script's `request` function. Pods named in `$SILENT` do not respond; the others report `$VOTERS` voters.
 const FAKE_SERVERS: &str =
     r#"request() { [[ ${SILENT-} != *"$1-$2"* ]] && printf '\nmetastore_raft_voters %s\n' "${VOTERS-3}"; }"#;
-/// More passes than the script needs before it replaces a pod: one may only switch the strategy.
+/// The passes that show that the script replaces no pod. One is too few, because it may only switch the update strategy.
 const IDLE_PASSES: usize = 3;
 
 type EnvVars<'a> = &'a [(&'a str, &'a str)];
@@ -48,15 +50,17 @@ fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
     release.replaced_pods()?;
     SERVERS.iter().try_for_each(|pod| release.set_ready(pod, *pod != "replica-0"))?;
     release.upgrade("image.tag=next")?;
-    release.expect_next(&[], "replica-0")?;
-    release.expect_idle(&[], "the new replica is not ready")?;
+    release.expect_replaced(&[], "replica-0")?;
+    release.expect_no_change(&[], "the new replica is not ready")?;
     release.set_ready("replica-0", true)?;
-    release
-        .expect_idle(&[("SILENT", "replica-0")], "a replica that Kubernetes reports as ready is silent")?;
-    release.expect_idle(&[("VOTERS", "5")], "two voters have no pod")?;
+    release.expect_no_change(
+        &[("SILENT", "replica-0")],
+        "a replica that Kubernetes reports as ready is silent",
+    )?;
+    release.expect_no_change(&[("VOTERS", "5")], "two voters have no pod")?;
     for pod in ["replica-2", "replica-1", "dispatcher-1", "dispatcher-0"] {
-        release.expect_next(&[], pod)?;
-        release.expect_idle(&[("SILENT", pod)], "the last pod has not started")?;
+        release.expect_replaced(&[], pod)?;
+        release.expect_no_change(&[("SILENT", pod)], "the last pod has not started")?;
         ensure!(!release.run_pass(&[])?, "the rollout is complete before {pod} is ready");
         release.set_ready(pod, true)?;
     }
@@ -65,13 +69,13 @@ fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
 
 fn roll_back_broken(release: &mut Release) -> anyhow::Result<()> {
     release.upgrade("replica.imageTag=broken")?;
-    release.expect_next(&[], "replica-2")?;
+    release.expect_replaced(&[], "replica-2")?;
     release.set_ready("replica-2", false)?;
     release.set_ready("replica-0", false)?;
-    release.expect_idle(&[("SILENT", "replica-0 replica-2")], "the new revision does not start")?;
+    release.expect_no_change(&[("SILENT", "replica-0 replica-2")], "the new revision does not start")?;
     release.set_ready("replica-0", true)?;
     release.plane.helm("rollback", &[])?;
-    release.expect_next(&[("SILENT", "replica-2")], "replica-2")?;
+    release.expect_replaced(&[("SILENT", "replica-2")], "replica-2")?;
     release.set_ready("replica-2", true)?;
     release.expect_complete()
 }
@@ -80,9 +84,9 @@ fn repair(release: &mut Release) -> anyhow::Result<()> {
     let replicas = &SERVERS[..3];
     replicas.iter().try_for_each(|pod| release.set_ready(pod, false))?;
     release.upgrade("replica.imageTag=repaired")?;
-    release.expect_idle(&[], "the replicas run without a quorum")?;
+    release.expect_no_change(&[], "the replicas run without a quorum")?;
     for (repaired, pod) in replicas.iter().enumerate() {
-        release.expect_next(&[("SILENT", &replicas[repaired..].join(" "))], pod)?;
+        release.expect_replaced(&[("SILENT", &replicas[repaired..].join(" "))], pod)?;
     }
     replicas.iter().try_for_each(|pod| release.set_ready(pod, true))?;
     release.expect_complete()
@@ -212,7 +216,7 @@ impl Release {
         Ok(())
     }
 
-    fn expect_next(&mut self, env: EnvVars<'_>, pod: &str) -> anyhow::Result<()> {
+    fn expect_replaced(&mut self, env: EnvVars<'_>, pod: &str) -> anyhow::Result<()> {
         let replaced = eventually(&format!("{pod} is replaced"), || {
             self.run_pass(env)?;
             Some(self.replaced_pods()?).filter(|pods| !pods.is_empty()).context("see rollout.log")
@@ -221,7 +225,7 @@ impl Release {
         Ok(())
     }
 
-    fn expect_idle(&mut self, env: EnvVars<'_>, reason: &str) -> anyhow::Result<()> {
+    fn expect_no_change(&mut self, env: EnvVars<'_>, reason: &str) -> anyhow::Result<()> {
         (0..IDLE_PASSES).try_for_each(|_| self.run_pass(env).map(drop))?;
         let replaced = self.replaced_pods()?;
         ensure!(replaced.is_empty(), "{replaced:?} was replaced although {reason}");
@@ -232,6 +236,6 @@ impl Release {
         eventually("the rollout is complete", || {
             self.run_pass(&[])?.then_some(()).context("see rollout.log")
         })?;
-        self.expect_idle(&[], "none is outdated")
+        self.expect_no_change(&[], "none is outdated")
     }
 }

@@ -1,11 +1,13 @@
-//! Runs the functions of the chart's `rollout.sh` outside a pod.
+//! Checks which pod the Helm chart's `rollout.sh` replaces next, by calling its function `choose` outside a pod.
 
 use anyhow::ensure;
 
 use crate::conformance::deployment::manifests::CHART;
 use crate::tools;
 
-/// The states of a role's pods, by ordinal, and what the script must do.
+/// The state of each pod of a StatefulSet, by ordinal, and the expected decision. A state is `REVISION:HEALTH`. An
+/// `unready` pod does not serve but may still vote, a `down` pod does neither, and a `replacing` pod is being deleted.
+/// `evict` respects the disruption budget, and `delete` bypasses it.
 const DECISIONS: [(&str, &str); 13] = [
     ("old:ready old:ready old:ready", "evict 2"),
     ("old:ready old:ready new:ready", "evict 1"),
@@ -30,7 +32,6 @@ pub fn with_functions(commands: &str) -> String {
     format!("source {CHART}/files/rollout.sh\n{commands}")
 }
 
-/// Checks the script's decision for each row of [`DECISIONS`].
 pub fn check_decisions() -> anyhow::Result<()> {
     for (states, expected) in DECISIONS {
         let program = with_functions(&format!("choose {states}"));

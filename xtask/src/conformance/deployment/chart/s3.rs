@@ -13,7 +13,7 @@ const HOST_OCTET: u8 = 250;
 const USER: &str = "operator";
 const PASSWORD: &str = "not-a-real-secret";
 
-/// Starts the server that the values `manifests::S3` refer to.
+/// Starts MinIO with the bucket and the Secrets that the Helm values in `manifests::S3` name.
 pub fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
     let identity = fs::read_to_string(tools::root().join("crates/metactl/testdata/backup-v2.key"))?;
     for (secret, key, value) in [
