@@ -6,7 +6,7 @@
 //! that every slot has an intact value, whose counter is at least the last acknowledged one.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::process::{Child, Command};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -57,7 +57,12 @@ async fn main() -> Result<()> {
 
 fn read_acknowledged(path: &str) -> Result<BTreeMap<String, u64>> {
     let mut last = BTreeMap::new();
-    for line in std::fs::read_to_string(path).unwrap_or_default().lines() {
+    let text = match std::fs::read_to_string(path) {
+        // The first acknowledgement creates the file.
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        read => read.with_context(|| format!("reading {path}"))?,
+    };
+    for line in text.lines() {
         let (slot, counter) = line.split_once(' ').with_context(|| format!("line {line:?} in {path}"))?;
         let counter: u64 = counter.parse()?;
         let highest = last.entry(slot.to_owned()).or_insert(counter);
