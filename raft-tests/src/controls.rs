@@ -1,6 +1,8 @@
 //! Lists the injected bugs (mutation tests), and the checkers that must catch each of them.
 //!
-//! Each bug is in the product's code (search for its `Control` variant), and is enabled for a whole process.
+//! Each bug is in the product's code, behind a variant of `Control` (as in an experiment's positive control). `cargo
+//! xtask prove --controls` enables one bug in each simulator process, and tries seeds until a listed checker reports
+//! it.
 
 use meta_types::controls::Control;
 
@@ -11,7 +13,7 @@ pub struct BugDetection {
     pub control: Control,
     /// At least one of these checkers and invariants must report it.
     pub caught_by: &'static [&'static str],
-    /// It must be caught within this many consecutive seeds: twice the number measured from several first seeds.
+    /// The bug must be caught within this many consecutive seeds: twice the measured need, over several starting seeds.
     pub seed_budget: u32,
 }
 

@@ -1,8 +1,9 @@
 //! Tests Metastore under faults, in a deterministic simulator and with real processes. Start with
 //! `raft-tests/README.md`, which maps each property to its checker.
 //!
-//! This file has the helpers for tests with real processes. Their jobs are shell scripts (`testkit::fake_java`), so
-//! they need no JVM.
+//! This file has the helpers for tests with real processes. A client submits a *run* under a *trigger* id, which is an
+//! idempotency key. The run creates one job, and each start of that job is an *attempt*. The jobs are shell scripts
+//! that need no JVM: `testkit::fake_java` describes their classes, such as `Once` and `Locked`.
 
 pub mod checkers;
 pub mod controls;
@@ -29,7 +30,7 @@ pub const RECOVERY: Duration = Duration::from_secs(60);
 
 /// A cluster whose `java` is the shell script of `testkit::fake_java`.
 pub struct JobCluster {
-    /// The replicas, dispatchers and nodes.
+    /// The store's replicas, the dispatchers (REST servers), and the nodes (jobmasters), which run jobs.
     pub cluster: Cluster,
     /// Directory for the files that jobs write.
     pub scratch: tempfile::TempDir,
@@ -79,7 +80,7 @@ impl JobCluster {
     }
 }
 
-/// Returns the administrator's client of these replicas of a cluster.
+/// Returns a store client that connects to `endpoints` as the cluster's administrator.
 pub fn store_client(cluster: &Cluster, endpoints: &[String], options: EtcdOptions) -> EtcdKv {
     let urls = endpoints.iter().map(|endpoint| cluster.url(endpoint));
     EtcdKv::connect_with(urls, options, cluster.connector()).expect("the endpoints are valid")

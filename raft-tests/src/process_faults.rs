@@ -1,5 +1,7 @@
-//! Injects faults into real processes: kills (SIGKILL) or pauses (SIGSTOP) a dispatcher, a node, a job guard or the
-//! store's leader.
+//! Injects faults into the real processes of a test cluster: kills (SIGKILL) or pauses (SIGSTOP) one [`Victim`].
+//!
+//! Each dispatcher and each node has a *supervisor*: a separate process that waits for the server to die, and then
+//! releases the server's lease, so that failover need not wait for the lease to expire.
 
 use std::time::{Duration, Instant};
 
@@ -12,9 +14,9 @@ use crate::RECOVERY;
 /// The kind of process that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Victim {
-    /// Any dispatcher.
+    /// Any dispatcher: a REST server that accepts jobs.
     Dispatcher,
-    /// Any node.
+    /// Any node: a server that runs jobs.
     JobMaster,
     /// A job guard: the process between a node and a running job's process.
     Guard,
@@ -27,7 +29,7 @@ pub enum Victim {
 pub enum ProcessFault {
     /// SIGKILL.
     Kill,
-    /// SIGKILL, and the restart waits until the process's supervisor has finished.
+    /// SIGKILL. The victim restarts only after its supervisor has released the lease and exited.
     KillAndAwaitRelease,
     /// SIGKILL of the process's supervisor, and then of the process.
     KillWithSupervisor,
@@ -50,7 +52,7 @@ impl ProcessFault {
         Self::Stop(Duration::from_secs_f64(seconds))
     }
 
-    /// Draws a kill. They differ only for the processes that have a supervisor.
+    /// Draws one of the three kinds of kill, which differ only for a victim that has a supervisor.
     fn draw_kill(rng: &mut impl Rng) -> Self {
         match rng.random_range(0..4) {
             0 => Self::Kill,
@@ -140,7 +142,7 @@ impl ActiveFault {
             }
             _ if self.victim == Victim::Guard => {}
             fault => tokio::task::block_in_place(|| {
-                // On a busy machine it dies a moment after the signal.
+                // On a busy machine, the process may outlive the signal by a moment.
                 let gone = || if is_gone(self.pid) { Ok(()) } else { Err(self.name.clone()) };
                 eventually(RECOVERY, "the killed process exits", gone);
                 if fault == ProcessFault::KillAndAwaitRelease {
@@ -188,7 +190,7 @@ pub fn descendants(pid: u32) -> Vec<u32> {
     [direct, indirect].concat()
 }
 
-/// Process ids of this machine whose environment carries the job's id.
+/// Returns the PIDs of all local processes that have this job's `JOB_ID` in their environment.
 pub fn processes_of(job: &str) -> Vec<u32> {
     let variable = format!("JOB_ID={job}");
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
@@ -235,7 +237,7 @@ pub fn is_gone(pid: u32) -> bool {
 pub const GONE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Waits for a process to exit. Returns when it was last seen alive and first seen gone, both relative to `since`. A
-/// dedicated thread polls every millisecond; a busy machine can delay only the second value.
+/// dedicated thread polls every millisecond. A busy machine can only widen the interval between the two.
 pub async fn until_gone(pid: u32, since: Instant) -> (Duration, Duration) {
     let poll = move || {
         let mut alive_at = Duration::ZERO;

@@ -1,10 +1,10 @@
-//! Checks idempotent submission against real processes. In each round, clients submit runs through random dispatchers
-//! and retry until they succeed, while one process is killed or paused. In half of the rounds the fault races with the
-//! submissions; otherwise it hits while the jobs start and run. Afterwards each trigger must have exactly one job, that
-//! job must have finished, and no two of its processes may have overlapped.
+//! Checks against real processes that job submission is idempotent. A client submits a *run* to a dispatcher (a REST
+//! server) under a *trigger* id, which is the idempotency key. A node then runs the job; each start is an *attempt*.
 //!
-//! The lease of a killed dispatcher or node is released by its supervisor, by its restart, or by whichever of the two
-//! comes first.
+//! In each *round*, clients submit runs through random dispatchers and retry until they succeed, while one process is
+//! killed or paused. In half of the rounds the fault races with the submissions; otherwise it hits while the jobs start
+//! and run. Afterwards each trigger must have exactly one job, that job must have finished, and no two of its processes
+//! may have overlapped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -35,11 +35,11 @@ pub fn short_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", "2s").set("node.keep-alive", "400ms").set("node.lease.margin", "500ms")
 }
 
-/// The lease of [`steady_leases`].
+/// The lease TTL that [`steady_leases`] sets.
 pub const STEADY_LEASE: Duration = Duration::from_secs(6);
 
-/// For tests that count attempts. A busy machine can stall a node for longer than [`short_leases`] allow, which moves
-/// its jobs without any injected fault.
+/// Sets longer leases, for tests that count attempts. A busy machine can stall a node for longer than [`short_leases`]
+/// allow, and the node's jobs would then fail over without any injected fault.
 pub fn steady_leases(options: ClusterOptions) -> ClusterOptions {
     let lease = format!("{}s", STEADY_LEASE.as_secs());
     options.set("node.lease", &lease).set("node.keep-alive", "400ms").set("node.lease.margin", "1s")
@@ -58,7 +58,7 @@ pub struct Counts {
     pub requests: u32,
     /// Submissions that failed or timed out.
     pub failed_requests: u32,
-    /// Leases that the supervisor of a killed process released before they expired.
+    /// Leases of killed servers that a supervisor (a process that watches one server) released before they expired.
     pub released_leases: usize,
     /// Injected faults, by victim and by "kill" or "stop".
     pub faults: BTreeMap<(Victim, &'static str), u32>,
@@ -167,7 +167,7 @@ impl Rounds {
     }
 
     /// Returns a client that submits one run to random dispatchers until it is accepted. Half of the clients then
-    /// submit it again, as if the response had been lost. The future yields the numbers of all and of failed requests.
+    /// submit it again, as if the response had been lost. The future yields `(requests, failed_requests)`.
     fn client(
         &mut self,
         trigger: &str,

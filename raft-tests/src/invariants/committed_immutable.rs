@@ -5,7 +5,7 @@
 
 use super::step::{Invariant, Step};
 
-/// Reports the ledger's conflicts, and truncations at or below a commit index.
+/// Reports two different commits at one index, and truncations at or below a commit index.
 pub struct CommittedImmutable;
 
 impl Invariant for CommittedImmutable {

@@ -22,7 +22,7 @@ pub struct CommittedQuorum {
     /// The configurations of the replicas that had the highest commit index in the previous step.
     previous_configs: Vec<Configuration>,
     commit_index: u64,
-    /// The configurations of the step that committed `commit_index`, and of the step before.
+    /// The configurations of the step that committed `commit_index` and of the step before. One must have a quorum.
     candidates: Vec<Configuration>,
 }
 

@@ -11,7 +11,7 @@ use super::step::{Invariant, Step};
 /// A clock may run fast by 1/`MAX_DRIFT_DIVISOR`.
 const MAX_DRIFT_DIVISOR: u32 = 100;
 
-/// Measures real time from the first step with a replica, before which lease time cannot have started.
+/// Measures real time from the first step in which a replica exists. Lease time cannot start earlier.
 #[derive(Default)]
 pub struct LeaseBounds {
     start: Option<Duration>,

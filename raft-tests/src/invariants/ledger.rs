@@ -1,4 +1,4 @@
-//! Records every entry that any replica has committed, and detects conflicting commits.
+//! Keeps the ledger: every entry that any replica has committed. Detects two different commits at the same index.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ pub struct Ledger {
     entries: Vec<(Option<EntryMark>, Duration)>,
     /// For each term, the highest commit index that a replica advanced to in that term.
     max_commit_by_term: BTreeMap<u64, u64>,
-    /// Each replica's incarnation (its start count), and the commit index that was processed for it.
+    /// For each replica: its incarnation (start count), and the index up to which its commits are recorded.
     processed: BTreeMap<ReplicaId, (u64, u64)>,
 }
 
@@ -33,12 +33,11 @@ impl Ledger {
         self.entries.len() as u64
     }
 
-    /// The committed entry at an index, if it is known.
     pub fn get(&self, index: u64) -> Option<EntryMark> {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?)?.0
     }
 
-    /// When it was first known to be committed.
+    /// Returns the time at which the entry at `index` was first seen committed.
     pub fn committed_at(&self, index: u64) -> Option<Duration> {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(_, at)| *at)
     }

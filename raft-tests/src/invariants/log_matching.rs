@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::step::{Invariant, Step};
 
-/// Remembers the checksum and the previous entry's term, by index and term.
+/// Maps each entry's `(index, term)` to its `(checksum, term of the previous entry)`.
 #[derive(Default)]
 pub struct LogMatching {
     seen: BTreeMap<(u64, u64), (u32, u64)>,

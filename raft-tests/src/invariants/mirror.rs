@@ -13,7 +13,7 @@ pub struct LogMirror {
     durable_index: u64,
     /// True from an injected damage until the next recovery.
     is_damaged: bool,
-    /// The log before each injected damage. Its acknowledged entries still count towards the quorums of that time.
+    /// The log as it was before each injected damage. An entry that was durable then still counts towards a quorum.
     before_damage: Vec<LogMirror>,
 }
 
@@ -28,7 +28,6 @@ pub struct AppendedEntry {
 /// What one step's changes did to a log, for the invariants to check.
 #[derive(Debug, Default)]
 pub struct LogEffects {
-    /// The entries that were appended or recovered.
     pub appended: Vec<AppendedEntry>,
     /// The lowest truncated index.
     pub truncated_from: Option<u64>,
@@ -44,12 +43,10 @@ impl LogMirror {
         self.entries.back().map_or(self.purged_index, |last| last.index)
     }
 
-    /// Index of the last entry that was purged.
     pub fn purged(&self) -> u64 {
         self.purged_index
     }
 
-    /// The entry at an index, if it is in the log.
     pub fn get(&self, index: u64) -> Option<EntryMark> {
         let first = self.entries.front()?.index;
         let offset = usize::try_from(index.checked_sub(first)?).ok()?;

@@ -1,4 +1,4 @@
-//! Checks the safety invariants after every step of a simulated cluster. Each file states one invariant and its source.
+//! Checks the safety invariants after every step (tick) of a simulated cluster. Each invariant has its own file.
 //!
 //! ```text
 //!  ClusterView (indexes, log changes) ──> LogMirror per log ───┐
@@ -46,7 +46,7 @@ const MAX_REPORTED: usize = 10;
 pub struct Violation {
     /// The invariant's name, or the checker's.
     pub name: &'static str,
-    /// When it was seen.
+    /// The time at which the violation was detected.
     pub at: Duration,
     /// What is wrong, in one sentence.
     pub text: String,
@@ -126,7 +126,7 @@ impl Invariants {
         violations
     }
 
-    /// When an entry was first known to be committed, in the time of the views.
+    /// Returns the virtual time of the first step in which a replica had committed this index.
     pub fn committed_at(&self, index: u64) -> Option<Duration> {
         self.ledger.committed_at(index)
     }

@@ -5,10 +5,10 @@
 //! | term (with the vote) | never, because it is persisted before it is sent |
 //! | purged | if the log was damaged |
 //! | committed, applied, revision, lease time | at a restart: they are rebuilt from a checkpoint and the log |
-//! | checkpoint | at a restart: a damaged generation falls back to the one before |
+//! | checkpoint | at a restart: the replica falls back to the previous checkpoint if the newest is damaged |
 //!
-//! Source: the Raft paper, figure 2 (currentTerm increases monotonically, commitIndex and lastApplied increase
-//! monotonically; the former persistent, the latter volatile); for the revision, etcd's "KV API guarantees".
+//! Source: the Raft paper, figure 2, where currentTerm is persistent, and commitIndex and lastApplied are volatile. For
+//! the revision, etcd's "KV API guarantees".
 
 use super::step::{Invariant, Step};
 

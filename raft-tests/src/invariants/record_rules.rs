@@ -1,5 +1,5 @@
-//! Record invariants: the records of runs, jobs and packages are consistent at every revision, and change only by legal
-//! transitions.
+//! Record invariants: the scheduler's records (the keys that describe runs, jobs and packages) are consistent at every
+//! revision, and change only by legal transitions.
 //!
 //! Source: `records::invariants`, which lists the rules.
 

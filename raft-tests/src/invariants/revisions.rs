@@ -1,5 +1,5 @@
-//! Gapless revisions: the store starts at revision 1, and each entry advances it by exactly the revisions that it
-//! wrote.
+//! Gapless revisions: the store starts at revision 1, and each log entry advances the revision by exactly the number of
+//! revisions that the entry wrote.
 //!
 //! Source: etcd's data model. Checked only where the view has the states after consecutive entries.
 
@@ -10,7 +10,6 @@ use meta_types::Revision;
 use super::step::{Invariant, Step};
 use super::view::ReplicaId;
 
-/// Revision of an empty store.
 const INITIAL_REVISION: Revision = 1;
 
 /// Remembers each replica's last incarnation (its start count), applied index and revision.

@@ -1,4 +1,5 @@
-//! Defines the `Invariant` trait and its input: the cluster before and after one step.
+//! Defines the `Invariant` trait and its input, a `Step`. A step is one tick of the simulator. After each tick, every
+//! invariant receives the replicas' new state, their previous state, and the changes to their logs.
 
 use std::collections::BTreeMap;
 
@@ -10,33 +11,33 @@ use super::view::{ClusterView, ReplicaId, ReplicaView};
 
 /// A safety property that is checked after every step.
 pub trait Invariant {
-    /// Its name, as violations carry it.
+    /// Returns the name under which violations are reported, such as `election-safety`.
     fn name(&self) -> &'static str;
 
     /// Adds a message to `violations` for each violation in this step.
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>);
 }
 
-/// The cluster's state around one simulation step.
+/// The cluster's state before and after one step.
 pub struct Step<'a> {
     /// The replicas after the step.
     pub view: &'a ClusterView,
-    /// The logs after the step.
+    /// A copy of each replica's log after the step, with checksums in place of payloads.
     pub logs: &'a BTreeMap<ReplicaId, LogMirror>,
-    /// Each replica's state when it was last seen alive before the step.
+    /// Each replica's state before the step. For a replica that was down, this is the state when it last ran.
     pub before: &'a BTreeMap<ReplicaId, LastSeen>,
-    /// The effects on each log that changed in the step.
+    /// The entries that the step appended, truncated or lost. Only replicas whose log changed are listed.
     pub log_effects: &'a BTreeMap<ReplicaId, LogEffects>,
-    /// Every entry that was ever committed.
+    /// The cluster's committed log: every entry that any replica has committed so far.
     pub ledger: &'a Ledger,
-    /// Committed entries that differ from the ledger's.
+    /// Entries that a replica committed in this step, although `ledger` has a different entry at the same index.
     pub conflicts: &'a [Conflict],
 }
 
 /// The fields of a [`ReplicaView`] that are compared between steps.
 #[derive(Debug, Clone, Default)]
 pub struct LastSeen {
-    /// How often the replica was started.
+    /// The number of times that the replica's process has started.
     pub incarnation: u64,
     pub term: u64,
     pub vote: Option<ReplicaId>,
@@ -44,14 +45,17 @@ pub struct LastSeen {
     pub committed: u64,
     pub applied: u64,
     pub purged: u64,
+    /// The number of times that fault injection has damaged the replica's log files.
     pub damage_count: u64,
+    /// The log index of the newest checkpoint (Raft snapshot).
     pub checkpoint: u64,
     pub revision: Revision,
+    /// The replicated clock that expires leases.
     pub lease_time_ms: u64,
 }
 
 impl LastSeen {
-    /// Copies a running replica's state. A replica that is down keeps its last state, but is no longer a leader.
+    /// Copies the replica's current state. If the replica is down, clears `is_leader` and keeps the other fields.
     pub fn update(&mut self, replica: &ReplicaView) {
         if !replica.alive {
             self.is_leader = false;
@@ -74,12 +78,12 @@ impl LastSeen {
 }
 
 impl<'a> Step<'a> {
-    /// The replicas that run.
+    /// Returns the replicas whose process is running after the step.
     pub fn alive(&self) -> impl Iterator<Item = &'a ReplicaView> + use<'a> {
         self.view.replicas.iter().filter(|replica| replica.alive)
     }
 
-    /// Returns the replica's previous state, unless it has restarted since.
+    /// Returns the replica's state before the step, or `None` if its process has restarted since then.
     pub fn before_unless_restarted(&self, replica: &ReplicaView) -> Option<&LastSeen> {
         self.before.get(&replica.id).filter(|last_seen| last_seen.incarnation == replica.incarnation)
     }

@@ -1,10 +1,10 @@
 //! Defines the invariants' input: each replica's state after a step, and the changes to its log during that step.
 //!
-//! The producer must report each log change exactly once, in order. The invariants mirror the logs from these changes,
-//! and never scan a log.
+//! The code that builds a view must report each log change exactly once, in order. The invariants rebuild their own
+//! copy of each log from these changes, and never read a real log.
 //!
-//! All values in a view must be from the same instant, so a status that is published late must not be mixed with newer
-//! state. A replica that is down is described by what is on its disk.
+//! All values in a view must be from the same instant: do not mix a status that a replica publishes late with newer
+//! state. For a replica that is down, the view describes the disk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,8 +21,8 @@ pub struct ClusterView {
     pub at: Duration,
     /// Every replica that ever had a log, also those that are down.
     pub replicas: Vec<ReplicaView>,
-    /// The records at new revisions, ascending. Transitions are checked only between consecutive revisions. May be
-    /// empty.
+    /// The scheduler's records (runs, jobs and packages) at each new revision, ascending. May be empty. Transitions are
+    /// checked only between consecutive revisions.
     pub records: Vec<records::View>,
 }
 
@@ -33,15 +33,15 @@ pub struct ReplicaView {
     pub id: ReplicaId,
     /// True while its process runs.
     pub alive: bool,
-    /// How often it was started. Volatile state may regress when this changes.
+    /// The number of times that its process has started. Volatile state may regress when this changes.
     pub incarnation: u64,
-    /// How often its log was damaged on purpose.
+    /// The number of times that fault injection has damaged its log files.
     pub damage_count: u64,
     /// Its current term.
     pub term: u64,
     /// The term that is persisted on its disk; 0 = none.
     pub durable_term: u64,
-    /// Whom it voted for in that term, if it did.
+    /// The candidate that it voted for in `term`, if any.
     pub vote: Option<ReplicaId>,
     /// True if it was elected in `term` and has not stepped down.
     pub is_leader: bool,
@@ -57,7 +57,7 @@ pub struct ReplicaView {
     pub applied: u64,
     /// Index of the last entry purged from its log; 0 = none.
     pub purged: u64,
-    /// Index of the newest installed checkpoint; 0 = none.
+    /// Index of the newest installed checkpoint (Raft snapshot); 0 = none.
     pub checkpoint: u64,
     /// The state's revision.
     pub revision: Revision,
@@ -91,7 +91,7 @@ pub struct StateMark {
     pub index: u64,
     /// The revision after it.
     pub revision: Revision,
-    /// Revisions that it wrote.
+    /// The number of revisions that the entry created.
     pub revisions_written: u64,
     /// The state's hash after it.
     pub hash: u64,
@@ -111,7 +111,7 @@ pub struct LeaseMark {
 /// A change of one log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogChange {
-    /// The entry follows the last one. It may not be on disk yet.
+    /// This entry was appended to the log. It may not be on disk yet.
     Appended(EntryMark),
     /// Everything up to this index is on disk: it survives a power cut.
     Durable {
@@ -137,7 +137,7 @@ pub enum LogChange {
     Damaged,
     /// The process restarted, and recovered this log from its disk.
     Found {
-        /// Index and term of what was purged; 0, 0 = nothing.
+        /// Index and term of the last purged entry, or `(0, 0)` if none was purged.
         purged: (u64, u64),
         /// The entries after it.
         entries: Vec<EntryMark>,

@@ -1,4 +1,5 @@
-//! Limits the bandwidth of the peer connections into one replica, and breaks them midway.
+//! Implements the `SlowTransfer` fault: limits the rate at which one replica receives from its peers, and resets each
+//! connection after a number of bytes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -81,7 +82,7 @@ struct LimitedConnection {
     net: LimitedNet,
     /// Bytes received under a limit.
     received_bytes: usize,
-    /// The transmission time of the last chunk.
+    /// A timer for the last chunk's transmission time. The next read waits for it.
     transmission: Option<Pin<Box<Sleep>>>,
 }
 
@@ -102,7 +103,7 @@ impl AsyncRead for LimitedConnection {
         let read = chunk.filled().len();
         buf.advance(read);
         this.received_bytes += read;
-        // A timer takes a whole tick, which is too long for the few bytes of a frame's header.
+        // Skip delays below 1 ms: a timer takes a whole tick, which is too long for the few bytes of a frame's header.
         let millis = (read * 1000 / limit.bytes_per_second) as u64;
         this.transmission = (millis > 0).then(|| Box::pin(tokio::time::sleep(Duration::from_millis(millis))));
         Poll::Ready(Ok(()))

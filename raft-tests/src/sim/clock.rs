@@ -37,7 +37,6 @@ impl SimClock {
 }
 
 impl Default for SimClock {
-    /// Creates an accurate clock.
     fn default() -> Self {
         let rate = Rate { since: Duration::ZERO, value: Duration::ZERO, per_mille: NOMINAL_RATE };
         Self(Arc::new(Mutex::new(rate)))

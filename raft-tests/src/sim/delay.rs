@@ -1,4 +1,5 @@
-//! Delays the responses on one peer connection beyond the death of their sender, as a proxy or a congested path can.
+//! Holds back the responses on one peer connection, and delivers them even after their sender has crashed, as a proxy
+//! or a congested path can. The fault in `late_response` uses this.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +11,7 @@ use meta_raft::Connection;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A write of this size has entries or a part of a checkpoint. Heartbeats and votes are smaller.
+/// A write of at least this size carries data: entries or a part of a checkpoint. Heartbeats and votes are smaller.
 const MIN_DATA_WRITE_BYTES: usize = 128;
 
 /// The outgoing connections of one replica: for each peer address, the one that last carried data.
@@ -26,11 +27,10 @@ struct Responses {
     reader: Option<Waker>,
 }
 
-/// Holds a connection's responses until it is dropped.
+/// While a `Hold` exists, the connection's responses are buffered. Dropping it delivers them.
 pub struct Hold(Arc<Mutex<Responses>>);
 
 impl DataConnections {
-    /// Tracks a new connection to `addr`.
     pub fn wrap(&self, addr: &str, inner: Box<dyn Connection>) -> Box<dyn Connection> {
         let connections = self.clone();
         Box::new(Delayed { inner, addr: addr.to_owned(), connections, responses: Arc::default() })
@@ -61,7 +61,6 @@ impl Drop for Hold {
     }
 }
 
-/// A connection whose responses can be held.
 struct Delayed {
     inner: Box<dyn Connection>,
     addr: String,

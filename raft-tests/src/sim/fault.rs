@@ -1,4 +1,5 @@
-//! Defines the faults, and draws their parameters. The `Debug` output of these types is part of the trace hash.
+//! Defines the faults that the simulator injects, and draws their parameters. The `Debug` output of these types is part
+//! of the trace hash, by which two runs of a seed are compared.
 
 use super::bandwidth::Limit;
 use super::clock::NOMINAL_RATE;
@@ -22,13 +23,10 @@ pub enum Kind {
     PowerCutInWrite,
     /// Every machine loses power at once.
     PowerCutAll,
-    /// The leader is killed.
     CrashLeader,
-    /// A sync fails, and all after it.
+    /// One fsync fails, and so does every later one.
     FailingSync,
-    /// A disk runs out of space.
     FullDisk,
-    /// A disk has high latency.
     SlowDisk,
     /// A partition into a majority and a minority.
     SplitHalves,
@@ -54,15 +52,14 @@ pub enum Kind {
     Loss,
     /// A clock runs slow, stops, or runs slightly fast.
     Clock,
-    /// A leadership transfer.
     LeaderMove,
     /// A checkpoint is corrupted or deleted during a power cut.
     DamagedCheckpoint,
-    /// A file of values or versions is damaged or lost, while its replica runs or during a power cut.
+    /// A table (a data file that checkpoints share) is damaged or lost, while its replica runs or during a power cut.
     DamagedTable,
     /// A file of the log is cut short, lost, corrupt or stale.
     DamagedLog,
-    /// The leader and one follower acknowledge writes alone. Then that follower loses them, and the leader is down.
+    /// A bare majority acknowledges writes. Then one of its replicas loses those writes, and the rest of it is killed.
     LostMajority,
     /// A follower's acknowledgement arrives after the leader has detected the loss of that follower's log.
     LateResponse,
@@ -115,7 +112,7 @@ pub enum Fault {
     LostMajority { replica: usize },
     /// A follower loses its log while its acknowledgement of an append, or of a probe, is in flight.
     LateResponse { replica: usize, to_probe: bool },
-    /// Corrupts a checkpoint's table of values (or else of versions), or deletes it if `lost`.
+    /// Corrupts a table, or deletes it if `lost`. `values` selects a table of large values instead of one of keys.
     DamagedTable { replica: usize, values: bool, lost: bool, power_cut: bool },
 }
 
@@ -176,9 +173,9 @@ impl Kind {
     pub fn draw(self, rng: &SimRng, victim: usize, damage_target: usize) -> Option<Fault> {
         let crash = |power_cut| Fault::Crash { replica: Some(victim), power_cut };
         Some(match self {
-            // It precedes all other faults: see `first_start`.
+            // `first_start` injects this kind, before all other faults.
             Self::LateFounder => return None,
-            // It follows all other faults: see `liveness`.
+            // `liveness` injects this kind, after all other faults.
             Self::SlowMajority => return None,
             Self::CrashShort | Self::CrashLong => crash(false),
             Self::PowerCutShort | Self::PowerCutLong => crash(true),
@@ -206,7 +203,7 @@ impl Kind {
             }
             Self::SlowTransfer => {
                 let bytes_per_second = rng.within(8 << 10, 64 << 10) as usize;
-                // Less than most checkpoints of a run, and more than one of their blocks.
+                // The cut interrupts the transfer of most checkpoints, but lets at least one block through.
                 let cut_after = rng.within(3 << 10, 10 << 10) as usize;
                 Fault::SlowTransfer { replica: victim, limit: Limit { bytes_per_second, cut_after } }
             }

@@ -6,9 +6,9 @@ use super::fault::Kind;
 use super::node::DiskFault;
 use super::world::World;
 
-/// When the power cuts are armed: the directories exist, and no member has proposed yet.
+/// By this time the data directories exist, but no replica has proposed to form the cluster yet.
 const ARM_POWER_CUTS_AT: Duration = Duration::from_millis(1500);
-/// How long a majority may take to form a cluster, including restarts and repeated ballots.
+/// How long a majority may take to form a cluster, including restarts and repeated votes on its first members.
 const FORM_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl World {
@@ -19,7 +19,7 @@ impl World {
         rng.shuffle(&mut order);
         let (absent, present) = order.split_at(rng.within(1, order.len() as u64 / 2) as usize);
         for replica in absent {
-            // Some arrive during the ballots, and race with the first majority.
+            // A third of the absent replicas start during the formation, and race with the first majority.
             let downtime = if rng.one_in(3) { rng.millis(1900, 5000) } else { FORM_TIMEOUT * 2 };
             self.crash(*replica, false, downtime);
         }

@@ -12,10 +12,10 @@ use super::node::{DiskFault, Process};
 use super::plan::PlannedFault;
 use super::world::World;
 
-/// Long enough for the other replicas to elect a leader, if they wrongly can.
+/// How long `LostMajority` keeps replicas down. It gives the others time to wrongly elect a leader that lacks writes.
 const MAJORITY_DOWNTIME: Duration = Duration::from_secs(4);
 
-/// The action that ends a fault.
+/// The action that ends a fault. A `usize` is a replica's index, and a pair is one direction of a link: `(from, to)`.
 enum Heal {
     Unblock(Vec<(usize, usize)>),
     /// Heals the partition. Then the first replica of the majority loses its latest writes, and the others are killed.
@@ -25,7 +25,7 @@ enum Heal {
     ResetLatency((usize, usize)),
     ResetBandwidth(usize),
     StopPacketLoss,
-    /// Disarms a replica's disk fault, once its error count exceeds this count from the time of the injection.
+    /// Disarms a replica's disk fault. The `u64` is the disk's error count at the injection, which must grow first.
     ResetDisk(usize, u64),
     ResetDiskLatency(usize),
     ResetClock(usize),
@@ -34,10 +34,10 @@ enum Heal {
 /// The scheduled and the active faults of a run.
 pub struct Faults {
     scheduled: Vec<PlannedFault>,
-    /// Each with its end time.
+    /// For each active fault: its end time, its plan, and the action that ends it.
     active: Vec<(Duration, PlannedFault, Heal)>,
     late_response: Option<LateResponse>,
-    /// Minimum and maximum.
+    /// The minimum and maximum disk latency without faults.
     base_disk_latency: (Duration, Duration),
     base_latency: Duration,
 }
@@ -89,7 +89,6 @@ impl Faults {
         scheduled.chain(active).collect()
     }
 
-    /// True if a fault is scheduled or active.
     pub fn has_remaining(&self) -> bool {
         !self.scheduled.is_empty() || !self.active.is_empty() || self.late_response.is_some()
     }
@@ -196,8 +195,8 @@ impl Faults {
             Fault::SlowDisk { replica, max_ms } => {
                 let max = Duration::from_millis(max_ms);
                 world.nodes[replica].disk_latency.set((max / 4, max));
-                // Three entries wait for the disk in turn: the timestamp that expires a lease, an earlier expiry that
-                // is still in flight, and the lease's own.
+                // A slow disk can delay a lease's expiry by three log writes: the entry that advances the lease clock,
+                // an earlier expiry that is still in flight, and this lease's expiry.
                 world.lease_slack += 3 * max;
                 until(Heal::ResetDiskLatency(replica))
             }
@@ -236,7 +235,7 @@ impl Faults {
         }
     }
 
-    /// A disk has one fault at a time. An earlier one that has had no effect yet delays this one.
+    /// A disk has one fault at a time. Returns `None` while an earlier fault is active and has raised no alarm.
     fn inject_disk_fault(&mut self, world: &mut World, replica: usize, fault: DiskFault) -> Option<Injected> {
         let same_disk = |heal: &Heal| matches!(heal, Heal::ResetDisk(other, _) if *other == replica);
         if let Some(index) = self.active.iter().position(|(_, _, heal)| same_disk(heal)) {
@@ -279,12 +278,12 @@ impl Faults {
 /// What remains to be done after an injection.
 enum Injected {
     Complete,
-    /// The fault counts itself if it takes effect.
+    /// The fault may have no effect. `LateResponse` updates the fault counts itself if it succeeds.
     Attempted,
     Until(Heal),
 }
 
-/// A full disk that raised the alarm has had its effect, even if no write failed.
+/// True if `fault` is a full disk that raised the `DiskFull` alarm. That is an effect, even if no write failed.
 fn raised_alarm(world: &World, fault: &Fault) -> bool {
     let Fault::FullDisk { replica, .. } = *fault else { return false };
     let Some(handle) = world.nodes[replica].handle() else { return false };
@@ -301,7 +300,7 @@ fn took_effect(world: &World, heal: &Heal) -> bool {
     }
 }
 
-/// Removes all free space from a disk that should have filled up, but where purges have outpaced writes.
+/// Removes all free space, if a `FullDisk` fault has not filled the disk because log purges outpaced the writes.
 fn fill_disk(world: &World, fault: &Fault) {
     if let Fault::FullDisk { replica, .. } = *fault {
         world.nodes[replica].set_disk_fault(DiskFault::Full { free_bytes: 0 });

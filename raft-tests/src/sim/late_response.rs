@@ -1,10 +1,12 @@
-//! Delivers a follower's acknowledgement after the follower has lost the acknowledged entries.
+//! Injects one fault: the leader receives a follower's acknowledgement after the follower has lost the acknowledged
+//! entries.
 //!
-//! Heartbeats have their own connection, so they can report the loss while the acknowledgement is still in flight. From
-//! then on the leader must ignore it. Otherwise it would count a copy towards a quorum that it knows to be lost.
+//! The fault holds the acknowledgement in the network, deletes the follower's log, and waits until the leader learns of
+//! the loss from a heartbeat, which has its own connection. Then the fault delivers the acknowledgement. The leader
+//! must ignore it, or it would count a lost copy towards a quorum. The fault gives up if another fault interferes.
 //!
-//! A leader either streams entries to a follower, or probes for the end of the follower's log. To delay the response to
-//! a probe, the fault starts with a first, smaller loss. It gives up if another fault interferes.
+//! A leader either streams entries to a follower, or *probes* for the end of the follower's log. To delay the response
+//! to a probe, the fault first removes the follower's latest entries, which makes the leader probe.
 
 use std::time::Duration;
 
@@ -16,7 +18,6 @@ use super::world::World;
 /// The limit of each phase. It is below the timeout of an append, after which the leader discards the response.
 const PHASE_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// The fault in progress.
 pub struct LateResponse {
     leader: usize,
     term: u64,
@@ -30,15 +31,15 @@ pub struct LateResponse {
 
 /// What the fault waits for.
 enum Phase {
-    /// The leader detects the first loss.
+    /// The leader detects that the follower lost its latest entries, and starts to probe.
     FirstLoss,
     /// The follower has accepted an append or a probe.
     Matched,
-    /// The follower responds to the next one.
+    /// The follower responds to the next append or probe. That response is held.
     Response(Hold),
     /// The leader detects that the log is lost.
     LogLoss(Hold),
-    /// The deadline. The response is delivered, and each step checks what the leader counts.
+    /// The deadline passes. Until then, the leader's match index must not exceed the end of the follower's log.
     End,
 }
 

@@ -1,4 +1,6 @@
-//! Applies partitions, holds and packet loss to turmoil's links. Faults overlap, so each link counts the faults on it.
+//! Applies partitions, holds (which queue messages until a release) and packet loss to the links of the `turmoil`
+//! network simulator. Faults can overlap, so each link counts its active faults, and is restored when the last one
+//! ends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +22,6 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates a fully connected network.
     pub fn new(hosts: Vec<String>, replicas: usize) -> Self {
         Self { hosts, replicas, blocked: BTreeMap::new(), held: BTreeMap::new(), loss_one_in: None }
     }

@@ -1,8 +1,9 @@
 //! Checks liveness while faults last: a majority that stays connected must serve, even if it is slow.
 //!
-//! The other seeds ask for progress only after all faults have ended. Here the faults stop changing at a random moment.
-//! A random majority gets working links and running processes, but its disks and links may be slow.
-//! Every other fault becomes permanent. Writes, reads and lease renewals must go on, in few terms.
+//! Most seeds require progress only after all faults have healed. A seed with this phase instead stops injecting faults
+//! at a random moment, and gives a random majority working links and running processes. All disks and links may be
+//! slow, and the other replicas may stay crashed or partitioned. Writes, reads and lease renewals must then keep
+//! succeeding, and the term may grow by at most `MAX_TERMS`.
 
 use std::time::Duration;
 
@@ -19,18 +20,17 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const SERVE_FOR: Duration = Duration::from_secs(8);
 /// The longest time between two successful calls of one kind.
 const MAX_GAP: Duration = Duration::from_secs(8);
-/// The most terms that may pass in the whole phase.
 const MAX_TERMS: u64 = 4;
 const STALLED_SYNC: Duration = Duration::from_secs(10);
 /// Longer than any run.
 const FOREVER: Duration = Duration::from_secs(3600);
 
-/// The state that a liveness seed keeps its cluster in.
+/// The conditions under which the majority must serve.
 #[derive(Debug, Clone)]
 pub struct Liveness {
     /// The longest disk operation in the majority.
     max_sync: Duration,
-    /// The shortest disk operation. With both equal, the replicas tend to act in lockstep.
+    /// The shortest disk operation. If it equals `max_sync`, the replicas tend to act in lockstep.
     min_sync: Duration,
     round_trip: Duration,
     /// If false, the current leader is in the majority, and so it need not change.
@@ -39,7 +39,7 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// The faults that precede the phase. The others damage data, and recovering from that can need more than a majority.
+    /// The faults that precede the phase. None damages data, because recovery from that can need more than a majority.
     pub const FAULTS: &'static [Kind] = &[
         Kind::CrashShort,
         Kind::CrashLong,
@@ -84,7 +84,7 @@ impl Liveness {
                 (false, false) => self.inject_permanent_fault(world, faults, replica),
             }
         }
-        // Lease time runs slowly while commits do.
+        // The replicated lease clock advances only with commits, so slow commits make leases expire late.
         world.lease_slack += RECOVERY_TIMEOUT + SERVE_FOR;
         *world.fault_counts.entry(Kind::SlowMajority).or_default() += 1;
 

@@ -1,5 +1,5 @@
-//! Runs and records the workload through the real client over the simulated network. A probe on each client host writes
-//! periodically to detect whether the cluster serves.
+//! Runs the simulator's clients, and records their history. They use the real client library over the simulated
+//! network. Each client host also runs a probe, which writes a key periodically to detect whether the cluster serves.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -25,7 +25,6 @@ const IDS_PER_HOST: u64 = 100_000;
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The TTL of the liveness probe's lease. The probe stops renewing if it expires.
 const LIVENESS_LEASE: Duration = Duration::from_secs(30);
-/// The timeout of each client call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The simulator's handle to the running clients.
@@ -44,7 +43,7 @@ struct Shared {
     last_successes: [Cell<Success>; 3],
     /// The runs, jobs and packages that are still in progress.
     unsettled: RefCell<Vec<String>>,
-    /// What happened to job processes and package copies, outside the store.
+    /// The ground truth about simulated job processes and package files, which the store's records must match.
     truth: Truth,
     counter_writes: Rc<CounterWrites>,
 }
@@ -96,12 +95,10 @@ impl Load {
         load
     }
 
-    /// Advances the workload to a stage.
     pub fn set_stage(&self, stage: Stage) {
         self.stage.send_replace(stage);
     }
 
-    /// True once every client has exited.
     pub fn has_finished(&self) -> bool {
         self.shared.running_hosts.get() == 0
     }
@@ -111,12 +108,12 @@ impl Load {
         self.shared.last_probe_ack.borrow().iter().all(|at| now.saturating_sub(*at) < Duration::from_secs(1))
     }
 
-    /// Returns the latest time after which a write, a read and a lease renewal have each begun and succeeded.
+    /// Takes the last successful write, read and lease renewal, and returns the earliest of their start times.
     pub fn served_since(&self) -> Duration {
         self.shared.last_successes.iter().map(|last| last.get().invoked_at).min().unwrap_or_default()
     }
 
-    /// Returns the latest time after which a write, a read and a lease renewal have each ended successfully.
+    /// Takes the last successful write, read and lease renewal, and returns the earliest of their completion times.
     pub fn last_served(&self) -> Duration {
         self.shared.last_successes.iter().map(|last| last.get().completed_at).min().unwrap_or_default()
     }
@@ -136,7 +133,6 @@ impl Load {
         self.shared.counter_writes.violations()
     }
 
-    /// Returns the operations recorded so far.
     pub fn history(&self) -> History {
         self.recorder.history()
     }
@@ -214,7 +210,8 @@ impl Host {
         })
     }
 
-    /// The operator, on the first host. A liveness seed has none, because its leadership transfers would count as terms.
+    /// Runs the administrative client on the first host. Seeds that check liveness skip it, because they limit the
+    /// number of new terms, and each leadership transfer starts one.
     async fn run_operator(&self, env: &Env, clock: Clock, id: u64) {
         if self.index > 0 || self.probes_liveness {
             return;

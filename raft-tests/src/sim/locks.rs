@@ -1,5 +1,6 @@
-//! Checks mutual exclusion of the Lock and Election services. The holder increments a counter in two steps: a read,
-//! then a write that is conditional on its lock key. Two concurrent holders would write the same value.
+//! Checks mutual exclusion of etcd's Lock and Election services in the simulated cluster. The client that holds the
+//! lock reads a counter, pauses, and writes the counter plus one, on the condition that its lock key still exists. If
+//! two clients write the same value, they held the lock at the same time.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ const MAX_HOLD: Duration = Duration::from_millis(80);
 const MIN_TTL_S: usize = 1;
 const MAX_TTL_S: usize = 3;
 
-/// The client that wrote each counter value, by service.
+/// Maps `(service, counter value)` to the id of the client that wrote the value.
 #[derive(Default)]
 pub struct CounterWrites {
     writers: RefCell<BTreeMap<(&'static str, u64), u64>>,
@@ -35,7 +36,6 @@ pub struct CounterWrites {
 }
 
 impl CounterWrites {
-    /// Returns the violations of mutual exclusion.
     pub fn violations(&self) -> Vec<String> {
         self.violations.borrow().clone()
     }
@@ -60,7 +60,6 @@ enum Service {
 pub struct LockWorker {
     /// Provides the key-value client, the randomness and the workload's stage.
     pub client: Client,
-    /// The replicas, by name.
     pub replicas: Vec<(String, Channel)>,
     /// Shared by all lock workers.
     pub counter_writes: Rc<CounterWrites>,

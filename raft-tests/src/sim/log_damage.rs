@@ -1,4 +1,4 @@
-//! Damages the log of a replica that is down: short, missing, corrupt and stale files.
+//! Injects damage to a replica's write-ahead log: kills the replica, and truncates, deletes or corrupts its log files.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,6 @@ const LOG_DIR: &str = "/data/log";
 /// Records how far the log reached, so that a replica detects a log that has become shorter.
 const WATERMARK: &str = "/data/watermark";
 
-/// What happens to a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogDamage {
     /// A segment is cut short.
@@ -55,7 +54,7 @@ impl LogDamage {
 }
 
 impl World {
-    /// True if the replica runs and serves requests, which implies that its log needs no refill.
+    /// True if the replica serves requests. Such a replica is not waiting for the leader to resend lost entries.
     pub(super) fn is_serving(&self, replica: usize) -> bool {
         self.nodes[replica].handle().is_some_and(|handle| handle.status().borrow().serving)
     }
@@ -65,17 +64,17 @@ impl World {
         self.is_serving(replica) && self.crash_and_damage(replica, damage, downtime)
     }
 
-    /// Like [`Self::damage_log`], also for a replica whose log is being refilled.
+    /// Like [`Self::damage_log`], but also accepts a replica that is still recovering entries after an earlier damage.
     pub(super) fn crash_and_damage(&mut self, replica: usize, damage: LogDamage, downtime: Duration) -> bool {
         let node = self.nodes[replica].clone();
         let watermark = node.disk().contents(Path::new(WATERMARK));
-        // A replacement loses a second disk.
+        // Damage no log during a member replacement, which already wipes one disk.
         let Some(watermark) = watermark.filter(|_| node.handle().is_some() && self.replacement.is_none())
         else {
             return false;
         };
         self.crash(replica, false, downtime);
-        // The kernel writes it back long before a file is damaged.
+        // Make the watermark durable, as the kernel's writeback would have done long before a file is damaged.
         node.disk().put(Path::new(WATERMARK), watermark);
         damage.apply(&node.disk(), &self.rng);
         self.observer.record_damage(replica);

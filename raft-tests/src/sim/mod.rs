@@ -10,7 +10,8 @@
 //!     └─ every entry ──> verdict ──> checkers   at the end
 //! ```
 //!
-//! A seed is reproducible only in a fresh process that also simulates `getrandom` and the system clocks (see
+//! A *run* simulates one seed. A *step* advances every host by one tick of virtual time. A *checkpoint* is a Raft
+//! snapshot. A seed is reproducible only in a fresh process that also simulates `getrandom` and the system clocks (see
 //! `bin/prove`).
 
 mod bandwidth;

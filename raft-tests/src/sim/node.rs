@@ -1,4 +1,4 @@
-//! Runs the real replica on a simulated host, whose disk survives crashes and can be damaged.
+//! Defines `Node`, a simulated host that runs one real replica. Its in-memory disk survives crashes and can be damaged.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -19,7 +19,6 @@ use super::plan::Setting;
 use super::rng::SimRng;
 use super::workers::{DiskLatency, SimWorkers};
 
-/// Where a replica's files are, on its own disk.
 const DATA_DIR: &str = "/data";
 const CHECKPOINT_DIR: &str = "/data/checkpoints";
 const TABLE_DIR: &str = "/data/tables";
@@ -39,16 +38,15 @@ pub enum Process {
 
 /// A replica's host: its disk, clock and network, and the current process.
 pub struct Node {
-    /// Its name, and its host's.
+    /// The replica's name, which is also its host name.
     pub name: String,
     /// The peer port of its next start.
     pub peer_port: Cell<u16>,
     setting: Rc<Setting>,
     disk: RefCell<MemDisk>,
     pub disk_latency: DiskLatency,
-    /// Its network to its peers.
+    /// The network for Raft traffic, whose bandwidth a fault can limit.
     pub net: LimitedNet,
-    /// Its monotonic clock.
     pub clock: SimClock,
     rng: SimRng,
     process: RefCell<Process>,
@@ -85,7 +83,6 @@ pub enum DiskFault {
 }
 
 impl Node {
-    /// A replica on an empty disk.
     pub fn new(name: String, setting: Rc<Setting>, rng: &SimRng) -> Self {
         Self {
             rng: rng.fork(&name),
@@ -160,7 +157,7 @@ impl Node {
     }
 
     fn options(&self) -> ReplicaOptions {
-        // The entries of other members that have moved stay out of date, as in a real config file.
+        // If another member has moved, this list keeps its old address, as a real config file would.
         let entry = |name: &String| {
             let port = if *name == self.name { self.peer_port.get() } else { PEER_PORT };
             format!("{name}={name}:{port}")
@@ -184,7 +181,7 @@ impl Node {
         raft.checkpoints = CheckpointOptions {
             min_log_bytes: self.setting.checkpoint_bytes,
             kind: CheckpointKind::Disk,
-            // Replicas need not agree on these.
+            // Each start draws these two sizes, because replicas need not agree on them.
             inline_bytes: *self.rng.pick(&[16, 16, 1 << 10]),
             cache_bytes: *self.rng.pick(&[0, 8 << 10]),
             incremental: self.start_count() > self.setting.boots_with_full_checkpoints,
@@ -206,7 +203,6 @@ impl Node {
         self.process.borrow().clone()
     }
 
-    /// How often it was started.
     pub fn start_count(&self) -> u64 {
         self.start_count.get()
     }
@@ -216,7 +212,6 @@ impl Node {
         self.request(AdminRequest::MoveLeader(to));
     }
 
-    /// Asks a leader to change the membership.
     pub fn change_members(&self, change: MemberChange) {
         self.request(AdminRequest::Change(change));
     }
@@ -297,14 +292,14 @@ impl Node {
         true
     }
 
-    /// Returns the names of the finished tables of values, or of versions.
+    /// Lists the finished tables (data files that checkpoints share): those of large values, or else those of keys.
     pub fn tables(&self, of_values: bool) -> Vec<String> {
         let mut files = self.disk().list(Path::new(TABLE_DIR)).unwrap_or_default();
         files.retain(|name| name.starts_with("values-") == of_values && !name.contains('.'));
         files
     }
 
-    /// Damages or loses a random table of values, or of versions. False if there is none.
+    /// Flips a bit in a random one of [`Self::tables`], or deletes it if `delete`. Returns false if there is none.
     pub fn damage_table(&self, of_values: bool, delete: bool) -> bool {
         let files = self.tables(of_values);
         if !files.is_empty() {

@@ -1,4 +1,5 @@
-//! Builds the invariants' view of the cluster after every step, and keeps every entry that was ever in a log.
+//! Reads every replica's state and log after each simulator step, and builds the `ClusterView` that the invariants
+//! check. Also keeps every entry that was ever in a log, so that the final checks can rebuild the committed log.
 //!
 //! openraft's log indexes start at 0. Here and in the invariants they start at 1, and 0 means none.
 
@@ -43,12 +44,11 @@ struct ReplicaTracker {
     last_view: ReplicaView,
 }
 
-/// What has been observed of all replicas so far.
 #[derive(Default)]
 pub struct Observer {
     trackers: Vec<ReplicaTracker>,
     pub payloads: Payloads,
-    /// States seen, by index.
+    /// The first state that was observed at each applied index.
     pub samples: BTreeMap<u64, StateSample>,
     /// The term of each index that any replica knew to be committed.
     pub committed_terms: BTreeMap<u64, u64>,
@@ -66,7 +66,7 @@ impl Observer {
         self.trackers[replica] = ReplicaTracker::default();
     }
 
-    /// A replica's log has been damaged, so its next start may find less than was durable.
+    /// Records that a fault damaged the replica's log, so durable entries may be missing at its next start.
     pub fn record_damage(&mut self, replica: usize) {
         self.trackers[replica].is_damaged = true;
     }
@@ -304,7 +304,6 @@ fn known_committed(inspection: &Inspection, applied: u64, last: u64) -> u64 {
     if inspection.ended { committed.min(last.max(applied)) } else { committed }
 }
 
-/// Formats a change for the trace.
 fn describe(change: &LogChange) -> String {
     match change {
         LogChange::Found { purged, entries } => {
@@ -356,7 +355,9 @@ mod tests {
         assert_eq!(known_committed(&inspection, 119, 170), 156);
     }
 
-    /// Five entries of term 1, two of them committed; then a leader's checkpoint of term 2 replaces the rest.
+    /// The log has five entries of term 1, and two are committed. A leader's checkpoint then replaces the log up to
+    /// entry 4. If the checkpoint has term 2, entries 3 and 4 conflicted with it, and the tracker must report their
+    /// truncation.
     #[test]
     fn a_truncation_hidden_by_a_checkpoint_is_detected() {
         for (term, has_conflict) in [(2, true), (1, false)] {

@@ -1,6 +1,7 @@
-//! Calls the maintenance and cluster APIs of single replicas, as `etcdctl` does with one endpoint: snapshots, hashes,
-//! range streams, leadership transfers, alarms, and a learner that never starts. The responses are recorded for
-//! [`crate::checkers::operators`].
+//! Simulates an administrator who calls the maintenance and cluster APIs of single replicas at random, as `etcdctl`
+//! does. The operator takes snapshots, reads hashes, streams ranges, transfers the leadership, raises alarms, and adds
+//! and removes a learner that never starts. It records the responses, and [`crate::checkers::operators`] checks them
+//! after the run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,11 +20,9 @@ use super::load::CALL_TIMEOUT;
 use crate::history::{Clock, Input, MemberResponse, OperatorResponse, Outcome, Recorder, Reply, Timestamp};
 use crate::workload::Client;
 
-/// Mean pause between two calls.
 const MEAN_PAUSE: Duration = Duration::from_millis(250);
 /// Snapshots that are taken in a row. A single one rarely overlaps a write, which is the case worth checking.
 const SNAPSHOTS_IN_A_ROW: usize = 6;
-/// The longest time that an alarm stays raised.
 const MAX_ALARM_DURATION: Duration = Duration::from_millis(400);
 /// Alarms are raised for this nonexistent member, to distinguish them from a replica's own.
 const FAKE_MEMBER_ID: u64 = 4711;
@@ -38,7 +37,7 @@ pub struct Operator {
     pub replicas: Vec<(String, Channel)>,
     pub recorder: Recorder,
     pub clock: Clock,
-    /// The learner that it added, or may have added.
+    /// The learner that the operator has added, until its removal is confirmed.
     pub learner: Option<Learner>,
 }
 
@@ -97,7 +96,6 @@ impl Operator {
         Ok(())
     }
 
-    /// Downloads a whole snapshot from one replica.
     async fn download_snapshot(&mut self) -> CallResult {
         let ((replica, channel), invoked_at) = (self.pick_replica(), self.clock.invocation_time());
         let work = async {
@@ -277,7 +275,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Lists the members on all replicas at once, because only one that lags can return a stale list.
+    /// Records whether each replica lists `member`. Asks all replicas at once, to catch a lagging replica's stale list.
     async fn check_listed(&mut self, member: u64, expected: bool) -> CallResult {
         let this = &*self;
         let checks = this.replicas.iter().map(|(replica, channel)| async move {

@@ -17,7 +17,6 @@ pub struct Setting {
     pub names: Vec<String>,
     /// Whether a minority is absent at the first start.
     pub late_founders: bool,
-    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// Shortest and longest election timeout.
     pub election: (Duration, Duration),
@@ -27,7 +26,7 @@ pub struct Setting {
     pub disk: (Duration, Duration),
     /// Bytes of log that trigger a checkpoint.
     pub checkpoint_bytes: u64,
-    /// For how many starts each replica writes full checkpoints, as before an upgrade.
+    /// For this many starts, a replica writes full checkpoints. Then it writes incremental ones, as after an upgrade.
     pub boots_with_full_checkpoints: u64,
     pub segment_bytes: u64,
     /// The virtual time of one step.
@@ -43,7 +42,6 @@ pub struct PlannedFault {
     pub duration: Duration,
     /// Its category in the report.
     pub kind: Kind,
-    /// Its target and parameters.
     pub fault: Fault,
 }
 
@@ -61,7 +59,7 @@ pub struct Plan {
     pub liveness: Option<Liveness>,
 }
 
-/// Heartbeat interval and election timeout range, in milliseconds. The default is listed three times to weight it.
+/// `(heartbeat, election_min, election_max)` in milliseconds. The default is listed three times to weight it.
 const TIMINGS: [(u64, u64, u64); 5] =
     [(100, 500, 800), (100, 500, 800), (100, 500, 800), (30, 150, 300), (150, 800, 1500)];
 
@@ -97,14 +95,14 @@ impl Plan {
         faults.extend(slow_transfer(&rng.fork("slow transfer"), replicas, fault_window));
         faults.extend(member_change(&rng.fork("replacement"), Kind::Replace, replicas, fault_window));
         faults.extend(member_change(&rng.fork("relocation"), Kind::Relocate, replicas, fault_window));
-        // A replica that writes full checkpoints and never restarts would have no table to damage.
+        // Only incremental checkpoints have table files, so `DamagedTable` needs them from the first start.
         if faults.iter().any(|planned| planned.kind == Kind::DamagedTable) {
             setting.boots_with_full_checkpoints = 0;
         }
         Self { setting, faults, with_jobs: rng.one_in(2), fault_window, liveness: None }
     }
 
-    /// The availability guarantee assumes the default timings.
+    /// Draws a plan with a liveness phase. It uses the default Raft timings, which the availability guarantee assumes.
     fn draw_liveness(setting: Setting, rng: &SimRng) -> Self {
         let Timing { heartbeat, election_min, election_max, .. } = Timing::default();
         // Slow disks need more virtual time. With the smallest checkpoints, a follower would fetch one after another.
@@ -158,7 +156,7 @@ fn draw_faults(
     faults
 }
 
-/// Plans a late response in half of the seeds. It is tried once, and counted only if it was delivered.
+/// Plans a `LateResponse` fault in half of the seeds. It is tried once, and counts only if the response is delivered.
 fn late_response(rng: &SimRng, damage_target: usize, fault_window: Duration) -> Option<PlannedFault> {
     let kind = Kind::LateResponse;
     let at = rng.millis(500, fault_window.as_millis() as u64 / 2);

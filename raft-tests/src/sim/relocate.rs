@@ -9,7 +9,6 @@ use super::world::World;
 /// Interval between requests to the leader, until its state shows the update.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A move in progress.
 #[derive(Debug, Clone)]
 pub struct Relocation {
     pub(super) replica: usize,

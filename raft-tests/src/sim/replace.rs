@@ -32,7 +32,7 @@ enum Step {
 }
 
 impl World {
-    /// Starts to replace a replica, or the next one if it is the leader. Returns false if that is not possible now.
+    /// Starts to replace `replica`, or the next replica if `replica` leads. Returns false if that is not possible now.
     pub(super) fn replace(&mut self, replica: usize) -> bool {
         let Some(leader) = self.leader().filter(|_| self.replacement.is_none()) else { return false };
         let replica = if replica == leader { (replica + 1) % self.nodes.len() } else { replica };

@@ -41,13 +41,13 @@ pub struct Report {
     pub virtual_ms: u64,
     /// Faults that took effect, by kind.
     pub faults: BTreeMap<String, u64>,
-    /// Checked responses to the operator, by kind.
+    /// Responses to administrative calls (snapshots, alarms and so on) that were checked, by kind.
     pub operator_responses: BTreeMap<String, u64>,
     /// How often the code of the enabled injected bug was reached.
     pub injected_bug_hits: u64,
     /// The violations, each as `NAME at TIME: TEXT`.
     pub violations: Vec<String>,
-    /// The trace's hash: equal for equal runs.
+    /// A hash of all events. Two runs of the same seed must produce the same hash.
     pub trace_hash: u64,
 }
 

@@ -16,7 +16,6 @@ pub(super) const FNV_PRIME: u64 = 0x100_0000_01b3;
 pub struct SimRng(Arc<Mutex<u64>>);
 
 impl SimRng {
-    /// Creates the root generator of a run.
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(seed)))
     }
@@ -30,12 +29,12 @@ impl SimRng {
         Self::new(mix(hash))
     }
 
-    /// A number below `n`, which is above 0.
+    /// Draws a number in `0..n`. Panics if `n` is 0.
     pub fn below(&self, n: u64) -> u64 {
         self.next_u64() % n
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Draws a number in `low..=high`.
     pub fn within(&self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shuffle_keeps_everything() {
+    fn a_shuffle_reorders_the_items_and_loses_none() {
         let mut items: Vec<u32> = (0..100).collect();
         SimRng::new(3).shuffle(&mut items);
         assert_ne!(items, (0..100).collect::<Vec<_>>());

@@ -1,11 +1,11 @@
-//! Runs one seed through all of its phases.
+//! Simulates one seed: runs a cluster and its clients through these phases, and reports every violation.
 //!
 //! ```text
-//!  settle   all replicas start, form a cluster, elect
-//!  safety   faults come and go while clients work; every step is checked
+//!  settle   all replicas start, form a cluster, and elect a leader
+//!  safety   faults are injected and healed while clients work; the invariants are checked after every step
 //!  liveness in some seeds: the faults stay, and a slow majority must serve
-//!  heal     faults end: the cluster must converge, serve, and converge again, in bounded time
-//!  verdict  the histories are checked, the log is replayed, every acknowledged write must be in it
+//!  heal     faults end: in bounded time the cluster must serve, finish its jobs, and converge to one state
+//!  verdict  the clients' history is checked against the committed log, which must have every acknowledged write
 //! ```
 
 use std::path::PathBuf;
@@ -24,9 +24,8 @@ use super::world::World;
 use crate::controls;
 use crate::workload::Stage;
 
-/// How long a healthy cluster may take to form.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);
-/// Extra time for the faults whose precondition has not held yet.
+/// Extra time for planned faults that could not be injected yet, such as a leader crash while there is no leader.
 const INJECTION_GRACE: Duration = Duration::from_secs(15);
 /// How long a cluster may take to converge after the faults. Broken connections must time out, and a replica may need a
 /// checkpoint.
@@ -35,7 +34,6 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(40);
 const SERVE_FOR: Duration = Duration::from_secs(3);
 /// How long runs, jobs and packages may take to settle. The leases of killed processes must expire first.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long clients may take to exit.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The options of a run, other than its seed.
@@ -49,7 +47,7 @@ pub struct Options {
     pub control: Option<Control>,
 }
 
-/// Runs a seed.
+/// Derives a plan from the seed, and simulates it.
 pub fn run(seed: u64, options: &Options) -> Report {
     let plan = Plan::draw(&SimRng::new(seed).fork("plan"));
     run_plan(seed, &plan, options)
@@ -171,7 +169,7 @@ mod tests {
         plan.faults = faults;
         plan.with_jobs = false;
         plan.liveness = None;
-        // No log grows so large that it is checkpointed.
+        // No log reaches this size, so no replica has a checkpoint that a fault could damage.
         plan.setting.checkpoint_bytes = 1 << 30;
         run_plan(1, &plan, &Options { log: None, set_system_time: |_| (), control: None })
     }
@@ -185,8 +183,9 @@ mod tests {
         assert!(report.faults.is_empty(), "{:?}", report.faults);
     }
 
+    /// Delays a follower's acknowledgement until it has lost its log. The leader must not count it towards a quorum.
     fn check_late_response(to_probe: bool) {
-        // One of the three replicas may be the leader.
+        // The fault needs a follower, and any replica may be the leader, so try it on three replicas.
         let faults = (0..3).map(|replica| PlannedFault {
             at: Duration::from_secs(2 + 3 * replica as u64),
             duration: Duration::ZERO,
@@ -199,17 +198,17 @@ mod tests {
     }
 
     #[test]
-    fn a_late_response_to_an_append_is_not_counted() {
+    fn the_leader_ignores_a_late_response_to_an_append() {
         check_late_response(false);
     }
 
     #[test]
-    fn a_late_response_to_a_probe_is_not_counted() {
+    fn the_leader_ignores_a_late_response_to_a_probe() {
         check_late_response(true);
     }
 
     #[test]
-    fn an_injected_fault_is_counted() {
+    fn the_report_counts_an_injected_fault() {
         let report = report_of(Fault::Crash { replica: Some(0), power_cut: true }, Kind::PowerCutShort);
         assert_eq!(report.violations, Vec::<String>::new());
         assert_eq!(report.faults.get("PowerCutShort"), Some(&1));

@@ -18,7 +18,6 @@ impl Trace {
         Self { hash: FNV_OFFSET_BASIS, file: file.map(BufWriter::new) }
     }
 
-    /// Records and hashes an event at a virtual time.
     pub fn record(&mut self, at: Duration, event: impl fmt::Display) {
         let line = format!("{:>10.4} {event}\n", at.as_secs_f64());
         for byte in line.bytes() {

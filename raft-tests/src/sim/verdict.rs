@@ -55,7 +55,6 @@ pub fn check(world: &mut World, history: &History, report: &mut Report) {
     }
 }
 
-/// Writes what was committed into the event log.
 pub fn log_committed_entries(world: &mut World) {
     let log = committed_log(world).unwrap_or_default();
     for entry in &log {
@@ -66,7 +65,7 @@ pub fn log_committed_entries(world: &mut World) {
     }
 }
 
-/// While a leader's clock or disk is slow, leases last longer.
+/// Extends the lease checker's tolerance, because leases last longer while a leader's clock or disk is slow.
 fn lease_rules(world: &World) -> LeaseRules {
     let slack = LeaseRules::default().slack + world.lease_slack;
     LeaseRules { slack, end: Some(world.now()) }
@@ -118,7 +117,7 @@ fn check_state_samples(world: &mut World, replay: &Replay) {
     mismatches.into_iter().take(MAX_REPORTED).for_each(|text| world.violation("seen-state", text));
 }
 
-/// Checks the record invariants and the transition rules at every revision that changed a record.
+/// Checks the scheduler's records (runs, jobs and packages) and their transitions, at every revision that changed one.
 fn record_violations(replay: &Replay) -> Vec<String> {
     let ranges = Scope::everything().and_indexes().ranges().to_vec();
     let mut before = Snapshot::new(1, ranges, []);

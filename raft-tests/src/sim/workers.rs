@@ -35,7 +35,6 @@ impl DiskLatency {
 #[derive(Debug, Clone)]
 pub struct SimWorkers {
     pub disk_latency: DiskLatency,
-    /// Draws each operation's latency.
     pub rng: SimRng,
 }
 

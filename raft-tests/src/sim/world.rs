@@ -1,4 +1,5 @@
-//! Advances the simulated cluster one tick at a time, and checks the invariants after each tick.
+//! Holds the simulated cluster (the `World`), whose hosts and network run in the `turmoil` simulator. Each step
+//! advances virtual time by one tick, and then checks the invariants.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -27,9 +28,8 @@ pub struct World {
     pub(super) trace: Trace,
     /// When each crashed replica restarts.
     pub(super) restart_at: BTreeMap<usize, Duration>,
-    /// A replica that is being replaced.
     pub(super) replacement: Option<Replacement>,
-    /// A replica that is being moved.
+    /// The move of a replica to another peer address, while it is in progress.
     pub(super) relocation: Option<Relocation>,
     /// The total time by which slow clocks and disks may have extended a lease.
     pub(super) lease_slack: Duration,
@@ -40,9 +40,8 @@ pub struct World {
     pub violations: Vec<Violation>,
     /// The virtual time of one step.
     pub(super) tick: Duration,
-    /// Steps so far.
     pub steps: u64,
-    /// Called with the virtual time after each step.
+    /// Sets the process's simulated system clock to the virtual time, after each step.
     set_system_time: fn(Duration),
 }
 
@@ -115,7 +114,6 @@ impl World {
         });
     }
 
-    /// Virtual time.
     pub fn now(&self) -> Duration {
         self.sim.elapsed()
     }
@@ -162,7 +160,6 @@ impl World {
         self.restart_at.insert(replica, self.now() + downtime);
     }
 
-    /// Starts a replica's process again.
     pub(super) fn restart(&mut self, replica: usize) {
         self.restart_at.remove(&replica);
         let node = self.nodes[replica].clone();
@@ -170,7 +167,6 @@ impl World {
         self.sim.bounce(node.name.as_str());
     }
 
-    /// Records a violation at the current time.
     pub fn violation(&mut self, name: &'static str, text: String) {
         let at = self.now();
         self.violations.push(Violation { name, at, text });
@@ -197,7 +193,7 @@ impl World {
         true
     }
 
-    /// True if every replica runs, knows the same leader and has applied all that is in the leader's log.
+    /// True if every replica serves, follows the same leader, has applied the leader's log, and has the same state.
     pub fn converged(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(leader_handle) = self.nodes[leader].handle() else { return false };

@@ -1,5 +1,6 @@
-//! Tests that the checkers report no false positives. The workload runs on a correct store whose reads and writes fail at
-//! random. Commit times are exact there, so leases are checked without slack.
+//! Tests that the history checkers report no false positives. The simulator's random clients run against `OneCore`, a
+//! correct store without Raft whose reads and writes fail at random. `OneCore` knows the exact time of each commit, so
+//! the lease checker runs with no tolerance (`slack`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +39,7 @@ async fn check_seed(seed: u64) -> [u64; 7] {
     assert_eq!(truth.findings(), Vec::<String>::new(), "seed {seed}");
 
     let log = store.log();
-    // With `final_states`, the watches would have to be complete, but they were stopped mid-stream.
+    // `final_states` stays empty, or the checkers would expect every event on watches that were stopped mid-stream.
     let (stats, violations) = check_all(&Evidence {
         log: &log,
         history: &recorder.history(),
@@ -65,7 +66,7 @@ async fn check_seed(seed: u64) -> [u64; 7] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn campaign_a_correct_store_has_no_findings() {
+async fn campaign_the_checkers_report_no_violation_on_a_correct_store() {
     let mut counts = [0; 7];
     for seed in 1..=testkit::campaign_size(2, 8) {
         let seed_counts = check_seed(seed).await;

@@ -1,11 +1,11 @@
-//! Runs the workload on a single state machine, without Raft. The checkers must accept its histories, a seed must be
-//! deterministic, and every kind of operation must occur.
+//! Tests the simulator's workload (its random clients) against a single state machine, without Raft. The checkers must
+//! accept the clients' histories, a seed must be deterministic, and every kind of operation must occur.
 
 use std::collections::BTreeMap;
 
 use raft_tests::workload::testing::{SeedResult, check, run};
 
-/// The coverage counters that at least one seed must increment.
+/// The workload counts its events under these names (search `src/workload` for one). Each must occur in some seed.
 const EXPECTED_COUNTERS: &[&str] = &[
     "put",
     "delete",
@@ -100,7 +100,7 @@ const FAULT_SECONDS: u64 = 15;
 /// This many seeds are checked even if fewer already cover everything.
 const MIN_SEEDS: u64 = 6;
 
-/// Coverage must be complete after this many seeds. Some operations are too rare to occur in every six.
+/// Coverage must be complete after this many seeds. Some operations are too rare to occur within `MIN_SEEDS`.
 const MAX_SEEDS: u64 = 20;
 
 fn assert_no_violations(seed: u64, recorded: &SeedResult) {
@@ -134,7 +134,8 @@ fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
 
 #[test]
 fn the_same_seed_gives_the_same_history() {
-    let (first, second) = (run(7, 8), run(7, 8));
+    let (seed, fault_seconds) = (7, 8);
+    let (first, second) = (run(seed, fault_seconds), run(seed, fault_seconds));
     for (i, (left, right)) in first.history.operations.iter().zip(&second.history.operations).enumerate() {
         assert_eq!(left, right, "call {i}");
     }
@@ -146,6 +147,6 @@ fn the_same_seed_gives_the_same_history() {
     }
     assert_eq!(first.history.watches.len(), second.history.watches.len());
     assert_eq!(first.counts, second.counts);
-    let other = run(8, 8);
+    let other = run(seed + 1, fault_seconds);
     assert!(first.history.operations != other.history.operations, "two seeds gave the same history");
 }

@@ -1,9 +1,11 @@
-//! Scenarios that violate the invariants of elections and logs.
+//! Tests the invariants of elections and logs: each test scripts a scenario, and asserts which invariants report it.
+//! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
+//! such as `append` take a replica id first. `entry` takes an index and a term.
 
 use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
 #[test]
-fn two_leaders_in_one_term() {
+fn two_leaders_in_one_term_are_reported() {
     let mut rig = Rig::with_entries(1);
     rig.replica(3).term = 1;
     rig.replica(3).is_leader = true;
@@ -11,14 +13,14 @@ fn two_leaders_in_one_term() {
 }
 
 #[test]
-fn two_votes_in_one_term() {
+fn two_votes_in_one_term_are_reported() {
     let mut rig = Rig::with_entries(1);
     rig.replica(2).vote = Some(3);
     rig.assert_violates(&["election-safety"]);
 }
 
 #[test]
-fn a_vote_forgotten_at_a_restart() {
+fn a_vote_forgotten_at_a_restart_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.stop(2).start(2, 0, vec![entry(1, 1)]);
     rig.replica(2).vote = None;
@@ -26,7 +28,7 @@ fn a_vote_forgotten_at_a_restart() {
 }
 
 #[test]
-fn a_leader_whose_vote_is_not_durable() {
+fn a_leader_whose_vote_is_not_durable_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.elect(2, 2, &[2, 3]);
     rig.replica(2).durable_term = 1;
@@ -34,7 +36,7 @@ fn a_leader_whose_vote_is_not_durable() {
 }
 
 #[test]
-fn two_entries_of_one_index_and_term() {
+fn different_payloads_at_the_same_index_and_term_are_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).step();
     let mut other = entry(2, 1);
@@ -44,7 +46,7 @@ fn two_entries_of_one_index_and_term() {
 }
 
 #[test]
-fn equal_entries_with_different_predecessors() {
+fn equal_entries_with_different_predecessors_are_reported() {
     let mut rig = Rig::with_entries(1);
     rig.elect(2, 2, &[2, 3]).append(2, entry(2, 2)).append(2, entry(3, 2));
     assert_eq!(rig.step(), []);
@@ -53,7 +55,7 @@ fn equal_entries_with_different_predecessors() {
 }
 
 #[test]
-fn a_leader_that_drops_its_own_entries() {
+fn a_leader_that_truncates_its_own_log_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1));
     assert_eq!(rig.step(), []);
@@ -62,7 +64,7 @@ fn a_leader_that_drops_its_own_entries() {
 }
 
 #[test]
-fn a_leader_without_a_committed_entry() {
+fn a_leader_that_lacks_a_committed_entry_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2).apply(1, 2);
     assert_eq!(rig.step(), []);
@@ -71,21 +73,21 @@ fn a_leader_without_a_committed_entry() {
 }
 
 #[test]
-fn committed_on_a_minority() {
+fn a_commit_on_a_minority_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).durable(1, 2).commit(1, 2);
     rig.assert_violates(&["committed-quorum"]);
 }
 
 #[test]
-fn committed_before_a_majority_synced() {
+fn a_commit_before_a_majority_has_synced_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).commit(1, 2);
     rig.assert_violates(&["committed-quorum"]);
 }
 
 #[test]
-fn the_durable_log_of_a_replica_that_is_down_counts() {
+fn synced_entries_of_a_stopped_replica_count_towards_the_quorum() {
     let mut rig = Rig::with_entries(1);
     rig.append(2, entry(2, 1)).durable(2, 2).stop(2);
     rig.append(1, entry(2, 1)).durable(1, 2).commit(1, 2);
@@ -108,9 +110,8 @@ fn joint_consensus_needs_both_majorities() {
     rig.assert_violates(&["committed-quorum"]);
 }
 
-/// The leader commits under a new configuration, while a follower still has the old one.
 #[test]
-fn a_commit_under_a_configuration_that_only_the_leader_has() {
+fn a_commit_under_a_configuration_that_only_the_leader_has_is_legal() {
     let mut rig = Rig::with_entries(1);
     for id in 1..=3 {
         rig.replica(id).voters = vec![[1, 3].into()];
@@ -122,7 +123,7 @@ fn a_commit_under_a_configuration_that_only_the_leader_has() {
 }
 
 #[test]
-fn a_majority_that_lost_a_committed_entry() {
+fn a_majority_that_lost_a_committed_entry_is_reported() {
     let mut rig = Rig::with_entries(2);
     rig.stop(2).stop(3);
     rig.start(2, 0, vec![entry(1, 1)]).start(3, 0, vec![entry(1, 1)]);
@@ -130,7 +131,7 @@ fn a_majority_that_lost_a_committed_entry() {
 }
 
 #[test]
-fn another_entry_committed_at_an_index() {
+fn two_different_commits_at_one_index_are_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2).apply(1, 2);
     assert_eq!(rig.step(), []);
@@ -139,7 +140,7 @@ fn another_entry_committed_at_an_index() {
 }
 
 #[test]
-fn a_committed_entry_truncated() {
+fn truncating_a_committed_entry_is_reported() {
     let mut rig = Rig::with_entries(2);
     rig.truncate(3, 2).commit(3, 1);
     let replica = rig.replica(3);
@@ -148,7 +149,7 @@ fn a_committed_entry_truncated() {
 }
 
 #[test]
-fn a_restart_without_a_durable_entry() {
+fn a_restart_that_loses_a_durable_entry_is_reported() {
     let mut rig = Rig::with_entries(2);
     rig.stop(3).start(3, 0, vec![entry(1, 1)]);
     rig.assert_violates(&["durable-log"]);
@@ -162,14 +163,14 @@ fn a_restart_may_drop_what_was_not_synced() {
 }
 
 #[test]
-fn a_hole_in_a_log() {
+fn a_gap_in_a_log_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(2, entry(3, 1));
     rig.assert_violates(&["durable-log"]);
 }
 
 #[test]
-fn a_last_index_beyond_the_log() {
+fn a_last_index_beyond_the_end_of_the_log_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.replica(2).last_log = 2;
     rig.assert_violates(&["durable-log"]);

@@ -1,4 +1,6 @@
-//! Scenarios that violate the invariants of indexes, state, revisions, leases and records.
+//! Tests the invariants of indexes, state, revisions, leases and records: each test scripts a violation.
+//! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
+//! such as `append` take a replica id first. `entry` takes an index and a term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use super::super::{LeaseMark, StateMark};
 use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
 #[test]
-fn purged_beyond_the_checkpoint() {
+fn a_purge_beyond_the_checkpoint_is_reported() {
     let mut rig = Rig::with_entries(3);
     rig.replica(1).checkpoint = 1;
     rig.purge(1, 2, 1);
@@ -19,21 +21,21 @@ fn purged_beyond_the_checkpoint() {
 }
 
 #[test]
-fn a_checkpoint_of_what_is_not_applied() {
+fn a_checkpoint_beyond_the_applied_index_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.replica(1).checkpoint = 2;
     rig.assert_violates(&["log-order"]);
 }
 
 #[test]
-fn applied_before_it_is_committed() {
+fn applying_an_uncommitted_entry_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).apply(1, 2);
     rig.assert_violates(&["log-order", "committed-quorum"]);
 }
 
 #[test]
-fn committed_beyond_the_log() {
+fn a_commit_index_beyond_the_log_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2);
     rig.commit(3, 2);
@@ -41,7 +43,7 @@ fn committed_beyond_the_log() {
 }
 
 #[test]
-fn another_entry_applied_at_an_index() {
+fn different_entries_applied_at_one_index_are_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(3, entry(2, 9)).commit(3, 2).apply(3, 2);
     rig.step();
@@ -50,7 +52,7 @@ fn another_entry_applied_at_an_index() {
 }
 
 #[test]
-fn an_applied_entry_missing_from_the_log() {
+fn an_applied_entry_missing_from_the_log_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2);
     rig.commit(3, 2).apply(3, 2);
@@ -58,7 +60,7 @@ fn an_applied_entry_missing_from_the_log() {
 }
 
 #[test]
-fn monotonic_values_that_decrease() {
+fn a_decreasing_term_lease_time_applied_index_or_checkpoint_is_reported() {
     let mut rig = Rig::with_entries(2);
     rig.replica(2).term = 0;
     rig.assert_violates(&["monotonic"]);
@@ -82,7 +84,7 @@ fn monotonic_values_that_decrease() {
 }
 
 #[test]
-fn a_term_that_goes_back_at_a_restart() {
+fn a_term_that_decreases_at_a_restart_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.stop(2).start(2, 0, vec![entry(1, 1)]);
     rig.replica(2).term = 0;
@@ -90,7 +92,7 @@ fn a_term_that_goes_back_at_a_restart() {
 }
 
 #[test]
-fn another_state_after_the_same_entries() {
+fn different_states_after_the_same_entries_are_reported() {
     let mut rig = Rig::with_entries(2);
     rig.replica(2).state_hash += 1;
     rig.assert_violates(&["equal-state"]);
@@ -100,7 +102,7 @@ fn another_state_after_the_same_entries() {
 }
 
 #[test]
-fn a_different_intermediate_state() {
+fn states_that_differ_only_in_the_middle_of_a_step_are_reported() {
     let mut rig = Rig::with_entries(2);
     for id in 1..=3 {
         rig.append(id, entry(3, 1)).append(id, entry(4, 1)).durable(id, 4).commit(id, 4);
@@ -112,7 +114,7 @@ fn a_different_intermediate_state() {
 }
 
 #[test]
-fn a_revision_left_out() {
+fn a_skipped_revision_is_reported() {
     let mut rig = Rig::with_entries(1);
     for id in 1..=3 {
         rig.append(id, entry(2, 1)).durable(id, 2).commit(id, 2);
@@ -125,14 +127,14 @@ fn a_revision_left_out() {
 }
 
 #[test]
-fn a_store_that_does_not_start_at_one() {
+fn a_store_that_starts_below_revision_one_is_reported() {
     let mut rig = Rig::new();
     rig.replica(1).revision = 0;
     rig.assert_violates(&["revisions"]);
 }
 
 #[test]
-fn lease_time_faster_than_time() {
+fn a_lease_clock_that_runs_faster_than_real_time_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.view.at += Duration::from_secs(1);
     rig.replica(1).lease_time_ms = 1000;
@@ -142,7 +144,7 @@ fn lease_time_faster_than_time() {
 }
 
 #[test]
-fn a_lease_outside_its_ttl_bounds() {
+fn a_lease_that_exceeds_its_ttl_or_has_too_short_a_ttl_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.replica(1).leases.push(LeaseMark { id: 7, ttl_ms: 2000, remaining_ms: 2000 });
     assert_eq!(rig.step(), []);
@@ -158,11 +160,10 @@ fn records(revision: i64, kvs: Vec<KeyValue>) -> View {
 }
 
 #[test]
-fn inconsistent_records() {
+fn a_package_pinned_by_a_missing_job_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.view.records.push(records(2, Vec::new()));
     assert_eq!(rig.step(), []);
-    // A job that does not exist pins a package.
     let key = format!("/icp/pin/lib/1.0/{}", "0".repeat(32));
     let pin = KeyValue { key: key.into(), value: r#"{"v":1,"op":"o"}"#.into(), ..KeyValue::default() };
     rig.view.records.push(records(3, vec![pin]));
@@ -170,7 +171,7 @@ fn inconsistent_records() {
 }
 
 #[test]
-fn a_trusted_index_with_an_entry_of_no_job() {
+fn an_index_entry_of_a_missing_job_is_reported_once_the_index_is_marked_verified() {
     let pair = |key: &str, value: &'static str| KeyValue {
         key: key.to_owned().into(),
         value: value.into(),

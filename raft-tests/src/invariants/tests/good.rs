@@ -1,4 +1,6 @@
-//! Legal scenarios: lost elections, conflicting suffixes, a crash, a purge, and a checkpoint from a peer.
+//! Tests that the invariants accept legal scenarios: lost elections, conflicts, crashes, purges and checkpoints.
+//! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
+//! such as `append` take a replica id first. `entry` takes an index and a term.
 
 use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
@@ -10,20 +12,20 @@ fn a_legal_scenario_has_no_violations() {
     rig.append(1, entry(4, 1)).append(1, entry(5, 1)).durable(1, 4);
     assert_eq!(rig.step(), []);
 
-    // The others elect 2, which commits an entry of its own there; 1 still believes it leads.
+    // The others elect replica 2, which commits its own entry at index 4. Replica 1 still believes that it leads.
     rig.elect(2, 2, &[2, 3]);
     rig.append(2, entry(4, 2)).append(3, entry(4, 2)).durable(2, 4).durable(3, 4);
     assert_eq!(rig.step(), []);
     rig.commit(2, 4).apply(2, 4);
     assert_eq!(rig.step(), []);
 
-    // 1 loses power: entry 5 was not synced. 3 has not heard that 4 is committed.
+    // Replica 1 loses power, and with it the unsynced entry 5. Replica 3 has not heard that entry 4 is committed.
     rig.stop(1);
     assert_eq!(rig.step(), []);
     rig.start(1, 0, vec![entry(1, 1), entry(2, 1), entry(3, 1), entry(4, 1)]);
     assert_eq!(rig.step(), []);
 
-    // It follows 2: its tail is replaced, and it applies everything once more.
+    // Replica 1 follows replica 2, replaces its conflicting entry 4, and applies all entries again.
     rig.elect(2, 2, &[1, 2]);
     rig.truncate(1, 4).append(1, entry(4, 2)).durable(1, 4).commit(1, 4);
     for index in 1..=4 {
@@ -38,7 +40,7 @@ fn a_legal_scenario_has_no_violations() {
     rig.elect(2, 4, &[1, 2, 3]);
     assert_eq!(rig.step(), []);
 
-    // 2 checkpoints and purges; 1 is down meanwhile and gets the checkpoint instead of the log.
+    // Replica 2 writes a checkpoint and purges its log while replica 1 is down. Replica 1 then installs the checkpoint.
     rig.stop(1);
     for index in 5..=6 {
         for id in 2..=3 {
@@ -57,7 +59,7 @@ fn a_legal_scenario_has_no_violations() {
     (replica.applied, replica.revision, replica.state_hash) = (6, 7, 6 * HASH_PER_ENTRY);
     assert_eq!(rig.step(), []);
 
-    // A restart may show an older state, and a checkpoint that was damaged falls back.
+    // Replica 3 restarts from a checkpoint at index 3, so its applied index legally decreases.
     let terms = [1, 1, 1, 2, 4, 4];
     rig.stop(3).start(3, 3, (1..=6).map(|index| entry(index, terms[index as usize - 1])).collect());
     assert_eq!(rig.step(), []);

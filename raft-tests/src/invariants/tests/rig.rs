@@ -1,4 +1,5 @@
-//! Builds cluster views from a scripted scenario, without running Raft.
+//! Drives the invariants' tests without running Raft. A test edits the state of three fake replicas through a `Rig`,
+//! and then calls `step` or `assert_violates` to run all invariants on that state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::super::{
 /// The fake state hash is this multiple of the applied index.
 pub const HASH_PER_ENTRY: u64 = 7;
 
-/// Three replicas, 1 to 3, and the invariants that watch them.
+/// Three fake replicas with the ids 1 to 3, and the invariants that check them.
 pub struct Rig {
     pub view: ClusterView,
     pub invariants: Invariants,
@@ -36,7 +37,7 @@ impl Rig {
         Self { view, invariants: Invariants::new() }
     }
 
-    /// A cluster whose leader 1 of term 1 has committed and applied the entries up to `index` everywhere.
+    /// Creates a cluster in which replica 1 leads term 1, and all replicas have applied the entries up to `index`.
     pub fn with_entries(index: u64) -> Self {
         let mut rig = Self::new();
         rig.elect(1, 1, &[1, 2]);
@@ -139,7 +140,7 @@ impl Rig {
         found
     }
 
-    /// Ends the step and expects that exactly these invariants are broken by it.
+    /// Ends the step, and asserts that it violates exactly the named invariants.
     #[track_caller]
     pub fn assert_violates(&mut self, names: &[&str]) {
         let found = self.step();
