@@ -65,7 +65,7 @@ pub struct ReplicaView {
     pub state_hash: u64,
     /// The replicated clock that expires leases.
     pub lease_time_ms: u64,
-    /// Leases that were granted or renewed since the last step; may be left empty.
+    /// Its leases. May be empty if it has applied no entry since the last step.
     pub leases: Vec<LeaseMark>,
     /// What happened to its log since the last step, in order.
     pub log_changes: Vec<LogChange>,

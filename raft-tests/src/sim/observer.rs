@@ -13,7 +13,7 @@ use meta_store::{Position, Wal};
 
 use super::node::Node;
 use super::trace::Trace;
-use crate::invariants::{ClusterView, EntryMark, LogChange, ReplicaView};
+use crate::invariants::{ClusterView, EntryMark, LeaseMark, LogChange, ReplicaView};
 
 /// Entry payloads, by index and term.
 type Payloads = BTreeMap<(u64, u64), Bytes>;
@@ -273,6 +273,13 @@ impl ReplicaTracker {
         let core = handle.core();
         let core = core.read();
         let applied = one_based(core.applied().map(|position| position.index));
+        // Leases change only when an entry is applied.
+        let lease_ids = if applied == self.last_view.applied { Vec::new() } else { core.leases() };
+        let leases = lease_ids.into_iter().filter_map(|id| core.lease(id)).map(|lease| LeaseMark {
+            id: lease.id,
+            ttl_ms: lease.ttl_s as u64 * 1000,
+            remaining_ms: lease.remaining_ms,
+        });
         ReplicaView {
             id: inspection.member_id,
             alive: true,
@@ -292,6 +299,7 @@ impl ReplicaTracker {
             revision: core.revision(),
             state_hash: core.state_hash(),
             lease_time_ms: core.lease_time_ms(),
+            leases: leases.collect(),
             ..ReplicaView::default()
         }
     }
