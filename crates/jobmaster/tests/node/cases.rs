@@ -151,7 +151,7 @@ async fn others_run_while_every_copy_of_one_package_is_lost() {
 /// A class that cannot be loaded fails the job with the JVM's message, and the node keeps its registration. Once a
 /// verification finds a damaged copy, no job starts on it, and a verified copy from another node replaces it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn d5_a_corrupt_jar_fails_the_job_and_the_node_lives() {
+async fn a_corrupt_jar_fails_the_job_and_the_node_lives() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let program = deploy(&cluster, &a, "app", "").await;

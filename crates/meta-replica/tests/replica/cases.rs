@@ -19,7 +19,7 @@ fn operation(request: pb::request_op::Request) -> pb::RequestOp {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a6_a_transaction_that_reads_what_is_compacted_writes_nowhere() {
+async fn a_transaction_that_reads_what_is_compacted_writes_nowhere() {
     use pb::request_op::Request::{RequestPut, RequestRange};
     let mut three = Three::start().await;
     let mut kv = three.kv(0).await;
@@ -50,7 +50,7 @@ async fn a6_a_transaction_that_reads_what_is_compacted_writes_nowhere() {
 
 /// What is on its disk may lack what it acknowledged last, until it is led again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn b2_a_replica_that_is_back_shows_what_it_acknowledged_or_nothing() {
+async fn a_replica_that_is_back_shows_what_it_acknowledged_or_nothing() {
     let dir = TempDir::new().unwrap();
     let mut alone = options(&dir);
     alone.listen_client = testkit::closed_port();
@@ -88,7 +88,7 @@ async fn b2_a_replica_that_is_back_shows_what_it_acknowledged_or_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a16_a_lease_that_is_due_while_there_is_no_majority_ends_when_there_is_one() {
+async fn a_lease_that_is_due_while_there_is_no_majority_ends_when_there_is_one() {
     let mut three = Three::start().await;
     let mut lease = LeaseClient::new(channel(three.alive(0).client_addr()).await);
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 2, id: 7 }).await.unwrap();
