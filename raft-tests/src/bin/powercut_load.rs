@@ -19,7 +19,7 @@ use rand::Rng;
 
 /// Concurrent writers. Each has its own slots and one write in flight.
 const CLIENTS: usize = 8;
-/// Bounds the live data.
+/// A fixed number of keys limits the size of the state.
 const SLOTS_PER_CLIENT: usize = 16;
 const MAX_VALUE_BYTES: f64 = 1_000_000.0;
 /// Timeout for the replica to serve reads after a power cut.
@@ -90,7 +90,7 @@ async fn wait_until_serving(kv: &EtcdKv, replica: &mut Child) -> Result<()> {
 async fn write_forever(kv: Arc<EtcdKv>, ack_path: &str, acknowledged: BTreeMap<String, u64>) -> Result<()> {
     let file = std::fs::OpenOptions::new().create(true).append(true).open(ack_path)?;
     let file = Arc::new(Mutex::new(file));
-    // Start above every counter that an earlier cycle may have written without an acknowledgement.
+    // Start above every counter that was written before an earlier power cut, even without an acknowledgement.
     let first_counter = acknowledged.values().max().copied().unwrap_or(0) + 1_000_000;
     let mut clients = tokio::task::JoinSet::new();
     for client in 0..CLIENTS {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use meta_store::{Generations, LogEntry, Position, RealDisk, SledGenerations, Wal, WalOptions};
 
-type Outcome = Result<(), Box<dyn std::error::Error>>;
+type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 const SYNCS_PER_GENERATION: u64 = 8;
 
-fn main() -> Outcome {
+fn main() -> TestResult {
     let arguments: Vec<String> = std::env::args().collect();
     let [_, mode, data_dir, ack_path] = &arguments[..] else {
         return Err("powercut_probe write|verify DATA_DIR ACKNOWLEDGED_FILE".into());
@@ -38,12 +38,12 @@ fn payload(index: u64) -> Vec<u8> {
     (0..len).map(|offset| (hash >> (offset % 8 * 8)) as u8).collect()
 }
 
-fn write(data_dir: &Path, ack_path: &Path) -> Outcome {
+fn write(data_dir: &Path, ack_path: &Path) -> TestResult {
     let (wal, generations) = open(data_dir)?;
     let mut ack = OpenOptions::new().append(true).create(true).open(ack_path)?;
     let mut index = wal.last().map_or(1, |last| last.index + 1);
     for syncs in 1.. {
-        let end_index = index + 1 + index % 40;
+        let end_index = index + 1 + index % 40; // Batches of 1 to 40 entries.
         wal.append((index..end_index).map(entry))?;
         index = end_index;
         wal.sync()?;
@@ -52,7 +52,7 @@ fn write(data_dir: &Path, ack_path: &Path) -> Outcome {
             let position = Position { term: 1, index: index - 1 };
             let records = (0..500).map(|i| Ok((format!("{i:08}").into_bytes(), payload(index + i))));
             let built = generations.build(position, &[], &mut records.into_iter())?;
-            generations.prune(2)?;
+            generations.prune(2)?; // Keep the two newest.
             wal.purge(position)?;
             writeln!(ack, "generation {}", built.number)?;
         }
@@ -64,7 +64,7 @@ fn entry(index: u64) -> LogEntry {
     LogEntry { position: Position { term: 1, index }, payload: payload(index).into() }
 }
 
-fn verify(data_dir: &Path, ack_path: &Path) -> Outcome {
+fn verify(data_dir: &Path, ack_path: &Path) -> TestResult {
     let (wal, generations) = open(data_dir)?;
     let text = std::fs::read_to_string(ack_path)?;
     let highest_acked = |prefix: &str| {

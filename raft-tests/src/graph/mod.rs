@@ -5,7 +5,6 @@ pub mod results;
 
 use std::fmt::Write as _;
 
-/// Total width of the panels in one row.
 const ROW_WIDTH: f64 = 1200.0;
 const PANEL_HEIGHT: f64 = 130.0;
 /// Space for text around a panel.

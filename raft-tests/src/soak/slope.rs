@@ -61,6 +61,7 @@ mod tests {
 
     #[test]
     fn a_steady_rise_counts_as_growth_but_a_sawtooth_does_not() {
+        // The series rises by 10 within an hour, around a mean of 100.
         let rising: Vec<_> = (0..100).map(|n| (f64::from(n) * 36.0, 95.0 + f64::from(n) * 0.1)).collect();
         let (mean, slope) = mean_and_growth(&rising);
         assert!((mean - 99.95).abs() < 0.01 && (slope - 10.0).abs() < 0.1, "{mean} {slope}");

@@ -41,7 +41,6 @@ impl KvClient {
         Self { client, options, write_count: 0 }
     }
 
-    /// Sends operations until the run is over.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
@@ -167,15 +166,15 @@ impl KvClient {
     /// Runs a transaction that reads, puts and deletes several keys in either branch.
     async fn write_txn(&mut self) {
         let (from, to) = (self.key(), self.key());
-        let other: Bytes = format!("{PREFIX}{}", self.options.keys).into();
+        let extra_key: Bytes = format!("{PREFIX}{}", self.options.keys).into();
         if from == to {
             return;
         }
-        let (to_value, other_value, else_value) = (self.value(), self.value(), self.value());
+        let (to_value, extra_value, else_value) = (self.value(), self.value(), self.value());
         let compare = match self.client.rng.below(4) {
             0 => Compare::exists(from.clone()),
             1 => Compare::empty_prefix(format!("{PREFIX}none")),
-            2 => self.revision_below(from.clone()),
+            2 => self.modified_before_newest(from.clone()),
             _ => Compare::absent(to.clone()),
         };
         let txn = Txn {
@@ -184,13 +183,13 @@ impl KvClient {
                 Op::get(from.clone()),
                 Op::delete(from),
                 Op::put(to.clone(), to_value),
-                Op::put(other.clone(), other_value),
+                Op::put(extra_key.clone(), extra_value),
                 Op::Range(RangeRequest::prefix(PREFIX)),
             ],
             failure: vec![
                 Op::Range(RangeRequest::prefix(PREFIX)),
                 Op::put(to, else_value),
-                Op::delete(other),
+                Op::delete(extra_key),
             ],
         };
         let txn = if self.client.rng.one_in(4) { self.nested(txn) } else { txn };
@@ -204,7 +203,7 @@ impl KvClient {
         self.client.count("nested txn");
         let (before, after) = (self.value(), self.value());
         let key = self.key();
-        let compare = vec![self.revision_below(key)];
+        let compare = vec![self.modified_before_newest(key)];
         let success = vec![
             Op::put(format!("{PREFIX}nested"), before),
             Op::Txn(inner),
@@ -213,7 +212,7 @@ impl KvClient {
         Txn { compare, success, failure: vec![Op::Range(RangeRequest::prefix(PREFIX))] }
     }
 
-    fn revision_below(&mut self, key: Bytes) -> Compare {
+    fn modified_before_newest(&mut self, key: Bytes) -> Compare {
         let target = CompareTarget::ModRevision(self.client.env.newest_revision());
         Compare { range: KeyRange::one(key), result: CompareResult::Less, target }
     }

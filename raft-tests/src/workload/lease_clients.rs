@@ -21,7 +21,6 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_RENEWAL_DELAY: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Holds one lease at a time.
 pub struct LeaseClient {
     client: Client,
     pause: Duration,
@@ -147,7 +146,7 @@ impl LeaseClient {
         self.poll(lease).await;
     }
 
-    /// Reads the remaining TTL and the leased keys. Returns `Some(None)` if the lease is gone, `None` on an error.
+    /// Reads the leased keys and returns the remaining TTL: `Some(None)` if the lease is gone, `None` on an error.
     async fn poll(&mut self, lease: Lease) -> Option<Option<Duration>> {
         self.client.count("lease time-to-live");
         let remaining = self.client.kv.lease_time_to_live(lease.id).await.ok();

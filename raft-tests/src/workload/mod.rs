@@ -35,9 +35,9 @@ use self::lease_clients::LeaseClient;
 pub struct Options {
     /// Number of key-value clients.
     pub kv_clients: usize,
-    /// Their keys and their pace.
+    /// The key-value clients' keys and pace.
     pub kv: KvOptions,
-    /// Mean time between two compactions; none if absent.
+    /// Mean time between two compactions; `None` disables them.
     pub compact_every: Option<Duration>,
     /// Number of watch clients.
     pub watchers: usize,

@@ -24,7 +24,6 @@ use crate::history::Clock;
 /// The only proposer: member 1, in its first process.
 const ORIGIN: Origin = Origin { member: 1, boot: 1 };
 const TERM: u64 = 1;
-/// Interval between two checks for expired leases.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum and maximum one-way latency.
 const LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
@@ -34,9 +33,8 @@ const REQUEST_DELAY: Duration = Duration::from_millis(900);
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A serializable read is served from one of this many most recent states.
 const RECENT_STATES: usize = 30;
-/// Maximum number of revisions in one watch batch.
-const WATCH_BATCH: usize = 64;
-const MAX_EXPIRY_BATCH: usize = 100;
+const MAX_REVISIONS_PER_BATCH: usize = 64;
+const MAX_LEASES_PER_EXPIRY: usize = 100;
 
 /// A store of one state machine. Clones share the state.
 #[derive(Clone)]
@@ -100,14 +98,14 @@ impl OneCore {
     pub async fn expire_leases(&self) {
         loop {
             tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
-            let (has_leases, ids) = {
+            let (has_leases, expired) = {
                 let core = &self.state.lock().core;
-                (!core.leases().is_empty(), core.due_leases(MAX_EXPIRY_BATCH))
+                (!core.leases().is_empty(), core.due_leases(MAX_LEASES_PER_EXPIRY))
             };
-            let command = match (has_leases, ids.is_empty()) {
+            let command = match (has_leases, expired.is_empty()) {
                 (false, _) => continue,
                 (true, true) => Command::LeaseTick,
-                (true, false) => Command::LeaseExpire { term: TERM, ids },
+                (true, false) => Command::LeaseExpire { term: TERM, ids: expired },
             };
             // The state machine rejects neither command.
             let _ = self.apply(command);
@@ -309,6 +307,7 @@ impl Kv for OneCore {
 
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
         let id = match id {
+            // With id 0, the store chooses a random positive id.
             0 => ((self.state.lock().rng.bits() as i64).unsigned_abs() >> 1).max(1) as LeaseId,
             chosen => chosen,
         };
@@ -376,7 +375,7 @@ impl WatchStream {
                 }
             }
             tokio::time::sleep(self.store.latency()).await;
-            let history = self.store.state.lock().core.history(self.next_revision, WATCH_BATCH);
+            let history = self.store.state.lock().core.history(self.next_revision, MAX_REVISIONS_PER_BATCH);
             match history {
                 Err(rejection) => {
                     self.is_closed = true;

@@ -11,7 +11,6 @@ use meta_types::{KeyRange, Revision};
 
 use super::env::Client;
 
-/// Backoff after a failed watch.
 const BACKOFF: Duration = Duration::from_millis(150);
 /// Range of the time for which a client reads a watch.
 const WATCH_DURATION: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(8));
@@ -63,11 +62,11 @@ fn random_request(client: &mut Client) -> WatchRequest {
     };
     client.count(counter);
     let range = match client.rng.below(6) {
-        0 => KeyRange::between("\0", "\0"),
-        1 => KeyRange::prefix("l/"),
+        0 => KeyRange::between("\0", "\0"), // All keys.
+        1 => KeyRange::prefix("l/"),        // The lease clients' keys.
         2 => KeyRange::one(format!("k/{}", client.rng.below(4))),
-        3 => KeyRange::prefix("/"),
-        _ => KeyRange::prefix("k/"),
+        3 => KeyRange::prefix("/"),  // The job scheduler's records.
+        _ => KeyRange::prefix("k/"), // The key-value clients' keys.
     };
     WatchRequest { range, start_revision, prev_kv: client.rng.one_in(2) }
 }
@@ -80,8 +79,8 @@ async fn read_watch(client: &mut Client, request: WatchRequest) -> WatchEnd {
     };
     client.env.observe_revision(watcher.created_at);
     let deadline = tokio::time::Instant::now() + client.rng.between(WATCH_DURATION.0, WATCH_DURATION.1);
-    // Half of the watches never request progress.
     let (min, max) = PROGRESS_INTERVAL;
+    // Half of the watches never request progress: `max * 100` is longer than any watch.
     let progress_interval = if client.rng.one_in(2) { client.rng.between(min, max) } else { max * 100 };
     let mut next_progress = tokio::time::Instant::now() + progress_interval;
     let mut last_revision = None;

@@ -1,5 +1,5 @@
-//! Runs one crash point: starts an operation on a package, pauses a node `Before` or `After` one of its writes, and
-//! kills the victim. Then checks that the package is READY on all nodes (`Everywhere`) or on none (`Undone`).
+//! Runs one crash point: starts an operation on a package, pauses a jobmaster node `Before` or `After` one of its
+//! writes, and kills a process, the *victim*. The package must end READY on all nodes (`Everywhere`) or none (`Undone`).
 //!
 //! `First` is the node that coordinates the operation, `Second` is the other node, and `Leader` is the store's leader.
 
@@ -42,7 +42,7 @@ async fn run_point(world: &mut Option<World>, point: Point) -> Result<Outcome> {
     let world = world.as_mut().context("the cluster was started")?;
     let index = points().iter().position(|other| *other == point).context("the point is not in the table")?;
     let app = UnitId::new(&format!("app-{index}"), "1.0.0").map_err(|rejection| anyhow!("{rejection}"))?;
-    Crash { world, app, index, point }.run().await
+    Crash { world, app, point_index: index, point }.run().await
 }
 
 /// Copies the logs of a failed cluster to the binaries' directory, and returns a line that says where they are.
@@ -68,8 +68,7 @@ struct Crash<'a> {
     world: &'a mut World,
     /// The name and version of the package under test.
     app: UnitId,
-    /// The index of `point` in `points()`.
-    index: usize,
+    point_index: usize,
     point: Point,
 }
 
@@ -88,7 +87,7 @@ impl Crash<'_> {
             Leader => self.world.cluster.restart(&killed_replica),
         }
         if operation == OnDemand && victim != Leader {
-            self.pull();
+            self.start_fetch();
         }
         let outcome = self.check_outcome().await?;
         if outcome == Undone && operation != RegisterUnequal && operation != Register {
@@ -131,7 +130,7 @@ impl Crash<'_> {
     async fn pause_and_kill(&mut self) -> Result<String> {
         let (operation, paused, _, _, victim, _) = self.point;
         let node = if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
-        node.set_trap(self.index).await?;
+        node.set_trap(self.point_index).await?;
         let pinning_job = self.start_operation(operation).await?;
         let node = if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
         node.wait_until_paused().await?;
@@ -161,7 +160,7 @@ impl Crash<'_> {
             Register | RegisterUnequal => {
                 drop(tokio::spawn(client::post(app, node, "/register")));
             }
-            OnDemand => self.pull(),
+            OnDemand => self.start_fetch(),
             Remove => wishes::remove(kv, &app, false).await?,
             RemoveByForce => wishes::remove(kv, &app, true).await?,
             RemovePinned => {
@@ -186,7 +185,7 @@ impl Crash<'_> {
     }
 
     /// Asks the target node to fetch the package.
-    fn pull(&self) {
+    fn start_fetch(&self) {
         drop(tokio::spawn(client::post(self.app.clone(), self.world.target_node.target(), "/pull")));
     }
 

@@ -1,7 +1,7 @@
 //! Checks that creating, fetching or removing a package (a set of files that nodes store for jobs) survives a SIGKILL.
 //!
-//! The cluster has real processes: three replicas, a dispatcher and two nodes. One node coordinates the operation, and
-//! the other, the *target*, receives a copy. A *crash point* names a step at which a node pauses, and the victim that
+//! The cluster has real processes: three replicas, a dispatcher and two jobmaster nodes. One node coordinates the
+//! operation, and the *target* receives a copy. A *crash point* names a step at which a node pauses, and the victim that
 //! is then killed: the coordinator, the target or the store's leader. The paused node resumes if it survived.
 //!
 //! The package must end up READY everywhere or rolled back everywhere, with no leftover record or file, and `metactl

@@ -1,9 +1,10 @@
-//! Runs a node that can pause at a step of a package operation, so that the parent process can inject a crash there.
+//! Runs a jobmaster node (a process that stores packages and runs jobs) as a child of the crash test. The node can pause
+//! at a step of a package operation. The parent then kills the *victim*: a jobmaster node or the store's leader.
 //! The node reads commands from stdin and exits when stdin closes. It prints one event per line:
 //!
 //! * `registered ADDRESS` at startup.
-//! * `armed` after the command `trap N`, which makes the node pause at the step of crash point number N.
-//! * `sprung` once the node has paused. The command `go` resumes it.
+//! * `armed` (ready to pause) after the command `trap N`, which means "pause at the step of crash point number N".
+//! * `sprung` (paused) once the node has reached that step. The command `go` resumes the node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -85,8 +86,10 @@ fn set_trap(kv: Arc<TrapKv>, index: &str) -> Result<()> {
     Ok(())
 }
 
-/// If the victim is the leader and dies after the step's write, the node loses the response. Otherwise it only pauses.
-fn trap_of((_, _, step, when, victim, _): Point) -> Trap {
+/// The node always pauses. If the store's leader is killed after the step's write, the node also loses the response.
+fn trap_of(point: Point) -> Trap {
+    let (_operation, _paused_node, step, when, victim, _expected_outcome) = point;
+    // `away` is the number of later calls that the trap fails. None is needed, because the leader really dies.
     let fate = if victim == Leader && when == After { Fate::Unanswered { away: 0 } } else { Fate::Held };
     Trap { step, when, fate }
 }

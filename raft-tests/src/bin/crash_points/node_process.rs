@@ -1,4 +1,4 @@
-//! Starts and controls a node's child process. [`crate::node`] is the other end of the protocol.
+//! Starts and controls the child process of a jobmaster node. [`crate::node`] is the other end of the protocol.
 
 use std::path::PathBuf;
 use std::process::Stdio;

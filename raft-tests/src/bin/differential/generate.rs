@@ -182,9 +182,9 @@ impl Generator {
 
     fn range(&mut self) -> pb::RangeRequest {
         let (key, range_end) = self.key_range();
-        let bounded = self.rng.random_bool(0.2);
+        let has_revision_filters = self.rng.random_bool(0.2);
         let bound = |generator: &mut Self| {
-            if bounded && generator.rng.random_bool(0.3) { generator.past_revision() } else { 0 }
+            if has_revision_filters && generator.rng.random_bool(0.3) { generator.past_revision() } else { 0 }
         };
         pb::RangeRequest {
             key,
@@ -252,7 +252,7 @@ impl Generator {
         pb::Compare { result: self.rng.random_range(0..4), target, key, range_end, target_union }
     }
 
-    /// Returns a transaction with an invalid comparison. Its branches are empty, because the stores treat it differently.
+    /// Returns a transaction with an invalid comparison. Only etcd executes it, so its branches must be empty.
     fn invalid_compare(&mut self) -> pb::TxnRequest {
         let mut compare = pb::Compare { key: "k".into(), ..Default::default() };
         let invalid = [-1, 9, i32::MAX][self.rng.random_range(0..3)];

@@ -110,6 +110,7 @@ fn compacted_watch(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
 }
 
 fn invalid_compare(call: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    // The API defines four comparison operators and five targets.
     let is_invalid =
         |compare: &pb::Compare| !(0..4).contains(&compare.result) || !(0..5).contains(&compare.target);
     if let (Call::Txn(txn), Err((Code::InvalidArgument, _))) = (call, ours)

@@ -18,9 +18,8 @@ use anyhow::{Context as _, Result, bail};
 use generate::Generator;
 use server::{Call, CallResult, Reply, Server};
 
-/// Further differences are only counted.
+/// Differences beyond this number are counted, but not printed.
 const MAX_PRINTED_DIFFERENCES: usize = 10;
-/// A printed request or response is truncated to this length.
 const MAX_PRINTED_CHARS: usize = 1500;
 
 #[tokio::main]

@@ -1,4 +1,4 @@
-//! Sends a call to one of the two stores, and normalizes the response for comparison.
+//! Sends a call to etcd or Metastore, and normalizes the response for comparison.
 
 use std::time::Duration;
 
@@ -90,7 +90,6 @@ impl Reply {
 /// A response, or an error's gRPC code and message.
 pub type CallResult = Result<Reply, (tonic::Code, String)>;
 
-/// The gRPC clients of one store.
 pub struct Server {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
@@ -187,7 +186,7 @@ impl Server {
     async fn grant_with_server_id(&mut self, ttl: i64) -> Result<Reply, Status> {
         let mut granted = unary!(self.lease, lease_grant, pb::LeaseGrantRequest { ttl, id: 0 });
         self.lease.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await?;
-        granted.id = granted.id.signum();
+        granted.id = granted.id.signum(); // The stores choose different ids, so compare only the sign.
         Ok(Reply::Grant(granted))
     }
 
@@ -221,7 +220,7 @@ impl Server {
             (1..=status.raft_index).contains(&status.raft_applied_index),
             status.is_learner,
             status.errors,
-            // Compare only the bounds, because even an empty etcd has pages in use.
+            // The stores' sizes differ, so compare only whether the used size is within the total size.
             (0..=status.db_size).contains(&status.db_size_in_use),
         );
         Ok(Reply::Summary(text, header.revision))

@@ -42,7 +42,6 @@ pub struct WatchStream {
     client: WatchClient<Channel>,
     stream: Option<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>)>,
     delivered: EventsByWatch,
-    /// The position of each open watch.
     positions: BTreeMap<i64, Position>,
     /// Watches that the server ended because of a compaction, and that the client must still cancel.
     to_cancel: Vec<i64>,
@@ -123,7 +122,7 @@ impl WatchStream {
                     read?;
                     // Cancel compacted watches before a new watch reuses an id.
                     self.cancel_compacted().await?;
-                    // A watch's second cancellation leaves an empty entry, at a time that varies. Ignore it.
+                    // The second cancellation of a compacted watch leaves an empty entry at a varying time. Drop it.
                     self.delivered.retain(|_, delivered| !delivered.is_empty());
                     return Ok(std::mem::take(&mut self.delivered));
                 }
@@ -176,8 +175,8 @@ impl WatchStream {
         } else if response.canceled && self.positions.remove(&response.watch_id).is_some() {
             delivered.push(Delivery::Canceled(response.compact_revision, response.cancel_reason));
             if response.compact_revision > 0 {
-                // Cancel the watch, as etcd's clients do: etcd sends no progress until then. It responds with a second
-                // cancellation.
+                // Cancel the watch, as etcd's clients do: etcd sends no progress until then. etcd responds with a
+                // second cancellation.
                 self.to_cancel.push(response.watch_id);
             }
         }

@@ -61,7 +61,7 @@ async fn main() -> anyhow::Result<()> {
         if upgraded < REPLICAS {
             // Only an upgraded leader could raise the feature level too early, so make one the leader.
             if old_level > 1 {
-                store.move_leader(0).await?;
+                store.move_leader(0).await?; // Replica 0 is upgraded first.
             } else {
                 elect_upgraded_leader(&store, &mut replicas, upgraded, old).await?;
             }

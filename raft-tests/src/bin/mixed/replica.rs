@@ -1,4 +1,5 @@
-//! Runs one replica with the binaries of either version. Its data directory and ports stay the same across restarts.
+//! Runs one replica of the rolling-upgrade test, with an older release's binaries or with this version's. The replica
+//! keeps its data directory and ports across restarts.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -15,7 +16,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Replica {
     name: String,
-    /// The client address, as HOST:PORT.
     pub client_address: String,
     peer_address: String,
     initial_cluster: String,
@@ -124,17 +124,17 @@ impl Replica {
     }
 
     /// Starts an old version, which must reject the data. Returns its error message, which must name the data's format
-    /// version (feature level) and `level`, the highest one that the old version reads.
-    pub async fn expect_data_rejected(&mut self, binaries: &Path, level: u32) -> anyhow::Result<String> {
+    /// version (feature level) and `old_max_level`, the highest one that the old version reads.
+    pub async fn expect_data_rejected(&mut self, old: &Path, old_max_level: u32) -> anyhow::Result<String> {
         let log_start = std::fs::read(self.log_path())?.len();
-        self.start(binaries)?;
+        self.start(old)?;
         let status = self.wait_for_exit().await?;
         let log = std::fs::read(self.log_path())?;
         let output = String::from_utf8_lossy(&log[log_start..]).trim().to_owned();
         ensure!(!status.success(), "{} started on newer data and exited with {status}: {output}", self.name);
         let last_line = output.lines().last().unwrap_or_default().to_owned();
         let names_both = last_line.contains(&format!("version {FEATURE_LEVEL}"))
-            && last_line.contains(&format!("reads {level}"));
+            && last_line.contains(&format!("reads {old_max_level}"));
         ensure!(names_both, "{} exited with {status} without naming both levels: {last_line}", self.name);
         Ok(last_line)
     }

@@ -13,7 +13,6 @@ use meta_types::{PutRequest, RangeRequest, Revision};
 use crate::replica::Replica;
 use crate::writer::{PREFIX, Writer};
 
-/// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -51,8 +50,8 @@ impl Store {
         Ok(())
     }
 
-    /// Checks that all replicas have the same keys at one revision, and at least as many as the writer had
-    /// acknowledged. Returns the number of keys.
+    /// Checks that all replicas have the same keys at one revision, and at least one key for each write that the
+    /// store has acknowledged. Returns the number of keys.
     pub async fn check_consistency(&self, writer: &Writer) -> anyhow::Result<usize> {
         let acknowledged = writer.next_acknowledged().await?;
         let newest = self.replicas[0].range(RangeRequest::get("any")).await?.revision;
@@ -86,7 +85,7 @@ impl Store {
         Ok(client.status(pb::StatusRequest {}).await?.into_inner())
     }
 
-    /// Waits until the first replica knows a leader, and returns the leader's index.
+    /// Waits until the first replica knows a leader, and returns the leader's position in the list of replicas.
     pub async fn leader(&self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
@@ -101,7 +100,7 @@ impl Store {
         bail!("no replica leads within {TIMEOUT:?}")
     }
 
-    /// Writes many times the size of the state to the log, so that the running replicas checkpoint and purge it.
+    /// Overwrites one key until the log is much larger than the state, so that the running replicas checkpoint and purge.
     pub async fn fill_log(&self, replica: usize) -> anyhow::Result<()> {
         let request =
             PutRequest { key: "filler".into(), value: vec![0; 64 << 10].into(), ..PutRequest::default() };

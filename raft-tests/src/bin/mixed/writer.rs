@@ -51,7 +51,7 @@ impl Writer {
         self.retries_allowed.store(allow, Ordering::SeqCst);
     }
 
-    /// Waits for the next acknowledged write, and returns the total.
+    /// Waits until the store acknowledges another write, and returns the number of acknowledged writes.
     pub async fn next_acknowledged(&self) -> anyhow::Result<usize> {
         let (before, deadline) = (self.acknowledged.load(Ordering::SeqCst), Instant::now() + TIMEOUT);
         loop {

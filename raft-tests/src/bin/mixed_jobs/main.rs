@@ -42,7 +42,8 @@ async fn main() -> anyhow::Result<()> {
         processes.check_indexes();
         println!("{processes}: {} jobs as expected", workload.job_count());
     }
-    // The first release's `doctor` reports a running job's owner key as a violation, because the key has no lease.
+    // Only the first release lacks `cluster init`. Its `doctor` reports a running job's owner key as a violation,
+    // because the key has no lease, so cancel the job first.
     if processes.run_ctl(Old, &["cluster", "init", "--help"]).is_err() {
         workload.cancel_running(&processes.cluster.rest(0)).await;
         workload.check_lists(&processes).await;

@@ -1,4 +1,4 @@
-//! Runs a local cluster whose processes are replaced by those of another version.
+//! Runs a local cluster, and restarts its processes with an older release's binaries or with this version's.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,6 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::{Cluster, ClusterOptions, eventually};
 
-/// The timeout of every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const DISPATCHERS: [&str; 2] = ["dispatcher-1", "dispatcher-2"];
 pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];

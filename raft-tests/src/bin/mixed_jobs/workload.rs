@@ -31,7 +31,7 @@ impl Workload {
     pub async fn run(&mut self, processes: &Processes) {
         let dispatchers = [0, 1].map(|index| processes.cluster.rest(index));
         for drained in NODES {
-            // The drain leaves one node for the new jobs, and moves the running job there.
+            // Draining one of the two nodes sends the new jobs and the running job to the other node.
             processes.ctl(Version::Old, &["node", "drain", drained]);
             for (rest, other) in [(&dispatchers[0], &dispatchers[1]), (&dispatchers[1], &dispatchers[0])] {
                 let finished = self.submit(rest, "Hello", "FINISHED").await;

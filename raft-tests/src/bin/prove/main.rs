@@ -6,7 +6,7 @@ mod simulated_libc;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use meta_types::controls::{BUILT_IN, Control};
+use meta_types::controls::{BUILT_IN as HAS_INJECTED_BUGS, Control};
 use raft_tests::controls::{BUG_DETECTIONS, BugDetection, LIKELY_SEEDS};
 use raft_tests::sim::{self, Options};
 
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     };
     let control = match std::env::var("PROVE_CONTROL").as_deref().map(Control::by_name) {
         Err(_) => None,
-        Ok(Some(control)) if BUILT_IN => Some(control),
+        Ok(Some(control)) if HAS_INJECTED_BUGS => Some(control),
         Ok(_) => {
             eprintln!("PROVE_CONTROL does not name an injected bug of this build");
             return ExitCode::from(2);

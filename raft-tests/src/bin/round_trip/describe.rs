@@ -10,7 +10,7 @@ use tonic::Code;
 use crate::client::{ALL_KEYS, Client, PASSWORD};
 
 const PAGE_KEYS: i64 = 10_000;
-/// Logins are slow, so only this many users try one.
+/// Logins are slow, so the description tries to log in as at most this many users.
 const MAX_LOGINS: usize = 4;
 
 #[derive(Default)]

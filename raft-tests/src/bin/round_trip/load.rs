@@ -1,4 +1,4 @@
-//! Fills a store with a named data set (a *case*), and clears it again. A data set is the same in every run.
+//! Fills a store with a named data set, and clears it again. A data set is the same in every run.
 
 use std::ops::Range;
 
@@ -19,8 +19,8 @@ const KEYS_PER_DELETE: usize = 20_000;
 /// Includes ids that are wider than 32 bits, and a negative one.
 const LEASE_IDS: [i64; 4] = [7, 1 << 40, i64::MAX, -7];
 
-pub async fn load(client: &mut Client, case: &str, mib: usize) -> Result<()> {
-    match case {
+pub async fn load(client: &mut Client, data_set: &str, size_mib: usize) -> Result<()> {
+    match data_set {
         "empty" => Ok(()),
         "large-values" => {
             let sizes = [0, 4000, 4096, 8192, 300_000, 1_500_000, 1, 1_500_000];
@@ -37,16 +37,16 @@ pub async fn load(client: &mut Client, case: &str, mib: usize) -> Result<()> {
         "many-users" => add_users(client, 500, 0).await,
         "restored" => write_mixed(client, 1_000).await,
         "mixed" => {
-            write_mixed(client, mib * 1024).await?;
+            write_mixed(client, size_mib * 1024).await?;
             add_users(client, 10, 0).await
         }
-        _ => bail!("unknown case {case:?}"),
+        _ => bail!("unknown data set {data_set:?}"),
     }
 }
 
 /// Writes `keys` live keys of 1 KiB on average, with overwrites, deletes and leases before and after a compaction.
 async fn write_mixed(client: &mut Client, keys: usize) -> Result<()> {
-    let size = |n: usize| n.wrapping_mul(7919) % 2048;
+    let size = |n: usize| n.wrapping_mul(7919) % 2048; // The prime scatters the sizes.
     let history_keys = (keys / 10).min(MAX_HISTORY_KEYS);
     put(client, 0..keys + history_keys, size, 0).await?;
     put(client, 0..history_keys, |n| size(n + 1), 0).await?;
@@ -87,7 +87,7 @@ async fn add_users(client: &mut Client, count: usize, name_bytes: usize) -> Resu
     Ok(())
 }
 
-/// Deletes the newest records first: they are in each B+tree's last pages, which Metastore's snapshot fills least.
+/// Deletes the last users and keys first: they are in each B+tree's last pages, which Metastore's snapshot fills least.
 pub async fn clear(client: &mut Client) -> Result<()> {
     for name in client.users().await?.into_iter().rev().filter(|name| name != "root") {
         client.auth.user_delete(pb::AuthUserDeleteRequest { name }).await?;

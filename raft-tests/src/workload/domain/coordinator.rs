@@ -17,9 +17,8 @@ use crate::workload::env::WorkloadRng;
 
 /// The coordinator aborts a create that takes longer.
 pub const CREATE_TIMEOUT: Duration = Duration::from_secs(7);
-/// Interval at which the coordinator reads the create's progress.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(120);
-/// Longest injected pause between the read and the write.
+/// Longest injected pause between reading that there are enough copies and marking the package READY.
 const MAX_PAUSE: Duration = Duration::from_millis(900);
 
 pub const FIRST_EPOCH: u64 = 1;
@@ -96,7 +95,7 @@ pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, crea
         let announced = session.execute("package announced", &scope, |view| {
             packages::announce(view, &create.unit, &create.op, FIRST_EPOCH, &digest, &content)
         });
-        // `drive_create` detects a takeover or a forced removal.
+        // If another node took the create over, or a user removed the package, `drive_create` finds out.
         let _ = announced.await;
     }
     drive_create(session, truth, &mut rng, &package, FIRST_EPOCH).await;

@@ -31,7 +31,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(180);
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long the dispatcher waits before it rolls back a package create whose coordinating node has died.
 const COORDINATOR_GRACE: Duration = Duration::from_millis(1_500);
-/// How long a DELETE waits for the run's process to stop.
+/// How long a DELETE waits for the job's main() to stop.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Separates a dispatcher's random stream from those of the clients.
@@ -52,19 +52,19 @@ const STRATEGIES: [RestartStrategy; 4] = [
     }),
 ];
 
-/// For each create's operation id, when it was first seen without a coordinator.
+/// Maps the id of a package create to the time at which this dispatcher first found its coordinator dead.
 type OrphanedSince = BTreeMap<String, Instant>;
 
 /// A dispatcher, from its registration until it crashes or loses its lease.
 #[derive(Clone)]
 pub struct Dispatcher {
     pub session: Session,
+    /// The simulated world outside the store, in which users find this dispatcher.
     pub truth: Truth,
     pub env: Env,
 }
 
 impl Dispatcher {
-    /// Runs the reconcile loop until the future is dropped.
     pub async fn work(self) {
         let _registration = self.truth.open_dispatcher(self.session.clone());
         let mut rng = self.env.rng_for(self.session.me.incarnation as u64 ^ RNG_SALT);
@@ -73,7 +73,7 @@ impl Dispatcher {
         loop {
             tokio::time::sleep(rng.between(RECONCILE_INTERVAL / 2, RECONCILE_INTERVAL * 3 / 2)).await;
             let view = self.session.load(Scope::everything().and_all::<IndexStatusKey>()).await;
-            // Every simulated process maintains the indexes, so they are complete from the start and can be checked.
+            // Mark the job indexes (secondary keys for lists) as complete: every simulated process maintains them.
             if !index::is_trusted(&view).unwrap_or(true) {
                 self.session.commit("indexes trusted", &view, index::publish(&view, view.revision())).await;
             }
@@ -95,7 +95,7 @@ impl Dispatcher {
         }
     }
 
-    /// Claim timeouts and restart delays run on this process's clock, from when it first saw the job's revision.
+    /// Advances jobs that no node owns. Timeouts and delays count from when this process first saw the job's revision.
     async fn drive_jobs(&self, view: &View, first_seen: &mut BTreeMap<JobId, (Revision, Instant)>) {
         let ownerless = jobs::ownerless(view).unwrap_or_default();
         first_seen.retain(|job, (revision, _)| {
@@ -121,12 +121,14 @@ impl Dispatcher {
             }
             match record.state {
                 UnitState::Creating => {
-                    let plan = packages::coordinator_lost(view, unit, &record.op);
+                    // Plans a rollback. An error means that none is needed: the coordinator is alive.
+                    let rollback = packages::coordinator_lost(view, unit, &record.op);
                     let since = *orphaned_since.entry(record.op.clone()).or_insert_with(Instant::now);
-                    if plan.is_err() {
+                    if rollback.is_err() {
                         orphaned_since.remove(&record.op);
                     } else if since.elapsed() > COORDINATOR_GRACE || rng.one_in(8) {
-                        self.session.commit("create without coordinator undone", view, plan).await;
+                        // One in 8 polls skips the grace period, to race with a node that takes the create over.
+                        self.session.commit("create without coordinator undone", view, rollback).await;
                     }
                 }
                 UnitState::Removing | UnitState::Purging => {
@@ -152,13 +154,13 @@ fn copies_prefix(unit: &UnitId) -> String {
 
 pub struct Post {
     pub trigger: TriggerId,
-    /// Identifies the request's content.
+    /// Identifies the request's content. A trigger that is reused with another fingerprint is a conflict.
     pub fingerprint: String,
     /// The package with the job's program.
     pub program: UnitId,
 }
 
-/// A response, or the outcome of a request that got none.
+/// `Err` holds the outcome of a request that got no response: failed or unknown.
 type RunApiResult = Result<RunResponse, RunOutcome>;
 
 pub async fn post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> RunOutcome {
@@ -249,6 +251,7 @@ pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
             return RunOutcome::Ok(RunResponse::InProgress);
         }
         Ok(Some(record)) => record.run.result.clone(),
+        // The run's *token* is a record that outlives the run, and remembers how the trigger ended.
         Ok(None) | Err(_) => match view.get(&RunTokenKey::new(trigger)) {
             Ok(Some(token)) => match &token.end {
                 TokenEnd::Completed(result) => Some(result.clone()),
@@ -264,7 +267,6 @@ pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
     })
 }
 
-/// Handles a DELETE, and waits a bounded time for the run's process to stop.
 pub async fn delete(session: &Session, trigger: &TriggerId) -> RunOutcome {
     try_delete(session, trigger).await.map_or_else(|outcome| outcome, RunOutcome::Ok)
 }
@@ -272,8 +274,8 @@ pub async fn delete(session: &Session, trigger: &TriggerId) -> RunOutcome {
 async fn try_delete(session: &Session, trigger: &TriggerId) -> RunApiResult {
     let view = load_view(session, Scope::run(trigger)).await?;
     let run_job = runs::run(&view, trigger).ok().flatten().map(|record| record.run.job.clone());
-    let token = view.get(&RunTokenKey::new(trigger)).ok().flatten().map(|token| token.job.clone());
-    let Some(job) = run_job.or(token) else { return Ok(RunResponse::NotFound) };
+    let token_job = view.get(&RunTokenKey::new(trigger)).ok().flatten().map(|token| token.job.clone());
+    let Some(job) = run_job.or(token_job) else { return Ok(RunResponse::NotFound) };
     let request = Delete { trigger: trigger.clone(), token_retention: 0, job_retention: 0, now_ms: 0 };
     let scope = Scope::run(trigger).and_job(&job);
     let deleted = match plan_and_commit(&*session.kv, &scope, |view| runs::delete(view, &request)).await {
@@ -285,16 +287,16 @@ async fn try_delete(session: &Session, trigger: &TriggerId) -> RunApiResult {
     };
     session.env.counters.count("run deleted");
     let deadline = Instant::now() + DELETE_TIMEOUT;
-    let mut settled = deleted.settled;
-    while !settled && Instant::now() < deadline {
+    let mut has_stopped = deleted.settled;
+    while !has_stopped && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
         let view = load_view(session, Scope::default().and_job(&deleted.job)).await;
-        settled = view.is_ok_and(|view| runs::is_settled(&view, &deleted.job).unwrap_or(false));
+        has_stopped = view.is_ok_and(|view| runs::is_settled(&view, &deleted.job).unwrap_or(false));
     }
-    Ok(if settled { RunResponse::Deleted } else { RunResponse::Cancelling })
+    Ok(if has_stopped { RunResponse::Deleted } else { RunResponse::Cancelling })
 }
 
-/// Requests a job's cancellation. The result shows only in the records.
+/// Asks once to cancel a job. The history omits the call: the checks see only its effect on the records.
 pub async fn cancel(session: &Session, job: &JobId) {
     let request = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     let Ok(view) = View::load(&*session.kv, Scope::default().and_job(job)).await else { return };

@@ -19,13 +19,11 @@ use super::node::Node;
 use super::truth::MainProcess;
 use crate::workload::env::WorkloadRng;
 
-/// Range of main()'s run time.
-const RUN_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(2_500));
-/// Interval at which the owner checks for a cancellation or a drain.
+const MAIN_RUN_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(2_500));
+/// Interval at which the owner checks whether the job was cancelled, or the node was asked to give up its jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// One in N polls of a kept job (`on-lost-store: keep`) cuts its node off from the store.
 const CUT_OFF_ONE_IN: usize = 3;
-/// Range of the time that fetching a package takes.
 pub const FETCH_TIME: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
 
 /// Why an attempt does not start.
@@ -84,7 +82,7 @@ pub async fn run_claimed(node: &Node, mut rng: WorkloadRng, job: JobId, epoch: R
         main: Some(MainProcess::start(&node.env, &session.me, &trigger, &job, attempt_number, epoch)),
         is_kept: stored.job.spec.on_lost_store == OnLostStore::Keep,
         started_at: Instant::now(),
-        remaining: rng.between(RUN_TIME.0, RUN_TIME.1),
+        remaining: rng.between(MAIN_RUN_TIME.0, MAIN_RUN_TIME.1),
         is_created: false,
         exit: None,
         job,
@@ -243,7 +241,7 @@ async fn fetch(node: &Node, rng: &mut WorkloadRng, job: &JobId, package: &Packag
         let Some((_, digest)) = rng.pick(&holders) else { return Err(Abort::Release) };
         node.truth.write_files(&session.me.node, package, digest);
     }
-    // A draining copy rejects this write. `begin_use` decides whether the copy may still be used.
+    // A copy that is being removed rejects this write. `begin_use` decides whether the job may still use it.
     let _ = session.execute("copy present", &scope, |view| packages::present(view, &report, JAR_BYTES)).await;
     Ok(())
 }

@@ -27,7 +27,7 @@ pub struct Attempt {
     pub started_at: Instant,
     /// The remaining run time, unless the attempt is stopped.
     pub remaining: Duration,
-    /// Whether the store has recorded that main() created the job.
+    /// Whether the store has recorded that main() started successfully ("created the job").
     pub is_created: bool,
     /// The exit that has yet to be reported to the store.
     pub exit: Option<Exit>,
@@ -55,7 +55,7 @@ impl<'a> AttemptGuard<'a> {
         Self { attempt: Some(attempt), session, kept }
     }
 
-    /// Discards the attempt, so that it is not passed on.
+    /// Ends the attempt, even if it is a kept one.
     pub fn discard(mut self) {
         self.attempt = None;
     }

@@ -44,7 +44,7 @@ pub struct Node {
 #[derive(Default)]
 struct NodeMemory {
     owned: BTreeMap<JobId, OwnedJob>,
-    /// The ids of the creates that a task of this node is driving.
+    /// The operation ids of the package creates that a task of this node is driving.
     coordinating: BTreeSet<String>,
     /// Packages that were removed by force.
     purged: BTreeSet<PackageRef>,
@@ -67,8 +67,8 @@ impl Node {
         Self { session, truth, env, kept, memory: Arc::default() }
     }
 
-    /// Runs the node's loops until the future is dropped.
     pub async fn work(self) {
+        // Derive the random streams from the node's name and incarnation.
         let mix = |hash: u64, byte: u8| hash.wrapping_mul(131).wrapping_add(u64::from(byte));
         let stream_id = self.session.me.node.bytes().fold(self.session.me.incarnation as u64, mix);
         let mut rng = self.env.rng_for(stream_id);
@@ -271,13 +271,13 @@ impl Node {
         let _ = self.session.execute("copy present", &scope, plan).await;
     }
 
-    /// Takes over a create whose coordinator has died.
+    /// Takes over a create whose coordinator has died. Skips one in four polls, so that others can act first.
     async fn take_over(&self, view: &View, rng: &mut WorkloadRng, unit: &UnitId, record: &Stored<Unit>) {
         let package = PackageRef { unit: unit.clone(), op: record.op.clone() };
         if record.state != UnitState::Creating || record.coordinator == self.session.me || rng.one_in(4) {
             return;
         }
-        // Sometimes the client repeats its request here, and sends the files again.
+        // If no live node has a copy, the client sometimes repeats its request here and sends the files again.
         let content = record.manifest.as_deref().and_then(|digest| digest.strip_prefix("digest-"));
         let is_stalled = packages::stalled(view, unit).is_ok_and(|record| record.is_some());
         let resent = content.filter(|_| is_stalled && rng.one_in(4)).map(coordinator::manifest);
@@ -311,6 +311,7 @@ impl Node {
             self.session.commit("copy draining", view, plan).await;
             return;
         }
+        // A *pin* marks a package that a job needs. Keep pinned files, and record the copy for that job.
         let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit)).unwrap_or_default();
         let copy = view.get(&CopyKey::new(unit, &self.session.me.node)).ok().flatten();
         let is_on_disk = self.truth.disk_digest(&self.session.me.node, &package).is_some();

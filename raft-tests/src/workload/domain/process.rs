@@ -23,16 +23,14 @@ use crate::workload::env::{Client, Env, Stage, WorkloadRng};
 const TTL: Duration = Duration::from_secs(3);
 const RENEWALS_PER_TTL: u32 = 5;
 pub const BACKOFF: Duration = Duration::from_millis(150);
-/// Range of a process's uptime during the fault phase.
-const UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
+const FAULT_PHASE_UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
 /// A frozen process resumes after at most this many TTLs.
 const MAX_FROZEN_TTLS: u32 = 3;
-/// One write in N freezes its process during the fault phase.
+/// During the fault phase, one write in N *freezes* its process: the process pauses for one TTL or longer.
 const FREEZE_ONE_IN: u64 = 60;
 /// Range of the downtime after a crash. A short one restarts the process before its old lease has expired.
 const DOWNTIME: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// The configuration of a node or dispatcher.
 #[derive(Debug, Clone)]
 pub struct Process {
     pub name: String,
@@ -63,7 +61,7 @@ impl Process {
         env.until_over(async {
             loop {
                 let (session, lease_deadline) = self.start_session(&mut client).await;
-                let uptime = client.rng.between(UPTIME.0, UPTIME.1);
+                let uptime = client.rng.between(FAULT_PHASE_UPTIME.0, FAULT_PHASE_UPTIME.1);
                 let killed = async {
                     tokio::time::sleep(uptime).await;
                     if !env.is_fault_phase() {
@@ -202,7 +200,7 @@ impl Session {
 
     /// Decides whether the process freezes before this write, and for how long.
     fn freeze_duration(&self, counter: &str) -> Option<Duration> {
-        // A hash replaces a random draw, and is just as reproducible.
+        // The session has no random stream, so a hash makes the choice. It is just as reproducible.
         let mut hasher = DefaultHasher::new();
         (counter, &self.me.node, self.env.newest_revision()).hash(&mut hasher);
         let hash = hasher.finish();

@@ -52,7 +52,7 @@ pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, cr
     let announced = session.execute("register announced", &scope, |view| {
         packages::announce(view, unit, op, FIRST_EPOCH, &digest, &files)
     });
-    // `drive_create` detects a takeover or a forced removal.
+    // If another node took the create over, or a user removed the package, `drive_create` finds out.
     let _ = announced.await;
     session.crash_one_in(&mut rng, 5).await;
     drive_create(session, truth, &mut rng, &package, FIRST_EPOCH).await;

@@ -5,7 +5,8 @@ use records::View;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey};
 use records::record::{Phase, UnitState};
 
-/// Describes each unfinished run, job and package, and each leftover key. `view` must cover all records.
+/// Describes each unfinished run (request to start a job), job and package (`unit`), and each key that should have
+/// been deleted with them. `view` must cover all records.
 pub fn unsettled(view: &View) -> Vec<String> {
     let mut unfinished = Vec::new();
     for (key, run) in view.all::<RunKey>().unwrap_or_default() {

@@ -27,7 +27,7 @@ struct State {
     preinstalled: BTreeMap<(String, UnitId), String>,
     dispatchers: BTreeMap<String, DispatcherHandle>,
     coordinators: BTreeMap<String, mpsc::UnboundedSender<CreateRequest>>,
-    paused: BTreeSet<UnitId>,
+    paused: BTreeSet<UnitId>, // Packages whose coordinator is paused.
     findings: Vec<String>,
 }
 
@@ -110,11 +110,11 @@ impl Truth {
 
     /// Records whether a package's coordinator, the node that creates it, is paused between its read and its write.
     pub fn set_paused(&self, unit: &UnitId, paused: bool) {
-        let state = &mut self.0.lock().paused;
+        let packages = &mut self.0.lock().paused;
         if paused {
-            state.insert(unit.clone())
+            packages.insert(unit.clone())
         } else {
-            state.remove(unit)
+            packages.remove(unit)
         };
     }
 

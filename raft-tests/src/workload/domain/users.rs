@@ -34,7 +34,7 @@ fn user_session(client: &Client) -> Session {
     Session::new(client, NodeRef { node: "user".into(), incarnation: 0 }, 0)
 }
 
-/// Sends random requests about runs, jobs and drains.
+/// Sends random requests about runs, jobs and *drains*, which move the jobs off a node.
 pub struct RunUser {
     client: Client,
     truth: Truth,
@@ -75,20 +75,20 @@ impl RunUser {
         if self.client.rng.one_in(3) {
             *next_trigger += 1;
         }
-        // Each user counts on its own, so users both collide on triggers and reach new ones.
+        // Each user has its own `next_trigger`, so users both collide on triggers and reach new ones.
         let trigger = trigger_id(*next_trigger + self.client.rng.below(RECENT_TRIGGERS));
         match self.client.rng.below(15) {
             0..6 => self.post(&trigger).await,
             6..9 => self.send(&trigger, || RunRequest::Get, false).await,
             9..11 => self.send(&trigger, || RunRequest::Delete, false).await,
             11 => self.cancel().await,
-            12 | 13 => self.cancel_waiting().await,
-            _ => self.drain().await,
+            12 | 13 => self.force_cancel_on_lost_node().await,
+            _ => self.toggle_drain().await,
         }
     }
 
-    /// Ends a drain if there is one, otherwise drains a node that runs something.
-    async fn drain(&mut self) {
+    /// Ends a drain if there is one. Otherwise drains a node that owns a job.
+    async fn toggle_drain(&mut self) {
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
         let drained: Vec<NodeDrainKey> = view.keys().unwrap_or_default();
         if let Some(NodeDrainKey { node }) = self.client.rng.pick(&drained) {
@@ -192,7 +192,7 @@ impl RunUser {
 
     /// Force-cancels a job whose node is unreachable. It skips jobs that main() has not created yet. For those, a
     /// DELETE could return 200 while main() is alive. A forced cancel permits that, but the checker would report it.
-    async fn cancel_waiting(&mut self) {
+    async fn force_cancel_on_lost_node(&mut self) {
         let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.rng) else { return };
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
         let all = jobs::jobs(&view).unwrap_or_default();
@@ -220,6 +220,7 @@ pub async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
             let missing = (0..PACKAGES.len()).map(package_id).find(|unit| is_missing(&view, unit));
             let random_package = package_id(client.rng.below(PACKAGES.len()));
             let unit = missing.filter(|_| client.rng.one_in(2)).unwrap_or(random_package);
+            // Force a removal while the coordinator is paused, so that its write of READY is stale.
             if let Some(paused) = truth.paused_package().filter(|_| client.rng.one_in(2)) {
                 remove(&client, &view, paused, true).await;
                 continue;
@@ -253,6 +254,7 @@ fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
     let content_known = choices[rng.below(choices.len())];
     let content = format!("c{}", rng.below(2));
     if content_known == Preinstalled {
+        // In half of the cases, the first node gets different files or none, so that the targets may disagree.
         let first_override = [None, None, Some(Some("digest-other")), Some(None)][rng.below(4)];
         truth.preinstall(&unit, &format!("digest-{content}"), first_override);
     }

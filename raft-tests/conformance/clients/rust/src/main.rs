@@ -7,10 +7,10 @@ use etcd_client::{
     Client, Compare, CompareOp, ConnectOptions, Error, EventType, GetOptions, PutOptions, Txn, TxnOp, WatchOptions,
 };
 
-type Done = Result<(), Box<dyn std::error::Error>>;
+type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 #[tokio::main]
-async fn main() -> Done {
+async fn main() -> TestResult {
     let endpoints = std::env::var("ENDPOINTS")?;
     let options = ConnectOptions::new().with_timeout(Duration::from_secs(5)).with_connect_timeout(Duration::from_secs(2));
     let mut client = Client::connect(endpoints.split(',').collect::<Vec<_>>(), Some(options)).await?;
@@ -38,7 +38,7 @@ async fn main() -> Done {
     with_retries(async || match client.clone().compact(revision_now, None).await {
         // An earlier attempt was applied, but its response was lost.
         Err(error) if is_compacted(&error) => Ok(()),
-        done => done.map(drop),
+        result => result.map(drop),
     })
     .await?;
     let is_rejected = with_retries(async || {
@@ -52,7 +52,7 @@ async fn main() -> Done {
 }
 
 /// `etcd-client` does not resume a watch after its server dies, so this function resumes after the last revision seen.
-async fn watch_across_leader_kill(client: &mut Client) -> Done {
+async fn watch_across_leader_kill(client: &mut Client) -> TestResult {
     let mut resume_at = client.get("rust/a", None).await?.header().map_or(0, |header| header.revision()) + 1;
     client.put("rust/w1", "1", None).await?;
     let mut seen = Vec::new();
@@ -92,8 +92,8 @@ fn is_compacted(error: &Error) -> bool {
 /// Retries a failed call. `etcd-client` sends some calls to the dead replica, and does not retry them itself.
 async fn with_retries<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     for _ in 0..20 {
-        if let Ok(done) = call().await {
-            return Ok(done);
+        if let Ok(response) = call().await {
+            return Ok(response);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
