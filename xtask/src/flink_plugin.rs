@@ -36,7 +36,7 @@ pub fn compile(root: &Path, flink: &Path, scratch: &Path) -> anyhow::Result<Path
 /// Builds the JARs without tests, and returns their paths.
 pub fn build() -> anyhow::Result<Vec<PathBuf>> {
     ensure!(tools::on_path("mvn"), "building the Flink plugin needs Maven and a JDK: apt-get install maven");
-    // The caller's stdout is for its result.
+    // Maven writes to stderr, because `cargo xtask dist` prints only the paths of its results on stdout.
     tools::run(maven(&["--quiet", "-Dmaven.test.skip", "package"]).stdout(std::io::stderr()))?;
     let jar = |line| format!("{DIRECTORY}/flink-{line}/target/metastore-flink-ha-{line}.jar");
     let lines = RELEASES.iter().filter_map(|release| release.rsplit_once('.'));

@@ -11,7 +11,7 @@ use crate::tools;
 /// Unpacks an archive into a temporary directory, and runs its demo, which starts a cluster and runs a job.
 pub fn check_archive(archive: &Path) -> anyhow::Result<()> {
     let work_dir = tempfile::tempdir()?;
-    // The caller's stdout is for the archive's path.
+    // The programs write to stderr, because `cargo xtask dist` prints only the paths of its results on stdout.
     let run = |program: &Path, args: &[&str]| {
         tools::run(user_command(program, args, work_dir.path()).stdout(std::io::stderr()))
     };
@@ -32,6 +32,7 @@ pub fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command {
 /// Compares jemalloc's own report of its options with those in `crates/metastored/src/allocator.rs`.
 pub fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
     let source = fs::read_to_string(tools::root().join("crates/metastored/src/allocator.rs"))?;
+    // The settings are the file's first byte string: `b"KEY:VALUE,KEY:VALUE\0"`.
     let settings = source.split_once("b\"").and_then(|(_, rest)| rest.split_once("\\0"));
     let output =
         Command::new(metastored).arg("--version").env("_RJEM_MALLOC_CONF", "stats_print:true").output()?;

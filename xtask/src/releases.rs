@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_build_of_another_commit_is_rejected() {
+    fn a_build_matches_a_release_only_with_its_version_and_its_code() {
         let release = Release::parse("58bc8d1").unwrap();
         assert!(release.matches_version("0.2.0+58bc8d12") && release.matches_version("0.2.0"));
         assert!(!release.matches_version("0.2.0+d537caa9") && !release.matches_version("0.1.0"));

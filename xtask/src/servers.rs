@@ -137,7 +137,6 @@ impl Servers {
         self.processes[member].kill()
     }
 
-    /// Whether the member at this index of the addresses has exited.
     pub fn has_exited(&mut self, member: usize) -> std::io::Result<bool> {
         Ok(self.processes[member].try_wait()?.is_some())
     }

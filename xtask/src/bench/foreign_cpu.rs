@@ -53,6 +53,7 @@ mod tests {
     fn steal_time_and_unrelated_processes_are_foreign_but_children_are_not() {
         let machine = "cpu  500 20 100 300 30 0 10 40 0 0\ncpu0 1 2 3";
         let process = "7 (a) b) R 1 7 7 0 -1 4194304 81 0 0 0 5 3 400 90 20 0 1";
+        // Foreign: 500 user + 20 nice + 40 steal, less the user time of this process (5) and of its children (400).
         assert_eq!(Ticks::parse(machine, process), Some(Ticks { total: 1000.0, foreign: 155.0 }));
         assert_eq!(Ticks::parse("cpu  500 20", process), None);
     }

@@ -15,7 +15,7 @@ pub const KIND: &str = "frozen-leader";
 
 /// The wait after the cluster's start, so that the first election can finish.
 const SETTLE: Duration = Duration::from_secs(2);
-/// A put that was forwarded to the frozen leader never returns.
+/// This timeout is short, because a put that was forwarded to the frozen leader never returns.
 const PUT_TIMEOUT: Duration = Duration::from_millis(150);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -54,7 +54,7 @@ pub struct Settings<'a> {
     pub dir: &'a Path,
 }
 
-/// Measures every axis on each server. Returns the rows for a graph, and a Markdown table.
+/// Measures every axis on each server that can form a cluster. Returns the rows for a graph, and a Markdown table.
 pub fn run(peers: &[Peer], settings: &Settings<'_>) -> anyhow::Result<(Vec<Value>, String)> {
     let mut rows = Vec::new();
     let mut table = String::from("| | | server CPU, us | rises by | |\n|---|---|---|---|---|\n");

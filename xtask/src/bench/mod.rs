@@ -112,7 +112,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         bail!("no workload starts with {}; there are {names}", bench.work.join(" or "));
     }
     let built = shipped::prebuilt_or_release()?;
-    // A directory that `METASTORE_BIN` names has these programs too.
+    // Builds the benchmark programs, unless `METASTORE_BIN` names a directory, which must already have them.
     if built == tools::target().join("release") {
         shipped::build_benchmarks(&["load", "floor", "graph"])?;
     }

@@ -134,7 +134,7 @@ mod tests {
         assert!(missing(&rows, workload, 3).unwrap().ends_with("| 0 | | **no quiet round** |\n"));
     }
 
-    /// The machine is ten times slower in the second round.
+    /// The machine is ten times slower in round 2. `rows[..8]` omits etcd's round 3, so only two rounds have a ratio.
     #[test]
     fn ratios_to_etcd_are_taken_within_each_round() {
         let rows: Vec<Value> = [("metastore", 30.0), ("other", 200.0), ("etcd-3.7.3", 100.0)]

@@ -5,7 +5,6 @@
 const MAX_ATTEMPTS_PER_ROUND: usize = 4;
 
 pub enum Round {
-    /// The measurement is valid.
     Quiet,
     /// Unrelated processes used too much CPU.
     Disturbed,
@@ -69,7 +68,7 @@ mod tests {
 
     #[test]
     fn a_disturbed_round_is_repeated() {
-        assert_eq!(attempts(|number| number == 2), ["a1", "b1", "a2", "b1", "b2"]);
+        assert_eq!(attempts(|attempt| attempt == 2), ["a1", "b1", "a2", "b1", "b2"]);
     }
 
     #[test]

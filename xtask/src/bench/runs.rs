@@ -17,7 +17,7 @@ pub fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::
         releases::build(&dir, true)?
     };
     let built = shipped::prebuilt_or_release()?;
-    // A directory that `METASTORE_BIN` names may have the program too.
+    // Builds `many_runs`, unless `METASTORE_BIN` names a directory that already has it.
     let prebuilt = built.join("many_runs");
     let mut bench = if prebuilt.exists() && built != tools::target().join("release") {
         Command::new(prebuilt)

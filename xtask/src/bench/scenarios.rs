@@ -33,7 +33,6 @@ enum Target {
     FractionOfEtcd(f64),
     /// At most this multiple of the named metric of the same server.
     TimesMetric(f64, &'static str),
-    /// At most this value.
     AtMost(f64),
     /// The metric is only a baseline for others.
     Baseline,
@@ -139,7 +138,7 @@ fn row(server: &str, round: usize, metrics: &[f64], foreign: f64) -> Value {
     json!({"server": server, "round": round, "foreign_percent": foreign, "figures": named.collect::<Value>()})
 }
 
-/// The table of the servers that had a quiet round.
+/// Returns the table of medians. `measured` has the name of each server, and the metrics of each of its quiet rounds.
 fn summary(measured: &[(&str, Vec<Vec<f64>>)]) -> String {
     let quiet = measured.iter().filter(|(_, rounds)| !rounds.is_empty());
     let (columns, counts): (Vec<_>, Vec<_>) =
@@ -172,13 +171,13 @@ fn measure_round(peer: &Peer, round: usize, dir: &Path, rewrites: &mut u32) -> a
     } else if *rewrites > 0 {
         load(&servers, "fill", &["--keys", REWRITTEN_KEYS, "--versions", &rewrites.to_string()])?;
     }
-    metrics.extend(longest_log(servers)?);
+    metrics.extend(restart_with_longest_log(servers)?);
     metrics.push(bytes_written(peer.start(1, dir)?, if peer.name == OURS { OUR_PUTS } else { ETCD_PUTS })?);
-    metrics.extend(few_keys(peer.start(3, dir)?)?);
+    metrics.extend(memory_with_history(peer.start(3, dir)?)?);
     Ok(metrics)
 }
 
-/// Measures watchers and lease expiry on an empty store.
+/// Returns the first four of [`METRICS`], on an empty store: the cost of watchers, and of leases that expire together.
 fn watchers_and_leases(servers: Servers) -> anyhow::Result<[f64; 4]> {
     let unwatched = load(&servers, "put", &["--rate", "10", "--clients", "4"])?;
     let watched = load(&servers, "watch", &["--rate", "10", "--clients", WATCHERS, "--connections", "16"])?;
@@ -197,14 +196,14 @@ fn million_keys(servers: &mut Servers, coverage: Coverage) -> anyhow::Result<Vec
         Ok([p99(&idle)?, during("snapshot")?, during("read")?])
     })?);
     metrics.extend([during("compact")?, during("defragment")?]);
-    let first = ["--filled", "--keys", KEYS, "--limit", "1", "--clients", "1"];
-    metrics.extend(coverage.unless_skipped(|| Ok([ms(&load(servers, "range", &first)?, "p50_us")?]))?);
+    let first_key = ["--filled", "--keys", KEYS, "--limit", "1", "--clients", "1"];
+    metrics.extend(coverage.unless_skipped(|| Ok([ms(&load(servers, "range", &first_key)?, "p50_us")?]))?);
     metrics.push(servers.kill_and_start()?.as_secs_f64() * 1e3);
     Ok(metrics)
 }
 
-/// Kills the server before its checkpoint is complete. The restart replays the log, and starts the checkpoint again.
-fn longest_log(mut servers: Servers) -> anyhow::Result<[f64; 2]> {
+/// Kills the server during its checkpoint. Returns the restart time, and the put p99 while the checkpoint is written again.
+fn restart_with_longest_log(mut servers: Servers) -> anyhow::Result<[f64; 2]> {
     let start = servers.kill_and_start()?;
     let puts = load(&servers, "put", &[&PACED_PUTS[..], &["--keys", KEYS, "--seconds", "2"]].concat())?;
     Ok([start.as_secs_f64() * 1e3, ms(&puts, "p99_us")?])
@@ -222,8 +221,8 @@ fn bytes_written(servers: Servers, min_puts: f64) -> anyhow::Result<f64> {
     Ok(bytes / puts)
 }
 
-/// Measures the memory with a long history, and after its compaction.
-fn few_keys(servers: Servers) -> anyhow::Result<Vec<f64>> {
+/// Returns the memory with a long history, and the memory after its compaction.
+fn memory_with_history(servers: Servers) -> anyhow::Result<Vec<f64>> {
     load(&servers, "fill", &FEW_KEYS)?;
     // No p99 is reported here that would reveal a failed put, so a failed put is an error.
     let before = load(&servers, "put", &paced_flags("compact"))?;
@@ -324,6 +323,7 @@ mod tests {
 
     #[test]
     fn targets_are_relative_to_etcd_or_to_another_metric() {
+        // One value for each of `METRICS`. etcd's are 1.5 times as high, so every target that is a fraction of etcd's is missed.
         let ours = [
             1.0, 1.5, 900.0, 21.0, 300.0, 2.0, 3.9, 5.0, 3.9, 3.0, 0.5, 2000.0, 3000.0, 3.0, 700.0, 900.0,
             100.0,

@@ -10,7 +10,6 @@ pub struct Workload {
     pub tls: bool,
 }
 
-/// A bound on the ratio of one metric, at one cluster size.
 pub struct Target {
     pub members: usize,
     /// A field of the report of `load`.

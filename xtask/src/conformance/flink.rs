@@ -19,7 +19,7 @@ const KILL_ROUNDS: &str = "8";
 /// The number of rounds of the campaign `recovery` on each version, each with a random configuration.
 const RECOVERY_ROUNDS: &str = "8";
 
-/// How often that campaign prunes the state directory while processes are killed, on each version.
+/// How often the campaign `recovery` prunes the state directory while processes are killed, on each version.
 const PRUNE_ROUNDS: &str = "20";
 
 /// Checks in a few seconds that the commands and files of the manual are still accepted.
@@ -64,7 +64,7 @@ pub(super) fn contract(is_short: bool, only_version: Option<&str>) -> anyhow::Re
     let only_version = only_version.or(is_short.then_some(VERSIONS[1]));
     for version in only_version.map_or(supported_releases(), |version| vec![version]) {
         eprintln!("Flink {version}");
-        // The tests have their node in process, and need no binaries.
+        // The tests run their node in their own process, so the directory of the binaries is left empty.
         script("campaigns.flink.contract", &fetch(version)?, Path::new(""), &[])?;
     }
     Ok(Outcome::Passed)
@@ -93,7 +93,7 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Outcome> {
         return Ok(skipped);
     }
     if !is_short {
-        // An upgrade changes the version.
+        // Downloads all versions first, because the campaign upgrades an application from one Flink version to another.
         VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;
     }
     let short: [(&str, &[&str]); 2] =
@@ -257,7 +257,7 @@ pub fn script(name: &str, home: &Path, binaries: &Path, args: &[&str]) -> anyhow
     } else {
         python_module(name)
     };
-    // Some scripts run tests of the second tier with cargo.
+    // Some scripts run real-time tests with cargo, and those tests need the optimized build.
     program.envs(tools::OPTIMIZED).arg(home).arg(binaries.join("metastored"));
     tools::run(program.arg(&scratch).args(args))?;
     clean_up(&scratch);

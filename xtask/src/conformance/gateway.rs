@@ -66,6 +66,7 @@ fn compare(file: &str, etcd_client: &mut Client, our_client: &mut Client) -> any
         match expectation {
             "=" if expected.head == actual.head && expected.body == actual.body => equal += 1,
             "code" if expected.head == actual.head && code(&expected) == code(&actual) => same_code += 1,
+            // Any other expectation is the HTTP status with which Metastore intentionally differs from etcd.
             status if actual.head.starts_with(status) && !expected.head.starts_with(status) => intended += 1,
             _ => {
                 println!("{line}");

@@ -107,7 +107,6 @@ fn skip_reason(programs: &[&str]) -> anyhow::Result<Option<String>> {
 /// The unpacked archive in a release's directory. The packages are in the same directory.
 const ARCHIVE: &str = "archive";
 
-/// The scratch directory and the Flink installation of one test.
 struct Campaign {
     scratch: PathBuf,
     flink: PathBuf,

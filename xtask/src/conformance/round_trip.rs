@@ -1,4 +1,4 @@
-//! Moves a real etcd's data to Metastore and back through snapshots, and compares the three stores
+//! Moves a real etcd's data to Metastore and back through snapshots, and compares the contents after each move
 //! (`raft-tests/src/bin/round_trip`). Prints the time and the peak memory of each step.
 
 use std::{
@@ -81,7 +81,7 @@ impl RoundTrip<'_> {
         self.step("etcdutl snapshot restore", &mut self.etcd("etcdutl", &restore))?;
         let server = self.start(self.etcd("etcd", "--unsafe-no-fsync"), "back")?;
         self.compare(&expected, "the restored etcd")?;
-        // etcd must also be able to change the trees that Metastore wrote.
+        // etcd must also be able to change the bbolt trees that Metastore wrote.
         self.step("clear etcd", &mut self.test_client("clear"))?;
         let cleared = tools::output(&mut self.test_client("describe"))?;
         self.save(&server, "cleared.db")?;
@@ -121,7 +121,7 @@ impl RoundTrip<'_> {
     /// Saves a snapshot with etcdctl, and prints how far the server's memory rose meanwhile.
     fn save(&self, server: &Servers, file: &str) -> anyhow::Result<()> {
         let pid = &server.pids()[0];
-        // Resets the peak to the current value.
+        // Writing 5 to `clear_refs` resets the peak memory (`VmHWM`) to the current value.
         fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
         let before = memory_mib(pid, "VmRSS");
         let mut save = self.etcd("etcdctl", &format!("--endpoints {} snapshot save {file}", self.client));
@@ -139,7 +139,7 @@ impl RoundTrip<'_> {
         let mut status = self.etcd("etcdutl", &format!("snapshot status {file} -w json"));
         let status: serde_json::Value =
             serde_json::from_str(&self.step("etcdutl snapshot status", &mut status)?)?;
-        // A file without versions has revision 0.
+        // etcdutl reports revision 0 for a file without key versions, but an empty store is at revision 1.
         let revision = status["revision"].as_i64().unwrap_or(0).max(1);
         let keys = format!("keys at revision {revision}: {} (", status["totalKey"]);
         let is_newest = description.contains(&format!(" to {revision}\n"));

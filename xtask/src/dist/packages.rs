@@ -171,7 +171,7 @@ fn lint(package: &Path) -> anyhow::Result<()> {
     let mut lintian = tools::program("lintian", &["--allow-root", "--no-cfg", "--fail-on", "error"]);
     // The spelling check takes over half of lintian's time, and reports only at the level `info`, which is not shown.
     lintian.args(["--dont-check-part", "binaries/spelling"]);
-    // The caller's stdout is for the paths.
+    // lintian writes to stderr, because `cargo xtask dist` prints only the paths of its results on stdout.
     tools::run(lintian.arg(package).stdout(std::io::stderr()))
 }
 

@@ -8,7 +8,6 @@ use super::{list, one_line, stdout};
 const DOCUMENTED_ELSEWHERE: [(&str, &str); 1] =
     [("metastored etcd", "Runs a replica with etcd's flags: see [etcd compatibility](etcd-compat.md).")];
 
-/// The parts of one command's help.
 #[derive(Debug, Default, PartialEq)]
 struct Help {
     about: String,

@@ -6,7 +6,6 @@ use anyhow::Context as _;
 
 use super::list;
 
-/// What `metastored` prints about one role.
 pub struct Role {
     pub name: &'static str,
     /// The output of `metastored conf ROLE`.
@@ -32,6 +31,7 @@ pub fn page(roles: &[Role]) -> anyhow::Result<String> {
     }
     let mut sections: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (row, names) in roles_by_row {
+        // The first part of the key sorts the sections with the most roles to the top.
         sections.entry((roles.len() - names.len(), names)).or_default().push(row);
     }
     let mut page = INTRO.to_owned();

@@ -75,7 +75,7 @@ fn stdout(binary: &str, args: &[&str]) -> anyhow::Result<String> {
     tools::output(command.args(args).env_clear().env("COLUMNS", "10000"))
 }
 
-/// Joins text into one line of Markdown, in which `<` and `*` are literal.
+/// Joins text into one line of Markdown, and escapes `<` and `*` outside code spans.
 fn one_line(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let escape = |(index, part): (usize, &str)| match index % 2 {

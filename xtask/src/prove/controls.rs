@@ -82,10 +82,10 @@ fn parse_bug(line: &str) -> anyhow::Result<InjectedBug> {
 }
 
 fn find_violation(binary: &Path, first_seed: u64, bug: &InjectedBug) -> Result<Caught, String> {
-    let mut hits = 0;
+    let mut times_reached = 0;
     let mut failures = Vec::new();
     let mut order: Vec<u64> = (first_seed..first_seed + bug.max_seeds).collect();
-    order.sort_by_key(|seed| Some(*seed) != bug.likely_seed);
+    order.sort_by_key(|seed| Some(*seed) != bug.likely_seed); // The likely seed comes first.
     for (seeds_tried, seed) in (1..).zip(order) {
         let report = match seed::run_with(binary, seed, None, Some(&bug.name)) {
             Ok(report) => report,
@@ -94,7 +94,7 @@ fn find_violation(binary: &Path, first_seed: u64, bug: &InjectedBug) -> Result<C
                 continue;
             }
         };
-        hits += report["control_passed"].as_u64().unwrap_or(0);
+        times_reached += report["control_passed"].as_u64().unwrap_or(0);
         let violations = seed::violations(&report);
         if let Some(violation) = violations.iter().find(|violation| is_reported_by(violation, &bug.checkers))
         {
@@ -104,7 +104,7 @@ fn find_violation(binary: &Path, first_seed: u64, bug: &InjectedBug) -> Result<C
     }
     let example = failures.first().map_or_else(String::new, |text| table_cell(text));
     Err(format!(
-        "the injection point was reached {hits} times; other failures: {} ({example})",
+        "the injection point was reached {times_reached} times; other failures: {} ({example})",
         failures.len()
     ))
 }

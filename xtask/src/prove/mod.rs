@@ -20,7 +20,6 @@ use totals::Totals;
 /// The number of violations that are printed per seed. The event log has the rest.
 const MAX_PRINTED: usize = 5;
 const MAX_CELL_CHARS: usize = 200;
-/// The default number of seeds, which `cargo xtask check` runs.
 const DEFAULT_SEEDS: u64 = 300;
 
 /// The flags of `cargo xtask prove`.
@@ -144,7 +143,7 @@ impl SeedQueue {
 fn build() -> anyhow::Result<PathBuf> {
     // No examples exist. `--examples` makes cargo resolve features as for tests, so the real-time tests share this build.
     tools::run(tools::cargo(&["build", "--bin", "prove", "--examples"]).envs(tools::OPTIMIZED))?;
-    // A build in the meantime must not replace the simulator in the middle of a run.
+    // Runs a copy, so that a concurrent build cannot replace the simulator in the middle of a run.
     let binary = tools::target().join("debug/prove-with-controls");
     let copy = binary.with_extension(std::process::id().to_string());
     std::fs::copy(tools::target().join("debug/prove"), &copy).context("copying the simulator")?;

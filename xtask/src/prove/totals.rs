@@ -27,10 +27,10 @@ const SUMMED_FIELDS: [(&str, &str); 9] = [
 const FAULT_KINDS: usize = 27;
 const COVERAGE_MIN_SEEDS: u64 = 100;
 const SEEDS_PER_PROGRESS_LINE: u64 = 20;
-/// The number of kinds of responses to the simulated operator's maintenance and membership calls. Each must occur in such a run.
+/// The number of kinds of responses to the simulated operator's maintenance and membership calls. Each kind must occur in a
+/// run of [`COVERAGE_MIN_SEEDS`] or more seeds.
 const OPERATOR_RESPONSE_KINDS: usize = 5;
 
-/// The totals and the failures of the seeds so far.
 #[derive(Default)]
 pub struct Totals {
     seeds: u64,

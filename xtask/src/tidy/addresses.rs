@@ -10,7 +10,6 @@ const MANUAL_DIRS: [&str; 4] = ["docs/learn/", "docs/jobs/", "docs/operate/", "d
 /// The tests in this folder name pages that do not exist.
 const EXEMPT: &str = "xtask/src/tidy/";
 
-/// Returns one line for each address that does not resolve.
 pub fn check(files: &[String]) -> Vec<String> {
     let read = |file: &str| std::fs::read_to_string(tools::root().join(file)).ok();
     let mut broken = Vec::new();

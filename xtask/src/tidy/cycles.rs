@@ -27,7 +27,6 @@ const IGNORED: &[&str] = &["bin", "compat", "main"];
 /// For each module, the modules that it depends on, with the `file:line` of the first reference.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
 
-/// Returns one message for each cycle found.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     for name in CRATES {
@@ -133,7 +132,7 @@ mod tests {
         cycles(&graph(&sources))
     }
 
-    /// Adds a file to a crate in which `high` depends on `low`.
+    /// Whether adding this file closes a cycle in a small crate, in which the module `high` depends on the module `low`.
     fn has_cycle(file: &str, text: &str) -> bool {
         let root = "mod high; mod low; pub use high::{Thing, Other as Renamed}; pub use self::high::all::*;\n\
                     pub use compat::*; pub struct Error;";
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_strings_tests_and_compat_are_ignored() {
+    fn comments_strings_tests_compat_and_unrelated_paths_are_not_edges() {
         for text in [
             "/// [`crate::high`]\n/* /* nested */ crate::high */ fn f() {}",
             "const S: [&str; 2] = [\"\\\" crate::high\", r#\"\" crate::high\"#];",

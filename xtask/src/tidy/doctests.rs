@@ -4,7 +4,6 @@
 
 use crate::tools;
 
-/// Returns one line for each such example.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let read = |file: &str| std::fs::read_to_string(tools::root().join(file));
     let mut violations = Vec::new();
@@ -22,6 +21,7 @@ pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
 fn has_example(source: &str) -> bool {
     let lines = source.lines().map(str::trim_start);
     let comments = lines.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    // Every second fence closes a block, and names no language.
     let mut languages = comments.filter_map(|comment| comment.trim().strip_prefix("```")).step_by(2);
     languages.any(|language| !["text", "sh", "console", "json", "toml", "yaml"].contains(&language))
 }

@@ -12,7 +12,6 @@ pub struct Path<'a> {
     pub segments: Vec<&'a str>,
     /// The name that the path binds, if it is part of a `use` declaration.
     pub binds: Option<&'a str>,
-    /// The line on which the path starts.
     pub line: usize,
 }
 

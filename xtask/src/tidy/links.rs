@@ -48,9 +48,9 @@ pub fn check(root: &Path, files: &[String], syntax: &Syntax) -> anyhow::Result<V
     Ok(broken)
 }
 
-/// Returns the values of the attributes that start with `prefix`. Text cannot match, because it is outside the tags.
+/// Returns the values of the attributes that start with `prefix`. It searches only inside tags, not in the page's text.
 fn attributes<'a>(html: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-    // The page for unknown paths has a `base`, which is the site's root.
+    // Skips the 404 page's `<base>` tag, whose `href` is the site's root and not a link.
     let tags =
         html.split('<').filter(|tag| !tag.starts_with("base ")).filter_map(|rest| rest.split('>').next());
     tags.filter_map(move |tag| tag.split_once(prefix)?.1.split('"').next())
@@ -61,7 +61,6 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n```").step_by(2).flat_map(str::lines)
 }
 
-/// Returns the targets of a Markdown page's links.
 pub fn links(text: &str) -> Vec<&str> {
     let targets = prose(text).flat_map(|line| line.split("](").skip(1));
     targets.filter_map(|rest| Some(rest.split_once(')')?.0)).collect()
@@ -98,8 +97,8 @@ mod tests {
         let links = targets.map(|target| format!("<a href=\"{target}\">x</a>")).concat();
         std::fs::write(site.join("a.html"), format!("<h1 id=\"top\"><code> href=\"text\"</code>{links}"))
             .unwrap();
-        let expected: Vec<_> =
-            targets[3..].iter().map(|link| format!("a.html: broken link to {link}")).collect();
+        let broken = &targets[3..];
+        let expected: Vec<_> = broken.iter().map(|link| format!("a.html: broken link to {link}")).collect();
         assert_eq!(check(&site, &["a.html".to_owned()], &HTML).unwrap(), expected);
     }
 }

@@ -24,7 +24,6 @@ struct Page<'a> {
     text: String,
 }
 
-/// Returns one line for each broken rule.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let docs = tools::root().join("docs");
     let mut pages = Vec::new();

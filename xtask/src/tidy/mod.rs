@@ -1,4 +1,4 @@
-//! Implements `cargo xtask tidy`, which checks conventions that the compiler cannot.
+//! Implements `cargo xtask tidy`, which checks conventions that the compiler cannot. Each check returns its violations.
 
 mod addresses;
 pub mod controls;

@@ -4,7 +4,6 @@ use anyhow::Context as _;
 
 use crate::tools;
 
-/// Returns one line for each dependency without a reason.
 pub fn check() -> anyhow::Result<Vec<String>> {
     let read =
         |file: &str| std::fs::read_to_string(tools::root().join(file)).with_context(|| file.to_owned());

@@ -68,7 +68,7 @@ mod tests {
         assert!(found.is_empty());
         check_rust("bad.rs", &format!("fn main() {{}}\n{}", "\n".repeat(MAX_RUST_LINES)), &mut found);
         check_rust("left.rs", &format!("//! Left.\nfn f() {{ {}); }}\n", LEFTOVERS[0]), &mut found);
-        assert_eq!(found.len(), 3, "{found:?}");
+        assert_eq!(found.len(), 3, "expected a long file, no module comment and a leftover: {found:?}");
     }
 
     #[test]

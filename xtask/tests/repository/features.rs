@@ -17,7 +17,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// The test-only features that cargo resolves for a selection of packages and kinds of dependencies.
+/// Returns the test-only features that `cargo tree` enables. `selection` picks packages, and `edges` kinds of dependencies.
 fn test_only_features(selection: &[&str], edges: &str) -> Vec<&'static str> {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(root()).args(["tree", "--locked", "--prefix", "none", "--format", "{p} ,{f},"]);

@@ -35,6 +35,6 @@ fn the_committed_hello_jar_matches_a_build_of_its_source() {
     let status = Command::new(examples.join("build.sh")).arg(&jar).status().unwrap();
     assert!(status.success());
     let built = contents(&jar);
-    assert_eq!(built.len(), 1);
+    assert_eq!(built.len(), 1, "the JAR has one class");
     assert!(built == contents(&examples.join("hello.jar")), "run examples/build.sh and commit hello.jar");
 }

@@ -5,13 +5,13 @@ use std::{path::Path, process::Command};
 
 /// A SIGTERM from systemd would end a job before its node knows about the shutdown, so the job would fail instead of moving.
 #[test]
-fn only_the_main_process_gets_the_stop_signal() {
+fn a_stop_signals_only_the_main_process_and_a_restart_keeps_the_jobs() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");
     for role in ["jobmaster", "dispatcher"] {
         let text = std::fs::read_to_string(units.join(format!("metastore-{role}.service"))).unwrap();
         let modes: Vec<&str> = text.lines().filter(|line| line.starts_with("KillMode=")).collect();
         assert_eq!(modes, ["KillMode=process"], "{role}");
-        assert!(text.contains("\nRestartKillSignal=SIGUSR2\n"), "{role} keeps its jobs in a restart");
+        assert!(text.contains("\nRestartKillSignal=SIGUSR2\n"), "{role} keeps its jobs only on SIGUSR2");
         assert!(text.contains("\nDelegate=yes\n"), "{role} may make a control group for each job");
     }
 }
@@ -52,6 +52,7 @@ fn systemd_accepts_the_units() {
     assert!(output.status.success() && !stderr.contains("metastore-"), "{stderr}");
 }
 
+/// An older systemd warns about `DelegateSubgroup`. A newer one fails to start the unit with it while jobs remain.
 /// Runs `prepare-host.sh` on a temporary directory in place of `/`, with a fake `systemctl` that reports each version in turn.
 #[test]
 fn delegate_subgroup_is_set_only_for_systemd_254_to_257() {

@@ -22,7 +22,7 @@ fn runner(args: &[&str]) -> Command {
 }
 
 /// Asserts that a command times out, and prints the expected texts. On a slow machine, a short limit can expire before the
-/// command has reached its hang, so the limit grows.
+/// command has reached its hang, so the command is repeated with longer limits.
 fn assert_times_out(expected: &[&str], with_limit: impl Fn(&str) -> Command) {
     for seconds in ["1", "8", "60"] {
         let (code, output) = run(&mut with_limit(seconds));
@@ -39,7 +39,7 @@ fn assert_times_out(expected: &[&str], with_limit: impl Fn(&str) -> Command) {
 fn a_test_that_hangs_is_named() {
     if std::env::var_os(HANG_VARIABLE).is_some() {
         println!("waiting for a leader");
-        // This child holds the output open, unless the runner ends it too.
+        // `sleep` inherits the output pipe, so the outer test hangs unless the runner kills `sleep` too.
         Command::new("sleep").arg("600").status().unwrap();
         return;
     }
@@ -53,6 +53,7 @@ fn a_test_that_hangs_is_named() {
 
 #[test]
 fn a_failure_before_a_hang_keeps_its_log() {
+    // Fails on purpose, but only in the child process that this test starts below.
     assert!(std::env::var_os(HANG_VARIABLE).is_none(), "the replica lost a write");
     let tests = ["a_failure_before_a_hang_keeps_its_log", "a_test_that_hangs_is_named"];
     assert_times_out(&["the replica lost a write", "waiting for a leader"], |seconds| {
@@ -66,7 +67,7 @@ fn a_failure_before_a_hang_keeps_its_log() {
 fn the_runner_keeps_the_output_and_the_exit_code() {
     let (code, output) = run(&mut runner(&["--list"]));
     assert!(code == Some(0) && output.contains("a_test_that_hangs_is_named: test\n"), "{code:?}: {output}");
-    assert_eq!(run(&mut runner(&["--no-such-flag"])).0, Some(101));
+    assert_eq!(run(&mut runner(&["--no-such-flag"])).0, Some(101), "the exit code of libtest's errors");
 }
 
 fn step(limit: &str, script: &str) -> Command {
@@ -77,6 +78,7 @@ fn step(limit: &str, script: &str) -> Command {
 
 #[test]
 fn a_step_that_hangs_is_named() {
+    // The script spells 600 as a product, so that only the command line of the running `sleep` can match "sleep 600".
     let expected = ["\nwaiting for a leader\n", "sleep 600", "== example timed out"];
     assert_times_out(&expected, |seconds| step(seconds, "echo waiting for a leader; sleep $((60 * 10))"));
 }

@@ -35,6 +35,7 @@ impl SlowDisks {
 
 /// Returns the descriptor on which the kernel reports each sync.
 fn install_filter() -> io::Result<OwnedFd> {
+    // `k` is the operand. If a comparison is true, the filter skips `jt` instructions, and so reaches the notification.
     let instruction = |code: u32, k: u32, jt: u8| libc::sock_filter { code: code as u16, jt, jf: 0, k };
     let mut filter = [
         // Loads the number of the system call.

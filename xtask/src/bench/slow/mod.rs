@@ -150,7 +150,7 @@ fn table(points: &[Point], outcomes: &[(Point, &str, Outcome)]) -> String {
     )
 }
 
-/// The columns with the gap and the terms of each trial.
+/// Returns two table cells: the gap of each trial, and the number of Raft terms that passed in each.
 fn describe(trials: &[&Outcome]) -> String {
     let gap = |trial: &&Outcome| {
         if trial.gap < OUTAGE { format!("{:.2}", trial.gap.as_secs_f64()) } else { "no write".to_owned() }
@@ -184,6 +184,7 @@ mod tests {
 
     #[test]
     fn the_verdict_compares_medians_but_one_outage_of_metastore_fails_it() {
+        // Each argument has the gaps of three trials, in seconds. A gap of 30 s is an outage.
         let verdict = |ours: [u64; 3], etcd: [u64; 3]| {
             let trial = |gap| Outcome { gap: Duration::from_secs(gap), terms: 1, latency: Duration::ZERO };
             compare(&ours.map(trial).each_ref(), &etcd.map(trial).each_ref())

@@ -66,7 +66,7 @@ fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
             Ok(advertised)
         })?
     };
-    let first_term = term(&servers.addresses)?;
+    let first_term = highest_term(&servers.addresses)?;
     disks.slow_down(sync);
     let writer = Writer::new(&servers.addresses, sync + round_trip);
     let gap = thread::scope(|scope| {
@@ -79,7 +79,7 @@ fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
     latencies.sort();
     Ok(Outcome {
         gap: gap.unwrap_or(OUTAGE),
-        terms: term(&writer.live_addresses())?.saturating_sub(first_term),
+        terms: highest_term(&writer.live_addresses())?.saturating_sub(first_term),
         latency: latencies.get(latencies.len() / 2).copied().unwrap_or_default(),
     })
 }
@@ -91,9 +91,9 @@ fn fail_over(
     writer: &Writer,
     point: Point,
 ) -> anyhow::Result<Option<Duration>> {
-    // Long enough to show an election that the delays alone cause, and a second one after the failover.
+    // The wait before and after the failover. It is long enough to reveal an election that the delays alone cause.
     let settle = Duration::from_secs(2) + writer.delay * 2;
-    // The signal must not always arrive at the same point of a commit.
+    // A random fraction of the delay, so that the signal does not always arrive at the same point of a commit.
     let jitter = writer.delay * (RandomState::new().hash_one(()) % 100) as u32 / 100;
     if !writer.await_put(Instant::now() + settle + jitter) {
         return Ok(None);
@@ -131,8 +131,7 @@ fn status(address: &str) -> Option<Value> {
     call(address, "maintenance/status", "{}", CALL_TIMEOUT).ok()
 }
 
-/// The highest term of these members.
-fn term(addresses: &[String]) -> anyhow::Result<u64> {
+fn highest_term(addresses: &[String]) -> anyhow::Result<u64> {
     let terms = addresses.iter().filter_map(|address| status(address)?["raftTerm"].as_str()?.parse().ok());
     terms.max().context("no member reports its term")
 }

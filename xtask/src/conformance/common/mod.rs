@@ -71,7 +71,7 @@ fn go(args: &[&str]) -> Command {
 
 /// A command that runs its arguments with a loopback interface of their own.
 ///
-/// The PID namespace ends the servers of a test that crashed. A user namespace is needed only without root.
+/// The PID namespace kills the servers that a crashed test leaves behind. A user namespace is needed only without root.
 fn in_namespaces(as_root: bool) -> Command {
     let mut command = tools::program("unshare", &["--net", "--pid", "--kill-child", "--mount-proc"]);
     command.args((!as_root).then_some("--map-root-user"));
@@ -147,7 +147,7 @@ impl Suite {
         let mut command = in_namespaces(self.as_root);
         command.arg(&self.program).arg("-bin-dir").arg(&self.binaries);
         command.args(["-test.v", "-test.timeout", SHARD_TIMEOUT]).args(shard.selection_flags());
-        // The suite would pass on ETCD_ and ETCDCTL_ variables, and E2E_TEST_MINIMAL would drop tests.
+        // The suite would forward ETCD_ and ETCDCTL_ variables to its processes, and E2E_TEST_MINIMAL would drop tests.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("TMPDIR", data.path()).current_dir(&self.sources);
         let status = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).status()?;

@@ -14,7 +14,6 @@ pub struct Shard {
     pub expected_failure: Option<&'static [&'static str]>,
 }
 
-/// Returns the shards of the top-level `tests`.
 pub fn plan(tests: &[String], exclusions: &[Exclusion]) -> Vec<Shard> {
     let excluded = || exclusions.iter().map(|exclusion| &exclusion.test);
     let regular = tests.iter().filter(|test| excluded().all(|name| name != *test)).map(|test| Shard {

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_finished_test_passes() {
+    fn a_shard_passes_only_if_its_tests_pass_and_its_process_succeeds() {
         let passing = output("TestA", "PASS", "x", "PASS");
         assert_eq!(
             evaluate(&shard("TestA", None), &passing, true),
@@ -154,11 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn a_skip_for_a_missing_feature_is_a_problem() {
+    fn a_skip_is_accepted_only_if_the_suite_always_skips_that_test() {
         let test = "TestKVGetStream";
         let label =
             |subtest| evaluate(&shard(test, None), &output(test, "PASS", subtest, "SKIP"), true).label();
-        assert_eq!((label("NoTLS/sorted"), label("NoTLS")), ("skipped", "FAILED"));
+        assert_eq!(label("NoTLS/sorted"), "skipped", "one request may be skipped");
+        assert_eq!(label("NoTLS"), "FAILED", "a whole cluster config must not be skipped");
     }
 
     #[test]

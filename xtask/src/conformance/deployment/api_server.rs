@@ -32,7 +32,7 @@ pub fn run() -> anyhow::Result<Outcome> {
         let rejected = validate(&server, "node.sandbox=user", "restricted");
         ensure!(
             rejected.is_err_and(|error| error.to_string().contains("PodSecurity")),
-            "no standard is checked"
+            "the restricted standard must reject node.sandbox=user, which runs as root"
         );
         Ok(())
     })?;
@@ -43,19 +43,19 @@ pub fn run() -> anyhow::Result<Outcome> {
 fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     let secrets = server.dir.join("secrets.yaml");
     fs::write(&secrets, certificates::run_secrets_script(binaries, &server.dir.join("secure"), 3)?)?;
-    as_root(server, &["kubectl", "apply", "--server-side", "--filename", &secrets.to_string_lossy()])?;
+    run_as_admin(server, &["kubectl", "apply", "--server-side", "--filename", &secrets.to_string_lossy()])?;
     let helm = |verb: &str, values: &str| {
         let values = format!("tls.source=secrets,backup.enabled=true,{values}");
-        as_root(server, &["helm", verb, RELEASE, CHART, "--namespace", NAMESPACE, "--set", &values])
+        run_as_admin(server, &["helm", verb, RELEASE, CHART, "--namespace", NAMESPACE, "--set", &values])
     };
-    let uninstall = || as_root(server, &["helm", "uninstall", RELEASE, "--namespace", NAMESPACE]);
+    let uninstall = || run_as_admin(server, &["helm", "uninstall", RELEASE, "--namespace", NAMESPACE]);
     helm("install", "replica.count=3")?;
     let secrets_key = || {
         let name = format!("{RELEASE}-secrets-key");
-        as_root(server, &["kubectl", "get", "secret", &name, "--output=jsonpath={.data}"])
+        run_as_admin(server, &["kubectl", "get", "secret", &name, "--output=jsonpath={.data}"])
     };
     let first_key = secrets_key()?;
-    // The server rejects a change of a StatefulSet's immutable fields.
+    // The server would reject this upgrade if it changed an immutable field of a StatefulSet.
     helm("upgrade", "replica.count=5,node.count=4,image.tag=next,replica.config.quota=4GiB")?;
     ensure!(helm("upgrade", "restore.enabled=true").is_err(), "a restore replaced a running cluster");
     uninstall()?;
@@ -63,21 +63,21 @@ fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     helm("upgrade", "restore.enabled=false")?;
     uninstall()?;
     ensure!(secrets_key()? == first_key, "an upgrade or a new installation replaced the key for secrets");
-    let claims = as_root(server, &["kubectl", "get", "persistentvolumeclaims", "--output=name"])?;
+    let claims = run_as_admin(server, &["kubectl", "get", "persistentvolumeclaims", "--output=name"])?;
     ensure!(claims.lines().count() == 3, "the backup's and the restored claims must remain: {claims}");
     Ok(())
 }
 
-fn as_root(server: &ControlPlane, args: &[&str]) -> anyhow::Result<String> {
+fn run_as_admin(server: &ControlPlane, args: &[&str]) -> anyhow::Result<String> {
     tools::output(&mut server.client("root", args))
 }
 
 /// Submits the chart's built-in objects as a dry run. An unknown field or a violation of `standard` is an error.
 fn validate(server: &ControlPlane, values: &str, standard: &str) -> anyhow::Result<()> {
     let label = format!("pod-security.kubernetes.io/warn={standard}");
-    as_root(server, &["kubectl", "label", "--overwrite", "namespace", NAMESPACE, &label])?;
+    run_as_admin(server, &["kubectl", "label", "--overwrite", "namespace", NAMESPACE, &label])?;
     let template = ["helm", "template", RELEASE, CHART, "--namespace", NAMESPACE, "--set", values];
-    let manifest = as_root(server, &template)?;
+    let manifest = run_as_admin(server, &template)?;
     let is_custom = |object: &&str| object.contains("cert-manager.io/v1") || object.contains("coreos.com/v1");
     let built_in: Vec<_> = manifest.split("\n---\n").filter(|object| !is_custom(object)).collect();
     let file = server.dir.join("manifest.yaml");

@@ -15,7 +15,7 @@ use crate::tools;
 pub fn issue(objects: &[Value], secrets: &Path) -> anyhow::Result<()> {
     let mut specs: Vec<_> =
         objects.iter().filter(|obj| obj["kind"] == "Certificate").map(|obj| &obj["spec"]).collect();
-    specs.sort_by_key(|spec| spec["isCA"] != true);
+    specs.sort_by_key(|spec| spec["isCA"] != true); // CAs first, because they sign the others.
     for spec in specs {
         let dir = secrets.join(text(&spec["secretName"]));
         if dir.exists() {

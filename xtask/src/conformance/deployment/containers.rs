@@ -57,6 +57,7 @@ impl Namespace {
         let mut holder =
             tools::program("unshare", &["--net", "sh", "-c", "ip link set lo up && echo && exec cat"]);
         let mut holder = Process(holder.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        // The newline of `echo` reports that the namespace is ready. `cat` then holds it until its stdin is closed.
         holder.0.stdout.take().context("no pipe")?.read_exact(&mut [0]).context("creating a namespace")?;
         Ok(Self(holder))
     }

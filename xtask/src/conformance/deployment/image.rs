@@ -91,11 +91,12 @@ impl ComposeProject {
             eventually("the cluster is healthy", || {
                 tools::output(&mut metactl(&["cluster", "status", "--check"]))
             })?;
+            // The id "first" must return the same job after the restart. The id `trigger` then shows that a new job runs too.
             jobs.push(run_hello(&metactl, Path::new(HELLO_JAR), "first")?);
             run_hello(&metactl, Path::new(HELLO_JAR), trigger)?;
-            // Unlike a node's private key, this file has the same path on every node.
+            // Checks the sandbox: a job must not read its node's files. The config file has the same path on every node.
             expect_hidden_from_jobs(&metactl, "/var/lib/metastore/config.toml")?;
-            // All at once, as when the host shuts down.
+            // Stops all servers at once, as when the host shuts down.
             servers.values().try_for_each(|server| server.signal("TERM"))?;
             servers.into_values().try_for_each(Container::wait)?;
         }
@@ -112,6 +113,7 @@ impl ComposeProject {
         }
         self.network.publish(servers.iter().map(|(name, server)| (name.clone(), server.host)))?;
         for (name, server) in &mut servers {
+            // A health check is `["CMD", PROGRAM, ARGUMENTS...]`.
             let probe: Vec<_> = items(&services[name]["healthcheck"]["test"]).map(text).collect();
             eventually(&format!("{name} is healthy"), || {
                 server.check_running()?;
@@ -135,7 +137,7 @@ impl ComposeProject {
         let mut spec = Spec { uid: uid.parse()?, gid: gid.parse()?, ..Spec::default() };
         ensure!(
             service["read_only"] == true && (name == "init" || spec.uid != 0),
-            "{name} has too many rights"
+            "{name} needs a read-only root file system, and only init may run as root"
         );
         spec.capabilities = items(&service["cap_add"]).map(|name| text(name).to_owned()).collect();
         let argv = items(or_image("entrypoint", "Entrypoint")).chain(items(&service["command"]));

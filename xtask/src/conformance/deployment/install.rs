@@ -46,7 +46,7 @@ fn cargo_install(work_dir: &Path) -> anyhow::Result<PathBuf> {
     let (url, root) = (format!("file://{}", tools::root().display()), output_dir().join("installed"));
     let mut cargo = tools::cargo(&["install", "--locked", "--force", "--git", &url]);
     cargo.args(BINARIES).arg("--root").arg(&root).arg("--target-dir").arg(output_dir().join("install-build"));
-    // `cargo xtask` has put these into the environment, and a user's `cargo install` does not have them.
+    // Removes the variables of `.cargo/config.toml`, which xtask inherits but a user's `cargo install` does not have.
     let config: toml::Table = toml::from_str(&fs::read_to_string(tools::root().join(".cargo/config.toml"))?)?;
     for name in config.get("env").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys) {
         cargo.env_remove(name);

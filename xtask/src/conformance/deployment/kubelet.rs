@@ -135,6 +135,7 @@ impl Cluster {
     pub fn wait_for_probe(&mut self, kind: &str) -> anyhow::Result<()> {
         for name in self.running.keys().cloned().collect::<Vec<_>>() {
             eventually(&format!("{name} passes its {kind}"), || {
+                // `eventually` retries the outer error, a failed probe. The inner error, an exited pod, ends the wait.
                 match self.running.values_mut().try_for_each(Container::check_running) {
                     Ok(()) => self.probe(&name, kind).map(|_| Ok(())),
                     exited => Ok(exited),
@@ -215,7 +216,7 @@ impl Cluster {
         if claim.is_some() || volume["emptyDir"].is_object() {
             return Ok(dir);
         }
-        // The kubelet publishes each file through two symbolic links, so that it can replace all at once.
+        // The kubelet publishes each file as `NAME -> ..data/NAME` and `..data -> ..1`, so that it can replace all at once.
         fs::create_dir(dir.join("..1"))?;
         set_group_and_mode(&dir.join("..1"), group, 0o2755)?;
         symlink("..1", dir.join("..data"))?;
@@ -283,7 +284,7 @@ fn pods_of(objects: &[Value], name: &str, set: &Value) -> anyhow::Result<Vec<(St
     Ok((0..set["replicas"].as_u64().unwrap_or(1)).map(pod).collect())
 }
 
-/// Applies `fsGroup`: root stays the owner.
+/// Applies `fsGroup`: changes the group and the mode, while root stays the owner.
 fn set_group_and_mode(path: &Path, group: u32, mode: u32) -> anyhow::Result<()> {
     chown(path, None, Some(group))?;
     Ok(fs::set_permissions(path, Permissions::from_mode(mode))?)

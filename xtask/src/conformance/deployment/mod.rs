@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The example job in the image.
 const HELLO_JAR: &str = "/opt/metastore/examples/hello.jar";
 
-/// Returns the outcome of a check that cannot run without one of these programs.
+/// Returns `Outcome::Skipped` if one of these programs is not on `PATH`.
 fn skip_without(programs: &[&str]) -> Option<Outcome> {
     programs.iter().find(|name| !tools::on_path(name)).map(|name| Outcome::Skipped(format!("no {name}")))
 }
@@ -59,7 +59,7 @@ fn eventually<T>(condition: &str, mut attempt: impl FnMut() -> anyhow::Result<T>
     }
 }
 
-/// Submits the example job with the idempotency key `trigger`, waits for it, and checks its output. Returns the job's id.
+/// Runs the example job (one step of 1 ms) with the idempotency key `trigger`, and checks its output. Returns the job's id.
 fn run_hello(metactl: &dyn Fn(&[&str]) -> Command, jar: &Path, trigger: &str) -> anyhow::Result<String> {
     let jar = jar.to_string_lossy();
     let submit = ["run", "submit", "--trigger-id", trigger, "--wait", &jar, "1", "1"];

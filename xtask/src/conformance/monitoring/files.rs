@@ -1,4 +1,5 @@
-//! Reads the alert rules and the dashboards in `deploy/monitoring`, and finds the selectors in their queries.
+//! Reads the alert rules and dashboards in `deploy/monitoring`, and finds the selectors in their queries. Checks that each
+//! alert has a runbook and promtool tests, that each metric is documented, and that each panel shows only the chosen cluster.
 
 use std::path::PathBuf;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use crate::tools;
 
-/// The labels whose names look like those of metrics.
+/// Target labels that start with `metastore_`. [`selectors`] must not mistake them for metrics.
 const TARGET_LABELS: [&str; 2] = ["metastore_cluster", "metastore_role"];
 
 /// The manual's page that has a section for each alert.
@@ -94,7 +95,7 @@ mod tests {
         [CLUSTER_DASHBOARD, DEPLOYMENTS_DASHBOARD].map(|file| dashboard_queries(file).unwrap()).concat()
     }
 
-    /// Returns the names of all series in the reference, and those that Prometheus adds.
+    /// Returns the names of all series in the tables of `docs/reference`, and of the two that Prometheus adds.
     fn documented_series() -> BTreeSet<String> {
         let etcd = page("docs/reference/etcd-compat.md");
         let (_, etcd) = etcd.split_once("\n## Metrics\n").unwrap();

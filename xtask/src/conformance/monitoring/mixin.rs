@@ -1,7 +1,7 @@
 //! Checks that etcd's monitoring mixin (its alert rules and dashboards) works on three Metastore members. Every query
 //! must have data. A nearly full quota, a killed member and a lost quorum must each fire exactly the expected alerts.
 //!
-//! The mixin comes from etcd's Go module and keeps its default configuration. The rules lose only their `for` delays.
+//! The mixin comes from etcd's Go module and keeps its default configuration. This check removes only the rules' `for` delays.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -104,7 +104,7 @@ fn check(mixin: &Value, binaries: &Path, dir: &Path) -> anyhow::Result<()> {
     let mut servers = Servers::start(3, member, &dir.join("cluster"))?;
     let client = Client { binaries, endpoint: servers.addresses[0].clone(), value: dir.join("value") };
     fs::write(&client.value, vec![b'v'; 1 << 20])?;
-    // Before the first scrape, because any growth in a short series predicts a full quota.
+    // Fills the store before the first scrape. In a short series, any growth would make the mixin predict a full quota.
     tools::step("fill 90% of the quota", || client.put(0..KEY_COUNT))?;
     let prometheus = start_prometheus(mixin, &servers.addresses, dir)?;
     // There are five targets: three in `ALL_JOB` and two in `SURVIVORS_JOB`.
@@ -118,6 +118,7 @@ fn check(mixin: &Value, binaries: &Path, dir: &Path) -> anyhow::Result<()> {
         )
     })?;
     drop(streams);
+    // Overwrites every key, and four of them twice, so that the old versions are larger than the live values.
     tools::step("write more history than live data", || client.put((0..KEY_COUNT).chain(0..4)))?;
     wait_until("the history is scraped", || {
         has_data(&prometheus, "count(metastore_history_bytes > metastore_live_bytes) == 5")
@@ -154,7 +155,7 @@ fn start_prometheus(mixin: &Value, members: &[String], dir: &Path) -> anyhow::Re
     });
     let rules = json!({ "groups": groups.collect::<Vec<_>>() });
     let all = json!({ "job_name": ALL_JOB, "static_configs": [{ "targets": members }] });
-    // `etcdMembersDown` is `up ... or failures ...`, so it ignores failures that have the same labels as `up`.
+    // `etcdMembersDown` is `up ... or failures ...`, which drops failures with the labels of `up`. So this job adds a label.
     let survivors = json!({
         "job_name": SURVIVORS_JOB,
         "static_configs": [{ "targets": &members[..2] }],

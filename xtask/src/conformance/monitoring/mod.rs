@@ -36,7 +36,7 @@ const PROCESSES: [(&str, &str); 6] = [
 ];
 /// These alerts describe the machine, which may be overloaded or short of disk space.
 const LOAD_DEPENDENT_ALERTS: [&str; 3] = ["SlowDisk", "DiskAlmostFull", "FrequentLeaderChanges"];
-/// A killed replica can fail a reconciler's round, which counts for five minutes.
+/// This alert may fire after any fault: a killed replica can fail a reconciler (a control loop of the dispatcher).
 const SIDE_EFFECT_ALERT: &str = "ReconcilerFailing";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -166,10 +166,10 @@ fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Resul
     cluster.run("cluster cert renew dispatcher-1 --valid-for 2d")?;
     // The jobs that fail in this check also fire MetastoreRunsFailing.
     named::check(cluster, prometheus)?;
-    cluster.run("run submit --parallelism 9999 examples/hello.jar")?;
+    cluster.run("run submit --parallelism 9999 examples/hello.jar")?; // Waits: no node has enough slots.
     cluster.kill("jobmaster-1")?;
     cluster.kill("replica-3")?;
-    // These keep firing without a quorum, because they need no dispatcher that can read the store.
+    // `always_firing` continues without a quorum. `degraded` ends then, because it needs a dispatcher that can read the store.
     let always_firing = ["CertificateExpiring", "CertificateExpiryImminent", "RunsFailing", "ProcessDown"];
     let degraded = ["NodeLost", "NoServerNode", "PackageLost", "ReplicaUnavailable", "QuorumAtRisk"];
     let mut expected = [&always_firing[..], &degraded].concat();
@@ -181,7 +181,7 @@ fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Resul
     })?;
 
     let value = cluster.dir.join("value");
-    fs::write(&value, vec![b'v'; 1100 << 10])?;
+    fs::write(&value, vec![b'v'; 1100 << 10])?; // Exceeds the cluster's quota of 1 MiB.
     tools::output(cluster.metactl("put large").stdin(File::open(value)?))?;
     let quota_alerts = ["QuotaAlmostFull", "WritesRejected"];
     expected.extend(quota_alerts);

@@ -1,5 +1,6 @@
 //! Creates a failing deployment (a long-running job) and a failing schedule (a cron job). Each must fire an alert that
-//! carries its name, and the alert must end when it is suspended or paused. Also checks the dashboard of deployments.
+//! carries its name. Suspending the deployment and pausing the schedule must end the alerts. Also checks the dashboard
+//! of deployments.
 
 use std::fs;
 
@@ -18,6 +19,7 @@ pub fn selects_by_name(selector: &str) -> bool {
 /// The suspended deployment and the paused schedule remain in the cluster afterwards.
 pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     let jar = tools::root().join("examples/hello.jar");
+    // The job runs 0 steps of 0 ms, and exits with code 1. The schedule is due only on 29 February, so it is triggered below.
     let run = serde_json::json!({ "jar": jar, "args": ["0", "0", "1"], "config": { "restart-strategy.type": "none" } });
     for (kind, head) in [("deployment", "name: prices"), ("schedule", "name: nightly\ncron: 0 0 29 2 *")] {
         let file = cluster.dir.join(format!("{kind}.yaml"));
@@ -39,7 +41,7 @@ pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     wait_until("a failing deployment and schedule fire one alert each, by name", || expect_firing(1))?;
     ensure!(
         count(r#"metastore_schedule_overlap_skips{schedule="nightly"}"#)? == 2,
-        "a dispatcher lacks the schedule"
+        "each of the two dispatchers must export one series for the schedule"
     );
     wait_until("the dashboard of deployments has data", || check_dashboard(prometheus))?;
     cluster.run("deployment suspend prices")?;
@@ -49,10 +51,10 @@ pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
 
 /// These clusters run no Flink, so a query of Flink's metrics only has to be valid. A unit test checks the names in it.
 fn check_dashboard(prometheus: &Prometheus) -> anyhow::Result<()> {
-    let flink_metrics = ["_checkpoint_", "_records", "_watermark_", "_ratio", "_slots"];
+    let flink_name_parts = ["_checkpoint_", "_records", "_watermark_", "_ratio", "_slots"];
     for query in files::dashboard_queries(files::DEPLOYMENTS_DASHBOARD)? {
         let query = query.replace("$cluster", SECURED_CLUSTER).replace("$deployment", "prices");
-        match flink_metrics.iter().any(|part| query.contains(part)) {
+        match flink_name_parts.iter().any(|part| query.contains(part)) {
             true => drop(prometheus.query(&query)?),
             false => has_data(prometheus, &query)?,
         }

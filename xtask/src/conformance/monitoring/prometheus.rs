@@ -25,7 +25,7 @@ pub struct Prometheus {
 impl Prometheus {
     /// Starts in `dir`, and scrapes each cluster with the jobs of the example file that is paired with it.
     ///
-    /// The rules lose their `for` clauses, so that an alert fires as soon as its condition holds.
+    /// It removes the rules' `for` clauses, so that an alert fires as soon as its condition holds.
     pub fn start(dir: &Path, examples: [(&str, &Cluster); 2]) -> anyhow::Result<Self> {
         let mut jobs = String::new();
         for (example, cluster) in examples {
@@ -82,14 +82,14 @@ impl Drop for Prometheus {
     }
 }
 
-/// Returns the scrape jobs of an example, with the addresses of `cluster` and with frequent discovery. It enables the job
-/// for backups.
+/// Returns the scrape jobs of an example, with the addresses of `cluster` and with frequent discovery.
 fn retarget(example: &str, cluster: &Cluster) -> anyhow::Result<String> {
     let (_, jobs) = example.split_once("scrape_configs:\n").context("an example has no scrape_configs")?;
     ensure!(
         jobs.lines().all(|line| line.trim() != "static_configs:"),
         "an example has a static target, which fires an alert wherever it is not served"
     );
+    // Uncomments the job for backups.
     let jobs = jobs.replace("\n  #-", "\n  -").replace("\n  #  ", "\n    ");
     let between = |start: &str, end: &str| Some(jobs.split_once(start)?.1.split_once(end)?.0);
     let dispatcher = between("- url: ", "/metrics/targets").context("an example does not use discovery")?;

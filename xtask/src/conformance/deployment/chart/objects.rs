@@ -95,7 +95,7 @@ fn backs_up_to_s3() -> anyhow::Result<()> {
         let objects = render(&format!("{S3},restore.enabled={}", role == "restore"))?;
         ensure!(
             rendered(&objects, "PersistentVolumeClaim", "backup").is_err(),
-            "backups in S3 have a volume"
+            "the chart creates a backup volume although backups go to S3"
         );
         let pod = &rendered(&objects, kind, role)?["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
@@ -106,7 +106,7 @@ fn backs_up_to_s3() -> anyhow::Result<()> {
         ensure!(is_configured, "the {role} pod lacks a setting for S3: {pod}");
         ensure!(
             pod.to_string().contains("age-key") == (role == "restore"),
-            "only a restore may get the identity"
+            "only the restore pod may get the age identity, which decrypts backups"
         );
     }
     Ok(())
@@ -144,7 +144,7 @@ fn lets_the_platform_choose_user_ids() -> anyhow::Result<()> {
         }
     }
     let as_root = render("podUser=platform,node.sandbox=user");
-    ensure!(as_root.is_err_and(|err| err.to_string().contains("as root")), "node.sandbox=user needs no root");
+    ensure!(as_root.is_err_and(|err| err.to_string().contains("as root")), "sandbox=user must need root");
     Ok(())
 }
 
@@ -153,7 +153,7 @@ fn admits_openshift_dns(objects: &[Value]) -> anyhow::Result<()> {
     let mut ports = rules.flat_map(|rule| items(&rule["ports"]));
     ensure!(
         ports.any(|port| *port == json!({"port": 5353, "protocol": "UDP"})),
-        "jobEgress blocks OpenShift's DNS"
+        "jobEgress blocks OpenShift's DNS, which uses port 5353"
     );
     Ok(())
 }

@@ -29,6 +29,7 @@ pub fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
     if !is_short {
         step("the nodes' host vanishes", || lose_nodes(&mut cluster))?;
         step("all pods lose power and swap addresses", || swap_addresses(&mut cluster))?;
+        // Uploads a package (`icp`), which a job uses after each restore.
         tools::output(&mut cluster.metactl(&["icp", "create", "lib:1.0", HELLO_JAR]))?;
         step("backup and restore", || backup_and_restore(&mut cluster, "backup.enabled=true"))?;
         step("an encrypted backup in S3, and its restore", || {
@@ -55,7 +56,7 @@ fn wait_healthy(cluster: &Cluster) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&status)?)
 }
 
-/// Checks that the first run's trigger id still makes no second job, and that a new run works.
+/// Checks that resubmitting the trigger id "first" creates no second job, and that a job with the new id `trigger` runs.
 fn expect_intact(cluster: &Cluster, trigger: &str) -> anyhow::Result<()> {
     let jobs = wait_healthy(cluster)?["counts"]["jobs"].clone();
     submit_hello(cluster, "first")?;
@@ -83,7 +84,7 @@ fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
     let anonymous = cluster.get("dispatcher-0", &json!({"scheme": "https", "port": "rest", "path": "/jobs"}));
     ensure!(
         anonymous.is_err_and(|error| error.to_string().contains("error: 401")),
-        "/jobs needs no credential"
+        "/jobs must reject a request without a credential"
     );
     submit_hello(cluster, "first")?;
     tools::output(&mut cluster.metactl(&["secret", "reencrypt"])).context("the dispatchers have no key")?;
@@ -100,11 +101,13 @@ fn observe_from_rollout(cluster: &mut Cluster) -> anyhow::Result<()> {
     let pod = cluster.take("rollout")?;
     eventually("the rollout pod logs its first pass", || {
         let log = fs::read_to_string(cluster.dir.join("rollout.log"))?;
+        // This cluster has no API server, so every pass of the script fails with this message.
         ensure!(log.contains("failed to read StatefulSet"), "its log is {log:?}");
         Ok(())
     })?;
     eventually("the rollout pod sees the servers' states", || {
         let states = tools::output(&mut pod.exec("bash", &["-c", script]))?;
+        // One line for each call of the script: the number of voters, and then the five results of `health`.
         ensure!(states == "3\nready\nready\nunready\nunready\ndown\n", "it sees {states:?}");
         Ok(())
     })?;
@@ -112,7 +115,7 @@ fn observe_from_rollout(cluster: &mut Cluster) -> anyhow::Result<()> {
     pod.wait()
 }
 
-/// The remaining pods keep connections to the old addresses, and DNS is stale at first.
+/// Restarts some pods at new addresses. The other pods keep connections to the old addresses, and DNS is stale at first.
 fn replace_pods(cluster: &mut Cluster) -> anyhow::Result<()> {
     for prefix in ["node", "dispatcher-1", "replica-1", "replica-2"] {
         cluster.delete(prefix)?;
@@ -173,6 +176,7 @@ fn backup_and_restore(cluster: &mut Cluster, values: &str) -> anyhow::Result<()>
     }
     cluster.wait_for_probe("startupProbe")?;
     cluster.publish_names()?;
+    // A restored cluster is frozen until an operator resumes it.
     eventually("the store is unfrozen", || tools::output(&mut cluster.metactl(&["cluster", "unfreeze"])))?;
     cluster.start_servers()?;
     let jobs = wait_healthy(cluster)?["counts"]["jobs"].clone();

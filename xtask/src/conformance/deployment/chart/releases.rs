@@ -26,7 +26,7 @@ const SERVERS: [&str; 5] = ["replica-2", "replica-1", "replica-0", "dispatcher-1
 /// Replaces the script's `request` function. Pods named in `$SILENT` do not respond; the others report `$VOTERS` voters.
 const FAKE_SERVERS: &str =
     r#"request() { [[ ${SILENT-} != *"$1-$2"* ]] && printf '\nmetastore_raft_voters %s\n' "${VOTERS-3}"; }"#;
-/// The passes that show that the script replaces no pod. One is too few, because it may only switch the update strategy.
+/// The number of passes in which the script must replace no pod. One is too few: it may only switch the update strategy.
 const IDLE_PASSES: usize = 3;
 
 type EnvVars<'a> = &'a [(&'a str, &'a str)];
@@ -47,7 +47,7 @@ fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
     let unpack = format!("git archive {FIRST_CHART_COMMIT} deploy/helm deploy/monitoring | tar -xC '{dir}'");
     tools::output(&mut tools::program("sh", &["-c", &unpack]))?;
     release.plane.helm("install", &[&format!("{dir}/{CHART}"), "--set", "tls.source=none"])?;
-    release.replaced_pods()?;
+    release.replaced_pods()?; // Records the first uids.
     SERVERS.iter().try_for_each(|pod| release.set_ready(pod, *pod != "replica-0"))?;
     release.upgrade("image.tag=next")?;
     release.expect_replaced(&[], "replica-0")?;
@@ -121,7 +121,7 @@ fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
 
 fn roll_back_restore(plane: &ControlPlane) -> anyhow::Result<()> {
     plane.helm("uninstall", &[])?;
-    // The controller's claims have the names of those that a restore creates.
+    // A restore would create claims with the names of those that the old release left, so the objects get another prefix.
     let values = "fullnameOverride=restored,tls.source=none,backup.enabled=true";
     plane.helm("install", &[CHART, "--set", values, "--set", "restore.enabled=true"])?;
     plane.helm("upgrade", &[CHART, "--set", values])?;
@@ -132,6 +132,7 @@ fn roll_back_restore(plane: &ControlPlane) -> anyhow::Result<()> {
         rollback.as_ref().is_err_and(|error| error.to_string().contains("rollback-rejected")),
         "the hook did not reject the rollback: {rollback:?}"
     );
+    // As the manual advises, deletes Helm's records of the failed rollback and of revision 1, which was the restore.
     let pending = format!("secrets?labelSelector=owner=helm,name={RELEASE},status=pending-rollback");
     plane.send("DELETE", &path("api/v1", &pending), &json!({}))?;
     plane.send("DELETE", &path("api/v1", &format!("secrets/sh.helm.release.v1.{RELEASE}.v1")), &json!({}))?;
@@ -139,7 +140,7 @@ fn roll_back_restore(plane: &ControlPlane) -> anyhow::Result<()> {
     plane.helm("upgrade", &[CHART, "--set", values]).map(drop)
 }
 
-/// Whatever the server's version, the chart must reject the value or the pods must get both fields.
+/// The chart must reject `node.sandbox=namespaces`, or else the API server must keep `hostUsers` and `procMount`.
 fn keep_sandbox_fields(plane: &ControlPlane) -> anyhow::Result<()> {
     if let Err(error) = plane.helm("upgrade", &[CHART, "--reuse-values", "--set", "node.sandbox=namespaces"])
     {
