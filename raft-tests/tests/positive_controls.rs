@@ -12,7 +12,7 @@ fn first_detection(control: Control, first_seed: u64, seed_count: u64) -> Option
     (first_seed..first_seed + seed_count).find_map(|seed| {
         set(Some(control));
         let recorded = run(seed, FAULT_SECONDS);
-        let was_triggered = passed() > 0;
+        let was_triggered = passed() > 0; // `passed` counts how often the buggy code ran.
         set(None);
         let violations = check(&recorded);
         (was_triggered && !violations.is_empty()).then_some((seed, violations))
@@ -21,7 +21,7 @@ fn first_detection(control: Control, first_seed: u64, seed_count: u64) -> Option
 
 #[test]
 fn campaign_injected_planner_bugs_are_caught_within_a_few_seeds() {
-    // An injected bug affects the whole process, so a single test tries them in turn.
+    // An injected bug affects the whole process, so a single test tries the bugs in turn.
     let controls = [(Control::TriggerOutsideTxn, 4), (Control::ReadyWithoutGuard, 8)];
     for (control, seed_count) in controls.into_iter().take(testkit::campaign_size(1, controls.len())) {
         for first_seed in testkit::campaign_size(vec![2], vec![1, 100]) {

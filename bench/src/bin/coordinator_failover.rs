@@ -44,17 +44,17 @@ async fn main() -> Result<()> {
             let (child, _) = start_command(&cluster, verb, &file).await?;
             let duration = wait_for_exit(child, Instant::now())?;
             undisturbed.push(duration);
-            remove(&mut cluster, None);
+            remove_package(&mut cluster, None);
 
             let (child, coordinator) = start_command(&cluster, verb, &file).await?;
             let reserved_at = Instant::now();
-            // The kills are spread over the first half of the operation.
+            // Each round kills later than the last, so the kills cover the first half of the operation.
             tokio::time::sleep(duration * round / (2 * args.rounds)).await;
             let killed_at = Instant::now();
             cluster.kill(&coordinator);
             failovers.push(until_replaced(&cluster, &coordinator, killed_at).await?);
             with_kill.push(wait_for_exit(child, reserved_at)?);
-            remove(&mut cluster, Some(&coordinator));
+            remove_package(&mut cluster, Some(&coordinator));
         }
         println!("icp {verb} of {} MiB on {NODES} nodes", args.mib);
         print_times("from the reservation to the exit", &undisturbed);
@@ -86,13 +86,14 @@ fn write_random(path: &Path, mib: usize) -> Result<()> {
     Ok(())
 }
 
-/// Starts the command, and returns it with the name of its coordinator once the package is reserved.
+/// Starts `metactl icp VERB`. Returns the process and the coordinator's name once the package's name is reserved.
 async fn start_command(cluster: &Cluster, verb: &str, file: &Path) -> Result<(Child, String)> {
     let mut command = Command::new(binaries::path("metactl"));
     command.args(["--endpoints", &cluster.endpoints.join(","), "icp", verb, PACKAGE]);
     if verb == "create" {
         command.arg(file);
     } else {
+        // `register` expects the files to be on every node already.
         for node in 1..=NODES {
             let directory = cluster.path().join(format!("jobmaster-{node}/work/icp/big/1"));
             std::fs::create_dir_all(&directory)?;
@@ -128,8 +129,8 @@ fn wait_for_exit(child: Child, since: Instant) -> Result<Duration> {
     Ok(since.elapsed())
 }
 
-/// Restarts the killed node, and removes the package once every node has it.
-fn remove(cluster: &mut Cluster, killed: Option<&str>) {
+/// If a node was killed, first restarts that node and waits until every node has the package.
+fn remove_package(cluster: &mut Cluster, killed: Option<&str>) {
     if let Some(node) = killed {
         cluster.restart(node);
         cluster.ctl().ok(&["icp", "wait", PACKAGE]);

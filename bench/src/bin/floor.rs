@@ -21,7 +21,7 @@ use meta_api::pb::mvccpb::KeyValue;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
-/// The capacity of the disk's queue. It exceeds the requests that a load generator has in flight.
+/// Exceeds the number of requests that a load generator has in flight, so no put waits to be queued.
 const QUEUE_CAPACITY: usize = 4096;
 const READ_VALUE_BYTES: usize = 256;
 

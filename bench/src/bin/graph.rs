@@ -1,5 +1,5 @@
-//! Plots the results of `cargo xtask bench`, with one line per server. The x axis is the number of clients, or the field that a
-//! row names in `over`. For `--slow`, it is the duration of a sync.
+//! Plots the results of `cargo xtask bench`, with one line per server. The x axis is the number of clients, unless a
+//! row's `over` field names another field. For the results of `--slow`, the x axis is the duration of a disk sync.
 //!
 //!     graph target/bench/results.jsonl target/bench/graph.svg
 
@@ -36,8 +36,8 @@ fn gap_panels(rows: &[Value]) -> Vec<Panel> {
         servers.entry(text("server")).or_default().push(row);
     }
     let curve = |trials: &[&Value]| -> Vec<(f64, f64)> {
-        let median = |(sync, position): (&u64, u32)| {
-            let at_sync = trials.iter().filter(|row| number(row, "sync_ms") == *sync);
+        let median = |(sync_ms, position): (&u64, u32)| {
+            let at_sync = trials.iter().filter(|row| number(row, "sync_ms") == *sync_ms);
             let mut gaps: Vec<u64> = at_sync.map(|row| number(row, "gap_ms")).collect();
             gaps.sort_unstable();
             Some((f64::from(position), *gaps.get(gaps.len() / 2)? as f64 / 1000.0))

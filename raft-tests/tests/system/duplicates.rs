@@ -9,13 +9,13 @@ use raft_tests::{JobCluster, RECOVERY, job_ids, run_request};
 use serde_json::{Value, json};
 use testkit::{Rest, eventually_async};
 
-/// The runs that are submitted together, so that they share transactions.
+/// This many runs are submitted at once, so that a dispatcher batches several into one transaction.
 const CONCURRENT_RUNS: usize = 12;
 /// Leaves CPU time to the tests that run concurrently.
 const PAUSE_BETWEEN_BATCHES: Duration = Duration::from_millis(250);
 
-/// Sends a request to the servers in turn, from the one at `first`, until one succeeds. Panics on any status but 200 or 503.
-async fn retry(servers: &[Rest], first: usize, path: &str, body: Option<&Value>) -> Value {
+/// POSTs `body`, or GETs if there is none. Tries the servers in turn from index `first`, and retries a 503.
+async fn send_until_ok(servers: &[Rest], first: usize, path: &str, body: Option<&Value>) -> Value {
     eventually_async(RECOVERY, path, || async {
         for rest in servers.iter().cycle().skip(first).take(servers.len()) {
             let response = match body {
@@ -57,12 +57,12 @@ async fn campaign_duplicate_submissions_create_one_job_under_kills() {
         }
         world
     });
-    // Submits a run that no node fits, so it stays queued. Returns its number and the job id that a replica then reports.
+    // Submits a run that no node fits, so it stays queued. Returns the run's number and the job id that a replica reports.
     let submit = async |number: usize, copy: usize| {
         let mut run = run_request(&jar, &format!("t{number}"), "Hello", &[]);
         run["require"] = json!({ "zone": "none" });
-        retry(&dispatchers, copy, "/run-async", Some(&run)).await;
-        let status = retry(&replicas, copy, &format!("/run-async/t{number}"), None).await;
+        send_until_ok(&dispatchers, copy, "/run-async", Some(&run)).await;
+        let status = send_until_ok(&replicas, copy, &format!("/run-async/t{number}"), None).await;
         (number, status["run"]["jobid"].as_str().unwrap().to_owned())
     };
     let mut jobs = BTreeMap::new();

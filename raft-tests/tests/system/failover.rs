@@ -44,7 +44,7 @@ async fn start_job(world: &JobCluster, request: serde_json::Value) -> (String, S
     (job_of(&rest, trigger).await, owner_of(&rest, trigger).await)
 }
 
-/// Runs the command of the systemd units' `ExecStopPost`, and returns its exit code and stderr.
+/// Runs `metastored release`, with which systemd frees a dead server's lease. Returns its exit code and stderr.
 fn run_release_command(cluster: &Cluster, role: &str) -> (Option<i32>, String) {
     let mut command = Command::new(binaries::path("metastored"));
     command.args(["release", role, "--config"]).arg(cluster.path().join(format!("{role}-1.toml")));
@@ -58,7 +58,7 @@ async fn a_job_moves_only_after_its_processes_are_dead() {
     let directory = world.scratch.path().display().to_string();
     let (job, owner) =
         start_job(&world, run_request(&world.upload().await, "t", "Locked", &[&directory, "600"])).await;
-    let (node, attempt) = (world.cluster.pids[&owner], processes_of(&job));
+    let (node, job_pids) = (world.cluster.pids[&owner], processes_of(&job));
     // A paused guard cannot kill the job's processes, so the supervisor must.
     let _guard = Stopped::stop(&children(node));
     send(node, Signal::KILL);
@@ -68,8 +68,8 @@ async fn a_job_moves_only_after_its_processes_are_dead() {
         _ => Ok(()),
     });
     assert!(
-        !attempt.is_empty() && attempt.iter().all(|pid| is_gone(*pid)),
-        "released before {attempt:?} died"
+        !job_pids.is_empty() && job_pids.iter().all(|pid| is_gone(*pid)),
+        "released before {job_pids:?} died"
     );
     wait_for_starts(&world, &job, 2);
     world.assert_no_overlap();
@@ -111,6 +111,7 @@ async fn the_runs_of_a_killed_dispatcher_are_adopted() {
     for jobmasters in [1, 0] {
         let world = JobCluster::start(1, 2, jobmasters, long_leases);
         let mut queued_run = run_request(&world.upload().await, "t", "Hello", &[]);
+        // No node has that many slots, so the run stays queued and needs a dispatcher as its owner.
         queued_run["parallelism"] = json!(10_000);
         assert_eq!(world.cluster.rest(0).post("/run-async", &queued_run).await.unwrap().0, 200);
         let rest = world.cluster.rest(1);
@@ -213,11 +214,11 @@ fn in_a_container_pid_1_is_the_supervisor_and_the_server_is_its_child() {
         return;
     }
     let cluster = Cluster::start(&ClusterOptions::new(1, 0, 1));
-    // The container takes the place of the node, with its config and its certificate.
+    // Stop the node, so that the container can reuse the node's config and certificate.
     let pid = cluster.pids[Container::NODE];
     send(pid, Signal::TERM);
     eventually(RECOVERY, "the node exits", || is_gone(pid).then_some(()).ok_or_else(String::new));
-    // The container's root is the only user in its namespace, so jobs cannot run as another.
+    // The namespace has no user but root, so the node is expected to log that jobs run as root.
     cluster.faults().injects("jobs run as root, without capabilities");
 
     let mut container = Container::start(&cluster);

@@ -23,6 +23,7 @@ struct Scenario {
 }
 
 impl Scenario {
+    /// `class` selects the job's script in `testkit::fake_java`. `Locked` detects overlapping attempts with a file lock.
     async fn start(class: &str) -> Self {
         let world = JobCluster::start(3, 1, 2, steady_leases);
         let jar = world.upload().await;
@@ -65,7 +66,7 @@ impl Scenario {
         .await;
     }
 
-    /// Cancels the job once it runs, and asserts that it had exactly two attempts.
+    /// Waits until the job runs, cancels it, and asserts that it had exactly two attempts.
     async fn cancel_second_attempt(&self) {
         job_reaches(&self.rest, &self.job, "RUNNING").await;
         let cancelled = self.rest.patch(&format!("/jobs/{}?mode=cancel", self.job)).await.unwrap();
@@ -110,7 +111,7 @@ fn successful_exit() -> Ending {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
-    // An `Unmarked` job clears its environment, so the next node cannot find and kill it, as if on another host.
+    // An `Unmarked` job clears its environment, so the next node cannot find and kill the job, as if it were remote.
     // The guard is paused too, so only the guard's kernel timer can kill the job at its deadline.
     let scenario = Scenario::start("Unmarked").await;
     let kv = store_client(&scenario.world.cluster, &scenario.world.cluster.endpoints, EtcdOptions::default());
@@ -138,7 +139,7 @@ async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn attempts_do_not_overlap_when_a_guard_is_killed_with_or_without_its_node() {
-    // The job's grandchild has called setsid, and holds the lock as well.
+    // A `LockedBySession` job leaves its lock to a child process that has called setsid.
     for with_node in [false, true] {
         let scenario = Scenario::start("LockedBySession").await;
         let owner = scenario.owner().await;

@@ -10,7 +10,7 @@ use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_reques
 use serde_json::{Value, json};
 use testkit::{Rest, eventually_async};
 
-/// Enough for all jobs of a test to run on one node, on any machine.
+/// Job slots per node: enough for all jobs of a test to run on one node.
 const SLOTS: &str = "8";
 /// The node that runs the jobs. They could fail over to [`SPARE_NODE`].
 const JOB_NODE: &str = "jobmaster-1";
@@ -36,7 +36,7 @@ struct Scenario {
 
 impl Scenario {
     async fn start() -> Self {
-        // With no outage timeout, an outage kills every job without `on-lost-store: keep`.
+        // With `node.outage-timeout` at 0, an outage of the store kills every job that is not kept.
         let world = JobCluster::start(3, 1, 2, |options| {
             steady_leases(options).set("node.slots", SLOTS).set("node.outage-timeout", "0s")
         });
@@ -47,7 +47,7 @@ impl Scenario {
         Self { world, rest, jar }
     }
 
-    /// Submits a job that runs until [`Self::finish_jobs`] is called.
+    /// Submits a job that runs until [`Self::let_jobs_exit`] is called.
     async fn submit(&self, trigger: &str, configuration: Value) -> Job {
         let dir = self.world.scratch.path().display().to_string();
         let mut request = run_request(&self.jar, trigger, "LockedUntil", &[&dir]);
@@ -63,7 +63,6 @@ impl Scenario {
         Job { trigger: trigger.to_owned(), id, main_pid }
     }
 
-    /// Ends the drain of the spare node, so that jobs can fail over to it.
     fn undrain_spare_node(&self) {
         self.world.cluster.ctl().ok(&["node", "drain", SPARE_NODE, "--cancel"]);
     }
@@ -82,7 +81,7 @@ impl Scenario {
         .await
     }
 
-    /// Polls until the run's status has a `waiting` reason (`is_waiting`), or until it has none.
+    /// Polls until the run's status says that the job waits for its node (`true`), or no longer says so (`false`).
     async fn expect_waiting(&self, job: &Job, is_waiting: bool) {
         eventually_async(RECOVERY, &format!("{} waits for its node: {is_waiting}", job.trigger), || async {
             let run = self.run_status(job).await;
@@ -108,8 +107,7 @@ impl Scenario {
         self.world.assert_no_overlap();
     }
 
-    /// Lets every main() exit successfully.
-    fn finish_jobs(&self) {
+    fn let_jobs_exit(&self) {
         std::fs::write(self.world.scratch.path().join("go"), "").expect("the FIFO is writable");
     }
 }
@@ -127,10 +125,10 @@ async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
     let paused_at = Instant::now();
     let outage = Stopped::stop(&replicas);
     // The node's lease can expire one TTL after the pause began, so the two jobs that are not kept must be dead by then.
-    let gone =
+    let exits =
         tokio::join!(until_gone(restarting.main_pid, paused_at), until_gone(no_restart.main_pid, paused_at));
-    for (job, (alive_for, gone)) in [(&restarting, gone.0), (&no_restart, gone.1)] {
-        println!("{}: gone {gone:?} after the store was stopped, of a lease of {LEASE:?}", job.trigger);
+    for (job, (alive_for, gone_at)) in [(&restarting, exits.0), (&no_restart, exits.1)] {
+        println!("{}: gone {gone_at:?} after the store was stopped, of a lease of {LEASE:?}", job.trigger);
         assert!(alive_for < LEASE, "{} lived {alive_for:?} after the store was stopped", job.trigger);
     }
     tokio::time::sleep((3 * LEASE + LEASE / 2).saturating_sub(paused_at.elapsed())).await;
@@ -148,7 +146,7 @@ async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
     job_reaches(&scenario.rest, &restarting.id, "RUNNING").await;
     scenario.expect_waiting(&kept, false).await;
     scenario.assert_untouched(&kept, &before).await;
-    scenario.finish_jobs();
+    scenario.let_jobs_exit();
     for job in [&kept, &restarting] {
         job_reaches(&scenario.rest, &job.id, "FINISHED").await;
     }
@@ -192,7 +190,7 @@ async fn kept_jobs_wait_for_a_paused_node_and_a_cancelled_one_dies_when_it_resum
     scenario.expect_waiting(&waiting, false).await;
     scenario.assert_untouched(&waiting, &before).await;
     assert_eq!(scenario.rest.get_ok(&format!("/jobs/{}", forced.id)).await["state"], cancelled["state"]);
-    scenario.finish_jobs();
+    scenario.let_jobs_exit();
     job_reaches(&scenario.rest, &waiting.id, "FINISHED").await;
     scenario.assert_starts(&forced, 1);
     scenario.assert_starts(&waiting, 1);

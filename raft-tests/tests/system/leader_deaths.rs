@@ -15,7 +15,6 @@ use raft_tests::{RECOVERY, store_client};
 use rustix::process::Signal;
 use testkit::{Cluster, ClusterOptions, eventually, eventually_async};
 
-/// Concurrent writers. Each is connected to one of the three replicas.
 const WRITERS: usize = 64;
 /// The share of writes to surviving replicas that must be acknowledged when a leader is killed.
 const MIN_ACKNOWLEDGED_PER_MILLE: usize = 990;
@@ -29,7 +28,7 @@ struct Write {
     outcome: Result<(), KvError>,
 }
 
-/// Clients that write until [`Self::finish`] is called.
+/// Clients that each write through one replica, until [`Self::finish`] is called.
 struct Writers {
     stop: Arc<AtomicBool>,
     writes: Arc<Mutex<Vec<Write>>>,
@@ -97,7 +96,7 @@ fn connect(cluster: &Cluster, endpoints: &[String]) -> EtcdKv {
     store_client(cluster, endpoints, options)
 }
 
-/// The interval from the signal to a replica until it served again.
+/// The interval in which a replica was down. `replica` is its index in `Cluster::endpoints`.
 struct Downtime {
     replica: usize,
     signalled_at: Instant,
@@ -152,7 +151,7 @@ async fn versions(kv: &EtcdKv) -> BTreeMap<String, i64> {
     let mut versions = BTreeMap::new();
     let mut from = "w/".to_owned();
     loop {
-        let range = KeyRange::between(from.clone(), "w0");
+        let range = KeyRange::between(from.clone(), "w0"); // '0' is the byte after '/'.
         let page = RangeRequest { range, limit: KEYS_PER_PAGE, keys_only: true, ..RangeRequest::default() };
         let read = || async { kv.range(page.clone()).await.map_err(|error| error.to_string()) };
         let found = eventually_async(RECOVERY, "a page is read", read).await.value;
@@ -222,8 +221,8 @@ async fn leases_that_are_renewed_outlive_every_leader() {
         let signal = if number % 2 == 0 { Signal::KILL } else { Signal::TERM };
         tokio::task::block_in_place(|| restart_leader(&mut cluster, signal));
     }
-    let count = || async { kv.range(RangeRequest::prefix("leased/")).await.map_err(|e| e.to_string()) };
-    assert_eq!(eventually_async(RECOVERY, "keys are read", count).await.value.count, LEASES);
+    let read_keys = || async { kv.range(RangeRequest::prefix("leased/")).await.map_err(|e| e.to_string()) };
+    assert_eq!(eventually_async(RECOVERY, "keys are read", read_keys).await.value.count, LEASES);
     is_renewing.store(false, Ordering::Relaxed);
     let mut earliest_expiry = Instant::now() + ttl;
     while let Some(renewer) = renewers.join_next().await {
@@ -231,12 +230,12 @@ async fn leases_that_are_renewed_outlive_every_leader() {
     }
     // Without renewals every lease expires, but none before its TTL.
     let first_expiry = eventually_async(RECOVERY, "a lease expires", || async {
-        if count().await?.value.count < LEASES { Ok(Instant::now()) } else { Err("all live".to_owned()) }
+        if read_keys().await?.value.count < LEASES { Ok(Instant::now()) } else { Err("all live".to_owned()) }
     })
     .await;
     assert!(first_expiry >= earliest_expiry, "{:?} too early", earliest_expiry - first_expiry);
     eventually_async(RECOVERY, "all leases expire", || async {
-        let left = count().await?.value.count;
+        let left = read_keys().await?.value.count;
         if left == 0 { Ok(()) } else { Err(format!("{left} live")) }
     })
     .await;

@@ -9,8 +9,8 @@ use testkit::eventually;
 const EXIT_UNAVAILABLE: i32 = 3;
 const EXIT_CONFLICT: i32 = 4;
 
-/// Starts a job under the trigger id `forever`, and waits until the job's owner key lists its *witnesses*:
-/// the dispatchers that keep the job running during an outage, by promising its node not to move the job.
+/// Starts a job under the trigger id `forever`, and waits until its owner key has a *fence*: a list of *witnesses*.
+/// These dispatchers keep the job running during an outage, by promising the job's node not to move the job.
 async fn running_job(replicas: usize) -> (JobCluster, String) {
     let world = JobCluster::start(replicas, 1, 1, |options| options.set("node.lease", "15s"));
     let request = run_request(&world.upload().await, "forever", "OnceForever", &[&world.starts_file()]);
@@ -28,7 +28,7 @@ async fn running_job(replicas: usize) -> (JobCluster, String) {
 /// Runs `metactl` as the admin, and returns its exit code, stdout and stderr.
 fn metactl(world: &JobCluster, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = std::process::Command::new(testkit::binaries::path("metactl"));
-    // With more replicas, `metactl` gets the dispatchers' addresses from the surviving one.
+    // `metactl` gets the dispatchers' addresses from a surviving replica, and a cluster of one has none.
     if world.cluster.endpoints.len() == 1 {
         command.args(["--dispatcher", &world.cluster.dispatchers[0]]);
     }
@@ -40,6 +40,7 @@ fn metactl(world: &JobCluster, args: &[&str]) -> (Option<i32>, String, String) {
 fn wait_for_stale_output(world: &JobCluster, args: &[&str], expected: &str) {
     eventually(RECOVERY, &format!("{args:?} shows {expected}"), || {
         let (code, stdout, stderr) = metactl(world, args);
+        // The warning says that the records "are at least N old", and counts the processes that "still run".
         let is_marked_stale = code == Some(EXIT_UNAVAILABLE)
             && stderr.contains("are at least")
             && stderr.contains("still run: 1;");
@@ -52,7 +53,7 @@ fn wait_for_stale_output(world: &JobCluster, args: &[&str], expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer() {
+async fn without_a_quorum_the_last_known_status_is_served_and_other_requests_fail() {
     let (world, job) = running_job(3).await;
     let ctl = world.cluster.ctl();
     let [valid, revoked] = ["valid", "revoked"].map(|name| {
@@ -76,6 +77,7 @@ async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer(
         let html = valid.text(page).await;
         assert!(html.contains("forever") && html.contains("The store has no quorum"), "{page}: {html}");
     }
+    // `injects` declares errors that the servers are expected to log.
     world.cluster.faults().injects("the token is invalid or was revoked");
     world.cluster.faults().injects("cannot verify the token");
     assert_eq!(revoked.get("/outage").await.unwrap().0, 401);
@@ -92,7 +94,7 @@ async fn without_any_replica_an_admin_reads_and_kills_a_job_which_then_stays_can
     wait_for_stale_output(&world, &["job", "list"], &job);
     wait_for_stale_output(&world, &["job", "logs", &job[..8]], "OnceForever job=");
 
-    // Without a store, the restarted dispatcher learns of the node only when the node asks for a promise.
+    // Without a store, the restarted dispatcher learns of the node only when the node asks it not to move the job.
     world.cluster.kill("dispatcher-1");
     world.cluster.restart("dispatcher-1");
     eventually(RECOVERY, "cluster status lists the job", || {

@@ -16,7 +16,7 @@ const PARTIAL_UPLOAD: &str = "PUT /packages/app/1.0.0?nodes=all HTTP/1.1\r\nHost
 
 const EXIT_NOT_FOUND: i32 = 5;
 
-fn status_exit_code(ctl: &Ctl) -> Option<i32> {
+fn icp_status_code(ctl: &Ctl) -> Option<i32> {
     ctl.run(&["icp", "status", "app:1.0.0"]).status.code()
 }
 
@@ -44,13 +44,13 @@ async fn a_create_is_rolled_back_if_the_receiving_node_is_killed_and_the_next_cr
     let mut socket = connector.connect("127.0.0.1", &[], socket).await.unwrap();
     socket.write_all(PARTIAL_UPLOAD.as_bytes()).await.unwrap();
     socket.flush().await.unwrap();
-    eventually(RECOVERY, "the create is reserved", || match status_exit_code(&ctl) {
+    eventually(RECOVERY, "the create is reserved", || match icp_status_code(&ctl) {
         Some(0) => Ok(()),
         other => Err(format!("icp status exits with {other:?}")),
     });
     world.cluster.kill("jobmaster-1");
     drop(socket);
-    eventually(RECOVERY, "the create is rolled back", || match status_exit_code(&ctl) {
+    eventually(RECOVERY, "the create is rolled back", || match icp_status_code(&ctl) {
         Some(EXIT_NOT_FOUND) => Ok(()),
         other => Err(format!("icp status exits with {other:?}")),
     });
@@ -71,8 +71,8 @@ async fn a_create_is_rolled_back_if_the_receiving_node_is_killed_and_the_next_cr
     ctl.ok(&["doctor"]);
 }
 
-/// A job's package is removed between the kill and the restart of its node. The job restarts with the package, and the
-/// removal completes when the job ends.
+/// `icp remove` runs while the job's node is down. A job *pins* the packages that it uses, so the job restarts with
+/// the package, and the removal completes only when the job ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_package_waits_for_its_job_even_if_the_node_restarts() {
     let mut world = JobCluster::start(3, 1, 2, |options| options.set("node.reattach-timeout", "0s"));
@@ -106,7 +106,7 @@ async fn the_removal_of_a_package_waits_for_its_job_even_if_the_node_restarts() 
 
     assert_eq!(rest.patch(&format!("/jobs/{job}?mode=cancel")).await.unwrap().0, 202);
     job_reaches(&rest, &job, "CANCELED").await;
-    eventually(RECOVERY, "the package is gone", || match status_exit_code(&ctl) {
+    eventually(RECOVERY, "the package is gone", || match icp_status_code(&ctl) {
         Some(EXIT_NOT_FOUND) => Ok(()),
         other => Err(format!("icp status exits with {other:?}")),
     });

@@ -2,7 +2,6 @@
 
 use raft_tests::{JobCluster, run_request};
 
-/// Concurrent clients. Each submits a run and reads it back, in a loop.
 const CLIENTS: usize = 16;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,8 @@ use testkit::{ClusterOptions, eventually};
 
 const NODE: &str = "jobmaster-1";
 
-/// One replica, one dispatcher and one node, with a job that ends when [`Scenario::finish`] is called.
+/// One replica, one dispatcher and one job, which exits when the test writes to the FIFO `go`. The job runs on `node`:
+/// either [`NODE`], or the dispatcher, which hosts jobs itself in a cluster without nodes.
 struct Scenario {
     world: JobCluster,
     node: &'static str,
@@ -44,6 +45,7 @@ impl Scenario {
         let job = job_of(&rest, "t").await;
         job_reaches(&rest, &job, "RUNNING").await;
         let scenario = Self { main_pid: processes_of(&job)[0], world, node, job };
+        // A job with `on-lost-store: keep` never moves to another node, so it needs no witnesses.
         if request["flinkConfiguration"]["on-lost-store"] != "keep" {
             scenario
                 .wait_until("the owner key has a fence", || scenario.owner_record().contains("witnesses"));
@@ -190,7 +192,7 @@ async fn metactl_suggests_declare_dead_for_jobs_whose_node_and_only_witness_are_
     kill_supervisor(scenario.node_pid());
     scenario.stop_node(Signal::KILL);
     guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
-    // Without these files, the dispatcher restarts as a new host. It is not the jobs' witness, so it may move them
+    // Without these files, the dispatcher restarts as a new host, which is not a witness. It may move the jobs
     // only after `node.outage-timeout` (30 min), or after an operator declares the old host dead.
     std::fs::remove_file(scenario.work_dir().join("id")).unwrap();
     std::fs::remove_dir_all(scenario.work_dir().join("jobs")).unwrap();
@@ -236,7 +238,7 @@ async fn a_rebooted_node_starts_nothing_by_itself() {
 }
 
 /// Nomad's issue 17424: the job's owner key is deleted while the node is down. The restarted node may first read stale
-/// data that still has the key, but it must kill the old attempt.
+/// data that still has the key, but the node must kill the old attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attempt_whose_owner_key_was_deleted_is_killed_before_the_next_starts() {
     let mut scenario = Scenario::start(NODE, json!({})).await;
@@ -255,12 +257,12 @@ async fn an_attempt_whose_owner_key_was_deleted_is_killed_before_the_next_starts
 async fn an_attempt_that_cannot_be_reattached_is_killed() {
     use std::os::unix::fs::FileExt as _;
     let mut scenario = Scenario::start(NODE, json!({})).await;
-    for (damage, starts) in [("a later protocol", 2), ("no control pipe", 3)] {
+    for (damage, expected_starts) in [("a later protocol", 2), ("no control pipe", 3)] {
         let (guard, main_pid) = (children(scenario.node_pid())[0], processes_of(&scenario.job)[0]);
         kill_supervisor(scenario.node_pid());
         scenario.stop_node(Signal::KILL);
         if damage == "a later protocol" {
-            // The guard's stdout is the file from which a node reattaches. Its protocol version follows the first page.
+            // A node reattaches by reading the guard's stdout, a file with the protocol version at offset 4096.
             let file = std::fs::File::options().write(true).open(format!("/proc/{guard}/fd/1")).unwrap();
             file.write_all_at(br#"{"protocol":9"#, 4096).unwrap();
         } else {
@@ -268,7 +270,7 @@ async fn an_attempt_that_cannot_be_reattached_is_killed() {
         }
         scenario.world.cluster.restart(NODE);
         assert!(is_gone(main_pid), "{damage}: the old attempt still runs after the node has registered");
-        scenario.wait_for_starts(starts);
+        scenario.wait_for_starts(expected_starts);
     }
     scenario.finish(3).await;
 }

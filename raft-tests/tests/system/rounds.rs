@@ -15,7 +15,7 @@ async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
 
 fn assert_faults_had_effect(counts: &Counts) {
     println!("{counts:?}");
-    // In 100 rounds, at least one fault must have interrupted a submission.
+    // A campaign of 100 rounds or more must have interrupted a submission, and released the lease of a killed server.
     assert!(counts.rounds < 100 || counts.failed_requests > 0);
     assert!(counts.rounds < 100 || counts.released_leases > 0, "no supervisor released a lease");
     assert!(counts.runs >= counts.rounds as usize);

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use testkit::{ClusterOptions, Rest, eventually_async};
 
-/// A lease that outlasts every test, so that work moves only if a process releases it, never by lease expiry.
+/// This TTL outlasts every test, so work moves only when a lease is released, never because one expires.
 const LEASE: &str = "10m";
 
 pub fn long_leases(options: ClusterOptions) -> ClusterOptions {
@@ -36,6 +36,7 @@ async fn wait_for_starts(world: &JobCluster, job: &str, count: usize) {
 }
 
 /// main() takes 20 s. The client times out after 1 s and retries five times through both dispatchers. Then the leader dies.
+/// With `engine.process.created: signal`, the run completes only at the end of main().
 #[tokio::test(flavor = "multi_thread")]
 async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     const MAIN_DURATION: Duration = Duration::from_secs(20);
@@ -45,8 +46,8 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     let mut request = run_request(&jar, "T1", "Slow", &[&world.starts_file(), &seconds]);
     request["flinkConfiguration"] = json!({ "engine.process.created": "signal" });
     let started_at = Instant::now();
-    for attempt in 0..6 {
-        let rest = world.cluster.rest(attempt % 2);
+    for retry in 0..6 {
+        let rest = world.cluster.rest(retry % 2);
         let submit_and_wait = async {
             let (status, body) = rest.post("/run-async", &request).await.unwrap();
             assert_eq!((status, body["request-id"].as_str()), (200, Some("T1")), "{body}");
@@ -68,7 +69,7 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// A JAR stays usable after the dispatcher that received it is killed and the other's spool directory is deleted.
+/// A JAR stays usable after the dispatcher that received it is killed and the other's upload directory is deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_jar_outlives_the_dispatcher_that_took_it() {
     let world = JobCluster::start(3, 2, 2, |options| options);
@@ -108,7 +109,7 @@ async fn a_node_hands_its_jobs_over_on_sigterm() {
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Shuts a dispatcher down during submissions. Every acknowledged run must finish without waiting for its lease to expire.
+/// Shuts a dispatcher down during submissions. Acknowledged runs must finish before the dispatcher's lease expires.
 async fn stop_dispatcher_during_submissions(world: &JobCluster) {
     const CLIENTS: usize = 4;
     let jar = world.upload().await;
@@ -172,13 +173,13 @@ async fn acknowledged_runs_finish_after_a_dispatcher_that_hosts_jobs_shuts_down(
     stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 0, long_leases)).await;
 }
 
-/// A rejected duplicate does not affect the running job. After the leader and the job's node are killed, the job
-/// restarts from the JAR that the duplicates also named.
+/// Requests that reuse a running job's id are rejected, and must not damage that job: after the leader and the job's
+/// node are killed, the job restarts from the JAR that the rejected requests also named.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_duplicate_leaves_the_running_job_recoverable() {
     let world = JobCluster::start(3, 2, 2, steady_leases);
     let (first, second, jar) = (world.cluster.rest(0), world.cluster.rest(1), world.upload().await);
-    let id = format!("{:032x}", 0xc5);
+    let id = format!("{:032x}", 0xc5); // An arbitrary job id, which every request below asks for.
     let request_for = |trigger: &str| {
         let mut request = run_request(&jar, trigger, "OnceForever", &[&world.starts_file()]);
         request["jobId"] = json!(id);
@@ -198,7 +199,7 @@ async fn a_rejected_duplicate_leaves_the_running_job_recoverable() {
             assert_eq!(status, 400, "{body}");
         }
     }
-    // Deleting the JAR does not affect the job either, although its restart needs the JAR.
+    // The job must also be able to restart after a client has deleted its JAR.
     assert_eq!(first.delete(&format!("/jars/{jar}")).await.unwrap().0, 200);
     let owner =
         second.get_ok("/run-async/first").await["run"]["job-node"].as_str().expect("a node").to_owned();
@@ -210,8 +211,7 @@ async fn a_rejected_duplicate_leaves_the_running_job_recoverable() {
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// An acknowledged run is durable. The leader is killed right after each response, and the other dispatcher must still
-/// find the run. `ROUNDS` sets the number of kills.
+/// After each kill, the other dispatcher must still find the run. `ROUNDS` sets the number of kills.
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_no_run_is_lost_when_the_leader_is_killed_after_each_response() {
     let rounds = testkit::rounds(testkit::campaign_size(1, 5));

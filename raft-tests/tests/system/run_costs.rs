@@ -14,7 +14,7 @@ async fn a_run_takes_six_transactions() {
     let world = JobCluster::start(1, 1, 1, |options| options);
     let (jar, rest) = (world.upload().await, world.cluster.rest(0));
     let kv = store_client(&world.cluster, &world.cluster.endpoints, EtcdOptions::default());
-    // If the node is slow to claim a job, the scheduler places the job again. The test then retries with a new run.
+    // A node that is slow to claim its job causes extra transactions. The test then retries with a new run.
     eventually_async(RECOVERY, "a run takes six transactions", || async {
         let trigger = format!("run-{}", rand::random::<u32>());
         let request = WatchRequest { range: KeyRange::prefix("/"), ..WatchRequest::default() };
@@ -27,6 +27,7 @@ async fn a_run_takes_six_transactions() {
         };
         let is_ours = |event: &Event| [&trigger, &job].iter().any(|id| event.kv.key.ends_with(id.as_bytes()));
         let mut events = Vec::new();
+        // The job and the run each get an index entry when they end.
         while !(touches(&events, "/job-index/") && touches(&events, "/run-index/")) {
             events.extend(watcher.batches.next().await.unwrap().unwrap().events.into_iter().filter(is_ours));
         }
@@ -36,7 +37,7 @@ async fn a_run_takes_six_transactions() {
         let written: Vec<_> = txns.filter(|txn| !is_progress(txn)).flatten().map(|event| &event.kv).collect();
         let count = BTreeSet::from_iter(written.iter().map(|kv| kv.mod_revision)).len();
         let bytes: usize = written.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        // The six transactions admit, place, claim, start and end the job, and complete the run.
+        // The six: accept the run, pick a node, claim the job there, start it, end it, and complete the run.
         if count == 6 && bytes < 9_000 {
             Ok(())
         } else {

@@ -13,7 +13,7 @@ async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
     let jar = world.upload().await;
     let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
     let starts_file = world.starts_file();
-    // This main() never signals that it has created a job, so its run stays in progress.
+    // With `signal`, a run completes only when main() reports that it has created its job. This main() never does.
     let mut request = run_request(&jar, "T9", "OnceForever", &[&starts_file]);
     request["flinkConfiguration"] = json!({ "engine.process.created": "signal" });
     assert_eq!(first.post("/run-async", &request).await.unwrap().0, 200);

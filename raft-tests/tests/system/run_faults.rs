@@ -1,4 +1,5 @@
 //! Kills real replicas, dispatchers and nodes during runs (job submissions). Each run must create exactly one job.
+//! `world.starts()` has one line, `JOB_ID ATTEMPT`, for each start of a job's main().
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use raft_tests::{JobCluster, RECOVERY, job_ids, job_of, job_reaches, run_request
 use testkit::eventually_async;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_killed_during_a_run_loses_nothing() {
+async fn a_run_starts_once_if_the_leader_is_killed_after_the_submission() {
     let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
     let starts_file = world.starts_file();
@@ -33,7 +34,7 @@ async fn a_leader_killed_during_a_run_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dispatcher_killed_right_after_its_200_loses_nothing() {
+async fn a_run_starts_once_if_its_dispatcher_is_killed_right_after_accepting_it() {
     let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
     let starts_file = world.starts_file();

@@ -63,13 +63,14 @@ impl TestEnv {
 }
 
 #[test]
-fn resources_are_reserved_and_limited() {
+fn runs_wait_for_free_resources_and_quota_and_fail_above_their_memory_limit() {
     let options = ClusterOptions::new(1, 1, 1).set("node.slots", "4").set("node.labels", "zone=b");
     let env = TestEnv::start(options.set("node.memory", "1280MiB").set("node.cpus", "4"));
     env.submit("first", "--memory 768MiB --cpus 1.5 --require zone=b --priority 70", "exec sleep 600");
     env.submit("second", "--memory 512MiB", "true");
     env.wait_for("run status second", "the nodes are busy");
     let node = &env.ctl.json(&["node", "list", "--role", "jobmaster"])[0];
+    // Runs can reserve 1 GiB: `node.memory` less the 256 MiB of `node.reserve.memory`.
     assert_eq!((&node["memoryBytes"], &node["labels"]), (&json!(1 << 30), &json!({ "zone": "b" })));
     assert_eq!((&node["memoryBytesUsed"], &node["cpusUsed"]), (&json!(768 << 20), &json!(1.5)));
     env.wait_for("node list", "1.5/4");
@@ -148,6 +149,7 @@ fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
     let old_key_id = env.ctl.json(&["secret", "list"])[0]["key-id"].as_str().unwrap().to_owned();
     env.ok(&format!("secret key add {dir_flag}"));
     env.ok(&format!("secret key remove {old_key_id} {dir_flag}"));
+    // The old key was removed without `secret reencrypt`, so the secret can no longer be decrypted.
     env.wait_for("doctor", &format!("such as db: add key {old_key_id}"));
     env.wait_for("secret reencrypt", "failed to decrypt secret db");
     env.ok("secret delete db");
@@ -169,14 +171,14 @@ fn a_job_that_is_slow_to_stop_does_not_kill_another_when_their_node_restarts() {
     let job = env.ctl.json(&["run", "describe", "healthy"])["job"].as_str().unwrap().to_owned();
     let node = env.cluster.pids["jobmaster-1"];
     let [main] = processes_of(&job)[..] else { panic!("expected one process: {:?}", processes_of(&job)) };
-    send(node, Signal::USR2);
+    send(node, Signal::USR2); // Requests a graceful restart, during which jobs keep running.
     eventually(RECOVERY, "the node exits", || is_gone(node).then_some(()).ok_or(String::new()));
     env.cluster.restart("jobmaster-1");
     assert!(!is_gone(main));
 }
 
 #[test]
-fn a_deployment_keeps_a_process_running_and_replaces_it() {
+fn a_deployment_upgrades_rolls_back_and_replaces_a_cancelled_job() {
     let env = TestEnv::start(ClusterOptions::new(1, 2, 1));
     let (file, jar) = (env.cluster.path().join("service.yaml"), binaries::root().join("examples/hello.jar"));
     let apply = |env: &TestEnv, script: &str| {
@@ -197,6 +199,7 @@ fn a_deployment_keeps_a_process_running_and_replaces_it() {
 
     let job = env.ctl.json(&["deployment", "describe", "service"])["job"].as_str().unwrap().to_owned();
     env.ok(&format!("job cancel {job}"));
+    // Run 3 was the broken one, and run 4 restored generation 2. Run 5 must replace the cancelled job.
     env.wait_for("run list --label generation=2", "service-5-");
     env.ok("deployment rollback service --wait --timeout 60s");
     env.wait_for("deployment logs service", "one");
@@ -209,7 +212,7 @@ fn a_deployment_keeps_a_process_running_and_replaces_it() {
 fn a_schedule_fires_once_per_due_time_despite_killed_dispatchers_and_a_corrupt_schedule() {
     let mut env = TestEnv::start(ClusterOptions::new(1, 2, 1));
     let (file, jar) = (env.cluster.path().join("tick.yaml"), binaries::root().join("examples/hello.jar"));
-    env.ok("put /run-schedule/damaged {");
+    env.ok("put /run-schedule/damaged {"); // The value is invalid JSON.
     let run = json!({ "jar": jar, "args": ["echo $JOB_SCHEDULE $JOB_SCHEDULED_TIME ${timestamp}"] });
     fs::write(
         &file,
@@ -230,6 +233,7 @@ fn a_schedule_fires_once_per_due_time_despite_killed_dispatchers_and_a_corrupt_s
     let mut triggers: Vec<_> =
         runs.lines().filter_map(|line| line.split(' ').next().filter(|id| id.starts_with("tick-"))).collect();
     triggers.sort_unstable();
+    // The job prints "tick 20YY-MM-DDT... UNIX_SECONDS".
     env.wait_for(&format!("run logs {}", triggers[0]), "tick 2");
     let output = env.ok(&format!("run logs {}", triggers[0]));
     let first_second: u64 = output.split_whitespace().last().unwrap().parse().unwrap();

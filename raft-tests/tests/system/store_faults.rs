@@ -58,7 +58,7 @@ async fn a_thousand_puts_survive_the_death_of_all_three_replicas() {
     }
 }
 
-/// A replica recovers its data after a kill at any moment, also during a checkpoint.
+/// The low `checkpoint.min-log-bytes` makes checkpoints frequent, so that a kill can interrupt one.
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
     let options = ClusterOptions::new(1, 0, 0).set("checkpoint.min-log-bytes", "64KiB");
@@ -95,6 +95,7 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
 }
 
 /// A deposed leader that resumes must not confirm a read with heartbeat responses from before its pause.
+/// Each replica has one writer and four readers. A read must see the highest revision acknowledged before it began.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_leader_serves_no_stale_read() {
     let cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
@@ -102,12 +103,12 @@ async fn a_paused_leader_serves_no_stale_read() {
     let done = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
     for endpoint in &cluster.endpoints {
-        let (kv, newest, writer_done) = (client(&cluster, endpoint), acknowledged.clone(), done.clone());
+        let (kv, max_acked, writer_done) = (client(&cluster, endpoint), acknowledged.clone(), done.clone());
         clients.spawn(async move {
             while !writer_done.load(Ordering::SeqCst) {
                 // A put to the paused replica times out.
                 if let Ok(written) = kv.put(put("counter".into(), "v".into())).await {
-                    newest.fetch_max(written.revision, Ordering::SeqCst);
+                    max_acked.fetch_max(written.revision, Ordering::SeqCst);
                 }
             }
         });

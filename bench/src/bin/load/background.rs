@@ -1,4 +1,4 @@
-//! Runs one background operation, such as a compaction, during the load. Only the requests that overlap it are measured.
+//! Runs one background operation (`--beside`), such as a compaction, during the load. Only overlapping requests count.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -18,7 +18,6 @@ const KEYS_PER_PAGE: i64 = 50_000;
 /// The TTL of the leases that expire together. It must exceed the time needed to grant them all.
 const LEASE_SECONDS: u32 = 15;
 
-/// The background operation of `--beside`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BackgroundOp {
     /// Read every key.
@@ -34,7 +33,8 @@ pub enum BackgroundOp {
 }
 
 impl BackgroundOp {
-    /// Does the setup, which is not measured. Returns the earliest time at which the operation could complete.
+    /// Returns the earliest time at which the operation could complete. For `Expire`, it first grants the leases and
+    /// waits until the first one is due. This setup is not measured.
     pub async fn prepare(self, options: &Arc<Options>, clients: &[Client]) -> Result<Instant> {
         if self != Self::Expire {
             return Ok(Instant::now());

@@ -18,7 +18,6 @@ use crate::options::Options;
 /// The timeout of a connection attempt and of a request.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The gRPC clients of one connection.
 #[derive(Clone)]
 pub struct Client {
     pub kv: KvClient<Channel>,

@@ -1,4 +1,4 @@
-//! Writes every key, in batched transactions.
+//! Writes every key `--versions` times, in batched transactions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,7 +17,6 @@ use crate::requests::txn_op;
 const PUTS_PER_TXN: u32 = 100;
 const TXNS_IN_FLIGHT: usize = 8;
 
-/// Writes each key `--versions` times.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
     let batches = options.keys.div_ceil(PUTS_PER_TXN);
     let next_batch = Arc::new(AtomicU32::new(0));
@@ -27,11 +26,11 @@ pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
             (options.clone(), next_batch.clone(), clients[number % clients.len()].clone());
         tasks.spawn(async move {
             loop {
-                let number = next_batch.fetch_add(1, Ordering::Relaxed);
-                if number >= batches * options.versions {
+                let batch = next_batch.fetch_add(1, Ordering::Relaxed);
+                if batch >= batches * options.versions {
                     return Ok::<(), tonic::Status>(());
                 }
-                let first = number % batches * PUTS_PER_TXN;
+                let first = batch % batches * PUTS_PER_TXN;
                 let keys = first..(first + PUTS_PER_TXN).min(options.keys);
                 let puts = keys.map(|key| put(options.key(key), random_value(options.value_bytes)));
                 let success = puts.map(|put| txn_op(Request::RequestPut(put))).collect();

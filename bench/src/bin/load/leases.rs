@@ -48,7 +48,6 @@ pub async fn grant(options: &Arc<Options>, clients: &[Client], ttl_seconds: u32)
     Ok(GrantPeriod { first, last: Instant::now() })
 }
 
-/// Waits until all leased keys are deleted.
 pub async fn wait_until_expired(mut client: Client) -> Result<()> {
     let (key, range_end) = (Bytes::from_static(b"leased/"), Bytes::from_static(b"leased0"));
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };

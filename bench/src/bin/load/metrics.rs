@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::options::Options;
 
-/// The results of the operations of one or more clients.
 #[derive(Debug, Default)]
 pub struct Outcomes {
     /// The latency of each successful operation.
@@ -18,10 +17,9 @@ pub struct Outcomes {
 }
 
 impl Outcomes {
-    /// Records an operation that began at `since`.
-    pub fn add(&mut self, since: Instant, result: Result<(), String>) {
+    pub fn add(&mut self, began_at: Instant, result: Result<(), String>) {
         match result {
-            Ok(()) => self.latencies.push(since.elapsed()),
+            Ok(()) => self.latencies.push(began_at.elapsed()),
             Err(error) => *self.errors.entry(error).or_default() += 1,
         }
     }

@@ -100,7 +100,7 @@ impl Worker {
         // A random offset keeps the clients from sending in bursts.
         let mut send_at = Instant::now() + interval.unwrap_or_default().mul_f64(self.rng.random());
         while send_at < end && !window.is_over() {
-            // To avoid coordinated omission, waiting for the previous response counts as latency. A late timer does not.
+            // To avoid coordinated omission, a wait for the previous response counts as latency. Oversleeping does not.
             let mut timed_from = send_at;
             if send_at > Instant::now() {
                 tokio::time::sleep_until(send_at.into()).await;
@@ -108,7 +108,7 @@ impl Worker {
             }
             let began_in_window = window.is_open();
             let result = self.send_request().await;
-            // An operation that completes after `end` is dropped, because its CPU time is not measured either.
+            // An operation that completes after `end` is not counted, because its CPU time is not measured either.
             if send_at >= measure_from && Instant::now() < end && (began_in_window || window.is_open()) {
                 let describe = |status: Status| format!("{:?}: {}", status.code(), status.message());
                 outcomes.add(timed_from, result.map_err(describe));
@@ -143,8 +143,8 @@ impl Worker {
     /// Reads one key, or a range of `range_len` keys.
     async fn range(&mut self, range_len: Option<u32>, serializable: bool) -> Result<(), Status> {
         let limit = range_len.unwrap_or(1);
-        let last = self.options.keys.saturating_sub(limit);
-        let first = self.rng.random_range(0..=last.min(self.options.keys - 1));
+        let max_first = self.options.keys.saturating_sub(limit);
+        let first = self.rng.random_range(0..=max_first.min(self.options.keys - 1));
         let mut request =
             RangeRequest { key: self.options.key(first), serializable, ..RangeRequest::default() };
         if range_len.is_some() {
@@ -173,7 +173,7 @@ impl Worker {
             failure: vec![txn_op(Request::RequestRange(RangeRequest { key, ..RangeRequest::default() }))],
         };
         let response = self.client.kv.txn(request).await?.into_inner();
-        // The compare fails only on the first access to a key that an earlier run wrote.
+        // The compare fails only on the first access to a key that an earlier benchmark wrote.
         let mod_revision = match response.responses.first().and_then(|first| first.response.as_ref()) {
             Some(Response::ResponseRange(found)) => found.kvs.first().map_or(0, |kv| kv.mod_revision),
             _ => response.header.map_or(0, |header| header.revision),

@@ -19,11 +19,10 @@ use crate::metrics::{Outcomes, Usage, report};
 use crate::options::Options;
 
 const DEFAULT_PUTS_PER_SECOND: u32 = 100;
-/// The initial period whose puts are not measured.
-const WARM_UP: Duration = Duration::from_secs(1);
+const UNMEASURED_WARM_UP: Duration = Duration::from_secs(1);
 const NEXT_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The send time of each put, in nanoseconds since `epoch`. A put's value starts with its index in `nanos`.
+/// The send time of each put, in nanoseconds since `epoch`. The first 8 bytes of a value are its put's index in `nanos`.
 struct SendTimes {
     epoch: Instant,
     nanos: Vec<AtomicU64>,
@@ -34,7 +33,7 @@ struct SendTimes {
 /// report also has the latency of the puts.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let rate = options.rate.unwrap_or(DEFAULT_PUTS_PER_SECOND);
-    let warm_up_puts = (WARM_UP.as_secs_f64() * f64::from(rate)) as usize;
+    let warm_up_puts = (UNMEASURED_WARM_UP.as_secs_f64() * f64::from(rate)) as usize;
     let puts = warm_up_puts + (rate * options.seconds) as usize;
     let watches = connect_watches(options).await?;
     let mut streams = Vec::new();

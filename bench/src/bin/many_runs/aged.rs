@@ -34,7 +34,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const SUBMISSIONS: usize = 5_000;
 const REATTACHMENT: &str = "reattachment of a node, ms";
 
-/// Reports the figures of the aged cluster, with those of the new one as the baseline.
 pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
     let mut new = Setup::start(bin, None).await?;
     let new_metrics = measure_operations(&mut new, released, bin, None, rounds).await?;
@@ -52,7 +51,7 @@ pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize
 async fn compare_replicas(setup: &mut Setup, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let (mut times, mut memory) = (Vec::new(), Vec::new());
     let mut restart = async |from: &Path| {
-        install(from, setup.bin_links.path())?;
+        link_binaries(from, setup.bin_links.path())?;
         let time = millis(setup.restart("replica-1").await?);
         tokio::time::sleep(history::SETTLE).await;
         anyhow::Ok((time, rss_mib(setup.target.cluster.pids["replica-1"])))
@@ -107,7 +106,7 @@ async fn measure_operations(
     finished: Option<usize>,
     rounds: usize,
 ) -> Result<Vec<(String, f64)>> {
-    install(released, setup.bin_links.path())?;
+    link_binaries(released, setup.bin_links.path())?;
     for name in ["dispatcher-1", NODE] {
         setup.restart(name).await?;
     }
@@ -116,7 +115,7 @@ async fn measure_operations(
     }
     setup.start_job().await?;
     let processes = processes_of(&setup.job);
-    install(bin, setup.bin_links.path())?;
+    link_binaries(bin, setup.bin_links.path())?;
     let mut metrics = Vec::new();
     metrics.push(("restart of the replica, ms".to_owned(), millis(setup.restart("replica-1").await?)));
     for name in ["dispatcher-1", NODE] {
@@ -157,9 +156,10 @@ struct Setup {
 }
 
 impl Setup {
+    /// Starts an aged cluster with `finished` runs, or a new cluster if `finished` is `None`.
     async fn start(bin: &Path, finished: Option<usize>) -> Result<Self> {
         let bin_links = sandbox::readable_directory();
-        install(bin, bin_links.path())?;
+        link_binaries(bin, bin_links.path())?;
         let options =
             ClusterOptions::new(1, 1, 1).java(FAKE_JAVA).set("node.slots", "8").set("run.queue.max", "0");
         let cluster = Cluster::start_from(bin_links.path(), &options);
@@ -184,7 +184,8 @@ impl Setup {
         Ok(())
     }
 
-    /// Returns the time from the old process's exit until the new one serves. For a node, until it owns the running job again.
+    /// Restarts a server gracefully (SIGUSR2), and returns the time from the old process's exit until the new one serves.
+    /// For a node, the time ends when the new process owns the running job, which is called *reattachment*.
     async fn restart(&mut self, name: &str) -> Result<Duration> {
         let pid = self.target.cluster.pids[name];
         send(pid, Signal::USR2);
@@ -225,7 +226,7 @@ async fn age(target: &Target, kv: &EtcdKv, finished: usize) -> Result<Vec<PathBu
     Ok(job_dirs)
 }
 
-/// Gives each copy of a job the files of the real one, as hard links.
+/// Creates a directory for each copied job, with hard links to the files of the real job's attempt 1.
 fn copy_directories(jobs: &[PathBuf], copies: usize) -> Result<()> {
     for job in jobs {
         let id = job.file_name().unwrap_or_default().to_string_lossy();
@@ -253,7 +254,7 @@ async fn deploy(target: &Target, number: usize, generation: usize) -> Result<()>
     Ok(())
 }
 
-fn install(from: &Path, to: &Path) -> Result<()> {
+fn link_binaries(from: &Path, to: &Path) -> Result<()> {
     for name in ["metastored", "metactl"] {
         let _ = fs::remove_file(to.join(name));
         symlink(from.join(name).canonicalize()?, to.join(name))?;

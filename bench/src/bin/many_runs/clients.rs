@@ -50,7 +50,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects all clients, to the addresses in turn. Each request has `headers`.
+    /// Opens [`CLIENTS`] connections, round-robin over `addresses`. Every request will carry `headers`.
     pub async fn connect_all(
         addresses: &[String],
         tls: Option<&Connector>,
@@ -74,7 +74,6 @@ impl Client {
         Ok(clients)
     }
 
-    /// Fails unless the request succeeds.
     pub async fn send(&mut self, method: Method, path: &str, body: String) -> Result<()> {
         let mut request = Request::builder().method(method).uri(path).body(Full::from(body))?;
         request.headers_mut().clone_from(&self.headers);

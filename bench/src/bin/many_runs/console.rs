@@ -20,7 +20,6 @@ use crate::report;
 const SOURCE_NODE: &str = "jobmaster-1";
 const REQUESTS: usize = 50;
 
-/// Reports each page's time in the large cluster, with that in the small one as the baseline.
 pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
     let mut target = Target::start(bin).await?;
     target.labelled = true;
@@ -81,7 +80,8 @@ async fn page_times(http: &reqwest::Client, urls: &[String]) -> Result<Vec<PageT
     Ok(times)
 }
 
-/// Registers a copy of [`SOURCE_NODE`] for each number, with its package records.
+/// Registers a copy of [`SOURCE_NODE`] for each number, with its package (`icp`) records. Each such record must
+/// name the node's *incarnation*, the revision at which the node registered.
 async fn copy_node(kv: &EtcdKv, numbers: Range<usize>) -> Result<()> {
     let lease = kv.lease_grant(0, Duration::from_secs(3600)).await?.id;
     let mut found = kv.range(RangeRequest::get(format!("/node/{SOURCE_NODE}"))).await?.value.kvs;

@@ -48,7 +48,7 @@ pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
     Ok(())
 }
 
-/// Copies the real runs until there are about `finished`, and returns their number.
+/// Copies the real runs until the store has about `finished` runs, and returns the exact total.
 pub async fn copy_runs(target: &Target, kv: &EtcdKv, finished: usize) -> Result<usize> {
     let templates = templates(kv).await?;
     let keys = templates.iter().flat_map(|template| &template.keys);
@@ -64,7 +64,7 @@ pub async fn copy_runs(target: &Target, kv: &EtcdKv, finished: usize) -> Result<
     Ok(total)
 }
 
-/// Returns the name, target and value of each metric.
+/// Returns the name, the allowed ratio (such as "at most 2") and the value of each metric.
 async fn measure_metrics(target: &Target) -> Result<Vec<(String, &'static str, f64)>> {
     tokio::time::sleep(SETTLE).await;
     let mut metrics = Vec::new();
@@ -86,7 +86,7 @@ async fn measure_metrics(target: &Target) -> Result<Vec<(String, &'static str, f
     Ok(metrics)
 }
 
-/// Groups the keys of jobs and runs by the id in their last segment.
+/// Returns a template for each run: the keys whose last segment is the run's trigger id or its job's id.
 async fn templates(kv: &EtcdKv) -> Result<Vec<Template>> {
     let mut by_id: BTreeMap<String, Vec<Arc<KeyValue>>> = BTreeMap::new();
     for prefix in ["/job", "/run"] {
@@ -114,7 +114,7 @@ pub fn id_of_copy(job: &str, copy: usize) -> String {
 async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
     let max_keys_per_run =
         templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
-    // Each copy gets its own lease, because in a real cluster only the runs of a few minutes share one.
+    // Finished runs are deleted when their lease expires. As in a real cluster, only runs of similar age share a lease.
     let lease = kv.lease_grant(0, Duration::from_secs(7 * 24 * 3600)).await?.id;
     let write = |batch: &[Template]| {
         let mut success = Vec::new();

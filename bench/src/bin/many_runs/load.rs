@@ -49,7 +49,7 @@ impl Target {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Uploads the JAR to a cluster of any shape.
+    /// Wraps a cluster that is already running, and uploads the JAR to it.
     pub async fn on(cluster: Cluster) -> Result<Self> {
         let rest = cluster.rest(0);
         let jar = rest

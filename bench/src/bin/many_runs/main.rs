@@ -92,12 +92,11 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Prints one row of the result table.
 fn report(label: &str, baseline: f64, measured: f64, target: &str) {
     println!("| {label} | {baseline:.1} | {measured:.1} | {:.2} | {target} |", measured / baseline);
 }
 
-/// Reports the round with the median ratio. Each round is one repetition, as `(baseline, measured)`.
+/// Reports the round with the median ratio. A round is one repetition, and gives `(baseline, measured)`.
 fn report_median(label: &str, mut rounds: Vec<(f64, f64)>, target: &str) {
     eprintln!("{label}: {rounds:.0?}");
     rounds.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));

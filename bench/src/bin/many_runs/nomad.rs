@@ -18,10 +18,10 @@ use crate::clients::{self, Client};
 use crate::report;
 
 const JOBS: usize = 200;
-/// The options that Metastore gives such a job's JVM. They select the garbage collector, so Nomad and xargs pass them too.
+/// The options that Metastore gives such a job's JVM. They select the garbage collector, so Nomad and xargs get them too.
 const JVM_OPTIONS: [&str; 2] = ["-Xmx128m", "-XX:ActiveProcessorCount=1"];
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// Set in the process that runs inside the namespace.
+/// The environment variable that tells this program that [`isolate`] has started it in a network namespace.
 const ISOLATED_ENV: &str = "MANY_RUNS_ISOLATED";
 
 /// Reports the round with the median ratio to Nomad, and to xargs.
@@ -38,6 +38,7 @@ pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
     }
     let baselines = [("Nomad", "at least 6"), ("`xargs -P4`", "at least 0.9")];
     for (index, (name, target)) in baselines.into_iter().enumerate().skip(usize::from(!has_nomad)) {
+        // Each element of `rates` is one round: `(our_rate, [nomad_rate, xargs_rate])`.
         rates.sort_by(|a, b| (a.0 / a.1[index]).total_cmp(&(b.0 / b.1[index])));
         let (our_rate, baselines) = rates[rates.len() / 2];
         let label = format!("short JVM jobs per second, compared with {name}");
@@ -173,7 +174,7 @@ fn start(command: &mut Command, dir: &Path) -> Result<Child> {
     Ok(command.current_dir(dir).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?)
 }
 
-/// Stops a server gracefully, and passes on the measured time.
+/// Stops a server gracefully, and returns `time` unchanged.
 async fn stop(mut server: Child, time: Duration) -> Result<Duration> {
     testkit::send_signal(server.id().context("the server has exited")?, testkit::Signal::TERM);
     server.wait().await?;

@@ -48,7 +48,6 @@ struct Simulation {
     planning_time: Duration,
 }
 
-/// Reports the time in the large cluster, with that in the small one as the baseline.
 pub fn measure() -> Result<()> {
     let (small, large) = (micros_per_run(10, 500)?, micros_per_run(1_000, 50_000)?);
     report("placing one run, µs: 10 nodes and 500 waiting runs; 1,000 and 50,000", small, large, "at most 3");
@@ -76,7 +75,7 @@ fn micros_per_run(nodes: usize, waiting: usize) -> Result<f64> {
 }
 
 impl Simulation {
-    /// Advances the snapshot as a watch cache does. Nothing else writes, so no comparison can fail.
+    /// Applies the writes of a transaction to the snapshot. There is no other writer, so its compares are skipped.
     fn apply(&mut self, steps: Steps) -> Result<()> {
         let (revision, mut events) = (self.records.revision() + 1, Vec::new());
         for op in &steps.answer(()).txn().success {

@@ -65,7 +65,7 @@ async fn idle_permille(target: &Target) -> f64 {
     max_cpu.as_secs_f64() / IDLE_TIME.as_secs_f64() * 1e3
 }
 
-/// Submits through both dispatchers, which also share the schedules.
+/// Returns the admissions per second of plain submissions. They go to both dispatchers, because both fire schedules.
 async fn submission_rate(bin: &Path) -> Result<f64> {
     let target = Target::start(bin).await?;
     let (run, dispatchers) = (&waiting_run(&target), &[target.cluster.rest(0), target.cluster.rest(1)]);
@@ -79,7 +79,7 @@ async fn submission_rate(bin: &Path) -> Result<f64> {
     Ok(ADMISSIONS as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Measures from the due time until the store has every run.
+/// Returns the admissions per second of schedules, timed from their common due time until the store has every run.
 async fn schedule_rate(bin: &Path) -> Result<f64> {
     let target = Target::start(bin).await?;
     let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;

@@ -24,7 +24,7 @@ use crate::{nomad, report_median};
 const WARM_UP: usize = 500;
 const SUBMISSIONS: usize = 10_000;
 const QUERIES: usize = 20_000;
-/// The runs whose status is queried: first finished ones, and then running ones.
+/// The number of runs whose status is queried, once with finished jobs and once with running jobs.
 const QUERIED_RUNS: usize = 100;
 const CHANNELS_PER_REPLICA: usize = 3;
 
@@ -77,7 +77,7 @@ async fn measure_build(bin: &Path) -> Result<Round> {
     Ok(Round { submissions, cpu_micros, queries_per_second, running_queries_per_second, gets_per_second })
 }
 
-/// Returns the rate of status queries in a cluster of its own, whose jobs sleep.
+/// Starts a new cluster whose jobs sleep, and returns its rate of status queries.
 async fn query_running(bin: &Path) -> Result<f64> {
     let options = ClusterOptions::new(3, 2, 2).java("#!/bin/sh\nexec sleep 600\n");
     let options = options.set("node.slots", QUERIED_RUNS.to_string());
@@ -96,7 +96,7 @@ async fn query_running(bin: &Path) -> Result<f64> {
     bail!("fewer than {QUERIED_RUNS} jobs started within a minute")
 }
 
-/// Reads the records of the finished runs through etcd's API.
+/// Returns the gets per second when the records of the finished runs are read through etcd's API.
 async fn measure_gets(target: &Target) -> Result<f64> {
     let (cluster, mut channels) = (&target.cluster, Vec::new());
     for endpoint in cluster.endpoints.iter().cycle().take(CHANNELS_PER_REPLICA * cluster.endpoints.len()) {
@@ -125,7 +125,7 @@ impl<'a> TeamMember<'a> {
         let token = target.metactl(bin, "token create member --role viewer").await?;
         target.metactl(bin, "team create load").await?;
         target.metactl(bin, "team add load member --role submitter").await?;
-        // Lets the team reach every dispatcher.
+        // Gives every dispatcher time to see the new team.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let mut headers = HeaderMap::new();
         headers.insert("authorization", format!("Bearer {}", token.trim()).parse()?);

@@ -1,8 +1,8 @@
 //! Compares the bytes that the store sends to one node in clusters of 10 and 200 nodes, at the same load per node.
 //!
-//! The nodes are real processes. Eight of them reach the store through a proxy that counts bytes. A third of the runs use an
-//! uploaded JAR, which nodes fetch as they need it, a third attach a JAR, and a third bring a file. After the runs, packages
-//! are created on all nodes, another node restarts, and the packages are removed.
+//! The nodes are real processes. Eight of them reach the store through a proxy that counts bytes. The runs are of three equally
+//! frequent kinds: with a JAR that was uploaded before, with a JAR attached to the request, and with an extra file. After
+//! the runs, the benchmark creates packages on all nodes, restarts a node that is not proxied, and removes the packages.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -38,7 +38,6 @@ struct Traffic {
     per_removal: f64,
 }
 
-/// Reports the traffic with 200 nodes, with that of 10 as the baseline.
 pub async fn measure(bin: &Path) -> Result<()> {
     let (few, many) = (measure_cluster(bin, 10).await?, measure_cluster(bin, 200).await?);
     let report_row = |cause: &str, metric: fn(&Traffic) -> f64, target| {
@@ -46,7 +45,7 @@ pub async fn measure(bin: &Path) -> Result<()> {
         report(&name, metric(&few), metric(&many), target);
     };
     report_row("job that it ran", |traffic| traffic.per_job, "at most 2");
-    // This grows with the cluster: the package's record lists all nodes, and so does a node's search for a copy to fetch.
+    // This grows with the cluster: the package's record lists all nodes, and a node lists them to find a copy to fetch.
     report_row("create on all nodes", |traffic| traffic.per_create, "at most 20");
     report_row("restart of another node", |traffic| traffic.per_restart, "at most 2");
     report_row("removal from all nodes", |traffic| traffic.per_removal, "at most 20");
@@ -69,7 +68,7 @@ async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
         sleep(SETTLE).await;
         received.swap(0, Ordering::Relaxed) as f64
     };
-    bytes_since_last().await;
+    bytes_since_last().await; // Discards the traffic of the startup.
 
     let (runs, started) = (RUNS_PER_NODE * nodes, tokio::time::Instant::now());
     let run_on_schedule = async |number: usize| {

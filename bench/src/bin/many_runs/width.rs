@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::load::{TRIGGER, Target};
 
 const JOBS: usize = 2000;
-const WAITING: usize = 10_000;
+const QUEUED_RUNS: usize = 10_000;
 /// Few jobs start at once, because all nodes share the machine's cores.
 const CONCURRENCY: usize = 8;
 /// How long idle CPU is sampled, and how long jobs are watched after the leader's kill. It outlasts a node's lease.
@@ -29,6 +29,7 @@ type Running = BTreeMap<String, (String, String)>;
 
 pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\nexec sleep 86400\n");
+    // A quarter more slots than jobs, so that the jobs of the killed nodes fit on the others.
     let options = options.set("node.slots", (JOBS * 5 / 4).div_ceil(nodes).to_string());
     let mut target = Target::on(Cluster::start_from(bin, &options)).await?;
     for pid in ["replica", "dispatcher"].into_iter().flat_map(|role| target.pids(role)) {
@@ -66,10 +67,10 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     };
     ensure!(before.iter().all(is_undisturbed), "a job of a surviving node has restarted");
 
-    let submissions = stream::iter(0..WAITING).map(Ok);
+    let submissions = stream::iter(0..QUEUED_RUNS).map(Ok);
     let submissions =
         submissions.try_for_each_concurrent(CONCURRENCY, |number| submit_waiting(&target, number));
-    timed(&format!("submit {WAITING} runs that no node fits"), submissions).await?;
+    timed(&format!("submit {QUEUED_RUNS} runs that no node fits"), submissions).await?;
     timed("start a further job", target.run(JOBS)).await?;
     timed("`job list --limit 100`", target.metactl(bin, "job list --limit 100")).await?;
     timed("`doctor`", target.metactl(bin, "doctor")).await?;
@@ -78,7 +79,7 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the nodes and their jobs from starving a replica or a dispatcher, which would have a host of its own.
+/// Keeps the nodes from starving a replica or a dispatcher of CPU. In production, each has its own host.
 fn raise_priority(pid: u32) -> Result<()> {
     const HIGHEST: i32 = -20;
     for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
@@ -133,7 +134,7 @@ async fn until(target: &Target, bin: &Path, is_expected: impl Fn(&Running) -> bo
         let problem = match running_jobs(target, bin).await {
             Ok(running) if is_expected(&running) => return Ok(running),
             Ok(running) => format!("{} jobs are running", running.len()),
-            // While many jobs start at once, they take the replicas' CPU time.
+            // The listing can fail while many starting jobs take the replicas' CPU time.
             Err(error) => error.to_string(),
         };
         ensure!(started.elapsed() < STEP_LIMIT, "after {STEP_LIMIT:?}, {problem}");

@@ -30,7 +30,7 @@ pub async fn measure() -> Result<()> {
     for number in 0..BLOCKED_JOBS {
         blocked.push(submit(&rest, &jar_id, &format!("block-{number}"), &["block"]).await?);
     }
-    // Neither run creates a job. Each reports a failure cause.
+    // These two main() methods fail at once, so each run must report a failure cause instead of a job.
     for trigger in ["exit", "throw"] {
         post(&rest, &jar_id, trigger, &[trigger]).await?;
         let response = rest.get_ok(&format!("/run-async/{trigger}?wait=30s")).await;

@@ -33,7 +33,7 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-/// Kills the owner of one job repeatedly. The times include the script that sends the signal.
+/// Repeatedly kills the node that runs one job. The times include the time that it takes to send the signal.
 async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> Result<()> {
     let rest = cluster.rest(0);
     let request =
@@ -41,6 +41,7 @@ async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> R
     ensure!(rest.post("/run-async", &request).await?.0 == 200, "the run was rejected");
     let job = job_of(&rest, "moves").await;
     let mut failovers = Latencies::default();
+    // Each start of the job is an *attempt*, and writes its start time to a file named after its number.
     for attempt in 2..ROUNDS + 2 {
         let owner = owner_of(&rest, "moves").await;
         let killed_at = unix_time();

@@ -1,4 +1,4 @@
-//! Measures the overhead of runs and jobs, mostly relative to a baseline from the same measurement.
+//! Measures the overhead of *runs* (job submissions) and their jobs on real clusters, mostly against a baseline.
 //!
 //!     run_costs [first-line] [posts] [blocked] [many] [split] [failover]      (all of them by default)
 //!

@@ -17,7 +17,7 @@ const RUNS: usize = 10_000;
 const RUNNING_JOBS: usize = 500;
 const CLIENTS: usize = 8;
 const SAMPLES: usize = 1000;
-/// Scatters consecutive samples over all runs.
+/// Sample N queries run N * PRIME_STRIDE modulo RUNS, which scatters the samples over all runs.
 const PRIME_STRIDE: usize = 7919;
 /// The cluster is quiescent once the store has had no write for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -48,7 +48,6 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-/// Submits runs whose jobs sleep for ever.
 pub async fn submit_sleepers(rest: &Rest, jar: &str, numbers: std::ops::Range<usize>) -> Result<()> {
     let started = Instant::now();
     let count = numbers.len();

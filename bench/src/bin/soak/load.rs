@@ -14,8 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-/// The default number of operations per second.
-pub const DEFAULT_RATE: u32 = 300;
+pub const DEFAULT_RATE: u32 = 300; // Operations per second.
 /// The same keys are overwritten repeatedly, so the live data stays constant.
 const KEYS: u32 = 2000;
 const LARGEST_VALUE: usize = 400;
@@ -59,7 +58,7 @@ impl Load {
     /// Stops the load and returns a summary. Fails if too many operations failed.
     pub async fn stop(self) -> Result<String> {
         self.pacer.abort();
-        // A panic of the task shows as a low rate in the summary.
+        // A panic of the pacer shows as a low rate in the summary.
         let _ = self.pacer.await;
         let (succeeded, failed) =
             (self.shared.succeeded.load(Ordering::Relaxed), self.shared.failed.load(Ordering::Relaxed));
@@ -142,7 +141,7 @@ impl Shared {
 
     /// Grants a lease, and attaches a new key to it.
     async fn grant(&self) -> Result<(), KvError> {
-        let lease = self.kv.lease_grant(0, TTL).await?.id;
+        let lease = self.kv.lease_grant(0, TTL).await?.id; // With id 0, the store picks the id.
         {
             let mut leases = self.leases.lock();
             if leases.len() == RENEWED_LEASES {
