@@ -13,7 +13,7 @@ pub struct BugDetection {
     pub control: Control,
     /// At least one of these checkers and invariants must report it.
     pub caught_by: &'static [&'static str],
-    /// The bug must be caught within this many consecutive seeds: twice the measured need, over several starting seeds.
+    /// The bug must be caught within this many consecutive seeds. This is twice the number that measurements needed.
     pub seed_budget: u32,
 }
 

@@ -91,7 +91,8 @@ pub fn run_request(jar: &str, trigger: &str, class: &str, args: &[&str]) -> Valu
     json!({"jarId": jar, "triggerId": trigger, "entryClass": class, "programArgsList": args, "parallelism": 1})
 }
 
-/// Waits until the run is COMPLETED, and returns its job id. Panics if the run failed.
+/// Waits until the submission has a result (COMPLETED), and returns the job's id. The job may still be running. Panics
+/// if the submission failed.
 pub async fn job_of(rest: &Rest, trigger: &str) -> String {
     let path = format!("/run-async/{trigger}");
     eventually_async(RECOVERY, &format!("run {trigger} completes"), || async {
@@ -107,7 +108,7 @@ pub async fn job_of(rest: &Rest, trigger: &str) -> String {
     .await
 }
 
-/// Waits until a node owns the run's job, and returns the node's name.
+/// Waits until a node has claimed the run's job, and returns the node's name.
 pub async fn owner_of(rest: &Rest, trigger: &str) -> String {
     let path = format!("/run-async/{trigger}");
     eventually_async(RECOVERY, "the job has an owner", || async {

@@ -69,7 +69,7 @@ pub fn user_cpu(pid: u32) -> Duration {
 /// Returns the user and the system CPU time.
 fn cpu_times(pid: u32) -> [Duration; 2] {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name, in brackets, may have spaces in it; utime and stime are the 14th and 15th field of the line.
+    // Field 2, the name in brackets, may contain spaces. Start after it, and skip to fields 14 (utime) and 15 (stime).
     let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
     [(); 2].map(|()| parse_ticks(fields.next()))
 }
@@ -138,7 +138,7 @@ mod tests {
     fn reports_memory_and_cpu_time_of_this_process() {
         let pid = std::process::id();
         assert!(rss_mib(pid) > 1.0 && pss_mib(pid) > 0.1);
-        assert_eq!(cpu(0), Duration::ZERO);
+        assert_eq!(cpu(0), Duration::ZERO, "no process has the PID 0");
         let mut sum = 0_u64;
         while user_cpu(pid) == Duration::ZERO {
             sum = std::hint::black_box(sum + 1);

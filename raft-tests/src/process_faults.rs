@@ -104,7 +104,7 @@ pub fn inject(
         std::thread::sleep(POLL_INTERVAL);
     };
     if victim == Victim::Leader {
-        cluster.faults().injects_outage();
+        cluster.faults().injects_outage(); // Tells the test cluster that an unavailable store is expected.
     }
     if fault == ProcessFault::KillWithSupervisor {
         kill_supervisor(pid);
@@ -140,7 +140,7 @@ impl ActiveFault {
                 tokio::time::sleep(duration).await;
                 send(self.pid, Signal::CONT);
             }
-            _ if self.victim == Victim::Guard => {}
+            _ if self.victim == Victim::Guard => {} // A job guard is not a server, so it is not restarted.
             fault => tokio::task::block_in_place(|| {
                 // On a busy machine, the process may outlive the signal by a moment.
                 let gone = || if is_gone(self.pid) { Ok(()) } else { Err(self.name.clone()) };
@@ -236,8 +236,8 @@ pub fn is_gone(pid: u32) -> bool {
 /// A paused node that has lost its lease must kill its jobs' processes within this time after it resumes.
 pub const GONE_WITHIN: Duration = Duration::from_secs(1);
 
-/// Waits for a process to exit. Returns when it was last seen alive and first seen gone, both relative to `since`. A
-/// dedicated thread polls every millisecond. A busy machine can only widen the interval between the two.
+/// Waits for a process to exit. Returns `(last seen alive, first seen gone)`, both relative to `since`. A dedicated
+/// thread polls every millisecond. The exit lies between these two times, even on a busy machine.
 pub async fn until_gone(pid: u32, since: Instant) -> (Duration, Duration) {
     let poll = move || {
         let mut alive_at = Duration::ZERO;

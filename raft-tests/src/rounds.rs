@@ -28,7 +28,7 @@ const MAX_FAULT_DELAY_MS: u64 = 2500;
 /// How long before and after the fault a racing client may submit. A POST takes a few milliseconds.
 const RACE_WINDOW_US: (u64, u64) = (8_000, 40_000);
 const MAX_JOB_MS: u64 = 3000;
-const MAX_RUNS: u32 = 3;
+const MAX_RUNS_PER_ROUND: u32 = 3;
 
 /// Sets the shortest leases that the configuration accepts, so that failover is fast.
 pub fn short_leases(options: ClusterOptions) -> ClusterOptions {
@@ -52,7 +52,7 @@ pub struct Counts {
     pub rounds: u32,
     /// Runs, each with one job.
     pub runs: usize,
-    /// Starts of main(). Each start beyond `runs` is a failover.
+    /// Attempts of all jobs. Each attempt after a job's first is a failover.
     pub starts: usize,
     /// Submissions, retries included.
     pub requests: u32,
@@ -104,7 +104,7 @@ impl Rounds {
             self.round(round).await;
             self.counts.rounds += 1;
         }
-        self.world.cluster.ctl().ok(&["doctor"]);
+        self.world.cluster.ctl().ok(&["doctor"]); // The cluster's health checks must pass.
         let cluster = &self.world.cluster;
         let logs = cluster.pids.keys().map(|name| cluster.path().join(format!("{name}.log")));
         let logs = logs.map(|log| std::fs::read_to_string(log).unwrap_or_default());
@@ -117,8 +117,8 @@ impl Rounds {
         let victim = Victim::draw(&mut self.victim_deck, &mut self.rng);
         let fault = ProcessFault::draw(&mut self.rng);
         let fault_at = Duration::from_millis(self.rng.random_range(0..MAX_FAULT_DELAY_MS));
-        let triggers: Vec<String> =
-            (0..self.rng.random_range(1..=MAX_RUNS)).map(|n| format!("round-{round}-{n}")).collect();
+        let runs = self.rng.random_range(1..=MAX_RUNS_PER_ROUND);
+        let triggers: Vec<String> = (0..runs).map(|n| format!("round-{round}-{n}")).collect();
         let started_at = Instant::now();
         let races_with_fault = self.rng.random_bool(0.5);
         // A job guard, the parent of a job's process, exits with its job, so the job must last until the fault.
@@ -175,9 +175,10 @@ impl Rounds {
         min_job_ms: u64,
     ) -> impl Future<Output = (u32, u32)> + Send + use<> {
         let mut rng = StdRng::seed_from_u64(self.rng.random());
-        let seconds = format!("{:.3}", rng.random_range(min_job_ms..MAX_JOB_MS) as f64 / 1000.0);
+        let job_seconds = format!("{:.3}", rng.random_range(min_job_ms..MAX_JOB_MS) as f64 / 1000.0);
         let dir = self.world.scratch.path().display().to_string();
-        let request = run_request(&self.jar, trigger, "Locked", &[&dir, &seconds]);
+        // A `Locked` job records in `dir` whether another process of the same job was running.
+        let request = run_request(&self.jar, trigger, "Locked", &[&dir, &job_seconds]);
         let cluster = &self.world.cluster;
         let dispatchers: Vec<Rest> = (0..cluster.dispatchers.len())
             .map(|index| cluster.rest_with_token(index, Some(&self.token)))

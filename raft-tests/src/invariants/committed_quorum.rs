@@ -1,7 +1,7 @@
 //! Committed on a quorum: every committed or applied entry is durable on a majority of the voters.
 //!
-//! Source: the Raft paper, section 5.3 and figure 2; openraft issue 1802 was a violation. The durable log of a replica
-//! that is down counts. By Log Matching, checking the last committed entry is enough.
+//! Source: the Raft paper, section 5.3 and figure 2; openraft issue 1802 was a violation. A replica that is down counts
+//! with its durable log. By Log Matching, checking the last committed entry is enough.
 //!
 //! Around a membership change, a quorum of either the old or the new configuration is accepted. The two intersect,
 //! because a change adds or removes one voter. A leader uses a configuration as soon as it is in its log, so a follower
@@ -22,7 +22,7 @@ pub struct CommittedQuorum {
     /// The configurations of the replicas that had the highest commit index in the previous step.
     previous_configs: Vec<Configuration>,
     commit_index: u64,
-    /// The configurations of the step that committed `commit_index` and of the step before. One must have a quorum.
+    /// The configurations in the step that committed `commit_index` and in the step before. A quorum of one is enough.
     candidates: Vec<Configuration>,
 }
 
@@ -44,21 +44,21 @@ impl Invariant for CommittedQuorum {
                 ));
             }
         }
-        let Some(mark) = step.ledger.get(step.ledger.last()) else { return };
-        let up_to_date = step.alive().filter(|replica| replica.committed == mark.index);
+        let Some(entry) = step.ledger.get(step.ledger.last()) else { return };
+        let up_to_date = step.alive().filter(|replica| replica.committed == entry.index);
         let configs: Vec<Configuration> = up_to_date.map(|replica| replica.voters.clone()).collect();
         if configs.is_empty() {
             return;
         }
-        if self.commit_index != mark.index {
-            self.commit_index = mark.index;
+        if self.commit_index != entry.index {
+            self.commit_index = entry.index;
             self.candidates = std::mem::take(&mut self.previous_configs);
             self.candidates.extend_from_slice(&configs);
             self.candidates.retain(|config| !config.is_empty());
             self.candidates.dedup();
         }
         self.previous_configs = configs;
-        let has_entry = |id: &&u64| step.logs.get(id).is_some_and(|log| log.covers_durably(mark));
+        let has_entry = |id: &&u64| step.logs.get(id).is_some_and(|log| log.covers_durably(entry));
         let copies = |set: &BTreeSet<ReplicaId>| set.iter().filter(has_entry).count();
         let lacks_quorum = |set: &&BTreeSet<ReplicaId>| copies(set) * 2 <= set.len();
         if self.candidates.iter().any(|config| !config.iter().any(|set| lacks_quorum(&set))) {
@@ -67,8 +67,8 @@ impl Invariant for CommittedQuorum {
         for set in self.candidates.iter().flatten().filter(lacks_quorum) {
             violations.push(format!(
                 "entry {} of term {} is committed and durable on {} of the {} voters",
-                mark.index,
-                mark.term,
+                entry.index,
+                entry.term,
                 copies(set),
                 set.len()
             ));

@@ -4,7 +4,7 @@
 
 use super::step::{Invariant, Step};
 
-/// Also checks that each replica's last index matches its mirrored log.
+/// Also checks that each replica's last index matches the log that its reported changes produce.
 pub struct DurableLog;
 
 impl Invariant for DurableLog {

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use super::step::{Invariant, Step};
 use super::view::ReplicaId;
 
-/// Remembers the terms and leaders that were already checked.
 #[derive(Default)]
 pub struct LeaderCompleteness {
     checked: BTreeSet<(u64, ReplicaId)>,

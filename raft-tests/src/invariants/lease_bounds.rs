@@ -8,14 +8,14 @@ use meta_types::limits::MIN_LEASE_TTL_S;
 
 use super::step::{Invariant, Step};
 
-/// A clock may run fast by 1/`MAX_DRIFT_DIVISOR`.
+/// A clock may run fast by one part in 100.
 const MAX_DRIFT_DIVISOR: u32 = 100;
 
 /// Measures real time from the first step in which a replica exists. Lease time cannot start earlier.
 #[derive(Default)]
 pub struct LeaseBounds {
     start: Option<Duration>,
-    max_reported_ms: u64,
+    max_reported_ms: u64, // The highest lease time reported as a violation, to report it only once.
 }
 
 impl Invariant for LeaseBounds {

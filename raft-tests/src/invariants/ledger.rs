@@ -37,7 +37,6 @@ impl Ledger {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?)?.0
     }
 
-    /// Returns the time at which the entry at `index` was first seen committed.
     pub fn committed_at(&self, index: u64) -> Option<Duration> {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(_, at)| *at)
     }

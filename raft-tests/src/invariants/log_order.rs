@@ -1,11 +1,10 @@
-//! Index ordering: on each replica, purged <= checkpoint <= applied <= committed <= last log index.
+//! Index ordering: on each replica, purged <= checkpoint (Raft snapshot) <= applied <= committed <= last log index.
 //!
 //! Source: the Raft paper, figure 2 (lastApplied <= commitIndex) and section 7 (a log is discarded only up to a
 //! snapshot); openraft's own simulation checks the same chain.
 
 use super::step::{Invariant, Step};
 
-/// Reports each adjacent pair of indexes that is out of order.
 pub struct LogOrder;
 
 impl Invariant for LogOrder {

@@ -73,7 +73,6 @@ impl LogMirror {
             || self.before_damage.iter().any(|before| before.covers_durably(mark))
     }
 
-    /// Applies a change, and adds its effects to `effects`.
     pub fn apply(&mut self, change: &LogChange, effects: &mut LogEffects) {
         match change {
             LogChange::Appended(mark) => self.append(*mark, effects),
@@ -134,6 +133,7 @@ impl LogMirror {
             self.append(*mark, effects);
         }
         self.durable_index = self.last();
+        // A damaged log may lose durable entries, so no loss is reported for it.
         if previous.is_damaged {
             return self.before_damage.push(previous);
         }

@@ -1,8 +1,8 @@
 //! Checks the safety invariants after every step (tick) of a simulated cluster. Each invariant has its own file.
 //!
 //! ```text
-//!  ClusterView (indexes, log changes) ──> LogMirror per log ───┐
-//!                                    └──> Ledger of commits ───┴──> every invariant ──> Violations
+//!  ClusterView (indexes, log changes) ──> LogMirror (a copy of each log) ──┐
+//!                                    └──> Ledger (all committed entries) ──┴──> every invariant ──> Violations
 //! ```
 //! The checks are incremental, so a step costs only as much as what changed. An entry counts as committed once any
 //! replica's commit index has covered it.

@@ -1,9 +1,10 @@
-//! Monotonicity: a replica's term, indexes, revision and lease time never decrease, with these exceptions.
+//! Monotonicity: a replica's term, indexes, revision and lease time (the replicated clock that expires leases) never
+//! decrease, with these exceptions. A checkpoint is a Raft snapshot.
 //!
 //! | value | may decrease |
 //! |---|---|
 //! | term (with the vote) | never, because it is persisted before it is sent |
-//! | purged | if the log was damaged |
+//! | purged index | if fault injection damaged the log |
 //! | committed, applied, revision, lease time | at a restart: they are rebuilt from a checkpoint and the log |
 //! | checkpoint | at a restart: the replica falls back to the previous checkpoint if the newest is damaged |
 //!
@@ -12,7 +13,6 @@
 
 use super::step::{Invariant, Step};
 
-/// Compares each running replica with its last observed state.
 pub struct Monotonic;
 
 impl Invariant for Monotonic {

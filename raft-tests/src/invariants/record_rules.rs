@@ -1,7 +1,7 @@
 //! Record invariants: the scheduler's records (the keys that describe runs, jobs and packages) are consistent at every
 //! revision, and change only by legal transitions.
 //!
-//! Source: `records::invariants`, which lists the rules.
+//! Source: `records::invariants`, which lists the rules. The simulator checks them in `sim::verdict` instead.
 
 use records::View;
 use records::invariants::{invariants, step_violations};

@@ -1,8 +1,8 @@
 //! Gapless revisions: the store starts at revision 1, and each log entry advances the revision by exactly the number of
 //! revisions that the entry wrote.
 //!
-//! Source: etcd's data model. Gaps are checked only if the view has the state after each entry. The simulator's view does
-//! not, so `sim::verdict` compares every revision that it observed with a replay of the log.
+//! Source: etcd's data model. Gaps are checked only if the view has the state after each entry. The simulator's view
+//! lacks those states, so `sim::verdict` compares the observed revisions with a replay of the log.
 
 use std::collections::BTreeMap;
 

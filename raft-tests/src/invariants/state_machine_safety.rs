@@ -1,7 +1,7 @@
 //! State Machine Safety: if a replica has applied an entry at an index, no replica applies a different entry there.
 //!
-//! Source: the Raft paper, figure 3. Applied entries are looked up in the replica's log. Those that it received in a
-//! checkpoint are covered by [`super::equal_state`].
+//! Source: the Raft paper, figure 3. Applied entries are looked up in the replica's log. Entries that a replica
+//! received in a checkpoint (Raft snapshot) are covered by [`super::equal_state`].
 
 use std::collections::BTreeMap;
 

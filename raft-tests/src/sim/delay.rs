@@ -45,7 +45,6 @@ impl DataConnections {
 }
 
 impl Hold {
-    /// True once the peer has responded.
     pub fn has_response(&self) -> bool {
         !self.0.lock().bytes.is_empty()
     }

@@ -59,7 +59,7 @@ pub enum Kind {
     DamagedTable,
     /// A file of the log is cut short, lost, corrupt or stale.
     DamagedLog,
-    /// A bare majority acknowledges writes. Then one of its replicas loses those writes, and the rest of it is killed.
+    /// A bare majority acknowledges writes. Then one of its replicas loses those writes, and the others are killed.
     LostMajority,
     /// A follower's acknowledgement arrives after the leader has detected the loss of that follower's log.
     LateResponse,
@@ -90,7 +90,7 @@ pub enum Fault {
     Split(Split),
     /// Holds all messages between a replica and its peers.
     Hold { replica: usize },
-    /// Messages take up to `ms` between `from` and the replica `to` positions after it.
+    /// Messages take up to `ms` between replica `from` and replica `from + to`, modulo the cluster size.
     Latency { from: usize, to: usize, ms: u64 },
     /// Little bandwidth into a replica, and connections that break midway.
     SlowTransfer { replica: usize, limit: Limit },
@@ -108,7 +108,7 @@ pub enum Fault {
     DamagedCheckpoint { replica: usize, newest: bool, lost: bool },
     /// A process is killed, and its log is damaged.
     DamagedLog { replica: usize, damage: LogDamage },
-    /// A bare majority acknowledges writes. Then this member of it loses its log, and the others are killed.
+    /// A bare majority acknowledges writes. Then `replica` loses those writes, and the rest of that majority is killed.
     LostMajority { replica: usize },
     /// A follower loses its log while its acknowledgement of an append, or of a probe, is in flight.
     LateResponse { replica: usize, to_probe: bool },
@@ -125,7 +125,7 @@ pub enum Split {
     Single(usize),
     /// Separates the largest minority that contains the leader from the majority.
     Leader,
-    /// Blocks one direction: from this replica to the one that is this many positions after it.
+    /// `OneWay(from, offset)` blocks messages from replica `from` to replica `from + offset`, modulo the cluster size.
     OneWay(usize, usize),
     /// Separates two groups, which both still reach this replica.
     Bridge(usize),
@@ -184,7 +184,7 @@ impl Kind {
             Self::CrashLeader => Fault::Crash { replica: None, power_cut: rng.one_in(2) },
             Self::FailingSync => Fault::FailingSync { replica: victim },
             Self::FullDisk => Fault::FullDisk { replica: victim, room: rng.within(0, 8 << 10) },
-            // A follower that lags this far must install its leader's checkpoint while it runs.
+            // A disk this slow makes a running follower lag until it must install the leader's checkpoint.
             Self::SlowDisk if rng.one_in(2) => {
                 Fault::SlowDisk { replica: victim, max_ms: rng.within(600, 2500) }
             }
@@ -208,6 +208,7 @@ impl Kind {
                 Fault::SlowTransfer { replica: victim, limit: Limit { bytes_per_second, cut_after } }
             }
             Self::Loss => Fault::Loss { one_in: rng.within(50, 1000) },
+            // The clock stops, runs at 20 % or 90 %, or runs 0.9 % fast.
             Self::Clock => {
                 Fault::Clock { replica: victim, per_mille: *rng.pick(&[0, 200, 900, NOMINAL_RATE + 9]) }
             }

@@ -24,6 +24,7 @@ impl World {
             self.crash(*replica, false, downtime);
         }
         self.step_until(ARM_POWER_CUTS_AT, |_| false);
+        // Half of the present replicas lose power within their next 30 writes.
         for replica in present.iter().filter(|_| rng.one_in(2)) {
             self.nodes[*replica].set_disk_fault(DiskFault::PowerOff { after_writes: rng.below(30) });
         }
@@ -31,7 +32,7 @@ impl World {
             return false;
         }
         present.iter().for_each(|replica| self.nodes[*replica].set_disk_fault(DiskFault::None));
-        self.step_until(rng.millis(0, 3000), |_| false);
+        self.step_until(rng.millis(0, 3000), |_| false); // The majority works alone for a while.
         for replica in absent {
             if self.restart_at.contains_key(replica) {
                 self.restart(*replica);

@@ -18,14 +18,15 @@ const MAJORITY_DOWNTIME: Duration = Duration::from_secs(4);
 /// The action that ends a fault. A `usize` is a replica's index, and a pair is one direction of a link: `(from, to)`.
 enum Heal {
     Unblock(Vec<(usize, usize)>),
-    /// Heals the partition. Then the first replica of the majority loses its latest writes, and the others are killed.
+    /// Unblocks the links. Of the majority in the second field, the first replica then loses its latest writes, and the
+    /// other replicas are killed.
     LoseMajority(Vec<(usize, usize)>, Vec<usize>),
     /// Delivers the held messages.
     Release(Vec<(usize, usize)>),
     ResetLatency((usize, usize)),
     ResetBandwidth(usize),
     StopPacketLoss,
-    /// Disarms a replica's disk fault. The `u64` is the disk's error count at the injection, which must grow first.
+    /// Ends a replica's disk fault, once the disk's error count exceeds the `u64`, its value at the injection.
     ResetDisk(usize, u64),
     ResetDiskLatency(usize),
     ResetClock(usize),
@@ -300,7 +301,7 @@ fn took_effect(world: &World, heal: &Heal) -> bool {
     }
 }
 
-/// Removes all free space, if a `FullDisk` fault has not filled the disk because log purges outpaced the writes.
+/// Makes a `FullDisk` fault take effect by removing all free space, because log purges can outpace the writes.
 fn fill_disk(world: &World, fault: &Fault) {
     if let Fault::FullDisk { replica, .. } = *fault {
         world.nodes[replica].set_disk_fault(DiskFault::Full { free_bytes: 0 });
@@ -311,6 +312,7 @@ fn is_up(world: &World, replica: usize) -> bool {
     matches!(world.nodes[replica].process(), Process::Starting | Process::Running)
 }
 
+/// Injects a crash, or damage to a checkpoint or a table. Returns false if that is not possible now.
 fn crash(world: &mut World, fault: &Fault, downtime: Duration) -> bool {
     match *fault {
         Fault::Crash { replica, power_cut } => {

@@ -74,6 +74,7 @@ impl LateResponse {
         if !has_same_leader || has_restarted || world.now() > self.deadline {
             return None;
         }
+        // The leader's match index for the follower. It becomes `None` when the leader detects that entries are lost.
         let matched = leader.matched_index(self.member_id);
         self.phase = match self.phase {
             Phase::FirstLoss if matched.is_none() => Phase::Matched,

@@ -29,6 +29,7 @@ impl Links {
     /// Returns the edges that a partition blocks. `leader` is used only by [`Split::Leader`].
     pub fn edges_cut_by(&self, split: &Split, leader: Option<usize>) -> Vec<Edge> {
         let n = self.replicas;
+        // Returns the edges between the replicas that satisfy `in_first` and the others, leaving out `except`.
         let between = |in_first: &dyn Fn(usize) -> bool, except: Option<usize>| {
             let mut edges = Vec::new();
             for a in (0..n).filter(|a| in_first(*a) && Some(*a) != except) {
@@ -100,7 +101,6 @@ impl Links {
         }
     }
 
-    /// Sets the upper bound of a link's random latency.
     pub fn set_max_latency(&self, sim: &Sim<'_>, (a, b): Edge, max: Duration) {
         sim.set_link_max_message_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), max);
     }
@@ -115,7 +115,7 @@ impl Links {
         let (from, to) = (self.hosts[a].as_str(), self.hosts[b].as_str());
         let (forward, backward) = (self.blocked.contains_key(&(a, b)), self.blocked.contains_key(&(b, a)));
         let held = self.held.contains_key(&(a, b));
-        // turmoil's random repair of a lossy link would also heal a partition or a hold, so those suspend the loss.
+        // turmoil's random repair of a lossy link would also end a partition or a hold, so such links have no loss.
         let loss_one_in = self.loss_one_in.filter(|_| !(forward || backward || held) && b < self.replicas);
         sim.set_link_fail_rate(from, to, loss_one_in.map_or(0.0, |one_in| 1.0 / one_in as f64));
         sim.release(from, to);
@@ -151,7 +151,7 @@ fn ring(n: usize) -> Vec<Edge> {
         for b in (0..n).filter(|b| *b != a) {
             let offset = (b + n - a) % n;
             let distance = offset.min(n - offset);
-            // Three replicas are all neighbours: there one link of the ring is missing.
+            // In a ring of three, all replicas are neighbours, so cut one link instead.
             let cut = if n == 3 { (a, b) == (0, 2) || (a, b) == (2, 0) } else { distance > max_distance };
             if cut {
                 edges.push((a, b));
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     fn links(n: usize) -> Links {
-        let hosts = (0..n + 2).map(|host| format!("h{host}")).collect();
+        let hosts = (0..n + 2).map(|host| format!("h{host}")).collect(); // `n` replicas and two clients.
         Links::new(hosts, n)
     }
 

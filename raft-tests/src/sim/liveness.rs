@@ -3,7 +3,7 @@
 //! Most seeds require progress only after all faults have healed. A seed with this phase instead stops injecting faults
 //! at a random moment, and gives a random majority working links and running processes. All disks and links may be
 //! slow, and the other replicas may stay crashed or partitioned. Writes, reads and lease renewals must then keep
-//! succeeding, and the term may grow by at most `MAX_TERMS`.
+//! succeeding, and the term may grow by at most `MAX_NEW_TERMS`.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ use super::world::World;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the majority must then go on serving.
 const SERVE_FOR: Duration = Duration::from_secs(8);
-/// The longest time between two successful calls of one kind.
+/// The longest time between two successful writes, two successful reads, or two successful lease renewals.
 const MAX_GAP: Duration = Duration::from_secs(8);
-const MAX_TERMS: u64 = 4;
+const MAX_NEW_TERMS: u64 = 4;
 const STALLED_SYNC: Duration = Duration::from_secs(10);
 /// Longer than any run.
 const FOREVER: Duration = Duration::from_secs(3600);
@@ -33,13 +33,13 @@ pub struct Liveness {
     /// The shortest disk operation. If it equals `max_sync`, the replicas tend to act in lockstep.
     min_sync: Duration,
     round_trip: Duration,
-    /// If false, the current leader is in the majority, and so it need not change.
+    /// If false, the current leader is in the majority, and so no election is needed.
     excludes_leader: bool,
     rng: SimRng,
 }
 
 impl Liveness {
-    /// The faults that precede the phase. None damages data, because recovery from that can need more than a majority.
+    /// The faults that precede the phase. None damages files, because a repair can need more than a majority.
     pub const FAULTS: &'static [Kind] = &[
         Kind::CrashShort,
         Kind::CrashLong,
@@ -77,10 +77,11 @@ impl Liveness {
         faults.heal_within(world, &majority);
         self.slow_down(world);
         for replica in 0..world.nodes.len() {
-            match (majority.contains(&replica), world.restart_at.contains_key(&replica)) {
+            let is_down = world.restart_at.contains_key(&replica);
+            match (majority.contains(&replica), is_down) {
                 (true, true) => world.restart(replica),
                 (true, false) => {}
-                (false, true) => drop(world.restart_at.insert(replica, start + FOREVER)),
+                (false, true) => drop(world.restart_at.insert(replica, start + FOREVER)), // Stays down.
                 (false, false) => self.inject_permanent_fault(world, faults, replica),
             }
         }
@@ -90,7 +91,8 @@ impl Liveness {
 
         let is_running =
             |world: &World| majority.iter().all(|replica| world.nodes[*replica].handle().is_some());
-        let keeps_electing = |world: &World| highest_term(world) > first_term + MAX_TERMS;
+        let keeps_electing = |world: &World| highest_term(world) > first_term + MAX_NEW_TERMS;
+        // A write, a read and a renewal must have succeeded that all began in this phase, and recently.
         let serves_again = |world: &World| {
             is_running(world) && load.served_since() > start.max(world.now().saturating_sub(MAX_GAP / 2))
         };

@@ -23,7 +23,7 @@ use crate::workload::{self, Connect, DomainOptions, Env, KvOptions, Options, Sta
 /// The size of each host's range of client ids.
 const IDS_PER_HOST: u64 = 100_000;
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-/// The TTL of the liveness probe's lease. The probe stops renewing if it expires.
+/// The TTL of the liveness probe's lease. If the lease expires, all later renewals fail.
 const LIVENESS_LEASE: Duration = Duration::from_secs(30);
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -108,7 +108,7 @@ impl Load {
         self.shared.last_probe_ack.borrow().iter().all(|at| now.saturating_sub(*at) < Duration::from_secs(1))
     }
 
-    /// Takes the last successful write, read and lease renewal, and returns the earliest of their start times.
+    /// Returns a time since which a write, a read and a lease renewal have each been invoked and have succeeded.
     pub fn served_since(&self) -> Duration {
         self.shared.last_successes.iter().map(|last| last.get().invoked_at).min().unwrap_or_default()
     }
@@ -123,12 +123,11 @@ impl Load {
         self.shared.unsettled.borrow().clone()
     }
 
-    /// Returns the violations that the workload observed outside the store.
+    /// Returns the violations that the workload observed in the simulated job processes and package files.
     pub fn job_violations(&self) -> Vec<String> {
         self.shared.truth.findings()
     }
 
-    /// Returns the violations of mutual exclusion in locks and elections.
     pub fn lock_violations(&self) -> Vec<String> {
         self.shared.counter_writes.violations()
     }
@@ -184,6 +183,7 @@ impl Host {
         let first_id = self.index as u64 * IDS_PER_HOST + 1;
         let truth = self.shared.truth.clone();
         let work = workload::run(&env, &truth, self.options, first_id);
+        // The offsets give each additional client an id outside the workload's ids.
         tokio::join!(
             work,
             env.until_over(self.probe(&env, clock, first_id - 1)),
@@ -198,7 +198,7 @@ impl Host {
     /// Most clients know every replica. Some are pinned to one, so that they would observe its stale state.
     fn connect(&self) -> Connect {
         let (replicas, rng) = (self.replicas.clone(), self.rng.fork("connect"));
-        // Dispatchers, nodes and their users have higher ids, and are never pinned.
+        // Only the lowest ids of a host may be pinned. The simulated scheduler and its users have higher ids.
         let max_pinned_id = if self.index == 0 { 8 } else { 3 };
         Arc::new(move |client| {
             let rng = rng.fork(&client.to_string());

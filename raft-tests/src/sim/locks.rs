@@ -58,7 +58,7 @@ enum Service {
 
 /// A client that repeatedly takes a lock or wins an election.
 pub struct LockWorker {
-    /// Provides the key-value client, the randomness and the workload's stage.
+    /// Provides the key-value client, the randomness, and the signal that the workload has ended.
     pub client: Client,
     pub replicas: Vec<(String, Channel)>,
     /// Shared by all lock workers.
@@ -66,7 +66,6 @@ pub struct LockWorker {
 }
 
 impl LockWorker {
-    /// Acquires and releases until the workload ends.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
@@ -87,7 +86,7 @@ impl LockWorker {
         if let Some(owner_key) = &owner_key {
             self.increment(service, &owner_key.key).await;
         }
-        // Releases the lock, revokes the lease, or lets the lease expire.
+        // At random: releases the lock (0), revokes the lease (1), or lets the lease expire.
         match (owner_key, self.client.rng.below(3)) {
             (Some(owner_key), 0) => self.release(service, owner_key).await,
             (_, 1) => drop(self.client.kv.lease_revoke(lease).await),

@@ -22,7 +22,7 @@ pub enum LogDamage {
     AllMissing,
     /// A bit of a segment is flipped.
     Flipped,
-    /// The newest segment lacks its last writes, as an older copy does.
+    /// The newest segment lacks its last writes, as if it had been restored from an older copy.
     Stale,
     /// The watermark is deleted.
     NoWatermark,
@@ -39,7 +39,7 @@ impl LogDamage {
         let Some(newest) = segments.last() else { return };
         let path = if self == Self::Stale || rng.one_in(2) { newest } else { rng.pick(&segments) };
         let mut bytes = disk.contents(path).unwrap_or_default();
-        let last_written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        let last_written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0); // Skips the zeroed tail.
         let offset = rng.below(last_written as u64 + 1) as usize;
         match self {
             Self::Short => bytes.truncate(offset),
@@ -59,7 +59,7 @@ impl World {
         self.nodes[replica].handle().is_some_and(|handle| handle.status().borrow().serving)
     }
 
-    /// Kills a serving replica and damages its log. False if that cannot be done now.
+    /// Kills a serving replica and damages its log. Returns false if that is not possible now.
     pub(super) fn damage_log(&mut self, replica: usize, damage: LogDamage, downtime: Duration) -> bool {
         self.is_serving(replica) && self.crash_and_damage(replica, damage, downtime)
     }

@@ -58,7 +58,6 @@ pub struct Node {
     requests: RefCell<Option<mpsc::UnboundedSender<AdminRequest>>>,
 }
 
-/// An administrative request to the leader.
 #[derive(Debug)]
 enum AdminRequest {
     /// Transfer the leadership to this member.
@@ -69,7 +68,7 @@ enum AdminRequest {
 /// The timeout of a membership change. Callers poll the membership and ignore the response.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The fault that is armed on a disk.
+/// The fault that a disk's next operations will hit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DiskFault {
     #[default]
@@ -181,7 +180,7 @@ impl Node {
         raft.checkpoints = CheckpointOptions {
             min_log_bytes: self.setting.checkpoint_bytes,
             kind: CheckpointKind::Disk,
-            // Each start draws these two sizes, because replicas need not agree on them.
+            // Values above `inline_bytes` move to disk. Each start draws both sizes, because replicas need not agree.
             inline_bytes: *self.rng.pick(&[16, 16, 1 << 10]),
             cache_bytes: *self.rng.pick(&[0, 8 << 10]),
             incremental: self.start_count() > self.setting.boots_with_full_checkpoints,
@@ -223,16 +222,15 @@ impl Node {
         }
     }
 
-    /// Replaces the disk with an empty, healthy one.
     pub fn replace_disk(&self) {
-        // Counts as an I/O error, so that a fault that is armed on the old disk can be healed.
+        // A disk fault is healed only after an I/O error. Count one, or a fault on the old disk would never end.
         self.past_disk_errors.set(self.disk_errors() + 1);
         self.disk.replace(MemDisk::default());
         self.disk_fault.set(DiskFault::None);
     }
 
-    /// Records a crash. Without a power cut, all writes survive. With one, the synced writes survive, and the seed in
-    /// `power_cut_seed` selects which others do.
+    /// Records a crash. Without a power cut, all writes survive. With a power cut, the synced writes survive, and
+    /// `power_cut_seed` selects which unsynced writes also survive.
     pub fn on_crash(&self, power_cut_seed: Option<u64>) {
         self.handle.take();
         self.requests.take();
@@ -248,7 +246,6 @@ impl Node {
         }
     }
 
-    /// Arms a disk fault, replacing the previous one.
     pub fn set_disk_fault(&self, disk_fault: DiskFault) {
         self.disk_fault.set(disk_fault);
         self.apply_disk_fault();
@@ -292,7 +289,7 @@ impl Node {
         true
     }
 
-    /// Lists the finished tables (data files that checkpoints share): those of large values, or else those of keys.
+    /// Lists the finished tables (data files that checkpoints share) of large values if `of_values`, or else of keys.
     pub fn tables(&self, of_values: bool) -> Vec<String> {
         let mut files = self.disk().list(Path::new(TABLE_DIR)).unwrap_or_default();
         files.retain(|name| name.starts_with("values-") == of_values && !name.contains('.'));

@@ -188,7 +188,7 @@ impl ReplicaTracker {
 
     /// True if there is a gap between the observed entries and the log's first entry, as after a peer's checkpoint.
     fn has_gap(&self, log: &Wal) -> bool {
-        let first_kept = log.first_index().map_or(index_of(log.last()), |first| first) + 1;
+        let first_kept = log.first_index().map_or(index_of(log.last()), |first| first) + 1; // 1-based.
         first_kept > self.last_index() + 1
     }
 
@@ -214,7 +214,7 @@ impl ReplicaTracker {
         let is_unchanged = |index: u64, term: u64| {
             index < first_kept || log.position(index - 1).is_some_and(|position| position.term == term)
         };
-        let mut truncated_from = self.replaced_from(log);
+        let mut truncated_from = self.truncation_hidden_by_checkpoint(log);
         if let Some(from) = truncated_from {
             drop(self.term_by_index.split_off(&from));
         }
@@ -245,7 +245,7 @@ impl ReplicaTracker {
 
     /// Detects a conflicting suffix that was truncated and replaced by a peer's checkpoint within one step. The only
     /// evidence is the term at the purge point. Returns the first truncated index.
-    fn replaced_from(&self, log: &Wal) -> Option<u64> {
+    fn truncation_hidden_by_checkpoint(&self, log: &Wal) -> Option<u64> {
         let purged = log.purged()?;
         let observed_term = self.term_by_index.get(&index_of(Some(purged)))?;
         (*observed_term != purged.term).then_some(self.last_view.committed + 1)
@@ -261,7 +261,7 @@ impl ReplicaTracker {
         }
     }
 
-    /// Returns the vote that was cast. openraft overwrites `voted_for` with the elected leader when it learns of one.
+    /// Returns the vote that the replica cast. openraft overwrites `voted_for` once it learns of an elected leader.
     fn vote(&self, inspection: &Inspection) -> Option<u64> {
         if inspection.elected && inspection.voted_for != inspection.member_id {
             return self.last_view.vote.filter(|_| self.last_view.term == inspection.term);
@@ -305,11 +305,11 @@ impl ReplicaTracker {
     }
 }
 
-/// Returns the commit index. It is at least `applied`, because the published value can lag. After a disk failure,
-/// openraft may have counted entries or a checkpoint that it never wrote or acknowledged, so the log's end caps it.
-fn known_committed(inspection: &Inspection, applied: u64, last: u64) -> u64 {
+/// Returns the commit index. It is at least `applied`, because openraft's published value can lag. After a disk failure
+/// (`inspection.ended`), openraft may count entries that it never wrote or acknowledged, so `last_log` caps the index.
+fn known_committed(inspection: &Inspection, applied: u64, last_log: u64) -> u64 {
     let committed = one_based(inspection.committed).max(applied);
-    if inspection.ended { committed.min(last.max(applied)) } else { committed }
+    if inspection.ended { committed.min(last_log.max(applied)) } else { committed }
 }
 
 fn describe(change: &LogChange) -> String {
@@ -351,6 +351,7 @@ mod tests {
 
     #[test]
     fn the_commit_index_of_a_failed_replica_is_capped_by_its_log() {
+        // openraft's index 155 is 156 here. The two numeric arguments are the applied index and the last log index.
         let mut inspection = Inspection { committed: Some(155), ..Inspection::default() };
         assert_eq!(
             known_committed(&inspection, 119, 119),
@@ -380,13 +381,13 @@ mod tests {
             tracker.last_view.committed = 2;
             assert_eq!(tracker.last_index(), 5);
 
-            log.truncate_after(Some(1)).unwrap();
+            log.truncate_after(Some(1)).unwrap(); // The log's own indexes start at 0.
             log.purge(Position { term, index: 3 }).unwrap();
             log.sync().unwrap();
             changes.clear();
             tracker.record_log_changes(&log, &mut payloads, &mut changes);
             let found = changes.iter().find(|change| matches!(change, LogChange::Truncated { .. }));
-            let from = if has_conflict { 3 } else { 5 };
+            let from = if has_conflict { 3 } else { 5 }; // Entry 5 is truncated in both cases.
             assert_eq!(found, Some(&LogChange::Truncated { from }), "{changes:?}");
             assert_eq!(tracker.has_gap(&log), has_conflict, "the log continues after the checkpoint");
             tracker.record_purge(&log, &mut changes);

@@ -21,17 +21,16 @@ use crate::history::{Clock, Input, MemberResponse, OperatorResponse, Outcome, Re
 use crate::workload::Client;
 
 const MEAN_PAUSE: Duration = Duration::from_millis(250);
-/// Snapshots that are taken in a row. A single one rarely overlaps a write, which is the case worth checking.
+/// The snapshots worth checking are those that overlap a write. That is rare, so several are taken in a row.
 const SNAPSHOTS_IN_A_ROW: usize = 6;
 const MAX_ALARM_DURATION: Duration = Duration::from_millis(400);
-/// Alarms are raised for this nonexistent member, to distinguish them from a replica's own.
+/// Alarms are raised for this nonexistent member, to distinguish them from the alarms that replicas raise.
 const FAKE_MEMBER_ID: u64 = 4711;
 /// The learner's peer URL. Nothing listens on it.
 const LEARNER_URL: &str = "http://c1:2381";
 
-/// A client that makes random administrative calls.
 pub struct Operator {
-    /// Provides the randomness and the workload's stage.
+    /// Provides the randomness, and tells whether faults are still injected.
     pub client: Client,
     /// The replicas, by name.
     pub replicas: Vec<(String, Channel)>,
@@ -52,7 +51,6 @@ pub struct Learner {
 type CallResult = Result<(), Status>;
 
 impl Operator {
-    /// Makes calls until the workload ends.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
@@ -113,7 +111,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Reads the hashes of all replicas at one revision, which some may not have yet.
+    /// Reads the hashes of all replicas at one of the last ten revisions. A lagging replica may not have it yet.
     async fn read_hashes(&mut self) -> CallResult {
         let requested_revision =
             (self.client.env.newest_revision() - self.client.rng.below(10) as Revision).max(1);
@@ -141,6 +139,7 @@ impl Operator {
     /// Streams a range, which the checkers treat as an ordinary read.
     async fn stream_range(&mut self) -> CallResult {
         let (_, channel) = self.pick_replica();
+        // The prefixes of the key-value clients, of the lease clients, and of the scheduler's records.
         let prefix = ["k/", "l/", "/"][self.client.rng.below(3)];
         let request = RangeRequest {
             serializable: self.client.rng.one_in(3),
@@ -169,7 +168,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Transfers the leadership to a random other voter.
+    /// Finds the leader's endpoint, and asks the leader to transfer the leadership to a random other voter.
     async fn move_leader(&mut self) -> CallResult {
         let (_, channel) = self.pick_replica();
         let status =
@@ -234,7 +233,7 @@ impl Operator {
         Ok(alarms)
     }
 
-    /// Adds or removes the learner, and checks that the member lists agree.
+    /// Adds or removes the learner, and records whether each replica's member list shows the change.
     async fn change_learner(&mut self) -> CallResult {
         let (_, channel) = self.pick_replica();
         let mut cluster = ClusterClient::new(channel);
@@ -258,12 +257,12 @@ impl Operator {
                     Err(status) if status.code() != Code::NotFound => return Err(status),
                     _ => self.learner = None,
                 }
-                return self.check_listed(id, false).await;
+                return self.record_member_lists(id, false).await;
             }
             Some(_) => {}
         }
         match self.learner {
-            Some(Learner { id, may_be_removed: false }) => self.check_listed(id, true).await,
+            Some(Learner { id, may_be_removed: false }) => self.record_member_lists(id, true).await,
             _ => Ok(()),
         }
     }
@@ -276,7 +275,7 @@ impl Operator {
     }
 
     /// Records whether each replica lists `member`. Asks all replicas at once, to catch a lagging replica's stale list.
-    async fn check_listed(&mut self, member: u64, expected: bool) -> CallResult {
+    async fn record_member_lists(&mut self, member: u64, expected: bool) -> CallResult {
         let this = &*self;
         let checks = this.replicas.iter().map(|(replica, channel)| async move {
             let invoked_at = this.clock.invocation_time();
@@ -293,7 +292,6 @@ async fn list_members(channel: Channel) -> Result<Vec<pb::Member>, Status> {
     Ok(with_timeout(ClusterClient::new(channel).member_list(request)).await?.into_inner().members)
 }
 
-/// Wraps a message in a request with a gRPC deadline.
 pub(super) fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CALL_TIMEOUT);

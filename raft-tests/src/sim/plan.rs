@@ -33,7 +33,6 @@ pub struct Setting {
     pub tick: Duration,
 }
 
-/// A scheduled fault.
 #[derive(Debug, Clone)]
 pub struct PlannedFault {
     /// The start, relative to the beginning of the fault window.
@@ -49,7 +48,6 @@ pub struct PlannedFault {
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub setting: Setting,
-    /// The faults, by time.
     pub faults: Vec<PlannedFault>,
     /// Whether the workload also has packages, runs and jobs.
     pub with_jobs: bool,
@@ -105,7 +103,8 @@ impl Plan {
     /// Draws a plan with a liveness phase. It uses the default Raft timings, which the availability guarantee assumes.
     fn draw_liveness(setting: Setting, rng: &SimRng) -> Self {
         let Timing { heartbeat, election_min, election_max, .. } = Timing::default();
-        // Slow disks need more virtual time. With the smallest checkpoints, a follower would fetch one after another.
+        // Slow disks need more virtual time, so ticks are longer. Checkpoints are rarer, or a follower would fetch one
+        // after another.
         let (tick, checkpoint_bytes) = (Duration::from_millis(5), 16 << 10);
         let setting =
             Setting { heartbeat, election: (election_min, election_max), tick, checkpoint_bytes, ..setting };
@@ -121,7 +120,7 @@ impl Plan {
     }
 }
 
-/// When the last planned fault ends on each resource that allows only one at a time.
+/// The end of the last planned fault on each disk, on each clock, and of packet loss. Such faults must not overlap.
 struct BusyUntil {
     disk: Vec<Duration>,
     clock: Vec<Duration>,

@@ -6,7 +6,7 @@ use meta_raft::MemberChange;
 
 use super::world::World;
 
-/// Interval between requests to the leader, until its state shows the update.
+/// Interval between requests to the leader, until the leader's membership shows the new address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
@@ -18,7 +18,7 @@ pub struct Relocation {
 }
 
 impl World {
-    /// Starts to move a replica. Returns false if that is not possible now.
+    /// Starts to move `replica`, or the next replica if `replica` is being replaced. False if the target is down.
     pub(super) fn relocate(&mut self, replica: usize) -> bool {
         let is_being_replaced = self.replacement.as_ref().is_some_and(|current| current.replica == replica);
         let replica = if is_being_replaced { (replica + 1) % self.nodes.len() } else { replica };

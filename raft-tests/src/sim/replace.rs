@@ -32,7 +32,7 @@ enum Step {
 }
 
 impl World {
-    /// Starts to replace `replica`, or the next replica if `replica` leads. Returns false if that is not possible now.
+    /// Starts to replace `replica`, or the next replica if `replica` leads. Returns false if it cannot start now.
     pub(super) fn replace(&mut self, replica: usize) -> bool {
         let Some(leader) = self.leader().filter(|_| self.replacement.is_none()) else { return false };
         let replica = if replica == leader { (replica + 1) % self.nodes.len() } else { replica };
@@ -80,7 +80,7 @@ impl World {
                     let change = MemberChange::Add { id: replacement.new, peer_addr, learner: false };
                     self.nodes[leader].change_members(change);
                 }
-                // The new member claims its slot and is promoted automatically.
+                // No request is needed: the new member joins, and is promoted to a voter automatically.
                 Step::Joining => {}
             }
             replacement.ask_at = self.now() + RETRY_INTERVAL;
@@ -93,7 +93,7 @@ impl World {
         let node = self.nodes[replica].clone();
         self.trace.record(self.now(), format_args!("{} has a new disk", node.name));
         self.sim.crash(node.name.as_str());
-        node.on_crash(None);
+        node.on_crash(None); // `None`: no power cut.
         node.replace_disk();
         self.observer.forget(replica);
         self.restart_at.remove(&replica);

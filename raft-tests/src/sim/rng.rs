@@ -54,7 +54,6 @@ impl SimRng {
         &items[self.below(items.len() as u64) as usize]
     }
 
-    /// Shuffles in place (Fisher-Yates).
     pub fn shuffle<T>(&self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.below(last as u64 + 1) as usize);

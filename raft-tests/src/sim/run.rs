@@ -32,7 +32,7 @@ const INJECTION_GRACE: Duration = Duration::from_secs(15);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long clients work after faults ended.
 const SERVE_FOR: Duration = Duration::from_secs(3);
-/// How long runs, jobs and packages may take to settle. The leases of killed processes must expire first.
+/// How long the scheduler may take to finish its work in progress. The leases of killed processes must expire first.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -68,10 +68,10 @@ fn run_plan(seed: u64, plan: &Plan, options: &Options) -> Report {
     let injected_bug_hits = controls::disable();
     let history = load.history();
     for text in load.job_violations() {
-        world.violation("domain", text);
+        world.violation("domain", text); // The name of the checks of jobs and packages.
     }
     for text in load.lock_violations() {
-        world.violation("turn", text);
+        world.violation("turn", text); // The name of the mutual exclusion check.
     }
     let replicas = world.nodes.len() as u64;
     let mut report = Report { seed, replicas, injected_bug_hits, ..Report::default() };
@@ -187,7 +187,7 @@ mod tests {
     fn check_late_response(to_probe: bool) {
         // The fault needs a follower, and any replica may be the leader, so try it on three replicas.
         let faults = (0..3).map(|replica| PlannedFault {
-            at: Duration::from_secs(2 + 3 * replica as u64),
+            at: Duration::from_secs(2 + 3 * replica as u64), // One after another, 3 s apart.
             duration: Duration::ZERO,
             kind: Kind::LateResponse,
             fault: Fault::LateResponse { replica, to_probe },

@@ -34,7 +34,7 @@ impl Trace {
     /// Writes a line to the event log without hashing it.
     pub fn write_unhashed(&mut self, text: impl fmt::Display) {
         if let Some(file) = &mut self.file {
-            // `record` reports write errors.
+            // The indent replaces the timestamp. `record` reports write errors.
             let _ = writeln!(file, "           {text}");
         }
     }

@@ -17,7 +17,7 @@ use crate::history::History;
 
 /// A run with fewer successful calls proves nothing, and fails.
 const MIN_SUCCESSFUL_CALLS: u64 = 50;
-const MAX_REPORTED: usize = 5;
+const MAX_REPORTED_PER_CHECK: usize = 5;
 
 /// Runs the checkers that need the whole history, and fills in the report.
 pub fn check(world: &mut World, history: &History, report: &mut Report) {
@@ -25,7 +25,7 @@ pub fn check(world: &mut World, history: &History, report: &mut Report) {
         Ok(log) => log,
         Err(error) => return world.violation("committed-log", error),
     };
-    // Watches are cancelled midway, so they need not have delivered every event.
+    // `final_states` stays empty, or the checkers would expect every event on watches that were cancelled midway.
     let evidence = Evidence {
         log: &log,
         history,
@@ -55,6 +55,7 @@ pub fn check(world: &mut World, history: &History, report: &mut Report) {
     }
 }
 
+/// Appends the committed commands to the event log, for debugging.
 pub fn log_committed_entries(world: &mut World) {
     let log = committed_log(world).unwrap_or_default();
     for entry in &log {
@@ -71,7 +72,7 @@ fn lease_rules(world: &World) -> LeaseRules {
     LeaseRules { slack, end: Some(world.now()) }
 }
 
-/// The committed log, entry by entry. An error if an entry is missing or cannot be read.
+/// Rebuilds the committed log. Fails if an entry is missing or cannot be read.
 fn committed_log(world: &World) -> Result<Vec<LogEntry>, String> {
     let mut log = Vec::new();
     for (&index, &term) in &world.observer.committed_terms {
@@ -104,7 +105,7 @@ fn final_states(world: &World) -> Vec<FinalState> {
     world.nodes.iter().filter_map(|node| node.handle()).map(state).collect()
 }
 
-/// Every observed replica state must equal the replayed state at the same index.
+/// The first replica state that was observed at each index must equal the replayed state at that index.
 fn check_state_samples(world: &mut World, replay: &Replay) {
     let hashes = &replay.hashes;
     let mut mismatches = Vec::new();
@@ -114,7 +115,7 @@ fn check_state_samples(world: &mut World, replay: &Replay) {
             mismatches.push(format!("a replica had {sample:?}, but replaying the log gives {replayed:?}"));
         }
     }
-    mismatches.into_iter().take(MAX_REPORTED).for_each(|text| world.violation("seen-state", text));
+    mismatches.into_iter().take(MAX_REPORTED_PER_CHECK).for_each(|text| world.violation("seen-state", text));
 }
 
 /// Checks the scheduler's records (runs, jobs and packages) and their transitions, at every revision that changed one.
@@ -132,7 +133,7 @@ fn record_violations(replay: &Replay) -> Vec<String> {
         }
         before = after;
     }
-    violations.truncate(MAX_REPORTED);
+    violations.truncate(MAX_REPORTED_PER_CHECK);
     violations
 }
 

@@ -24,7 +24,6 @@ impl DiskLatency {
         disk_latency
     }
 
-    /// Changes the range for future operations.
     pub fn set(&self, (min, max): (Duration, Duration)) {
         self.min_us.store(min.as_micros() as u64, Ordering::Relaxed);
         self.max_us.store(max.as_micros() as u64, Ordering::Relaxed);

@@ -31,7 +31,7 @@ pub struct World {
     pub(super) replacement: Option<Replacement>,
     /// The move of a replica to another peer address, while it is in progress.
     pub(super) relocation: Option<Relocation>,
-    /// The total time by which slow clocks and disks may have extended a lease.
+    /// The total time by which slow clocks and disks may have delayed a lease's expiry. The lease checker allows it.
     pub(super) lease_slack: Duration,
     /// How many faults of each kind took effect.
     pub(super) fault_counts: BTreeMap<Kind, u64>,
@@ -103,7 +103,6 @@ impl World {
         }
     }
 
-    /// Runs a future on a new client host.
     pub fn add_client<F>(&mut self, name: &str, work: F)
     where
         F: Future<Output = ()> + 'static,
@@ -139,7 +138,7 @@ impl World {
                 }
                 Process::Starting | Process::Running if self.nodes[replica].disk().is_off() => {
                     let downtime = self.rng.millis(200, 1500);
-                    self.crash(replica, true, downtime);
+                    self.crash(replica, true, downtime); // A disk fault has cut the power.
                 }
                 Process::Starting | Process::Running | Process::Down => {}
             }

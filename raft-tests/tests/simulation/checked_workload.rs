@@ -19,21 +19,22 @@ const READ_FAULT_ONE_IN: usize = 15;
 async fn check_seed(seed: u64) -> [u64; 7] {
     let clock = Clock::start();
     let recorder = Recorder::new();
-    let (stage, stages) = watch::channel(Stage::Faults);
+    let (stage, stage_receiver) = watch::channel(Stage::Faults);
     let store =
         OneCore::new(clock, WorkloadRng::new(seed), WRITE_FAULT_ONE_IN).with_read_faults(READ_FAULT_ONE_IN);
     let kv: Arc<dyn Kv> = Arc::new(store.clone());
-    let env = Env::new(Arc::new(move |_| kv.clone()), recorder.clone(), clock, stages, seed);
-    let truth = Truth::default();
+    let env = Env::new(Arc::new(move |_| kv.clone()), recorder.clone(), clock, stage_receiver, seed);
+    let truth = Truth::default(); // The real state of the simulated jobs' processes and package files.
 
-    let stages = async {
+    let advance_stages = async {
         tokio::time::sleep(Duration::from_secs(8)).await;
         stage.send_replace(Stage::Recovery);
         tokio::time::sleep(Duration::from_secs(8)).await;
         stage.send_replace(Stage::Over);
     };
+    let first_id = 1; // The id of the first client.
     tokio::select! {
-        _ = async { tokio::join!(run(&env, &truth, Options::default(), 1), stages) } => {}
+        _ = async { tokio::join!(run(&env, &truth, Options::default(), first_id), advance_stages) } => {}
         () = store.expire_leases() => {}
     }
     assert_eq!(truth.findings(), Vec::<String>::new(), "seed {seed}");

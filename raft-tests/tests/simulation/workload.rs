@@ -112,7 +112,7 @@ fn assert_no_violations(seed: u64, recorded: &SeedResult) {
 #[test]
 fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    // `SEED=N` runs only that seed. The quick campaign runs only seed 1.
+    // `SEED=N` runs only that seed, and the quick campaign runs only seed 1. A single seed skips the coverage check.
     let only_seed = testkit::seed().or(testkit::campaign_size(Some(1), None));
     let mut missing: Vec<_> = EXPECTED_COUNTERS.to_vec();
     for seed in only_seed.map_or(1..MAX_SEEDS + 1, |seed| seed..seed + 1) {
@@ -133,7 +133,7 @@ fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_history() {
+fn the_same_seed_gives_the_same_history_and_another_seed_a_different_one() {
     let (seed, fault_seconds) = (7, 8);
     let (first, second) = (run(seed, fault_seconds), run(seed, fault_seconds));
     for (i, (left, right)) in first.history.operations.iter().zip(&second.history.operations).enumerate() {

@@ -1,6 +1,7 @@
 //! Tests the invariants of elections and logs: each test scripts a scenario, and asserts which invariants report it.
 //! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
-//! such as `append` take a replica id first. `entry` takes an index and a term.
+//! take a replica id first: `append(id, entry(index, term))`, `start(id, checkpoint_index, recovered_log)`,
+//! `elect(id, term, voters)`.
 
 use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
@@ -87,12 +88,12 @@ fn a_commit_before_a_majority_has_synced_is_reported() {
 }
 
 #[test]
-fn synced_entries_of_a_stopped_replica_count_towards_the_quorum() {
+fn only_the_synced_entries_of_a_stopped_replica_count_towards_the_quorum() {
     let mut rig = Rig::with_entries(1);
     rig.append(2, entry(2, 1)).durable(2, 2).stop(2);
     rig.append(1, entry(2, 1)).durable(1, 2).commit(1, 2);
     assert_eq!(rig.step(), []);
-    // Its unsynced entries do not count.
+    // This time, replica 2 stops before it syncs the entry.
     let mut rig = Rig::with_entries(1);
     rig.append(2, entry(2, 1)).stop(2);
     rig.append(1, entry(2, 1)).durable(1, 2).commit(1, 2);
@@ -103,7 +104,7 @@ fn synced_entries_of_a_stopped_replica_count_towards_the_quorum() {
 fn joint_consensus_needs_both_majorities() {
     let mut rig = Rig::with_entries(1);
     for id in 1..=3 {
-        rig.replica(id).voters = vec![[1, 2, 3].into(), [3].into()];
+        rig.replica(id).voters = vec![[1, 2, 3].into(), [3].into()]; // The second set needs replica 3.
     }
     assert_eq!(rig.step(), []);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2);

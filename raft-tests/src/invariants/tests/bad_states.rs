@@ -1,6 +1,7 @@
 //! Tests the invariants of indexes, state, revisions, leases and records: each test scripts a violation.
 //! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
-//! such as `append` take a replica id first. `entry` takes an index and a term.
+//! take a replica id first: `append(id, entry(index, term))`, `start(id, checkpoint_index, recovered_log)`,
+//! `purge(id, up_to_index, term)`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +121,7 @@ fn a_skipped_revision_is_reported() {
         rig.append(id, entry(2, 1)).durable(id, 2).commit(id, 2);
         let replica = rig.replica(id);
         let hash = 2 * HASH_PER_ENTRY;
-        (replica.applied, replica.revision, replica.state_hash) = (2, 4, hash);
+        (replica.applied, replica.revision, replica.state_hash) = (2, 4, hash); // Revision 3 is skipped.
         replica.states.push(StateMark { index: 2, revision: 4, revisions_written: 1, hash });
     }
     rig.assert_violates(&["revisions"]);
@@ -139,7 +140,7 @@ fn a_lease_clock_that_runs_faster_than_real_time_is_reported() {
     rig.view.at += Duration::from_secs(1);
     rig.replica(1).lease_time_ms = 1000;
     assert_eq!(rig.step(), []);
-    rig.replica(1).lease_time_ms = 1100;
+    rig.replica(1).lease_time_ms = 1100; // Only 10 ms have passed since the last step.
     rig.assert_violates(&["lease-bounds"]);
 }
 
@@ -150,7 +151,7 @@ fn a_lease_that_exceeds_its_ttl_or_has_too_short_a_ttl_is_reported() {
     assert_eq!(rig.step(), []);
     rig.replica(1).leases.push(LeaseMark { id: 7, ttl_ms: 2000, remaining_ms: 2001 });
     rig.assert_violates(&["lease-bounds"]);
-    rig.replica(1).leases.push(LeaseMark { id: 8, ttl_ms: 1000, remaining_ms: 1000 });
+    rig.replica(1).leases.push(LeaseMark { id: 8, ttl_ms: 1000, remaining_ms: 1000 }); // Minimum: 2 s.
     rig.assert_violates(&["lease-bounds"]);
 }
 
@@ -164,6 +165,7 @@ fn a_package_pinned_by_a_missing_job_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.view.records.push(records(2, Vec::new()));
     assert_eq!(rig.step(), []);
+    // A pin records that a job uses a package, here `lib` 1.0. The job with the id 00...0 has no record.
     let key = format!("/icp/pin/lib/1.0/{}", "0".repeat(32));
     let pin = KeyValue { key: key.into(), value: r#"{"v":1,"op":"o"}"#.into(), ..KeyValue::default() };
     rig.view.records.push(records(3, vec![pin]));
@@ -177,6 +179,7 @@ fn an_index_entry_of_a_missing_job_is_reported_once_the_index_is_marked_verified
         value: value.into(),
         ..KeyValue::default()
     };
+    // `/job-live/` indexes the jobs that have not ended. `/job-index-status/v1` marks the index as verified.
     let entry = pair(&format!("/job-live/{}", "0".repeat(32)), r#"{"v":1}"#);
     let mut rig = Rig::with_entries(1);
     rig.view.records.push(records(2, vec![entry.clone()]));

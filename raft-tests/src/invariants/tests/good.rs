@@ -1,6 +1,7 @@
 //! Tests that the invariants accept legal scenarios: lost elections, conflicts, crashes, purges and checkpoints.
 //! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
-//! such as `append` take a replica id first. `entry` takes an index and a term.
+//! take a replica id first: `append(id, entry(index, term))`, `start(id, checkpoint_index, recovered_log)`,
+//! `elect(id, term, voters)`, `purge(id, up_to_index, term)`.
 
 use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
@@ -64,6 +65,7 @@ fn a_legal_scenario_has_no_violations() {
     rig.stop(3).start(3, 3, (1..=6).map(|index| entry(index, terms[index as usize - 1])).collect());
     assert_eq!(rig.step(), []);
 
+    // Entry 4 was committed in the sixth step. Steps are 10 ms apart, and the first is at time 0.
     assert_eq!(rig.invariants.committed_at(4).map(|at| at.as_millis()), Some(50));
     assert_eq!(rig.invariants.committed_at(7), None);
 }

@@ -17,7 +17,7 @@ pub struct Rig {
     pub invariants: Invariants,
 }
 
-/// The entry that a leader of `term` appends at `index`.
+/// The entry that a leader of `term` appends at `index`. Its fake checksum is unique to that index and term.
 pub fn entry(index: u64, term: u64) -> EntryMark {
     EntryMark { index, term, crc: (index * 1000 + term) as u32 }
 }
@@ -98,7 +98,7 @@ impl Rig {
         self
     }
 
-    /// Applies the next entry, which writes one revision.
+    /// Applies the entry at `index`. The store starts at revision 1, and each entry writes one revision.
     pub fn apply(&mut self, id: ReplicaId, index: u64) -> &mut Self {
         let replica = self.replica(id);
         let (revision, hash) = (1 + index as i64, HASH_PER_ENTRY * index);
@@ -123,11 +123,11 @@ impl Rig {
         (replica.committed, replica.applied, replica.checkpoint) = (checkpoint, checkpoint, checkpoint);
         (replica.revision, replica.state_hash) = (1 + checkpoint as i64, HASH_PER_ENTRY * checkpoint);
         (replica.lease_time_ms, replica.leader) = (0, None);
-        let purged = (replica.purged, u64::from(replica.purged > 0));
+        let purged = (replica.purged, u64::from(replica.purged > 0)); // (index, term): term 1, or 0 if none.
         self.push_change(id, LogChange::Found { purged, entries })
     }
 
-    /// Ends the step, and returns its violations.
+    /// Ends the step, returns its violations, and advances the time by 10 ms.
     pub fn step(&mut self) -> Vec<Violation> {
         let found = self.invariants.check(&self.view);
         self.view.at += Duration::from_millis(10);
