@@ -22,7 +22,8 @@ fn without_and_with<T>(control: Control, scenario: impl Fn() -> T) -> (T, T) {
     let without = scenario();
     set(Some(control));
     let with = scenario();
-    assert!(passed() > 0, "{control}: the scenario did not reach the bug");
+    let times_bug_was_reached = passed();
+    assert!(times_bug_was_reached > 0, "{control}: the scenario did not reach the bug");
     set(None);
     (without, with)
 }
@@ -43,22 +44,26 @@ fn a_checkpoint_without_dedup_state_executes_a_duplicate() {
         core.apply(rig.next_position(), batch);
         core.revision()
     };
+    // The put creates revision 2. Executing it again creates revision 3.
     assert_eq!(without_and_with(Control::DedupForgottenInCheckpoint, revision_after_duplicate), (2, 3));
 }
 
 #[test]
-fn an_unconditional_expiry_revokes_a_renewed_lease() {
+fn a_lease_survives_two_invalid_expiries_unless_the_bug_skips_their_checks() {
     let lease_survives = || {
         let mut rig = Rig::new();
         rig.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("granted");
         rig.set_lease_time(6_000);
         rig.run(Command::LeaseKeepAlive { ids: vec![7] }).expect("renewed");
+        // The current leader (term 1) expires the lease, but the renewal came first.
         rig.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("done");
-        let renewed = rig.core.lease(7).is_some();
+        let survived_first_expiry = rig.core.lease(7).is_some();
         rig.set_lease_time(60_000);
+        // The TTL has now elapsed, but a deposed leader (term 0) proposed this expiry.
         rig.run(Command::LeaseExpire { term: 0, ids: vec![7] }).expect("done");
-        (renewed, rig.core.lease(7).is_some())
+        (survived_first_expiry, rig.core.lease(7).is_some())
     };
     let (without, with) = without_and_with(Control::RevokeByDeposedLeader, lease_survives);
-    assert_eq!((without, with), ((true, true), (false, false)));
+    let (survived_both, survived_neither) = ((true, true), (false, false));
+    assert_eq!((without, with), (survived_both, survived_neither));
 }

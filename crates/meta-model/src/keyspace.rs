@@ -12,7 +12,7 @@ use meta_types::{
 use super::leases::Leases;
 use super::writing::Write;
 
-/// Every version of every key. A compaction only rejects reads, and removes nothing.
+/// Every version of every key. A compaction removes nothing here: it only makes reads of older revisions fail.
 #[derive(Debug, Clone)]
 pub struct Keyspace {
     /// The versions of each key, oldest first. A tombstone has version 0.
@@ -29,7 +29,7 @@ impl Default for Keyspace {
     }
 }
 
-/// Reads at this revision see everything.
+/// A read at this revision sees the newest version of each key, even one of an unfinished transaction.
 pub(super) const NEWEST: Revision = Revision::MAX;
 /// etcd's compact revision before the first compaction.
 const NOT_COMPACTED: Revision = -1;
@@ -64,7 +64,7 @@ impl Keyspace {
         keys.filter_map(|key| self.version_at(key, revision)).cloned().collect()
     }
 
-    /// The versions of each key, oldest first. A deletion has version 0.
+    /// The versions of each key, oldest first. A tombstone has version 0.
     pub fn versions(&self) -> impl Iterator<Item = &[Arc<KeyValue>]> {
         self.versions.values().map(Vec::as_slice)
     }
@@ -100,7 +100,8 @@ impl Keyspace {
         let count = kvs.len() as i64;
         let is_filtered = filter_by_revision(&mut kvs, request);
         let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
-        // Without a sort order or a filter, etcd applies the limit in key order before it sorts by the target.
+        // Without a sort order or a filter, etcd fetches only the first `limit + 1` keys, and then sorts those by the
+        // target. The extra key shows whether there are more.
         let limits_before_sort = request.sort_order == SortOrder::None && !is_filtered;
         if limits_before_sort {
             kvs.truncate(limit.saturating_add(1));
@@ -131,7 +132,8 @@ impl Keyspace {
         }
     }
 
-    /// Like [`Self::check_range`]. In a transaction, etcd also compares a negative revision with the compacted one.
+    /// Like [`Self::check_range`]. In a transaction, etcd also rejects a negative revision as compacted.
+    /// The exception is revision -1 before the first compaction.
     pub(super) fn check_range_in_txn(&self, request: &RangeRequest) -> Result<(), Rejection> {
         if request.revision < self.compacted.unwrap_or(NOT_COMPACTED).min(0) {
             return Err(self.compacted_error());

@@ -24,11 +24,11 @@ use self::writing::{check_command, run_txn};
 pub struct Model {
     /// Every version of every key.
     pub keys: Keyspace,
-    /// Leases and lease time.
+    /// The leases, and the replicated clock by which they expire.
     pub leases: Leases,
     /// The cluster's id and name, once they are set.
     pub cluster: Option<(u64, bytes::Bytes)>,
-    /// The highest feature level that was set.
+    /// The highest feature level (cluster version) that was set.
     pub feature_level: u32,
     /// The alarms that are raised.
     pub alarms: BTreeSet<Alarm>,

@@ -7,7 +7,7 @@ use meta_types::{Origin, Rejection};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Origins {
-    boots: BTreeMap<u64, Vec<u64>>,
+    boots: BTreeMap<u64, Vec<u64>>, // Each member's boots, oldest first.
     low_water_marks: BTreeMap<Origin, u64>,
     applied: BTreeSet<(Origin, u64)>,
 }
@@ -25,7 +25,7 @@ impl Origins {
         }
     }
 
-    /// Makes the origin its member's current boot. Fails if a later boot has retired it.
+    /// Makes the origin its member's current boot. Fails if a later boot of the member has replaced the origin.
     pub(super) fn register(&mut self, origin: Origin, low_water: u64) -> Result<(), Rejection> {
         let boots = self.boots.entry(origin.member).or_default();
         match boots.iter().position(|boot| *boot == origin.boot) {

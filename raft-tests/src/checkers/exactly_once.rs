@@ -3,7 +3,6 @@
 //! An acknowledged write must be in the log exactly once, at the acknowledged revision. A write with unknown outcome
 //! may be there at most once. A failed write must not be there, nor a *phantom*: a command that no client sent.
 //! Workloads write unique values, so content identifies a command. Identical commands are matched in order.
-//! content, so workloads write unique values. Identical commands, such as two deletes of a key, are matched in order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +22,7 @@ pub const LOCK_QUEUES: &str = "line/";
 pub enum Recorded {
     /// Every writer was recorded, so an unmatched command is a phantom.
     All,
-    /// Unrecorded clients, such as a dispatcher, also wrote, so unmatched commands are allowed.
+    /// Unrecorded clients, such as the job scheduler, also wrote, so unmatched commands are allowed.
     Some,
 }
 
@@ -93,17 +92,17 @@ struct Matcher<'a> {
 }
 
 impl Matcher<'_> {
-    /// Matches each command, in log order, to the eligible operation that returned first. An operation with unknown
-    /// outcome is chosen only if there is no other.
+    /// Matches each command, in log order, to an unmatched operation that was called before the commit. Prefers the
+    /// operation that returned first with the command's result, and falls back to one with unknown outcome.
     fn match_group(&mut self, group: &SameContent) {
         for command_index in group.commands.iter().copied() {
             let executed = &self.replay.executed[command_index];
             let operations = &self.history.operations;
-            let is_unmatched = |index: &usize| {
+            let is_eligible = |index: &usize| {
                 self.op_to_command[*index].is_none()
                     && executed.committed_at.is_none_or(|time| operations[*index].invoked_at <= time)
             };
-            let unmatched = || group.operations.iter().copied().filter(is_unmatched);
+            let unmatched = || group.operations.iter().copied().filter(is_eligible);
             let acknowledged = unmatched().filter(|index| response_matches(&operations[*index], executed));
             let was_applied = executed.outcome.result.is_ok();
             let unknown = || unmatched().filter(|index| operations[*index].is_unknown() && was_applied);
@@ -116,7 +115,7 @@ impl Matcher<'_> {
         }
         for index in group.operations.iter().copied() {
             if self.op_to_command[index].is_none() && self.history.operations[index].is_ok() {
-                self.report_mismatch(index, &group.commands);
+                self.handle_mismatch(index, &group.commands);
             }
         }
         for command_index in group.commands.iter().copied() {
@@ -135,9 +134,9 @@ impl Matcher<'_> {
         self.command_to_op[command_index] = Some(operation);
     }
 
-    /// Handles an acknowledged operation whose response matches no command. It is still paired with a command of the
-    /// same content, if there is one, so that the difference is reported only once.
-    fn report_mismatch(&mut self, index: usize, commands: &[usize]) {
+    /// Handles an acknowledged operation whose response matches no command. If a command has the same content, the two
+    /// are still paired, so that the difference is reported only once. `witness` checks the response's body.
+    fn handle_mismatch(&mut self, index: usize, commands: &[usize]) {
         let operation = &self.history.operations[index];
         let revision = operation.revision();
         let is_unmatched = |command: &&usize| self.is_unmatched_success(**command);
@@ -225,8 +224,8 @@ impl Matcher<'_> {
             .any(|input| matches!(input, Input::LeaseGrant { id: 0, .. }))
     }
 
-    /// Matches a grant to an operation with id 0 and unknown outcome. Picks the last one called before the commit,
-    /// which leaves the earlier operations for earlier commands.
+    /// Matches a grant to an operation with id 0 and unknown outcome. Picks the last such operation that was called
+    /// before the commit, which leaves the earlier operations for earlier commands.
     fn match_auto_id_grant(&mut self, command_index: usize) -> bool {
         let commit_time = self.latest_commit_time(command_index);
         let is_candidate = |index: &usize| {
@@ -314,7 +313,6 @@ fn content_key(command: &Command) -> Vec<u8> {
     encode_body(&normalized).expect("a command can be encoded")
 }
 
-/// True if a client's reply equals the model's response.
 pub(super) fn reply_matches(reply: &Reply, response: &Response) -> bool {
     match (reply, response) {
         (Reply::Put(actual), Response::Put(expected)) => actual == expected,

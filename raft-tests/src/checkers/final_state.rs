@@ -38,12 +38,12 @@ pub fn final_state(replay: &Replay, final_states: &[FinalState]) -> Vec<Finding>
         findings.add(None, text);
     }
     for pair in final_states.windows(2) {
-        let [a, b] = pair else { continue };
-        if a.revision != b.revision {
-            let text = format!("{} stayed at revision {}", a.replica, a.revision);
-            findings.add(None, format!("{text}, {} is at {}", b.replica, b.revision));
-        } else if a.applied_index == b.applied_index && a.hash != b.hash {
-            let text = format!("{} and {} differ at entry {}", a.replica, b.replica, a.applied_index);
+        let [one, other] = pair else { continue };
+        if one.revision != other.revision {
+            let text = format!("{} stayed at revision {}", one.replica, one.revision);
+            findings.add(None, format!("{text}, {} is at {}", other.replica, other.revision));
+        } else if one.applied_index == other.applied_index && one.hash != other.hash {
+            let text = format!("{} and {} differ at entry {}", one.replica, other.replica, one.applied_index);
             findings.add(None, text);
         }
     }

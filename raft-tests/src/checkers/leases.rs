@@ -23,7 +23,7 @@ use super::replay::{Executed, LogEntry, Replay};
 use super::{Finding, Findings};
 use crate::history::{History, Input, Operation, Outcome, Reply};
 
-/// When judging whether a lease is overdue, a longer gap between commits counts as an outage.
+/// For `lease-overdue`, a gap between commits counts as an outage if it is longer than this.
 const MAX_COMMIT_GAP: Duration = Duration::from_millis(600);
 /// How late a lease may expire, not counting outages. Each leader change adds the same again.
 const EXPIRY_GRACE: Duration = Duration::from_secs(1);
@@ -37,9 +37,9 @@ const DRIFT_DIVISOR: u32 = 100;
 /// The time bounds of the lease checker.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseRules {
-    /// The longest delay between an entry's commit and its recorded time, at which the commit was first observed.
+    /// The longest delay between an entry's commit and `committed_at`, the time at which the test observed the commit.
     pub slack: Duration,
-    /// When the run ended. With `None`, leases that are still alive are not checked for being overdue.
+    /// When the simulation ended. With `None`, leases that are still alive are not checked for being overdue.
     pub end: Option<Duration>,
 }
 
@@ -85,6 +85,7 @@ pub fn leases(replay: &Replay, log: &[LogEntry], history: &History, rules: &Leas
 /// Derives the lifetimes of each lease id from the log. An id can be granted again after its lease has ended.
 fn derive_lifetimes(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Lifetime>> {
     let mut lifetimes: BTreeMap<LeaseId, Vec<Lifetime>> = BTreeMap::new();
+    // Deadlines are in milliseconds of lease time, the replicated clock by which leases expire.
     let mut deadlines: BTreeMap<LeaseId, u64> = BTreeMap::new();
     for executed in &replay.executed {
         let Ok(response) = &executed.outcome.result else { continue };
@@ -131,7 +132,7 @@ fn record_end(lifetimes: &mut BTreeMap<LeaseId, Vec<Lifetime>>, id: LeaseId, end
     }
 }
 
-/// Checks that an expiry deleted only keys of `expired_ids`: the due leases that the current leader expired.
+/// Checks that an expiry deleted only keys of `expired_ids`: leases that were due, and named by the current leader.
 fn check_expiry(executed: &Executed, expired_ids: &[LeaseId], findings: &mut Findings) {
     for event in executed.events.iter().flat_map(|events| events.events.iter()) {
         let lease_id = event.prev.as_ref().map_or(0, |prev| prev.lease);
@@ -250,8 +251,8 @@ fn check_remaining_ttl(renewals: &Renewals, operation: &Operation, findings: &mu
         return;
     };
     let (Some(renewals), Some(returned_at)) = (renewals.get(id), operation.returned_at) else { return };
-    let before = renewals.iter().filter(|(_, returned_at, _)| *returned_at < operation.invoked_at);
-    let Some((invoked_at, _, ttl)) = before.max() else { return };
+    let earlier = renewals.iter().filter(|(_, returned_at, _)| *returned_at < operation.invoked_at);
+    let Some((invoked_at, _, ttl)) = earlier.max() else { return };
     let min_remaining = ttl.saturating_sub(returned_at - *invoked_at + *ttl / DRIFT_DIVISOR + TTL_ROUNDING);
     if *remaining < min_remaining {
         let text = format!("lease {id} was renewed at {invoked_at:?} for {ttl:?} and has {remaining:?} left");

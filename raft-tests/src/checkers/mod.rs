@@ -6,7 +6,7 @@
 //!  History ───────────────────────────────────────────────────────┘            │
 //!       witness · linearizability · watches · leases · runs · final state <────┘
 //! ```
-//! A checker returns *findings* (violations), and passes if there are none. Being unable to finish is a finding too.
+//! A checker returns *findings* (violations), and passes if there are none. A checker that gives up reports a finding.
 
 mod exactly_once;
 mod final_state;
@@ -64,7 +64,7 @@ impl Findings {
     }
 }
 
-/// The input of the checkers for one run.
+/// The input of the checkers for one simulation.
 pub struct Evidence<'a> {
     /// The committed log, from its first entry on.
     pub log: &'a [LogEntry],
@@ -101,7 +101,7 @@ pub struct CheckCounts {
     pub watches: usize,
     /// Events that watches delivered.
     pub watch_events: usize,
-    /// Requests to the run API.
+    /// Requests to the job scheduler's run API, through which clients start jobs.
     pub run_calls: usize,
     /// Starts of job processes.
     pub job_starts: usize,

@@ -75,9 +75,9 @@ struct AfterEntry {
 #[derive(Default)]
 struct StateHistory {
     entries: Vec<AfterEntry>,
-    /// The cluster's feature levels, which select the hash function, at each pair of (revision, compact revision).
+    /// The feature levels (cluster versions), which select the hash function, at each (revision, compact revision).
     feature_levels: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
-    /// The last state of each compact revision.
+    /// For each compact revision, the last state before the next compaction.
     last_states: BTreeMap<Revision, Snapshot>,
 }
 
@@ -162,7 +162,7 @@ fn check_snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]
     if expected != Some(&actual) {
         return Err(format!("a snapshot after entry {entries} has {actual:?}, expected {expected:?}"));
     }
-    // If the header and the body are from different moments, the index differs even when the revision does not.
+    // A header and a body from different moments may have equal revisions, so compare their log indexes too.
     let (header_index, applied) = (summary.index, core.applied());
     if header_index != applied.map_or(0, |position| position.index) {
         return Err(format!("a snapshot whose header has index {header_index}, and its state {applied:?}"));

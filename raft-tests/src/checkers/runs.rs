@@ -10,7 +10,7 @@
 //! | lost-run | an accepted run is not found, a completed run changes its result, or a deleted run reappears |
 //! | two-attempts | two processes of a job overlapped, an attempt started twice, or one started under an old epoch |
 //! | start-after-delete | DELETE returned 200 before the run created its job, but a process of the run is alive later |
-//! | package-bytes | a package is READY, but a copy that is recorded as present is missing or has other content |
+//! | package-bytes | a package is READY (usable by jobs), but a copy recorded as present is missing or different |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -85,8 +85,8 @@ fn check_one_job(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
     if jobs.len() > 1 {
         findings.add_as("one-job", None, format!("trigger {name} created the jobs {jobs:?}"));
     }
-    let may_run = |(op, _): (&RunOperation, _)| is_accepted(op) || op.outcome == RunOutcome::Unknown;
-    if let (Some(first), false) = (trigger.events.first(), trigger.posts().any(may_run)) {
+    let may_be_accepted = |(op, _): (&RunOperation, _)| is_accepted(op) || op.outcome == RunOutcome::Unknown;
+    if let (Some(first), false) = (trigger.events.first(), trigger.posts().any(may_be_accepted)) {
         let text = format!("job {} of trigger {name} ran, and no request was accepted", first.job);
         findings.add_as("one-job", Some(first.time), text);
     }
@@ -165,7 +165,7 @@ fn check_no_start_after_delete(name: &str, trigger: &Trigger<'_>, findings: &mut
 fn check_one_attempt_at_a_time(trigger: &Trigger<'_>, findings: &mut Findings) {
     // Per job: the live processes as (node, attempt), and the last start as (attempt, epoch).
     let mut running: BTreeMap<&str, BTreeSet<(&str, u32)>> = BTreeMap::new();
-    let mut last: BTreeMap<&str, (u32, i64)> = BTreeMap::new();
+    let mut last_start: BTreeMap<&str, (u32, i64)> = BTreeMap::new();
     for event in &trigger.events {
         let running = running.entry(&event.job).or_default();
         let process = (event.node.as_str(), event.attempt);
@@ -181,7 +181,7 @@ fn check_one_attempt_at_a_time(trigger: &Trigger<'_>, findings: &mut Findings) {
                     findings.add_as("two-attempts", Some(event.time), text);
                 }
                 let current = (event.attempt, event.epoch);
-                let earlier = last.insert(&event.job, current);
+                let earlier = last_start.insert(&event.job, current);
                 if earlier.is_some_and(|(attempt, epoch)| attempt >= event.attempt || epoch >= event.epoch) {
                     let text = format!("job {}: attempt and epoch {current:?} after {earlier:?}", event.job);
                     findings.add_as("two-attempts", Some(event.time), text);

@@ -24,7 +24,7 @@ use super::replay::Replay;
 use super::{Finding, Findings};
 use crate::history::{History, WatchHistory, WatchMessage};
 
-/// What the watch checker may assume about the end of the run.
+/// What the watch checker may assume about the end of the simulation.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WatchRules {
     /// True if the watches that are still open had time to deliver every event.
@@ -64,7 +64,7 @@ struct WatchChecker<'a, 'b> {
     next_index: usize,
     /// The revision up to which the watch claims to have delivered everything.
     claimed_revision: Revision,
-    /// The highest delivered revision, and the index of the last response with an event.
+    /// The highest delivered revision, and the index in `watch.responses` of the last response with an event.
     last_event: Option<(Revision, usize)>,
 }
 

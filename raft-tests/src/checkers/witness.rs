@@ -29,7 +29,7 @@ pub fn witness(replay: &Replay, history: &History, matching: &Matching) -> Vec<F
         history,
         matching,
         findings,
-        max_revision: 1,
+        max_revision: 1, // The revision of an empty store.
         observed_at: Duration::ZERO,
         max_compaction: 0,
         last_command: None,
@@ -94,7 +94,7 @@ fn describe_expected(replay: &Replay, operation: &Operation, command_index: Opti
 }
 
 /// True if the operation must observe everything that was acknowledged before its call.
-fn is_linearizable(input: &Input) -> bool {
+fn must_be_linearizable(input: &Input) -> bool {
     match input {
         Input::Range(request) => !request.serializable,
         Input::Txn(txn) => {
@@ -106,7 +106,6 @@ fn is_linearizable(input: &Input) -> bool {
     }
 }
 
-/// At equal times, calls (order 0) sort before responses (order 1), so the two count as concurrent.
 enum TimelineEvent {
     Invoked(usize),
     Returned(usize),
@@ -131,6 +130,7 @@ struct OrderChecker<'a> {
 
 impl OrderChecker<'_> {
     fn run(&mut self) {
+        // The `u8` breaks ties in time: calls (0) sort before responses (1), so the two count as concurrent.
         let mut timeline: Vec<(Duration, u8, TimelineEvent)> = Vec::new();
         for (index, operation) in self.history.operations.iter().enumerate() {
             timeline.push((operation.invoked_at, 0, TimelineEvent::Invoked(index)));
@@ -161,6 +161,7 @@ impl OrderChecker<'_> {
         }
     }
 
+    /// Checks rule 3 (real-time order) itself, and calls the checks of rules 2 and 4.
     fn on_invocation(&mut self, index: usize) {
         let operation = &self.history.operations[index];
         let command_index = self.matching.command_index(index);
@@ -179,7 +180,7 @@ impl OrderChecker<'_> {
 
     /// Rule 2: no stale reads.
     fn check_not_stale(&mut self, operation: &Operation, command_index: Option<usize>) {
-        if !is_linearizable(&operation.input) {
+        if !must_be_linearizable(&operation.input) {
             return;
         }
         let wrote = command_index.is_some_and(|index| !self.replay.executed[index].events.is_empty());

@@ -1,4 +1,4 @@
-//! Records the history that the checkers read: operations with their times and outcomes, watches, runs and jobs.
+//! Records the history that the checkers read: the store's operations and watches, and the scheduler's events.
 //!
 //! An operation that never returned has no return time and an unknown outcome. [`RecordingKv`] records every call to a
 //! `Kv`, the store's client interface. Workloads pass the job scheduler's events directly to the [`Recorder`].
@@ -21,5 +21,5 @@ pub use self::watch::{WatchHistory, WatchMessage, WatchResponse};
 
 use std::time::Duration;
 
-/// The time since the start of the run. It is virtual in a simulation.
+/// The time since the start of the test. In a simulation, this is virtual time.
 pub type Timestamp = Duration;

@@ -11,18 +11,18 @@ use super::{
     WatchHistory, WatchMessage, WatchResponse,
 };
 
-/// Everything that clients and nodes observed in one run.
+/// Everything that clients and nodes observed in one simulation.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// Operations on the store, in the order of their calls.
     pub operations: Vec<Operation>,
     /// Watch streams.
     pub watches: Vec<WatchHistory>,
-    /// Requests to the run API.
+    /// Requests to the job scheduler's run API, through which clients start jobs.
     pub runs: Vec<RunOperation>,
     /// Starts and exits of job processes.
     pub jobs: Vec<JobEvent>,
-    /// Observations of packages.
+    /// Observations of packages, which hold the code of jobs.
     pub packages: Vec<PackageObservation>,
     /// Responses of the maintenance and cluster APIs.
     pub member_responses: Vec<MemberResponse>,
@@ -37,7 +37,7 @@ pub struct Pending(usize);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WatchId(usize);
 
-/// The time since a fixed start by `tokio`'s clock, which a simulation or a paused runtime drives.
+/// Measures the time since a fixed start. It reads `tokio`'s clock, which is virtual in a simulation.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: tokio::time::Instant,

@@ -50,7 +50,7 @@ pub enum RunOutcome {
 /// A response of the run API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunResponse {
-    /// POST: 200, accepted now or before.
+    /// POST: 200, this request or an identical earlier one was accepted.
     Accepted,
     /// POST: 409, the trigger belongs to a different request.
     TriggerConflict,
@@ -100,9 +100,9 @@ pub struct JobEvent {
 /// What happened to a job's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobEventKind {
-    /// main() was started.
+    /// The node started the process, which runs the package's `main()`.
     Started,
-    /// The job exists, so its run may complete. Recorded before the node reports that to the store.
+    /// The process created the job, so the run may complete. Recorded before the node reports this to the store.
     Created,
     /// The process is dead: it exited, its supervisor (the job guard) killed it, or its host crashed.
     Ended,
@@ -115,7 +115,7 @@ pub struct PackageObservation {
     pub time: Timestamp,
     /// `name:version`.
     pub package: String,
-    /// True if its record is READY.
+    /// True if the package's record is READY, which means that jobs may use the package.
     pub ready: bool,
     /// Digest of its manifest, once it has one.
     pub digest: Option<String>,
@@ -128,7 +128,7 @@ pub struct PackageObservation {
 pub struct CopyOnNode {
     /// The node.
     pub node: String,
-    /// True if the store records this copy as PRESENT for the node's current incarnation.
+    /// True if the store records this copy as PRESENT, and for the node's current incarnation, not an earlier one.
     pub present: bool,
     /// Digest of the files on the node's disk; `None` if it has none.
     pub disk_digest: Option<String>,

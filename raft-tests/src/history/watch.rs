@@ -41,7 +41,7 @@ pub enum WatchMessage {
     },
     /// A progress notification.
     Progress {
-        /// Everything up to here has been delivered.
+        /// Every event up to this revision has been delivered.
         revision: Revision,
     },
     /// The store cancelled the watch, because the revisions that it needs are compacted.

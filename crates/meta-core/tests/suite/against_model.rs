@@ -27,7 +27,7 @@ enum Step {
     StaleLeaseTime(u64),
     /// Proposes the n-th batch from the end again.
     Duplicate(usize),
-    /// Raises the low-water mark, below which commands are rejected, to n below the next sequence number.
+    /// Raises the low-water mark, below which commands are rejected, to the next sequence number minus n.
     RaiseLowWater(u64),
     /// Restarts the member. Each start (a *boot*) registers as a new *origin*, which numbers its own commands.
     Reboot,
@@ -146,7 +146,7 @@ impl Harness {
 
     fn apply(&mut self, batch: Batch) {
         let position = self.rig.next_position();
-        // The batch must survive the log's codec.
+        // The batch must survive a round trip through the log's codec, at format version 1.
         let bytes = codec::encode(1, &batch).unwrap();
         assert_eq!(codec::decode::<Batch>(1, &bytes).unwrap(), batch);
         let expected = self.model.apply(position.term, &batch);
@@ -343,11 +343,11 @@ fn history_bytes(model: &Model) -> u64 {
     let compacted = model.keys.compacted().unwrap_or(0);
     let mut bytes = 0;
     for versions in model.keys.versions() {
-        for (n, kv) in versions.iter().enumerate() {
-            let readable = versions.get(n + 1).is_some_and(|next| next.mod_revision > compacted);
+        for (index, kv) in versions.iter().enumerate() {
+            let is_still_readable = versions.get(index + 1).is_some_and(|next| next.mod_revision > compacted);
             let in_history = kv.mod_revision >= compacted;
             let is_tombstone = kv.version == 0;
-            if (is_tombstone && in_history) || (!is_tombstone && readable) {
+            if (is_tombstone && in_history) || (!is_tombstone && is_still_readable) {
                 bytes += kv_bytes(kv) + VERSION_OVERHEAD_BYTES;
             }
             bytes += if in_history { EVENT_OVERHEAD_BYTES } else { 0 };
@@ -367,7 +367,7 @@ proptest! {
             prop_assert_eq!(harness.rig.core.state_hash(), harness.rig.core.recompute_hash());
         }
         assert_matches_model(&harness.rig.core, &harness.model);
-        while !harness.rig.core.sweep(3) {}
+        while !harness.rig.core.sweep(3) {} // Frees all compacted versions, three events at a time.
         assert_matches_model(&harness.rig.core, &harness.model);
         prop_assert_eq!(harness.rig.core.history_bytes(), history_bytes(&harness.model));
 

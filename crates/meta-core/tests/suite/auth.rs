@@ -41,7 +41,7 @@ fn run_as(rig: &mut Rig, who: &Identity, command: Command) -> CommandResult {
     rig.run(Command::AsUser { who: who.clone(), command: Box::new(command) })
 }
 
-/// Returns the store, `root`, and the user `u`, which may read `ro`, write `wo`, and do both in `p..q`.
+/// Returns the store, `root`, and the user `u`, which may read `ro`, write `wo`, do both in `p..q`, and not use `zz`.
 fn with_auth_enabled() -> (Rig, Identity, Identity) {
     let mut rig = Rig::new();
     for change in [
@@ -72,7 +72,7 @@ fn a_user_is_limited_by_its_roles_and_root_is_not() {
         success: vec![Op::Txn(Txn { success: vec![Op::get("wo")], ..Txn::default() })],
         ..Txn::default()
     };
-    let cases = [
+    let commands_and_allowed = [
         (Command::Put(put("pa")), true),
         (Command::Put(with_prev_kv(put("pa"))), true),
         (Command::Put(put("q")), false),
@@ -87,7 +87,7 @@ fn a_user_is_limited_by_its_roles_and_root_is_not() {
         (Command::Compact(3), false),
         (Command::Auth(add_user("v")), false),
     ];
-    for (command, allowed) in cases {
+    for (command, allowed) in commands_and_allowed {
         let revision = rig.core.revision();
         let result = run_as(&mut rig, &user, command.clone());
         if allowed {

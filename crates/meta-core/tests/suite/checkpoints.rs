@@ -123,13 +123,13 @@ fn missing_reordered_or_corrupt_records_are_rejected() {
             Some(ImportError::Broken("records out of order"))
         );
     }
-    for (position, record) in complete.iter().enumerate() {
-        for bit in 0..record.1.len() * 8 {
+    for (position, (_, value)) in complete.iter().enumerate() {
+        for bit in 0..value.len() * 8 {
             let mut changed = complete.clone();
             changed[position].1[bit / 8] ^= 1 << (bit % 8);
             match Core::import(changed.into_iter()) {
                 Err(_) => {}
-                // The hash covers the current state; older versions are covered by their container's checksum.
+                // The import may miss a flipped bit in an old version, which only the file's checksum covers.
                 Ok(core) => assert_eq!(core.state_hash(), rig.core.state_hash()),
             }
         }
@@ -174,7 +174,8 @@ fn deduplication_survives_a_checkpoint() {
     assert_eq!(restored.core.range(&RangeRequest::get("twice")).unwrap().count, 0);
 }
 
-/// A checkpoint without alarms has no alarm record, so that a release without alarms can read it.
+/// An alarm's record key is the tag, the member id (8 bytes) and the kind. A checkpoint without alarms has no such
+/// record, so that a release that predates alarms can read the checkpoint.
 #[test]
 fn an_alarm_is_a_record_of_its_own() {
     const ALARM_TAG: u8 = 0x14;
@@ -200,7 +201,7 @@ fn the_hash_of_a_revision_does_not_depend_on_freeing_compacted_versions() {
     let original_hash = hash_at(&rig.core, revision);
     rig.run(put(b"later", "1", 0)).unwrap();
     assert_eq!(hash_at(&rig.core, revision), original_hash, "later writes do not change the hash");
-    assert_ne!(hash_at(&rig.core, 0), original_hash);
+    assert_ne!(hash_at(&rig.core, 0), original_hash); // 0 means the newest revision.
     let other = Core::import(records(&rig.core, usize::MAX).into_iter()).unwrap();
     assert_eq!(hash_at(&other, revision), original_hash);
     rig.run(Command::Compact(revision)).unwrap();
@@ -232,7 +233,7 @@ fn a_restore_bumps_the_revision_and_keeps_leases() {
     let cluster = ClusterInfo { cluster_id: 43, name: "again".into(), feature_level: 2 };
     let start = EntryPosition { index: 1, term: 1 };
     let (before, lease) = (rig.core.range(&RangeRequest::prefix("")).unwrap(), rig.core.lease(7));
-    let old = rig.core.revision();
+    let old = rig.core.revision(); // The restore raises the revision by 1,000.
     let restored = Core::import(records(&rig.core, 99).into_iter()).unwrap().restored(cluster, start, 1_000);
     assert_eq!(restored.state_hash(), restored.recompute_hash());
     // The restored state's first checkpoint loads, and accepts writes.

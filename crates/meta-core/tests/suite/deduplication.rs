@@ -72,12 +72,12 @@ fn an_unregistered_origin_is_rejected() {
 #[test]
 fn a_new_boot_permanently_retires_the_previous_one() {
     let mut rig = Rig::new();
-    let first = rig.batch(vec![Command::RegisterOrigin, put("late")], None);
+    let old_boot_batch = rig.batch(vec![Command::RegisterOrigin, put("late")], None);
     rig.origin.boot = 200;
     rig.run(Command::RegisterOrigin).unwrap();
     let hash = rig.core.state_hash();
     // A duplicate of an old registration does not reactivate its boot.
-    let outcomes = rig.apply(first).outcomes;
+    let outcomes = rig.apply(old_boot_batch).outcomes;
     assert!(outcomes.iter().all(|(_, outcome)| outcome.result == Err(Rejection::OriginRetired)));
     assert_eq!((rig.core.state_hash(), version(&rig, "late")), (hash, 0));
     assert_eq!(rig.run(Command::RegisterOrigin), Ok(Response::Done), "the current boot can register again");
@@ -121,7 +121,7 @@ fn already_applied_entries_are_skipped() {
 
 #[test]
 #[should_panic(expected = "are missing")]
-fn a_gap_in_the_log_stops_the_replica() {
+fn a_gap_in_the_log_panics() {
     let mut rig = Rig::new();
     let mut position = rig.next_position();
     position.index += 1;

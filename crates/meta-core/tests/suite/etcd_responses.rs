@@ -168,7 +168,7 @@ fn a_key_is_written_once_in_a_transaction() {
         vec![Op::put("k", "1"), Op::put("k", "2")],
         vec![delete_op(KeyRange::between("a", "c")), Op::put("b", "1")],
         vec![Op::put("b", "1"), delete_op(KeyRange::between("a", "c"))],
-        // The end "\0" means "from key on": it overlaps as any other range does.
+        // A range with the end "\0" has no upper bound. It conflicts with a put as any other range does.
         vec![delete_op(from_key("cfg/")), Op::put("cfg/a", "2")],
         vec![delete_op(from_key("a")), Op::put("a", "2")],
         vec![delete_op(KeyRange::one("a")), Op::put("a", "2")],
@@ -184,7 +184,7 @@ fn a_key_is_written_once_in_a_transaction() {
         }
     }
     assert_eq!(rig.core.revision(), 3);
-    // "\0\1" is an end like any other, here an empty range.
+    // The end "\0\x01" has no special meaning. It sorts before "a", so this range is empty.
     let empty = txn_of(vec![delete_op(KeyRange::between("a", "\0\x01")), Op::put("b", "2")]);
     assert!(rig.run(Command::Txn(empty)).is_ok());
     // The same key in both branches is fine.
@@ -299,7 +299,7 @@ fn a_watch_at_the_compact_revision_gets_its_delete() {
         let seen: Vec<_> = history.iter().map(|written| (written.revision, written.events[0].kind)).collect();
         assert_eq!(seen, [(5, EventKind::Delete), (6, EventKind::Put)], "restarted: {restarted}");
         assert_eq!(history[0].events[0].prev, None, "the previous version is compacted");
-        assert!(rig.core.sweep(1000));
+        assert!(rig.core.sweep(1000)); // Frees the compacted versions.
         let records = rig.core.freeze().step(usize::MAX);
         rig.core = Core::import(records.into_iter()).unwrap();
     }
@@ -310,7 +310,7 @@ fn the_revision_never_decreases() {
     let mut rig = store([put("foo", "bar")]);
     rig.run(delete(KeyRange::one("foo"))).unwrap();
     rig.run(Command::Compact(3)).unwrap();
-    rig.core.sweep(1000);
+    rig.core.sweep(1000); // Frees the compacted versions, so that no trace of the key is left.
     let records = rig.core.freeze().step(usize::MAX);
     rig.core = Core::import(records.into_iter()).unwrap();
     assert_eq!(rig.core.range(&RangeRequest::get("foo")).unwrap().count, 0);
@@ -397,7 +397,7 @@ fn a_recreated_key_has_version_1_and_a_new_create_revision() {
 #[test]
 fn lease_responses_match_etcd() {
     let mut rig = Rig::new();
-    let grant = |id, ttl| Command::LeaseGrant { id, ttl };
+    let grant = |id, ttl| Command::LeaseGrant { id, ttl }; // A TTL is raised to at least 2 s.
     assert_eq!(rig.run(grant(1, 0)), Ok(Response::LeaseGrant { id: 1, ttl: 2 }));
     assert_eq!(rig.run(grant(2, -5)), Ok(Response::LeaseGrant { id: 2, ttl: 2 }));
     assert_eq!(rig.run(grant(-3, 10)), Ok(Response::LeaseGrant { id: -3, ttl: 10 }));
@@ -407,7 +407,7 @@ fn lease_responses_match_etcd() {
     assert_eq!(rig.run(Command::LeaseRevoke { id: 99 }), Err(Rejection::LeaseNotFound));
     let request = PutRequest { key: "k".into(), lease: 99, ..PutRequest::default() };
     assert_eq!(rig.run(Command::Put(request)), Err(Rejection::LeaseNotFound));
-    let ttls = vec![0, 10];
+    let ttls = vec![0, 10]; // 0 means that the lease does not exist.
     assert_eq!(rig.run(Command::LeaseKeepAlive { ids: vec![99, -3] }), Ok(Response::LeaseKeepAlive { ttls }));
     assert_eq!(rig.core.lease(99), None);
 }
@@ -422,7 +422,7 @@ fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
     let snapshot = rig.core.snapshot();
     let page = || RangeRequest { range: from_key("a"), limit: 1, ..RangeRequest::default() };
     let visits = [
-        (page(), 2),
+        (page(), 2), // One key beyond the limit shows whether there are more.
         (RangeRequest { revision: snapshot.revision(), ..page() }, 2),
         (RangeRequest { count_only: true, ..page() }, 0),
         (RangeRequest { limit: 0, ..page() }, 5),
@@ -430,7 +430,7 @@ fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
         (RangeRequest { min_mod_revision: 99, ..page() }, 5),
         (RangeRequest { sort_target: SortTarget::Value, sort_order: SortOrder::Ascend, ..page() }, 5),
     ];
-    for (request, keys) in visits {
-        assert_eq!(snapshot.keys_to_visit(&request), keys, "{request:?}");
+    for (request, keys_visited) in visits {
+        assert_eq!(snapshot.keys_to_visit(&request), keys_visited, "{request:?}");
     }
 }

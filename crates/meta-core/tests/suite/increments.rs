@@ -28,7 +28,7 @@ impl ValueSource for StoredValues {
     }
 }
 
-/// An incremental checkpoint in which every value that is not empty is stored separately.
+/// A saved incremental checkpoint. Every non-empty value is stored in `values`, separately from its key version.
 #[derive(Default)]
 pub struct SavedCheckpoint {
     records: Vec<Record>,
@@ -37,7 +37,7 @@ pub struct SavedCheckpoint {
 }
 
 impl SavedCheckpoint {
-    /// Completes the checkpoint that `core` began earlier, and evicts its values.
+    /// Completes the checkpoint that `core` began earlier, and evicts the saved values from `core`'s memory.
     pub fn save(&mut self, core: &mut Core, (mut frozen, changes): (Frozen, KeyChanges)) {
         let delta = changes.delta().unwrap();
         if delta.is_complete {
@@ -112,7 +112,7 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
     rig.run(Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }))
         .unwrap();
     save(&mut rig.core);
-    rig.core.mark_saved(Some(Arc::new(StoredValues::default())));
+    rig.core.mark_saved(Some(Arc::new(StoredValues::default()))); // The disk loses every value.
 
     assert!(rig.core.lookup(&RangeRequest::get("k")).unwrap().load().is_err());
     assert!(rig.core.freeze().try_step(usize::MAX).is_err());
@@ -143,8 +143,8 @@ pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let position = rig.next_position();
     let mut records = rig.core.restored(cluster, position, 10).freeze().step(usize::MAX);
     for (_, version) in records.iter_mut().filter(|(key, _)| key[0] == VERSION_TAG) {
-        let index = version.len() - 4;
-        version[index..].fill(0);
+        let index_offset = version.len() - 4;
+        version[index_offset..].fill(0);
     }
     Core::import(records.into_iter()).unwrap()
 }

@@ -1,5 +1,6 @@
 //! Tests the export of a *pinned* state, a point-in-time view that later writes do not change. The export must yield
-//! key versions in revision order, for any *window*: the number of versions that it sorts at a time.
+//! pairs of a key version and its index within its revision, sorted by revision and then by index. This must hold for
+//! any *window*: the number of versions that the export sorts at a time.
 
 use meta_types::{Command, KeyValue};
 use proptest::prelude::*;

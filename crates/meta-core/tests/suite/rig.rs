@@ -6,7 +6,7 @@ use meta_types::{Batch, Command, LeaseStamp, Origin, Outcome, Rejection, Respons
 /// The boot id of the member's first start. The value is arbitrary.
 pub const FIRST_BOOT: u64 = 100;
 
-/// A state machine, the log that it has applied, and the proposer's state.
+/// A state machine, the log that it has applied, and the state of the member that proposes the commands.
 pub struct Rig {
     pub core: Core,
     pub log: Vec<(EntryPosition, Option<Batch>)>,
@@ -80,9 +80,7 @@ pub fn replay(core: &mut Core, log: &[(EntryPosition, Option<Batch>)]) {
         log.iter().filter(|(position, _)| applied.is_none_or(|applied| position.index > applied.index))
     {
         match batch {
-            Some(batch) => {
-                core.apply(*position, batch.clone());
-            }
+            Some(batch) => drop(core.apply(*position, batch.clone())),
             None => core.skip(*position),
         }
     }

@@ -41,7 +41,7 @@ fn put() -> impl Strategy<Value = PutRequest> {
     let rarely = || proptest::bool::weighted(0.1);
     (key(), value(), lease, any::<bool>(), rarely(), rarely()).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| PutRequest {
-            // An `ignore_*` flag requires an empty field. Short keys keep the field, to make invalid puts.
+            // An `ignore_*` flag requires an empty field. Keys of up to one byte keep it, to make invalid puts.
             value: if ignore_value && key.len() > 1 { Bytes::new() } else { value },
             lease: if ignore_lease && key.len() > 1 { 0 } else { lease },
             key,
@@ -140,7 +140,6 @@ fn alarm() -> impl Strategy<Value = Alarm> {
     (1..3u64, kind).prop_map(|(member, kind)| Alarm { member, kind })
 }
 
-/// A command. One in ten is sent on behalf of a user.
 pub fn command() -> impl Strategy<Value = Command> {
     let identity = || Identity { user: "u".into(), since: 2 };
     let as_user = move |command| Command::AsUser { who: identity(), command: Box::new(command) };

@@ -22,9 +22,8 @@ pub struct Action {
     /// `None` if the action may have taken effect at any later time, or never.
     pub returned_at: Option<Duration>,
     pub effect: Effect,
-    /// The keys that it reads or writes.
     pub keys: BTreeSet<Bytes>,
-    /// The order in which the search tries actions: by revision, then writes before reads. Never affects the verdict.
+    /// (revision, is a read): the search tries actions in this order. The order affects only the number of steps.
     pub priority: (Revision, bool),
 }
 
@@ -33,9 +32,10 @@ pub struct Action {
 pub enum Effect {
     /// A read observed this version of the key, or its absence.
     Read(Bytes, Option<Arc<KeyValue>>),
-    /// A put. `observed` is the previous version, if the response contains it.
+    /// A put. `observed` is `None` if the client did not learn the previous version, `Some(None)` if it learned that
+    /// the key did not exist, and otherwise the previous version.
     Put { request: PutRequest, revision: Revision, observed: Option<Option<Arc<KeyValue>>> },
-    /// A delete of one key. `existed` is known if the response reveals it.
+    /// A delete of one key. `existed` is `None` if the response does not reveal whether the key existed.
     Delete { key: Bytes, existed: Option<bool> },
     /// Deletes the key if it is attached to the lease.
     DeleteIfLeased { key: Bytes, lease: LeaseId },
@@ -61,7 +61,7 @@ pub fn from_history(replay: &Replay, history: &History, matching: &Matching) -> 
     splitter.actions
 }
 
-/// Every key that was ever written or named.
+/// Returns every key that the log wrote, or that a request named as a single key.
 fn all_keys(replay: &Replay, history: &History) -> BTreeSet<Bytes> {
     let written = replay.events_from(0).flat_map(|events| events.events.iter());
     let mut keys: BTreeSet<Bytes> = written.map(|event| event.kv.key.clone()).collect();
@@ -82,7 +82,7 @@ fn all_keys(replay: &Replay, history: &History) -> BTreeSet<Bytes> {
     keys
 }
 
-/// Call time and return time.
+/// The call time, and the return time if there is one.
 type Span = (Duration, Option<Duration>);
 
 struct Splitter {
@@ -136,9 +136,9 @@ impl Splitter {
             }
             (Input::DeleteRange(request), Reply::DeleteRange(reply)) => {
                 for key in self.keys_in(&request.range) {
-                    let single = request.range.is_single().then_some(reply.deleted > 0);
+                    let from_count = request.range.is_single().then_some(reply.deleted > 0);
                     let is_in_prev_kvs = reply.prev_kvs.iter().any(|kv| kv.key == key);
-                    let existed = if request.prev_kv { Some(is_in_prev_kvs) } else { single };
+                    let existed = if request.prev_kv { Some(is_in_prev_kvs) } else { from_count };
                     self.add(span, revision, Effect::Delete { key, existed });
                 }
             }
@@ -191,8 +191,8 @@ impl Splitter {
         reads
     }
 
-    /// Adds the effects known only from the log: writes with unknown outcome, revocations and expiries. Each took
-    /// effect after the calls of all earlier commands in the log, and before the returns of all later ones.
+    /// Adds the effects known only from the log: writes with unknown outcome, revocations and expiries.
+    /// `bounds` derives their times from the acknowledged commands around them in the log.
     fn add_from_log(&mut self, replay: &Replay, history: &History, matching: &Matching) {
         let bounds = bounds(replay, history, matching);
         for (index, executed) in replay.executed.iter().enumerate() {
@@ -240,7 +240,8 @@ impl Splitter {
     }
 }
 
-/// Returns the interval in which each command took effect: after all earlier calls, and before all later returns.
+/// Returns the interval in which each command took effect. It starts at the latest call of an acknowledged command at
+/// or before it in the log. It ends at the earliest return of an acknowledged command at or after it in the log.
 fn bounds(replay: &Replay, history: &History, matching: &Matching) -> Vec<(Duration, Option<Duration>)> {
     let acknowledged = |index: usize| {
         let operation = &history.operations[matching.operation_index(index)?];

@@ -42,11 +42,11 @@ impl Timeline {
         for (index, action) in actions.iter().enumerate() {
             events.push((action.invoked_at, false, index));
             if let Some(returned_at) = action.returned_at {
-                // Contradictory bounds collapse to an instant.
+                // If the return precedes the call, treat both as happening at the time of the call.
                 events.push((returned_at.max(action.invoked_at), true, index));
             }
         }
-        // Calls sort first, so a return and a call at the same time are concurrent.
+        // An event is (time, is a return, action). At equal times, calls sort first, so they overlap with returns.
         events.sort();
         let mut nodes = vec![Node { action: NONE, is_call: false, prev: NONE, next: NONE }];
         let mut returns = vec![NONE; actions.len()];
@@ -77,8 +77,8 @@ impl Timeline {
         }
     }
 
-    /// Returns the calls that precede the first return, the likeliest first. A read that matches the state is the only
-    /// candidate: it changes nothing, so if any linearization exists, one starts with that read.
+    /// Returns the calls that precede the first return, the likeliest first. If a read matches the state, returns only
+    /// that read. It changes nothing, so if any linearization exists, one starts with that read.
     fn candidates(&self, actions: &[Action], state: &State) -> Vec<usize> {
         let mut calls = Vec::new();
         let mut index = self.nodes[HEAD].next;
@@ -129,7 +129,7 @@ struct Linearized(u64);
 
 impl Linearized {
     fn hash(action: usize) -> u64 {
-        // splitmix64.
+        // The constants are those of the SplitMix64 generator.
         let mut mixed = (action as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -160,6 +160,7 @@ struct Frame {
 pub fn search(group: &Group, mut steps_left: u64) -> SearchOutcome<'_> {
     let actions = &group.actions;
     let mut timeline = Timeline::new(actions);
+    // The actions that still must be linearized. An action that never returned may be left out.
     let mut remaining = timeline.returns.iter().filter(|return_node| **return_node != NONE).count();
     let mut linearized = Linearized::default();
     let mut cache = Cache::default();

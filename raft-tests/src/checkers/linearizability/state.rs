@@ -122,7 +122,7 @@ impl State {
         }
     }
 
-    /// Executes a transaction. The group contains every key that it reads, so the reply is complete.
+    /// Executes a transaction. The state covers every key that the transaction reads, so the reply is complete.
     fn execute_txn(&mut self, txn: &Txn, revision: Revision) -> Option<TxnReply> {
         let before = self.clone();
         self.execute_branch(txn, &before, revision)

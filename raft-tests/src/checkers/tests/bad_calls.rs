@@ -33,7 +33,7 @@ fn lose_put(scenario: &mut Scenario, key: &str, value: &str) {
 fn finds_a_lost_write() {
     let (mut scenario, _) = scenario();
     lose_put(&mut scenario, "b", "1");
-    // No client read the key. The log lacks the write, and its revision does not exist.
+    // The log lacks the write ("lost"), and the revision in the write's response does not exist ("phantom").
     scenario.assert_findings(&["lost", "phantom"]);
 }
 
@@ -89,8 +89,8 @@ fn finds_a_failed_write_that_was_executed() {
     let overloaded =
         Failure::Rejected { code: Code::ResourceExhausted as i32, message: "too many requests".into() };
     for failure in [Failure::NotSent, overloaded] {
-        let (mut scenario, ops) = scenario();
-        scenario.operation(ops[5]).outcome = Outcome::Failed(failure);
+        let (mut scenario, [.., put_b]) = scenario();
+        scenario.operation(put_b).outcome = Outcome::Failed(failure);
         scenario.assert_findings(&["denied"]);
     }
 }
@@ -98,36 +98,36 @@ fn finds_a_failed_write_that_was_executed() {
 #[test]
 fn a_write_that_the_state_machine_rejected_is_valid() {
     let mut scenario = Scenario::new();
-    let index = scenario.complete(1, put_leased("a", "1", 99));
+    let index = scenario.complete(1, put_leased("a", "1", 99)); // Lease 99 does not exist.
     assert!(matches!(scenario.operation(index).outcome, Outcome::Failed(Failure::Rejected { .. })));
     scenario.assert_passes();
 }
 
 #[test]
 fn finds_two_writes_acknowledged_with_one_revision() {
-    let (mut scenario, ops) = scenario();
-    *header_revision(scenario.operation(ops[2])) = 2;
+    let (mut scenario, [_, _, second_put, ..]) = scenario();
+    *header_revision(scenario.operation(second_put)) = 2;
     scenario.assert_findings(&["wrong-revision", "stale", "linearizability"]);
 }
 
 #[test]
 fn finds_a_revision_that_does_not_exist() {
-    let (mut scenario, ops) = scenario();
-    *header_revision(scenario.operation(ops[3])) = 99;
+    let (mut scenario, [_, _, _, second_get, ..]) = scenario();
+    *header_revision(scenario.operation(second_get)) = 99;
     scenario.assert_findings(&["phantom", "stale"]);
 }
 
 #[test]
 fn finds_a_read_of_a_value_never_written() {
-    let (mut scenario, ops) = scenario();
-    modify_kv(&mut range_reply(scenario.operation(ops[3])).kvs[0], |kv| kv.value = "9".into());
+    let (mut scenario, [_, _, _, second_get, ..]) = scenario();
+    modify_kv(&mut range_reply(scenario.operation(second_get)).kvs[0], |kv| kv.value = "9".into());
     scenario.assert_findings(&["wrong-answer", "linearizability"]);
 }
 
 #[test]
 fn finds_a_read_that_misses_a_key() {
-    let (mut scenario, ops) = scenario();
-    let reply = range_reply(scenario.operation(ops[3]));
+    let (mut scenario, [_, _, _, second_get, ..]) = scenario();
+    let reply = range_reply(scenario.operation(second_get));
     reply.kvs.clear();
     reply.count = 0;
     scenario.assert_findings(&["wrong-answer", "linearizability"]);
@@ -151,15 +151,15 @@ fn finds_a_non_atomic_range_read() {
 
 #[test]
 fn finds_a_wrong_count() {
-    let (mut scenario, ops) = scenario();
-    range_reply(scenario.operation(ops[3])).count = 2;
+    let (mut scenario, [_, _, _, second_get, ..]) = scenario();
+    range_reply(scenario.operation(second_get)).count = 2;
     scenario.assert_findings(&["wrong-answer"]);
 }
 
 #[test]
 fn finds_a_delete_that_says_it_deleted_nothing() {
-    let (mut scenario, ops) = scenario();
-    let Outcome::Ok { reply: Reply::DeleteRange(reply), .. } = &mut scenario.operation(ops[4]).outcome else {
+    let (mut scenario, [.., delete, _]) = scenario();
+    let Outcome::Ok { reply: Reply::DeleteRange(reply), .. } = &mut scenario.operation(delete).outcome else {
         panic!("the delete succeeded")
     };
     reply.deleted = 0;
@@ -194,15 +194,15 @@ fn finds_replicas_that_differ_at_the_end() {
     let (scenario, _) = scenario();
     let replay = Replay::new(&scenario.log);
     assert_eq!(final_state(&replay, &scenario.final_states()), []);
-    let corrupt = |modify: fn(&mut FinalState)| {
+    let findings_after = |modify: fn(&mut FinalState)| {
         let mut final_states = scenario.final_states();
         modify(&mut final_states[1]);
         final_state(&replay, &final_states).len()
     };
-    assert!(corrupt(|state| state.hash ^= 1) > 0);
-    assert!(corrupt(|state| state.recomputed_hash ^= 1) > 0);
-    assert!(corrupt(|state| state.revision -= 1) > 0);
-    assert!(corrupt(|state| state.applied_index += 1) > 0);
+    assert!(findings_after(|state| state.hash ^= 1) > 0);
+    assert!(findings_after(|state| state.recomputed_hash ^= 1) > 0);
+    assert!(findings_after(|state| state.revision -= 1) > 0);
+    assert!(findings_after(|state| state.applied_index += 1) > 0);
     // A lagging replica: its state is correct for its index, but it has not converged.
     let mut final_states = scenario.final_states();
     let (revision, hash) = replay.hashes[2];

@@ -27,7 +27,7 @@ fn finds_a_lease_that_expires_early() {
     let mut scenario = scenario_with_lease();
     scenario.tick_leases(4000);
     scenario.assert_passes();
-    // Halve the real time of every commit, so that lease time runs twice as fast.
+    // The scenario starts at 1 s. Halve every commit's time since then, as if the clock of leases ran twice as fast.
     for entry in &mut scenario.log {
         entry.committed_at =
             entry.committed_at.map(|time| Duration::from_secs(1) + (time - Duration::from_secs(1)) / 2);
@@ -98,7 +98,7 @@ fn finds_a_remaining_ttl_above_the_granted_ttl() {
     scenario.assert_findings(&["lease-ghost"]);
 }
 
-/// The leader ticks for `ms`, then an outage (no commits) and elections follow. The leader never expires the lease.
+/// A leader commits for `ms` but never expires the lease. Then nothing commits for `outage`, and `elections` follow.
 fn never_expired(ms: u64, outage: Duration, elections: u64) -> Scenario {
     let mut scenario = scenario_with_lease();
     for _ in 0..ms / LEASE_TICK_MS {
@@ -114,7 +114,8 @@ fn never_expired(ms: u64, outage: Duration, elections: u64) -> Scenario {
 }
 
 #[test]
-fn finds_a_lease_that_expires_late() {
+fn finds_an_overdue_lease_but_allows_for_outages_and_elections() {
+    // The lease is overdue after about 4 s: its TTL of 3 s, and 1 s of grace.
     never_expired(3500, Duration::ZERO, 0).assert_passes();
     never_expired(5000, Duration::ZERO, 0).assert_findings(&["lease-overdue"]);
     // An outage extends the deadline by its duration, and an election by one second.
@@ -125,7 +126,7 @@ fn finds_a_lease_that_expires_late() {
 }
 
 #[test]
-fn a_renewal_restarts_the_ttl() {
+fn a_renewal_with_unknown_outcome_restarts_the_ttl() {
     let mut scenario = scenario_with_lease();
     scenario.tick_leases(2500);
     let index = scenario.invoke(1, Input::LeaseKeepAlive(1));

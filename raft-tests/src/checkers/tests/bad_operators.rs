@@ -30,7 +30,7 @@ fn scenario() -> Scenario {
     scenario
 }
 
-/// Replays the log with a replica's indexes, which start at 0.
+/// Replays the log on the real state machine. A replica's log indexes start at 0, and the scenario's at 1.
 fn core(scenario: &Scenario) -> Core {
     let mut core = Core::new();
     for entry in &scenario.log {
@@ -65,7 +65,7 @@ fn snapshot(core: &Core) -> OperatorResponse {
 }
 
 fn hash_kv(core: &Core) -> OperatorResponse {
-    let hash = core.snapshot().hash_at(6).unwrap();
+    let hash = core.snapshot().hash_at(6).unwrap(); // Revision 6 is above the compaction to 4.
     OperatorResponse::HashKv {
         revision: core.revision(),
         requested_revision: 6,
@@ -80,7 +80,7 @@ fn finding_names(scenario: &Scenario, message: OperatorResponse) -> Vec<&'static
     let (replica, invoked_at, returned_at) =
         ("r1".to_owned(), scenario.now - Duration::from_millis(1), scenario.now);
     let responses = [MemberResponse { replica, invoked_at, returned_at, message }];
-    let leaders = BTreeMap::from([(1, 11), (2, 12), (3, 13)]);
+    let leaders = BTreeMap::from([(1, 11), (2, 12), (3, 13)]); // The leader of each term.
     let findings =
         operators(&Replay::new(&scenario.log), &scenario.log, &responses, &leaders, Duration::ZERO);
     findings.iter().map(|finding| finding.name).collect()
@@ -138,7 +138,8 @@ fn finds_a_stale_alarm_a_wrong_leader_and_a_missing_member() {
     let alarms =
         |alarms: &[(u64, i32)]| OperatorResponse::Alarms(BTreeSet::from_iter(alarms.iter().copied()));
     assert!(finding_names(&scenario, alarms(&[])).is_empty());
-    assert_eq!(finding_names(&scenario, alarms(&[(7, 1)])), ["alarms"], "the alarm was cleared");
+    let no_space = (ALARM.member, 1); // 1 is NOSPACE in etcd's protobuf enum.
+    assert_eq!(finding_names(&scenario, alarms(&[no_space])), ["alarms"], "the alarm was cleared");
 
     let moved_to = |member| OperatorResponse::MoveLeader { member, from_term: 1, to_term: 2 };
     assert!(finding_names(&scenario, moved_to(12)).is_empty());

@@ -14,6 +14,7 @@ fn stale_read_scenario() -> Scenario {
     let read = scenario.invoke(2, get("a"));
     let outcome = scenario.execute(read);
     scenario.complete(1, put("a", "2"));
+    // The read has executed before the second put. Moving its call to after that put makes its result stale.
     scenario.operation(read).invoked_at = scenario.now;
     scenario.advance_ms(1);
     scenario.respond(read, outcome);
@@ -70,18 +71,18 @@ fn finds_a_non_monotonic_read() {
 #[test]
 fn finds_writes_logged_against_real_time_order() {
     let mut scenario = Scenario::new();
-    let first = scenario.invoke(1, put("a", "1"));
-    let second = scenario.invoke(2, put("b", "1"));
+    let put_a = scenario.invoke(1, put("a", "1"));
+    let put_b = scenario.invoke(2, put("b", "1"));
     scenario.advance_ms(1);
-    let (b, a) = (scenario.execute(second), scenario.execute(first));
+    let (outcome_b, outcome_a) = (scenario.execute(put_b), scenario.execute(put_a));
     scenario.advance_ms(1);
-    scenario.respond(first, a);
-    scenario.respond(second, b);
+    scenario.respond(put_a, outcome_a);
+    scenario.respond(put_b, outcome_b);
     scenario.assert_passes();
-    // Now `b` is called only after `a` had returned, but is before it in the log.
+    // The put of `b` now starts after the put of `a` has returned, but precedes it in the log.
     scenario.advance_ms(1);
-    scenario.operation(second).invoked_at = scenario.now;
-    scenario.operation(second).returned_at = Some(scenario.now);
+    scenario.operation(put_b).invoked_at = scenario.now;
+    scenario.operation(put_b).returned_at = Some(scenario.now);
     scenario.assert_findings(&["stale", "real-time"]);
 }
 
@@ -102,6 +103,7 @@ fn finds_a_read_of_a_compacted_revision() {
 #[test]
 fn finds_a_rejected_read_of_an_available_revision() {
     let message = meta_types::Rejection::FutureRevision.to_string();
+    // Each pair is a requested revision and a wrong error. The store is at revision 2, and was never compacted.
     let rejections = [
         (2, Failure::Compacted { compact_revision: 2 }),
         (1, Failure::Compacted { compact_revision: 2 }),
@@ -145,15 +147,15 @@ fn the_search_checks_transactions_across_keys() {
 fn many_concurrent_operations_are_searched_in_few_steps() {
     let mut scenario = Scenario::new();
     for round in 0..60 {
-        let calls: Vec<usize> =
+        let puts: Vec<usize> =
             (0..8).map(|client| scenario.invoke(client, put("a", &format!("{round}/{client}")))).collect();
         let reads: Vec<usize> = (8..12).map(|client| scenario.invoke(client, list(""))).collect();
         scenario.advance_ms(1);
-        for index in calls.into_iter().rev().chain(reads) {
+        for index in puts.into_iter().rev().chain(reads) {
             let outcome = scenario.execute(index);
             scenario.respond(index, outcome);
         }
-        // Every tenth round has a write that never returns.
+        // Each round has 8 puts and 4 reads at once. Every tenth round also has a write that never returns.
         if round % 10 == 0 {
             let index =
                 scenario.invoke(20, compare_and_set("a", scenario.revision(), &format!("{round}/swap")));

@@ -150,7 +150,7 @@ fn finds_an_identical_request_rejected_as_different() {
 }
 
 #[test]
-fn finds_an_accepted_run_not_found() {
+fn finds_an_accepted_run_that_is_missing_unless_it_may_be_deleted() {
     let mut scenario = Scenario::default();
     scenario.post("f", Accepted).get(NotFound);
     scenario.assert_findings(&["lost-run"]);
@@ -192,7 +192,7 @@ fn finds_an_attempt_that_starts_twice() {
 fn finds_an_attempt_under_an_old_epoch() {
     let mut scenario = completed_run();
     scenario.ended("n2", 2).started("n3", 3);
-    scenario.history.jobs.last_mut().expect("a start").epoch = 15;
+    scenario.history.jobs.last_mut().expect("a start").epoch = 15; // Attempt 2 had epoch 20.
     scenario.assert_findings(&["two-attempts"]);
 }
 
@@ -224,11 +224,12 @@ fn finds_a_ready_package_with_a_missing_or_different_copy() {
         digest: digest.map(str::to_owned),
         copies: vec![copy],
     };
-    let check = |observed| runs(&History { packages: vec![observed], ..History::default() }).len();
-    assert_eq!(check(observed(true, Some("d"), copy(true, Some("d")))), 0);
-    assert_eq!(check(observed(true, Some("d"), copy(false, None))), 0);
-    assert_eq!(check(observed(false, None, copy(false, Some("half")))), 0);
-    assert_eq!(check(observed(true, Some("d"), copy(true, Some("e")))), 1);
-    assert_eq!(check(observed(true, Some("d"), copy(true, None))), 1);
-    assert_eq!(check(observed(true, None, copy(false, None))), 1);
+    // Only a READY package needs a digest, and only the copies that are recorded as present must match it.
+    let finding_count = |observed| runs(&History { packages: vec![observed], ..History::default() }).len();
+    assert_eq!(finding_count(observed(true, Some("d"), copy(true, Some("d")))), 0);
+    assert_eq!(finding_count(observed(true, Some("d"), copy(false, None))), 0);
+    assert_eq!(finding_count(observed(false, None, copy(false, Some("half")))), 0);
+    assert_eq!(finding_count(observed(true, Some("d"), copy(true, Some("e")))), 1);
+    assert_eq!(finding_count(observed(true, Some("d"), copy(true, None))), 1);
+    assert_eq!(finding_count(observed(true, None, copy(false, None))), 1);
 }

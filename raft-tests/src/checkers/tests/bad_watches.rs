@@ -5,7 +5,7 @@ use meta_types::{Event, KeyRange, Op, Txn};
 use super::scenario::{Scenario, delete, modify_kv, put};
 use crate::history::{Input, WatchHistory, WatchMessage, WatchResponse};
 
-/// A watch from revision 3 that received five revisions, one of which changed two keys.
+/// A watch from revision 3. Responses 0 to 4 hold the revisions 3, 4, 5 (two keys), 7 and 8. Response 5 is progress.
 fn scenario_with_watch() -> (Scenario, usize) {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a/1", "0"));
@@ -23,8 +23,8 @@ fn scenario_with_watch() -> (Scenario, usize) {
     (scenario, watch)
 }
 
-fn events(watch: &mut WatchHistory, index: usize) -> &mut Vec<Event> {
-    match &mut watch.responses[index].message {
+fn events(watch: &mut WatchHistory, response: usize) -> &mut Vec<Event> {
+    match &mut watch.responses[response].message {
         WatchMessage::Events { events, .. } => events,
         other => panic!("not events: {other:?}"),
     }
@@ -165,7 +165,7 @@ fn finds_a_watch_wrongly_cancelled_as_compacted() {
 }
 
 #[test]
-fn finds_events_that_are_never_delivered() {
+fn finds_undelivered_events_unless_the_watch_was_closed() {
     let truncated = |watch: &mut WatchHistory| watch.responses.truncate(2);
     assert_finds(truncated, &["watch-complete"]);
     // A watch that its client closed need not be complete.

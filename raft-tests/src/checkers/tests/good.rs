@@ -50,7 +50,7 @@ fn concurrent_calls_and_unknown_outcomes_are_valid() {
     scenario.execute(deleted);
     scenario.complete(4, delete("b"));
     scenario.complete(4, delete("b"));
-    scenario.complete(5, put_leased("d", "1", 77));
+    scenario.complete(5, put_leased("d", "1", 77)); // Lease 77 does not exist.
     let rejected = scenario.invoke(5, put("e", "1"));
     scenario.respond(rejected, Outcome::Failed(Failure::NotSent));
 
@@ -125,7 +125,7 @@ fn revoking_an_expired_lease_may_succeed() {
     scenario.assert_passes();
 }
 
-/// For id 0 (any id), the client library picks an id and reuses it in retries. Here the first grant expires unseen.
+/// For id 0 (any id), the client library picks an id and reuses it in retries. The first response is lost.
 #[test]
 fn a_grant_may_be_retried_after_its_first_lease_expired() {
     let ttl = Duration::from_secs(2);
@@ -193,6 +193,7 @@ fn leases_that_expire_on_time_are_valid() {
     scenario.complete(1, Input::LeaseTimeToLive(1));
 
     // Nothing is committed for 20 s. The clock by which leases expire stops, and the next leader resumes it.
+    // `Scenario` has only one clock, so the test rewinds it, and then shifts the new term's commit times by 20 s.
     let outage_start = scenario.now;
     scenario.advance_ms(20_000);
     let outage_end = scenario.now;

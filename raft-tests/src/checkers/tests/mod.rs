@@ -9,5 +9,4 @@ mod bad_watches;
 mod good;
 mod random;
 mod random_faults;
-
 mod scenario;

@@ -29,7 +29,7 @@ pub fn scenario(numbers: &[u16]) -> Scenario {
     let watches = [scenario.watch(90, "", 0), scenario.watch(91, "k/", 2)];
     let mut timed_out = Vec::new();
     while step(&mut scenario, &mut clients, &mut timed_out, &mut choices).is_some() {}
-    // Execute the operations whose clients gave up.
+    // An operation may still take effect after its client has timed out.
     for index in timed_out {
         scenario.execute(index);
     }
@@ -45,6 +45,7 @@ fn step(
     choices: &mut Choices<'_>,
 ) -> Option<()> {
     let client_id = choices.below(CLIENTS)?;
+    // Sometimes time passes first, or an extra client (50 and above) reads every key.
     match choices.below(10)? {
         0 => scenario.tick_leases(LEASE_TICK_MS * choices.below(4)?),
         1 => scenario.advance_ms(1),
@@ -64,7 +65,8 @@ fn step(
             _ => Some((index, Some(scenario.execute(index)))),
         },
         Some((index, Some(outcome))) => {
-            if choices.below(10)? > 0 {
+            let response_arrives = choices.below(10)? > 0;
+            if response_arrives {
                 scenario.respond(index, outcome);
             }
             None

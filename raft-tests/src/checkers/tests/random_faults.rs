@@ -11,7 +11,8 @@ use super::random;
 use super::scenario::{Scenario, header_revision, modify_kv, range_reply};
 use crate::history::{Failure, Input, Operation, Outcome, Reply, WatchMessage};
 
-/// Injects an anomaly at one of the eligible positions, chosen by the `usize` (the *selector*). False if none exists.
+/// Injects an anomaly at one of the eligible positions, which the `usize` (the *selector*) chooses.
+/// Returns false if the history has no eligible position.
 type Inject = fn(&mut Scenario, usize) -> bool;
 
 /// A prime that spreads the selectors, so that each random history gets its anomaly at a different position.
@@ -46,7 +47,7 @@ fn every_anomaly_is_found_at_random_positions() {
         let scenario = random::scenario(&numbers);
         for (fault, inject, expected_findings) in FAULTS {
             let mut scenario = scenario.clone();
-            scenario.limits.steps = 20_000;
+            scenario.limits.steps = 20_000; // Bounds the search on a history that is invalid.
             if !inject(&mut scenario, round * SELECTOR_STRIDE) {
                 continue;
             }
@@ -68,6 +69,7 @@ fn pick(scenario: &Scenario, selector: usize, is_eligible: impl Fn(&Operation) -
     eligible.get(selector.checked_rem(eligible.len())?).copied()
 }
 
+/// Returns the request of an acknowledged put without a lease.
 fn plain_put(operation: &Operation) -> Option<&PutRequest> {
     match &operation.input {
         Input::Put(request) if operation.is_ok() && request.lease == 0 => Some(request),
@@ -76,21 +78,17 @@ fn plain_put(operation: &Operation) -> Option<&PutRequest> {
 }
 
 fn lose_write(scenario: &mut Scenario, selector: usize) -> bool {
-    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
-        return false;
-    };
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else { return false };
     let lost = Command::Put(plain_put(&scenario.history.operations[index]).expect("it was picked").clone());
     let batches = scenario.log.iter_mut().filter_map(|entry| entry.batch.as_mut());
     for command in batches.flat_map(|batch| &mut batch.commands).filter(|command| command.command == lost) {
-        command.command = Command::LeaseTick;
+        command.command = Command::LeaseTick; // A command that writes nothing.
     }
     true
 }
 
 fn duplicate_write(scenario: &mut Scenario, selector: usize) -> bool {
-    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
-        return false;
-    };
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else { return false };
     let request = plain_put(&scenario.history.operations[index]).expect("it was picked").clone();
     scenario.commit(Command::Put(request));
     true
@@ -103,17 +101,13 @@ fn add_phantom(scenario: &mut Scenario, _: usize) -> bool {
 }
 
 fn report_write_as_failed(scenario: &mut Scenario, selector: usize) -> bool {
-    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
-        return false;
-    };
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else { return false };
     scenario.operation(index).outcome = Outcome::Failed(Failure::NotSent);
     true
 }
 
 fn change_revision(scenario: &mut Scenario, selector: usize) -> bool {
-    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
-        return false;
-    };
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else { return false };
     *header_revision(scenario.operation(index)) -= 1;
     true
 }
@@ -132,9 +126,7 @@ fn make_read_stale(scenario: &mut Scenario, selector: usize, keep_header: bool) 
         let current = scenario.model.keys.range(request, operation.revision()?);
         (max_revision > 1 && (!keep_header || stale != current)).then_some((max_revision - 1, stale))
     };
-    let Some(index) = pick(scenario, selector, |op| stale_reply(op).is_some()) else {
-        return false;
-    };
+    let Some(index) = pick(scenario, selector, |op| stale_reply(op).is_some()) else { return false };
     let (revision, reply) = stale_reply(&scenario.history.operations[index]).expect("it was picked");
     *range_reply(scenario.operation(index)) = reply;
     if !keep_header {

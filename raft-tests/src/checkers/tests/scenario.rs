@@ -23,7 +23,6 @@ use crate::history::{
 const ORIGIN: Origin = Origin { member: 1, boot: 11 };
 pub const LEASE_TICK_MS: u64 = 500;
 
-/// A model store with its log, its clients' history and a manual clock.
 #[derive(Clone)]
 pub struct Scenario {
     pub log: Vec<LogEntry>,
@@ -106,7 +105,7 @@ impl Scenario {
         self.append(None);
     }
 
-    /// Advances time as a leader does: commits a lease tick periodically, and expires the leases that are due.
+    /// Advances time by `ms` as a leader does: commits a lease tick periodically, and expires the leases that are due.
     pub fn tick_leases(&mut self, ms: u64) {
         for _ in 0..ms / LEASE_TICK_MS {
             self.advance_ms(LEASE_TICK_MS);
@@ -114,7 +113,7 @@ impl Scenario {
             let leases = &self.model.leases;
             let is_due =
                 |id: &LeaseId| leases.get(*id).is_some_and(|lease| lease.expires_at_ms <= leases.now_ms());
-            let ids: Vec<LeaseId> = (1..=9).filter(is_due).collect();
+            let ids: Vec<LeaseId> = (1..=9).filter(is_due).collect(); // The tests grant only these ids.
             if !ids.is_empty() {
                 self.commit(Command::LeaseExpire { term: self.term, ids });
             }
@@ -186,7 +185,7 @@ impl Scenario {
         (operation.returned_at, operation.outcome) = (Some(self.now), outcome);
     }
 
-    /// Invokes an operation, executes it and responds, advancing 1 ms after each step. Returns its index.
+    /// Invokes an operation as `client`, executes it and responds, advancing 1 ms after each step. Returns its index.
     pub fn complete(&mut self, client: u64, input: Input) -> usize {
         let index = self.invoke(client, input);
         self.advance_ms(1);
@@ -197,7 +196,7 @@ impl Scenario {
         index
     }
 
-    /// Creates a watch. It receives nothing until `deliver` is called.
+    /// Creates a watch; `start_revision` 0 means now. The watch receives nothing until `deliver` is called.
     pub fn watch(&mut self, client: u64, prefix: &str, start_revision: Revision) -> usize {
         let range = KeyRange::prefix(prefix.to_owned());
         let request = WatchRequest { range, start_revision, prev_kv: true };
@@ -279,7 +278,6 @@ pub fn header_revision(operation: &mut Operation) -> &mut Revision {
     }
 }
 
-/// Modifies a shared key-value by replacing it with a copy.
 pub fn modify_kv(kv: &mut Arc<meta_types::KeyValue>, modify: impl FnOnce(&mut meta_types::KeyValue)) {
     let mut changed = (**kv).clone();
     modify(&mut changed);
