@@ -49,7 +49,7 @@ fn a_checkpoint_without_dedup_state_executes_a_duplicate() {
 }
 
 #[test]
-fn a_lease_survives_two_invalid_expiries_unless_the_bug_skips_their_checks() {
+fn leases_survive_invalid_expiries_unless_the_bug_skips_their_checks() {
     let lease_survives = || {
         let mut rig = Rig::new();
         rig.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("granted");
@@ -58,10 +58,11 @@ fn a_lease_survives_two_invalid_expiries_unless_the_bug_skips_their_checks() {
         // The current leader (term 1) expires the lease, but the renewal came first.
         rig.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("done");
         let survived_first_expiry = rig.core.lease(7).is_some();
+        rig.run(Command::LeaseGrant { id: 8, ttl: 5 }).expect("granted");
         rig.set_lease_time(60_000);
-        // The TTL has now elapsed, but a deposed leader (term 0) proposed this expiry.
-        rig.run(Command::LeaseExpire { term: 0, ids: vec![7] }).expect("done");
-        (survived_first_expiry, rig.core.lease(7).is_some())
+        // The second lease's TTL has elapsed, but a deposed leader (term 0) proposed this expiry.
+        rig.run(Command::LeaseExpire { term: 0, ids: vec![8] }).expect("done");
+        (survived_first_expiry, rig.core.lease(8).is_some())
     };
     let (without, with) = without_and_with(Control::RevokeByDeposedLeader, lease_survives);
     let (survived_both, survived_neither) = ((true, true), (false, false));

@@ -140,8 +140,9 @@ impl Replay {
         let mut disagree =
             |text: String| findings.add(entry.committed_at, format!("entry {}: {text}", entry.index));
         let seqs: Vec<u64> = actual.outcomes.iter().map(|(seq, _)| *seq).collect();
-        if seqs != results.iter().map(|result| result.seq).collect::<Vec<_>>() {
-            disagree(format!("meta_core executed the commands {seqs:?}, the model {:?}", results.len()));
+        let model_seqs: Vec<u64> = results.iter().map(|result| result.seq).collect();
+        if seqs != model_seqs {
+            disagree(format!("meta_core executed the commands {seqs:?}, the model {model_seqs:?}"));
         }
         for ((seq, outcome), model) in actual.outcomes.iter().zip(&results) {
             if *outcome != model.outcome {

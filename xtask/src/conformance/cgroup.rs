@@ -13,8 +13,7 @@ pub fn run() -> anyhow::Result<Outcome> {
     if let Some(missing) = programs.into_iter().find(|program| !on_path(program)).or(missing_systemd) {
         return Ok(Outcome::Skipped(format!("no {missing}")));
     }
-    let binaries =
-        std::env::var_os("METASTORE_BIN").map_or_else(shipped::build_debug, |dir| Ok(dir.into()))?;
+    let binaries = shipped::prebuilt_or_debug()?;
     let mut run_vm = tools::program("bash", &[]);
     run_vm.arg(scripts().join("cgroup/boot.sh")).arg(binaries).arg(output_dir().join("cgroup"));
     match run_vm.status()?.code() {

@@ -32,8 +32,7 @@ pub fn run() -> anyhow::Result<Outcome> {
         Ok(dir) => dir.join("etcd"),
         Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
-    let binaries =
-        std::env::var_os("METASTORE_BIN").map_or_else(shipped::build_debug, |dir| Ok(dir.into()))?;
+    let binaries = shipped::prebuilt_or_debug()?;
     let dir = output_dir().join("gateway");
     let certificates = dir.join("certificates");
     issue_certificates(&certificates)?;
