@@ -79,7 +79,7 @@ fn calls(line: &str) -> Vec<&str> {
 }
 
 fn check(source: Source, call: &str) -> Result<(), String> {
-    let words = shlex::split(call).ok_or("a quote is not closed")?;
+    let words = shlex::split(&call.replace("$PWD", "/home")).ok_or("a quote is not closed")?;
     let has_placeholder = words.iter().any(|word| word.starts_with(char::is_uppercase));
     let filled = words.iter().map(|word| {
         let value = PLACEHOLDERS.iter().find(|(placeholder, _)| placeholder == word);
