@@ -1,11 +1,12 @@
 //! Checks the clients' history against the committed Raft log, after a simulation has ended.
 //!
 //! ```text
-//!  committed log ──> Replay (meta_core and the reference model) ──┐
+//!  committed log ──> Replay (real state machine and its model) ───┐
 //!                                                                 ├──> Matching of operations to commands
 //!  History ───────────────────────────────────────────────────────┘            │
 //!       witness · linearizability · watches · leases · runs · final state <────┘
 //! ```
+//! `witness` checks linearizability in the order of the responses' revisions, and `linearizability` by a search.
 //! A checker returns *findings* (violations), and passes if there are none. A checker that gives up reports a finding.
 
 mod exactly_once;
@@ -68,11 +69,11 @@ impl Findings {
 pub struct Evidence<'a> {
     /// The committed log, from its first entry on.
     pub log: &'a [LogEntry],
-    /// The recorded operations and events.
+    /// The clients' operations, and the events of watches and jobs.
     pub history: &'a History,
     /// The replicas' states after recovery. If empty, convergence and the completeness of watches are not checked.
     pub final_states: &'a [FinalState],
-    /// Whether the history covers every writer.
+    /// Whether the history includes every client that wrote to the store.
     pub recorded: Recorded,
     /// The time bounds of the lease checker.
     pub lease_rules: LeaseRules,
@@ -107,7 +108,7 @@ pub struct CheckCounts {
     pub job_starts: usize,
 }
 
-/// Runs every checker except [`operators()`], which also needs the leader of each term.
+/// Runs every checker except [`operators()`] (for the admin APIs), which also needs the leader of each term.
 pub fn check_all(evidence: &Evidence<'_>) -> (CheckCounts, Vec<Finding>) {
     let history = evidence.history;
     let replay = Replay::new(evidence.log);

@@ -14,7 +14,7 @@ pub struct WatchHistory {
     pub requested_at: Timestamp,
     /// The request. A `start_revision` of 0 starts after the current revision.
     pub request: WatchRequest,
-    /// When it was created, and the store's revision then; `None` if it never was.
+    /// When the store confirmed the watch, and the revision in that confirmation. `None` if no confirmation arrived.
     pub created: Option<(Timestamp, Revision)>,
     /// The responses, in order of arrival.
     pub responses: Vec<WatchResponse>,
@@ -32,7 +32,7 @@ pub struct WatchResponse {
 /// The body of a watch response.
 #[derive(Debug, Clone)]
 pub enum WatchMessage {
-    /// Events. Every event up to `revision` has now been delivered.
+    /// A batch of events. Every event up to `revision` has now been delivered.
     Events {
         /// The header's revision.
         revision: Revision,
@@ -62,7 +62,7 @@ impl WatchHistory {
         })
     }
 
-    /// The first revision that has to be delivered, once it is known: `start_revision`, or the one after creation.
+    /// The first revision that the watch must deliver. With `start_revision` 0, it is unknown until `created` is set.
     pub fn first_revision(&self) -> Option<Revision> {
         match self.request.start_revision {
             0 => self.created.map(|(_, revision)| revision + 1),

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use super::step::{Invariant, Step};
 use super::view::{EntryMark, ReplicaId};
 
-/// Remembers the entry applied at each index, and each replica's incarnation (start count) and last checked index.
 #[derive(Default)]
 pub struct StateMachineSafety {
+    /// The first entry that any replica applied at each index, identified by its term and checksum.
     applied: BTreeMap<u64, EntryMark>,
+    /// Each replica's (incarnation, last checked index). A restart begins a new incarnation, which is checked again.
     checked: BTreeMap<ReplicaId, (u64, u64)>,
 }
 
@@ -26,15 +27,15 @@ impl Invariant for StateMachineSafety {
             let (incarnation, checked_index) = self.checked.get(&replica.id).copied().unwrap_or_default();
             let from = if incarnation == replica.incarnation { checked_index } else { 0 };
             for index in from.max(log.purged()) + 1..=replica.applied {
-                let Some(mark) = log.get(index) else {
+                let Some(entry) = log.get(index) else {
                     violations.push(format!("{} applied {index}, which its log does not have", replica.id));
                     break;
                 };
-                let first = *self.applied.entry(index).or_insert(mark);
-                if first != mark {
+                let first = *self.applied.entry(index).or_insert(entry);
+                if first != entry {
                     violations.push(format!(
                         "{} applied an entry of term {} at {index}, where another replica applied one of term {}",
-                        replica.id, mark.term, first.term
+                        replica.id, entry.term, first.term
                     ));
                 }
             }

@@ -1,4 +1,4 @@
-//! Starts a cluster for the first time with a minority absent, while power cuts interrupt the formation.
+//! Bootstraps (*forms*) a new cluster while a minority of its replicas is down, and power cuts hit the other replicas.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::world::World;
 
 /// By this time the data directories exist, but no replica has proposed to form the cluster yet.
 const ARM_POWER_CUTS_AT: Duration = Duration::from_millis(1500);
-/// How long a majority may take to form a cluster, including restarts and repeated votes on its first members.
+/// How long a majority may take to form a cluster, including restarts and retries to agree on the initial members.
 const FORM_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl World {
@@ -21,7 +21,7 @@ impl World {
         for replica in absent {
             // A third of the absent replicas start during the formation, and race with the first majority.
             let downtime = if rng.one_in(3) { rng.millis(1900, 5000) } else { FORM_TIMEOUT * 2 };
-            self.crash(*replica, false, downtime);
+            self.crash(*replica, false, downtime); // `false`: no power cut.
         }
         self.step_until(ARM_POWER_CUTS_AT, |_| false);
         // Half of the present replicas lose power within their next 30 writes.

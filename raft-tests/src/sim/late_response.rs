@@ -15,7 +15,7 @@ use super::fault::Kind;
 use super::log_damage::LogDamage;
 use super::world::World;
 
-/// The limit of each phase. It is below the timeout of an append, after which the leader discards the response.
+/// Each phase's timeout. It is below the leader's append timeout, so the leader still awaits the held response.
 const PHASE_TIMEOUT: Duration = Duration::from_millis(900);
 
 pub struct LateResponse {
@@ -29,9 +29,9 @@ pub struct LateResponse {
     deadline: Duration,
 }
 
-/// What the fault waits for.
+/// The phases in order. Each but the last is named after the event that it waits for.
 enum Phase {
-    /// The leader detects that the follower lost its latest entries, and starts to probe.
+    /// Only for a probe: the leader detects that the follower lost its latest entries, and starts to probe.
     FirstLoss,
     /// The follower has accepted an append or a probe.
     Matched,
@@ -39,13 +39,14 @@ enum Phase {
     Response(Hold),
     /// The leader detects that the log is lost.
     LogLoss(Hold),
-    /// The deadline passes. Until then, the leader's match index must not exceed the end of the follower's log.
-    End,
+    /// The response is delivered. Until the deadline, the match index must not exceed the end of the follower's log.
+    Verify,
 }
 
 impl LateResponse {
-    /// Starts the fault. Returns `None` if `follower` is not a running follower.
-    pub fn start(world: &mut World, follower: usize, to_probe: bool) -> Option<Self> {
+    /// Starts the fault. It delays the response to a probe if `delay_probe`, and otherwise the response to an append.
+    /// Returns `None` unless `follower` is a follower that serves requests.
+    pub fn start(world: &mut World, follower: usize, delay_probe: bool) -> Option<Self> {
         let leader = world.leader().filter(|leader| *leader != follower)?;
         let mut fault = Self {
             leader,
@@ -59,7 +60,7 @@ impl LateResponse {
         if !world.is_serving(follower) {
             return None;
         }
-        if to_probe && world.damage_log(follower, LogDamage::Stale, Duration::ZERO) {
+        if delay_probe && world.damage_log(follower, LogDamage::Stale, Duration::ZERO) {
             fault.expected_starts += 1;
             fault.phase = Phase::FirstLoss;
         }
@@ -93,9 +94,9 @@ impl LateResponse {
                 drop(hold);
                 world.trace.record(world.now(), "delivered a response from before the loss of a log");
                 *world.fault_counts.entry(Kind::LateResponse).or_default() += 1;
-                Phase::End
+                Phase::Verify
             }
-            Phase::End => {
+            Phase::Verify => {
                 self.check_matched_index(world, matched);
                 return Some(self);
             }

@@ -14,9 +14,9 @@ const WATERMARK: &str = "/data/watermark";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogDamage {
-    /// A segment is cut short.
+    /// A segment (one file of the log) is cut short.
     Short,
-    /// A segment is deleted.
+    /// One segment is deleted.
     Missing,
     /// All segments are deleted.
     AllMissing,
@@ -68,12 +68,12 @@ impl World {
     pub(super) fn crash_and_damage(&mut self, replica: usize, damage: LogDamage, downtime: Duration) -> bool {
         let node = self.nodes[replica].clone();
         let watermark = node.disk().contents(Path::new(WATERMARK));
-        // Damage no log during a member replacement, which already wipes one disk.
+        // Skip a replica that is down or has no watermark yet. Also skip while a member replacement wipes a disk.
         let Some(watermark) = watermark.filter(|_| node.handle().is_some() && self.replacement.is_none())
         else {
             return false;
         };
-        self.crash(replica, false, downtime);
+        self.crash(replica, false, downtime); // `false`: no power cut.
         // Make the watermark durable, as the kernel's writeback would have done long before a file is damaged.
         node.disk().put(Path::new(WATERMARK), watermark);
         damage.apply(&node.disk(), &self.rng);

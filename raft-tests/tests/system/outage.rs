@@ -9,8 +9,9 @@ use testkit::eventually;
 const EXIT_UNAVAILABLE: i32 = 3;
 const EXIT_CONFLICT: i32 = 4;
 
-/// Starts a job under the trigger id `forever`, and waits until its owner key has a *fence*: a list of *witnesses*.
-/// These dispatchers keep the job running during an outage, by promising the job's node not to move the job.
+/// Starts one dispatcher, one node and an endless job, whose run is named `forever`. During an outage, a node keeps a
+/// job running only while the dispatchers promise not to move it. So this waits until the key that names the job's node
+/// also lists those dispatchers (the *witnesses*).
 async fn running_job(replicas: usize) -> (JobCluster, String) {
     let world = JobCluster::start(replicas, 1, 1, |options| options.set("node.lease", "15s"));
     let request = run_request(&world.upload().await, "forever", "OnceForever", &[&world.starts_file()]);
@@ -18,7 +19,7 @@ async fn running_job(replicas: usize) -> (JobCluster, String) {
     assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
     let job = job_of(&rest, "forever").await;
     job_reaches(&rest, &job, "RUNNING").await;
-    eventually(RECOVERY, "the owner key has a fence", || {
+    eventually(RECOVERY, "the owner key lists the witnesses", || {
         let owner = ctl.ok(&["get", &format!("/job-owner/{job}")]);
         if owner.contains("witnesses") { Ok(()) } else { Err(owner) }
     });
@@ -28,7 +29,7 @@ async fn running_job(replicas: usize) -> (JobCluster, String) {
 /// Runs `metactl` as the admin, and returns its exit code, stdout and stderr.
 fn metactl(world: &JobCluster, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = std::process::Command::new(testkit::binaries::path("metactl"));
-    // `metactl` gets the dispatchers' addresses from a surviving replica, and a cluster of one has none.
+    // `metactl` gets the dispatchers' addresses from a surviving replica, so with one replica it needs the flag.
     if world.cluster.endpoints.len() == 1 {
         command.args(["--dispatcher", &world.cluster.dispatchers[0]]);
     }
@@ -60,7 +61,7 @@ async fn without_a_quorum_the_last_known_status_is_served_and_other_requests_fai
         world.cluster.rest_with_token(0, Some(ctl.ok(&["token", "create", name, "--role", "admin"]).trim()))
     });
     ctl.ok(&["token", "revoke", "revoked"]);
-    // The surviving replica has applied every write once it has served a read.
+    // A linearizable read makes replica-3, which will survive, apply both tokens and the revocation.
     world.cluster.ctl_at(&world.cluster.endpoints[2]).ok(&["get", "any"]);
     world.cluster.kill("replica-1");
     world.cluster.kill("replica-2");
@@ -77,19 +78,20 @@ async fn without_a_quorum_the_last_known_status_is_served_and_other_requests_fai
         let html = valid.text(page).await;
         assert!(html.contains("forever") && html.contains("The store has no quorum"), "{page}: {html}");
     }
-    // `injects` declares errors that the servers are expected to log.
+    // A revoked token stays invalid, and a valid token can neither read the job's output nor kill the job: that needs
+    // the admin's certificate. `injects` declares the errors that the servers are expected to log.
     world.cluster.faults().injects("the token is invalid or was revoked");
     world.cluster.faults().injects("cannot verify the token");
     assert_eq!(revoked.get("/outage").await.unwrap().0, 401);
     assert_eq!(valid.get(&format!("/ui/jobs/{job}/output")).await.unwrap().0, 503);
     assert_eq!(valid.post(&format!("/outage/jobs/{job}/kill"), &json!({})).await.unwrap().0, 503);
-    assert_eq!(valid.get("/run-async/forever").await.unwrap().0, 503, "stale data was not requested");
+    assert_eq!(valid.get("/run-async/forever").await.unwrap().0, 503, "stale data needs an opt-in header");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_any_replica_an_admin_reads_and_kills_a_job_which_then_stays_cancelled() {
     let (mut world, job) = running_job(1).await;
-    assert_eq!(metactl(&world, &["job", "kill", &job]).0, Some(EXIT_CONFLICT), "the store is available");
+    assert_eq!(metactl(&world, &["job", "kill", &job]).0, Some(EXIT_CONFLICT), "rejected: no outage yet");
     world.cluster.kill("replica-1");
     wait_for_stale_output(&world, &["job", "list"], &job);
     wait_for_stale_output(&world, &["job", "logs", &job[..8]], "OnceForever job=");

@@ -1,4 +1,4 @@
-//! Builds the `.deb` and the `.rpm` from the content of the archive, with dpkg-deb and rpmbuild (`deploy/package`).
+//! Builds the `.deb` and the `.rpm` from the unpacked release archive and the templates in `deploy/package`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ pub const PROGRAMS: [&str; 5] = ["dpkg-deb", "lintian", "rpmbuild", "readelf", "
 
 /// The newest glibc that the binaries may need. RHEL 9 has it; Ubuntu 22.04 and Debian 12 have newer ones.
 const MAX_GLIBC: (u32, u32) = (2, 34);
-/// The libraries that the packages depend on.
+/// The only shared libraries that the binaries may need.
 const ALLOWED_LIBS: [&str; 4] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux"];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const COMPLETIONS: [(&str, &str); 3] = [
@@ -62,7 +62,7 @@ pub fn write(archive: &Path, out: &Path, compression: Compression) -> anyhow::Re
     Ok([deb, rpm])
 }
 
-/// Writes only the `.deb`, for a test that installs it. It may be that of an earlier release.
+/// Writes only the `.deb`, without running lintian, for a test that installs it. `source` may be an earlier release.
 pub fn write_unchecked_deb(source: &Source, archive: &Path, out: &Path) -> anyhow::Result<PathBuf> {
     build_deb(stage(source, archive)?.path(), source.version, out, Compression::Fast)
 }
@@ -72,7 +72,7 @@ fn stage(source: &Source, archive: &Path) -> anyhow::Result<TempDir> {
     BINARIES.iter().try_for_each(|binary| check_libraries(&archive.join("bin").join(binary)))?;
     let scratch = tempfile::tempdir()?;
     let (tree, scripts) = (scratch.path().join("tree"), scratch.path().join("DEBIAN"));
-    lay_out(archive, &tree)?;
+    install_files(archive, &tree)?;
     let render = template(source, &tree)?;
     write_file(&scripts.join("control"), &render("control")?)?;
     write_file(&scripts.join("conffiles"), &format!("/{NEEDRESTART_CONF}\n"))?;
@@ -92,7 +92,7 @@ fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 
-fn lay_out(archive: &Path, tree: &Path) -> anyhow::Result<()> {
+fn install_files(archive: &Path, tree: &Path) -> anyhow::Result<()> {
     let (bin, share) = (tree.join("usr/bin"), tree.join("usr/share"));
     fs::create_dir_all(&bin)?;
     for binary in BINARIES {
@@ -152,7 +152,7 @@ fn template(source: &Source, tree: &Path) -> anyhow::Result<impl Fn(&str) -> any
     })
 }
 
-/// Moves the scripts into the tree, so the `.rpm` must be built first.
+/// Moves `DEBIAN` into `tree`. Call [`build_rpm`] first, because it reads the scripts at their old path.
 fn build_deb(scratch: &Path, version: &str, out: &Path, compression: Compression) -> anyhow::Result<PathBuf> {
     let tree = scratch.join("tree");
     fs::rename(scratch.join("DEBIAN"), tree.join("DEBIAN"))?;
@@ -202,11 +202,11 @@ fn check_libraries(binary: &Path) -> anyhow::Result<()> {
     let report = tools::output(
         tools::program("readelf", &["--dynamic", "--version-info", "--wide"]).env("LC_ALL", "C").arg(binary),
     )?;
-    check_report(&report)
+    check_readelf(&report)
         .with_context(|| format!("{} would not run on every supported distribution", binary.display()))
 }
 
-fn check_report(report: &str) -> anyhow::Result<()> {
+fn check_readelf(report: &str) -> anyhow::Result<()> {
     let mut needed = report.split("Shared library: [").skip(1).filter_map(|rest| rest.split(']').next());
     if let Some(lib) = needed.find(|lib| !ALLOWED_LIBS.iter().any(|known| lib.starts_with(known))) {
         bail!("it needs {lib}");
@@ -233,9 +233,9 @@ mod tests {
     #[test]
     fn a_newer_glibc_and_an_unknown_library_are_rejected() {
         let report = "Shared library: [libc.so.6]\n Name: GLIBC_2.4 Flags\n Name: GLIBC_2.34 Flags\n Name: GLIBC_2.2.5";
-        check_report(report).unwrap();
+        check_readelf(report).unwrap();
         for (from, to, reason) in [("2.34", "2.39", "glibc 2.39"), ("libc.so.6", "libssl.so.3", "libssl")] {
-            assert!(check_report(&report.replace(from, to)).unwrap_err().to_string().contains(reason));
+            assert!(check_readelf(&report.replace(from, to)).unwrap_err().to_string().contains(reason));
         }
     }
 }

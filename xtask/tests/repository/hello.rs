@@ -11,17 +11,17 @@ fn jdk_version() -> Option<u32> {
 /// Returns the uncompressed entries, because the compression differs between JDKs.
 fn contents(jar: &Path) -> Vec<(String, Vec<u8>)> {
     let mut archive = zip::ZipArchive::new(std::fs::File::open(jar).unwrap()).unwrap();
-    let mut parts = Vec::new();
+    let mut entries = Vec::new();
     for index in 0..archive.len() {
-        let mut part = archive.by_index(index).unwrap();
+        let mut entry = archive.by_index(index).unwrap();
         let mut bytes = Vec::new();
-        std::io::Read::read_to_end(&mut part, &mut bytes).unwrap();
+        std::io::Read::read_to_end(&mut entry, &mut bytes).unwrap();
         // The manifest names the JDK that wrote it.
-        if !part.name().starts_with("META-INF/") {
-            parts.push((part.name().to_owned(), bytes));
+        if !entry.name().starts_with("META-INF/") {
+            entries.push((entry.name().to_owned(), bytes));
         }
     }
-    parts
+    entries
 }
 
 #[test]

@@ -26,6 +26,7 @@ fn delete_op(range: KeyRange) -> Op {
     Op::DeleteRange(DeleteRangeRequest { range, prev_kv: false })
 }
 
+/// The range from `key` to the end of the keyspace, which etcd writes as the end "\0".
 fn from_key(key: &'static str) -> KeyRange {
     KeyRange::between(key, "\0")
 }
@@ -95,7 +96,7 @@ fn future_and_compacted_revisions_are_rejected() {
     assert_eq!(rig.core.history(2, 10), Err(compacted(3)));
 }
 
-/// Outside a transaction, a negative revision reads the newest state.
+/// This copies a quirk of etcd. Outside a transaction, a negative revision reads the newest state instead.
 #[test]
 fn a_transaction_rejects_a_negative_revision_as_compacted() {
     let mut rig = store([put("a", "1")]);
@@ -168,7 +169,6 @@ fn a_key_is_written_once_in_a_transaction() {
         vec![Op::put("k", "1"), Op::put("k", "2")],
         vec![delete_op(KeyRange::between("a", "c")), Op::put("b", "1")],
         vec![Op::put("b", "1"), delete_op(KeyRange::between("a", "c"))],
-        // A range with the end "\0" has no upper bound. It conflicts with a put as any other range does.
         vec![delete_op(from_key("cfg/")), Op::put("cfg/a", "2")],
         vec![delete_op(from_key("a")), Op::put("a", "2")],
         vec![delete_op(KeyRange::one("a")), Op::put("a", "2")],
@@ -177,8 +177,8 @@ fn a_key_is_written_once_in_a_transaction() {
         vec![Op::Txn(txn_of(vec![delete_op(from_key("cfg/"))])), Op::put("cfg/a", "2")],
         vec![Op::put("cfg/a", "2"), Op::Txn(txn_of(vec![delete_op(from_key("cfg/"))]))],
     ] {
-        let other = Txn { failure: branch.clone(), ..Txn::default() };
-        for txn in [txn_of(branch), other] {
+        let as_failure_branch = Txn { failure: branch.clone(), ..Txn::default() };
+        for txn in [txn_of(branch), as_failure_branch] {
             assert_eq!(validate(&Command::Txn(txn.clone())), Err(Rejection::DuplicateKey), "{txn:?}");
             assert_eq!(rig.run(Command::Txn(txn)), Err(Rejection::DuplicateKey));
         }
@@ -291,16 +291,16 @@ fn a_read_rejects_a_transaction_that_could_write() {
 #[test]
 fn a_watch_at_the_compact_revision_gets_its_delete() {
     let mut rig = store([put("k1", "v2"), put("k1", "v3"), put("k1", "v4")]);
-    rig.run(delete(KeyRange::one("k1"))).unwrap();
+    rig.run(delete(KeyRange::one("k1"))).unwrap(); // Revision 5.
     rig.run(put("k1", "v6")).unwrap();
     rig.run(Command::Compact(5)).unwrap();
     for restarted in [false, true] {
-        let history = rig.core.history(5, 10).unwrap();
+        let history = rig.core.history(5, 10).unwrap(); // What a watch from revision 5 reads.
         let seen: Vec<_> = history.iter().map(|written| (written.revision, written.events[0].kind)).collect();
         assert_eq!(seen, [(5, EventKind::Delete), (6, EventKind::Put)], "restarted: {restarted}");
         assert_eq!(history[0].events[0].prev, None, "the previous version is compacted");
         assert!(rig.core.sweep(1000)); // Frees the compacted versions.
-        let records = rig.core.freeze().step(usize::MAX);
+        let records = rig.core.freeze().step(usize::MAX); // A restart: export the state, then import it.
         rig.core = Core::import(records.into_iter()).unwrap();
     }
 }
@@ -311,7 +311,7 @@ fn the_revision_never_decreases() {
     rig.run(delete(KeyRange::one("foo"))).unwrap();
     rig.run(Command::Compact(3)).unwrap();
     rig.core.sweep(1000); // Frees the compacted versions, so that no trace of the key is left.
-    let records = rig.core.freeze().step(usize::MAX);
+    let records = rig.core.freeze().step(usize::MAX); // A restart: export the state, then import it.
     rig.core = Core::import(records.into_iter()).unwrap();
     assert_eq!(rig.core.range(&RangeRequest::get("foo")).unwrap().count, 0);
     assert_eq!(rig.core.revision(), 3);
@@ -320,7 +320,7 @@ fn the_revision_never_decreases() {
 
 #[test]
 fn a_range_at_a_compacted_revision_fails_the_whole_transaction() {
-    let mut rig = store((0..10).map(|_| put("k", "v")));
+    let mut rig = store((0..10).map(|_| put("k", "v"))); // Revisions 2 to 11.
     rig.run(Command::Compact(8)).unwrap();
     let old = Op::Range(RangeRequest { revision: 3, ..RangeRequest::get("k") });
     let outcome = rig.outcome(Command::Txn(txn_of(vec![Op::put("q", "1"), old])));
@@ -377,11 +377,7 @@ fn keys_only_keeps_revisions_and_lease() {
     let reply = rig.core.range(&RangeRequest { keys_only: true, ..RangeRequest::get("k") }).unwrap();
     let kv = &reply.kvs[0];
     assert_eq!((kv.lease, kv.version, kv.mod_revision, kv.value.len()), (7, 1, 2, 0));
-    assert_eq!(
-        rig.core.range(&RangeRequest::get("k")).unwrap().kvs[0].value,
-        "v",
-        "the value is still stored"
-    );
+    assert_eq!(rig.core.range(&RangeRequest::get("k")).unwrap().kvs[0].value, "v", "the value is kept");
 }
 
 #[test]
@@ -412,7 +408,8 @@ fn lease_responses_match_etcd() {
     assert_eq!(rig.core.lease(99), None);
 }
 
-/// Kubernetes reads every page of a list at the first page's revision, and each response counts all remaining keys.
+/// Kubernetes reads every page of a list at the first page's revision. While that revision is the newest, a page must
+/// not visit all remaining keys.
 #[test]
 fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
     let mut rig = Rig::new();
@@ -421,7 +418,7 @@ fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
     }
     let snapshot = rig.core.snapshot();
     let page = || RangeRequest { range: from_key("a"), limit: 1, ..RangeRequest::default() };
-    let visits = [
+    let expected_visits = [
         (page(), 2), // One key beyond the limit shows whether there are more.
         (RangeRequest { revision: snapshot.revision(), ..page() }, 2),
         (RangeRequest { count_only: true, ..page() }, 0),
@@ -430,7 +427,7 @@ fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
         (RangeRequest { min_mod_revision: 99, ..page() }, 5),
         (RangeRequest { sort_target: SortTarget::Value, sort_order: SortOrder::Ascend, ..page() }, 5),
     ];
-    for (request, keys_visited) in visits {
+    for (request, keys_visited) in expected_visits {
         assert_eq!(snapshot.keys_to_visit(&request), keys_visited, "{request:?}");
     }
 }

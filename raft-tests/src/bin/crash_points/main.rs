@@ -8,7 +8,7 @@
 //! doctor` must pass. The crash points and checks are shared with the tests in `crates/jobmaster/tests/node/crashes`.
 //!
 //! Run `cargo run -p raft-tests --features tools --bin crash_points`. It exits with 1 if a point fails or is not run.
-//! `CRASH_POINT=TEXT` selects the points whose description contains TEXT. The test starts nodes as `crash_points node`.
+//! `CRASH_POINT=TEXT` selects the points whose description contains TEXT. Each node is this binary, run with `node`.
 
 #[path = "../../../../crates/jobmaster/tests/node/crashes/client.rs"]
 mod client;
@@ -68,18 +68,19 @@ fn main() -> anyhow::Result<ExitCode> {
 }
 
 /// Runs queued points in sequence on one cluster, which is replaced after a failure.
+/// At the end, the nodes must have garbage-collected all blobs (the contents of the packages' files).
 fn worker(runtime: &Handle, queue: &Mutex<VecDeque<Point>>, report: impl Fn(PointResult)) {
     let next = || queue.lock().expect("the lock is not poisoned").pop_front();
-    let mut world = None;
+    let mut cluster = None;
     while let Some(point) = next() {
-        let result = runtime.block_on(crash::crash(&mut world, point));
+        let result = runtime.block_on(crash::crash(&mut cluster, point));
         if result.outcome.is_err() {
-            world = None;
+            cluster = None;
         }
         report(result);
     }
-    if let Some(world) = world
-        && let Err(error) = runtime.block_on(world.wait_for_blob_collection())
+    if let Some(cluster) = cluster
+        && let Err(error) = runtime.block_on(cluster.wait_for_blob_collection())
     {
         report(PointResult::final_check_failed(error));
     }

@@ -4,7 +4,7 @@
 //! transaction stays whole and connects its keys. Linearizability is a local property, so each group of connected keys
 //! is searched on its own.
 //!
-//! The committed log resolves writes with unknown outcome first: a write that is not in the log never happened.
+//! Before the search, each write with unknown outcome is looked up in the committed log, and dropped if it is absent.
 //! The search uses revisions to identify versions and to choose what to try first, but never as proof of an order.
 //!
 //! The algorithm is Wing and Gong's, with Lowe's cache of (linearized actions, state). It is bounded by steps instead
@@ -35,7 +35,7 @@ impl Default for Limits {
     }
 }
 
-/// Searches for a linearization of each group of keys.
+/// `replay` is the executed log, and `matching` pairs the history's operations with the log's commands.
 pub fn linearizability(
     replay: &Replay,
     history: &History,

@@ -1,5 +1,6 @@
-//! Tracks the *attempts* (executions of a job's main()) on a simulated node. With `on-lost-store: keep`, an attempt is
-//! *kept*: it continues when the node loses its lease, and the node resumes supervising it after registering again.
+//! Tracks the *attempts* (executions of a job's main()) on a simulated node. Normally, a node that loses its lease
+//! ends its attempts. With the job option `on-lost-store: keep`, an attempt is *kept*: it continues, and the node
+//! resumes supervising it after registering again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +15,16 @@ use super::job::Exit;
 use super::process::Session;
 use super::truth::MainProcess;
 
-/// A started attempt, as its node sees it.
 pub struct Attempt {
     pub job: JobId,
     pub packages: Vec<PackageRef>,
-    /// The owner's epoch (fencing token).
+    /// The fencing token with which this node owns the job.
     pub epoch: Revision,
-    /// Whether the attempt survives the loss of the node's lease.
     pub is_kept: bool,
     /// `None` once main() has exited.
     pub main: Option<MainProcess>,
     pub started_at: Instant,
-    /// The remaining run time, unless the attempt is stopped.
+    /// How much longer main() runs if nothing stops it.
     pub remaining: Duration,
     /// Whether the store has recorded that main() started successfully ("created the job").
     pub is_created: bool,
@@ -43,7 +42,7 @@ impl KeptAttempts {
     }
 }
 
-/// Ends its attempt when dropped. If the node has only lost its lease, a kept attempt moves to [`KeptAttempts`] instead.
+/// Ends its attempt when dropped. If the node lost its lease without a crash, a kept attempt moves to [`KeptAttempts`].
 pub struct AttemptGuard<'a> {
     pub attempt: Option<Attempt>,
     session: &'a Session,

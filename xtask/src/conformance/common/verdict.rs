@@ -1,5 +1,6 @@
-//! Decides from the output of etcd's `common` suite whether a shard (the tests of one process) passed. An excluded test
-//! must fail with one of its expected messages. Every other test must pass, unless the suite always skips it.
+//! Decides from the output of etcd's `common` suite whether a shard (the tests of one process) passed. An *excluded*
+//! test (a known failure) still runs, and must fail with an expected message. Every other test must pass, unless the
+//! suite skips it for every server.
 
 use std::collections::BTreeMap;
 use std::iter::Sum;
@@ -109,7 +110,7 @@ fn parse_results(output: &str) -> BTreeMap<&str, TestResult> {
     let mut results = BTreeMap::new();
     for line in output.lines().map(str::trim_start) {
         for (marker, result) in markers {
-            // Go replaces the spaces in a test's name.
+            // The name ends at the first space, because Go replaces the spaces within a name.
             if let Some(test) = line.strip_prefix(marker).and_then(|rest| rest.split_whitespace().next()) {
                 results.insert(test, result);
             }
@@ -158,7 +159,7 @@ mod tests {
         let test = "TestKVGetStream";
         let label =
             |subtest| evaluate(&shard(test, None), &output(test, "PASS", subtest, "SKIP"), true).label();
-        assert_eq!(label("NoTLS/sorted"), "skipped", "one request may be skipped");
+        assert_eq!(label("NoTLS/sorted"), "skipped", "the suite may skip a single request");
         assert_eq!(label("NoTLS"), "FAILED", "a whole cluster config must not be skipped");
     }
 

@@ -56,7 +56,7 @@ async fn watch_across_leader_kill(client: &mut Client) -> TestResult {
     let mut resume_at = client.get("rust/a", None).await?.header().map_or(0, |header| header.revision()) + 1;
     client.put("rust/w1", "1", None).await?;
     let mut seen = Vec::new();
-    let mut killed = false;
+    let mut killed = false; // The first event triggers the kill and a second put, whose event must also arrive.
     while seen.len() < 2 {
         let from = WatchOptions::new().with_prefix().with_start_revision(resume_at);
         let Ok((_watcher, mut watch)) = client.watch("rust/w", Some(from)).await else {
