@@ -58,16 +58,15 @@ pub fn ratio(numerator: Duration, denominator: Duration) -> f64 {
 
 /// Returns a process's user and system CPU time without its children's, or zero if it has exited.
 pub fn cpu(pid: u32) -> Duration {
-    cpu_times(pid).iter().sum()
+    user_and_system_cpu(pid).iter().sum()
 }
 
 /// Returns the user-mode part of [`cpu`].
 pub fn user_cpu(pid: u32) -> Duration {
-    cpu_times(pid)[0]
+    user_and_system_cpu(pid)[0]
 }
 
-/// Returns the user and the system CPU time.
-fn cpu_times(pid: u32) -> [Duration; 2] {
+fn user_and_system_cpu(pid: u32) -> [Duration; 2] {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // Field 2, the name in brackets, may contain spaces. Start after it, and skip to fields 14 (utime) and 15 (stime).
     let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);

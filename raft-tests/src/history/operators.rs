@@ -1,4 +1,4 @@
-//! Defines the recorded responses of the maintenance and cluster APIs.
+//! Defines the recorded responses of etcd's Maintenance and Cluster APIs, which a simulated *operator* (admin) calls.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +59,7 @@ pub enum OperatorResponse {
         member: u64,
         /// Whether the member is listed.
         is_listed: bool,
-        /// Whether the member must be listed.
+        /// Whether the member must be listed, given the operator's last change.
         expected: bool,
     },
 }

@@ -21,8 +21,8 @@ pub struct ClusterView {
     pub at: Duration,
     /// Every replica that ever had a log, also those that are down.
     pub replicas: Vec<ReplicaView>,
-    /// The scheduler's records (runs, jobs and packages) at each new revision, ascending. May be empty. Transitions are
-    /// checked only between consecutive revisions.
+    /// The scheduler's records (runs, jobs and packages) at each new revision, ascending. May be empty. The
+    /// invariants check a record's transition only if both revisions are consecutive.
     pub records: Vec<records::View>,
 }
 
@@ -59,17 +59,17 @@ pub struct ReplicaView {
     pub purged: u64,
     /// Index of the newest installed checkpoint (Raft snapshot); 0 = none.
     pub checkpoint: u64,
-    /// The state's revision.
+    /// The MVCC revision of its state machine.
     pub revision: Revision,
-    /// The state's hash.
+    /// The hash of its state machine.
     pub state_hash: u64,
     /// The replicated clock that expires leases.
     pub lease_time_ms: u64,
-    /// Its leases. May be empty if it has applied no entry since the last step.
+    /// Its leases. The view may omit them if the replica has applied no entry since the last step.
     pub leases: Vec<LeaseMark>,
     /// What happened to its log since the last step, in order.
     pub log_changes: Vec<LogChange>,
-    /// Its state after each entry applied since the last step, ascending. Entries may be skipped.
+    /// Its state after each entry applied since the last step, ascending. The view may omit some entries.
     pub states: Vec<StateMark>,
 }
 
@@ -84,7 +84,7 @@ pub struct EntryMark {
     pub crc: u32,
 }
 
-/// The state after one entry.
+/// A summary of the state machine after it has applied one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateMark {
     /// The entry's index.
@@ -97,7 +97,7 @@ pub struct StateMark {
     pub hash: u64,
 }
 
-/// A lease after it was granted or renewed.
+/// A lease in one replica's state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseMark {
     /// Its id.

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// A write of at least this size carries data: entries or a part of a checkpoint. Heartbeats and votes are smaller.
 const MIN_DATA_WRITE_BYTES: usize = 128;
 
-/// The outgoing connections of one replica: for each peer address, the one that last carried data.
+/// For each peer address, the response buffer of this replica's outgoing connection that last carried data.
 #[derive(Debug, Clone, Default)]
 pub struct DataConnections(Arc<Mutex<BTreeMap<String, Weak<Mutex<Responses>>>>>);
 
@@ -33,7 +33,7 @@ pub struct Hold(Arc<Mutex<Responses>>);
 impl DataConnections {
     pub fn wrap(&self, addr: &str, inner: Box<dyn Connection>) -> Box<dyn Connection> {
         let connections = self.clone();
-        Box::new(Delayed { inner, addr: addr.to_owned(), connections, responses: Arc::default() })
+        Box::new(DelayedConnection { inner, addr: addr.to_owned(), connections, responses: Arc::default() })
     }
 
     /// Starts to hold the responses from `addr`. Returns `None` if no open connection has carried data to it.
@@ -60,22 +60,22 @@ impl Drop for Hold {
     }
 }
 
-struct Delayed {
+struct DelayedConnection {
     inner: Box<dyn Connection>,
     addr: String,
     connections: DataConnections,
     responses: Arc<Mutex<Responses>>,
 }
 
-impl Delayed {
-    /// Hides a write error while responses are delayed, because the peer's reset arrives after them.
+impl DelayedConnection {
+    /// Turns a write error into `success` while responses are buffered: the crashed peer's TCP reset must arrive after them.
     fn delay_error<T>(&self, result: io::Result<T>, success: T) -> Poll<io::Result<T>> {
         let is_delayed = !self.responses.lock().bytes.is_empty();
         Poll::Ready(if result.is_err() && is_delayed { Ok(success) } else { result })
     }
 }
 
-impl AsyncRead for Delayed {
+impl AsyncRead for DelayedConnection {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let mut responses = this.responses.lock();
@@ -88,7 +88,7 @@ impl AsyncRead for Delayed {
                 responses.is_closed = read.is_err() || chunk.filled().is_empty();
                 responses.bytes.extend_from_slice(chunk.filled());
             }
-            return Poll::Pending;
+            return Poll::Pending; // Dropping the `Hold` wakes the reader.
         }
         if responses.bytes.is_empty() && !responses.is_closed {
             return Pin::new(&mut this.inner).poll_read(cx, buf);
@@ -99,7 +99,7 @@ impl AsyncRead for Delayed {
     }
 }
 
-impl AsyncWrite for Delayed {
+impl AsyncWrite for DelayedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if buf.len() >= MIN_DATA_WRITE_BYTES {
             self.connections.0.lock().insert(self.addr.clone(), Arc::downgrade(&self.responses));

@@ -15,7 +15,7 @@ const EXPECTED_COUNTERS: &[&str] = &[
     "compare-and-set",
     "compare-and-set again",
     "compare-and-set won",
-    "compare-and-set lost",
+    "compare-and-set lost", // The comparison failed.
     "txn",
     "txn that reads",
     "compact",
@@ -25,7 +25,7 @@ const EXPECTED_COUNTERS: &[&str] = &[
     "watch resumed",
     "watch compacted",
     "watch batch",
-    "watch asked how far",
+    "watch asked how far", // A progress request.
     "watch told how far",
     "lease grant",
     "lease keep-alive",
@@ -34,6 +34,7 @@ const EXPECTED_COUNTERS: &[&str] = &[
     "lease time-to-live",
     "lease ran out",
     "put on a lease",
+    // The remaining events are those of the job scheduler's simulated processes: dispatchers and nodes.
     "process registered",
     "process waits for its predecessor",
     "process killed",
@@ -51,7 +52,7 @@ const EXPECTED_COUNTERS: &[&str] = &[
     "run seen completed",
     "run admitted",
     "run admitted before",
-    "indexes trusted",
+    "indexes trusted", // The secondary keys of jobs were marked as complete.
     "run adopted",
     "run advanced",
     "run deleted",
@@ -62,7 +63,7 @@ const EXPECTED_COUNTERS: &[&str] = &[
     "job released",
     "job released unstarted",
     "main failed",
-    "main kept without a lease",
+    "main kept without a lease", // A job's main() kept running while its node was cut off from the store.
     "kept job resumed",
     "kept job given back",
     "kept job was over",
@@ -73,7 +74,7 @@ const EXPECTED_COUNTERS: &[&str] = &[
     "job cancelling",
     "attempt started",
     "attempt started with its uses",
-    "use begun",
+    "use begun", // A job began to use a package.
     "package create asked",
     "package reserved",
     "package announced",
@@ -91,11 +92,10 @@ const EXPECTED_COUNTERS: &[&str] = &[
     "copy draining",
     "copy dropped",
     "dead copy removed",
-    "plan met a conflict",
+    "plan met a conflict", // A transaction's precondition failed.
 ];
 
-/// Length of the fault phase, in virtual seconds.
-const FAULT_SECONDS: u64 = 15;
+const FAULT_PHASE_SECONDS: u64 = 15;
 
 /// This many seeds are checked even if fewer already cover everything.
 const MIN_SEEDS: u64 = 6;
@@ -112,7 +112,7 @@ fn assert_no_violations(seed: u64, recorded: &SeedResult) {
 #[test]
 fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    // `SEED=N` runs only that seed, and the quick campaign runs only seed 1. A single seed skips the coverage check.
+    // Only seed 1 runs, unless `SEED=N` or `METASTORE_CAMPAIGNS=full` is set. A single seed skips the coverage check.
     let only_seed = testkit::seed().or(testkit::campaign_size(Some(1), None));
     let mut missing: Vec<_> = EXPECTED_COUNTERS.to_vec();
     for seed in only_seed.map_or(1..MAX_SEEDS + 1, |seed| seed..seed + 1) {
@@ -120,7 +120,7 @@ fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
             break;
         }
         let start = std::time::Instant::now();
-        let recorded = run(seed, FAULT_SECONDS);
+        let recorded = run(seed, FAULT_PHASE_SECONDS);
         println!("seed {seed}: {} calls in {:?}", recorded.history.operations.len(), start.elapsed());
         assert_no_violations(seed, &recorded);
         println!("seed {seed}: checked after {:?}", start.elapsed());

@@ -1,4 +1,4 @@
-//! Collects the latencies of a run, and the resource usage of the servers and of the whole machine.
+//! Collects the latencies of a load test, and the resource usage of the servers and of the whole machine.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,9 +10,7 @@ use crate::options::Options;
 
 #[derive(Debug, Default)]
 pub struct Outcomes {
-    /// The latency of each successful operation.
-    pub latencies: Latencies,
-    /// The count of each error message.
+    pub latencies: Latencies, // Of successful operations only.
     pub errors: BTreeMap<String, u64>,
 }
 
@@ -58,7 +56,7 @@ impl Usage {
 }
 
 /// Returns the JSON report. `cpu_us` and `written_bytes` are per operation, and `written_bytes` covers all disks of the machine.
-/// `foreign_percent` is the CPU share of unrelated processes; above a few percent, the results are unreliable.
+/// `foreign_percent` is the CPU share of unrelated processes and of steal time. Above a few percent, the results are unreliable.
 pub fn report(options: &Options, outcomes: &Outcomes, before: &Usage, after: &Usage) -> Value {
     let count = outcomes.latencies.count();
     let elapsed = after.sampled_at - before.sampled_at;

@@ -24,31 +24,33 @@ use crate::submissions::TeamMember;
 use crate::{report, report_median};
 
 const NODE: &str = "jobmaster-1";
+/// Exits at once, unless its last argument is `forever`.
 const FAKE_JAVA: &str = "#!/bin/sh\necho started\ncase $* in *forever) exec sleep 86400;; esac\n";
 const DEPLOYMENTS: usize = 1_000;
 const GENERATIONS: usize = 1_000;
-const PAGES: [&str; 7] =
+const CONSOLE_PAGES: [&str; 7] =
     ["", "runs", "runs/service", "deployments", "deployments/d0", "nodes", "nodes/jobmaster-1"];
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const SUBMISSIONS: usize = 5_000;
 const REATTACHMENT: &str = "reattachment of a node, ms";
 
-pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
+/// `release_bin` is the directory of the latest release's binaries, and `bin` that of this build's.
+pub async fn measure(release_bin: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
     let mut new = Setup::start(bin, None).await?;
-    let new_metrics = measure_operations(&mut new, released, bin, None, rounds).await?;
+    let new_metrics = measure_operations(&mut new, release_bin, bin, None, rounds).await?;
     let mut aged = Setup::start(bin, Some(finished)).await?;
-    let aged_metrics = measure_operations(&mut aged, released, bin, Some(finished), rounds).await?;
+    let aged_metrics = measure_operations(&mut aged, release_bin, bin, Some(finished), rounds).await?;
     for ((name, new), (_, aged)) in new_metrics.into_iter().zip(aged_metrics) {
         report(&name, new, aged, if name == REATTACHMENT { "at most 1.5" } else { "" });
     }
-    compare_replicas(&mut aged, released, bin, rounds).await?;
+    compare_replicas(&mut aged, release_bin, bin, rounds).await?;
     compare_doctor(&aged.target, bin, rounds).await?;
     compare_submissions(&new, &aged, bin, rounds).await
 }
 
 /// Restarts the replica on the same data, alternately with the latest release and with this build.
-async fn compare_replicas(setup: &mut Setup, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
+async fn compare_replicas(setup: &mut Setup, release_bin: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let (mut times, mut memory) = (Vec::new(), Vec::new());
     let mut restart = async |from: &Path| {
         link_binaries(from, setup.bin_links.path())?;
@@ -57,7 +59,7 @@ async fn compare_replicas(setup: &mut Setup, released: &Path, bin: &Path, rounds
         anyhow::Ok((time, rss_mib(setup.target.cluster.pids["replica-1"])))
     };
     for _ in 0..rounds {
-        let ((old_ms, old_mib), (new_ms, new_mib)) = (restart(released).await?, restart(bin).await?);
+        let ((old_ms, old_mib), (new_ms, new_mib)) = (restart(release_bin).await?, restart(bin).await?);
         times.push((old_ms, new_ms));
         memory.push((old_mib, new_mib));
     }
@@ -78,15 +80,15 @@ async fn compare_doctor(target: &Target, bin: &Path, rounds: usize) -> Result<()
 }
 
 async fn compare_submissions(new: &Setup, aged: &Setup, bin: &Path, rounds: usize) -> Result<()> {
-    let members = (TeamMember::create(&new.target, bin).await?, TeamMember::create(&aged.target, bin).await?);
-    let rate_of = async |member: &TeamMember<'_>| {
-        // The other cluster is still recording why its newly queued runs wait. Let it finish, because both share the CPU.
+    let users = (TeamMember::create(&new.target, bin).await?, TeamMember::create(&aged.target, bin).await?);
+    let rate_of = async |user: &TeamMember<'_>| {
+        // Both clusters share the CPU. Wait until the other one has processed the runs that it has just queued.
         tokio::time::sleep(history::SETTLE).await;
-        anyhow::Ok(member.submit(SUBMISSIONS).await?.per_second)
+        anyhow::Ok(user.submit(SUBMISSIONS).await?.per_second)
     };
     let mut rates = Vec::new();
     for _ in 0..rounds {
-        rates.push((rate_of(&members.0).await?, rate_of(&members.1).await?));
+        rates.push((rate_of(&users.0).await?, rate_of(&users.1).await?));
     }
     let label = "submissions per second to the aged cluster, compared with the new one";
     report_median(label, rates, "at least 0.9");
@@ -101,12 +103,12 @@ async fn metactl_ms(target: &Target, bin: &Path, command: &str) -> Result<f64> {
 
 async fn measure_operations(
     setup: &mut Setup,
-    released: &Path,
+    release_bin: &Path,
     bin: &Path,
     finished: Option<usize>,
     rounds: usize,
 ) -> Result<Vec<(String, f64)>> {
-    link_binaries(released, setup.bin_links.path())?;
+    link_binaries(release_bin, setup.bin_links.path())?; // Downgrade, to time the upgrade below.
     for name in ["dispatcher-1", NODE] {
         setup.restart(name).await?;
     }
@@ -126,7 +128,7 @@ async fn measure_operations(
     let restart_ms = median(rounds, async || setup.restart("dispatcher-1").await).await?;
     metrics.push(("restart of a dispatcher, ms".to_owned(), restart_ms));
     let cluster = &setup.target.cluster;
-    for page in PAGES {
+    for page in CONSOLE_PAGES {
         let rest = cluster.rest(0);
         let load = async || {
             let started = Instant::now();
@@ -147,11 +149,11 @@ async fn measure_operations(
 struct Setup {
     target: Target,
     kv: EtcdKv,
-    /// The directories of the real jobs whose records were copied.
+    /// The directories of the jobs that really ran. The other finished runs are copies of their records.
     job_dirs: Vec<PathBuf>,
     /// The id of the running job. It is empty until [`Self::start_job`].
     job: String,
-    /// Links to the binaries that the next process starts from.
+    /// Symlinks to the binaries that the next process starts from.
     bin_links: tempfile::TempDir,
 }
 
@@ -163,13 +165,13 @@ impl Setup {
         let options =
             ClusterOptions::new(1, 1, 1).java(FAKE_JAVA).set("node.slots", "8").set("run.queue.max", "0");
         let cluster = Cluster::start_from(bin_links.path(), &options);
-        cluster.faults().injects_outage();
+        cluster.faults().injects_outage(); // Restarting the only replica makes the store unavailable.
         let url = cluster.url(&cluster.endpoints[0]);
         let kv = EtcdKv::connect_with(&[url], EtcdOptions::default(), cluster.connector())?;
         let target = Target::on(cluster).await?;
         let job_dirs = match finished {
             Some(finished) => age(&target, &kv, finished).await?,
-            None => deploy(&target, 0, 1).await.map(|()| Vec::new())?,
+            None => deploy_suspended(&target, 0, 1).await.map(|()| Vec::new())?,
         };
         Ok(Self { target, kv, job_dirs, job: String::new(), bin_links })
     }
@@ -218,10 +220,10 @@ async fn age(target: &Target, kv: &EtcdKv, finished: usize) -> Result<Vec<PathBu
     let jobs = fs::read_dir(target.cluster.path().join(NODE).join("work/jobs"))?;
     let job_dirs = jobs.flatten().map(|job| job.path()).collect();
     for number in 0..DEPLOYMENTS {
-        deploy(target, number, 1).await?;
+        deploy_suspended(target, number, 1).await?;
     }
     for generation in 2..=GENERATIONS {
-        deploy(target, 0, generation).await?;
+        deploy_suspended(target, 0, generation).await?;
     }
     Ok(job_dirs)
 }
@@ -241,8 +243,7 @@ fn copy_directories(jobs: &[PathBuf], copies: usize) -> Result<()> {
     Ok(())
 }
 
-/// Applies a generation of a deployment, which stays suspended.
-async fn deploy(target: &Target, number: usize, generation: usize) -> Result<()> {
+async fn deploy_suspended(target: &Target, number: usize, generation: usize) -> Result<()> {
     let run = json!({
         "jarId": target.jar, "programArgsList": [generation.to_string(), "forever"],
         "flinkConfiguration": { "engine": "process" },

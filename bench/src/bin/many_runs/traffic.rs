@@ -2,7 +2,7 @@
 //!
 //! The nodes are real processes. Eight of them reach the store through a proxy that counts bytes. The runs are of three equally
 //! frequent kinds: with a JAR that was uploaded before, with a JAR attached to the request, and with an extra file. After
-//! the runs, the benchmark creates packages on all nodes, restarts a node that is not proxied, and removes the packages.
+//! the runs, the benchmark creates packages (`metactl icp`) on all nodes, restarts a node that is not proxied, and removes the packages.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,8 +21,7 @@ use tokio::time::sleep;
 use crate::load::{NO_OP, TRIGGER, Target};
 use crate::report;
 
-/// The nodes that [`Target::start`] starts itself.
-const INITIAL_NODES: usize = 2;
+const INITIAL_NODES: usize = 2; // `Target::start` starts these itself.
 const PROXIED_NODES: usize = 8;
 const LOAD_DURATION: Duration = Duration::from_secs(30);
 const RUNS_PER_NODE: usize = 6;
@@ -30,7 +29,7 @@ const PACKAGES: usize = 5;
 /// The time after which the nodes have reacted to a change.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// The bytes that the store sends to one of the proxied nodes.
+/// The bytes that the store sends to one proxied node: per job that it runs, per package, and per restart of another node.
 struct Traffic {
     per_job: f64,
     per_create: f64,
@@ -40,9 +39,9 @@ struct Traffic {
 
 pub async fn measure(bin: &Path) -> Result<()> {
     let (few, many) = (measure_cluster(bin, 10).await?, measure_cluster(bin, 200).await?);
-    let report_row = |cause: &str, metric: fn(&Traffic) -> f64, target| {
+    let report_row = |cause: &str, metric: fn(&Traffic) -> f64, allowed_ratio| {
         let name = format!("store traffic to one node, bytes per {cause}: 10 and 200 nodes");
-        report(&name, metric(&few), metric(&many), target);
+        report(&name, metric(&few), metric(&many), allowed_ratio);
     };
     report_row("job that it ran", |traffic| traffic.per_job, "at most 2");
     // This grows with the cluster: the package's record lists all nodes, and a node lists them to find a copy to fetch.
@@ -75,17 +74,17 @@ async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
         tokio::time::sleep_until(started + LOAD_DURATION.mul_f64((number + 1) as f64 / runs as f64)).await;
         match number % 3 {
             0 => target.run(number).await,
-            1 => run_attached(&target, number).await,
+            1 => run_with_attached_jar(&target, number).await,
             _ => run_with_file(&target, bin, number).await,
         }
     };
     futures_util::future::try_join_all((0..runs).map(run_on_schedule)).await?;
     let bytes = bytes_since_last().await;
-    let mut observed_runs = 0;
+    let mut proxied_runs = 0;
     for number in 0..PROXIED_NODES {
-        observed_runs += target.rest.page(&format!("/run-async?order=newest&node=extra-{number}")).await?.0;
+        proxied_runs += target.rest.page(&format!("/run-async?order=newest&node=extra-{number}")).await?.0;
     }
-    eprintln!("{nodes} nodes: the observed ones ran {observed_runs} jobs and received {bytes} bytes");
+    eprintln!("{nodes} nodes: the proxied ones ran {proxied_runs} jobs and received {bytes} bytes");
 
     let file = target.cluster.path().join("package.txt");
     std::fs::write(&file, "content")?;
@@ -103,10 +102,10 @@ async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
     for child in &mut children {
         child.kill().await?;
     }
-    Ok(Traffic { per_job: bytes / observed_runs as f64, per_create, per_restart, per_removal })
+    Ok(Traffic { per_job: bytes / proxied_runs as f64, per_create, per_restart, per_removal })
 }
 
-async fn run_attached(target: &Target, number: usize) -> Result<()> {
+async fn run_with_attached_jar(target: &Target, number: usize) -> Result<()> {
     let jar = std::fs::read(testkit::binaries::root().join("examples/hello.jar"))?;
     let trigger = format!("{TRIGGER}{number}");
     let response = target.rest.submit_jar(&json!({ "triggerId": trigger }), &jar).await?;
@@ -119,7 +118,6 @@ async fn run_with_file(target: &Target, bin: &Path, number: usize) -> Result<()>
     metactl(target, bin, &format!("run submit --wait --file {} {}", file.display(), target.jar)).await
 }
 
-/// Runs a command against the cluster, which is not secured.
 async fn metactl(target: &Target, bin: &Path, command: &str) -> Result<()> {
     let mut metactl = Command::new(bin.join("metactl"));
     metactl.args(["--endpoints", &target.cluster.endpoints.join(",")]).args(command.split(' '));
@@ -145,7 +143,7 @@ fn start_node(bin: &Path, dir: &Path, number: usize, endpoint: &str) -> Result<C
 async fn wait_for_nodes(target: &Target, nodes: usize) -> Result<()> {
     for _ in 0..120 {
         if target.rest.get_ok("/overview").await["taskmanagers"] == nodes {
-            return Ok(());
+            return Ok(()); // The REST API is Flink's, which calls a node a task manager.
         }
         sleep(Duration::from_millis(500)).await;
     }

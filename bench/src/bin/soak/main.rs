@@ -26,8 +26,8 @@ async fn main() -> Result<()> {
     let Arguments { minutes, rate, out } = parse_arguments()?;
     std::fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
     // Compact the MVCC history every minute: with the default of one hour, the growing history would look like a leak.
-    // A log of 4 MiB makes each replica write a checkpoint about once a minute.
-    let options = ClusterOptions::new(3, 0, 0)
+    // A log of 4 MiB makes each replica write a checkpoint (Raft snapshot) about once a minute.
+    let options = ClusterOptions::new(3, 0, 0) // Replicas only, without the job scheduler.
         .unsecured("measures the default setup on loopback, which has no TLS")
         .set("auto-compaction.periodic", "1m")
         .set("checkpoint.min-log-bytes", "4MiB");

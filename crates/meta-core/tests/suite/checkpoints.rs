@@ -25,7 +25,7 @@ fn delete(key: &'static str) -> Command {
 /// Returns the state of the golden checkpoints: keys, history, a compaction, leases and two starts of a member.
 pub fn sample() -> Rig {
     let mut rig = Rig::new();
-    rig.skip();
+    rig.skip(); // An entry without commands.
     rig.set_lease_time(1_500);
     let txn = Txn { success: vec![Op::put("t2", "x"), Op::put("t1", "y")], ..Txn::default() };
     for command in [
@@ -45,19 +45,19 @@ pub fn sample() -> Rig {
     ] {
         rig.run(command).unwrap();
     }
-    rig.origin.boot = 101;
+    rig.origin.boot = 101; // The id of the member's second start.
     rig.run(Command::RegisterOrigin).unwrap();
-    rig.low_water = rig.next_seq + 1;
+    rig.low_water = rig.next_seq + 1; // Skip sequence numbers, so that the deduplication state has gaps.
     rig.next_seq += 3;
     rig.run(put(b"last", "one", 0)).unwrap();
     rig
 }
 
-fn records(core: &Core, max_bytes: usize) -> Vec<Record> {
+fn export(core: &Core, step_bytes: usize) -> Vec<Record> {
     let mut frozen = core.freeze();
-    let steps = std::iter::from_fn(|| Some(frozen.step(max_bytes)).filter(|step| !step.is_empty()));
+    let steps = std::iter::from_fn(|| Some(frozen.step(step_bytes)).filter(|step| !step.is_empty()));
     let records = steps.flatten().collect();
-    assert_eq!(frozen.is_sound(), Some(true));
+    assert_eq!(frozen.is_sound(), Some(true)); // The records have the state's hash.
     records
 }
 
@@ -76,7 +76,7 @@ pub fn unhex(text: &str) -> Vec<u8> {
 #[test]
 fn format_1_matches_its_golden_file_and_loads() {
     let rig = sample();
-    let lines = records(&rig.core, usize::MAX).into_iter().map(|(k, v)| format!("{} {}\n", hex(&k), hex(&v)));
+    let lines = export(&rig.core, usize::MAX).into_iter().map(|(k, v)| format!("{} {}\n", hex(&k), hex(&v)));
     let written: String = lines.collect();
     if std::env::var_os("WRITE_GOLDEN").is_some() {
         fs::write(golden_file(), &written).unwrap();
@@ -99,17 +99,17 @@ fn format_1_matches_its_golden_file_and_loads() {
 #[test]
 fn the_export_step_size_does_not_change_the_records() {
     let rig = sample();
-    let complete = records(&rig.core, usize::MAX);
-    assert_eq!(records(&rig.core, 1), complete);
+    let complete = export(&rig.core, usize::MAX);
+    assert_eq!(export(&rig.core, 1), complete);
     assert!(complete.is_sorted_by(|a, b| a.0 < b.0));
     let mut frozen = rig.core.freeze();
-    assert_eq!(frozen.step(1).len(), 1);
+    assert_eq!(frozen.step(1).len(), 1); // A step returns at least one record.
 }
 
 #[test]
 fn missing_reordered_or_corrupt_records_are_rejected() {
     let rig = sample();
-    let complete = records(&rig.core, usize::MAX);
+    let complete = export(&rig.core, usize::MAX);
     for missing in 0..complete.len() {
         let mut incomplete = complete.clone();
         incomplete.remove(missing);
@@ -139,7 +139,7 @@ fn missing_reordered_or_corrupt_records_are_rejected() {
 #[test]
 fn later_writes_do_not_change_a_frozen_state() {
     let mut rig = sample();
-    let expected = records(&rig.core, usize::MAX);
+    let expected = export(&rig.core, usize::MAX);
     let mut frozen = rig.core.freeze();
     let mut found = rig.core.export_step(&mut frozen, 100);
     for n in 0..200 {
@@ -149,7 +149,7 @@ fn later_writes_do_not_change_a_frozen_state() {
     }
     rig.run(Command::LeaseRevoke { id: 7 }).unwrap();
     rig.run(Command::Compact(rig.core.revision())).unwrap();
-    rig.core.sweep(usize::MAX);
+    rig.core.sweep(usize::MAX); // Frees the compacted versions.
     loop {
         let step = rig.core.export_step(&mut frozen, 100);
         if step.is_empty() {
@@ -164,33 +164,34 @@ fn later_writes_do_not_change_a_frozen_state() {
 #[test]
 fn deduplication_survives_a_checkpoint() {
     let rig = sample();
-    let core = Core::import(records(&rig.core, 50).into_iter()).unwrap();
+    let core = Core::import(export(&rig.core, 50).into_iter()).unwrap();
     let mut restored = Rig { core, ..sample() };
     let mut batch = restored.batch(vec![put(b"new", "1", 0)], None);
-    batch.commands.push(Sequenced { seq: restored.next_seq - 2, command: put(b"twice", "1", 0) });
+    let applied_seq = restored.next_seq - 2; // The sequence number of the last put in `sample`.
+    batch.commands.push(Sequenced { seq: applied_seq, command: put(b"twice", "1", 0) });
     let applied = restored.apply(batch);
     assert_eq!(applied.outcomes.len(), 1, "the second sequence number was applied before the checkpoint");
     assert!(matches!(applied.outcomes[0].1.result, Ok(Response::Put(_))));
     assert_eq!(restored.core.range(&RangeRequest::get("twice")).unwrap().count, 0);
 }
 
-/// An alarm's record key is the tag, the member id (8 bytes) and the kind. A checkpoint without alarms has no such
-/// record, so that a release that predates alarms can read the checkpoint.
+/// An alarm's record key is the tag, the member id (8 bytes) and the kind (2 = corrupt). A checkpoint without alarms has
+/// no such record, so that a release that predates alarms can read the checkpoint.
 #[test]
 fn an_alarm_is_a_record_of_its_own() {
     const ALARM_TAG: u8 = 0x14;
     let mut rig = sample();
-    let before = records(&rig.core, usize::MAX);
+    let before = export(&rig.core, usize::MAX);
     let alarm = Alarm { member: 0x0102, kind: AlarmKind::Corrupt };
     rig.run(Command::SetAlarm { alarm, raised: true }).unwrap();
-    let with_alarm = records(&rig.core, usize::MAX);
+    let with_alarm = export(&rig.core, usize::MAX);
     let alarm_records: Vec<_> = with_alarm.iter().filter(|(key, _)| key[0] == ALARM_TAG).collect();
     assert_eq!(alarm_records, [&(vec![ALARM_TAG, 0, 0, 0, 0, 0, 0, 1, 2, 2], vec![])]);
     assert_eq!(with_alarm.len(), before.len() + 1);
     let loaded = Core::import(with_alarm.into_iter()).unwrap();
     assert_eq!((loaded.alarms(), loaded.state_hash()), (rig.core.alarms(), rig.core.state_hash()));
     rig.run(Command::SetAlarm { alarm, raised: false }).unwrap();
-    assert_eq!(records(&rig.core, usize::MAX).len(), before.len());
+    assert_eq!(export(&rig.core, usize::MAX).len(), before.len());
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn the_hash_of_a_revision_does_not_depend_on_freeing_compacted_versions() {
     rig.run(put(b"later", "1", 0)).unwrap();
     assert_eq!(hash_at(&rig.core, revision), original_hash, "later writes do not change the hash");
     assert_ne!(hash_at(&rig.core, 0), original_hash); // 0 means the newest revision.
-    let other = Core::import(records(&rig.core, usize::MAX).into_iter()).unwrap();
+    let other = Core::import(export(&rig.core, usize::MAX).into_iter()).unwrap();
     assert_eq!(hash_at(&other, revision), original_hash);
     rig.run(Command::Compact(revision)).unwrap();
     let unswept = hash_at(&rig.core, revision);
@@ -212,6 +213,7 @@ fn the_hash_of_a_revision_does_not_depend_on_freeing_compacted_versions() {
     assert!(rig.core.snapshot().hash_at(revision + 2).is_err());
 }
 
+/// The *feature level* is the cluster's protocol version. `hash_kv` takes it as its second argument.
 #[test]
 fn hash_kv_includes_the_history_only_below_feature_level_5() {
     let mut rig = sample();
@@ -233,11 +235,11 @@ fn a_restore_bumps_the_revision_and_keeps_leases() {
     let cluster = ClusterInfo { cluster_id: 43, name: "again".into(), feature_level: 2 };
     let start = EntryPosition { index: 1, term: 1 };
     let (before, lease) = (rig.core.range(&RangeRequest::prefix("")).unwrap(), rig.core.lease(7));
-    let old = rig.core.revision(); // The restore raises the revision by 1,000.
-    let restored = Core::import(records(&rig.core, 99).into_iter()).unwrap().restored(cluster, start, 1_000);
+    let old = rig.core.revision(); // The restore from a backup raises the revision by 1,000.
+    let restored = Core::import(export(&rig.core, 99).into_iter()).unwrap().restored(cluster, start, 1_000);
     assert_eq!(restored.state_hash(), restored.recompute_hash());
     // The restored state's first checkpoint loads, and accepts writes.
-    let core = Core::import(records(&restored, 99).into_iter()).unwrap();
+    let core = Core::import(export(&restored, 99).into_iter()).unwrap();
     assert_eq!(core.state_hash(), restored.state_hash());
     let mut rig = Rig { core, next_seq: 1, low_water: 1, log: vec![(start, None)], ..rig };
     assert_eq!(rig.core.range(&RangeRequest::prefix("")).unwrap(), before);
@@ -257,7 +259,7 @@ fn a_restore_bumps_the_revision_and_keeps_leases() {
 
 #[test]
 fn an_empty_store_survives_a_checkpoint() {
-    let core = Core::import(records(&Core::new(), 1).into_iter()).unwrap();
+    let core = Core::import(export(&Core::new(), 1).into_iter()).unwrap();
     assert_eq!((core.revision(), core.applied(), core.cluster()), (1, None, None));
     assert_eq!(core.state_hash(), Core::new().state_hash());
     assert_eq!(
@@ -266,12 +268,12 @@ fn an_empty_store_survives_a_checkpoint() {
     );
 }
 
-/// A *sweep* frees compacted versions, a few with each entry.
+/// A *sweep* frees compacted versions, a few with each entry. `sweep(budget)` returns true if none remain.
 #[test]
 fn a_checkpoint_during_a_sweep_equals_one_after_it() {
     let mut rig = Rig::new();
     for batch in 0..40 {
-        // First write one key many times, so that its events use up one entry's sweep budget. Then put 1,000 keys twice.
+        // First put one key 2,000 times, so that its events use up one entry's sweep budget. Then put 1,000 keys twice.
         let key = |n| {
             if batch < 20 { "busy".into() } else { Bytes::from(format!("k{}", (batch * 100 + n) % 1_000)) }
         };
@@ -281,10 +283,10 @@ fn a_checkpoint_during_a_sweep_equals_one_after_it() {
     }
     rig.run(Command::Compact(4_000)).unwrap();
     assert!(!rig.core.sweep(0), "one entry does not sweep 4,000 events");
-    let (before, bytes) = (records(&rig.core, 1_000), rig.core.history_bytes());
+    let (before, bytes) = (export(&rig.core, 1_000), rig.core.history_bytes());
     assert_eq!(rig.core.compaction_for(0), None, "no compaction starts during a sweep");
     assert!(rig.core.sweep(usize::MAX));
-    assert_eq!(records(&rig.core, 1_000), before);
+    assert_eq!(export(&rig.core, 1_000), before);
     assert!(rig.core.history_bytes() < bytes / 100);
 }
 
@@ -296,7 +298,7 @@ fn compacting_to_a_size_limit_removes_no_more_history_than_needed() {
         rig.run(Command::Put(request)).unwrap();
     }
     let bytes = rig.core.history_bytes();
-    assert_eq!(rig.core.compaction_for(bytes), None);
+    assert_eq!(rig.core.compaction_for(bytes), None); // Within the limit: no revision to compact to.
     let revision = rig.core.compaction_for(bytes / 2).unwrap();
     rig.run(Command::Compact(revision)).unwrap();
     assert!(rig.core.sweep(usize::MAX));

@@ -32,7 +32,7 @@ fn a_revoke_deletes_the_keys_in_order_in_one_revision() {
     let applied = rig.apply(batch);
     assert_eq!(applied.written.len(), 1);
     let events = applied.written[0].events();
-    assert_eq!(events.revision, 5);
+    assert_eq!(events.revision, 5); // The store starts at revision 1, and each put adds one.
     let keys: Vec<_> = events.events.iter().map(|event| (event.kind, &event.kv.key[..])).collect();
     assert_eq!(keys, [(EventKind::Delete, &b"a"[..]), (EventKind::Delete, b"b"), (EventKind::Delete, b"c")]);
     assert_eq!((key_count(&rig), rig.core.lease(777)), (0, None));
@@ -68,7 +68,7 @@ fn lease_time_is_monotonic_and_ignores_stamps_of_other_terms() {
     rig.set_lease_time(3_000);
     assert_eq!(rig.core.lease_time_ms(), 5_000);
     let mut batch = rig.batch(vec![Command::LeaseTick], None);
-    batch.stamp = Some(LeaseStamp { term: 0, lease_time_ms: 9_000 });
+    batch.stamp = Some(LeaseStamp { term: 0, lease_time_ms: 9_000 }); // The entry is of term 1.
     rig.apply(batch);
     assert_eq!(rig.core.lease_time_ms(), 5_000);
 }
@@ -95,7 +95,7 @@ fn a_lease_lives_its_full_ttl_from_grant_and_from_each_renewal() {
 #[test]
 fn expiry_requires_an_elapsed_ttl_and_the_current_term() {
     let mut rig = with_lease(1, 10, &["k"]);
-    let expire = |term| Command::LeaseExpire { term, ids: vec![1, 2] };
+    let expire = |term| Command::LeaseExpire { term, ids: vec![1, 2] }; // Lease 2 does not exist.
     rig.set_lease_time(9_999);
     rig.run(expire(1)).unwrap();
     assert_eq!(key_count(&rig), 1, "the TTL has not elapsed");

@@ -1,6 +1,6 @@
-//! Tests the export of a *pinned* state, a point-in-time view that later writes do not change. The export must yield
-//! pairs of a key version and its index within its revision, sorted by revision and then by index. This must hold for
-//! any *window*: the number of versions that the export sorts at a time.
+//! Tests the export of a *pinned* state, a point-in-time view that later writes do not change. The export yields each
+//! version of each key with an *index*: its position among the writes of its revision (etcd's sub-revision). The order
+//! must be by revision and then by index, for any *window*: the number of versions that the export sorts at a time.
 
 use meta_types::{Command, KeyValue};
 use proptest::prelude::*;
@@ -19,15 +19,16 @@ proptest! {
     ) {
         let mut rig = Rig::new();
         commands_before.into_iter().for_each(|command| drop(rig.outcome(command)));
+        // Expect the versions that survived the compaction, and then all events from the compact revision on.
         let compacted = rig.core.compact_revision();
         let at_compaction = meta_types::RangeRequest {
-            range: meta_types::KeyRange { key: "\0".into(), end: "\0".into() },
+            range: meta_types::KeyRange { key: "\0".into(), end: "\0".into() }, // All keys.
             revision: compacted.max(1),
             ..Default::default()
         };
-        let compacted_state = rig.core.range(&at_compaction).unwrap().kvs;
-        let mut compacted_state: Vec<KeyValue> =
-            compacted_state.iter().filter(|kv| kv.mod_revision < compacted).map(|kv| KeyValue::clone(kv)).collect();
+        let survivors = rig.core.range(&at_compaction).unwrap().kvs;
+        let mut survivors: Vec<KeyValue> =
+            survivors.iter().filter(|kv| kv.mod_revision < compacted).map(|kv| KeyValue::clone(kv)).collect();
         let history = rig.core.history(compacted, usize::MAX).unwrap();
         let events = history.iter().flat_map(|revision| revision.events.iter().zip(0..));
         let events: Vec<(KeyValue, u64)> = events.map(|(event, index)| (KeyValue::clone(&event.kv), index)).collect();
@@ -35,18 +36,18 @@ proptest! {
         let pinned = rig.core.pin();
         commands_after.into_iter().for_each(|command| drop(rig.outcome(command)));
         let versions: Vec<_> = pinned.versions_in_windows(window).map(Result::unwrap).collect();
-        prop_assert!(pinned.is_sound());
+        prop_assert!(pinned.is_sound()); // Recomputes the hashes.
         prop_assert!(versions.is_sorted_by(|a, b| (a.0.mod_revision, a.1) < (b.0.mod_revision, b.1)));
-        prop_assert_eq!(&versions[compacted_state.len()..], &events[..]);
-        let mut found: Vec<_> = versions[..compacted_state.len()].iter().map(|(kv, _)| kv.clone()).collect();
-        [&mut compacted_state, &mut found].into_iter().for_each(|kvs| kvs.sort_by(|a, b| a.key.cmp(&b.key)));
-        prop_assert_eq!(found, compacted_state);
+        prop_assert_eq!(&versions[survivors.len()..], &events[..]);
+        let mut found: Vec<_> = versions[..survivors.len()].iter().map(|(kv, _)| kv.clone()).collect();
+        [&mut survivors, &mut found].into_iter().for_each(|kvs| kvs.sort_by(|a, b| a.key.cmp(&b.key)));
+        prop_assert_eq!(found, survivors);
     }
 }
 
 #[test]
 fn restored_versions_of_one_revision_get_distinct_indexes() {
-    let restored = crate::increments::restored_by_an_earlier_release(&["c", "a", "b"]);
+    let restored = crate::increments::restored_by_an_earlier_release(&["c", "a", "b"]); // All at index 0.
     let found: Vec<_> = restored
         .pin()
         .versions_in_windows(1)

@@ -1,5 +1,5 @@
-//! Detects transactions that write a key twice, which Metastore rejects but etcd accepts. The generator skips them,
-//! because the stores would diverge.
+//! Detects transactions that write a key twice, which Metastore rejects but etcd accepts. The differential test,
+//! which sends the same random requests to both stores, skips these transactions.
 //!
 //! etcd misses the overlap of a put and a delete in two cases. In the first, the delete's range has no upper bound. In
 //! the second, the put is in one nested transaction and the delete is in a later one.
@@ -23,7 +23,7 @@ pub fn writes_twice(txn: &pb::TxnRequest) -> bool {
 fn branch_writes_twice(branch: &[pb::RequestOp]) -> bool {
     let all = Writes::from_branch(branch);
     if !all.puts.is_empty() && all.deletes.iter().any(|delete| delete.range_end == "\0") {
-        return true;
+        return true; // A `range_end` of "\0" means no upper bound.
     }
     let nested = || {
         branch

@@ -18,7 +18,7 @@ type Inject = fn(&mut Scenario, usize) -> bool;
 /// A prime that spreads the selectors, so that each random history gets its anomaly at a different position.
 const SELECTOR_STRIDE: usize = 7919;
 
-/// Each anomaly: its description, its injector, and finding names. The checkers must report at least one of them.
+/// Each anomaly: its description, its injector, and the names of violations, of which the checkers must report at least one.
 const FAULTS: &[(&str, Inject, &[&str])] = &[
     ("an acknowledged write is lost", lose_write, &["lost"]),
     ("a write is executed twice", duplicate_write, &["duplicated"]),
@@ -29,12 +29,12 @@ const FAULTS: &[(&str, Inject, &[&str])] = &[
     ("a stale read with a current header", stale_read_with_current_header, &["wrong-answer"]),
     ("a read of a value never written", corrupt_read_value, &["wrong-answer"]),
     ("a write against real-time order", delay_write, &["stale", "real-time"]),
-    ("a watch without an event", skip_event, &["reliable", "resumable", "watch-complete", "bookmarkable"]),
+    ("a watch skips an event", skip_event, &["reliable", "resumable", "watch-complete", "bookmarkable"]),
     ("a watch with an event twice", repeat_event, &["unique"]),
     ("a watch out of order", swap_responses, &["ordered"]),
     ("a watch with the wrong previous version", drop_prev, &["prev-kv"]),
-    ("a watch with the wrong mark of creation", mark_created, &["is-create"]),
-    ("a lease with more left than granted", inflate_lease_ttl, &["lease-ghost"]),
+    ("a watch that reports an update as a creation", mark_created, &["is-create"]),
+    ("a remaining TTL above the granted TTL", inflate_lease_ttl, &["lease-ghost"]),
 ];
 
 #[test]
@@ -47,7 +47,7 @@ fn every_anomaly_is_found_at_random_positions() {
         let scenario = random::scenario(&numbers);
         for (fault, inject, expected_findings) in FAULTS {
             let mut scenario = scenario.clone();
-            scenario.limits.steps = 20_000; // Bounds the search on a history that is invalid.
+            scenario.limits.steps = 20_000; // Bounds the linearizability search on an invalid history.
             if !inject(&mut scenario, round * SELECTOR_STRIDE) {
                 continue;
             }
@@ -153,7 +153,7 @@ fn corrupt_read_value(scenario: &mut Scenario, selector: usize) -> bool {
     true
 }
 
-/// Moves a write's call and return to the end of the history, against its position in the log.
+/// Moves a write's call and return to the end of the history, although later writes follow it in the log.
 fn delay_write(scenario: &mut Scenario, selector: usize) -> bool {
     let last = scenario.revision();
     let is_eligible = |operation: &Operation| {
@@ -219,7 +219,7 @@ fn mark_created(scenario: &mut Scenario, selector: usize) -> bool {
 
 fn swap_responses(scenario: &mut Scenario, selector: usize) -> bool {
     let responses = &mut scenario.history.watches[0].responses;
-    // The last response is a progress notification.
+    // Swap two adjacent responses, but not the last one, which is a progress notification.
     let Some(pairs) = responses.len().checked_sub(2).filter(|pairs| *pairs > 0) else { return false };
     responses.swap(selector % pairs, selector % pairs + 1);
     true
@@ -230,7 +230,7 @@ fn inflate_lease_ttl(scenario: &mut Scenario, selector: usize) -> bool {
         matches!(operation.outcome, Outcome::Ok { reply: Reply::LeaseTimeToLive(Some(_)), .. })
     };
     let Some(index) = pick(scenario, selector, reports_ttl) else { return false };
-    let reply = Reply::LeaseTimeToLive(Some(Duration::from_secs(60)));
+    let reply = Reply::LeaseTimeToLive(Some(Duration::from_secs(60))); // Leases are granted for 2 s.
     scenario.operation(index).outcome = Outcome::Ok { revision: None, reply };
     true
 }
