@@ -26,7 +26,7 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", disable_help_subcommand = true)]
 enum Xtask {
-    /// Run everything that a change must pass: lints, both tiers of tests and the simulation.
+    /// Run everything that a change must pass: lints, `cargo test`, the real-time tests and the simulation.
     Check,
     /// Run the tests that use real time, which `cargo test` leaves out. Needs cargo-nextest.
     RealTime {

@@ -11,7 +11,7 @@ use meta_types::{LeaseId, Rejection};
 pub struct Lease {
     /// The granted TTL in seconds.
     pub ttl_s: i64,
-    /// The lease time from which the lease may be expired.
+    /// The earliest lease time at which an expiry command can remove the lease.
     pub expires_at_ms: u64,
 }
 
@@ -49,7 +49,7 @@ impl Leases {
             return Err(Rejection::LeaseExists);
         }
         if id == 0 {
-            return Err(Rejection::LeaseNotFound);
+            return Err(Rejection::LeaseNotFound); // Id 0 means "no lease".
         }
         if ttl_s > MAX_LEASE_TTL_S {
             return Err(Rejection::LeaseTtlTooLarge);

@@ -1,5 +1,5 @@
 //! Models the deduplication of commands, by remembering every applied sequence number forever. An *origin* is one start
-//! (*boot*) of one member, and numbers its own commands.
+//! (*boot*) of one member, and numbers its own commands. Its *low-water mark* is the first number still in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use meta_types::{Origin, Rejection};
 pub(super) struct Origins {
     boots: BTreeMap<u64, Vec<u64>>, // Each member's boots, oldest first.
     low_water_marks: BTreeMap<Origin, u64>,
-    applied: BTreeSet<(Origin, u64)>,
+    applied: BTreeSet<(Origin, u64)>, // With each applied sequence number.
 }
 
 impl Origins {

@@ -1,4 +1,4 @@
-//! Simulates each replica's monotonic clock, which may run slow or stop. No clock runs more than 1 % fast, because
+//! Simulates each replica's monotonic clock, which may run slow or stop. Faults make a clock at most 1 % fast, because
 //! leases assume that bound.
 
 use std::sync::Arc;

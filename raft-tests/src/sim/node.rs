@@ -28,7 +28,6 @@ const TABLE_DIR: &str = "/data/tables";
 pub enum Process {
     /// Reading its disk, or waiting for peers.
     Starting,
-    /// Running as a member.
     Running,
     /// Exited with this error, for example after a disk failure.
     Exited(String),
@@ -40,7 +39,7 @@ pub enum Process {
 pub struct Node {
     /// The replica's name, which is also its host name.
     pub name: String,
-    /// The peer port of its next start.
+    /// The Raft port that the next process binds. A fault can change it.
     pub peer_port: Cell<u16>,
     setting: Rc<Setting>,
     disk: RefCell<MemDisk>,
@@ -53,14 +52,13 @@ pub struct Node {
     handle: RefCell<Option<RaftHandle>>,
     start_count: Cell<u64>,
     disk_fault: Cell<DiskFault>,
-    /// The I/O errors of the disks that were replaced.
+    /// The number of I/O errors on this host's earlier disks.
     past_disk_errors: Cell<u64>,
     requests: RefCell<Option<mpsc::UnboundedSender<AdminRequest>>>,
 }
 
 #[derive(Debug)]
 enum AdminRequest {
-    /// Transfer the leadership to this member.
     MoveLeader(u64),
     Change(MemberChange),
 }
@@ -150,13 +148,13 @@ impl Node {
         Replica::start_with(options, raft, seams, ports, &Shutdown::new(), on_raft_created).await
     }
 
-    /// The peer address of its next start.
+    /// The Raft address that the next process advertises.
     pub fn peer_addr(&self) -> String {
         format!("{}:{}", self.name, self.peer_port.get())
     }
 
     fn options(&self) -> ReplicaOptions {
-        // If another member has moved, this list keeps its old address, as a real config file would.
+        // If another member has changed its port, `initial` keeps the old port, as a real config file would.
         let entry = |name: &String| {
             let port = if *name == self.name { self.peer_port.get() } else { PEER_PORT };
             format!("{name}={name}:{port}")
@@ -180,7 +178,7 @@ impl Node {
         raft.checkpoints = CheckpointOptions {
             min_log_bytes: self.setting.checkpoint_bytes,
             kind: CheckpointKind::Disk,
-            // Values above `inline_bytes` move to disk. Each start draws both sizes, because replicas need not agree.
+            // Values above `inline_bytes` move to disk. Each start picks both sizes at random; replicas may differ.
             inline_bytes: *self.rng.pick(&[16, 16, 1 << 10]),
             cache_bytes: *self.rng.pick(&[0, 8 << 10]),
             incremental: self.start_count() > self.setting.boots_with_full_checkpoints,
@@ -223,7 +221,7 @@ impl Node {
     }
 
     pub fn replace_disk(&self) {
-        // A disk fault is healed only after an I/O error. Count one, or a fault on the old disk would never end.
+        // The simulator ends a disk fault once `disk_errors` has grown. Add one, so that a fault on the old disk ends.
         self.past_disk_errors.set(self.disk_errors() + 1);
         self.disk.replace(MemDisk::default());
         self.disk_fault.set(DiskFault::None);

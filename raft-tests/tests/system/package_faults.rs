@@ -1,5 +1,6 @@
 //! Kills real nodes while a *package* (a versioned set of files for jobs; `icp` in commands and paths) is created or
 //! removed. The package must end up READY or deleted, and a deleted package must leave no files on any node.
+//! `JobCluster::start(3, 1, 2, ..)` starts three replicas, one dispatcher and two nodes (jobmasters).
 
 use std::path::PathBuf;
 
@@ -20,7 +21,7 @@ fn icp_status_code(ctl: &Ctl) -> Option<i32> {
     ctl.run(&["icp", "status", "app:1.0.0"]).status.code()
 }
 
-/// Lists the package's files and the temporary files on a node. Ignores `icp-store/blobs`.
+/// Lists the package's files and the temporary files on a node. Ignores the blobs, which are garbage-collected later.
 fn package_files(world: &JobCluster, node: &str) -> Vec<PathBuf> {
     let work = world.cluster.path().join(node).join("work");
     let list = |dir: &str| {
@@ -34,17 +35,18 @@ fn package_files(world: &JobCluster, node: &str) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_create_is_rolled_back_if_the_receiving_node_is_killed_and_the_next_create_succeeds() {
+    // After `icp.grace`, the dispatcher rolls back a create whose node is lost.
     let mut world = JobCluster::start(3, 1, 2, |options| options.set("icp.grace", "1s"));
     let ctl = world.cluster.ctl();
     let nodes = ctl.json(&["node", "list"]);
     let address = address_of(&nodes, "jobmaster-1");
-    // Only a dispatcher or a node may call a node.
+    // Send half an upload straight to the node, with a dispatcher's certificate, because a node rejects users.
     let connector = testkit::rest::connector_of(&world.cluster.files_of("dispatcher-1"), true);
     let socket = TcpStream::connect(&address).await.unwrap();
     let mut socket = connector.connect("127.0.0.1", &[], socket).await.unwrap();
     socket.write_all(PARTIAL_UPLOAD.as_bytes()).await.unwrap();
     socket.flush().await.unwrap();
-    eventually(RECOVERY, "the create is reserved", || match icp_status_code(&ctl) {
+    eventually(RECOVERY, "the package is CREATING", || match icp_status_code(&ctl) {
         Some(0) => Ok(()),
         other => Err(format!("icp status exits with {other:?}")),
     });
@@ -72,7 +74,7 @@ async fn a_create_is_rolled_back_if_the_receiving_node_is_killed_and_the_next_cr
 }
 
 /// `icp remove` runs while the job's node is down. A job *pins* the packages that it uses, so the job restarts with
-/// the package, and the removal completes only when the job ends.
+/// the package, and the removal completes only when the job ends. With `reattach-timeout` 0, a job dies with its node.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_package_waits_for_its_job_even_if_the_node_restarts() {
     let mut world = JobCluster::start(3, 1, 2, |options| options.set("node.reattach-timeout", "0s"));

@@ -1,4 +1,5 @@
-//! Finds and starts the servers that the benchmarks compare: Metastore, etcd and `floor`, a minimal gRPC server.
+//! Finds and starts the servers that the benchmarks compare: Metastore, etcd and `floor`, a minimal gRPC server that
+//! gives a lower bound. `floor` stores nothing in the mode `bare`, and syncs puts to a file in the mode `group-commit`.
 
 use std::{path::Path, process::Command};
 
@@ -7,20 +8,19 @@ use anyhow::bail;
 use super::workloads::{Reference, Workload};
 use crate::{servers::Servers, tools};
 
-/// The name in the results of the reference etcd, whose version is [`tools::ETCD`].
+/// The label of etcd in the results. Its version is [`tools::ETCD`].
 pub const ETCD: &str = "etcd-3.7.3";
-/// The name in the results of the build that `--baseline` names.
+/// The label of a second Metastore build, whose directory is given with `--baseline`.
 pub const BASELINE: &str = "baseline";
 
 /// One of the servers that are compared with each other; not a Raft peer.
 pub struct Peer {
-    /// Its name in the results.
     pub name: &'static str,
     program: Program,
 }
 
 enum Program {
-    /// A server with etcd's flags: its path, and the arguments before the flags.
+    /// etcd, or `metastored etcd`, which takes the same flags. Holds the path and the arguments before the flags.
     Etcd(String, &'static [&'static str]),
     Floor(Reference),
 }
@@ -54,7 +54,6 @@ pub fn all(names: &[String], bin_dir: &Path) -> anyhow::Result<Vec<Peer>> {
 }
 
 impl Peer {
-    /// The `metastored` in `dir`, which `--baseline` names.
     pub fn baseline(dir: &Path) -> Self {
         let path = dir.join("metastored").display().to_string();
         Self { name: BASELINE, program: Program::Etcd(path, &["etcd"]) }
@@ -65,7 +64,7 @@ impl Peer {
         matches!(self.program, Program::Etcd(..)) || members == 1
     }
 
-    /// Whether this server runs the workload. `floor` runs a workload only if one of its targets is a ratio to `floor`.
+    /// `floor` runs only the workloads that have a performance target relative to its mode. Other servers run all.
     pub fn runs_workload(&self, workload: &Workload) -> bool {
         match &self.program {
             Program::Etcd(..) => true,
@@ -83,7 +82,7 @@ impl Peer {
         self.start_behind(members, dir, tls, |address| Ok(address.to_owned()))
     }
 
-    /// Like [`Self::start_with`], with the peer ports behind proxies: see [`Servers::start_behind`].
+    /// Like [`Self::start_with`], but `advertise` maps each Raft port to the address that the other members dial.
     pub fn start_behind(
         &self,
         members: usize,

@@ -20,8 +20,7 @@ const MASKED_BY_ROUTE: [(&str, &str); 3] =
     [("member/list", "ID"), ("maintenance/status", "leader version"), ("timetolive", "TTL")];
 /// Fields that a later request can use as `$NAME`.
 const CAPTURED: [&str; 4] = ["token", "member_id", "key", "rev"];
-/// Characters of a differing response that are printed.
-const SHOWN_CHARS: usize = 1000;
+const SHOWN_CHARS: usize = 1000; // Of a response that differs.
 
 /// Compares plain HTTP/1.1, and then HTTP/2 with mutual TLS.
 pub fn run() -> anyhow::Result<Outcome> {
@@ -63,6 +62,7 @@ fn compare(file: &str, etcd_client: &mut Client, our_client: &mut Client) -> any
         let (expected, actual) = (etcd_client.send(request)?, our_client.send(request)?);
         let code = |response: &Response| field(&response.body, "code").map(str::to_owned);
         match expectation {
+            // "=" requires equal bodies, and "code" only equal gRPC codes.
             "=" if expected.head == actual.head && expected.body == actual.body => equal += 1,
             "code" if expected.head == actual.head && code(&expected) == code(&actual) => same_code += 1,
             // Any other expectation is the HTTP status with which Metastore intentionally differs from etcd.
@@ -82,7 +82,7 @@ fn compare(file: &str, etcd_client: &mut Client, our_client: &mut Client) -> any
     Ok(unexpected)
 }
 
-/// One server, and the values that its responses had.
+/// A curl client of one server. `captured` holds the last value that this server returned for each `CAPTURED` field.
 struct Client {
     servers: Servers,
     captured: HashMap<&'static str, String>,
@@ -91,11 +91,11 @@ struct Client {
 struct Response {
     /// The status, the content type and the authentication challenge.
     head: String,
-    /// With masked values.
-    body: String,
+    body: String, // After masking.
 }
 
 impl Client {
+    /// `request` has the form `[METHOD] PATH | BODY | HEADER | ...`.
     fn send(&mut self, request: &str) -> anyhow::Result<Response> {
         let request = self.expand(request)?;
         let mut parts = request.split('|').map(str::trim);

@@ -1,4 +1,4 @@
-//! Compares the latency of `POST /run-async` with that of one conditional transaction on the store.
+//! Compares the latency of `POST /run-async`, which submits a run, with that of one conditional write to the store.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use raft_tests::measurements::{Latencies, ratio};
 use raft_tests::{JobCluster, run_request};
 
 const ROUNDS: usize = 1000;
-/// The approximate size of the records of a run and its job.
-const VALUE_BYTES: usize = 600;
+const VALUE_BYTES: usize = 600; // About the size of the records that a submission writes.
 
-/// Prints both latencies and their ratio. The only slot is taken, so the runs stay queued and no main() starts.
+/// Prints both latencies and their ratio. An endless job fills the only node's only slot, so the measured runs stay
+/// queued, and start no process.
 pub async fn measure() -> Result<()> {
     let setup = JobCluster::start(3, 2, 1, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", "1")

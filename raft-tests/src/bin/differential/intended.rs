@@ -1,4 +1,5 @@
-//! Lists the intended differences from etcd 3.7.3, each with its reason. `docs/reference/etcd-compat.md` documents them for users.
+//! Decides whether the responses of etcd 3.7.3 and Metastore to one call differ only as intended. Each entry of
+//! `INTENDED` describes Metastore's behaviour first. `docs/reference/etcd-compat.md` documents them for users.
 
 use meta_api::pb::etcdserverpb as pb;
 use pb::response_op::Response;
@@ -101,10 +102,10 @@ fn prev_kvs(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
 fn compacted_watch(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
     let (Ok(Reply::Events(etcd)), Ok(Reply::Events(ours))) = (etcd, ours) else { return };
     for (etcd, ours) in etcd.values_mut().flatten().zip(ours.values().flatten()) {
-        if let (Delivery::Canceled(etcd, _), Delivery::Canceled(ours, _)) = (etcd, ours)
-            && (1..*etcd).contains(ours)
+        if let (Delivery::Canceled(etcd_revision, _), Delivery::Canceled(our_revision, _)) = (etcd, ours)
+            && (1..*etcd_revision).contains(our_revision)
         {
-            *etcd = *ours;
+            *etcd_revision = *our_revision;
         }
     }
 }

@@ -33,7 +33,7 @@ pub enum Call {
     TimeToLive(pb::LeaseTimeToLiveRequest),
     Leases,
     HashKv(pb::HashKvRequest),
-    /// Lists the members, linearizably if true.
+    /// Lists the members. The field is the request's `linearizable` flag.
     Members(bool),
     Status,
     Alarm(pb::AlarmRequest),
@@ -60,7 +60,7 @@ pub enum Reply {
     Leases(pb::LeaseLeasesResponse),
     HashKv(pb::HashKvResponse),
     Alarm(pb::AlarmResponse),
-    /// A text summary of the response, and its revision.
+    /// For `Members` and `Status`, whose values differ between stores: the comparable facts as text, and the revision.
     Summary(String, i64),
     Events(EventsByWatch),
 }

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let control = match std::env::var("PROVE_CONTROL").as_deref().map(Control::by_name) {
-        Err(_) => None,
+        Err(_) => None, // The variable is not set, so no bug ("control") is injected.
         Ok(Some(control)) if HAS_INJECTED_BUGS => Some(control),
         Ok(_) => {
             eprintln!("PROVE_CONTROL does not name an injected bug of this build");
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
     let thread = builder.spawn(move || sim::run(seed, &options)).expect("a thread can be started");
     let report = thread.join();
     let panics = std::mem::take(&mut *PANICS.lock().expect("the lock is not poisoned"));
-    let mut report = report.unwrap_or_default();
+    let mut report = report.unwrap_or_default(); // After a panic, the report has only the seed and the panics.
     report.seed = seed;
     report.violations.extend(panics.into_iter().map(|panic| format!("panic: {panic}")));
     println!("{}", report.to_json());

@@ -1,4 +1,6 @@
 //! Corrupts valid histories, to test that the checkers find wrong responses and lost, duplicated or phantom writes.
+//! `assert_findings` names the expected findings. "lost": the log lacks an acknowledged write. "phantom": no client
+//! sent a command, or a response's revision does not exist. "denied": a write was reported as failed, but was executed.
 
 use std::time::Duration;
 
@@ -33,7 +35,6 @@ fn lose_put(scenario: &mut Scenario, key: &str, value: &str) {
 fn finds_a_lost_write() {
     let (mut scenario, _) = scenario();
     lose_put(&mut scenario, "b", "1");
-    // The log lacks the write ("lost"), and the revision in the write's response does not exist ("phantom").
     scenario.assert_findings(&["lost", "phantom"]);
 }
 
@@ -50,7 +51,7 @@ fn finds_a_lost_write_that_a_later_read_misses() {
     scenario.complete(1, put("a", "1"));
     let committed = scenario.complete(1, put("b", "1"));
     let acknowledged = scenario.operation(committed).outcome.clone();
-    let lost = scenario.invoke(1, put("a", "2"));
+    let lost = scenario.invoke(1, put("a", "2")); // Never executed, but acknowledged with the next revision.
     scenario.advance_ms(1);
     scenario.respond(lost, acknowledged);
     *header_revision(scenario.operation(lost)) += 1;
@@ -106,7 +107,7 @@ fn a_write_that_the_state_machine_rejected_is_valid() {
 #[test]
 fn finds_two_writes_acknowledged_with_one_revision() {
     let (mut scenario, [_, _, second_put, ..]) = scenario();
-    *header_revision(scenario.operation(second_put)) = 2;
+    *header_revision(scenario.operation(second_put)) = 2; // The revision of the first put.
     scenario.assert_findings(&["wrong-revision", "stale", "linearizability"]);
 }
 
@@ -145,7 +146,7 @@ fn finds_a_non_atomic_range_read() {
     scenario.operation(index).invoked_at = scenario.history.operations[0].invoked_at;
     scenario.assert_passes();
     let old = Replay::new(&scenario.log).model.keys.version_at(b"k/a", 2).cloned().expect("written at 2");
-    range_reply(scenario.operation(index)).kvs[0] = old;
+    range_reply(scenario.operation(index)).kvs[0] = old; // The old `k/a` beside the new `k/b`.
     scenario.assert_findings(&["wrong-answer"]);
 }
 
@@ -170,14 +171,14 @@ fn finds_a_delete_that_says_it_deleted_nothing() {
 fn finds_two_compare_and_sets_that_both_succeed() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
-    let won = scenario.complete(1, compare_and_set("a", 2, "x"));
-    let lost = scenario.complete(2, compare_and_set("a", 2, "y"));
-    let winner = scenario.operation(won).outcome.clone();
-    let Outcome::Ok { revision, .. } = scenario.operation(lost).outcome else {
+    let first = scenario.complete(1, compare_and_set("a", 2, "x"));
+    let second = scenario.complete(2, compare_and_set("a", 2, "y")); // Its comparison fails.
+    let winner = scenario.operation(first).outcome.clone();
+    let Outcome::Ok { revision, .. } = scenario.operation(second).outcome else {
         panic!("the swap has a response")
     };
     let Outcome::Ok { reply, .. } = winner else { panic!("the swap has a response") };
-    scenario.operation(lost).outcome = Outcome::Ok { revision, reply };
+    scenario.operation(second).outcome = Outcome::Ok { revision, reply }; // Now it also claims success.
     scenario.assert_findings(&["wrong-answer", "linearizability"]);
 }
 

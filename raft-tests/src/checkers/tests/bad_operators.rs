@@ -1,4 +1,4 @@
-//! Tests the checker of the maintenance and cluster APIs on correct and corrupted responses.
+//! Tests `operators`, the checker of etcd's maintenance and cluster APIs, on correct and corrupted responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn core(scenario: &Scenario) -> Core {
     core
 }
 
-/// A snapshot in two chunks: the data, then its checksum.
+/// A snapshot in two chunks: the data, then its checksum. Each chunk is paired with the number of bytes that remain.
 fn snapshot(core: &Core) -> OperatorResponse {
     let summary = Summary {
         revision: core.revision(),
@@ -71,7 +71,7 @@ fn hash_kv(core: &Core) -> OperatorResponse {
         requested_revision: 6,
         hash_revision: 6,
         compact_revision: core.compact_revision(),
-        hash: (hash ^ (hash >> 32)) as u32,
+        hash: (hash ^ (hash >> 32)) as u32, // etcd's API has a hash of 32 bits.
     }
 }
 
@@ -80,13 +80,12 @@ fn finding_names(scenario: &Scenario, message: OperatorResponse) -> Vec<&'static
     let (replica, invoked_at, returned_at) =
         ("r1".to_owned(), scenario.now - Duration::from_millis(1), scenario.now);
     let responses = [MemberResponse { replica, invoked_at, returned_at, message }];
-    let leaders = BTreeMap::from([(1, 11), (2, 12), (3, 13)]); // The leader of each term.
+    let leaders = BTreeMap::from([(1, 11), (2, 12), (3, 13)]); // Term to the leader's member id.
     let findings =
         operators(&Replay::new(&scenario.log), &scenario.log, &responses, &leaders, Duration::ZERO);
     findings.iter().map(|finding| finding.name).collect()
 }
 
-/// Each chunk, with the number of bytes that it announced as remaining.
 type Chunks = Vec<(Vec<u8>, u64)>;
 
 #[test]
@@ -107,7 +106,7 @@ fn only_an_intact_snapshot_of_a_committed_state_passes() {
     assert_eq!(corrupted(|_, chunks| chunks[0].0[200] ^= 1), ["snapshot"], "a changed byte");
     assert_eq!(corrupted(|_, chunks| drop(chunks.pop())), ["snapshot"], "no checksum");
 
-    // A well-formed snapshot of a state that the log never produced.
+    // A well-formed snapshot of a state that the log never produced: the last command does not clear the alarm.
     let mut other = scenario.clone();
     let last = other.log.iter_mut().rev().find_map(|entry| entry.batch.as_mut()).unwrap();
     last.commands[0].command = Command::SetAlarm { alarm: ALARM, raised: true };
@@ -141,6 +140,7 @@ fn finds_a_stale_alarm_a_wrong_leader_and_a_missing_member() {
     let no_space = (ALARM.member, 1); // 1 is NOSPACE in etcd's protobuf enum.
     assert_eq!(finding_names(&scenario, alarms(&[no_space])), ["alarms"], "the alarm was cleared");
 
+    // Member 12 leads term 2, and member 13 leads term 3. The call starts in term 1 and returns in term 2.
     let moved_to = |member| OperatorResponse::MoveLeader { member, from_term: 1, to_term: 2 };
     assert!(finding_names(&scenario, moved_to(12)).is_empty());
     assert_eq!(finding_names(&scenario, moved_to(13)), ["move-leader"], "leader of a later term");

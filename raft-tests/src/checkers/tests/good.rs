@@ -1,4 +1,6 @@
-//! Tests that the checkers report no false positives on valid but unusual histories.
+//! Tests that the checkers report no false positives on valid but unusual histories. A `Scenario` runs operations
+//! on a model of the store: `invoke(client, input)`, `execute` and `respond` are an operation's three steps, and
+//! `complete` does all three. `watch(client, prefix, start_revision)` opens a watch, and `deliver` sends it its events.
 
 use std::time::Duration;
 
@@ -45,7 +47,7 @@ fn concurrent_calls_and_unknown_outcomes_are_valid() {
     scenario.complete(2, get("c"));
 
     // Rejected and no-op writes take no revision. The deletes are identical, and one has an unknown outcome.
-    scenario.complete(3, compare_and_set("a", 99, "no"));
+    scenario.complete(3, compare_and_set("a", 99, "no")); // The comparison with revision 99 fails.
     let deleted = scenario.invoke(3, delete("b"));
     scenario.execute(deleted);
     scenario.complete(4, delete("b"));
@@ -94,8 +96,8 @@ fn transactions_ranges_and_compactions_are_valid() {
         failure: vec![],
     };
     scenario.complete(1, Input::Txn(txn));
-    scenario.complete(3, compare_and_set("k/2", 3, "bb"));
-    scenario.complete(3, compare_and_set("k/2", 3, "bbb"));
+    scenario.complete(3, compare_and_set("k/2", 3, "bb")); // Succeeds: `k/2` was written at revision 3.
+    scenario.complete(3, compare_and_set("k/2", 3, "bbb")); // Fails.
     scenario.complete(3, Input::DeleteRange(DeleteRangeRequest { range: prefix, prev_kv: true }));
 
     // A compaction cancels a watch that lags behind it, and reads below it are rejected.
@@ -111,7 +113,7 @@ fn transactions_ranges_and_compactions_are_valid() {
     scenario.assert_passes();
 }
 
-/// A client retries a revocation, and the lease has expired in the meantime.
+/// The store rejects the revocation, because the lease has expired. A client that retries reports that as success.
 #[test]
 fn revoking_an_expired_lease_may_succeed() {
     let mut scenario = Scenario::new();
@@ -125,7 +127,7 @@ fn revoking_an_expired_lease_may_succeed() {
     scenario.assert_passes();
 }
 
-/// For id 0 (any id), the client library picks an id and reuses it in retries. The first response is lost.
+/// For id 0 (any id), the client library picks an id, here 7, and reuses it in retries. The first response is lost.
 #[test]
 fn a_grant_may_be_retried_after_its_first_lease_expired() {
     let ttl = Duration::from_secs(2);
@@ -143,7 +145,8 @@ fn a_grant_may_be_retried_after_its_first_lease_expired() {
     }
 }
 
-/// A commit may be observed late, after another client has sent an identical request.
+/// Clients 1 and 3 send identical grants, and one is committed. Its commit is observed only after both calls, but
+/// client 2's acknowledged put shows that it preceded client 3's call. So the grant must be matched to client 1.
 #[test]
 fn a_grant_with_id_0_matches_a_call_from_before_its_commit() {
     let grant = || Input::LeaseGrant { id: 0, ttl: Duration::from_secs(60) };
@@ -167,7 +170,7 @@ fn serializable_reads_may_be_stale() {
     let index = scenario.invoke(2, Input::Range(stale));
     let outcome = scenario.execute(index);
     scenario.complete(1, put("a", "2"));
-    scenario.operation(index).invoked_at = scenario.now;
+    scenario.operation(index).invoked_at = scenario.now; // The read now starts after the put that it misses.
     scenario.advance_ms(1);
     scenario.respond(index, outcome);
     scenario.assert_passes();
@@ -186,7 +189,7 @@ fn leases_that_expire_on_time_are_valid() {
     scenario.complete(1, Input::LeaseKeepAlive(1));
     scenario.complete(1, Input::LeaseTimeToLive(1));
     scenario.complete(1, Input::LeaseRevoke(3));
-    scenario.tick_leases(2000);
+    scenario.tick_leases(2000); // Lease 2 expires. Lease 1 was renewed, and has 1 s left.
     scenario.complete(1, list("l/"));
     scenario.complete(1, Input::LeaseKeepAlive(2));
     scenario.complete(1, Input::LeaseTimeToLive(2));

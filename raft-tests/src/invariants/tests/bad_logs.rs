@@ -1,7 +1,7 @@
 //! Tests the invariants of elections and logs: each test scripts a scenario, and asserts which invariants report it.
 //! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
 //! take a replica id first: `append(id, entry(index, term))`, `start(id, checkpoint_index, recovered_log)`,
-//! `elect(id, term, voters)`.
+//! `elect(id, term, voters)`, `truncate(id, from_index)`. `step()` runs the invariants, and returns their violations.
 
 use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
@@ -16,7 +16,7 @@ fn two_leaders_in_one_term_are_reported() {
 #[test]
 fn two_votes_in_one_term_are_reported() {
     let mut rig = Rig::with_entries(1);
-    rig.replica(2).vote = Some(3);
+    rig.replica(2).vote = Some(3); // Replica 2 has already voted for replica 1 in this term.
     rig.assert_violates(&["election-safety"]);
 }
 
@@ -104,7 +104,7 @@ fn only_the_synced_entries_of_a_stopped_replica_count_towards_the_quorum() {
 fn joint_consensus_needs_both_majorities() {
     let mut rig = Rig::with_entries(1);
     for id in 1..=3 {
-        rig.replica(id).voters = vec![[1, 2, 3].into(), [3].into()]; // The second set needs replica 3.
+        rig.replica(id).voters = vec![[1, 2, 3].into(), [3].into()]; // Joint: old and new voters.
     }
     assert_eq!(rig.step(), []);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2);
@@ -118,7 +118,7 @@ fn a_commit_under_a_configuration_that_only_the_leader_has_is_legal() {
         rig.replica(id).voters = vec![[1, 3].into()];
     }
     assert_eq!(rig.step(), []);
-    rig.replica(1).voters = vec![[1, 2, 3].into()];
+    rig.replica(1).voters = vec![[1, 2, 3].into()]; // Replicas 1 and 2 are a quorum only of these voters.
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2).commit(2, 2);
     assert_eq!(rig.step(), []);
 }
@@ -145,7 +145,7 @@ fn truncating_a_committed_entry_is_reported() {
     let mut rig = Rig::with_entries(2);
     rig.truncate(3, 2).commit(3, 1);
     let replica = rig.replica(3);
-    (replica.applied, replica.revision, replica.state_hash) = (1, 2, HASH_PER_ENTRY);
+    (replica.applied, replica.revision, replica.state_hash) = (1, 2, HASH_PER_ENTRY); // As after entry 1.
     rig.assert_violates(&["committed-immutable", "monotonic"]);
 }
 

@@ -1,4 +1,5 @@
 //! Measures how long a new cluster of three acknowledges no write (the gap) after its leader gets SIGKILL or SIGTERM.
+//! The store is Metastore or etcd. A `Point` has the parameters: the signal, the round-trip time and the sync delay.
 //!
 //! The cluster starts with fast disks, which are then slowed. Puts are sent at a fixed rate and do not wait for each other,
 //! so the gap does not depend on a client's timeout. After a warm-up, the leader gets its signal, and the puts go to the
@@ -22,7 +23,7 @@ use crate::{servers::Servers, tools};
 /// A store that acknowledges no write for this long has an outage, which ends the trial.
 pub const OUTAGE: Duration = Duration::from_secs(30);
 const MEMBERS: usize = 3;
-/// Both stores time a request out after 7 s.
+/// Longer than the 7 s after which Metastore and etcd time a request out.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -30,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 static STARTING: Mutex<()> = Mutex::new(());
 
 pub struct Outcome {
-    /// [`OUTAGE`] if the store had an outage.
+    /// Equals [`OUTAGE`] if the store had an outage.
     pub gap: Duration,
     /// The terms that passed since the disks were slowed.
     pub terms: u64,
@@ -39,24 +40,24 @@ pub struct Outcome {
 }
 
 /// Runs one trial, and copies the servers' output to `log`.
-pub fn run(peer: &Peer, point: Point, log: &Path) -> anyhow::Result<Outcome> {
+pub fn run(store: &Peer, point: Point, log: &Path) -> anyhow::Result<Outcome> {
     // The data is in memory, so that the machine's own disk adds no delay.
     let dir = tempfile::tempdir_in("/dev/shm")?;
-    // `SlowDisks` needs a thread of its own.
-    let outcome = thread::scope(|scope| scope.spawn(|| measure(peer, point, dir.path())).join());
+    // `SlowDisks` installs a permanent filter on the calling thread, so use a new thread.
+    let outcome = thread::scope(|scope| scope.spawn(|| measure(store, point, dir.path())).join());
     let copied = std::fs::copy(dir.path().join("log"), log);
     let outcome = outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     copied.context("copying the servers' log")?;
     Ok(outcome)
 }
 
-fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
+fn measure(store: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
     let (sync, round_trip) = (Duration::from_millis(point.sync_ms), Duration::from_millis(point.rtt_ms));
     let disks = SlowDisks::install()?;
     let mut links = Vec::new();
     let mut servers = {
         let _starting = STARTING.lock();
-        peer.start_behind(MEMBERS, dir, None, |address| {
+        store.start_behind(MEMBERS, dir, None, |address| {
             if round_trip.is_zero() {
                 return Ok(address.to_owned());
             }
@@ -93,7 +94,7 @@ fn fail_over(
 ) -> anyhow::Result<Option<Duration>> {
     // The wait before and after the failover. It is long enough to reveal an election that the delays alone cause.
     let settle = Duration::from_secs(2) + writer.delay * 2;
-    // A random fraction of the delay, so that the signal does not always arrive at the same point of a commit.
+    // A random fraction of the delay, so that the signal does not always arrive in the same phase of a commit.
     let jitter = writer.delay * (RandomState::new().hash_one(()) % 100) as u32 / 100;
     if !writer.await_put(Instant::now() + settle + jitter) {
         return Ok(None);
@@ -119,6 +120,7 @@ fn fail_over(
     if !links.is_empty() {
         drop(links.remove(leader));
     }
+    // Wait until writes resume, and then keep writing for `settle`, so that a second election counts too.
     if !(writer.await_put(Instant::now()) && writer.await_put(Instant::now() + settle)) {
         return Ok(None);
     }
@@ -141,11 +143,10 @@ struct Put {
     acknowledged: Instant,
 }
 
-/// Sends puts to the members in turn.
+/// Sends puts round-robin to the members.
 struct Writer {
     addresses: Vec<String>,
-    /// One sync and one round trip.
-    delay: Duration,
+    delay: Duration, // One sync plus one round trip.
     started: Instant,
     /// The index of the member that was signalled; out of range until then.
     signalled_member: AtomicUsize,
@@ -167,7 +168,7 @@ impl Writer {
     }
 
     fn run<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
-        // The interval is the resolution of the gap. Slow points have long gaps, and can save CPU time.
+        // The interval is the gap's resolution. Longer delays cause longer gaps, so fewer puts suffice, which saves CPU.
         let interval = Duration::from_millis(25) + self.delay / 8;
         for number in (0..).take_while(|_| !self.is_done.load(Ordering::SeqCst)) {
             let addresses = self.live_addresses();

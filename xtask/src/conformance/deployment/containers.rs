@@ -21,7 +21,7 @@ use crate::tools;
 pub const SUBNET: &str = "10.77.0";
 const IMAGE_PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Returns why this machine cannot run containers with these further programs, if it cannot.
+/// Returns a reason to skip the test if namespaces cannot be created, or if a tool or one of `programs` is missing.
 pub fn skip_reason(programs: &[&str]) -> Option<Outcome> {
     let try_unshare = || tools::output(&mut tools::program("unshare", &["--net", "--mount", "true"]));
     skip_without(&[&["curl", "ip", "nsenter", "setpriv", "unshare"][..], programs].concat()).or_else(|| {
@@ -75,7 +75,6 @@ impl Namespace {
     }
 }
 
-/// A file or directory of the host that a container sees.
 #[derive(Clone)]
 pub struct Mount {
     pub source: PathBuf,
@@ -83,7 +82,6 @@ pub struct Mount {
     pub is_writable: bool,
 }
 
-/// What a container runs, and with which rights.
 #[derive(Clone, Default)]
 pub struct Spec {
     pub command: Vec<String>,
@@ -97,7 +95,7 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// The prefix of a command line that takes on the container's user and environment.
+    /// Returns the arguments that run the command after them with the container's user, capabilities and environment.
     fn command_prefix(&self) -> Vec<String> {
         let capabilities: String =
             self.capabilities.iter().map(|name| [",+", &name.to_lowercase()].concat()).collect();
@@ -116,7 +114,6 @@ pub struct Network {
     dir: PathBuf,
     /// The root file system of every container.
     image: PathBuf,
-    /// The namespace that holds the bridge.
     pub hub: Namespace,
     veth_count: u32,
 }
@@ -146,13 +143,14 @@ impl Network {
         let namespace = Namespace::new()?;
         self.veth_count += 1;
         let (link, namespace_pid) = (self.veth_count, namespace.0.0.id());
-        // An address keeps its MAC address, so that no neighbor cache has to expire when the address is reused.
+        // The MAC address is derived from the IP address, so ARP caches stay valid when a new container reuses the IP.
         self.hub.shell(&format!(
             "ip link add name v{link} up master hub type veth peer name eth0 address 02:00:00:00:00:{host:02x} netns {namespace_pid}"
         ))?;
         namespace.shell(&format!("ip address add {SUBNET}.{host}/24 dev eth0; ip link set eth0 up"))?;
         let mut command = namespace.command(&["unshare", "--mount", "--pid", "--kill-child", "bash"]);
         command.arg(scripts().join("container.sh")).arg(&self.image).arg(self.dir.join("staging"));
+        // The kernel denies user namespaces inside a chroot.
         command.arg(if spec.allows_user_namespaces { "pivot_root" } else { "chroot" });
         command.arg("ro").arg(self.dir.join("hosts")).arg("/etc/hosts");
         for mount in &spec.mounts {

@@ -1,4 +1,4 @@
-//! Runs MinIO in the pods' network, and creates the Secrets with which the chart uses it.
+//! Runs MinIO as the S3 server for the Helm chart's backups. Each Kubernetes Secret is simulated by a directory.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ pub fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
         ("aws", "AWS_ACCESS_KEY_ID", USER),
         ("aws", "AWS_SECRET_ACCESS_KEY", PASSWORD),
         ("aws", "AWS_ENDPOINT_URL", &format!("http://{SUBNET}.{HOST_OCTET}:9000")),
-        ("age-key", "identity", &identity),
+        ("age-key", "identity", &identity), // The private key that decrypts backups.
     ] {
         let dir = cluster.dir.join("secrets").join(secret);
         fs::create_dir_all(&dir)?;
@@ -29,7 +29,7 @@ pub fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let program = std::env::split_paths(&path).map(|dir| dir.join("minio")).find(|file| file.is_file());
     let disk = cluster.dir.join("minio");
-    fs::create_dir_all(disk.join("data/backups"))?;
+    fs::create_dir_all(disk.join("data/backups"))?; // MinIO serves this directory as the bucket `backups`.
     let mount = |source, target: &str, is_writable| Mount { source, target: target.to_owned(), is_writable };
     let env = [
         ("HOME", "/minio"),
