@@ -18,7 +18,7 @@ pub enum Victim {
     Dispatcher,
     /// Any node: a server that runs jobs.
     JobMaster,
-    /// A job guard: the process between a node and a running job's process.
+    /// A job guard: a node's child process, which starts one job's process and watches it.
     Guard,
     /// The store's current leader.
     Leader,
@@ -136,7 +136,6 @@ impl ActiveFault {
     pub async fn heal(self, cluster: &mut Cluster) {
         match self.fault {
             ProcessFault::Stop(duration) => {
-                // This sleep is the fault's duration.
                 tokio::time::sleep(duration).await;
                 send(self.pid, Signal::CONT);
             }

@@ -22,14 +22,13 @@ pub fn install() -> anyhow::Result<()> {
         "npm is needed to check the console's scripts: install Node.js 20.11 or newer"
     );
     let directory = tools::root().join(DIRECTORY);
-    // The linters and the browser test may start at the same time.
     let manifest = File::open(directory.join("package.json"))?;
-    manifest.lock()?;
+    manifest.lock()?; // The linters and the browser test may call this function at the same time.
     let (lock_file, installed) =
         (directory.join("package-lock.json"), directory.join("node_modules/installed.json"));
     if fs::read(&installed).ok() != Some(fs::read(&lock_file)?) {
         tools::run(&mut npm(&["ci", "--no-audit", "--no-fund", "--ignore-scripts"]))?;
-        fs::copy(lock_file, installed)?;
+        fs::copy(lock_file, installed)?; // Records which `package-lock.json` is installed.
     }
     Ok(())
 }

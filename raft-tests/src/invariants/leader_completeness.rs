@@ -1,7 +1,7 @@
 //! Leader Completeness: an entry that was committed in a term is in the log of every leader of a later term.
 //!
 //! Source: the Raft paper, figure 3 and section 5.4.3. Each leader is checked once, when it is first seen. By Log
-//! Matching, checking the last entry that was committed in an earlier term is enough.
+//! Matching, it is enough to look up one entry in `step.ledger` (the committed entries): the last of an earlier term.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::view::ReplicaId;
 
 #[derive(Default)]
 pub struct LeaderCompleteness {
-    checked: BTreeSet<(u64, ReplicaId)>,
+    checked: BTreeSet<(u64, ReplicaId)>, // (term, leader)
 }
 
 impl Invariant for LeaderCompleteness {

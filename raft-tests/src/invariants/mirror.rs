@@ -1,17 +1,17 @@
 //! Reconstructs a replica's log from its reported changes, including which entries would survive a power cut.
+//! An `EntryMark` (`mark`) stands for one entry: its index, its term and the checksum of its payload.
 
 use std::collections::VecDeque;
 
 use super::view::{EntryMark, LogChange};
 
-/// One replica's log, without payloads.
 #[derive(Debug, Clone, Default)]
 pub struct LogMirror {
     purged_index: u64,
     purged_term: u64,
     entries: VecDeque<EntryMark>,
     durable_index: u64,
-    /// True from an injected damage until the next recovery.
+    /// True from the time that an injected fault corrupts the log's files until the replica restarts.
     is_damaged: bool,
     /// The log as it was before each injected damage. An entry that was durable then still counts towards a quorum.
     before_damage: Vec<LogMirror>,
@@ -21,16 +21,14 @@ pub struct LogMirror {
 #[derive(Debug, Clone, Copy)]
 pub struct AppendedEntry {
     pub mark: EntryMark,
-    /// Term of the entry before it; 0 before the first.
-    pub prev_term: u64,
+    pub prev_term: u64, // The term of the preceding entry, or 0 if there is none.
 }
 
 /// What one step's changes did to a log, for the invariants to check.
 #[derive(Debug, Default)]
 pub struct LogEffects {
     pub appended: Vec<AppendedEntry>,
-    /// The lowest truncated index.
-    pub truncated_from: Option<u64>,
+    pub truncated_from: Option<u64>, // The lowest truncated index.
     /// The first durable index that is missing after a restart.
     pub first_lost: Option<u64>,
     /// Describes an impossible change, such as an append that leaves a gap.
@@ -125,6 +123,7 @@ impl LogMirror {
         self.durable_index = self.durable_index.max(up_to);
     }
 
+    /// Replaces the log with what a restarted replica found on its disk. `purged` is (index, term).
     fn recover(&mut self, purged: (u64, u64), entries: &[EntryMark], effects: &mut LogEffects) {
         let mut previous = std::mem::take(self);
         self.before_damage = std::mem::take(&mut previous.before_damage);

@@ -13,7 +13,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 /// The port of every replica's etcd API.
 pub const CLIENT_PORT: u16 = 2379;
-/// Every replica's initial Raft port.
+/// Every replica's Raft port, until a fault moves the replica to another peer address.
 pub const PEER_PORT: u16 = 2380;
 
 /// turmoil's TCP. It does not retransmit, so a lost segment silently stalls its connection.
@@ -53,7 +53,7 @@ pub fn client(replicas: &[String], options: EtcdOptions, rng: Arc<dyn Rng>) -> R
     EtcdKv::over(channels(replicas, &options)?, options, rng)
 }
 
-/// A channel to each of the replicas. To be called on a simulated host.
+/// A gRPC channel to each of the replicas, with its `host:port`. To be called on a simulated host.
 pub fn channels(replicas: &[String], options: &EtcdOptions) -> Result<Vec<(String, Channel)>, KvError> {
     let mut channels = Vec::new();
     for replica in replicas {

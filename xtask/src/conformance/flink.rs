@@ -1,6 +1,8 @@
 //! Runs the campaigns (end-to-end test scripts) that need real Flink clusters. Most are in
 //! `raft-tests/conformance/systest/campaigns/flink`, and each describes its checks and arguments. A "tour" uses each feature
-//! once. A "line" is a minor version of Flink. The "short form" of a suite is what `--short` runs.
+//! once. A "line" is a minor version of Flink. A "deployment" keeps a Flink job running through failures and upgrades.
+//!
+//! Each `pub(super)` function is one suite of `cargo xtask conformance`, and its "short form" is what `--short` runs.
 
 use std::path::{Path, PathBuf};
 
@@ -15,27 +17,25 @@ pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
 /// The number of rounds of `rounds.py`, each of which kills a process.
 const KILL_ROUNDS: &str = "8";
-
 /// The number of rounds of the campaign `recovery` on each version, each with a random configuration.
 const RECOVERY_ROUNDS: &str = "8";
-
 /// How often the campaign `recovery` prunes the state directory while processes are killed, on each version.
 const PRUNE_ROUNDS: &str = "20";
 
 /// Checks in a few seconds that the commands and files of the manual are still accepted.
 const MANUAL_DRY_RUN: (&str, &[&str]) = ("campaigns.flink.manual", &["dry-run"]);
 
-/// The scripts of the part `flink`, with their arguments.
+/// The scripts of the suite `flink`, with their arguments.
 const SCRIPTS: [(&str, &[&str]); 10] = [
     ("tour.py", &[]),
     // Every feature of a deployment; then three upgrades, during each of which a process is killed.
     ("campaigns.flink.deployments", &["3"]),
-    // The samples of a job with known rates, and each problem of a deployment.
+    // Compares a job's metrics with its known rates, and causes each problem that a deployment can report.
     ("campaigns.flink.health", &["application"]),
     ("campaigns.flink.health", &["session"]),
-    // Parameters, failures of main() and wait reasons, through both drivers.
+    // Parameters, failures of main() and wait reasons, submitted through Flink's CLI and through its REST API.
     ("campaigns.flink.outcomes", &[]),
-    // Flink's own clients.
+    // Flink's own clients, against dispatchers that are killed between calls.
     ("front.py", &[]),
     // Flink's command line through a secured cluster.
     ("campaigns.flink.secured", &[]),
@@ -119,7 +119,7 @@ pub(super) fn manual(is_short: bool) -> anyhow::Result<Outcome> {
     )
 }
 
-/// Searches for secrets, reads a private team's application as an outsider, and compares SQL scripts with Flink's client, on
+/// Searches for leaked secrets, reads a private team's application as an outsider, and compares SQL scripts with Flink's client, on
 /// each version. The short form runs the first two on the newest.
 pub(super) fn sql(is_short: bool) -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["mvn"]) {
@@ -165,7 +165,7 @@ pub(super) fn autoscaling() -> anyhow::Result<Outcome> {
     on_versions(false, &binaries()?, &[("campaigns.flink.autoscaling", &[])])
 }
 
-/// Runs a short check on one release of each line, or on `only_version`.
+/// Runs parts of the campaigns `ha` and `applications` on each line that has a plugin, or on `only_version`.
 pub(super) fn versions(only_version: Option<&str>) -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
         return Ok(skipped);
@@ -185,7 +185,7 @@ pub(super) fn versions(only_version: Option<&str>) -> anyhow::Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Runs random rounds, the prunes and the Kafka pipeline on each version, and then the round with large state on the newest.
+/// Checks that a deployment never loses state under faults. By default it runs on each version; large state only on the newest.
 pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["mvn", "minio", "curl"]) {
         return Ok(skipped);
@@ -244,7 +244,7 @@ pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     Ok(home.trim().into())
 }
 
-/// Runs a module of `systest`, or a `.py` file of `flink/`, with that installation. Its logs and data stay only after a failure.
+/// Runs a module of `systest`, or a `.py` file of `flink/`, with the Flink in `home`. Its logs and data stay only after a failure.
 pub fn script(name: &str, home: &Path, binaries: &Path, args: &[&str]) -> anyhow::Result<()> {
     // Each script has its own directory, so that several can run at once.
     let flink = home.file_name().unwrap_or_default().display();

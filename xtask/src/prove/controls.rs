@@ -17,8 +17,7 @@ struct InjectedBug {
     name: String,
     checkers: Vec<String>,
     max_seeds: u64,
-    /// The seed to try first.
-    likely_seed: Option<u64>,
+    likely_seed: Option<u64>, // A seed that is expected to catch the bug.
 }
 
 struct Caught {
@@ -27,7 +26,7 @@ struct Caught {
     violation: String,
 }
 
-/// Tests every bug, or the one that `only` names, `jobs` at a time. Returns the number of bugs, or fails if one is not caught.
+/// Tests every bug, or the one that `only` names, on `jobs` threads. Returns the number of bugs, or fails if one is not caught.
 pub fn run(binary: &Path, first_seed: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<usize> {
     let mut bugs = list_bugs(binary)?;
     bugs.retain(|bug| only.is_none_or(|only| bug.name == only));
@@ -83,29 +82,29 @@ fn parse_bug(line: &str) -> anyhow::Result<InjectedBug> {
 
 fn find_violation(binary: &Path, first_seed: u64, bug: &InjectedBug) -> Result<Caught, String> {
     let mut times_reached = 0;
-    let mut failures = Vec::new();
+    let mut other_failures = Vec::new(); // Crashes, hangs and unexpected checkers, which do not count.
     let mut order: Vec<u64> = (first_seed..first_seed + bug.max_seeds).collect();
     order.sort_by_key(|seed| Some(*seed) != bug.likely_seed); // The likely seed comes first.
     for (seeds_tried, seed) in (1..).zip(order) {
         let report = match seed::run_with(binary, seed, None, Some(&bug.name)) {
             Ok(report) => report,
             Err(reason) => {
-                failures.push(format!("seed {seed}: {reason}"));
+                other_failures.push(format!("seed {seed}: {reason}"));
                 continue;
             }
         };
-        times_reached += report["control_passed"].as_u64().unwrap_or(0);
+        times_reached += report["control_passed"].as_u64().unwrap_or(0); // How often the bug's code ran.
         let violations = seed::violations(&report);
         if let Some(violation) = violations.iter().find(|violation| is_reported_by(violation, &bug.checkers))
         {
             return Ok(Caught { seeds_tried, seed, violation: table_cell(violation) });
         }
-        failures.extend(violations.into_iter().map(|violation| format!("seed {seed}: {violation}")));
+        other_failures.extend(violations.into_iter().map(|violation| format!("seed {seed}: {violation}")));
     }
-    let example = failures.first().map_or_else(String::new, |text| table_cell(text));
+    let example = other_failures.first().map_or_else(String::new, |text| table_cell(text));
     Err(format!(
         "the injection point was reached {times_reached} times; other failures: {} ({example})",
-        failures.len()
+        other_failures.len()
     ))
 }
 

@@ -10,12 +10,12 @@ use serde_json::Value;
 /// A seed counts as hung after this much real time, excluding its waits for a CPU.
 const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Returns the seed's report, or the reason why there is none.
+/// Returns the seed's report, or the reason why there is none. The simulator writes its events to the file `log`.
 pub fn run(binary: &Path, seed: u64, log: Option<&Path>) -> Result<Value, String> {
     run_with(binary, seed, log, None)
 }
 
-/// Like [`run`], with the injected bug `control` enabled.
+/// Like [`run`], with the injected bug that `control` names enabled.
 pub fn run_with(
     binary: &Path,
     seed: u64,
@@ -37,7 +37,7 @@ pub fn run_with(
     let status = loop {
         let elapsed = started.elapsed();
         if elapsed >= limit {
-            limit = limit.max(HANG_TIMEOUT + longest_cpu_wait(child.id()));
+            limit = limit.max(HANG_TIMEOUT + longest_cpu_wait(child.id())); // Exclude CPU waits.
         }
         match child.try_wait() {
             Ok(Some(status)) => break status,
@@ -61,7 +61,7 @@ fn longest_cpu_wait(pid: u32) -> Duration {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let waits = threads.filter_map(|thread| {
         let statistics = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        statistics.split(' ').nth(1)?.parse().ok()
+        statistics.split(' ').nth(1)?.parse().ok() // The time on a run queue, in nanoseconds.
     });
     Duration::from_nanos(waits.max().unwrap_or(0))
 }
@@ -71,7 +71,7 @@ pub fn violations(report: &Value) -> Vec<String> {
     violations.iter().map(|text| text.as_str().unwrap_or_default().to_owned()).collect()
 }
 
-/// Returns the hash of the run's trace, which is equal for all runs of one seed.
+/// Returns the hash of the simulation's events. Determinism requires the same hash each time that a seed runs.
 pub fn trace_hash(report: &Result<Value, String>) -> Option<String> {
     report.as_ref().ok().and_then(|report| report["trace"].as_str().map(str::to_owned))
 }

@@ -10,7 +10,7 @@ use crate::client::connect_watches;
 use crate::metrics::{Outcomes, Usage, report};
 use crate::options::Options;
 
-/// Spreads the watches evenly over `--clients` streams.
+/// Spreads the watches evenly over `--clients` gRPC streams, and keeps them open for `--seconds`.
 pub async fn run(options: &Options) -> Result<Value> {
     let (clients, before) = (connect_watches(options).await?, Usage::sample(&options.pids));
     let mut streams = Vec::new();
@@ -27,7 +27,7 @@ pub async fn run(options: &Options) -> Result<Value> {
             let is_accepted = response.created && !response.canceled;
             ensure!(is_accepted, "a watch was rejected: {}", response.cancel_reason);
         }
-        streams.push(responses);
+        streams.push(responses); // Dropping the stream would cancel its watches.
     }
     tokio::time::sleep(std::time::Duration::from_secs(options.seconds.into())).await;
     Ok(report(options, &Outcomes::default(), &before, &Usage::sample(&options.pids)))

@@ -1,8 +1,8 @@
 //! Compares the CPU time that the scheduler needs to place one run, with 10 nodes and 500 waiting runs, and with 1,000
-//! nodes and 50,000. The nodes are only records in a snapshot.
+//! nodes and 50,000. No process is started: nodes and jobs are records in an in-memory copy of the store.
 //!
-//! Every slot is taken. In each step one job leaves its node and one run arrives. Only the scheduler's planning passes
-//! (*rounds*) are timed, including those that only record why a run waits.
+//! Each node has four job slots, and all are taken. Repeatedly, one job leaves its node and one run arrives. Only the
+//! scheduler's planning passes (*rounds*) are timed. The target is at most 3 times the time of the small cluster.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use serde_json::{from_value, json};
 use crate::report;
 
 const SLOTS: usize = 4;
-const STEPS: usize = 2_000;
+const REPETITIONS: usize = 2_000;
 /// Runs differ in their user and memory, which makes 24 separate wait queues.
 const USERS: usize = 8;
 const MEMORY: [&str; 3] = ["512MiB", "1GiB", "2GiB"];
@@ -64,18 +64,18 @@ fn micros_per_run(nodes: usize, waiting: usize) -> Result<f64> {
         cluster.schedule_after(1_000)?;
     }
     cluster.planning_time = Duration::ZERO;
-    for _ in 0..STEPS {
+    for _ in 0..REPETITIONS {
         let oldest = cluster.running.pop_front().context("no job runs")?;
         cluster.apply(Steps::new().delete(&JobKey::new(&oldest)).delete(&JobOwnerKey::new(&oldest)))?;
         cluster.submit()?;
         cluster.schedule_after(10)?;
         ensure!(cluster.running.len() == nodes * SLOTS, "the free slot was not filled");
     }
-    Ok(cluster.planning_time.as_secs_f64() * 1e6 / STEPS as f64)
+    Ok(cluster.planning_time.as_secs_f64() * 1e6 / REPETITIONS as f64)
 }
 
 impl Simulation {
-    /// Applies the writes of a transaction to the snapshot. There is no other writer, so its compares are skipped.
+    /// Applies the writes of a transaction (`steps`) to the records. There is no other writer, so compares are skipped.
     fn apply(&mut self, steps: Steps) -> Result<()> {
         let (revision, mut events) = (self.records.revision() + 1, Vec::new());
         for op in &steps.answer(()).txn().success {
@@ -113,7 +113,7 @@ impl Simulation {
         self.apply(Steps::new().put(&JobKey::new(&JobId::from_random(number as u128)), &job))
     }
 
-    /// Advances the clock, and runs rounds until one has nothing to write. Nodes claim their jobs at once.
+    /// Advances the clock, and runs rounds until one has nothing to write. A node claims a placed job at once.
     fn schedule_after(&mut self, delay_ms: u64) -> Result<()> {
         self.now_ms += delay_ms;
         loop {

@@ -2,16 +2,16 @@
 //!
 //!     run_costs [first-line] [posts] [blocked] [many] [split] [failover]      (all of them by default)
 //!
-//! The module of each part says what it measures. All parts need an idle machine. `first-line`, `blocked` and `failover` also need
-//! a JDK of 14 or newer. Run with `cargo run --release -p bench --bin run_costs`.
+//! All parts need an idle machine. `first-line`, `blocked` and `failover` also need a JDK of 14 or newer.
+//! Run with `cargo run --release -p bench --bin run_costs`.
 
-mod blocked;
-mod failover;
-mod first_line;
-mod many;
-mod posts;
-mod split;
-mod trial;
+mod blocked; // The REST server's latency while the main() methods of jobs block.
+mod failover; // From SIGKILL of a server until another has its work.
+mod first_line; // From a POST to the first line of the job's main().
+mod many; // The latency of queries among 10,000 runs.
+mod posts; // The latency of a submission.
+mod split; // Resource usage with jobs on the dispatcher, and on a separate node.
+mod trial; // Builds the Java program that the jobs run.
 
 use anyhow::{Result, bail};
 

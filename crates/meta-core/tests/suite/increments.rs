@@ -1,5 +1,6 @@
 //! Tests incremental checkpoints, which save only the key versions that changed since the last checkpoint. The state
-//! machine evicts saved (*stored*) values from memory, and loads them on demand. `SavedCheckpoint` simulates the disk.
+//! machine (`Core`) evicts saved values from memory, and loads them on demand. A version is *stored* if its value is
+//! evicted. A checkpoint's *records* hold all state other than the versions. `SavedCheckpoint` simulates the disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ impl SavedCheckpoint {
     pub fn save(&mut self, core: &mut Core, (mut frozen, changes): (Frozen, KeyChanges)) {
         let delta = changes.delta().unwrap();
         if delta.is_complete {
+            // This delta lists every version, so only the values that it still refers to are kept.
             self.versions.clear();
             self.values
                 .0
@@ -97,13 +99,14 @@ fn format_2_matches_its_golden_file_and_loads() {
     let golden = std::fs::read_to_string(path).unwrap();
     assert_eq!(written, golden, "layout version 2 is frozen: add a new version instead");
 
+    // Load the golden file. The lines of versions start with `REVISION.NUMBER`; the other lines are records.
     let (versions, records): (Vec<_>, Vec<_>) =
         golden.lines().filter_map(|line| line.split_once(' ')).partition(|(key, _)| key.contains('.'));
     let records: Vec<_> = records.into_iter().map(|(key, value)| (unhex(key), unhex(value))).collect();
     let versions = versions.into_iter().map(|(_, bytes)| Version::decode(&unhex(bytes)).unwrap()).collect();
     let loaded = Core::import_incremental(&records, versions, Some(Arc::new(saved.values))).unwrap();
     assert_eq!(loaded.state_hash(), sample().core.state_hash());
-    assert!(Core::import(records.into_iter()).is_err(), "it must not load as an empty store");
+    assert!(Core::import(records.into_iter()).is_err(), "records without versions must not load");
 }
 
 #[test]
@@ -119,6 +122,7 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
     let keys_only = RangeRequest { keys_only: true, ..RangeRequest::get("k") };
     assert!(rig.core.lookup(&keys_only).unwrap().in_memory().is_ok());
 
+    // A put that keeps the old value must load that value before it is applied, and that load fails.
     let keep_value = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
     let (batch, mut loaded) = (rig.batch(vec![Command::Put(keep_value)], None), Default::default());
     assert!(rig.core.needs(&batch, &mut loaded).unwrap().load(&mut loaded).is_err());
@@ -133,8 +137,8 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
     assert!(deferred.remove(0).1.load(applied.outcomes[0].1.result.as_mut().unwrap()).is_err());
 }
 
-/// Writes `keys` in one revision, and restores the state as earlier releases did: they gave every version the index 0
-/// within its revision. A version's record ends with that index, in four bytes.
+/// Writes `keys` in one revision, and restores the state as from a backup. Earlier releases gave every restored version
+/// the position 0 within its revision, so ids collided. This zeroes that position: the last four bytes of the record.
 pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let mut rig = Rig::new();
     let success = keys.iter().map(|key| Op::put(*key, *key)).collect();
@@ -143,8 +147,8 @@ pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let position = rig.next_position();
     let mut records = rig.core.restored(cluster, position, 10).freeze().step(usize::MAX);
     for (_, version) in records.iter_mut().filter(|(key, _)| key[0] == VERSION_TAG) {
-        let index_offset = version.len() - 4;
-        version[index_offset..].fill(0);
+        let position_offset = version.len() - 4;
+        version[position_offset..].fill(0);
     }
     Core::import(records.into_iter()).unwrap()
 }

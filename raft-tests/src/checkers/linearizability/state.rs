@@ -28,7 +28,7 @@ fn hash(kv: &KeyValue) -> u64 {
 }
 
 impl State {
-    /// Returns the state's hash. The search ignores the risk of a collision.
+    /// The search uses this hash to skip states that it has visited, and ignores the risk of a collision.
     pub fn hash_sum(&self) -> u64 {
         self.hash_sum
     }
@@ -91,6 +91,7 @@ impl State {
         }
     }
 
+    /// Returns `None` if the put keeps the value or the lease of a key that does not exist, which etcd rejects.
     fn put(&mut self, request: &PutRequest, revision: Revision) -> Option<PutReply> {
         let before = self.keys.get(&request.key).cloned();
         if before.is_none() && (request.ignore_value || request.ignore_lease) {
@@ -128,14 +129,14 @@ impl State {
         self.execute_branch(txn, &before, revision)
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
+    fn compare_succeeds(&self, compare: &Compare) -> bool {
         let mut kvs = self.kvs_in(&compare.range).peekable();
         if kvs.peek().is_none() { holds(None, compare) } else { kvs.all(|kv| holds(Some(kv), compare)) }
     }
 
     /// Every compare, including nested ones, is evaluated against the state before the transaction.
     fn execute_branch(&mut self, txn: &Txn, before: &Self, revision: Revision) -> Option<TxnReply> {
-        let succeeded = txn.compare.iter().all(|compare| before.holds(compare));
+        let succeeded = txn.compare.iter().all(|compare| before.compare_succeeds(compare));
         let mut replies = Vec::new();
         for op in txn.branch(succeeded) {
             replies.push(match op {

@@ -1,4 +1,6 @@
 //! Tests that the checkers find leases that expire too early, too late, or under a deposed leader.
+//! Each test builds a valid log and history (`Scenario`), corrupts one of them, and asserts the findings.
+//! `complete(client, input)` runs a whole operation. `tick_leases(ms)` advances time, and expires leases that are due.
 
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use crate::history::{Input, Outcome, Reply};
 
 const TTL: Duration = Duration::from_secs(3);
 
-/// A lease with a key, granted at about one second and not renewed since.
+/// Lease 1 with one key, granted at about one second and not renewed since.
 fn scenario_with_lease() -> Scenario {
     let mut scenario = Scenario::new();
     scenario.complete(1, Input::LeaseGrant { id: 1, ttl: TTL });
@@ -25,7 +27,7 @@ fn ok(reply: Reply) -> Outcome {
 #[test]
 fn finds_a_lease_that_expires_early() {
     let mut scenario = scenario_with_lease();
-    scenario.tick_leases(4000);
+    scenario.tick_leases(4000); // The lease expires on time.
     scenario.assert_passes();
     // The scenario starts at 1 s. Halve every commit's time since then, as if the clock of leases ran twice as fast.
     for entry in &mut scenario.log {
@@ -40,7 +42,7 @@ fn finds_a_lost_renewal() {
     let mut scenario = scenario_with_lease();
     scenario.tick_leases(2000);
     let index = scenario.invoke(1, Input::LeaseKeepAlive(1));
-    scenario.respond(index, ok(Reply::LeaseKeepAlive(Some(TTL))));
+    scenario.respond(index, ok(Reply::LeaseKeepAlive(Some(TTL)))); // Acknowledged, but never executed.
     scenario.tick_leases(2000);
     scenario.assert_findings(&["lease-shortened"]);
 }
@@ -130,12 +132,12 @@ fn a_renewal_with_unknown_outcome_restarts_the_ttl() {
     let mut scenario = scenario_with_lease();
     scenario.tick_leases(2500);
     let index = scenario.invoke(1, Input::LeaseKeepAlive(1));
-    scenario.execute(index);
+    scenario.execute(index); // The renewal commits, but the client gets no response.
     for _ in 0..6 {
         scenario.advance_ms(LEASE_TICK_MS);
         scenario.commit(Command::LeaseTick);
     }
-    scenario.assert_passes();
+    scenario.assert_passes(); // 5.5 s after its grant, the lease would be overdue without the renewal.
 }
 
 #[test]
@@ -158,7 +160,7 @@ fn finds_a_lease_expired_by_a_deposed_leader() {
 #[test]
 fn finds_a_lease_that_expires_because_of_an_outage() {
     let mut scenario = scenario_with_lease();
-    scenario.advance_ms(10_000);
-    scenario.tick_leases(500);
+    scenario.advance_ms(10_000); // An outage: nothing commits for 10 s.
+    scenario.tick_leases(500); // The leader wrongly counts those 10 s against the TTL.
     scenario.assert_findings(&["lease-outage"]);
 }

@@ -57,7 +57,7 @@ fn a_legal_scenario_has_no_violations() {
     rig.replica(1).checkpoint = 6;
     rig.purge(1, 6, 4).commit(1, 6);
     let replica = rig.replica(1);
-    (replica.applied, replica.revision, replica.state_hash) = (6, 7, 6 * HASH_PER_ENTRY);
+    (replica.applied, replica.revision, replica.state_hash) = (6, 1 + 6, 6 * HASH_PER_ENTRY);
     assert_eq!(rig.step(), []);
 
     // Replica 3 restarts from a checkpoint at index 3, so its applied index legally decreases.
@@ -65,7 +65,7 @@ fn a_legal_scenario_has_no_violations() {
     rig.stop(3).start(3, 3, (1..=6).map(|index| entry(index, terms[index as usize - 1])).collect());
     assert_eq!(rig.step(), []);
 
-    // Entry 4 was committed in the sixth step. Steps are 10 ms apart, and the first is at time 0.
+    // Entry 4 was committed in the sixth step, counting the three of `with_entries`. Steps are at 0, 10, 20 ms and so on.
     assert_eq!(rig.invariants.committed_at(4).map(|at| at.as_millis()), Some(50));
     assert_eq!(rig.invariants.committed_at(7), None);
 }
@@ -82,6 +82,6 @@ fn idle_steps_have_no_violations() {
 fn an_entry_stays_committed_when_a_voter_that_has_it_leaves() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(3, entry(2, 1)).durable(1, 2).durable(3, 2).commit(1, 2);
-    rig.replica(1).voters = vec![[1, 2].into()];
+    rig.replica(1).voters = vec![[1, 2].into()]; // Replica 3 leaves, so only one voter has entry 2.
     assert_eq!(rig.step(), []);
 }

@@ -1,5 +1,7 @@
-//! Simulates a *register*: creating a package (`unit`) from files that are already on the *target* nodes. Each target
-//! reports the digest of its files. The coordinating node announces the digest if all agree, and aborts otherwise.
+//! Simulates the registration of a package (`unit`) from files that a user has already put on the *target* nodes.
+//! The coordinator reserves the package's name, and each target reports the digest of its files. If the digests differ,
+//! the coordinator aborts. Otherwise it announces the digest, and each target *adopts* its files as its copy.
+//! `truth` holds the simulated disks, `op` is this operation's id, and strings such as "register reserved" name counters.
 
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use super::process::Session;
 use super::truth::Truth;
 use crate::workload::env::WorkloadRng;
 
+/// Runs the coordinator. `FIRST_EPOCH` is its fencing token, which a takeover by another node makes stale.
 pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     let intent = Reserve {
         unit: create.unit.clone(),
@@ -38,12 +41,11 @@ pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, cr
     session.crash_one_in(&mut rng, 5).await;
     let package = PackageRef { unit: create.unit, op: create.op };
     let PackageRef { unit, op } = &package;
-    // `None` means that the package is gone, was taken over, or belongs to another operation.
     let Some(inspections) = await_inspections(session, &package).await else { return };
     let Some(digest) = agreed_digest(&inspections) else {
         let plan =
             |view: &View| packages::abort(view, unit, op, FIRST_EPOCH, "the nodes hold different files");
-        // A rejection means that another process has ended the operation.
+        // If the abort is rejected, another process has already ended the operation.
         let _ = session.execute("register aborted", &scope, plan).await;
         return;
     };
@@ -52,13 +54,13 @@ pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, cr
     let announced = session.execute("register announced", &scope, |view| {
         packages::announce(view, unit, op, FIRST_EPOCH, &digest, &files)
     });
-    // If another node took the create over, or a user removed the package, `drive_create` finds out.
-    let _ = announced.await;
+    let _ = announced.await; // `drive_create` notices a takeover, or the removal of the package.
     session.crash_one_in(&mut rng, 5).await;
     drive_create(session, truth, &mut rng, &package, FIRST_EPOCH).await;
 }
 
 /// Waits until every target has inspected its files. Returns the partial results after a timeout.
+/// Returns `None` if the package is gone, is no longer being created, or belongs to another operation.
 async fn await_inspections(session: &Session, package: &PackageRef) -> Option<Inspections> {
     let deadline = Instant::now() + CREATE_TIMEOUT;
     loop {
@@ -94,20 +96,19 @@ pub async fn run_target(session: &Session, truth: &Truth, view: &View, unit: &Un
     };
     match (&copy, &stored.manifest) {
         (None, _) => {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(20)).await; // The time to hash the files.
             let plan = packages::inspected(view, &report, &digest, JAR_BYTES);
             session.commit("register inspected", view, plan).await;
         }
         (Some(_), Some(announced)) if *announced == digest => {
-            // The files are published on disk before the store records the copy.
             let package = PackageRef { unit: unit.clone(), op: stored.op.clone() };
-            truth.write_files(node, &package, &digest);
+            truth.write_files(node, &package, &digest); // The files must be on disk before the record.
             let plan = packages::adopted(view, &report, &digest, JAR_BYTES);
             session.commit("register adopted", view, plan).await;
         }
         (Some(_), Some(_)) => {
             session.commit("register found changed", view, packages::failed(view, &report, "changed")).await;
         }
-        (Some(_), None) => {}
+        (Some(_), None) => {} // This target has reported, and waits for the announcement.
     }
 }

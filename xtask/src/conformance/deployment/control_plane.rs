@@ -1,6 +1,6 @@
-//! Runs kube-apiserver with RBAC, and the controllers of StatefulSets, Jobs and disruption budgets.
+//! Runs a Kubernetes control plane for the checks of the Helm chart: kube-apiserver with RBAC, and a few controllers.
 //!
-//! There is no scheduler and no kubelet: a pod stays pending until a check writes its status, and is deleted at once.
+//! There is no scheduler and no kubelet: a pod stays pending until a check writes its status, and a deletion is immediate.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::tools;
 
 /// The server's port, in a network namespace of its own.
 pub const PORT: &str = "6443";
-/// Each user's token is the user's name. Helm's user administers only the release's namespace.
+/// A token file (`token,user,uid,group`). Helm runs as `installer`, who administers only the Helm release's namespace.
 const USERS: &str = "root,root,root,system:masters\ninstaller,installer,installer\n";
 const CONTROLLERS: &str = "statefulset,job,disruption,serviceaccount,clusterrole-aggregation";
 
@@ -23,12 +23,11 @@ const CONTROLLERS: &str = "statefulset,job,disruption,serviceaccount,clusterrole
 pub struct ControlPlane {
     processes: Vec<Process>,
     network: Network,
-    /// Holds the logs, and the server's certificate as `ca.crt`.
-    pub dir: PathBuf,
+    pub dir: PathBuf, // Holds the logs, and the server's certificate as `ca.crt`.
 }
 
 impl ControlPlane {
-    /// Starts only the API server, on `metastored etcd`, with its files in the scratch directory `name`.
+    /// Starts only the API server, with Metastore in place of etcd. Its files are in the scratch directory `name`.
     pub fn without_controllers(binaries: &Path, name: &str) -> anyhow::Result<Self> {
         let dir = scratch(name)?;
         let mut plane = Self { processes: Vec::new(), network: Network::new(&dir, Path::new("/"))?, dir };
@@ -85,7 +84,7 @@ impl ControlPlane {
                 "users": [{"name": user, "user": {"token": user}}],
                 "contexts": [{"name": "check", "context": {"cluster": "check", "user": user, "namespace": NAMESPACE}}],
             });
-            fs::write(self.dir.join(user), config.to_string())?;
+            fs::write(self.dir.join(user), config.to_string())?; // A kubeconfig is named after its user.
         }
         Ok(())
     }
@@ -96,7 +95,7 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Returns a command that can reach the server.
+    /// Returns a command that runs in the server's network namespace.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = self.network.hub.command(args);
         command.env("NO_PROXY", "*").env("no_proxy", "*");
