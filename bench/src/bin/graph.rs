@@ -1,5 +1,6 @@
-//! Plots the results of `cargo xtask bench`, with one line per server. The x axis is the number of clients, unless a
-//! row's `over` field names another field. For the results of `--slow`, the x axis is the duration of a disk sync.
+//! Plots the results of `cargo xtask bench`, with one line per server under test. The x axis is the number of clients,
+//! unless a row's `over` field names another field. For the results of `--slow`, which have a `gap_ms` field, the x axis is
+//! the duration of a disk sync.
 //!
 //!     graph target/bench/results.jsonl target/bench/graph.svg
 
@@ -23,8 +24,8 @@ fn main() -> Result<()> {
     std::fs::write(&output, draw(&panels, METRICS.len())).with_context(|| format!("writing {output}"))
 }
 
-/// Plots the median *gap*, the time without writes after the loss of the leader, with one panel for each kind of fault and
-/// round-trip time. The x axis lists the sync durations at equal distances, not to scale.
+/// Plots the median *gap*, the time without writes after the loss of the leader, with one panel for each kind of fault (the
+/// field `leader`) and round-trip time. The x axis lists the sync durations at equal distances, not to scale.
 fn gap_panels(rows: &[Value]) -> Vec<Panel> {
     let number = |row: &Value, field: &str| row[field].as_u64().unwrap_or_default();
     let sync_durations: BTreeSet<u64> = rows.iter().map(|row| number(row, "sync_ms")).collect();

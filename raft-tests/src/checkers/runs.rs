@@ -1,7 +1,8 @@
 //! Checks the guarantees of the job scheduler against what clients and nodes observed.
 //!
-//! A client submits a *run* under a *trigger* id, its idempotency key. The run creates a job from a *package* of code.
-//! An *attempt* is one start of the job's process, and its *epoch* is the fencing token of the job's owner.
+//! A client submits a *run* under a *trigger* id, its idempotency key. A node starts a process from a *package* of code,
+//! and that process then reports the job as *created*. An *attempt* is one start of the process, and its *epoch* is the
+//! fencing token of the node that owns the job.
 //!
 //! | finding | violation |
 //! |---|---|
@@ -22,8 +23,8 @@ use crate::history::{
 
 #[derive(Default)]
 struct Trigger<'a> {
-    requests: Vec<&'a RunOperation>,
-    events: Vec<&'a JobEvent>,
+    requests: Vec<&'a RunOperation>, // The clients' POST, GET and DELETE requests for this trigger id.
+    events: Vec<&'a JobEvent>,       // What nodes observed of its processes.
 }
 
 /// Checks runs, job processes and packages.
@@ -50,6 +51,7 @@ pub fn runs(history: &History) -> Vec<Finding> {
 }
 
 impl<'a> Trigger<'a> {
+    /// Returns each submission with its *fingerprint*, which is equal for identical requests.
     fn posts(&self) -> impl Iterator<Item = (&'a RunOperation, &'a str)> {
         self.requests.iter().filter_map(|op| match &op.input {
             RunInput::Post { fingerprint } => Some((*op, fingerprint.as_str())),

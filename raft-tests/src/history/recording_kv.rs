@@ -47,7 +47,7 @@ impl RecordingKv {
         result
     }
 
-    fn record_batch(&self, id: WatchId, batch: &Result<WatchBatch, KvError>) {
+    fn record_watch_batch(&self, id: WatchId, batch: &Result<WatchBatch, KvError>) {
         let message = match batch {
             Ok(WatchBatch { revision, events }) if events.is_empty() => {
                 WatchMessage::Progress { revision: *revision }
@@ -64,6 +64,7 @@ impl RecordingKv {
     }
 }
 
+/// Returns the `to_reply` function for a response that carries the store's revision.
 fn with_revision<T: Clone>(
     wrap: impl Fn(T) -> Reply,
 ) -> impl FnOnce(&Revisioned<T>) -> (Option<Revision>, Reply) {
@@ -124,13 +125,13 @@ impl Kv for RecordingKv {
         let watcher = match self.inner.watch(request).await {
             Ok(watcher) => watcher,
             Err(error) => {
-                self.record_batch(id, &Err(error.clone()));
+                self.record_watch_batch(id, &Err(error.clone()));
                 return Err(error);
             }
         };
         self.recorder.watch_created(id, self.clock.now(), watcher.created_at);
         let recording = self.clone();
-        let batches = watcher.batches.inspect(move |batch| recording.record_batch(id, batch)).boxed();
+        let batches = watcher.batches.inspect(move |batch| recording.record_watch_batch(id, batch)).boxed();
         Ok(Watcher { batches, ..watcher })
     }
 }

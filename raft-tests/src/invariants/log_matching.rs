@@ -1,4 +1,5 @@
 //! Log Matching: if two logs have an entry with the same index and term, they are identical up to that entry.
+//! This file also checks that terms never decrease along a log.
 //!
 //! Source: the Raft paper, figure 3 and section 5.3. By induction, it is enough that all entries with the same index
 //! and term have the same payload and the same previous term. So each entry is checked once, when it is appended.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::samples::{METRICS, Sample};
+use super::samples::{METRICS, Sample}; // A sample is the time in seconds, and a value for each metric.
 
 /// The most that a metric may grow, in percent of its mean per hour.
 const MAX_GROWTH_PERCENT: f64 = 2.0;
@@ -41,8 +41,8 @@ fn totals(by_process: &BTreeMap<String, Vec<Sample>>) -> Vec<Sample> {
     sums
 }
 
-/// Returns the mean, and the growth in percent of the mean per hour. The slope is the Theil-Sen estimator, the median
-/// slope over all pairs of samples. Unlike least squares, it is robust against sawtooth patterns and short peaks.
+/// Returns the mean of `(seconds, value)` points, and their growth in percent of the mean per hour. The growth is the median
+/// slope over all pairs of points (Theil-Sen). Unlike least squares, it is robust against sawtooth patterns and short peaks.
 fn mean_and_growth(points: &[(f64, f64)]) -> (f64, f64) {
     let mean = points.iter().map(|(_, value)| value).sum::<f64>() / points.len().max(1) as f64;
     let pairs =
@@ -79,14 +79,14 @@ mod tests {
         let leader_change = [("a".to_owned(), changed(56.0, 50.0)), ("b".to_owned(), changed(50.0, 56.0))];
         assert!(find_leaks(&leader_change.into()).is_empty());
         let leaks = [("a".to_owned(), series(&|_| 50.0)), ("b".to_owned(), series(&|n| 50.0 + n / 100.0))];
-        assert_eq!(find_leaks(&leaks.into()), ["resident KiB"]);
+        assert_eq!(find_leaks(&leaks.into()), ["resident KiB"]); // The first metric.
     }
 
     /// Disk usage peaks when a WAL segment is allocated before the previous one is deleted.
     #[test]
     fn peaks_neither_cause_nor_hide_growth() {
         let disk = |rise: f64| -> Vec<(f64, f64)> {
-            let peak = |n: u32| if n % 84 >= 72 { 64.0 } else { 0.0 };
+            let peak = |n: u32| if n % 84 >= 72 { 64.0 } else { 0.0 }; // 12 of every 84 samples.
             (0..270).map(|n| (f64::from(n) * 10.0, 145.0 + peak(n) + f64::from(n) * rise)).collect()
         };
         assert!(mean_and_growth(&disk(0.0)).1.abs() < 0.01);

@@ -1,5 +1,6 @@
 //! Watches the store while one job runs on a real cluster. From submission to completion, the run must write exactly
-//! six transactions and fewer than 9,000 bytes.
+//! six transactions and fewer than 9,000 bytes. The transactions accept the run, pick a node, claim the job for that
+//! node, start the job, end the job, and complete the run.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use testkit::eventually_async;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_takes_six_transactions() {
-    let world = JobCluster::start(1, 1, 1, |options| options);
+    let world = JobCluster::start(1, 1, 1, |options| options); // One replica, dispatcher and node.
     let (jar, rest) = (world.upload().await, world.cluster.rest(0));
     let kv = store_client(&world.cluster, &world.cluster.endpoints, EtcdOptions::default());
     // A node that is slow to claim its job causes extra transactions. The test then retries with a new run.
@@ -27,7 +28,7 @@ async fn a_run_takes_six_transactions() {
         };
         let is_ours = |event: &Event| [&trigger, &job].iter().any(|id| event.kv.key.ends_with(id.as_bytes()));
         let mut events = Vec::new();
-        // The job and the run each get an index entry when they end.
+        // Read until the job and the run have ended: each then gets a key in a secondary index.
         while !(touches(&events, "/job-index/") && touches(&events, "/run-index/")) {
             events.extend(watcher.batches.next().await.unwrap().unwrap().events.into_iter().filter(is_ours));
         }
@@ -37,7 +38,6 @@ async fn a_run_takes_six_transactions() {
         let written: Vec<_> = txns.filter(|txn| !is_progress(txn)).flatten().map(|event| &event.kv).collect();
         let count = BTreeSet::from_iter(written.iter().map(|kv| kv.mod_revision)).len();
         let bytes: usize = written.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        // The six: accept the run, pick a node, claim the job there, start it, end it, and complete the run.
         if count == 6 && bytes < 9_000 {
             Ok(())
         } else {

@@ -1,4 +1,4 @@
-//! Extracts the crate-internal paths that a Rust file names outside its test code.
+//! Extracts the crate-internal paths that a Rust file names outside its test code, for the check of import cycles.
 //!
 //! The scan works on tokens and not on a syntax tree, so it also sees paths in macro arguments.
 
@@ -42,7 +42,7 @@ impl<'a> Source<'a> {
         source
     }
 
-    /// Scans up to the brace that closes the current block.
+    /// Records the paths and names up to the brace that closes the current block.
     fn scan(&mut self, tokens: &mut Tokens<'a>, module: &[&'a str]) {
         let mut is_pub = false;
         loop {
@@ -64,13 +64,14 @@ impl<'a> Source<'a> {
                     tokens.position += 2;
                     self.scan(tokens, &[module, &[next]].concat());
                 }
-                "::" | "." if is_word(next) => tokens.position += 1,
+                "::" | "." if is_word(next) => tokens.position += 1, // Skips a later segment or a member.
                 _ if is_pub && ITEM_KEYWORDS.contains(&token) => self.exports.extend([next]),
                 _ if next == "::" || token.starts_with(char::is_uppercase) => {
                     self.unqualified.extend([token])
                 }
                 _ => {}
             }
+            // `pub` applies until the item's body or end. The name of a `pub mod` is not an export.
             is_pub = token == "pub" || (is_pub && !matches!(token, ";" | "{" | ":" | "," | "mod"));
         }
     }
@@ -90,7 +91,7 @@ impl<'a> Source<'a> {
     /// Skips the item, field or statement that a `cfg(test)` attribute applies to.
     fn skip_test_code(&mut self, tokens: &mut Tokens<'a>, module: &[&'a str]) {
         if tokens.peek(0) == "!" {
-            self.test_modules.push(module.to_vec());
+            self.test_modules.push(module.to_vec()); // `#![cfg(test)]` applies to the whole module.
             return;
         }
         let (mut depth, mut is_item) = (0, false);
@@ -112,7 +113,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Makes a path written in `module` relative to the crate root. Returns `None` if it cannot leave `module`.
+/// Makes a path written in `module` relative to the crate root. Returns `None` for a path like `std::fs` outside the root.
 fn resolve<'a>(module: &[&'a str], written: &[&'a str]) -> Option<Vec<&'a str>> {
     if !module.is_empty() && !matches!(written.first(), Some(&("crate" | "super" | "self"))) {
         return None;
@@ -129,9 +130,8 @@ fn resolve<'a>(module: &[&'a str], written: &[&'a str]) -> Option<Vec<&'a str>> 
     Some(path)
 }
 
-/// A cursor over tokens and their line numbers.
 struct Tokens<'a> {
-    tokens: Vec<(&'a str, usize)>,
+    tokens: Vec<(&'a str, usize)>, // Each token with its line number.
     position: usize,
 }
 
@@ -229,7 +229,7 @@ fn literal_len(text: &str) -> Option<usize> {
         let quoted = raw.trim_start_matches('#');
         let end = format!("\"{}", &raw[..raw.len() - quoted.len()]);
         let body = quoted.strip_prefix('"')?;
-        return Some(text.len() - body.len() + body.find(&end)? + end.len());
+        return Some(text.len() - body.len() + body.find(&end)? + end.len()); // A raw string.
     }
     let mut chars = text.char_indices();
     let quote = chars.next().map(|(_, c)| c).filter(|c| matches!(c, '"' | '\''))?;

@@ -15,8 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::options::Options;
 
-/// The timeout of a connection attempt and of a request.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60); // For connecting, and for each request.
 
 #[derive(Clone)]
 pub struct Client {

@@ -49,7 +49,7 @@ pub async fn grant(options: &Arc<Options>, clients: &[Client], ttl_seconds: u32)
 }
 
 pub async fn wait_until_expired(mut client: Client) -> Result<()> {
-    let (key, range_end) = (Bytes::from_static(b"leased/"), Bytes::from_static(b"leased0"));
+    let (key, range_end) = (Bytes::from_static(b"leased/"), Bytes::from_static(b"leased0")); // The prefix.
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     while client.kv.range(request.clone()).await?.into_inner().count > 0 {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Runs the request workloads, in which each client has one request in flight.
+//! Runs the workloads in which each client has one request in flight. With a *background operation* (`--beside`), such
+//! as a compaction, only the requests that overlap that operation count. Its duration is the measurement *window*.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,10 +25,9 @@ use crate::options::{Options, Workload};
 const UNMEASURED_WARM_UP: Duration = Duration::from_secs(1);
 /// The shortest measurement of a background operation, because the server may continue the operation after its response.
 const MIN_WINDOW: Duration = Duration::from_secs(3);
-/// A TTL that outlasts any single operation.
-const LEASE_SECONDS: i64 = 60;
+const LEASE_SECONDS: i64 = 60; // Outlasts any single operation.
 
-/// Runs all clients through the warm-up and the measurement, and returns the report.
+/// Runs `options.clients` workers, which share the connections in `clients`, and returns the report.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let measure_from = Instant::now() + UNMEASURED_WARM_UP;
     let end = measure_from + Duration::from_secs(options.seconds.into());
@@ -43,7 +43,7 @@ pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let mut background_op_ms = None;
     match options.background_op {
         Some(operation) => {
-            let earliest_completion = operation.prepare(options, clients).await?;
+            let earliest_completion = operation.prepare(options, clients).await?; // Usually now.
             before = Usage::sample(&options.pids);
             window.begin();
             let min_window_end = Instant::now() + MIN_WINDOW;
@@ -93,6 +93,7 @@ impl Worker {
 
     async fn run(mut self, measure_from: Instant, end: Instant, window: Arc<Window>) -> Outcomes {
         let mut outcomes = Outcomes::default();
+        // `--rate` is the total of all clients. Without it, a client sends as soon as it has the previous response.
         let interval = self
             .options
             .rate
@@ -158,9 +159,9 @@ impl Worker {
 
     async fn compare_and_put(&mut self) -> Result<(), Status> {
         let keys_per_client = (self.options.keys / self.options.clients).max(1);
-        let number = self.number * keys_per_client + self.rng.random_range(0..keys_per_client);
-        let key = self.options.key(number);
-        let expected = self.mod_revisions.get(&number).copied().unwrap_or(0);
+        let key_number = self.number * keys_per_client + self.rng.random_range(0..keys_per_client);
+        let key = self.options.key(key_number);
+        let expected = self.mod_revisions.get(&key_number).copied().unwrap_or(0);
         let request = TxnRequest {
             compare: vec![Compare {
                 result: compare::CompareResult::Equal.into(),
@@ -178,7 +179,7 @@ impl Worker {
             Some(Response::ResponseRange(found)) => found.kvs.first().map_or(0, |kv| kv.mod_revision),
             _ => response.header.map_or(0, |header| header.revision),
         };
-        self.mod_revisions.insert(number, mod_revision);
+        self.mod_revisions.insert(key_number, mod_revision);
         Ok(())
     }
 

@@ -1,6 +1,6 @@
-//! Compares memory and latency with 2,000 finished runs and with many more.
+//! Compares a cluster's memory and REST latency with 2,000 finished runs in its store and with many more.
 //!
-//! The first 2,000 are real runs. The others are copies of their records and index entries under new ids, written while
+//! The first 2,000 are real runs. The others are copies of their records and secondary index keys under new ids, written while
 //! the cluster runs, because real ones would take half an hour.
 
 use std::collections::BTreeMap;
@@ -23,10 +23,10 @@ pub const REAL_RUNS: usize = 2_000;
 pub const SETTLE: Duration = Duration::from_secs(15);
 const REQUESTS: usize = 100;
 const CONCURRENT_TXNS: usize = 8;
-const PAGES: [&str; 2] =
+const LISTINGS: [&str; 2] =
     ["/run-async?order=newest&label=team=a&limit=100", "/run-async?order=newest&state=FINISHED&limit=100"];
 
-/// The keys of one finished run.
+/// The job id and the key-value pairs of one real run, from which copies are made.
 struct Template {
     job: String,
     keys: Vec<Arc<KeyValue>>,
@@ -35,7 +35,7 @@ struct Template {
 /// Reports the metrics at `finished` runs, with those at 2,000 as the baseline.
 pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
     let mut target = Target::start(bin).await?;
-    target.labelled = true;
+    target.labelled = true; // Gives each run a `team` label.
     target.run_all(0..REAL_RUNS).await?;
     let small = measure_metrics(&target).await?;
 
@@ -68,13 +68,13 @@ pub async fn copy_runs(target: &Target, kv: &EtcdKv, finished: usize) -> Result<
 async fn measure_metrics(target: &Target) -> Result<Vec<(String, &'static str, f64)>> {
     tokio::time::sleep(SETTLE).await;
     let mut metrics = Vec::new();
-    for path in PAGES.into_iter().chain(["/overview"]) {
+    for path in LISTINGS.into_iter().chain(["/overview"]) {
         let mut latencies = Latencies::default();
         for _ in 0..REQUESTS {
             let started = Instant::now();
             let (rows, _) = target.rest.page(path).await?;
             latencies.push(started.elapsed());
-            ensure!(rows == 100 || !PAGES.contains(&path), "{path} returned {rows} rows");
+            ensure!(rows == 100 || !LISTINGS.contains(&path), "{path} returned {rows} rows");
         }
         let p50_ms = latencies.percentile(50).as_secs_f64() * 1e3;
         metrics.push((format!("`{path}`, p50, ms"), "at most 2", p50_ms));
@@ -106,7 +106,7 @@ fn last_segment(kv: &KeyValue) -> String {
     String::from_utf8_lossy(&kv.key).rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// Returns the job id that [`copy_runs`] gives to a copy of a real job.
+/// Returns the job id that [`copy_runs`] gives to a copy of a real job: `copy` replaces the first 8 hex digits.
 pub fn id_of_copy(job: &str, copy: usize) -> String {
     format!("{copy:08x}{}", &job[8..])
 }
@@ -123,7 +123,7 @@ async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<
             let rename = |bytes: &[u8]| {
                 String::from_utf8_lossy(bytes)
                     .replace(job, &new_job)
-                    .replace(TRIGGER, &format!("run-{copy:04}-"))
+                    .replace(TRIGGER, &format!("run-{copy:04}-")) // Real trigger ids start with `run-0000-`.
             };
             success.extend(keys.iter().map(|old| {
                 Op::put_leased(rename(&old.key), rename(&old.value), if old.lease == 0 { 0 } else { lease })

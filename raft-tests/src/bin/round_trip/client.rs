@@ -1,4 +1,4 @@
-//! Connects to a store, and logs in as root if authentication is enabled.
+//! Connects to etcd or Metastore, and logs in as root if authentication is enabled.
 
 use anyhow::{Context as _, Result};
 use meta_api::pb::etcdserverpb::{
@@ -8,15 +8,14 @@ use meta_api::pb::etcdserverpb::{
 use meta_client::etcd::{Line, Login, Token};
 use tonic::transport::Endpoint;
 
-/// The password of every user that has one.
-pub const PASSWORD: &str = "round trip";
+pub const PASSWORD: &str = "round trip"; // Shared by all users that have a password.
 /// As a key and as a range end, it selects all keys.
 pub const ALL_KEYS: &str = "\0";
 
 const LOGIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 pub struct Client {
-    pub kv: KvClient<Line>,
+    pub kv: KvClient<Line>, // A `Line` is a gRPC channel that attaches the auth token to every call.
     pub lease: LeaseClient<Line>,
     pub watch: WatchClient<Line>,
     pub auth: AuthClient<Line>,

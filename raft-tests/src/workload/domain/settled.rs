@@ -24,8 +24,8 @@ pub fn unsettled(view: &View) -> Vec<String> {
             unfinished.push(format!("{} is {:?}", key.encode(), unit.state));
         }
     }
-    add_leftover_keys::<PinKey>(view, &mut unfinished);
-    add_leftover_keys::<UseKey>(view, &mut unfinished);
+    add_leftover_keys::<PinKey>(view, &mut unfinished); // A job's right to start on a package.
+    add_leftover_keys::<UseKey>(view, &mut unfinished); // A running job's use of a package.
     add_leftover_keys::<JobOwnerKey>(view, &mut unfinished);
     add_leftover_keys::<JobCancelKey>(view, &mut unfinished);
     add_leftover_keys::<RunOwnerKey>(view, &mut unfinished);

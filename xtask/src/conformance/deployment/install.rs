@@ -1,4 +1,4 @@
-//! Installs Metastore with `cargo install` or from the archive, and checks that it runs a job outside the checkout.
+//! Installs Metastore with `cargo install` or from the release archive, and checks that it runs a job outside the checkout.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::shipped::{BINARIES, prebuilt};
 use crate::{dist, tools};
 
 /// Installs the checkout's last commit into `target/conformance/installed`, and runs a job with the result.
-/// `METASTORE_BIN` skips the installation.
+/// If `METASTORE_BIN` names a directory of prebuilt binaries, it uses those and skips the installation.
 pub fn from_git() -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["git", "java"]) {
         return Ok(skipped);
@@ -24,7 +24,7 @@ pub fn from_git() -> anyhow::Result<Outcome> {
         fs::copy(installed.join(name), work_dir.path().join(name))?;
     }
     fs::copy(tools::root().join("examples/hello.jar"), work_dir.path().join("hello.jar"))?;
-    check_allocator(&work_dir.path().join("metastored"))?;
+    check_allocator(&work_dir.path().join("metastored"))?; // The binary must have its jemalloc options.
 
     let program =
         |name: &str, args: &[&str]| user_command(&work_dir.path().join(name), args, work_dir.path());
@@ -36,7 +36,7 @@ pub fn from_git() -> anyhow::Result<Outcome> {
         ready.map(|(endpoint, _)| endpoint.to_owned()).with_context(|| log.clone())
     })?;
     let metactl = |args: &[&str]| program("metactl", &[&["--endpoints", &endpoint][..], args].concat());
-    let submit = || run_hello(&metactl, Path::new("hello.jar"), "first");
+    let submit = || run_hello(&metactl, Path::new("hello.jar"), "first"); // Returns the job's id.
     ensure!(submit()? == submit()?, "one trigger id made two jobs");
     eprintln!("the binaries in {} ran the job", installed.display());
     Ok(Outcome::Passed)

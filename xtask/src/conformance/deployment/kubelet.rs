@@ -1,4 +1,5 @@
-//! Runs the pods of rendered manifests as a kubelet would: their commands, variables, volumes, users and probes.
+//! Runs the pods of the rendered Helm chart without Kubernetes, as a kubelet would: with their commands, environment
+//! variables, volumes, users and probes. Each pod is one container, with an address in `SUBNET`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -17,14 +18,14 @@ use crate::tools;
 
 struct Pod {
     spec: Value,
-    dns_name: Option<String>,
+    dns_name: Option<String>, // Only the pods of a StatefulSet have one.
 }
 
-/// One release of the chart. Pods are named without the release's prefix, as in `replica-0`.
+/// One Helm release (installation) of the chart. Pods are named without the release's prefix, as in `replica-0`.
 pub struct Cluster {
     pub dir: PathBuf,
     binaries: PathBuf,
-    objects: Vec<Value>,
+    objects: Vec<Value>, // The rendered Kubernetes objects.
     pods: BTreeMap<String, Pod>,
     pub running: BTreeMap<String, Container>,
     network: Network,
@@ -33,9 +34,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a cluster without objects, in a directory of this name.
-    pub fn new(name: &str, binaries: &Path) -> anyhow::Result<Self> {
-        let dir = scratch(name)?;
+    pub fn new(dir_name: &str, binaries: &Path) -> anyhow::Result<Self> {
+        let dir = scratch(dir_name)?;
         let network = Network::new(&dir, Path::new("/"))?;
         let (objects, pods, running) = Default::default();
         Ok(Self { dir, binaries: binaries.to_owned(), objects, pods, running, network, last_host: 1 })
@@ -112,7 +112,7 @@ impl Cluster {
         names.iter().try_for_each(|name| self.take(name)?.wait())
     }
 
-    /// Sends a pod's probe of this kind once.
+    /// Sends one of a pod's probes once. `kind` is the probe's field, such as `readinessProbe`.
     pub fn probe(&self, name: &str, kind: &str) -> anyhow::Result<String> {
         self.get(name, &self.pods[name].spec["containers"][0][kind]["httpGet"])
     }
@@ -184,7 +184,7 @@ impl Cluster {
         };
         spec.command = items(&container["command"]).chain(items(&container["args"])).map(expand).collect();
         spec.mounts = self.image_files();
-        // A new pod has new volumes, except for its claims.
+        // A new pod has new volumes, except for its claims (PersistentVolumeClaims).
         let volumes = self.dir.join("pods").join(name);
         if volumes.exists() {
             fs::remove_dir_all(&volumes)?;
@@ -220,12 +220,12 @@ impl Cluster {
         fs::create_dir(dir.join("..1"))?;
         set_group_and_mode(&dir.join("..1"), group, 0o2755)?;
         symlink("..1", dir.join("..data"))?;
-        // The parser reads YAML's octal 0440 as a decimal number.
+        // The YAML parser reads an octal mode such as 0440 as the decimal 440, so parse its digits again as octal.
         let mode = ["secret", "projected"].iter().find_map(|kind| volume[kind]["defaultMode"].as_u64());
         let mode = u32::from_str_radix(&mode.unwrap_or(644).to_string(), 8)?;
         for (name, content) in self.volume_files(volume)? {
             fs::write(dir.join("..1").join(&name), content)?;
-            set_group_and_mode(&dir.join("..1").join(&name), group, mode | 0o440)?;
+            set_group_and_mode(&dir.join("..1").join(&name), group, mode | 0o440)?; // As `fsGroup` does.
             symlink(Path::new("..data").join(&name), dir.join(&name))?;
         }
         Ok(dir)

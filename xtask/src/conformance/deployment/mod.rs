@@ -1,6 +1,7 @@
-//! Checks what operators deploy: the Helm chart, the image with its compose file, `cargo install` and the archive.
+//! Checks what operators deploy: the Helm chart, the container image with its compose file, `cargo install` and the
+//! release archive.
 //!
-//! No container engine and no kubelet takes part. `containers` runs the rendered commands in namespaces of its own.
+//! The checks need no container engine: the module `containers` runs the rendered commands in Linux namespaces.
 
 pub mod api_server;
 mod certificates;
@@ -27,15 +28,13 @@ use crate::tools;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The example job in the image.
-const HELLO_JAR: &str = "/opt/metastore/examples/hello.jar";
+const HELLO_JAR: &str = "/opt/metastore/examples/hello.jar"; // The example job in the image.
 
-/// Returns `Outcome::Skipped` if one of these programs is not on `PATH`.
 fn skip_without(programs: &[&str]) -> Option<Outcome> {
     programs.iter().find(|name| !tools::on_path(name)).map(|name| Outcome::Skipped(format!("no {name}")))
 }
 
-/// Returns an empty directory for a check's data and logs, which stay there after it.
+/// Returns an empty directory for a check's data and logs, which are kept after the check.
 fn scratch(name: &str) -> anyhow::Result<PathBuf> {
     let dir = output_dir().join(name);
     if dir.exists() {
@@ -70,13 +69,13 @@ fn run_hello(metactl: &dyn Fn(&[&str]) -> Command, jar: &Path, trigger: &str) ->
     job.map(str::to_owned).with_context(|| format!("no job id in {report:?}"))
 }
 
-/// Checks that a job cannot open a file of its node, such as the private `key`.
-fn expect_hidden_from_jobs(metactl: &dyn Fn(&[&str]) -> Command, key: &str) -> anyhow::Result<()> {
+/// Checks that a job cannot open a file of its node, such as a private key.
+fn expect_hidden_from_jobs(metactl: &dyn Fn(&[&str]) -> Command, path: &str) -> anyhow::Result<()> {
     // The JVM reports whether it could open this file, so the check needs no program of its own.
-    let option = format!("env.java.opts.all=-XX:VMOptionsFile={key}");
+    let option = format!("env.java.opts.all=-XX:VMOptionsFile={path}");
     let output = metactl(&["run", "submit", "-D", &option, "--follow", HELLO_JAR]).output()?;
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    ensure!(text.contains("Could not open options file"), "a job was not denied {key}: {text}");
+    ensure!(text.contains("Could not open options file"), "a job was not denied {path}: {text}");
     Ok(())
 }
 
