@@ -31,7 +31,6 @@ pub fn prebuilt_or_debug() -> anyhow::Result<PathBuf> {
     prebuilt()?.map_or_else(build_debug, Ok)
 }
 
-/// Returns the directory that `METASTORE_BIN` names, if it is set.
 pub fn prebuilt() -> anyhow::Result<Option<PathBuf>> {
     Ok(std::env::var_os("METASTORE_BIN").map(std::path::absolute).transpose()?)
 }

@@ -1,6 +1,6 @@
 //! Writes to a replica while `raft-tests/powercut.sh` cuts its power, and then checks that no acknowledged write is lost.
 //!
-//! `powercut_load write|verify -- REPLICA COMMAND...` starts the replica as a child in this program's process group,
+//! `powercut_load write|verify -- REPLICA COMMAND...` runs the replica's command in this program's process group,
 //! and connects to `$POWERCUT_ENDPOINTS`. Each key (a *slot*) holds an increasing counter. `write` puts values of 1 B
 //! to 1 MB until it is killed, and appends each acknowledged slot and counter to `$POWERCUT_ACK`. `verify` requires
 //! that every slot has an intact value, whose counter is at least the last acknowledged one.
@@ -99,7 +99,7 @@ async fn write_forever(kv: Arc<EtcdKv>, ack_path: &str, acknowledged: BTreeMap<S
             for counter in first_counter.. {
                 // Each slot is written half as often as the one before, so that some values outlive many checkpoints.
                 let slot = format!("pc/{client}-{}", counter.trailing_zeros() as usize % SLOTS_PER_CLIENT);
-                let size = MAX_VALUE_BYTES.powf(rand::rng().random_range(0.0..=1.0)) as usize;
+                let size = MAX_VALUE_BYTES.powf(rand::rng().random_range(0.0..=1.0)) as usize; // Log-uniform.
                 let put = PutRequest {
                     key: slot.clone().into(),
                     value: expected_value(&slot, counter, size),
@@ -137,15 +137,15 @@ fn expected_value(slot: &str, counter: u64, size: usize) -> Bytes {
 async fn verify(kv: &EtcdKv, acknowledged: &BTreeMap<String, u64>) -> Result<()> {
     for (slot, counter) in acknowledged {
         let found = kv.range(RangeRequest::get(slot.clone())).await?;
-        let kv =
+        let stored_kv =
             found.value.kvs.first().with_context(|| format!("{slot} is gone, acknowledged at {counter}"))?;
-        let text = String::from_utf8_lossy(&kv.value[..kv.value.len().min(40)]).into_owned();
-        let mut fields = text.split(' ');
+        let header = String::from_utf8_lossy(&stored_kv.value[..stored_kv.value.len().min(40)]).into_owned();
+        let mut fields = header.split(' ');
         let stored: u64 = fields.next().unwrap_or_default().parse().context("the counter in the value")?;
         let size: usize = fields.next().unwrap_or_default().parse().context("the size in the value")?;
         ensure!(stored >= *counter, "{slot} has counter {stored}, but {counter} was acknowledged");
         ensure!(
-            kv.value == expected_value(slot, stored, size),
+            stored_kv.value == expected_value(slot, stored, size),
             "{slot} at {stored} differs from the value that was written"
         );
     }

@@ -1,4 +1,5 @@
-//! Turns the rows of a benchmark's `results.jsonl` into panels: one for each measurement, with a line for each server.
+//! Turns the rows of a benchmark's `results.jsonl` into chart panels: one for each workload and metric. A panel has
+//! one line for each server, such as Metastore or etcd.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use serde_json::Value;
 
 use super::Panel;
 
-/// The measurements that are drawn: the field of a row, and its title.
+/// The metrics that are drawn: the field of a row, and its title.
 pub const METRICS: [(&str, &str); 3] =
     [("a_second", "operations a second"), ("cpu_us", "server CPU an operation, us"), ("p99_us", "p99, us")];
 
@@ -21,7 +22,7 @@ pub fn panels(rows: &[Value]) -> Vec<Panel> {
     let mut lines: BTreeMap<PanelKey<'_>, BTreeMap<&str, Series>> = BTreeMap::new();
     for row in rows {
         let text = |field: &str| row[field].as_str().unwrap_or_default();
-        // `over` names the parameter that the benchmark varied.
+        // The field `over` names the parameter that the benchmark varied. The field `kind` names the workload.
         let x_field = row["over"].as_str().unwrap_or("clients");
         for (column, (metric, _)) in METRICS.iter().enumerate() {
             let (Some(x), Some(value)) = (row[x_field].as_u64(), row[*metric].as_f64()) else { continue };

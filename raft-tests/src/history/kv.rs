@@ -13,7 +13,7 @@ use super::Timestamp;
 /// One invocation and its completion.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Operation {
-    /// The client's id. It only appears in the text of findings, so a client may have concurrent operations.
+    /// The client's id, which checkers only print. Unlike a Jepsen process, a client may have concurrent operations.
     pub client: u64,
     /// When the call was made.
     pub invoked_at: Timestamp,
@@ -58,7 +58,7 @@ pub enum Input {
 pub enum Outcome {
     /// The operation succeeded.
     Ok {
-        /// The revision in the response header; `None` for leases and compactions, where `Kv` does not expose it.
+        /// The revision in the response header; `None` for leases and compactions: the client library omits it.
         revision: Option<Revision>,
         /// The response body.
         reply: Reply,
@@ -74,7 +74,7 @@ pub enum Outcome {
 pub enum Failure {
     /// The request was never sent, or the store did not process it (no leader, overload).
     NotSent,
-    /// The store rejected the request as invalid. The model must reject it too.
+    /// The store rejected the request as invalid. The reference model must reject it too.
     Rejected {
         /// gRPC code.
         code: i32,

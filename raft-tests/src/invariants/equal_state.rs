@@ -13,7 +13,7 @@ use super::view::ReplicaId;
 /// Remembers the first replica seen at each applied index, with its revision and hash.
 #[derive(Default)]
 pub struct EqualState {
-    states: BTreeMap<u64, (ReplicaId, Revision, u64)>,
+    first_seen: BTreeMap<u64, (ReplicaId, Revision, u64)>,
 }
 
 impl Invariant for EqualState {
@@ -24,11 +24,11 @@ impl Invariant for EqualState {
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
             let current = (replica.applied, replica.revision, replica.state_hash);
-            let marks = replica.states.iter().map(|mark| (mark.index, mark.revision, mark.hash));
-            // Also compare the current state, which may differ from the result of applying the last entry.
-            for (index, revision, hash) in marks.chain((replica.applied > 0).then_some(current)) {
+            // `states` may skip entries, and omits a state that was loaded from a checkpoint, so `current` is checked too.
+            let per_entry = replica.states.iter().map(|state| (state.index, state.revision, state.hash));
+            for (index, revision, hash) in per_entry.chain((replica.applied > 0).then_some(current)) {
                 let (first_replica, first_revision, first_hash) =
-                    *self.states.entry(index).or_insert((replica.id, revision, hash));
+                    *self.first_seen.entry(index).or_insert((replica.id, revision, hash));
                 if (first_revision, first_hash) != (revision, hash) {
                     violations.push(format!(
                         "after entry {index} {first_replica} has revision {first_revision}, hash {first_hash:016x}; \

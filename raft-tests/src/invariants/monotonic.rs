@@ -3,8 +3,8 @@
 //!
 //! | value | may decrease |
 //! |---|---|
-//! | term (with the vote) | never, because it is persisted before it is sent |
-//! | purged index | if fault injection damaged the log |
+//! | term | never, because a replica persists its term before it sends it |
+//! | purged (the last index dropped from the log's start) | if fault injection damaged the log |
 //! | committed, applied, revision, lease time | at a restart: they are rebuilt from a checkpoint and the log |
 //! | checkpoint | at a restart: the replica falls back to the previous checkpoint if the newest is damaged |
 //!

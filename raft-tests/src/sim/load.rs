@@ -1,5 +1,6 @@
 //! Runs the simulator's clients, and records their history. They use the real client library over the simulated
-//! network. Each client host also runs a probe, which writes a key periodically to detect whether the cluster serves.
+//! network. Two kinds of probe detect whether the cluster serves. Every client host runs a *write probe*. In seeds that
+//! check liveness, the first host also runs a *liveness probe*, which writes, reads and renews a lease.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -37,14 +38,14 @@ pub struct Load {
 #[derive(Default)]
 struct Shared {
     running_hosts: Cell<u64>,
-    /// When a probe's write was last acknowledged, by host.
+    /// When each host's write probe last succeeded.
     last_probe_ack: RefCell<Vec<Duration>>,
     /// The last successful write, read and lease renewal of the liveness probe.
     last_successes: [Cell<Success>; 3],
-    /// The runs, jobs and packages that are still in progress.
     unsettled: RefCell<Vec<String>>,
     /// The ground truth about simulated job processes and package files, which the store's records must match.
     truth: Truth,
+    /// The writes to the counters that the lock and election clients increment while they hold a lock.
     counter_writes: Rc<CounterWrites>,
 }
 
@@ -54,7 +55,6 @@ struct Success {
     completed_at: Duration,
 }
 
-/// One client's host.
 struct Host {
     index: usize,
     seed: u64,
@@ -103,17 +103,17 @@ impl Load {
         self.shared.running_hosts.get() == 0
     }
 
-    /// True if every probe had a write acknowledged in the last second.
+    /// True if every write probe has succeeded in the last second.
     pub fn serves(&self, now: Duration) -> bool {
         self.shared.last_probe_ack.borrow().iter().all(|at| now.saturating_sub(*at) < Duration::from_secs(1))
     }
 
-    /// Returns a time since which a write, a read and a lease renewal have each been invoked and have succeeded.
+    /// Takes the liveness probe's last successful write, read and renewal, and returns the earliest invocation time.
     pub fn served_since(&self) -> Duration {
         self.shared.last_successes.iter().map(|last| last.get().invoked_at).min().unwrap_or_default()
     }
 
-    /// Takes the last successful write, read and lease renewal, and returns the earliest of their completion times.
+    /// Like [`Self::served_since`], but returns the earliest completion time.
     pub fn last_served(&self) -> Duration {
         self.shared.last_successes.iter().map(|last| last.get().completed_at).min().unwrap_or_default()
     }
@@ -156,7 +156,7 @@ async fn repeat_probe(
     }
 }
 
-/// The first host runs most of the store's clients. The second runs a few, and the workload of runs, jobs and packages.
+/// Host 0 runs most of the store's clients. Host 1 runs a few, and the simulated job scheduler (`domain`).
 fn options(index: usize, with_jobs: bool) -> Options {
     let pause = Duration::from_millis(200);
     let domain =
@@ -186,7 +186,7 @@ impl Host {
         // The offsets give each additional client an id outside the workload's ids.
         tokio::join!(
             work,
-            env.until_over(self.probe(&env, clock, first_id - 1)),
+            env.until_over(self.probe_writes(&env, clock, first_id - 1)),
             env.until_over(self.probe_liveness(clock, first_id + IDS_PER_HOST / 4)),
             env.until_over(self.poll_unsettled(&env)),
             self.run_operator(&env, clock, first_id + IDS_PER_HOST / 2),
@@ -195,7 +195,7 @@ impl Host {
         self.shared.running_hosts.set(self.shared.running_hosts.get() - 1);
     }
 
-    /// Most clients know every replica. Some are pinned to one, so that they would observe its stale state.
+    /// Most clients know every replica. Some are pinned to one replica, so that they notice if it serves stale state.
     fn connect(&self) -> Connect {
         let (replicas, rng) = (self.replicas.clone(), self.rng.fork("connect"));
         // Only the lowest ids of a host may be pinned. The simulated scheduler and its users have higher ids.
@@ -233,7 +233,7 @@ impl Host {
         tokio::join!(lock_worker(first_id), lock_worker(first_id + 1));
     }
 
-    async fn probe(&self, env: &Env, clock: Clock, id: u64) {
+    async fn probe_writes(&self, env: &Env, clock: Clock, id: u64) {
         let kv = env.recording_kv(id);
         for number in 0u64.. {
             let (key, value) = (format!("/probe/{}", self.index), number.to_string());
@@ -286,7 +286,7 @@ impl Host {
         }
         self.shared.unsettled.replace(vec!["the records have not been read yet".into()]);
         env.reached(Stage::Recovery).await;
-        let kv = (self.connect())(0);
+        let kv = (self.connect())(0); // These reads are not recorded in the history.
         loop {
             if let Ok(view) = View::load(&*kv, Scope::everything()).await {
                 self.shared.unsettled.replace(workload::unsettled(&view));

@@ -1,6 +1,7 @@
-//! Kills real nodes and dispatchers. Each has a *supervisor* process, which must release the server's lease, but only
-//! after the server and its jobs are dead. Leases last ten minutes here, so work can move only through such a release.
-//! A *guard* is the parent process of one job. A *kept* job has `on-lost-store: keep`, and never moves to another node.
+//! Kills real servers: nodes (jobmasters) and dispatchers. Each has a *supervisor* process, which must release the
+//! server's lease, but only after the server and its jobs are dead. Leases last ten minutes here, so work can move only
+//! through such a release. A *guard* is the parent process of one job. The job classes `Locked` and `LockedUntil` hold a
+//! file lock, which reveals overlapping attempts. Cluster sizes are given as (replicas, dispatchers, nodes).
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
@@ -36,7 +37,7 @@ fn wait_for_starts(world: &JobCluster, job: &str, count: usize) {
     });
 }
 
-/// Submits a run and returns its job and node, once main() has started.
+/// Submits a run. Returns the job's id and the node's name, once main() has started.
 async fn start_job(world: &JobCluster, request: serde_json::Value) -> (String, String) {
     let rest = world.cluster.rest(0);
     assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
@@ -58,10 +59,10 @@ async fn a_job_moves_only_after_its_processes_are_dead() {
     let directory = world.scratch.path().display().to_string();
     let (job, owner) =
         start_job(&world, run_request(&world.upload().await, "t", "Locked", &[&directory, "600"])).await;
-    let (node, job_pids) = (world.cluster.pids[&owner], processes_of(&job));
+    let (node_pid, job_pids) = (world.cluster.pids[&owner], processes_of(&job));
     // A paused guard cannot kill the job's processes, so the supervisor must.
-    let _guard = Stopped::stop(&children(node));
-    send(node, Signal::KILL);
+    let _paused_guard = Stopped::stop(&children(node_pid));
+    send(node_pid, Signal::KILL);
     let key = format!("/job-owner/{job}");
     eventually(RECOVERY, "the job is evicted", || match world.cluster.ctl().ok(&["get", &key]) {
         record if record.contains(&format!("\"node\":\"{owner}\"")) => Err(record),
@@ -79,8 +80,9 @@ async fn a_job_moves_only_after_its_processes_are_dead() {
 async fn a_job_that_had_exited_does_not_run_again_and_a_kept_job_waits_for_its_node() {
     let mut world = JobCluster::start(1, 1, 1, |options| long_leases(options).set("node.slots", "2"));
     let (jar, directory) = (world.upload().await, world.scratch.path().display().to_string());
-    let exit_fifo = world.scratch.path().join("go");
+    let exit_fifo = world.scratch.path().join("go"); // `LockedUntil` exits when this FIFO is opened.
     testkit::sandbox::make_fifo(&exit_fifo);
+    // `Locked` sleeps for 600 s. With `on-lost-store: keep`, the job is *kept*: it never moves to another node.
     let mut keep_request = run_request(&jar, "kept", "Locked", &[&directory, "600"]);
     keep_request["flinkConfiguration"] = json!({ "on-lost-store": "keep" });
     let ((exiting_job, node), (kept_job, _)) = tokio::join!(
@@ -141,13 +143,13 @@ fn without_a_supervisor_a_restart_or_metastored_release_frees_the_lease() {
         let name = format!("{role}-1");
         let pid = cluster.pids[&name];
         kill_supervisor(pid);
-        let paused = Stopped::stop(&[pid]);
+        let paused = Stopped::stop(&[pid]); // A paused server is still alive, so the command must fail.
         let (code, error) = run_release_command(&cluster, role);
         assert!(code == Some(1) && error.contains(&format!("a running process (pid {pid})")), "{error}");
         drop(paused);
 
         cluster.kill(&name);
-        assert_eq!(state_of(&cluster, &name), "alive");
+        assert_eq!(state_of(&cluster, &name), "alive", "without a supervisor, the lease stays");
         // `restart` returns once the new process has registered, which requires the release of the old lease.
         cluster.restart(&name);
 
@@ -171,7 +173,7 @@ fn the_supervisor_exits_silently_after_a_clean_shutdown() {
     assert!(!log.contains("supervisor") && !log.contains("dead process"), "{log}");
 }
 
-/// A node that is PID 1 of a namespace, as in a container. It is killed when dropped.
+/// A node that is PID 1 of a Linux PID namespace, as in a container. It is killed when dropped.
 struct Container(Child);
 
 impl Container {

@@ -8,13 +8,13 @@ use crate::shipped;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Subject {
-    /// Flink's failover on the store, compared with ZooKeeper. Needs Debian's libzookeeper-java.
+    /// Flink's failover with Metastore as its HA service, compared with ZooKeeper. Needs Debian's libzookeeper-java.
     FlinkHa,
     /// Flink applications on our nodes, compared with ones that are started by hand. Needs libzookeeper-java and MinIO.
     FlinkApplications,
-    /// What sampling costs a job, and what 1,000 deployments cost a scrape of a dispatcher.
+    /// The cost of a dispatcher's `/metrics` with 1,000 deployments (long-running jobs), on a simulated Flink.
     Watching,
-    /// The autoscaler under four loads from Kafka, compared with the ideal for their rates. It runs once, and needs Maven.
+    /// The autoscaler under four Kafka loads, compared with the ideal parallelism. Ignores --rounds. Needs Maven.
     Autoscaling,
 }
 

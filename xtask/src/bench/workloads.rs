@@ -1,8 +1,8 @@
-//! Lists the workloads and their targets. A target bounds the ratio of Metastore's result to that of another server.
+//! Lists the workloads of `cargo xtask bench` and their targets. A target bounds the ratio of Metastore's result to that of another server.
 
 #[derive(Clone)]
 pub struct Workload {
-    /// The workload's name on the command line of `load`.
+    /// The workload's name on the command line of `load`, the load generator.
     pub kind: &'static str,
     pub clients: u32,
     pub targets: &'static [Target],
@@ -11,8 +11,8 @@ pub struct Workload {
 }
 
 pub struct Target {
-    pub members: usize,
-    /// A field of the report of `load`.
+    pub members: usize, // The cluster size.
+    /// A field of `load`'s JSON report. `cpu_us` and `written_bytes` are per operation.
     pub metric: &'static str,
     pub reference: Reference,
     /// A lower bound for `a_second`, the throughput. An upper bound for every other metric.
@@ -37,6 +37,7 @@ const fn versus_etcd(members: usize, metric: &'static str, ratio: f64) -> Target
     target(members, metric, Reference::Etcd, ratio)
 }
 
+/// For example, the first row allows one member 1.5 times the CPU per put of `floor group-commit`.
 const PUT: &[Target] = &[
     target(1, "cpu_us", Reference::GroupCommit, 1.5),
     versus_etcd(1, "cpu_us", 0.8),
@@ -65,7 +66,6 @@ pub fn all(curves: bool) -> Vec<Workload> {
     WORKLOADS.iter().cloned().chain(extra).collect()
 }
 
-/// The workloads that have targets.
 pub const WORKLOADS: &[Workload] = &[
     workload("put", 64, PUT),
     workload("put", 256, PUT),

@@ -1,6 +1,6 @@
 //! Implements `cargo xtask conformance`, which tests Metastore with etcd's clients and test suites, with older releases and with
-//! real Flink clusters. Each suite is called a part. A part that needs Go, Python, Node, a JDK or the network is skipped without it.
-//! `cargo xtask check` does not run it.
+//! real Flink clusters. Each suite is called a *part*. A part is skipped if the machine lacks something that it needs, such as Go, a JDK
+//! or root. `cargo xtask check` runs no part. The help of each flag names, in parentheses, the parts that the flag applies to.
 
 mod arm64;
 mod cgroup;
@@ -49,8 +49,8 @@ pub struct Conformance {
     /// How many calls are made (differential).
     #[arg(long, default_value_t = 100_000)]
     operations: u64,
-    /// Only the tests whose top-level name, or whose name as an exclusion, contains this text (common); only the
-    /// scenarios whose name matches this regular expression (faults); only the matching jobs (flink-third-party).
+    /// Selects by name: a substring of a top-level test or of an expected failure (common), a regular expression for
+    /// scenarios (faults), or a filter for jobs (flink-third-party).
     #[arg(long)]
     filter: Option<String>,
     /// How many tests (common) or clusters (faults) run at a time.
@@ -71,16 +71,14 @@ pub struct Conformance {
     /// Rounds of each profile and fault (robustness).
     #[arg(long, default_value_t = 1)]
     rounds: u32,
-    /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
-    /// installation (chart); only two installations, without an older release (operations); only one fixed round, on the
-    /// newest version (flink-recovery); only the newest version (flink-contract); only a dry run (flink-manual); only
-    /// files and a rejected upgrade (flink-moving); only one minute (slow-syncs); no upgrade (submissions).
+    /// Runs the short form of each part that has one: fewer scenarios and rounds, only the newest Flink, and no older
+    /// release of Metastore. Skips the parts upgrade and disasters.
     #[arg(long)]
     short: bool,
-    /// Only the Kafka pipelines, on the newest version (flink-recovery).
+    /// Only the Kafka pipelines, on the newest Flink (flink-recovery).
     #[arg(long, conflicts_with = "short")]
     pipeline: bool,
-    /// Only the prunes of the state directory under kills, on the newest version (flink-recovery).
+    /// Only the deletion of old Flink state while processes are killed, on the newest Flink (flink-recovery).
     #[arg(long, conflicts_with_all = ["short", "pipeline"])]
     prunes: bool,
     /// Only this release of Flink, such as 2.1.0 (flink-versions, flink-contract).
@@ -95,7 +93,7 @@ pub struct Conformance {
 
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
 enum Part {
-    /// The Helm chart's pods, in network namespaces.
+    /// The Helm chart's pods, in Linux network namespaces.
     Chart,
     /// The Helm chart's manifests, against a real kube-apiserver.
     ApiServer,
@@ -119,19 +117,19 @@ enum Part {
     Robustness,
     /// The same faults in etcd and in our replicas, as clients and monitoring see them. Needs root.
     Faults,
-    /// A real etcd's data moves here and back through snapshots.
+    /// A real etcd's data moves to Metastore and back through snapshots.
     RoundTrip,
     /// Replicas of an older version are replaced one by one while a client writes.
     Mixed,
     /// `metactl cluster` installs, replaces, grows and upgrades clusters, on hosts with systemd and sshd. Needs root.
     Operations,
-    /// A secured cluster of the latest release is upgraded on such hosts, while it runs Flink deployments. Needs root.
+    /// A secured cluster of the latest release is upgraded while it runs deployments (long-running Flink jobs). Needs root.
     Upgrade,
-    /// A cluster behind a firewall loses all hosts, two of three, and three of five, and its deployment comes back. Needs root.
+    /// A deployment recovers after its cluster, behind a firewall, loses all hosts, two of three, or three of five. Needs root.
     Disasters,
-    /// A job never runs twice on hosts with frozen and full disks, stopped guards, copied directories and changed configs. Needs root.
+    /// Two attempts of a job never overlap, despite frozen or full disks, paused job guards, cloned hosts and changed configs. Needs root.
     Fencing,
-    /// Ten minutes of syncs of 500 ms and a killed leader restart no job and lose no run, on five secured replicas.
+    /// No job restarts and no run is lost while each fsync takes 500 ms for ten minutes, and the leader is killed.
     SlowSyncs,
     /// Runs with JARs and files survive a lost zone, two lost hosts, restarts behind HAProxy and nginx, and an upgrade. Needs root.
     Submissions,
@@ -149,17 +147,17 @@ enum Part {
     FlinkRecovery,
     /// The autoscaler on a job that reads from Kafka, in an application and on a session cluster, with too few slots.
     FlinkAutoscaling,
-    /// SQL scripts against Flink's SQL client, a search for an application's secrets, and an outsider's view of a private team.
+    /// SQL scripts, compared with Flink's SQL client. Also checks that secrets and a private team's data do not leak.
     FlinkSql,
-    /// Files, slots and the check of upgrades: against real restores, on a secured cluster, and with HDFS under Kerberos.
+    /// What a job that migrates to Metastore needs: extra files, its own parallelism, upgrade checks, and HDFS with Kerberos.
     FlinkMoving,
     /// Jobs of other projects, which are downloaded, and then planned, deployed, killed and upgraded on a secured cluster.
     FlinkThirdParty,
     /// The manual's pages on Flink jobs, and its Kafka pipeline with Prometheus and Alertmanager through outages. Needs root.
     FlinkManual,
-    /// A short check of every supported line of Flink, as a session cluster and as an application. Needs root.
+    /// A short check of every supported minor version of Flink, as a session cluster and as an application. Needs root.
     FlinkVersions,
-    /// The tests that the node's fake Flink passes, against a real Flink of every supported line.
+    /// The contract tests of our fake Flink, against a real Flink of every supported minor version.
     FlinkContract,
     /// The web console in headless Chromium.
     Console,
@@ -180,7 +178,6 @@ enum Outcome {
     Skipped(String),
 }
 
-/// Runs the selected parts. The exit code is 3 if all of them were skipped.
 pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     let parts = args.part.map_or_else(|| Part::value_variants().to_vec(), |part| vec![part]);
     let (mut passed, mut failed) = (0, 0);
@@ -279,13 +276,12 @@ fn clean_up(dir: &Path) {
 /// Flags that shorten the wait for a watch's progress notification.
 const FAST_PROGRESS_FLAGS: [&str; 2] = ["--watch-progress-notify-interval", "100ms"];
 
-/// Builds one of the programs of `raft-tests` that `cargo test` leaves out.
+/// Builds a program of `raft-tests` that needs the feature `tools`.
 fn build_tool(name: &str) -> anyhow::Result<()> {
     let args = ["build", "--quiet", "--package", "raft-tests", "--features", "tools", "--bin", name];
     tools::run(tools::cargo(&args).envs(tools::OPTIMIZED))
 }
 
-/// Returns the command for a program of the debug build.
 fn debug_binary(name: &str, args: &[&str]) -> Command {
     tools::program(&tools::target().join("debug").join(name).to_string_lossy(), args)
 }

@@ -1,4 +1,4 @@
-//! Generates the reference of configuration keys from each role's annotated file and defaults.
+//! Generates the reference of configuration keys from the commented example config and the defaults of each server role.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub fn page(roles: &[Role]) -> anyhow::Result<String> {
     }
     let mut sections: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (row, names) in roles_by_row {
-        // The first part of the key sorts the sections with the most roles to the top.
+        // Sorting by the number of missing roles puts the most widely shared sections first.
         sections.entry((roles.len() - names.len(), names)).or_default().push(row);
     }
     let mut page = INTRO.to_owned();
@@ -45,7 +45,7 @@ pub fn page(roles: &[Role]) -> anyhow::Result<String> {
     Ok(page.trim_end().to_owned() + "\n")
 }
 
-/// Returns the key, default and description of each paragraph after the file's head.
+/// Returns the key, default and description of each key. After its header, the annotated file has one paragraph for each key.
 fn rows(role: &Role) -> anyhow::Result<Vec<[String; 3]>> {
     let row = |paragraph: &str| {
         let (comment, setting) = paragraph.trim_end().rsplit_once('\n').context("a key has no comment")?;

@@ -1,4 +1,4 @@
-//! Starts a cluster whose jobs do nothing, and submits runs to it.
+//! Starts a cluster whose jobs do nothing, and submits runs to it. `bin` is the directory of the binaries under test.
 
 use std::ops::Range;
 use std::path::Path;
@@ -20,12 +20,12 @@ pub struct Target {
     pub cluster: Cluster,
     pub rest: Rest,
     pub jar: String,
-    /// Whether runs get a label, which the latest release does not support.
+    /// Whether runs get a label, which the latest published release (the baseline) does not support.
     pub labelled: bool,
 }
 
 impl Target {
-    /// Starts three replicas, two dispatchers, and two nodes with two slots each.
+    /// Starts three replicas, two dispatchers, and two nodes that can each run two jobs at a time.
     pub async fn start(bin: &Path) -> Result<Self> {
         let options = Self::options().unsecured("the figures are compared with those of unsecured peers");
         Self::on(Cluster::start_from(bin, &options)).await
@@ -58,7 +58,7 @@ impl Target {
         Ok(Self { cluster, rest, jar, labelled: false })
     }
 
-    /// Submits one run and waits until it has completed.
+    /// Submits one run and waits until it has completed, which means that it has created its job. The job may still be running.
     pub async fn run(&self, number: usize) -> Result<()> {
         let trigger = format!("{TRIGGER}{number}");
         let mut request = json!({ "jarId": self.jar, "triggerId": trigger });

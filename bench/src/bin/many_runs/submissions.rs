@@ -1,7 +1,7 @@
-//! Compares submissions per second with the latest release and with Nomad. Also compares status queries with plain etcd gets.
+//! Compares this build's run submissions per second with those of the latest release and of Nomad. Also compares queries of a
+//! run's status with plain gets of its key through etcd's API. The cluster is secured, and the clients use an ordinary user's token.
 //!
-//! The cluster is secured, and the clients have the token of a team's member. No node fits the runs, so no job starts and only
-//! the submission is measured.
+//! The timed submissions require the zone `none`, which has no node. So no job starts, and only the submission is measured.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,19 +24,20 @@ use crate::{nomad, report_median};
 const WARM_UP: usize = 500;
 const SUBMISSIONS: usize = 10_000;
 const QUERIES: usize = 20_000;
-/// The number of runs whose status is queried, once with finished jobs and once with running jobs.
 const QUERIED_RUNS: usize = 100;
 const CHANNELS_PER_REPLICA: usize = 3;
 
+/// The results of one build in one repetition.
 struct Round {
     submissions: Throughput,
     /// The CPU time of all servers for one submission.
     cpu_micros: f64,
-    queries_per_second: f64,
-    running_queries_per_second: f64,
+    queries_per_second: f64,         // Status queries of runs whose jobs have finished.
+    running_queries_per_second: f64, // Status queries of runs whose jobs are running.
     gets_per_second: f64,
 }
 
+/// `released` and `bin` are the directories of the latest release's binaries and of this build's.
 pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let (mut pairs, mut versus_nomad) = (Vec::new(), Vec::new());
     let has_nomad = nomad::is_installed().await;
@@ -130,11 +131,10 @@ impl<'a> TeamMember<'a> {
         let mut headers = HeaderMap::new();
         headers.insert("authorization", format!("Bearer {}", token.trim()).parse()?);
         headers.insert("x-metastore-team", "load".parse()?);
-        let admin = target.cluster.context().parent().context("the cluster is not secured")?;
-        Ok(Self { target, tls: connector_of(admin, false), headers })
+        let admin_dir = target.cluster.context().parent().context("the cluster is not secured")?;
+        Ok(Self { target, tls: connector_of(admin_dir, false), headers })
     }
 
-    /// Submits new runs through all dispatchers.
     pub async fn submit(&self, count: usize) -> Result<Throughput> {
         let mut clients =
             Client::connect_all(&self.target.cluster.dispatchers, Some(&self.tls), &self.headers).await?;
@@ -146,6 +146,7 @@ impl<'a> TeamMember<'a> {
         clients::measure(&mut clients, count, submit).await
     }
 
+    /// Returns the status queries per second. They go to the replicas, which serve them without a dispatcher.
     async fn query(&self) -> Result<f64> {
         let mut clients =
             Client::connect_all(&self.target.cluster.endpoints, Some(&self.tls), &self.headers).await?;

@@ -1,5 +1,5 @@
-//! Times a secured cluster of many real nodes, whose jobs sleep, through four steps: kill the leader, create a package on all
-//! nodes, kill a tenth of the nodes, and queue 10,000 runs. It fails if any step restarts a job whose node is alive.
+//! Times a secured cluster of many jobmasters (nodes), whose jobs sleep, through four steps: kill the Raft leader, copy a package
+//! to all nodes, kill a tenth of the nodes, and queue 10,000 runs. It fails if any step restarts a job whose node is alive.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::load::{TRIGGER, Target};
 
 const JOBS: usize = 2000;
 const QUEUED_RUNS: usize = 10_000;
-/// Few jobs start at once, because all nodes share the machine's cores.
+/// Submissions in flight. The number is small, because all nodes share the machine's cores.
 const CONCURRENCY: usize = 8;
 /// How long idle CPU is sampled, and how long jobs are watched after the leader's kill. It outlasts a node's lease.
 const OBSERVATION: Duration = Duration::from_secs(30);
@@ -28,6 +28,7 @@ const STEP_LIMIT: Duration = Duration::from_secs(600);
 type Running = BTreeMap<String, (String, String)>;
 
 pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
+    // Three replicas and two dispatchers. The script replaces `java`.
     let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\nexec sleep 86400\n");
     // A quarter more slots than jobs, so that the jobs of the killed nodes fit on the others.
     let options = options.set("node.slots", (JOBS * 5 / 4).div_ceil(nodes).to_string());
@@ -39,18 +40,18 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
         stream::iter(0..JOBS).map(Ok).try_for_each_concurrent(CONCURRENCY, |number| target.run(number));
     timed(&format!("start {JOBS} jobs on {nodes} nodes"), starts).await?;
     let before = until_running(&target, bin, JOBS).await?;
-    report_idle_cost(&target).await;
+    report_idle_cpu(&target).await;
 
     target.cluster.kill_leader();
     sleep(OBSERVATION).await;
     let file = target.cluster.path().join("library");
     std::fs::write(&file, (0..1 << 20).map(|_| rand::random()).collect::<Vec<u8>>())?;
-    let create = format!("icp create lib:1 {}", file.display());
+    let create = format!("icp create lib:1 {}", file.display()); // `icp` is the command for packages.
     timed("create a package of 1 MiB on all nodes", target.metactl(bin, &create)).await?;
     timed("`icp list`", target.metactl(bin, "icp list")).await?;
     ensure!(
         until_running(&target, bin, JOBS).await? == before,
-        "the killed leader or the create restarted a job"
+        "the leader's kill or the package's creation restarted a job"
     );
 
     let lost: Vec<String> = (1..=nodes / 10).map(|number| format!("jobmaster-{number}")).collect();
@@ -104,6 +105,7 @@ async fn timed<T>(step: &str, work: impl Future<Output = Result<T>>) -> Result<T
     Ok(result)
 }
 
+/// Submits a run that stays queued, because no node is in the zone `none`.
 async fn submit_waiting(target: &Target, number: usize) -> Result<()> {
     let trigger = format!("{TRIGGER}waiting-{number}");
     let request = json!({ "jarId": target.jar, "triggerId": trigger, "require": { "zone": "none" } });
@@ -112,8 +114,7 @@ async fn submit_waiting(target: &Target, number: usize) -> Result<()> {
     Ok(())
 }
 
-/// Reports the CPU time that each role takes while the jobs sleep.
-async fn report_idle_cost(target: &Target) {
+async fn report_idle_cpu(target: &Target) {
     const ROLES: [&str; 3] = ["replica", "dispatcher", "jobmaster"];
     let used = || ROLES.map(|role| target.pids(role).into_iter().map(cpu).sum::<Duration>());
     let before = used();

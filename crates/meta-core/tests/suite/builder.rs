@@ -8,6 +8,7 @@ use meta_types::{
     Txn,
 };
 
+/// Applies `command` to the state machine as the next log entry, and asserts that it succeeds.
 fn apply(core: &mut Core, command: Command) {
     let index = core.applied().map_or(1, |position| position.index + 1);
     let commands = vec![Sequenced { seq: index, command }];
@@ -18,7 +19,7 @@ fn apply(core: &mut Core, command: Command) {
 /// Returns a state with overwritten, deleted and recreated keys.
 fn reference_state() -> Core {
     let mut core = Core::new();
-    apply(&mut core, Command::RegisterOrigin);
+    apply(&mut core, Command::RegisterOrigin); // A proposer must register before its first command.
     for round in 0..8 {
         let success = vec![Op::put(format!("a{}", round % 3), "v".repeat(round)), Op::put("b", "w")];
         apply(&mut core, Command::Txn(Txn { success, ..Txn::default() }));
@@ -75,6 +76,7 @@ fn an_import_with_any_compact_revision_equals_a_store_compacted_there() {
 fn an_import_compacts_history_that_exceeds_the_size_limit() {
     for limit in [1, 1_000, 2_000] {
         let core = import_reference_state(0, limit);
+        // The newest revision is never compacted away, so a limit of 1 byte cannot be met.
         assert!(core.compact_revision() > 2 && (limit == 1 || core.history_bytes() <= limit));
         assert_same_history(&core);
     }
@@ -95,14 +97,14 @@ fn put(key: &'static str, revision: Revision, lease: i64) -> KeyValue {
 #[test]
 fn an_import_accepts_a_missing_lease_and_a_key_changed_twice_in_one_revision() {
     let mut builder = Builder::new(0, 0);
-    let deleted = KeyValue { version: 0, create_revision: 0, ..put("twice", 2, 0) };
+    let deleted = KeyValue { version: 0, create_revision: 0, ..put("twice", 2, 0) }; // A tombstone.
     for kv in [put("twice", 2, 0), put("leased", 2, 7), deleted, put("lease is gone", 3, 8)] {
         builder.version(kv).unwrap();
     }
     // Lease 7 has a TTL of 60 s, with 10 s left. Lease 8 is missing, so the import gives it the maximum TTL.
     builder.lease(7, 60, 10);
     builder.user("root".into(), None, vec!["root".into()]);
-    builder.auth(true, 1, [1; 32]);
+    builder.auth(true, 1, [1; 32]); // Enabled, auth revision, token key.
     let core = checkpoint_and_load(&builder.finish(3).unwrap());
     assert_eq!(core.key_count(), 2);
     let lease = core.lease(7).unwrap();

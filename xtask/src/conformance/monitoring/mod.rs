@@ -1,8 +1,8 @@
 //! Checks the alert rules and dashboards in `deploy/monitoring`: with promtool, and with a Prometheus that discovers and
 //! scrapes two real clusters. Every query must have data, and each fault must fire exactly the expected alerts.
 //!
-//! The secured cluster gets one fault after another. The plain cluster stays healthy, so an alert about it reveals a rule
-//! that mixes clusters. It is not secured, because it tests `prometheus.yml`, the example config for a default cluster.
+//! The *secured* cluster (TLS, `prometheus-secured.yml`) gets one fault after another. The *plain* cluster (no TLS,
+//! `prometheus.yml`) stays healthy, so an alert about it reveals a rule that mixes clusters. Every job fails at once.
 
 mod cluster;
 mod files;
@@ -25,7 +25,7 @@ use crate::{shipped::prebuilt_or_debug, tools};
 
 /// The value of `metastore_cluster` in `prometheus-secured.yml`.
 const SECURED_CLUSTER: &str = "production";
-/// The role and the name of each process of that cluster.
+/// The role and the name of each process of the secured cluster, sorted.
 const PROCESSES: [(&str, &str); 6] = [
     ("dispatcher", "dispatcher-1"),
     ("dispatcher", "dispatcher-2"),
@@ -34,7 +34,7 @@ const PROCESSES: [(&str, &str); 6] = [
     ("replica", "replica-2"),
     ("replica", "replica-3"),
 ];
-/// These alerts describe the machine, which may be overloaded or short of disk space.
+/// These alerts are ignored, because the test machine may be overloaded or short of disk space.
 const LOAD_DEPENDENT_ALERTS: [&str; 3] = ["SlowDisk", "DiskAlmostFull", "FrequentLeaderChanges"];
 /// This alert may fire after any fault: a killed replica can fail a reconciler (a control loop of the dispatcher).
 const SIDE_EFFECT_ALERT: &str = "ReconcilerFailing";
@@ -50,7 +50,6 @@ pub fn run() -> anyhow::Result<Outcome> {
     let binaries = prebuilt_or_debug()?;
     let dir = output_dir().join("monitoring");
     remove(&dir)?;
-    // Much of the live check is waiting, so promtool runs concurrently.
     std::thread::scope(|scope| {
         let offline = scope.spawn(check_offline);
         let live = check_live(&binaries, &dir);
@@ -77,8 +76,9 @@ fn check_live(binaries: &Path, dir: &Path) -> anyhow::Result<()> {
     let flags = "--secure --replicas 3 --dispatchers 2 --jobmasters 1";
     let mut secured = Cluster::start(binaries, dir.join("secured"), flags)?;
     secured.run("cluster cert issue prometheus --role viewer")?;
+    // `prometheus-secured.yml` reads the client certificate from `metastore/`.
     std::os::unix::fs::symlink(secured.dir.join("secure/users/prometheus"), dir.join("metastore"))?;
-    secured.run("icp create lib:1 examples/hello.jar")?;
+    secured.run("icp create lib:1 examples/hello.jar")?; // Creates a package, which a later fault makes unavailable.
     secured.schedule_backups("--every 1h")?;
     let prometheus =
         Prometheus::start(dir, [("prometheus.yml", &plain), ("prometheus-secured.yml", &secured)])?;
@@ -124,9 +124,10 @@ fn check_targets(prometheus: &Prometheus, down: &[&str]) -> anyhow::Result<()> {
 
 fn check_queries(prometheus: &Prometheus) -> anyhow::Result<()> {
     let has_data = |query: &str| has_data(prometheus, query);
-    has_data("count(up == 1) == count(up)")?;
+    has_data("count(up == 1) == count(up)")?; // Every target is up.
     let rules = prometheus.rules()?;
     ensure!(!rules.is_empty(), "no rule is loaded");
+    // Each selector in a rule must match a series, except those about deployments and schedules, of which none exist yet.
     for rule in &rules {
         let selectors = files::selectors(rule["query"].as_str().unwrap_or_default());
         selectors.into_iter().filter(|selector| !named::selects_by_name(selector)).try_for_each(has_data)?;
@@ -151,7 +152,7 @@ fn check_alerts(prometheus: &Prometheus, expected: &[&str]) -> anyhow::Result<()
             continue;
         }
         for alert in items(&rule["alerts"]) {
-            // A summary that failed to render is an error message instead.
+            // A summary starts with its cluster's name. This also rejects a summary whose template failed to render.
             let summary = alert["annotations"]["summary"].as_str().unwrap_or_default();
             ensure!(summary.starts_with(SECURED_CLUSTER), "unexpected alert {alert}");
             firing.insert(name.to_owned());
@@ -164,12 +165,12 @@ fn check_alerts(prometheus: &Prometheus, expected: &[&str]) -> anyhow::Result<()
 
 fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     cluster.run("cluster cert renew dispatcher-1 --valid-for 2d")?;
-    // The jobs that fail in this check also fire MetastoreRunsFailing.
+    // Checks the alerts that name a failing deployment or schedule. Their failed jobs also fire RunsFailing, expected below.
     named::check(cluster, prometheus)?;
     cluster.run("run submit --parallelism 9999 examples/hello.jar")?; // Waits: no node has enough slots.
     cluster.kill("jobmaster-1")?;
     cluster.kill("replica-3")?;
-    // `always_firing` continues without a quorum. `degraded` ends then, because it needs a dispatcher that can read the store.
+    // `always_firing` alerts stay until the end. `degraded` alerts end when the quorum is lost: they need a readable store.
     let always_firing = ["CertificateExpiring", "CertificateExpiryImminent", "RunsFailing", "ProcessDown"];
     let degraded = ["NodeLost", "NoServerNode", "PackageLost", "ReplicaUnavailable", "QuorumAtRisk"];
     let mut expected = [&always_firing[..], &degraded].concat();
@@ -188,13 +189,13 @@ fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Resul
     wait_until("a full quota fires", || check_alerts(prometheus, &expected))?;
     wait_until("killed processes are down", || check_targets(prometheus, &["jobmaster-1", "replica-3"]))?;
 
-    cluster.kill("replica-2")?;
+    cluster.kill("replica-2")?; // Loses the quorum.
     cluster.schedule_backups("--every 1s --command-timeout 1s")?;
     let expected =
         [&always_firing[..], &quota_alerts, &["NoQuorum", "BackupFailing", "BackupTooOld"]].concat();
     wait_until("a lost quorum and the failing backups fire", || check_alerts(prometheus, &expected))?;
     let down = ["jobmaster-1", "replica-2", "replica-3"];
-    wait_until("the targets outlast the outage", || check_targets(prometheus, &down))
+    wait_until("the targets stay listed without a quorum", || check_targets(prometheus, &down))
 }
 
 /// Repeats `check` until it succeeds, and returns its last error after [`WAIT_TIMEOUT`].
