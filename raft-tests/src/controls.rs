@@ -9,11 +9,10 @@ use meta_types::controls::Control;
 /// An injected bug and how it must be detected.
 #[derive(Debug, Clone, Copy)]
 pub struct BugDetection {
-    /// The bug.
     pub control: Control,
-    /// At least one of these checkers and invariants must report it.
+    /// The names under which checkers and invariants report a violation. At least one of them must be reported.
     pub caught_by: &'static [&'static str],
-    /// The bug must be caught within this many consecutive seeds. This is twice the number that measurements needed.
+    /// The bug must be caught within this many consecutive seeds. The budget is twice the measured need.
     pub seed_budget: u32,
 }
 
@@ -35,11 +34,11 @@ pub const LIKELY_SEEDS: [(Control, u32); 9] = [
     (Control::WatchSkipsAtJump, 27),
 ];
 
-/// Every injected bug, in the order of `Control::ALL`.
+/// Every injected bug, in the order of `Control::ALL`: `bug(control, seed_budget, caught_by)`.
 pub const BUG_DETECTIONS: [BugDetection; Control::ALL.len()] = [
     bug(Control::ReadWithoutReadIndex, 15, &["stale", "real-time", "linearizability"]),
     bug(Control::AckBeforeQuorum, 15, &["committed-quorum", "committed-immutable", "leader-completeness"]),
-    // A replica with a gap in its log refuses to start, so the cluster never heals.
+    // A replica with a gap in its log refuses to start, so the check of the cluster's recovery ("heal") can fail too.
     bug(Control::SkippedFsync, 15, &["durable-log", "committed-quorum", "lost", "heal"]),
     bug(Control::IndexApartFromData, 40, &["equal-state", "final-state", "seen-state", "revisions"]),
     bug(Control::DedupForgottenInCheckpoint, 30, &["equal-state", "final-state", "seen-state"]),

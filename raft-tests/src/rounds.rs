@@ -30,7 +30,7 @@ const RACE_WINDOW_US: (u64, u64) = (8_000, 40_000);
 const MAX_JOB_MS: u64 = 3000;
 const MAX_RUNS_PER_ROUND: u32 = 3;
 
-/// Sets the shortest leases that the configuration accepts, so that failover is fast.
+/// Sets the shortest node leases that the configuration accepts, so that failover is fast.
 pub fn short_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", "2s").set("node.keep-alive", "400ms").set("node.lease.margin", "500ms")
 }
@@ -48,9 +48,7 @@ pub fn steady_leases(options: ClusterOptions) -> ClusterOptions {
 /// Totals over all rounds.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// Rounds that passed.
     pub rounds: u32,
-    /// Runs, each with one job.
     pub runs: usize,
     /// Attempts of all jobs. Each attempt after a job's first is a failover.
     pub starts: usize,
@@ -71,11 +69,10 @@ impl Counts {
     }
 }
 
-/// A test cluster, and the state of its seeded rounds.
 pub struct Rounds {
     world: JobCluster,
     rng: StdRng,
-    victim_deck: Vec<Victim>,
+    victim_deck: Vec<Victim>, // The kinds of victims that are still to be drawn, so that each gets a turn.
     jar: String,
     jobs: BTreeSet<String>,
     counts: Counts,
@@ -121,7 +118,7 @@ impl Rounds {
         let triggers: Vec<String> = (0..runs).map(|n| format!("round-{round}-{n}")).collect();
         let started_at = Instant::now();
         let races_with_fault = self.rng.random_bool(0.5);
-        // A job guard, the parent of a job's process, exits with its job, so the job must last until the fault.
+        // A job guard is the parent of a job's process and exits with it. To hit a guard, a job must last until the fault.
         let min_job_ms = if victim == Victim::Guard { MAX_FAULT_DELAY_MS } else { 0 };
         let mut clients = Vec::new();
         for trigger in &triggers {
@@ -131,8 +128,7 @@ impl Rounds {
             };
             clients.push(tokio::spawn(self.client(trigger, starts_after, min_job_ms)));
         }
-        // This sleep schedules the fault.
-        tokio::time::sleep(fault_at).await;
+        tokio::time::sleep(fault_at).await; // This sleep schedules the fault.
         let injected =
             tokio::task::block_in_place(|| inject(&self.world.cluster, victim, fault, &mut self.rng));
         let context = match &injected {
@@ -177,7 +173,7 @@ impl Rounds {
         let mut rng = StdRng::seed_from_u64(self.rng.random());
         let job_seconds = format!("{:.3}", rng.random_range(min_job_ms..MAX_JOB_MS) as f64 / 1000.0);
         let dir = self.world.scratch.path().display().to_string();
-        // A `Locked` job records in `dir` whether another process of the same job was running.
+        // The fake job `Locked` adds a line to `dir/overlaps` if another process of the same job is running.
         let request = run_request(&self.jar, trigger, "Locked", &[&dir, &job_seconds]);
         let cluster = &self.world.cluster;
         let dispatchers: Vec<Rest> = (0..cluster.dispatchers.len())
@@ -185,8 +181,7 @@ impl Rounds {
             .collect();
         let trigger = trigger.to_owned();
         async move {
-            // This sleep schedules the submission.
-            tokio::time::sleep(starts_after).await;
+            tokio::time::sleep(starts_after).await; // This sleep schedules the submission.
             let deadline = Instant::now() + SUBMIT_TIMEOUT;
             let submissions = rng.random_range(1..=2);
             let (mut requests, mut accepted) = (0, 0);

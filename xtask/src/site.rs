@@ -18,7 +18,7 @@ pub fn run() -> anyhow::Result<()> {
         tools::output(tools::program("find", &[]).arg(&site).args(["-type", "f", "-printf", "%P\n"]))?;
     let files: Vec<_> = files.lines().map(str::to_owned).collect();
     let mut broken = links::check(&site, &files, &links::HTML)?;
-    // Released alert rules name these files. The folder is a link to deploy/runbooks, where each points to its section.
+    // Alert rules that are already deployed link to docs/alerts/NAME.md, so the site needs a redirect for each such file.
     for entry in std::fs::read_dir(tools::root().join("docs/alerts")).context("reading docs/alerts")? {
         let page = std::path::Path::new("alerts").join(entry?.file_name()).with_extension("html");
         if !site.join(&page).is_file() {

@@ -1,4 +1,5 @@
 //! Lease bounds: lease time never runs faster than real time, and a lease's remaining time never exceeds its TTL.
+//! No lease has a TTL below the minimum.
 //!
 //! Lease time is the replicated clock that expires leases. It advances by at most the leader's own elapsed time.
 
@@ -8,7 +9,7 @@ use meta_types::limits::MIN_LEASE_TTL_S;
 
 use super::step::{Invariant, Step};
 
-/// A clock may run fast by one part in 100.
+/// The allowed clock drift: lease time may exceed real time by 1/100.
 const MAX_DRIFT_DIVISOR: u32 = 100;
 
 /// Measures real time from the first step in which a replica exists. Lease time cannot start earlier.
@@ -28,7 +29,7 @@ impl Invariant for LeaseBounds {
             return;
         }
         let elapsed = step.view.at - *self.start.get_or_insert(step.view.at);
-        let bound_ms = (elapsed + elapsed / MAX_DRIFT_DIVISOR).as_millis() as u64 + 1;
+        let bound_ms = (elapsed + elapsed / MAX_DRIFT_DIVISOR).as_millis() as u64 + 1; // Rounds up.
         for replica in step.alive() {
             if replica.lease_time_ms > bound_ms && replica.lease_time_ms > self.max_reported_ms {
                 self.max_reported_ms = replica.lease_time_ms;

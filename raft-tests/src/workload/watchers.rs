@@ -18,15 +18,14 @@ const WATCH_DURATION: (Duration, Duration) = (Duration::from_millis(200), Durati
 const PROGRESS_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 enum WatchEnd {
-    /// The client closed the watch, after receiving everything up to this revision.
+    /// The client closed the watch, after receiving everything up to this revision. `None` if it received nothing.
     Closed(Option<Revision>),
-    /// The revisions that the watch needs are compacted.
     Compacted,
     /// The watch failed, or could not be created.
     Failed,
 }
 
-/// Opens one watch after another until the run is over.
+/// Opens one watch after another until the simulation ends.
 pub async fn watch(mut client: Client) {
     let env = client.env.clone();
     env.until_over(async {
@@ -87,7 +86,7 @@ async fn read_watch(client: &mut Client, request: WatchRequest) -> WatchEnd {
     loop {
         match tokio::time::timeout_at(next_progress.min(deadline), watcher.batches.next()).await {
             Err(_) if next_progress < deadline => {
-                watcher.progress.ask();
+                watcher.progress.ask(); // etcd's progress request. The response is a batch without events.
                 client.env.counters.count("watch asked how far");
                 next_progress += progress_interval;
             }

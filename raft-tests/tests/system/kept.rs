@@ -1,6 +1,6 @@
-//! Tests *kept* jobs, those with `on-lost-store: keep` (docs/jobs/restarts.md), by pausing real replicas or a node for
-//! longer than the node's lease. A kept job must neither die nor start a second time. If it is force-cancelled while its
-//! node is paused, it must die when the node resumes. `FROZEN_SECONDS=30` makes the node's pause longer.
+//! Tests *kept* jobs (`on-lost-store: keep`), which run on when their node loses its lease. The tests pause real replicas
+//! or a node for longer than that lease. A kept job must neither die nor start a second time. If it is force-cancelled
+//! while its node is paused, it must die when the node resumes. `FROZEN_SECONDS=30` makes the node's pause longer.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,8 @@ use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_reques
 use serde_json::{Value, json};
 use testkit::{Rest, eventually_async};
 
-/// Job slots per node: enough for all jobs of a test to run on one node.
-const SLOTS: &str = "8";
-/// The node that runs the jobs. They could fail over to [`SPARE_NODE`].
+const SLOTS: &str = "8"; // Enough for all jobs of a test to run on one node.
+/// The node that runs the jobs. [`SPARE_NODE`] is drained until they have started, and is then free for a failover.
 const JOB_NODE: &str = "jobmaster-1";
 const SPARE_NODE: &str = "jobmaster-2";
 
@@ -27,7 +26,7 @@ struct Job {
     main_pid: u32,
 }
 
-/// Three replicas, a dispatcher and two nodes, of which the first runs all jobs.
+/// Three replicas, a dispatcher and two nodes.
 struct Scenario {
     world: JobCluster,
     rest: Rest,
@@ -40,7 +39,7 @@ impl Scenario {
         let world = JobCluster::start(3, 1, 2, |options| {
             steady_leases(options).set("node.slots", SLOTS).set("node.outage-timeout", "0s")
         });
-        testkit::sandbox::make_fifo(&world.scratch.path().join("go"));
+        testkit::sandbox::make_fifo(&world.scratch.path().join("go")); // Each job blocks on opening it.
         world.cluster.ctl().ok(&["node", "drain", SPARE_NODE]);
         let jar = world.upload().await;
         let rest = world.cluster.rest(0);
@@ -71,7 +70,7 @@ impl Scenario {
         self.world.cluster.pids[name]
     }
 
-    /// Returns the `run` object of the run's status, which has the fields that Flink's API lacks.
+    /// Returns the status of the job's run (its submission): the job's node, state, attempts and reason for waiting.
     async fn run_status(&self, job: &Job) -> Value {
         let path = format!("/run-async/{}", job.trigger);
         eventually_async(RECOVERY, "the run's status", || async {
@@ -81,7 +80,7 @@ impl Scenario {
         .await
     }
 
-    /// Polls until the run's status says that the job waits for its node (`true`), or no longer says so (`false`).
+    /// Polls until the job's status shows (`true`), or no longer shows (`false`), that it waits for its node to return.
     async fn expect_waiting(&self, job: &Job, is_waiting: bool) {
         eventually_async(RECOVERY, &format!("{} waits for its node: {is_waiting}", job.trigger), || async {
             let run = self.run_status(job).await;
@@ -113,7 +112,7 @@ impl Scenario {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
+async fn an_outage_of_three_lease_ttls_kills_only_the_jobs_that_are_not_kept() {
     let scenario = Scenario::start().await;
     let kept = scenario.submit("kept", json!({ "on-lost-store": "keep" })).await;
     let restarting = scenario.submit("moves", json!({})).await;
@@ -121,7 +120,7 @@ async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
     scenario.undrain_spare_node();
     let before = scenario.run_status(&kept).await;
     let replicas: Vec<u32> = (1..=3).map(|number| scenario.pid(&format!("replica-{number}"))).collect();
-    scenario.world.cluster.faults().injects_outage();
+    scenario.world.cluster.faults().injects_outage(); // Tells the final log check to expect store errors.
     let paused_at = Instant::now();
     let outage = Stopped::stop(&replicas);
     // The node's lease can expire one TTL after the pause began, so the two jobs that are not kept must be dead by then.
@@ -136,7 +135,7 @@ async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
     for job in [&kept, &restarting, &no_restart] {
         scenario.assert_starts(job, 1);
     }
-    drop(outage);
+    drop(outage); // Resumes the replicas.
     job_reaches(&scenario.rest, &no_restart.id, "FAILED").await;
     eventually_async(RECOVERY, "the job that is not kept restarts", || async {
         let starts = scenario.world.starts_of(&restarting.id);
@@ -171,7 +170,7 @@ async fn kept_jobs_wait_for_a_paused_node_and_a_cancelled_one_dies_when_it_resum
     let node = scenario.pid(JOB_NODE);
     let pids = [vec![node], descendants(node)].concat();
     assert!(pids.contains(&forced.main_pid) && pids.contains(&waiting.main_pid), "{pids:?}");
-    let paused = Stopped::stop(&pids);
+    let paused = Stopped::stop(&pids); // Pauses the node and its jobs. The node's lease then expires.
     scenario.expect_waiting(&forced, true).await;
     scenario.expect_waiting(&waiting, true).await;
     scenario.world.cluster.ctl().ok(&["job", "cancel", &forced.id, "--force"]);
@@ -183,7 +182,7 @@ async fn kept_jobs_wait_for_a_paused_node_and_a_cancelled_one_dies_when_it_resum
     scenario.assert_starts(&forced, 1);
     assert!(!is_gone(forced.main_pid), "the paused node cannot have seen the cancellation");
     let resumed_at = Instant::now();
-    drop(paused);
+    drop(paused); // Resumes the node.
     let (alive_for, gone) = until_gone(forced.main_pid, resumed_at).await;
     println!("cancelled by force: gone {gone:?} after the node resumed");
     assert!(alive_for < GONE_WITHIN, "it lived {alive_for:?} after the node resumed");

@@ -1,5 +1,6 @@
 //! Kills real replicas, dispatchers and nodes during runs (job submissions). Each run must create exactly one job.
-//! `world.starts()` has one line, `JOB_ID ATTEMPT`, for each start of a job's main().
+//! `JobCluster::start` takes the numbers of replicas, dispatchers and nodes. `run_request` takes a trigger id (the
+//! idempotency key) and a fake main class. Each start of a `Once*` class adds `JOB_ID ATTEMPT` to `world.starts()`.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ async fn a_run_starts_once_if_the_leader_is_killed_after_the_submission() {
         let status = world.cluster.ctl_at(endpoint).json(&["run", "status", "during"]);
         assert!(status.to_string().contains(&job), "{endpoint} says {status}");
     }
-    world.cluster.ctl().ok(&["doctor"]);
+    world.cluster.ctl().ok(&["doctor"]); // The cluster's health checks must pass.
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,7 +41,7 @@ async fn a_run_starts_once_if_its_dispatcher_is_killed_right_after_accepting_it(
     let starts_file = world.starts_file();
     let request = run_request(&jar, "orphan", "Once", &[&starts_file]);
     let (status, _) = world.cluster.rest(0).post("/run-async", &request).await.unwrap();
-    world.cluster.kill("dispatcher-1");
+    world.cluster.kill("dispatcher-1"); // The server of `rest(0)`.
     assert_eq!(status, 200);
     let rest = world.cluster.rest(1);
     let job = job_of(&rest, "orphan").await;
@@ -63,7 +64,7 @@ async fn a_killed_jobmaster_process_hands_its_job_over() {
     job_reaches(&rest, &job, "RUNNING").await;
     let owner = rest.get_ok("/run-async/moves").await["run"]["job-node"].as_str().expect("a node").to_owned();
     let old_pids = processes_of(&job);
-    assert!(!old_pids.is_empty(), "the job's processes are marked with its id");
+    assert!(!old_pids.is_empty(), "the running job has processes");
     world.cluster.kill(&owner);
     eventually_async(RECOVERY, "a second attempt starts elsewhere", || async {
         if world.starts().len() == 2 { Ok(()) } else { Err(format!("{:?}", world.starts())) }
@@ -127,7 +128,7 @@ async fn a_post_while_the_store_has_no_quorum_waits_for_it() {
     let posted = tokio::spawn(async move { rest.post("/run-async", &request).await });
     tokio::time::sleep(OUTAGE_DURATION).await;
     assert!(!posted.is_finished(), "responded without a quorum: {:?}", posted.await);
-    drop(paused);
+    drop(paused); // Resumes the replica.
     let (status, body) = posted.await.unwrap().unwrap();
     assert_eq!((status, body["request-id"].as_str()), (200, Some("waits")), "{body}");
     let rest = world.cluster.rest(0);

@@ -1,11 +1,11 @@
-//! Checks that two copies of a job never run at the same time, on faulty, cloned and reconfigured hosts. The test is in
-//! `raft-tests/conformance/systest/campaigns/fencing`.
+//! Checks that two attempts of a job never overlap, on faulty, cloned and reconfigured hosts. This file only launches
+//! the Python test in `raft-tests/conformance/systest/campaigns/fencing`.
 
 use super::earlier::EarlierFlags;
 use super::{Outcome, on_path, python_module};
 use crate::{shipped::prebuilt_or_debug, tools};
 
-/// If `flags` select an earlier release, this tests the checker instead: the checker must find two copies of a job there.
+/// If `flags` select an earlier release, one with known fencing bugs, the run is a control: it must find overlaps.
 pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     if let Some(program) =
         ["python3", "ip", "unshare", "nsenter", "mkfs.ext4", "fsfreeze"].iter().find(|name| !on_path(name))

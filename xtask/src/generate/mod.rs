@@ -26,7 +26,7 @@ const METASTORED_INTRO: &str = "Each command's `--help` adds examples. [Configur
 pub fn run(check: bool) -> anyhow::Result<()> {
     shipped::build_for_tests(&[])?;
     let mut stale = Vec::new();
-    for (file, text) in files()? {
+    for (file, text) in paths_and_contents()? {
         let path = tools::root().join(&file);
         if std::fs::read_to_string(&path).unwrap_or_default() == text {
             continue;
@@ -43,8 +43,7 @@ pub fn run(check: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the path and content of each generated file.
-fn files() -> anyhow::Result<Vec<(String, String)>> {
+fn paths_and_contents() -> anyhow::Result<Vec<(String, String)>> {
     let mut files = Vec::new();
     let mut roles = Vec::new();
     for name in ROLES {
@@ -79,7 +78,7 @@ fn stdout(binary: &str, args: &[&str]) -> anyhow::Result<String> {
 fn one_line(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let escape = |(index, part): (usize, &str)| match index % 2 {
-        0 => part.replace('<', "\\<").replace('*', "\\*"),
+        0 => part.replace('<', "\\<").replace('*', "\\*"), // Even parts are outside backticks.
         _ => part.to_owned(),
     };
     line.split('`').enumerate().map(escape).collect::<Vec<_>>().join("`")

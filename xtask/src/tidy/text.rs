@@ -1,15 +1,15 @@
-//! Checks the text of files: their length, module comments, leftover markers and held `watch::Ref`s.
+//! Checks the text of files: their length, module comments, markers of unfinished work, and held tokio `watch::Ref`s.
 
 use crate::tools;
 
 const MAX_RUST_LINES: usize = 700;
 /// The README is for newcomers, so it stays short.
 const MAX_README_LINES: usize = 150;
-/// Markers of unfinished work. Written in two halves so that this file passes.
+/// Each marker is written in two halves, so that this file passes the check.
 const LEFTOVERS: &[&str] =
     &[concat!("todo", "!("), concat!("unimplemented", "!("), concat!("#[", "ignore"), concat!("FIX", "ME")];
 
-/// Ends of a statement that holds a `watch::Ref` in a variable.
+/// A `let` that ends like this holds a `watch::Ref`, unless it copies the value out with `= *`.
 const HELD_BORROWS: &[&str] = &[".borrow();", ".borrow_and_update();"];
 
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {

@@ -1,4 +1,4 @@
-//! Tests authorization: what users and roles permit, when a change takes effect, and what a checkpoint preserves.
+//! Tests the state machine's authorization: what roles permit, when a change takes effect, and what a checkpoint keeps.
 
 use bytes::Bytes;
 use meta_core::{ClusterInfo, Core, EntryPosition};
@@ -33,6 +33,7 @@ fn allow(access: Access, range: KeyRange) -> AuthChange {
     AuthChange::GrantPermission { role: "r".into(), permission: Permission { access, range } }
 }
 
+/// Returns what a login token for `user` contains. `since` is the version of the user's password.
 fn identity(core: &Core, user: &str) -> Identity {
     Identity { user: user.into(), since: core.auth().users()[user].since }
 }
@@ -78,9 +79,9 @@ fn a_user_is_limited_by_its_roles_and_root_is_not() {
         (Command::Put(put("q")), false),
         (Command::Put(put("ro")), false),
         (Command::Put(put("wo")), true),
-        (Command::Put(with_prev_kv(put("wo"))), false),
+        (Command::Put(with_prev_kv(put("wo"))), false), // `prev_kv` reads the key.
         (Command::DeleteRange(delete(KeyRange::between("p", "q"))), true),
-        (Command::DeleteRange(delete(KeyRange::between("p", "q\0"))), false),
+        (Command::DeleteRange(delete(KeyRange::between("p", "q\0"))), false), // Includes `q`.
         (Command::Txn(with_compare), false),
         (Command::Txn(in_failure_branch), false),
         (Command::Txn(nested), false),
@@ -103,7 +104,7 @@ fn a_user_is_limited_by_its_roles_and_root_is_not() {
 #[test]
 fn only_internal_commands_run_without_a_user() {
     let (mut rig, ..) = with_auth_enabled();
-    rig.core.auth().rights(None).map(drop).unwrap_err();
+    assert!(rig.core.auth().rights(None).is_err(), "a caller without a user has no rights");
     for command in [
         Command::Put(put("pa")),
         Command::Txn(Txn::default()),
@@ -142,7 +143,7 @@ fn using_a_lease_requires_access_to_all_its_keys() {
     let leased = |key| Command::Put(PutRequest { lease: 5, ..put(key) });
     run_as(&mut rig, &user, Command::LeaseGrant { id: 5, ttl: 60 }).unwrap();
     run_as(&mut rig, &user, leased("pa")).unwrap();
-    run_as(&mut rig, &root, leased("zz")).unwrap();
+    run_as(&mut rig, &root, leased("zz")).unwrap(); // The lease now has a key that the user may not write.
     let in_txn = Command::Txn(Txn { success: vec![Op::put_leased("pb", "", 5)], ..Txn::default() });
     for command in [leased("pa"), in_txn, Command::LeaseRevoke { id: 5 }] {
         assert_eq!(run_as(&mut rig, &user, command), rejected(AuthRejection::Denied));
@@ -188,15 +189,17 @@ fn users_and_roles_are_checkpointed_hashed_and_restored() {
         {
             records.extend(step);
         }
-        assert_eq!(frozen.is_sound(), Some(true));
+        assert_eq!(frozen.is_sound(), Some(true), "the exported records have the state's hash");
         records
     };
     let records = export(&rig.core);
     let copy = Core::import(records.clone().into_iter()).unwrap();
     assert_eq!((copy.auth(), copy.state_hash()), (rig.core.auth(), rig.core.state_hash()));
+    // A user's record has a key that ends with the user's name.
     let without_a_user: Vec<_> = records.into_iter().filter(|(key, _)| !key.ends_with(b"u")).collect();
     Core::import(without_a_user.into_iter()).map(drop).expect_err("a user is missing");
 
+    // A restore into a new cluster, which raises the revision by 1000, keeps the users and their limits.
     let info = ClusterInfo { cluster_id: 9, name: Bytes::from_static(b"new"), feature_level: 3 };
     let restored = copy.restored(info, EntryPosition { index: 1, term: 1 }, 1_000);
     assert_eq!(restored.auth(), rig.core.auth());

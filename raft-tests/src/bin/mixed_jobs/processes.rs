@@ -26,9 +26,9 @@ pub struct Processes {
     old: PathBuf,
     new: PathBuf,
     versions: BTreeMap<String, Version>,
-    /// False if the old version does not maintain the store's job indexes.
+    /// Whether the old version maintains the job indexes: keys in the store by which dispatchers filter and sort jobs.
     old_has_indexes: bool,
-    _java: tempfile::TempDir,
+    _java: tempfile::TempDir, // Holds the fake `java` script.
 }
 
 impl Processes {
@@ -42,12 +42,12 @@ impl Processes {
         let versions = cluster.pids.keys().map(|name| (name.clone(), Version::Old)).collect();
         let mut processes =
             Self { cluster, old: old.into(), new: new.into(), versions, old_has_indexes: false, _java: java };
+        // Each process lists its capabilities in its registration.
         processes.old_has_indexes =
             processes.ctl(Version::New, &["-o", "json", "node", "list"]).contains("\"indexes\"");
         Ok(processes)
     }
 
-    /// True if the process's version maintains the job indexes, and can therefore filter and sort its lists.
     pub fn has_indexes(&self, name: &str) -> bool {
         self.old_has_indexes || self.versions[name] == Version::New
     }
@@ -66,12 +66,13 @@ impl Processes {
             let process = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id is positive");
             kill_process(process, Signal::TERM).expect("the process is running");
             eventually(TIMEOUT, "the process exits", || {
+                // The command line is empty for a zombie too.
                 let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
                 if command.is_empty() { Ok(()) } else { Err(format!("{name} is still running")) }
             });
         }
         for (name, version) in changes {
-            // `local-cluster.sh start NAME` takes the binaries from this file.
+            // `restart` runs `local-cluster.sh`, which reads the binaries' directory from the `bin=` line of this file.
             let file = self.cluster.path().join("cluster");
             let text = std::fs::read_to_string(&file).expect("the script wrote the file");
             let other_lines: Vec<_> = text.lines().filter(|line| !line.starts_with("bin=")).collect();
@@ -91,7 +92,6 @@ impl Processes {
         if status.success() { Ok(stdout) } else { Err(format!("metactl {arguments:?}: {stdout}{stderr}")) }
     }
 
-    /// Runs a version's `metactl`, which must succeed, and returns its output.
     pub fn ctl(&self, version: Version, arguments: &[&str]) -> String {
         self.run_ctl(version, arguments).unwrap_or_else(|error| panic!("{error}"))
     }

@@ -1,4 +1,5 @@
-//! Splits the clients' operations into *actions*, the steps that the search orders. Each has as few keys as possible.
+//! Splits the clients' operations into *actions*, the steps that the linearizability search orders. A range read or delete
+//! becomes one action per key, and a transaction that can write stays whole.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,7 +38,7 @@ pub enum Effect {
     Put { request: PutRequest, revision: Revision, observed: Option<Option<Arc<KeyValue>>> },
     /// A delete of one key. `existed` is `None` if the response does not reveal whether the key existed.
     Delete { key: Bytes, existed: Option<bool> },
-    /// Deletes the key if it is attached to the lease.
+    /// The end of a lease, which deletes the key if the key is still attached to that lease.
     DeleteIfLeased { key: Bytes, lease: LeaseId },
     /// A transaction. `observed` is its response, if one arrived.
     Txn { txn: Box<Txn>, revision: Revision, observed: Option<Box<TxnReply>> },
@@ -49,6 +50,7 @@ impl fmt::Display for Action {
     }
 }
 
+/// `replay` is the executed Raft log, and `matching` pairs its commands with the operations of `history`.
 pub fn from_history(replay: &Replay, history: &History, matching: &Matching) -> Vec<Action> {
     let mut splitter = Splitter { all_keys: all_keys(replay, history), actions: Vec::new() };
     for operation in &history.operations {
@@ -82,8 +84,7 @@ fn all_keys(replay: &Replay, history: &History) -> BTreeSet<Bytes> {
     keys
 }
 
-/// The call time, and the return time if there is one.
-type Span = (Duration, Option<Duration>);
+type Span = (Duration, Option<Duration>); // (invoked_at, returned_at)
 
 struct Splitter {
     all_keys: BTreeSet<Bytes>,
@@ -177,6 +178,7 @@ impl Splitter {
         if request.serializable || request.revision > 0 || request.keys_only || request.count_only {
             return Vec::new();
         }
+        // A response shows that the other keys are absent only if it is unfiltered and complete.
         let plain =
             RangeRequest { range: request.range.clone(), limit: request.limit, ..RangeRequest::default() };
         let sorted = RangeRequest { sort_order: SortOrder::Ascend, ..plain.clone() };
@@ -209,7 +211,7 @@ impl Splitter {
                 Command::LeaseExpire { .. } | Command::LeaseRevoke { .. } => {
                     self.add_lease_end(executed, span)
                 }
-                _ if is_acknowledged => {}
+                _ if is_acknowledged => {} // `add_write` has added it.
                 Command::Put(request) => self.add(
                     span,
                     revision,

@@ -1,4 +1,5 @@
-//! Generates valid random histories with concurrent clients, lost responses and leases. The checkers must accept them.
+//! Generates random histories with concurrent clients, lost responses and leases. The reference model executes every
+//! operation, so the histories are valid, and the checkers must accept them.
 
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use proptest::prelude::*;
 use super::scenario::{LEASE_TICK_MS, Scenario, compare_and_set, get, list, put};
 use crate::history::{Input, Outcome};
 
-/// A finite sequence of random choices. The scenario ends when it is exhausted.
 struct Choices<'a>(std::slice::Iter<'a, u16>);
 
 impl Choices<'_> {
@@ -17,15 +17,16 @@ impl Choices<'_> {
     }
 }
 
-/// `None` if idle; otherwise the pending operation's index, and its outcome once it was executed.
-type Client = Option<(usize, Option<Outcome>)>;
+/// A client's operation in flight: its index in the history, and its outcome once the model has executed it.
+type InFlight = (usize, Option<Outcome>);
 
 const CLIENTS: u64 = 5;
 
 pub fn scenario(numbers: &[u16]) -> Scenario {
     let mut choices = Choices(numbers.iter());
     let mut scenario = Scenario::new();
-    let mut clients: Vec<Client> = vec![None; CLIENTS as usize];
+    let mut clients: Vec<Option<InFlight>> = vec![None; CLIENTS as usize];
+    // Client 90 watches all keys from now on (revision 0). Client 91 watches the prefix `k/` from revision 2.
     let watches = [scenario.watch(90, "", 0), scenario.watch(91, "k/", 2)];
     let mut timed_out = Vec::new();
     while step(&mut scenario, &mut clients, &mut timed_out, &mut choices).is_some() {}
@@ -38,9 +39,10 @@ pub fn scenario(numbers: &[u16]) -> Scenario {
     scenario
 }
 
+/// Moves a random client one stage on: invoke, execute, respond. Returns `None` when the choices are exhausted.
 fn step(
     scenario: &mut Scenario,
-    clients: &mut [Client],
+    clients: &mut [Option<InFlight>],
     timed_out: &mut Vec<usize>,
     choices: &mut Choices<'_>,
 ) -> Option<()> {
@@ -114,7 +116,6 @@ fn random_key(choices: &mut Choices<'_>) -> Option<String> {
     Some(format!("k/{}", choices.below(4)?))
 }
 
-/// Generates the random numbers for a scenario of up to a few hundred operations.
 pub fn random_numbers() -> impl Strategy<Value = Vec<u16>> {
     proptest::collection::vec(any::<u16>(), 100..900)
 }

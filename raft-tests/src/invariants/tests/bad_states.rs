@@ -1,7 +1,8 @@
 //! Tests the invariants of indexes, state, revisions, leases and records: each test scripts a violation.
 //! `Rig::with_entries(n)` creates three fake replicas that have applied `n` entries; replica 1 leads term 1. Methods
 //! take a replica id first: `append(id, entry(index, term))`, `start(id, checkpoint_index, recovered_log)`,
-//! `purge(id, up_to_index, term)`.
+//! `purge(id, up_to_index, term)`, and `durable`, `commit` and `apply` with `(id, index)`. `step()` returns the violations
+//! of the current state. The store starts at revision 1, and each applied entry adds one revision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,7 @@ fn applying_an_uncommitted_entry_is_reported() {
 fn a_commit_index_beyond_the_log_is_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2);
-    rig.commit(3, 2);
+    rig.commit(3, 2); // Replica 3 does not have entry 2.
     rig.assert_violates(&["log-order"]);
 }
 
@@ -47,7 +48,7 @@ fn a_commit_index_beyond_the_log_is_reported() {
 fn different_entries_applied_at_one_index_are_reported() {
     let mut rig = Rig::with_entries(1);
     rig.append(3, entry(2, 9)).commit(3, 2).apply(3, 2);
-    rig.step();
+    rig.step(); // Ignores the violations of replica 3's commit without a quorum.
     rig.append(1, entry(2, 1)).append(2, entry(2, 1)).durable(1, 2).durable(2, 2).commit(1, 2).apply(1, 2);
     rig.assert_violates(&["committed-immutable", "committed-quorum", "state-machine-safety"]);
 }
@@ -110,7 +111,7 @@ fn states_that_differ_only_in_the_middle_of_a_step_are_reported() {
         rig.apply(id, 3);
         rig.apply(id, 4);
     }
-    rig.replica(2).states[0].hash += 1;
+    rig.replica(2).states[0].hash += 1; // The state after entry 3. The states after entry 4 are equal.
     rig.assert_violates(&["equal-state"]);
 }
 
@@ -155,7 +156,7 @@ fn a_lease_that_exceeds_its_ttl_or_has_too_short_a_ttl_is_reported() {
     rig.assert_violates(&["lease-bounds"]);
 }
 
-fn records(revision: i64, kvs: Vec<KeyValue>) -> View {
+fn scheduler_view(revision: i64, kvs: Vec<KeyValue>) -> View {
     let ranges = Scope::everything().and_indexes().ranges().to_vec();
     Snapshot::new(revision, ranges, kvs.into_iter().map(Arc::new)).into()
 }
@@ -163,12 +164,12 @@ fn records(revision: i64, kvs: Vec<KeyValue>) -> View {
 #[test]
 fn a_package_pinned_by_a_missing_job_is_reported() {
     let mut rig = Rig::with_entries(1);
-    rig.view.records.push(records(2, Vec::new()));
+    rig.view.records.push(scheduler_view(2, Vec::new()));
     assert_eq!(rig.step(), []);
     // A pin records that a job uses a package, here `lib` 1.0. The job with the id 00...0 has no record.
     let key = format!("/icp/pin/lib/1.0/{}", "0".repeat(32));
     let pin = KeyValue { key: key.into(), value: r#"{"v":1,"op":"o"}"#.into(), ..KeyValue::default() };
-    rig.view.records.push(records(3, vec![pin]));
+    rig.view.records.push(scheduler_view(3, vec![pin]));
     rig.assert_violates(&["records"]);
 }
 
@@ -182,8 +183,9 @@ fn an_index_entry_of_a_missing_job_is_reported_once_the_index_is_marked_verified
     // `/job-live/` indexes the jobs that have not ended. `/job-index-status/v1` marks the index as verified.
     let entry = pair(&format!("/job-live/{}", "0".repeat(32)), r#"{"v":1}"#);
     let mut rig = Rig::with_entries(1);
-    rig.view.records.push(records(2, vec![entry.clone()]));
+    rig.view.records.push(scheduler_view(2, vec![entry.clone()]));
     assert_eq!(rig.step(), []);
-    rig.view.records.push(records(3, vec![entry, pair("/job-index-status/v1", r#"{"v":1,"verified":2}"#)]));
+    let verified = pair("/job-index-status/v1", r#"{"v":1,"verified":2}"#);
+    rig.view.records.push(scheduler_view(3, vec![entry, verified]));
     rig.assert_violates(&["records"]);
 }

@@ -1,6 +1,9 @@
 //! Simulates one *attempt* of a job on the node that owns it: fetch the packages, record their use, run main(), and
 //! report its exit. The node retries a step after a lost response, and stops when its *epoch* (fencing token) ends.
 //! A job is *created* once its main() has started successfully. A failure before that is not retried.
+//!
+//! The node *releases* a job by giving up its ownership. `session.execute(counter, scope, planner)` reads the keys in
+//! `scope` and commits the planner's transaction. The planners get 0 as the wall-clock time.
 
 use std::time::Duration;
 
@@ -22,17 +25,14 @@ use crate::workload::env::WorkloadRng;
 const MAIN_RUN_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(2_500));
 /// Interval at which the owner checks whether the job was cancelled, or the node was asked to give up its jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// One in N polls of a kept job (`on-lost-store: keep`) cuts its node off from the store.
+/// A *kept* job outlives its node's lease. To exercise that, one in N polls of such a job cuts its node off from the store.
 const CUT_OFF_ONE_IN: usize = 3;
 pub const FETCH_TIME: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
 
 /// Why an attempt does not start.
 enum Abort {
-    /// The epoch or the job has ended.
-    EpochEnded,
-    /// The job must end in this state.
+    EpochEnded, // Or the job has ended.
     EndJob(JobState),
-    /// The job must be released to another node.
     Release,
 }
 
@@ -74,6 +74,7 @@ pub async fn run_claimed(node: &Node, mut rng: WorkloadRng, job: JobId, epoch: R
         return end_job(node, &job, epoch, JobState::Failed, false).await;
     };
     session.crash_one_in(&mut rng, 25).await;
+    // A start without a package on disk is a violation. `truth` holds the simulated disks and collects violations.
     for package in packages.iter().filter(|package| !node.has_package(package)) {
         node.truth.report(format!("job {job} starts on {package:?}, which is not on {}", session.me.node));
     }
@@ -120,7 +121,7 @@ pub async fn reattach(node: &Node, mut rng: WorkloadRng, attempt: Attempt) {
             Err(Abort::Release) => Some(Exit::Released),
         };
         if let Some(attempt) = guard.attempt.as_mut().filter(|_| exit.is_some()) {
-            (attempt.main, attempt.exit) = (None, exit);
+            (attempt.main, attempt.exit) = (None, exit); // Dropping `main` kills it.
         }
     }
     supervise(node, &mut rng, guard).await;
@@ -174,7 +175,7 @@ async fn prepare(node: &Node, rng: &mut WorkloadRng, job: &JobId, epoch: Revisio
         return Err(Abort::EndJob(JobState::Canceled));
     }
     if rng.one_in(15) {
-        return Err(Abort::Release);
+        return Err(Abort::Release); // Simulates a node that cannot run the job.
     }
     if rng.one_in(2) && start_in_one_txn(node, job, &stored.job, epoch).await {
         return Ok(());
@@ -241,7 +242,7 @@ async fn fetch(node: &Node, rng: &mut WorkloadRng, job: &JobId, package: &Packag
         let Some((_, digest)) = rng.pick(&holders) else { return Err(Abort::Release) };
         node.truth.write_files(&session.me.node, package, digest);
     }
-    // A copy that is being removed rejects this write. `begin_use` decides whether the job may still use it.
+    // The planner rejects this if the node's copy is being removed. `begin_use` then decides whether the job may use it.
     let _ = session.execute("copy present", &scope, |view| packages::present(view, &report, JAR_BYTES)).await;
     Ok(())
 }

@@ -2,7 +2,8 @@
 //! restart. Each registration starts a new *incarnation*. An incarnation's work is one future, so a crash stops all of
 //! it at once. Only jobs with `on-lost-store: keep` survive the loss of the lease.
 //!
-//! A process stops working one TTL after it sent its last acknowledged renewal.
+//! A process is *cut off*, and stops working, one TTL after it sent its last acknowledged renewal. It writes through
+//! *plans*: transactions that are built from a `View` (a read of the store), with preconditions on what was read.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -24,10 +25,9 @@ const TTL: Duration = Duration::from_secs(3);
 const RENEWALS_PER_TTL: u32 = 5;
 pub const BACKOFF: Duration = Duration::from_millis(150);
 const FAULT_PHASE_UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
-/// A frozen process resumes after at most this many TTLs.
-const MAX_FROZEN_TTLS: u32 = 3;
-/// During the fault phase, one write in N *freezes* its process: the process pauses for one TTL or longer.
+/// During the fault phase, one write in N *freezes* its process: the process pauses for 1 to `MAX_FROZEN_TTLS` TTLs.
 const FREEZE_ONE_IN: u64 = 60;
+const MAX_FROZEN_TTLS: u32 = 3;
 /// Range of the downtime after a crash. A short one restarts the process before its old lease has expired.
 const DOWNTIME: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
@@ -46,16 +46,15 @@ pub struct Session {
     pub me: NodeRef,
     /// The lease of the registration; 0 for an API client, which does not register.
     pub lease: LeaseId,
-    /// The recording connection to the store.
+    /// The connection to the store, which records each call in the history.
     pub kv: Arc<RecordingKv>,
-    /// The state that all clients share.
     pub env: Env,
     crash_signal: Arc<Notify>,
     cut_off: Arc<AtomicBool>,
 }
 
 impl Process {
-    /// Runs `work` in one incarnation after another, until the run is over.
+    /// Runs `work` in one incarnation after another, until the simulation ends.
     pub async fn run<F: Future<Output = ()>>(self, mut client: Client, work: impl Fn(Session) -> F) {
         let env = client.env.clone();
         env.until_over(async {
@@ -82,7 +81,7 @@ impl Process {
                     () = session.hold_lease(lease_deadline) => env.counters.count("process lost its lease"),
                     () = work(session.clone()) => {}
                 }
-                // A killed process's supervisor revokes the lease, unless the whole host has failed.
+                // A killed process's supervisor revokes the lease, unless the whole host has failed (one time in two).
                 if is_killed && client.rng.one_in(2) && client.kv.lease_revoke(session.lease).await.is_ok() {
                     env.counters.count("lease released by the supervisor");
                 }
@@ -164,7 +163,6 @@ async fn keep_alive(session: &Session, mut lease_deadline: Instant) {
 }
 
 impl Session {
-    /// Creates a session on the client's connection.
     pub fn new(client: &Client, me: NodeRef, lease: LeaseId) -> Self {
         let (kv, env) = (client.kv.clone(), client.env.clone());
         Self { me, lease, kv, env, crash_signal: Arc::default(), cut_off: Arc::default() }
@@ -209,8 +207,8 @@ impl Session {
         freezes.then(|| TTL + TTL * (hash / FREEZE_ONE_IN % u64::from(MAX_FROZEN_TTLS)) as u32)
     }
 
-    /// Simulates a pause between read and write that outlasts the lease. The process then commits its stale plan,
-    /// unaware of any successor, so only the plan's preconditions can reject it. Never returns.
+    /// Simulates a pause between read and write that outlasts the lease: the incarnation ends now, and a task commits
+    /// its stale plan after `duration`. Only the plan's preconditions can reject that write. Never returns.
     async fn freeze(&self, duration: Duration, txn: &Txn, read_revision: Revision) {
         self.env.counters.count("process frozen");
         let (this, txn) = (self.clone(), txn.clone());
@@ -240,8 +238,7 @@ impl Session {
         }
     }
 
-    /// Tries once to commit `plan`, a transaction that was built from the possibly stale read `view`. If it commits,
-    /// increments `counter` and returns the plan's result.
+    /// Tries once to commit `plan`, built from `view`. On success, increments `counter` and returns the plan's result.
     pub async fn commit<T>(
         &self,
         counter: &'static str,

@@ -13,12 +13,12 @@ pub struct Exclusion {
 
 /// Every exclusion. Line numbers refer to the version of the suite in `raft-tests/conformance/go.mod`.
 pub fn all() -> Vec<Exclusion> {
-    // Overwrites one key until the quota is full. The test's deadline passes in that loop.
+    // The test overwrites one key until the quota is full. Metastore's quota does not count history, so the test times out.
     let alarm = Exclusion { test: "TestAlarm".into(), symptoms: &["alarm_test.go:50", "alarm_test.go:51"] };
     [alarm].into_iter().chain(early_membership_changes()).chain(authority_header_tests()).collect()
 }
 
-/// These tests expect a healthy cluster to reject membership changes for its first five seconds.
+/// These tests expect a healthy cluster to reject membership changes for its first five seconds. Metastore accepts them.
 fn early_membership_changes() -> impl Iterator<Item = Exclusion> {
     ["TestMemberAdd/NotLearner", "TestMemberAdd/Learner", "TestMemberRemove"].into_iter().flat_map(|test| {
         ["PeerTLS_and_ClientTLS", "PeerAutoTLS_and_ClientAutoTLS"].map(|cluster| Exclusion {
@@ -28,7 +28,7 @@ fn early_membership_changes() -> impl Iterator<Item = Exclusion> {
     })
 }
 
-/// These tests make 100 puts, which must succeed, and then wait for a debug line of Go's HTTP/2 library.
+/// These tests pass their 100 puts, and then wait for a debug log line that only a server written in Go prints.
 fn authority_header_tests() -> impl Iterator<Item = Exclusion> {
     let urls = [
         "unix:path",

@@ -1,8 +1,8 @@
 //! Upgrades and rolls back a Helm release under Kubernetes' own controllers, and checks which pods are replaced.
 //!
 //! The chart's `rollout.sh` replaces outdated pods, at most one in each pass of its loop. These checks run one pass at a
-//! time, with the token and the variables of the script's pod. No server runs: the checks set each pod's readiness, and
-//! [`FAKE_SERVERS`] responds to the script's requests.
+//! time, with the service account and the environment of the script's pod. No Metastore server runs: the checks set each
+//! pod's readiness, and [`FAKE_SERVERS`] responds to the script's requests.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,12 +18,12 @@ use crate::conformance::deployment::manifests::{CHART, RELEASE};
 use crate::conformance::deployment::{eventually, items, text};
 use crate::tools::{self, step};
 
-/// The commit of the first released chart, whose StatefulSets have Kubernetes' default strategy.
+/// The first published chart. Its StatefulSets use `RollingUpdate`, which `rollout.sh` switches to `OnDelete`.
 const FIRST_CHART_COMMIT: &str = crate::releases::FIRST_WITH_CHART.commit;
 const APPS_API: &str = "apis/apps/v1";
 /// The pods that `rollout.sh` replaces, in its order.
 const SERVERS: [&str; 5] = ["replica-2", "replica-1", "replica-0", "dispatcher-1", "dispatcher-0"];
-/// Replaces the script's `request` function. Pods named in `$SILENT` do not respond; the others report `$VOTERS` voters.
+/// Replaces the script's `request ROLE ORDINAL`. Pods in `$SILENT` do not respond; the others report `$VOTERS` voters.
 const FAKE_SERVERS: &str =
     r#"request() { [[ ${SILENT-} != *"$1-$2"* ]] && printf '\nmetastore_raft_voters %s\n' "${VOTERS-3}"; }"#;
 /// The number of passes in which the script must replace no pod. One is too few: it may only switch the update strategy.
@@ -31,10 +31,10 @@ const IDLE_PASSES: usize = 3;
 
 type EnvVars<'a> = &'a [(&'a str, &'a str)];
 
-/// Runs the scenarios on one release, each from the state that the last one left.
+/// Runs the scenarios on one release, each from the state that the previous one left.
 pub fn run(binaries: &Path) -> anyhow::Result<()> {
     let mut release = Release { plane: ControlPlane::start(binaries)?, uids: BTreeMap::new() };
-    step("an upgrade of the released chart while a replica is down", || upgrade_released(&mut release))?;
+    step("an upgrade of the released chart while a replica is down", || upgrade_first_chart(&mut release))?;
     step("a broken revision and its rollback", || roll_back_broken(&mut release))?;
     step("an upgrade repairs replicas that cannot start", || repair(&mut release))?;
     step("back to Kubernetes' rolling update", || return_to_rolling_update(&release.plane))?;
@@ -42,7 +42,8 @@ pub fn run(binaries: &Path) -> anyhow::Result<()> {
     step("the API server keeps the full sandbox's fields", || keep_sandbox_fields(&release.plane))
 }
 
-fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
+/// The script must replace the unready replica first, and then each other pod only after the previous one is ready.
+fn upgrade_first_chart(release: &mut Release) -> anyhow::Result<()> {
     let dir = release.plane.dir.display();
     let unpack = format!("git archive {FIRST_CHART_COMMIT} deploy/helm deploy/monitoring | tar -xC '{dir}'");
     tools::output(&mut tools::program("sh", &["-c", &unpack]))?;
@@ -67,6 +68,7 @@ fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
     release.expect_complete()
 }
 
+/// Once an upgraded replica fails to start, the script must replace no other pod. A rollback must replace that replica.
 fn roll_back_broken(release: &mut Release) -> anyhow::Result<()> {
     release.upgrade("replica.imageTag=broken")?;
     release.expect_replaced(&[], "replica-2")?;
@@ -80,6 +82,7 @@ fn roll_back_broken(release: &mut Release) -> anyhow::Result<()> {
     release.expect_complete()
 }
 
+/// Without a quorum, the script must replace only silent replicas, because those that respond may still vote.
 fn repair(release: &mut Release) -> anyhow::Result<()> {
     let replicas = &SERVERS[..3];
     replicas.iter().try_for_each(|pod| release.set_ready(pod, false))?;
@@ -92,7 +95,7 @@ fn repair(release: &mut Release) -> anyhow::Result<()> {
     release.expect_complete()
 }
 
-/// Without the rollout pod, a StatefulSet that kept `OnDelete` would never be updated.
+/// A rollback to the first chart, or `rollout.enabled=false`, removes the script, so each must restore `RollingUpdate`.
 fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
     let expect_rolling = || {
         for set in plane.list(APPS_API, "statefulsets")? {
@@ -111,7 +114,7 @@ fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
         ensure!(set["spec"]["updateStrategy"]["type"] == "OnDelete", "see rollout.log");
         Ok(())
     })?;
-    // The script's switch conflicts with Helm 4's server-side apply. Helm 3 has neither the conflict nor the flag.
+    // The script's patch conflicts with Helm 4's server-side apply. Helm 3 has neither the conflict nor the flag.
     let disable = [CHART, "--reuse-values", "--set", "rollout.enabled=false"];
     if plane.helm("upgrade", &disable).is_err() {
         plane.helm("upgrade", &[&disable[..], &["--force-conflicts"]].concat())?;
@@ -119,9 +122,10 @@ fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
     expect_rolling()
 }
 
+/// A hook must reject a rollback to a revision that restored a backup, before Helm changes any object.
 fn roll_back_restore(plane: &ControlPlane) -> anyhow::Result<()> {
     plane.helm("uninstall", &[])?;
-    // A restore would create claims with the names of those that the old release left, so the objects get another prefix.
+    // The uninstalled release left its volume claims. A new name prefix keeps the restore's claims apart from them.
     let values = "fullnameOverride=restored,tls.source=none,backup.enabled=true";
     plane.helm("install", &[CHART, "--set", values, "--set", "restore.enabled=true"])?;
     plane.helm("upgrade", &[CHART, "--set", values])?;
