@@ -8,11 +8,8 @@ use super::{Finding, Findings};
 /// A replica's state after recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinalState {
-    /// The replica's id.
     pub replica: u64,
-    /// Index of the last applied entry.
     pub applied_index: u64,
-    /// The state's revision.
     pub revision: Revision,
     /// The incrementally maintained state hash.
     pub hash: u64,
@@ -27,6 +24,7 @@ pub fn final_state(replay: &Replay, final_states: &[FinalState]) -> Vec<Finding>
         if hash != recomputed_hash {
             findings.add(None, format!("{replica}: incremental and recomputed hash differ"));
         }
+        // `replay.hashes[i - 1]` is the revision and the state hash after entry `i`.
         let text = match applied_index.checked_sub(1).and_then(|index| replay.hashes.get(index as usize)) {
             Some(expected) if *expected == (revision, hash) => continue,
             Some((expected_revision, expected_hash)) => format!(
@@ -37,6 +35,7 @@ pub fn final_state(replay: &Replay, final_states: &[FinalState]) -> Vec<Finding>
         };
         findings.add(None, text);
     }
+    // All replicas must reach one revision. Their applied indexes may differ, because not every entry writes a revision.
     for pair in final_states.windows(2) {
         let [one, other] = pair else { continue };
         if one.revision != other.revision {

@@ -1,14 +1,15 @@
 //! Record invariants: the scheduler's records (the keys that describe runs, jobs and packages) are consistent at every
 //! revision, and change only by legal transitions.
 //!
-//! Source: `records::invariants`, which lists the rules. The simulator checks them in `sim::verdict` instead.
+//! `records::invariants` lists the rules; for example, a job that pins a package must exist. Only tests without Raft pass
+//! records to this invariant. The simulator checks the same rules at the end of a seed, in `sim::verdict`.
 
 use records::View;
 use records::invariants::{invariants, step_violations};
 
 use super::step::{Invariant, Step};
 
-/// Remembers the last checked revision, to check the transition to the next.
+/// Remembers the records at the last checked revision, to check the transition to the next.
 #[derive(Default)]
 pub struct RecordRules {
     last: Option<View>,

@@ -9,7 +9,7 @@ use super::rng::SimRng;
 /// The categories under which the report counts faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// A minority is absent at the first start.
+    /// A minority of the replicas is absent when the cluster first forms.
     LateFounder,
     /// A process is killed, and usually restarts soon.
     CrashShort,
@@ -17,11 +17,9 @@ pub enum Kind {
     CrashLong,
     /// A machine loses power, and with it unsynced writes.
     PowerCutShort,
-    /// A power cut with a long downtime.
     PowerCutLong,
     /// Power fails in the middle of one of the next writes.
     PowerCutInWrite,
-    /// Every machine loses power at once.
     PowerCutAll,
     CrashLeader,
     /// One fsync fails, and so does every later one.
@@ -30,7 +28,6 @@ pub enum Kind {
     SlowDisk,
     /// A partition into a majority and a minority.
     SplitHalves,
-    /// One replica is isolated.
     SplitSingle,
     /// A partition with the leader in the minority.
     SplitLeader,
@@ -44,7 +41,6 @@ pub enum Kind {
     SplitClients,
     /// A replica's peer messages are held, and then delivered all at once.
     Hold,
-    /// A link is slow.
     Latency,
     /// A replica that was down catches up over connections that have little bandwidth and break.
     SlowTransfer,
@@ -90,7 +86,7 @@ pub enum Fault {
     Split(Split),
     /// Holds all messages between a replica and its peers.
     Hold { replica: usize },
-    /// Messages take up to `ms` between replica `from` and replica `from + to`, modulo the cluster size.
+    /// Messages take up to `ms` between replicas `from` and `from + to`, modulo the cluster size: `to` is an offset.
     Latency { from: usize, to: usize, ms: u64 },
     /// Little bandwidth into a replica, and connections that break midway.
     SlowTransfer { replica: usize, limit: Limit },
@@ -110,7 +106,8 @@ pub enum Fault {
     DamagedLog { replica: usize, damage: LogDamage },
     /// A bare majority acknowledges writes. Then `replica` loses those writes, and the rest of that majority is killed.
     LostMajority { replica: usize },
-    /// A follower loses its log while its acknowledgement of an append, or of a probe, is in flight.
+    /// A follower loses its log while its response to an append is in flight. If `to_probe`, the response is to a probe:
+    /// an append with which the leader searches for the end of the follower's log.
     LateResponse { replica: usize, to_probe: bool },
     /// Corrupts a table, or deletes it if `lost`. `values` selects a table of large values instead of one of keys.
     DamagedTable { replica: usize, values: bool, lost: bool, power_cut: bool },
@@ -136,9 +133,9 @@ pub enum Split {
 }
 
 impl Kind {
-    /// The kinds that are drawn at random times. [`Self::Replace`] and [`Self::Relocate`] are planned separately,
-    /// because they run to completion. [`Self::SlowTransfer`] is planned with a crash, and [`Self::LateResponse`] at
-    /// most once.
+    /// The kinds that are injected at random times. The others are scheduled separately: [`Self::Replace`] and
+    /// [`Self::Relocate`] are procedures that run to completion, [`Self::SlowTransfer`] needs a crash first, and
+    /// [`Self::LateResponse`] occurs at most once per seed.
     pub const RANDOM: &'static [Self] = &[
         Self::CrashShort,
         Self::CrashLong,
@@ -168,14 +165,14 @@ impl Kind {
         Self::LostMajority,
     ];
 
-    /// Draws a fault of this kind, or `None` if it does not apply. Only `damage_target` may have its files damaged, so
-    /// that the cluster can always recover.
+    /// Draws a fault of this kind, or `None` if it does not apply. Most faults hit the replica `victim`. Only the replica
+    /// `damage_target` may have its files damaged, so that the cluster can always recover.
     pub fn draw(self, rng: &SimRng, victim: usize, damage_target: usize) -> Option<Fault> {
         let crash = |power_cut| Fault::Crash { replica: Some(victim), power_cut };
         Some(match self {
-            // `first_start` injects this kind, before all other faults.
+            // The module `first_start` injects this kind, before all other faults.
             Self::LateFounder => return None,
-            // `liveness` injects this kind, after all other faults.
+            // The module `liveness` injects this kind, after all other faults.
             Self::SlowMajority => return None,
             Self::CrashShort | Self::CrashLong => crash(false),
             Self::PowerCutShort | Self::PowerCutLong => crash(true),
@@ -203,7 +200,7 @@ impl Kind {
             }
             Self::SlowTransfer => {
                 let bytes_per_second = rng.within(8 << 10, 64 << 10) as usize;
-                // The cut interrupts the transfer of most checkpoints, but lets at least one block through.
+                // A connection breaks after this many bytes: fewer than most checkpoints have, but at least one block.
                 let cut_after = rng.within(3 << 10, 10 << 10) as usize;
                 Fault::SlowTransfer { replica: victim, limit: Limit { bytes_per_second, cut_after } }
             }

@@ -39,6 +39,7 @@ impl Links {
             }
             edges
         };
+        // `rotated(n - x, replica)` renumbers the replicas so that replica `x` is number 0.
         let rotated = |by: usize, replica: usize| (replica + by) % n;
         match *split {
             Split::Halves { turn } => between(&|replica| rotated(turn, replica) < n / 2, None),
@@ -49,6 +50,7 @@ impl Links {
                 between(&|replica| rotated(n - leader, replica) < n / 2, None)
             }
             Split::OneWay(from, offset) => vec![(from, (from + offset) % n)],
+            // Two equal groups, which both still reach the bridge.
             Split::Bridge(bridge) => between(&|replica| rotated(n - bridge, replica) <= n / 2, Some(bridge)),
             Split::Ring => ring(n),
             Split::Clients(replica) => {
@@ -57,7 +59,6 @@ impl Links {
         }
     }
 
-    /// Returns the edges from a replica to each of its peers.
     pub fn peer_edges(&self, replica: usize) -> Vec<Edge> {
         (0..self.replicas).filter(|other| *other != replica).map(|other| (replica, other)).collect()
     }
@@ -105,11 +106,11 @@ impl Links {
         sim.set_link_max_message_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), max);
     }
 
-    /// Gives every message on a link this latency.
     pub fn set_latency(&self, sim: &Sim<'_>, (a, b): Edge, latency: Duration) {
         sim.set_link_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), latency);
     }
 
+    /// Sets turmoil's state of a link from the link's active faults. A partition overrides a hold.
     fn apply(&self, sim: &mut Sim<'_>, edge: Edge) {
         let (a, b) = undirected(edge);
         let (from, to) = (self.hosts[a].as_str(), self.hosts[b].as_str());
@@ -118,7 +119,7 @@ impl Links {
         // turmoil's random repair of a lossy link would also end a partition or a hold, so such links have no loss.
         let loss_one_in = self.loss_one_in.filter(|_| !(forward || backward || held) && b < self.replicas);
         sim.set_link_fail_rate(from, to, loss_one_in.map_or(0.0, |one_in| 1.0 / one_in as f64));
-        sim.release(from, to);
+        sim.release(from, to); // Resets the link to healthy.
         if forward {
             sim.partition_oneway(from, to);
         }
@@ -145,7 +146,7 @@ fn remove_fault(edges: &mut BTreeMap<Edge, u32>, edge: Edge) {
 
 /// Returns the edges to block so that each replica reaches only its nearest neighbours, which form a majority with it.
 fn ring(n: usize) -> Vec<Edge> {
-    let max_distance = n / 4 + usize::from(n == 3);
+    let max_distance = n / 4 + usize::from(n == 3); // 1 for five replicas: one neighbour on each side.
     let mut edges = Vec::new();
     for a in 0..n {
         for b in (0..n).filter(|b| *b != a) {

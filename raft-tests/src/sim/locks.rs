@@ -60,7 +60,7 @@ enum Service {
 pub struct LockWorker {
     /// Provides the key-value client, the randomness, and the signal that the workload has ended.
     pub client: Client,
-    pub replicas: Vec<(String, Channel)>,
+    pub replicas: Vec<(String, Channel)>, // A gRPC channel to each replica.
     /// Shared by all lock workers.
     pub counter_writes: Rc<CounterWrites>,
 }
@@ -95,7 +95,7 @@ impl LockWorker {
         Some(())
     }
 
-    /// Waits for the lock or the leadership, and returns the key that holds it.
+    /// Waits to take the lock or win the election. Returns the owner key, which exists while this client is the holder.
     async fn acquire(&mut self, service: Service, lease: LeaseId) -> Option<LeaderKey> {
         let (_, channel) = self.client.rng.pick(&self.replicas)?.clone();
         let name = Bytes::from(format!("{LOCK_QUEUES}{}", service.name()));
@@ -104,7 +104,7 @@ impl LockWorker {
                 let mut lock = LockClient::new(channel);
                 let request = LockRequest { name, lease };
                 let key = with_timeout(lock.lock(with_deadline(request))).await.ok()?.into_inner().key;
-                Some(LeaderKey { key, ..LeaderKey::default() })
+                Some(LeaderKey { key, ..LeaderKey::default() }) // Reuses the type of an election's result.
             }
             Service::Election => {
                 let value = Bytes::from(self.client.id.to_string());

@@ -1,5 +1,6 @@
-//! Replaces a replica under load: removes the member, wipes its disk, and adds a new member on the same host. Like an
-//! operator, it retries each request until the leader's membership shows the change.
+//! Replaces a simulated replica under load: removes the member, wipes its disk, and adds a new member on the same host.
+//! Like an operator, it retries each request until the leader's membership shows the change. Here `nodes` are the
+//! replicas' hosts, and `replica` and `leader` are indexes into them.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::world::World;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A replacement in progress. Its `Debug` output is part of the trace hash.
+/// A replacement in progress. Its `Debug` output is part of the trace hash, by which two runs of a seed are compared.
 #[derive(Debug, Clone)]
 pub struct Replacement {
     pub(super) replica: usize,
@@ -39,7 +40,7 @@ impl World {
         if self.relocation.as_ref().is_some_and(|relocation| relocation.replica == replica) {
             return false;
         }
-        let Some(handle) = self.nodes[replica].handle() else { return false };
+        let Some(handle) = self.nodes[replica].handle() else { return false }; // The replica is down.
         // Member ids must fit a signed integer, and 0 means none.
         let (old, new) = (handle.inspect().member_id, (self.rng.below(u64::MAX) >> 1).max(1));
         self.replacement = Some(Replacement { replica, old, new, step: Step::Removing, ask_at: self.now() });
@@ -95,7 +96,7 @@ impl World {
         self.sim.crash(node.name.as_str());
         node.on_crash(None); // `None`: no power cut.
         node.replace_disk();
-        self.observer.forget(replica);
-        self.restart_at.remove(&replica);
+        self.observer.forget(replica); // The invariants must not compare the new member with the old one.
+        self.restart_at.remove(&replica); // Cancels a restart that another fault has scheduled.
     }
 }

@@ -44,7 +44,6 @@ impl SimRng {
         Duration::from_millis(self.within(low, high))
     }
 
-    /// Returns true with probability 1/`n`.
     pub fn one_in(&self, n: u64) -> bool {
         self.below(n) == 0
     }

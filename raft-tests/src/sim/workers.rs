@@ -1,4 +1,5 @@
-//! Runs a replica's threads as tasks. Blocking disk work first sleeps for a random latency, and then runs instantly.
+//! Replaces a replica's threads with tokio tasks, which the simulator schedules deterministically.
+//! Blocking disk work first sleeps for a random latency, and then runs instantly.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,6 @@ pub struct DiskLatency {
 }
 
 impl DiskLatency {
-    /// Each operation takes between `min` and `max`.
     pub fn new((min, max): (Duration, Duration)) -> Self {
         let disk_latency = Self { min_us: Arc::default(), max_us: Arc::default() };
         disk_latency.set((min, max));
@@ -30,7 +30,7 @@ impl DiskLatency {
     }
 }
 
-/// The threads of one replica.
+/// Implements `Workers`, the trait through which a replica starts threads and waits for its disk.
 #[derive(Debug, Clone)]
 pub struct SimWorkers {
     pub disk_latency: DiskLatency,

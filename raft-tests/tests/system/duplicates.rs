@@ -1,5 +1,6 @@
 //! Submits three copies of each run at once to a real cluster, while leaders and dispatchers are killed. Each trigger id
-//! (the run's idempotency key) must create exactly one job. Every replica must know the job once the run is acknowledged.
+//! (the run's idempotency key) must create exactly one job. Once a dispatcher has acknowledged a run, the replicas' own
+//! REST API must report the run's job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,8 +12,7 @@ use testkit::{Rest, eventually_async};
 
 /// This many runs are submitted at once, so that a dispatcher batches several into one transaction.
 const CONCURRENT_RUNS: usize = 12;
-/// Leaves CPU time to the tests that run concurrently.
-const PAUSE_BETWEEN_BATCHES: Duration = Duration::from_millis(250);
+const PAUSE_BETWEEN_BATCHES: Duration = Duration::from_millis(250); // Leaves CPU time to other tests.
 
 /// POSTs `body`, or GETs if there is none. Tries the servers in turn from index `first`, and retries a 503.
 async fn send_until_ok(servers: &[Rest], first: usize, path: &str, body: Option<&Value>) -> Value {
@@ -35,7 +35,8 @@ async fn send_until_ok(servers: &[Rest], first: usize, path: &str, body: Option<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_duplicate_submissions_create_one_job_under_kills() {
-    let rounds = testkit::campaign_size(1, 2);
+    let rounds = testkit::campaign_size(1, 2); // Rounds of kills: 2 with `METASTORE_CAMPAIGNS=full`.
+    // Three replicas, two dispatchers, one node, and no limit on the number of queued runs.
     let mut world = JobCluster::start(3, 2, 1, |options| options.set("run.queue.max", "0"));
     let (jar, cluster) = (world.upload().await, &world.cluster);
     let dispatchers = [cluster.rest(0), cluster.rest(1)];
@@ -57,10 +58,10 @@ async fn campaign_duplicate_submissions_create_one_job_under_kills() {
         }
         world
     });
-    // Submits a run that no node fits, so it stays queued. Returns the run's number and the job id that a replica reports.
+    // Submits one copy of run `number`, which stays queued. Returns `number` and the job id that a replica reports.
     let submit = async |number: usize, copy: usize| {
         let mut run = run_request(&jar, &format!("t{number}"), "Hello", &[]);
-        run["require"] = json!({ "zone": "none" });
+        run["require"] = json!({ "zone": "none" }); // No node has this label.
         send_until_ok(&dispatchers, copy, "/run-async", Some(&run)).await;
         let status = send_until_ok(&replicas, copy, &format!("/run-async/t{number}"), None).await;
         (number, status["run"]["jobid"].as_str().unwrap().to_owned())

@@ -1,4 +1,5 @@
-//! Runs clients that are generated from the OpenAPI document against a secured cluster (`raft-tests/conformance/openapi`).
+//! Launches `raft-tests/conformance/openapi/run.sh`, which generates REST clients from the OpenAPI document. Each client
+//! must upload a JAR, submit it and cancel its job, on a cluster with TLS and authentication.
 
 use super::{Outcome, clean_up, on_path, output_dir, scripts};
 use crate::{shipped::prebuilt_or_debug, tools};

@@ -22,14 +22,13 @@ const SUMMED_FIELDS: [(&str, &str); 9] = [
     ("virtual_ms", "milliseconds of virtual time"),
 ];
 
-/// The number of fault kinds, repeated here because xtask does not link the simulator. Each kind must take effect in a run of
-/// [`COVERAGE_MIN_SEEDS`] or more seeds.
-const FAULT_KINDS: usize = 27;
+/// A run of at least this many seeds must reach the two counts below. xtask cannot import them from the simulator.
 const COVERAGE_MIN_SEEDS: u64 = 100;
-const SEEDS_PER_PROGRESS_LINE: u64 = 20;
-/// The number of kinds of responses to the simulated operator's maintenance and membership calls. Each kind must occur in a
-/// run of [`COVERAGE_MIN_SEEDS`] or more seeds.
+/// How many kinds of faults must take effect.
+const FAULT_KINDS: usize = 27;
+/// How many kinds of maintenance and membership calls must return a response to the simulated operator.
 const OPERATOR_RESPONSE_KINDS: usize = 5;
+const SEEDS_PER_PROGRESS_LINE: u64 = 20;
 
 #[derive(Default)]
 pub struct Totals {
@@ -37,10 +36,11 @@ pub struct Totals {
     sums: BTreeMap<&'static str, u64>,
     faults: BTreeMap<String, u64>,
     operator_responses: BTreeMap<String, u64>,
-    failures: BTreeMap<u64, Vec<String>>,
+    failures: BTreeMap<u64, Vec<String>>, // The violations of each failed seed.
 }
 
 impl Totals {
+    /// Adds the JSON report of the seed `number`, or the reason why the simulator wrote none.
     pub fn add(&mut self, number: u64, report: Result<Value, String>) {
         self.seeds += 1;
         let report = match report {
@@ -78,7 +78,7 @@ impl Totals {
         self.seeds
     }
 
-    /// Fails if a seed failed, if nothing was checked, or if a long run missed a kind of fault or of operator response.
+    /// Fails if a seed failed, if nothing was checked, or if a long run had too few kinds of faults or operator responses.
     pub fn verdict(&self) -> anyhow::Result<()> {
         if !self.failures.is_empty() {
             bail!("seeds failed: {}; replay each with the command printed above", self.failures.len());

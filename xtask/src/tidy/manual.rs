@@ -1,4 +1,4 @@
-//! Checks that the manual's table of contents is complete, and that the manual stays short.
+//! Checks that the table of contents of the manual (`docs/`) lists every page, and that the manual stays short.
 //!
 //! Words are counted as `wc -w` counts them.
 
@@ -11,9 +11,9 @@ use crate::{generate, tools};
 
 const SUMMARY: &str = "SUMMARY.md";
 
-/// The most words in all pages that are not generated.
+/// The limit for the total of all pages that are not generated.
 const MAX_WORDS: usize = 67_100;
-/// The most words in a task page, which is any page outside [`REFERENCE`].
+/// The limit for one task page, which is any page outside [`REFERENCE`].
 const MAX_TASK_WORDS: usize = 2_000;
 const REFERENCE: &str = "reference/";
 const REMEDY: &str = "remove what is said twice, or move how it works into a module's comment";

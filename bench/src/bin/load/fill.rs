@@ -1,4 +1,4 @@
-//! Writes every key `--versions` times, in batched transactions.
+//! Fills the store for a benchmark: writes each of the `--keys` keys `--versions` times, in batched transactions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,8 +13,7 @@ use crate::client::{Client, put};
 use crate::options::Options;
 use crate::requests::txn_op;
 
-/// Puts per transaction. etcd's limit is 128.
-const PUTS_PER_TXN: u32 = 100;
+const PUTS_PER_TXN: u32 = 100; // etcd's limit is 128.
 const TXNS_IN_FLIGHT: usize = 8;
 
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
@@ -30,7 +29,7 @@ pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
                 if batch >= batches * options.versions {
                     return Ok::<(), tonic::Status>(());
                 }
-                let first = batch % batches * PUTS_PER_TXN;
+                let first = batch % batches * PUTS_PER_TXN; // Each pass over the keys writes one version.
                 let keys = first..(first + PUTS_PER_TXN).min(options.keys);
                 let puts = keys.map(|key| put(options.key(key), random_value(options.value_bytes)));
                 let success = puts.map(|put| txn_op(Request::RequestPut(put))).collect();

@@ -15,10 +15,12 @@ const GUARD_SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 
 pub async fn measure() -> Result<()> {
     for (layout, jobmasters) in [("split off", 1), ("hosted inside", 0)] {
+        // The process that runs the jobs needs one slot for each.
         let (key, slots) =
             (if jobmasters == 0 { "dispatcher.slots" } else { "node.slots" }, JOBS.to_string());
-        let setup = JobCluster::start(3, 1, jobmasters, |o| {
-            o.unsecured("the figures are of the loopback default").set(key, slots)
+        let (replicas, dispatchers) = (3, 1);
+        let setup = JobCluster::start(replicas, dispatchers, jobmasters, |options| {
+            options.unsecured("measures the default on loopback, which has no TLS").set(key, slots)
         });
         let (rest, jar) = (setup.cluster.rest(0), setup.upload().await);
         let dispatcher = setup.cluster.pids["dispatcher-1"];
@@ -28,16 +30,16 @@ pub async fn measure() -> Result<()> {
         wait_until_running(&setup.cluster.endpoints, JOBS).await?;
         let cpu_seconds = cpu(dispatcher).saturating_sub(before).as_secs_f64();
         println!("dispatcher: {cpu_seconds:.2} s CPU to start them, {:.1} MiB", rss_mib(dispatcher));
-        let host = if jobmasters == 0 { dispatcher } else { setup.cluster.pids["jobmaster-1"] };
-        print_guard_usage(host).await;
+        let job_runner = if jobmasters == 0 { dispatcher } else { setup.cluster.pids["jobmaster-1"] };
+        print_guard_usage(job_runner).await;
         print_idle_usage(&setup.cluster.pids).await;
     }
     Ok(())
 }
 
-/// Prints the total CPU and memory usage of the job guards of `host`: the child processes that each supervise one job.
-async fn print_guard_usage(host: u32) {
-    let guards = children(host);
+/// Prints the total CPU and memory usage of the job guards: the children of `job_runner`, which each supervise one job.
+async fn print_guard_usage(job_runner: u32) {
+    let guards = children(job_runner);
     let total = || guards.iter().map(|pid| cpu(*pid)).sum::<Duration>();
     let before = total();
     tokio::time::sleep(GUARD_SAMPLE_PERIOD).await;

@@ -1,10 +1,12 @@
-//! Runs a jobmaster node (a process that stores packages and runs jobs) as a child of the crash test. The node can pause
-//! at a step of a package operation. The parent then kills the *victim*: a jobmaster node or the store's leader.
+//! Runs a jobmaster node (a process that stores packages and runs jobs) as a child of the crash test. A *trap* in its
+//! store client pauses the node at a *crash point*: just before or after one write of a package operation. The parent
+//! then kills the *victim*: a jobmaster node or the store's leader.
+//!
 //! The node reads commands from stdin and exits when stdin closes. It prints one event per line:
 //!
 //! * `registered ADDRESS` at startup.
-//! * `armed` (ready to pause) after the command `trap N`, which means "pause at the step of crash point number N".
-//! * `sprung` (paused) once the node has reached that step. The command `go` resumes the node.
+//! * `armed` (ready to pause) after the command `trap N`, which means "pause at crash point number N".
+//! * `sprung` (paused) once the node has reached that crash point. The command `go` resumes the node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use crate::points::{Point, points};
 use crate::trap::When::After;
 use crate::trap::{Fate, Trap, TrapKv};
 
-/// The TTL of a node's lease. It is short, so that a dead node is detected soon.
+/// Short, so that a dead node is detected soon.
 pub const LEASE_TTL: Duration = Duration::from_secs(3);
 
 pub async fn run(arguments: &[String]) -> Result<()> {
@@ -62,7 +64,7 @@ pub async fn run(arguments: &[String]) -> Result<()> {
     };
     options.check()?;
     let node = Node::start(kv.clone(), options, Shutdown::new()).await?;
-    node.session().wait_for(Option::is_some).await?;
+    node.session().wait_for(Option::is_some).await?; // Waits until the node has registered in the store.
     println!("registered {}", node.address());
     let mut commands = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = commands.next_line().await? {
@@ -89,7 +91,7 @@ fn set_trap(kv: Arc<TrapKv>, index: &str) -> Result<()> {
 /// The node always pauses. If the store's leader is killed after the step's write, the node also loses the response.
 fn trap_of(point: Point) -> Trap {
     let (_operation, _paused_node, step, when, victim, _expected_outcome) = point;
-    // `away` is the number of later calls that the trap fails. None is needed, because the leader really dies.
+    // `away: 0`: the trap need not fail any later call to imitate an election, because the leader really dies.
     let fate = if victim == Leader && when == After { Fate::Unanswered { away: 0 } } else { Fate::Held };
     Trap { step, when, fate }
 }

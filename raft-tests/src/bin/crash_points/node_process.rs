@@ -1,4 +1,5 @@
-//! Starts and controls the child process of a jobmaster node. [`crate::node`] is the other end of the protocol.
+//! Starts a jobmaster node as a child process of the crash test, and makes it pause at a crash point: one step of a
+//! package operation. Commands and events are lines on the child's stdin and stdout. [`crate::node`] is the child's side.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -12,13 +13,13 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
 use crate::client::Target;
-use crate::judge::{BOUND, Disk};
+use crate::judge::{BOUND as TIMEOUT, Disk};
 
 /// A running node. Dropping it kills the process.
 pub struct NodeProcess {
     name: String,
     work_dir: PathBuf,
-    target: Target,
+    target: Target, // The node's address, and a client for its package API.
     process: Child,
     stdin: ChildStdin,
     stdout: Lines<BufReader<ChildStdout>>,
@@ -42,7 +43,7 @@ impl NodeProcess {
             .spawn()?;
         let stdin = process.stdin.take().context("stdin is piped")?;
         let stdout = BufReader::new(process.stdout.take().context("stdout is piped")?).lines();
-        // Only a dispatcher or a node may call a node.
+        // The test uses a dispatcher's certificate, because only a dispatcher or a node may call a node.
         let transport = Transport::new(connector_of(&cluster.files_of("dispatcher-1"), true), true);
         let target = Target { transport, address: String::new() };
         let mut node = Self { name: name.to_owned(), work_dir, target, process, stdin, stdout };
@@ -58,7 +59,7 @@ impl NodeProcess {
         Disk { node: &self.name, work_dir: &self.work_dir }
     }
 
-    /// Makes the node pause at the step of the crash point with this index in `points::points()`.
+    /// Makes the node pause at the crash point with this index in `points::points()`.
     pub async fn set_trap(&mut self, index: usize) -> Result<()> {
         self.stdin.write_all(format!("trap {index}\n").as_bytes()).await?;
         self.expect_line("armed").await.map(drop)
@@ -79,9 +80,9 @@ impl NodeProcess {
 
     /// Reads the next line, which must start with `keyword`, and returns the rest of it.
     async fn expect_line(&mut self, keyword: &str) -> Result<String> {
-        let line = timeout(BOUND, self.stdout.next_line()).await;
+        let line = timeout(TIMEOUT, self.stdout.next_line()).await;
         let line =
-            line.with_context(|| format!("node {} printed no {keyword} in {BOUND:?}", self.name))??;
+            line.with_context(|| format!("node {} printed no {keyword} in {TIMEOUT:?}", self.name))??;
         match line.as_deref().and_then(|line| line.strip_prefix(keyword)) {
             Some(rest) => Ok(rest.trim().to_owned()),
             None => bail!("node {} printed {line:?} instead of {keyword}", self.name),

@@ -1,6 +1,7 @@
-//! Implements `cargo xtask bench --slow`, which measures the gap: how long Metastore and etcd acknowledge no write after
-//! they lose their leader. A point combines a sync duration, a round-trip time and a signal to the leader. A trial
-//! measures one server at one point. A gap of [`OUTAGE`] or more is an outage.
+//! Implements `cargo xtask bench --slow`, which measures failover on slow disks and networks. The *gap* is how long a
+//! cluster acknowledges no write after it loses its leader. A *point* of the parameter sweep is an fsync duration, a
+//! round-trip time and the signal that ends the leader. A *trial* measures one store, Metastore or etcd, at one point.
+//! A gap of [`OUTAGE`] or more is an outage. Here a `Peer` is a product under comparison, not a Raft peer.
 
 mod disks;
 mod link;
@@ -42,7 +43,7 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Whether there is a plot, which is drawn over the duration of a sync.
+    /// Whether the results can be plotted. The x-axis is the fsync duration, so a plot needs at least two durations.
     pub fn has_curves(&self) -> bool {
         self.sync_ms.len() > 1
     }
@@ -87,7 +88,7 @@ pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::
             points.extend(sweep.sync_ms.iter().map(|&sync_ms| Point { fault, rtt_ms, sync_ms }));
         }
     }
-    let stores = || peers.iter().filter(|peer| peer.supports_size(3));
+    let stores = || peers.iter().filter(|peer| peer.supports_size(3)); // A trial needs three members.
     let mut trials = Vec::new();
     for round in 1..=rounds {
         trials.extend(points.iter().flat_map(|point| stores().map(move |peer| (round, *point, peer))));
@@ -124,7 +125,7 @@ pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::
         }
         anyhow::Ok(())
     })?;
-    let table = table(&points, &outcomes);
+    let table = markdown_table(&points, &outcomes);
     fs::write(out.join("slow.md"), &table)?;
     println!("{table}");
     let failed = trials.len() - outcomes.len();
@@ -132,8 +133,7 @@ pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::
     Ok(())
 }
 
-/// A Markdown table with a line for each point.
-fn table(points: &[Point], outcomes: &[(Point, &str, Outcome)]) -> String {
+fn markdown_table(points: &[Point], outcomes: &[(Point, &str, Outcome)]) -> String {
     let line = |point: &Point| {
         let [ours, etcd] = ["metastore", ETCD].map(|server| {
             let trials = outcomes.iter().filter(|(other, name, _)| other == point && *name == server);
@@ -160,7 +160,7 @@ fn describe(trials: &[&Outcome]) -> String {
     format!("{} | {}", gaps.join(", "), terms.join(", "))
 }
 
-/// The columns with the ratio and the verdict. One outage of Metastore fails the point, because a median could hide it.
+/// Returns two table cells: the ratio and the verdict. One outage of Metastore fails the point, as a median could hide it.
 fn compare(ours: &[&Outcome], etcd: &[&Outcome]) -> String {
     let gap = |trials: &[&Outcome]| median(trials.iter().map(|trial| trial.gap.as_secs_f64()).collect());
     let (Some(our_gap), Some(etcd_gap)) = (gap(ours), gap(etcd)) else { return " | ".to_owned() };

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 
 use crate::tools;
 
-/// Every job fails at once and needs no Java. The quota is quick to fill, and a lease is quick to expire.
+/// Makes alerts easy to trigger: every job fails at once, the store's quota fills quickly, and a lease expires soon.
 const SETTINGS: [&str; 5] = [
     "engine.process.java=/bin/false",
     "quota=1MiB",
@@ -22,9 +22,9 @@ const SETTINGS: [&str; 5] = [
 pub struct Cluster {
     binaries: PathBuf,
     pub dir: PathBuf,
-    /// The `KEY=VALUE` lines in which the script describes the cluster.
+    /// The `KEY=VALUE` lines that `local-cluster.sh start` prints, such as `endpoints=...`.
     description: String,
-    /// The backup schedule and the address of its metrics.
+    /// The `metactl backup schedule` process, and the address at which it serves metrics.
     schedule: Option<(Child, String)>,
 }
 
@@ -54,13 +54,12 @@ impl Cluster {
 
     fn kill_schedule(&mut self) -> Option<String> {
         let (mut schedule, address) = self.schedule.take()?;
-        // Both fail only if it has ended already.
+        // These calls fail only if the process has already exited.
         let _ = schedule.kill();
         let _ = schedule.wait();
         Some(address)
     }
 
-    /// Returns the `HOST:PORT` of the backup schedule's metrics, if it runs.
     pub fn backup_address(&self) -> Option<&str> {
         self.schedule.as_ref().map(|(_, address)| address.as_str())
     }
@@ -91,7 +90,7 @@ impl Cluster {
         tools::output(&mut self.script(&["kill", name])).map(drop)
     }
 
-    /// Fails if a process was denied a request, or a reconciler failed with an error that matches none of `expected_errors`.
+    /// Fails if a log shows a denied request or a failed control loop, unless a regex in `expected_errors` matches it.
     pub fn check_logs(&self, expected_errors: &[&str]) -> anyhow::Result<()> {
         let mut check = tools::program("python3", &["raft-tests/conformance/flink/own_faults.py"]);
         tools::run(check.arg(&self.dir).args(expected_errors))
@@ -113,10 +112,10 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.kill_schedule();
-        // A clean stop would wait for the quorum. A kill fails only for a process that has ended already.
-        // The replicas go last, so that the supervisors of the others can release their leases and exit.
+        // Kills the processes, because a clean stop would wait for a quorum. The order is the reverse of the start, so the
+        // replicas still serve when the supervisor of a killed dispatcher or node revokes that process's lease.
         for name in self.names().into_iter().rev() {
-            let _ = self.kill(&name);
+            let _ = self.kill(&name); // Fails only if the process has already exited.
         }
     }
 }

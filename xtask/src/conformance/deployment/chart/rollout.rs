@@ -11,19 +11,19 @@ use crate::tools;
 const DECISIONS: [(&str, &str); 13] = [
     ("old:ready old:ready old:ready", "evict 2"),
     ("old:ready old:ready new:ready", "evict 1"),
-    // The pod that is unavailable anyway goes first.
+    // A single unavailable pod is replaced first if it is old. Otherwise the script waits for it.
     ("old:down old:ready old:ready", "evict 0"),
     ("old:ready old:unready new:ready", "evict 1"),
     ("new:unready old:ready old:ready", "wait"),
     ("old:replacing old:ready old:ready", "wait"),
-    // With a broken new revision, replica 0 restores the quorum only if it restarts with the old one.
+    // The new revision may be broken, so pod 0 keeps the old one, with which it may recover and restore the quorum.
     ("old:down old:ready new:down", "wait"),
-    // Without a quorum, replicas that run are left alone, and those that do not are replaced.
+    // With several unavailable pods, the script deletes the last old one that is down, and never an unready one.
     ("old:unready old:unready old:unready", "wait"),
     ("old:down old:down old:down", "delete 2"),
     ("old:down old:down new:unready", "delete 1"),
     ("old:down old:ready old:ready old:ready old:unready", "delete 0"),
-    ("old:ready", "evict 0"),
+    ("old:ready", "evict 0"), // A StatefulSet with one pod.
     ("new:down old:ready", "wait"),
 ];
 
