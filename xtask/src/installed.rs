@@ -1,4 +1,4 @@
-//! Runs installed binaries as a user would, outside the checkout.
+//! Checks a release archive as a user would, outside the checkout: its checksums, its allocator settings and its demo.
 
 use std::fs;
 use std::path::Path;
@@ -36,7 +36,7 @@ pub fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
     let settings = source.split_once("b\"").and_then(|(_, rest)| rest.split_once("\\0"));
     let output =
         Command::new(metastored).arg("--version").env("_RJEM_MALLOC_CONF", "stats_print:true").output()?;
-    let report = String::from_utf8_lossy(&output.stderr);
+    let report = String::from_utf8_lossy(&output.stderr); // jemalloc prints `opt.KEY: VALUE` lines at exit.
     for setting in settings.context("allocator.rs has no settings")?.0.split(',') {
         let line = format!("opt.{}\n", setting.replace(':', ": "));
         ensure!(report.contains(&line), "{} lacks the allocator's setting {setting}", metastored.display());

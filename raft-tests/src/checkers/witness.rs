@@ -6,8 +6,8 @@
 //! 2. No stale reads: if A returned before B was called, B's revision is at least A's, and greater if B wrote.
 //!    B is exempt if it is a serializable read. A may be any operation, or a watch response.
 //! 3. Real-time order: if A returned before B was called, A's command precedes B's in the log.
-//! 4. Historical reads: no read below an acknowledged compaction succeeds, and a revision that a client has seen is
-//!    never rejected as a future revision.
+//! 4. Historical reads: no read below an acknowledged compaction succeeds, only a compacted revision is rejected as
+//!    compacted, and a revision that a client has seen is never rejected as a future revision.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::replay::Replay;
 use super::{Finding, Findings};
 use crate::history::{Failure, History, Input, Operation, Outcome, Reply, WatchMessage};
 
-/// Checks the four rules for every operation.
+/// Checks the four rules. `matching` maps each write of the history to the index of its command in the log.
 pub fn witness(replay: &Replay, history: &History, matching: &Matching) -> Vec<Finding> {
     let mut findings = Findings::new("witness");
     for (index, operation) in history.operations.iter().enumerate() {
@@ -38,7 +38,7 @@ pub fn witness(replay: &Replay, history: &History, matching: &Matching) -> Vec<F
     checker.findings.into_vec()
 }
 
-/// Rule 1: correct responses.
+/// Rule 1: correct responses. `command` is `None` for an operation that is not in the log, such as a read.
 fn check_response(replay: &Replay, operation: &Operation, command: Option<usize>, findings: &mut Findings) {
     let Outcome::Ok { revision, reply } = &operation.outcome else { return };
     if let Some(revision) = revision.filter(|revision| !(1..=replay.revision()).contains(revision)) {
@@ -60,7 +60,7 @@ fn check_response(replay: &Replay, operation: &Operation, command: Option<usize>
         (Input::Txn(txn), Reply::Txn(actual), Some(revision), None) if txn.is_read_only() => {
             *actual == read_txn(replay, txn, *revision)
         }
-        // The lease checker covers lease operations, and `Matching` has reported unmatched writes.
+        // The lease checker covers lease operations, and `exactly_once` reports writes that have no command.
         _ => true,
     };
     if !is_correct {

@@ -1,7 +1,6 @@
 //! Simulates an administrator who calls the maintenance and cluster APIs of single replicas at random, as `etcdctl`
 //! does. The operator takes snapshots, reads hashes, streams ranges, transfers the leadership, raises alarms, and adds
-//! and removes a learner that never starts. It records the responses, and [`crate::checkers::operators`] checks them
-//! after the run.
+//! and removes a learner that never starts. It records the responses for [`crate::checkers::operators`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,7 +72,7 @@ impl Operator {
             50..70 => self.stream_range().await,
             70..75 => self.move_leader().await,
             75..82 if self.client.env.is_fault_phase() => self.raise_alarm().await,
-            75..85 => self.read_alarms().await.map(drop),
+            75..85 => self.read_alarms().await.map(drop), // Only 82..85 during the fault phase.
             _ => self.change_learner().await,
         }
     }
@@ -122,7 +121,7 @@ impl Operator {
                 continue;
             };
             let pb::HashKvResponse { header, hash, compact_revision, hash_revision } = response.into_inner();
-            let compact_revision = compact_revision.max(0);
+            let compact_revision = compact_revision.max(0); // As in etcd, -1 means no compaction.
             let revision = header.unwrap_or_default().revision;
             let message = OperatorResponse::HashKv {
                 revision,
@@ -197,7 +196,7 @@ impl Operator {
 
     /// Briefly raises a NOSPACE alarm, which rejects the writes that need space.
     async fn raise_alarm(&mut self) -> CallResult {
-        let raised = self.change_alarm(AlarmAction::Activate).await;
+        let raised = self.change_alarm(AlarmAction::Activate).await; // A failed call may have raised it too.
         self.read_alarms().await?;
         self.client.sleep(Duration::ZERO, MAX_ALARM_DURATION).await;
         self.clear_alarms().await?;
@@ -223,6 +222,7 @@ impl Operator {
         Ok(())
     }
 
+    /// Records and returns the active alarms, as (member id, alarm type).
     async fn read_alarms(&mut self) -> Result<BTreeSet<(u64, i32)>, Status> {
         let ((replica, channel), invoked_at) = (self.pick_replica(), self.clock.invocation_time());
         let request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..pb::AlarmRequest::default() };
@@ -259,7 +259,7 @@ impl Operator {
                 }
                 return self.record_member_lists(id, false).await;
             }
-            Some(_) => {}
+            Some(_) => {} // Keep the learner, and only check that it is listed.
         }
         match self.learner {
             Some(Learner { id, may_be_removed: false }) => self.record_member_lists(id, true).await,

@@ -15,7 +15,7 @@ use crate::checkers::{
 };
 use crate::history::History;
 
-/// A run with fewer successful calls proves nothing, and fails.
+/// A seed with fewer successful calls proves nothing, and fails.
 const MIN_SUCCESSFUL_CALLS: u64 = 50;
 const MAX_REPORTED_PER_CHECK: usize = 5;
 
@@ -25,7 +25,7 @@ pub fn check(world: &mut World, history: &History, report: &mut Report) {
         Ok(log) => log,
         Err(error) => return world.violation("committed-log", error),
     };
-    // `final_states` stays empty, or the checkers would expect every event on watches that were cancelled midway.
+    // With `final_states`, `check_all` would expect every event even on cancelled watches, so the states are checked below.
     let evidence = Evidence {
         log: &log,
         history,
@@ -49,7 +49,7 @@ pub fn check(world: &mut World, history: &History, report: &mut Report) {
     for response in responses {
         *report.operator_responses.entry(response.message.name().to_owned()).or_default() += 1;
     }
-    report.histories = 1;
+    report.histories = 1; // Proves to `cargo xtask prove` that this seed's history was checked.
     if report.ok < MIN_SUCCESSFUL_CALLS {
         world.violation("run", format!("{} calls succeeded: too few to check anything", report.ok));
     }
@@ -83,7 +83,7 @@ fn committed_log(world: &World) -> Result<Vec<LogEntry>, String> {
         let payload = payload.ok_or_else(|| format!("entry {index} of term {term} was never seen"))?;
         let batch = match LoggedEntry::read(payload).map_err(|e| format!("entry {index}: {e}"))? {
             LoggedEntry::Batch(batch) => Some(batch),
-            LoggedEntry::Skipped => None,
+            LoggedEntry::Skipped => None, // A blank or membership entry.
         };
         log.push(LogEntry { index, term, committed_at: world.invariants.committed_at(index), batch });
     }

@@ -1,5 +1,6 @@
 //! Holds the simulated cluster (the `World`), whose hosts and network run in the `turmoil` simulator. Each step
-//! advances virtual time by one tick, and then checks the invariants.
+//! advances virtual time by one tick, and then checks the invariants. A `Node` is one replica's host and disk.
+//! A variable named `replica` is an index into `nodes`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use super::rng::SimRng;
 use super::trace::Trace;
 use crate::invariants::{Invariants, Violation};
 
-/// The hosts, the network, and everything that was observed in one run.
+/// The hosts, the network, and everything that was observed in one simulation.
 pub struct World {
     pub(super) sim: Sim<'static>,
     pub(super) nodes: Vec<Rc<Node>>,
@@ -28,6 +29,7 @@ pub struct World {
     pub(super) trace: Trace,
     /// When each crashed replica restarts.
     pub(super) restart_at: BTreeMap<usize, Duration>,
+    /// The replacement of a replica by a new member, while it is in progress.
     pub(super) replacement: Option<Replacement>,
     /// The move of a replica to another peer address, while it is in progress.
     pub(super) relocation: Option<Relocation>,
@@ -36,10 +38,9 @@ pub struct World {
     /// How many faults of each kind took effect.
     pub(super) fault_counts: BTreeMap<Kind, u64>,
     pub(super) invariants: Invariants,
-    /// The violations found so far. Any of them fails the run.
+    /// The violations found so far. Any of them fails the seed.
     pub violations: Vec<Violation>,
-    /// The virtual time of one step.
-    pub(super) tick: Duration,
+    pub(super) tick: Duration, // The virtual time of one step.
     pub steps: u64,
     /// Sets the process's simulated system clock to the virtual time, after each step.
     set_system_time: fn(Duration),
@@ -117,8 +118,7 @@ impl World {
         self.sim.elapsed()
     }
 
-    /// Advances one tick, checks the invariants, crashes the hosts whose process exited, and restarts those that are
-    /// due.
+    /// Advances one tick, checks the invariants, crashes the hosts whose process exited, and performs due restarts.
     pub fn step(&mut self) {
         if let Err(error) = self.sim.step() {
             self.violation("simulation", error.to_string());
@@ -150,12 +150,12 @@ impl World {
         self.continue_relocation();
     }
 
-    /// Kills a replica, and schedules its restart after `downtime`. A power cut also loses unsynced writes.
+    /// Kills a replica, and schedules its restart after `downtime`. A power cut may also lose unsynced writes.
     pub(super) fn crash(&mut self, replica: usize, power_cut: bool, downtime: Duration) {
         let node = self.nodes[replica].clone();
         self.trace.record(self.now(), format_args!("{} down, power cut {power_cut}", node.name));
         self.sim.crash(node.name.as_str());
-        node.on_crash(power_cut.then(|| self.rng.below(u64::MAX)));
+        node.on_crash(power_cut.then(|| self.rng.below(u64::MAX))); // A seed selects the lost writes.
         self.restart_at.insert(replica, self.now() + downtime);
     }
 
@@ -171,7 +171,7 @@ impl World {
         self.violations.push(Violation { name, at, text });
     }
 
-    /// Returns the index of the leader with the highest term.
+    /// Returns the replica that leads the highest term, as an index into `nodes`.
     pub fn leader(&self) -> Option<usize> {
         let inspections = self.nodes.iter().enumerate().filter_map(|(replica, node)| {
             let inspection = node.handle()?.inspect();

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::history::{Clock, Recorder, RecordingKv};
 
-/// The phase of a run. It only advances.
+/// The phase of one simulation. It only advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     /// The fault phase: all clients are active, and the processes of the job layer (the simulated scheduler) crash.
@@ -61,7 +61,6 @@ pub struct Env {
     /// Counts the workload's events.
     pub counters: Counters,
     stage: watch::Receiver<Stage>,
-    /// The highest revision that any client has observed.
     newest_revision: Arc<AtomicI64>,
     seed: u64,
 }
@@ -100,7 +99,7 @@ impl Env {
         let _ = self.stage.clone().wait_for(|current| *current >= stage).await;
     }
 
-    /// Runs `work` until it completes or the run is over.
+    /// Runs `work` until it completes or the stage is [`Stage::Over`].
     pub async fn until_over(&self, work: impl Future<Output = ()>) {
         tokio::select! {
             biased;
@@ -127,12 +126,12 @@ impl Env {
         WorkloadRng::new(mixed ^ (mixed >> 31))
     }
 
-    /// Creates a client with its own recording connection and random stream.
+    /// Creates a client with its own connection and random stream.
     pub fn client(&self, id: u64) -> Client {
         Client { id, kv: Arc::new(self.recording_kv(id)), rng: self.rng_for(id), env: self.clone() }
     }
 
-    /// Opens a recording connection to the store for client `id`.
+    /// Opens a connection to the store that records each call in the history, as client `id`.
     pub fn recording_kv(&self, id: u64) -> RecordingKv {
         RecordingKv::new((self.connect)(id), self.recorder.clone(), self.clock, id)
     }

@@ -1,5 +1,6 @@
-//! Implements `Kv` on a single state machine, without Raft, and keeps its log for the checkers. A seeded network model
-//! delays and loses requests and responses. The workload's tests use this store, because it is faster than a cluster.
+//! Implements `Kv`, the store's client interface, on a single state machine (`Core`), without Raft, and keeps its log
+//! for the checkers. A seeded network model delays and loses requests and responses. The workload's tests use this
+//! store, because it is faster than a cluster. *Records* are the job scheduler's keys, which start with `/`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::env::WorkloadRng;
 use crate::checkers::{FinalState, LogEntry};
 use crate::history::Clock;
 
-/// The only proposer: member 1, in its first process.
+/// The proposer of every command: member 1, in its first start.
 const ORIGIN: Origin = Origin { member: 1, boot: 1 };
 const TERM: u64 = 1;
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,20 +49,20 @@ pub struct OneCore {
 struct State {
     core: Core,
     log: Vec<LogEntry>,
-    seq: u64,
+    seq: u64, // The last log index. Each entry has one command, so this is also its sequence number.
     rng: WorkloadRng,
     /// A fault is injected into one in this many writes, or into none if it is 0.
     write_fault_one_in: usize,
     /// One in this many reads fails, or none if it is 0.
     read_fault_one_in: usize,
     recent_states: VecDeque<Snapshot>,
-    records: Vec<records::View>,
+    records: Vec<records::View>, // A snapshot of the records after each write that changed one.
 }
 
 /// What the network does with a write.
 enum Delivery {
     Normal,
-    NotSent,
+    NotSent, // The client knows that the write failed. After the faults below, the outcome is unknown.
     RequestLost,
     ResponseLost,
     Delayed,
@@ -107,8 +108,7 @@ impl OneCore {
                 (true, true) => Command::LeaseTick,
                 (true, false) => Command::LeaseExpire { term: TERM, ids: expired },
             };
-            // The state machine rejects neither command.
-            let _ = self.apply(command);
+            let _ = self.apply(command); // The state machine rejects neither command.
         }
     }
 
@@ -197,8 +197,7 @@ impl OneCore {
                 let store = self.clone();
                 drop(tokio::spawn(async move {
                     tokio::time::sleep(REQUEST_DELAY).await;
-                    // The client has timed out, so the outcome is discarded.
-                    let _ = store.apply(command);
+                    let _ = store.apply(command); // The client has timed out, so the outcome is discarded.
                 }));
             }
             Delivery::Normal => {
@@ -368,6 +367,7 @@ impl WatchStream {
                 biased;
                 () = self.store.wait_for_revision(self.next_revision) => {}
                 () = self.progress.asked() => {
+                    // Send a progress notification, unless there are revisions to deliver first.
                     let revision = self.store.state.lock().core.revision();
                     if revision < self.next_revision {
                         return Some((Ok(WatchBatch { revision, events: Vec::new() }), self));

@@ -1,5 +1,7 @@
 //! Reproduces, on real clusters, failures that users of similar systems reported: client timeouts, shutdowns during
 //! requests, and the loss of the dispatcher that received a JAR. Each acknowledged run must create exactly one job.
+//! `JobCluster::start` takes the numbers of replicas, dispatchers (REST servers) and nodes. A job's main() appends the
+//! line `JOB ATTEMPT` to the *starts* file. It then exits (`Once`), runs until killed (`OnceForever`) or sleeps (`Slow`).
 
 use std::time::{Duration, Instant};
 
@@ -54,11 +56,10 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
             rest.get("/run-async/T1?wait=30s").await.map(|(status, _)| status)
         };
         let timed_out = tokio::time::timeout(Duration::from_secs(1), submit_and_wait).await;
-        assert!(timed_out.is_err(), "the run cannot be over after {:?}: {timed_out:?}", started_at.elapsed());
+        assert!(timed_out.is_err(), "the wait ended early, at {:?}: {timed_out:?}", started_at.elapsed());
     }
-    // Kill the leader halfway through main().
     tokio::time::sleep((MAIN_DURATION / 2).saturating_sub(started_at.elapsed())).await;
-    world.cluster.kill_leader();
+    world.cluster.kill_leader(); // Halfway through main().
     let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
     let job = job_of(&second, "T1").await;
     assert!(started_at.elapsed() >= MAIN_DURATION, "the run completed before main() created its job");
@@ -74,12 +75,12 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
 async fn a_jar_outlives_the_dispatcher_that_took_it() {
     let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
-    world.cluster.kill("dispatcher-1");
-    let rest = world.cluster.rest(1);
+    world.cluster.kill("dispatcher-1"); // It received the JAR.
+    let rest = world.cluster.rest(1); // dispatcher-2
     let listed = rest.get_ok("/jars").await;
     assert_eq!(listed["files"][0]["id"], json!(jar), "{listed}");
-    let spool = world.cluster.path().join("dispatcher-2/upload");
-    std::fs::remove_dir_all(&spool).unwrap_or_else(|error| panic!("{}: {error}", spool.display()));
+    let upload_dir = world.cluster.path().join("dispatcher-2/upload");
+    std::fs::remove_dir_all(&upload_dir).unwrap_or_else(|error| panic!("{}: {error}", upload_dir.display()));
     assert_eq!(rest.get_ok("/jars").await["files"][0]["id"], json!(jar));
     let request = run_request(&jar, "T1", "Once", &[&world.starts_file()]);
     assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
@@ -109,7 +110,7 @@ async fn a_node_hands_its_jobs_over_on_sigterm() {
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Shuts a dispatcher down during submissions. Acknowledged runs must finish before the dispatcher's lease expires.
+/// Shuts a dispatcher down during submissions. Acknowledged runs must finish without waiting for a lease to expire.
 async fn stop_dispatcher_during_submissions(world: &JobCluster) {
     const CLIENTS: usize = 4;
     let jar = world.upload().await;
@@ -170,7 +171,7 @@ async fn acknowledged_runs_finish_after_their_dispatcher_shuts_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_runs_finish_after_a_dispatcher_that_hosts_jobs_shuts_down() {
-    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 0, long_leases)).await;
+    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 0, long_leases)).await; // No separate node.
 }
 
 /// Requests that reuse a running job's id are rejected, and must not damage that job: after the leader and the job's
@@ -232,7 +233,7 @@ async fn campaign_no_run_is_lost_when_the_leader_is_killed_after_each_response()
             }
         })
         .await;
-        assert_eq!(read_status, 200, "round {round}: acknowledged and then unknown");
+        assert_eq!(read_status, 200, "round {round}: the acknowledged run was lost");
         let index = world
             .cluster
             .endpoints

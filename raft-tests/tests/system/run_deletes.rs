@@ -1,4 +1,5 @@
-//! Deletes a run while its main() is running. The process must die, and a resubmission of the run must be rejected.
+//! Deletes a run (a job submission) while its main() is running. The process must die, and a resubmission with the same
+//! trigger id, `T9`, must be rejected. The cluster has one replica, two dispatchers (REST servers) and one node.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
     let jar = world.upload().await;
     let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
     let starts_file = world.starts_file();
-    // With `signal`, a run completes only when main() reports that it has created its job. This main() never does.
+    // A run gets its job id at submission. With `signal`, the run then stays LAUNCHING until main() reports that its job
+    // has started. `OnceForever` records its start in `starts_file`, sleeps, and never reports.
     let mut request = run_request(&jar, "T9", "OnceForever", &[&starts_file]);
     request["flinkConfiguration"] = json!({ "engine.process.created": "signal" });
     assert_eq!(first.post("/run-async", &request).await.unwrap().0, 200);
@@ -28,6 +30,7 @@ async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
         (&waited["status"]["id"], &waited["run"]["phase"]),
         (&json!("IN_PROGRESS"), &json!("LAUNCHING"))
     );
+    // Delete the run through one dispatcher, while a client waits for its result at the other.
     let waiter = second.get("/run-async/T9?wait=60s");
     let deleted = async {
         let deleted = first.delete("/run-async/T9").await.unwrap();
@@ -43,7 +46,8 @@ async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
     assert_eq!(second.get("/run-async/T9").await.unwrap().0, 404);
     let (status, body) = second.post("/run-async", &request).await.unwrap();
     assert_eq!(status, 409, "{body}");
-    assert!(body["errors"][0].as_str().unwrap_or_default().contains("run T9 was deleted at 20"), "{body}");
-    assert_eq!(world.starts(), [format!("{job} 1")], "main() started once");
+    let error = body["errors"][0].as_str().unwrap_or_default();
+    assert!(error.contains("run T9 was deleted at 20"), "{body}"); // "20" starts the year of a timestamp.
+    assert_eq!(world.starts(), [format!("{job} 1")], "main() started once"); // 1 is the attempt.
     world.cluster.ctl().ok(&["doctor"]);
 }

@@ -11,17 +11,16 @@ use serde_json::{Value, json};
 
 use crate::{servers::Servers, tools};
 
-pub const KIND: &str = "frozen-leader";
+pub const KIND: &str = "frozen-leader"; // The name of this workload.
 
-/// The wait after the cluster's start, so that the first election can finish.
-const SETTLE: Duration = Duration::from_secs(2);
+const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// This timeout is short, because a put that was forwarded to the frozen leader never returns.
 const PUT_TIMEOUT: Duration = Duration::from_millis(150);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
-    sleep(SETTLE);
+    sleep(FIRST_ELECTION_WAIT);
     let is_leader = |address: &String| {
         call(address, "maintenance/status", "{}", TIMEOUT)
             .is_ok_and(|status| status["leader"] == status["header"]["member_id"])
@@ -30,7 +29,8 @@ pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
     let follower = &servers.addresses[(leader + 1) % servers.addresses.len()];
     tools::output(&mut tools::program("sh", &["-c", "kill -STOP $0", &servers.pids()[leader]]))?;
     let started = Instant::now();
-    while let Err(error) = call(follower, "kv/put", r#"{"key": "aw=="}"#, PUT_TIMEOUT) {
+    let put = r#"{"key": "aw=="}"#; // The key is "k", in base64.
+    while let Err(error) = call(follower, "kv/put", put, PUT_TIMEOUT) {
         ensure!(started.elapsed() < TIMEOUT, "no write has succeeded within {TIMEOUT:?}: {error:#}");
         sleep(RETRY_INTERVAL);
     }

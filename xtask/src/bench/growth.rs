@@ -1,5 +1,5 @@
 //! Measures how the cost of an operation scales with the number of keys, leases, watchers and replicas. The cost is the servers'
-//! CPU time, which depends little on other load on the machine.
+//! CPU time, which depends little on other load on the machine. A `Peer` is a product under test, such as Metastore or etcd.
 
 use std::{fmt::Write as _, path::Path, thread::sleep, time::Duration};
 
@@ -54,23 +54,23 @@ pub struct Settings<'a> {
     pub dir: &'a Path,
 }
 
-/// Measures every axis on each server that can form a cluster. Returns the rows for a graph, and a Markdown table.
-pub fn run(peers: &[Peer], settings: &Settings<'_>) -> anyhow::Result<(Vec<Value>, String)> {
+/// Measures every axis on each product that can form a cluster. Returns the rows for a graph, and a Markdown table.
+pub fn run(products: &[Peer], settings: &Settings<'_>) -> anyhow::Result<(Vec<Value>, String)> {
     let mut rows = Vec::new();
     let mut table = String::from("| | | server CPU, us | rises by | |\n|---|---|---|---|---|\n");
-    for peer in peers.iter().filter(|peer| peer.supports_size(3)) {
+    for product in products.iter().filter(|product| product.supports_size(3)) {
         for axis in &AXES {
             let mut costs = Vec::new();
             for size in axis.sizes {
-                eprintln!("{}: {size} {}", peer.name, axis.unit);
-                let cost = (axis.cost)(peer, *size, settings)
-                    .with_context(|| format!("{} with {size} {}", peer.name, axis.unit))?;
+                eprintln!("{}: {size} {}", product.name, axis.unit);
+                let cost = (axis.cost)(product, *size, settings)
+                    .with_context(|| format!("{} with {size} {}", product.name, axis.unit))?;
                 rows.push(json!({
-                    "server": peer.name, "kind": axis.operation, "over": axis.unit, axis.unit: size, "cpu_us": cost,
+                    "server": product.name, "kind": axis.operation, "over": axis.unit, axis.unit: size, "cpu_us": cost,
                 }));
                 costs.push(cost);
             }
-            append_row(&mut table, peer.name, axis, &costs);
+            append_row(&mut table, product.name, axis, &costs);
         }
     }
     Ok((rows, table))
@@ -87,7 +87,6 @@ fn append_row(table: &mut String, server: &str, axis: &Axis, costs: &[f64]) {
     let cells = costs.iter().map(|cost| format!("{cost:.1}")).collect::<Vec<_>>().join(", ");
     let rise = rise(costs);
     let verdict = if rise <= MAX_RISE { "met" } else { "**not met**" };
-    // Writing into a string cannot fail.
     let _ = writeln!(table, "| {server}: {operation} | {sizes} {unit} | {cells} | {rise:.2} | {verdict} |");
 }
 
@@ -97,7 +96,7 @@ fn rise(costs: &[f64]) -> f64 {
     (0..costs.len()).flat_map(rises_from).fold(1.0, f64::max)
 }
 
-/// Returns the median CPU time of all servers per operation of a workload.
+/// Returns the median CPU time of all servers per operation. Rounds that other processes disturbed do not count.
 fn cpu_us(servers: &Servers, settings: &Settings<'_>, workload: &str, flags: &[&str]) -> anyhow::Result<f64> {
     let seconds = settings.seconds.to_string();
     let mut costs = Vec::new();
@@ -110,33 +109,33 @@ fn cpu_us(servers: &Servers, settings: &Settings<'_>, workload: &str, flags: &[&
     median(costs).context("the machine was never quiet")
 }
 
-fn put_among_keys(peer: &Peer, keys: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
-    let servers = peer.start(1, settings.dir)?;
+fn put_among_keys(product: &Peer, keys: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
+    let servers = product.start(1, settings.dir)?;
     let keys = keys.to_string();
     load(&servers, "fill", &["--keys", &keys])?;
     sleep(SETTLE_TIME);
     cpu_us(&servers, settings, "put", &["--keys", &keys])
 }
 
-fn lease_among_leases(peer: &Peer, leases: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
-    let servers = peer.start(1, settings.dir)?;
+fn lease_among_leases(product: &Peer, leases: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
+    let servers = product.start(1, settings.dir)?;
     load(&servers, "grant", &["--leases", &leases.to_string()])?;
     sleep(SETTLE_TIME);
     cpu_us(&servers, settings, "lease", &[])
 }
 
 /// Lowers the put rate as watchers are added, so that the event rate stays constant. With few watchers, the put rate is capped.
-fn event_among_watchers(peer: &Peer, watchers: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
+fn event_among_watchers(product: &Peer, watchers: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
     const EVENTS_PER_SECOND: u32 = 10_000;
     const MAX_PUTS_PER_SECOND: u32 = 1_000;
-    let servers = peer.start(1, settings.dir)?;
+    let servers = product.start(1, settings.dir)?;
     let (rate, watchers) =
         ((EVENTS_PER_SECOND / watchers).min(MAX_PUTS_PER_SECOND).to_string(), watchers.to_string());
     cpu_us(&servers, settings, "watch", &["--rate", &rate, "--clients", &watchers, "--connections", "16"])
 }
 
-fn put_per_replica(peer: &Peer, replicas: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
-    let servers = peer.start(replicas as usize, settings.dir)?;
+fn put_per_replica(product: &Peer, replicas: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
+    let servers = product.start(replicas as usize, settings.dir)?;
     Ok(cpu_us(&servers, settings, "put", &[])? / f64::from(replicas))
 }
 

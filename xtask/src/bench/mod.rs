@@ -1,8 +1,8 @@
 //! Implements `cargo xtask bench`. It runs the load generator (`bench/src/bin/load`) against Metastore, etcd and `floor`, a
 //! minimal gRPC server that gives the lower bound of each cost. It then compares the ratios of their results with targets.
 //!
-//! A case is one workload at one cluster size. A round measures a case once on each server. A round counts only if it is "quiet":
-//! unrelated processes used little CPU. `cargo xtask check` runs no benchmarks, because they need an idle machine.
+//! A `Peer` is one of these products, not a Raft peer. A case is one workload at one cluster size. A round measures a case once on
+//! each product. A round counts only if it is "quiet": unrelated ("foreign") processes used little CPU.
 
 mod flink;
 mod foreign_cpu;
@@ -48,7 +48,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The flags of `cargo xtask bench`.
 #[derive(Debug, Args)]
 pub struct Bench {
-    /// Measure this instead of the store.
+    /// Run this Flink benchmark instead of those of the store.
     subject: Option<flink::Subject>,
     /// The number of rounds. The median of their ratios is compared with the target.
     #[arg(long, default_value_t = 5)]
@@ -80,7 +80,7 @@ pub struct Bench {
     /// Only the workloads with these comma-separated prefixes. With --runs, only these parts, such as aged.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
-    /// Only these servers, with commas: metastore, etcd-3.7.3, bare, group-commit.
+    /// Only these servers, with commas: metastore, etcd-3.7.3, or the minimal server's modes bare and group-commit.
     #[arg(long, value_delimiter = ',')]
     server: Vec<String>,
     /// Also measure the metastored in this directory, such as an earlier release in the same profile. With --runs, it
@@ -111,12 +111,12 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if workloads.is_empty() {
         bail!("no workload starts with {}; there are {names}", bench.work.join(" or "));
     }
-    let built = shipped::prebuilt_or_release()?;
-    // Builds the benchmark programs, unless `METASTORE_BIN` names a directory, which must already have them.
-    if built == tools::target().join("release") {
+    let bin_dir = shipped::prebuilt_or_release()?;
+    // The directory is another one only if `METASTORE_BIN` names it. It must then already have the benchmark programs.
+    if bin_dir == tools::target().join("release") {
         shipped::build_benchmarks(&["load", "floor", "graph"])?;
     }
-    let mut peers = peers::all(&bench.server, BIN_DIR.get_or_init(|| built))?;
+    let mut peers = peers::all(&bench.server, BIN_DIR.get_or_init(|| bin_dir))?;
     peers.extend(bench.baseline.as_deref().map(Peer::baseline));
     let out = tools::root().join(&bench.out);
     fs::create_dir_all(&out)?;
@@ -138,6 +138,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     }
     let cases_of = |members: usize| workloads.iter().map(move |workload| (members, workload));
     let mut cases: Vec<_> = bench.members.iter().copied().flat_map(cases_of).collect();
+    // Failover needs a quorum without the leader.
     cases.retain(|(members, workload)| workload.kind != frozen_leader::KIND || *members >= 3);
     rounds::repeat(&cases, bench.rounds, |&(members, workload), round| {
         eprintln!("round {round} of {}: {} with {members}", bench.rounds, workload.name());
@@ -216,7 +217,6 @@ impl Results {
     }
 }
 
-/// Returns the command for a program in [`BIN_DIR`].
 fn built_program(name: &str) -> anyhow::Result<Command> {
     let folder = BIN_DIR.get().context("nothing was built yet")?;
     Ok(tools::program(&folder.join(name).display().to_string(), &[]))

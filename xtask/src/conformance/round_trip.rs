@@ -18,8 +18,7 @@ use crate::{
 
 /// The cases: each is a data set that `round_trip load` writes into etcd. Only the size of the last depends on `--mib`.
 const CASES: [&str; 6] = ["empty", "large-values", "many-levels", "many-users", "restored", "mixed"];
-/// Interval between two readings of a command's memory use.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// `mib` is the size of the live values in the last case.
 pub fn run(mib: u64) -> anyhow::Result<Outcome> {
@@ -49,13 +48,14 @@ struct RoundTrip<'a> {
     etcd_bin: &'a Path,
     metastore_bin: &'a Path,
     dir: PathBuf,
-    client: String,
-    peer: String,
+    client: String, // The address for clients.
+    peer: String,   // The address for Raft peers.
     mib: u64,
 }
 
 impl RoundTrip<'_> {
     fn run(&self, case: &str) -> anyhow::Result<()> {
+        // Fill etcd. `describe` prints checksums of all data. "first", "ours", "bumped" and "back" are data directories.
         let server = self.start(self.etcd("etcd", "--unsafe-no-fsync"), "first")?;
         self.step("load etcd", self.test_client("load").args([case, &self.mib.to_string()]))?;
         let mut expected = tools::output(&mut self.test_client("describe"))?;
@@ -65,8 +65,8 @@ impl RoundTrip<'_> {
         let mut server = self.restore_into_metastore("etcd.db", "ours")?;
         self.compare(&expected, "Metastore")?;
         if case == "restored" {
-            // A restore of Metastore's own snapshot format leaves a state that writes cannot produce: no key version has
-            // the current revision.
+            // This case also restores a snapshot in Metastore's own format, which bumps the revision. The move back then starts
+            // from a state that writes cannot produce: no key version has the current revision.
             let save = format!("--endpoints {} snapshot save native.snap", self.client);
             self.step("metactl snapshot save", &mut self.metastore("metactl", &save))?;
             drop(server);
@@ -99,7 +99,7 @@ impl RoundTrip<'_> {
             self.quota()
         );
         self.step("metastored restore", &mut self.metastore("metastored", &restore))?;
-        self.start(self.metastore("metastored", "etcd"), data_dir)
+        self.start(self.metastore("metastored", "etcd"), data_dir) // This subcommand takes etcd's flags.
     }
 
     fn start(&self, mut command: Command, data_dir: &str) -> anyhow::Result<Servers> {
@@ -125,7 +125,7 @@ impl RoundTrip<'_> {
         fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
         let before = memory_mib(pid, "VmRSS");
         let mut save = self.etcd("etcdctl", &format!("--endpoints {} snapshot save {file}", self.client));
-        self.step("etcdctl snapshot save", save.args(["--user", "root:round trip"]))?;
+        self.step("etcdctl snapshot save", save.args(["--user", "root:round trip"]))?; // USER:PASSWORD
         let (size, peak) = (fs::metadata(self.dir.join(file))?.len(), memory_mib(pid, "VmHWM"));
         println!(
             "    {file} has {} KiB; the server had {before} MiB, and {peak} MiB at the peak",
@@ -141,6 +141,7 @@ impl RoundTrip<'_> {
             serde_json::from_str(&self.step("etcdutl snapshot status", &mut status)?)?;
         // etcdutl reports revision 0 for a file without key versions, but an empty store is at revision 1.
         let revision = status["revision"].as_i64().unwrap_or(0).max(1);
+        // The description has the lines `revisions: OLDEST to NEWEST` and `keys at revision NEWEST: COUNT (...`.
         let keys = format!("keys at revision {revision}: {} (", status["totalKey"]);
         let is_newest = description.contains(&format!(" to {revision}\n"));
         ensure!(
@@ -166,7 +167,7 @@ impl RoundTrip<'_> {
             peak = peak.max(memory_mib(&child.id().to_string(), "VmHWM"));
             match child.try_wait()? {
                 Some(status) => break status,
-                None => std::thread::sleep(POLL_INTERVAL),
+                None => std::thread::sleep(MEMORY_POLL_INTERVAL),
             }
         };
         ensure!(status.success(), "{command:?} ended with {status}: {}", fs::read_to_string(stderr)?.trim());

@@ -1,4 +1,4 @@
-//! Rejects import cycles between the top-level modules of the layered crates.
+//! Rejects import cycles between the top-level modules of each crate in `CRATES`.
 //!
 //! A module depends on another if its code names a path into it that starts with `crate`, `super` or `self`, directly
 //! or through a re-export in `lib.rs`. Test code and `compat.rs` are ignored.
@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use super::imports::Source;
 use crate::tools;
 
-/// The crates that are checked. A crate that does not exist is skipped.
+/// A crate that does not exist is skipped.
 const CRATES: &[&str] = &[
     "cluster-member",
     "dispatcher",
@@ -48,21 +48,21 @@ fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
     let is_test = |source: &Source| {
         sources.iter().flat_map(|other| &other.test_modules).any(|test| source.module.starts_with(test))
     };
-    let checked: Vec<_> = sources
+    let files_by_module: Vec<_> = sources
         .iter()
         .filter(|source| !is_test(source))
         .filter_map(|source| Some((*source.module.first().filter(|top| !IGNORED.contains(top))?, source)))
         .collect();
-    let names = root_names(sources, &checked.iter().map(|(top, _)| *top).collect());
+    let providers = root_names(sources, &files_by_module.iter().map(|(top, _)| *top).collect());
     let mut graph = Graph::new();
-    for (from, source) in checked {
+    for (from, source) in files_by_module {
         for path in &source.paths {
             let used: Vec<&str> = match path.segments.first() {
                 // A glob import of the crate root makes every name in it available without a prefix.
                 Some(&"*") => source.unqualified.iter().copied().collect(),
                 first => first.copied().into_iter().collect(),
             };
-            for to in used.iter().filter_map(|name| names.get(name)).filter(|to| **to != from) {
+            for to in used.iter().filter_map(|name| providers.get(name)).filter(|to| **to != from) {
                 let location = || format!("{}:{}", source.file, path.line);
                 graph.entry(from).or_default().entry(to).or_insert_with(location);
             }
@@ -85,7 +85,7 @@ fn root_names<'a>(sources: &[Source<'a>], modules: &BTreeSet<&'a str>) -> BTreeM
                     names.entry(*name).or_insert(*top);
                 }
             }
-            (Some(name), _) => names.extend([(name, *top)]),
+            (Some(name), _) => names.extend([(name, *top)]), // `use top::Item`, or `use top::Item as Name`
             (None, _) => {}
         }
     }

@@ -1,6 +1,6 @@
-//! Sends requests from 64 clients, each as soon as its last response has arrived.
+//! Measures throughput and p99 latency with 64 closed-loop clients: each sends a request when it has its last response.
 //!
-//! The clients share the cores with the servers, so each is a bare HTTP/1.1 connection.
+//! The clients share the cores with the servers, so each is a bare HTTP/1.1 connection, which needs little CPU.
 
 use std::cell::{Cell, RefCell};
 use std::time::Instant;
@@ -34,7 +34,7 @@ pub async fn measure<C>(
     let run = async |client: &mut C| {
         while next.get() < count {
             let sent_at = Instant::now();
-            request(client, next.replace(next.get() + 1)).await?;
+            request(client, next.replace(next.get() + 1)).await?; // Takes the next request number.
             latencies.borrow_mut().push(sent_at.elapsed());
         }
         anyhow::Ok(())

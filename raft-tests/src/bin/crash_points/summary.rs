@@ -1,4 +1,5 @@
-//! Prints each crash point's result as it arrives, and a table of totals at the end.
+//! Prints each crash point's result as it arrives, and a table of totals at the end. A *point* kills one victim
+//! at one step of an operation on a package. The package must end up READY everywhere, or rolled back (`Undone`).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ pub struct PointResult {
 }
 
 impl PointResult {
-    /// Reports that blobs were left after a cluster's last point.
+    /// Reports that the nodes still held unused package files after a cluster's last point.
     pub fn final_check_failed(error: anyhow::Error) -> Self {
         Self { point: None, outcome: Err(format!("{error:#}")), duration: Duration::ZERO }
     }
@@ -47,18 +48,17 @@ impl Summary {
         }
     }
 
-    /// Counts the result and prints it.
     pub fn add(&mut self, result: PointResult) {
         let Some(point) = result.point else {
             self.errors.extend(result.outcome.err());
             return;
         };
         self.completed += 1;
-        let (operation, paused, step, when, victim, expected) = point;
+        let (operation, paused_node, step, before_or_after, victim, expected) = point;
         let counts = self.rows.entry(format!("{operation:?} | {victim:?}")).or_default();
         match &result.outcome {
             Ok(Outcome::Everywhere) => counts.ready += 1,
-            // `Either` is only an expectation: `check_outcome` resolves it to the outcome that occurred.
+            // `Either` cannot occur here: it is only used as an expectation, when both outcomes are legal.
             Ok(Outcome::Undone | Outcome::Either) => counts.rolled_back += 1,
             Err(_) => counts.failed += 1,
         }
@@ -68,7 +68,7 @@ impl Summary {
         };
         let seconds = result.duration.as_secs_f64();
         println!(
-            "{:>3} {seconds:5.1} s  {operation:?} {paused:?} {step:?} {when:?}, killed {victim:?}, expected {expected:?}: {description}",
+            "{:>3} {seconds:5.1} s  {operation:?} {paused_node:?} {step:?} {before_or_after:?}, killed {victim:?}, expected {expected:?}: {description}",
             self.completed
         );
         if let Err(error) = result.outcome {

@@ -56,7 +56,7 @@ impl Rig {
         self.view.replicas.iter_mut().find(|replica| replica.id == id).expect("a replica of the rig")
     }
 
-    /// Elects `id` in `term`. The `voters` adopt the term and step down.
+    /// Makes `id` the leader of `term`. The `voters`, which include `id`, adopt that term and vote for `id`.
     pub fn elect(&mut self, id: ReplicaId, term: u64, voters: &[ReplicaId]) -> &mut Self {
         for voter in voters {
             let replica = self.replica(*voter);
@@ -127,7 +127,7 @@ impl Rig {
         self.push_change(id, LogChange::Found { purged, entries })
     }
 
-    /// Ends the step, returns its violations, and advances the time by 10 ms.
+    /// Checks the invariants on the edits since the last step, returns the violations, and advances the time by 10 ms.
     pub fn step(&mut self) -> Vec<Violation> {
         let found = self.invariants.check(&self.view);
         self.view.at += Duration::from_millis(10);
@@ -140,7 +140,7 @@ impl Rig {
         found
     }
 
-    /// Ends the step, and asserts that it violates exactly the named invariants.
+    /// Calls `step`, and asserts that it violates exactly the named invariants.
     #[track_caller]
     pub fn assert_violates(&mut self, names: &[&str]) {
         let found = self.step();

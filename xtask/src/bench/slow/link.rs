@@ -1,4 +1,4 @@
-//! Delays the connections to a peer port with a proxy, because not every kernel has netem.
+//! Adds latency to a replica's Raft port with a proxy, because not every kernel has netem (`tc`'s network emulator).
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -18,7 +18,7 @@ pub struct SlowLink {
 
 impl SlowLink {
     pub fn open(target: &str, round_trip: Duration) -> anyhow::Result<Self> {
-        // A new port of 127.0.0.1 could be one that was chosen for a server that has not started yet.
+        // Use the target's port on another loopback address. A free port of 127.0.0.1 may be meant for a server that starts later.
         let address = target.replace("127.0.0.1", "127.0.0.2");
         let listener = TcpListener::bind(&address).with_context(|| format!("listening on {address}"))?;
         let link = Self { address, is_closed: Arc::default() };
@@ -39,8 +39,7 @@ impl SlowLink {
 impl Drop for SlowLink {
     fn drop(&mut self) {
         self.is_closed.store(true, Ordering::SeqCst);
-        // Wakes the thread that accepts.
-        let _ = TcpStream::connect(&self.address);
+        let _ = TcpStream::connect(&self.address); // Wakes the thread that accepts.
     }
 }
 
@@ -61,7 +60,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, round_trip: Duration) -> std:
                 return;
             }
         }
-        sleep(round_trip * 3 / 2);
+        sleep(round_trip * 3 / 2); // Delays the drop of `sender`, which ends the stream.
     });
     thread::spawn(move || {
         let _ = chunks.iter().try_for_each(|(deliver_at, chunk)| {
