@@ -1,4 +1,4 @@
-//! Builds Flink's high availability plugin (`integrations/flink-ha`) with Maven.
+//! Builds Metastore's high availability plugin for Flink: all JARs with Maven, or one JAR with the plugin's `install.sh`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,9 +8,8 @@ use anyhow::{Context as _, ensure};
 
 use crate::tools;
 
-/// The Maven project, from the workspace's root.
 pub const DIRECTORY: &str = "integrations/flink-ha";
-/// A release of each line (minor version) of Flink that has a JAR. docs/operate/install.md lists them.
+/// One release of each supported *line* (minor version) of Flink. Each line has its own JAR; see docs/operate/install.md.
 pub const RELEASES: [&str; 6] = ["1.19.3", "1.20.5", "2.0.2", "2.1.3", "2.2.1", "2.3.0"];
 
 pub fn maven(args: &[&str]) -> Command {
@@ -25,6 +24,7 @@ pub fn compile(root: &Path, flink: &Path, scratch: &Path) -> anyhow::Result<Path
         |jar: &Path| jar.file_name().is_some_and(|name| name.to_string_lossy().starts_with("metastore-"));
     let jars =
         |home: &Path| Ok::<_, io::Error>(home.join("lib").read_dir()?.flatten().map(|entry| entry.path()));
+    // `install.sh` writes into an installation's `lib`, so give it an imitation with links to Flink's own JARs.
     std::fs::create_dir_all(scratch.join("lib"))?;
     for jar in jars(flink)?.filter(|jar| !is_plugin(jar)) {
         std::os::unix::fs::symlink(&jar, scratch.join("lib").join(jar.file_name().unwrap_or_default()))?;

@@ -1,8 +1,7 @@
-//! A minimal server with etcd's KV API, which gives the lower bound for every measurement.
+//! Serves a stub of etcd's KV API. A benchmark against it measures only gRPC and the disk: the lower bound for any store.
 //!
-//! `floor bare --listen HOST:PORT` acknowledges each put at once, and returns a constant value for each read. `floor group-commit
-//! --listen HOST:PORT --file FILE` also appends each put to FILE, with one fdatasync per batch. A load generator therefore
-//! measures only the cost of gRPC and of the disk.
+//! - `floor bare --listen HOST:PORT` acknowledges each put at once, and returns a constant value for each read.
+//! - `floor group-commit --listen HOST:PORT --file FILE` first appends each put to FILE, with one fdatasync per batch.
 
 use std::fs::File;
 use std::io::Write;
@@ -29,7 +28,7 @@ const READ_VALUE_BYTES: usize = 256;
 type QueuedPut = (Vec<u8>, oneshot::Sender<()>);
 
 struct Floor {
-    disk: Option<mpsc::Sender<QueuedPut>>,
+    disk: Option<mpsc::Sender<QueuedPut>>, // `None` in the mode `bare`.
 }
 
 #[tonic::async_trait]

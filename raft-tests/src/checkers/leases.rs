@@ -12,7 +12,7 @@
 //! | lease-lost | a response reports a lease as gone, but the lease is alive in the log |
 //! | lease-ghost | a response reports an ended lease as alive, or reports more time left than the lease's TTL |
 //! | lease-overdue | a lease outlived its last renewal by more than TTL + outages + 1 s (+ 1 s per leader change) |
-//! | lease-deposed | a lease was expired by a deposed leader, or before its deadline |
+//! | lease-deposed | an expiry deleted a lease's keys although a deposed leader proposed it, or the lease was not due |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl Default for LeaseRules {
     }
 }
 
-/// A lease from its grant to its end.
+/// A lease from its grant to its end. Each time is that of a commit, or `None` if the test did not observe the commit.
 #[derive(Debug, Clone)]
 struct Lifetime {
     ttl: Duration,
@@ -61,8 +61,7 @@ struct Lifetime {
 #[derive(Debug, Clone, Copy)]
 struct LeaseEnd {
     time: Option<Duration>,
-    /// True if the lease expired, and false if a client revoked it.
-    expired: bool,
+    expired: bool, // False if a client revoked the lease.
 }
 
 /// Checks every lease operation in the history, and every lease in the log.
@@ -111,6 +110,7 @@ fn derive_lifetimes(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseI
                 record_end(&mut lifetimes, *id, LeaseEnd { time: committed_at, expired: false });
             }
             (Command::LeaseExpire { term, ids }, _) => {
+                // `term` is that of the proposing leader. If the entry has another term, that leader was deposed.
                 let is_due = |id: &LeaseId| deadlines.get(id).is_some_and(|time| *time <= lease_time_ms);
                 let expired_ids: Vec<LeaseId> =
                     ids.iter().copied().filter(|id| *term == executed.term && is_due(id)).collect();
@@ -263,7 +263,7 @@ fn check_remaining_ttl(renewals: &Renewals, operation: &Operation, findings: &mu
 /// The time and term of every commit, which reveal outages and leader changes.
 struct Outages {
     commits: Vec<(Duration, u64)>,
-    end: Option<Duration>,
+    end: Option<Duration>, // When the simulation ended.
 }
 
 impl Outages {
@@ -272,7 +272,7 @@ impl Outages {
         Self { commits, end }
     }
 
-    /// Returns for how long the store was available: the time from `from` to `to`, less the detectable outages.
+    /// Returns for how long the store was available. Each gap between commits counts for at most `OUTAGE_DETECTION`.
     fn available(&self, from: Duration, to: Duration) -> Duration {
         let commits = self.commits.iter().map(|(time, _)| *time).filter(|time| (from..to).contains(time));
         let times: Vec<_> = [from].into_iter().chain(commits).chain([to]).collect();
@@ -307,7 +307,7 @@ fn check_outage(
     findings: &mut Findings,
 ) {
     let Some(LeaseEnd { time: Some(end), expired: true }) = lease.end else { return };
-    let acknowledged = renewals.get(&id).into_iter().flatten().filter(|(_, time, _)| *time < end);
+    let acknowledged = renewals.get(&id).into_iter().flatten().filter(|(_, returned, _)| *returned < end);
     let Some((renewed_at, ..)) = acknowledged.max() else { return };
     let available = outages.available(*renewed_at, end);
     let had_outage = available < end - *renewed_at;

@@ -22,7 +22,7 @@ use crate::history::{MemberResponse, OperatorResponse};
 const NO_SPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
-/// Checks every response. `leaders` maps each term to its leader, and `max_skew` is the maximum clock skew.
+/// Checks every response. `leaders` maps each term to its leader's member id, and `max_skew` is the maximum clock skew.
 pub fn operators(
     replay: &Replay,
     log: &[LogEntry],
@@ -75,7 +75,7 @@ struct AfterEntry {
 #[derive(Default)]
 struct StateHistory {
     entries: Vec<AfterEntry>,
-    /// The feature levels (cluster versions), which select the hash function, at each (revision, compact revision).
+    /// Every (revision, compact revision) that the store had, with the feature levels, which select the hash function.
     feature_levels: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
     /// For each compact revision, the last state before the next compaction.
     last_states: BTreeMap<Revision, Snapshot>,
@@ -126,6 +126,7 @@ impl StateHistory {
             self.entries.partition_point(|entry| entry.committed_at.is_some_and(|time| time <= limit))
         };
         let (first, last) = (committed_by(from), committed_by(to));
+        // The candidates are the state at the call, and the state after each entry that committed before the response.
         let mut possible = self.entries[first.saturating_sub(1)..last].iter().map(|entry| &entry.alarms);
         if possible.any(|alarms| alarms == reported) {
             return Ok(());
@@ -134,11 +135,11 @@ impl StateHistory {
     }
 }
 
-/// Folds a hash into the 32 bits of the protocol's field.
 fn fold_to_u32(hash: u64) -> u32 {
     (hash ^ (hash >> 32)) as u32
 }
 
+/// `revision` is from the gRPC response header. Each chunk comes with the number of bytes that it announced as remaining.
 fn check_snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]) -> Result<(), String> {
     let mut remaining: u64 = chunks.iter().map(|(chunk, _)| chunk.len() as u64).sum();
     for (chunk, declared) in chunks {
@@ -155,14 +156,14 @@ fn check_snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]
     }
     let summary = reader.finish().map_err(|error| error.to_string())?;
     let core = Core::import(records.into_iter()).map_err(|error| error.to_string())?;
-    // Raft indexes start at 0, and `LogEntry` indexes at 1.
+    // Compare the restored state with the replay after as many entries. The snapshot's log index counts from 0.
     let entries = core.applied().map_or(0, |position| position.index as usize + 1);
     let expected = entries.checked_sub(1).and_then(|index| replay.hashes.get(index));
     let actual = (core.revision(), core.recompute_hash());
     if expected != Some(&actual) {
         return Err(format!("a snapshot after entry {entries} has {actual:?}, expected {expected:?}"));
     }
-    // A header and a body from different moments may have equal revisions, so compare their log indexes too.
+    // The file's header must describe its state. Different states can have equal revisions, so compare log indexes too.
     let (header_index, applied) = (summary.index, core.applied());
     if header_index != applied.map_or(0, |position| position.index) {
         return Err(format!("a snapshot whose header has index {header_index}, and its state {applied:?}"));

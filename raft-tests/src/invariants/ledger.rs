@@ -1,4 +1,5 @@
 //! Keeps the ledger: every entry that any replica has committed. Detects two different commits at the same index.
+//! An `EntryMark` is an entry's index, term and checksum. A `LogMirror` is the simulator's copy of one replica's log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,6 @@ pub struct Ledger {
 #[derive(Debug, Clone, Copy)]
 pub struct Conflict {
     pub replica: ReplicaId,
-    /// The entry in the replica's log.
     pub entry: EntryMark,
     /// The entry that was committed first.
     pub committed: EntryMark,
@@ -41,7 +41,7 @@ impl Ledger {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(_, at)| *at)
     }
 
-    /// Returns the last entry that any replica committed in a term below `term`.
+    /// Returns the last entry that any replica committed while that replica's current term was below `term`.
     pub fn last_before_term(&self, term: u64) -> Option<EntryMark> {
         self.get(self.max_commit_by_term.range(..term).map(|(_, index)| *index).max()?)
     }

@@ -11,14 +11,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub struct Relocation {
-    pub(super) replica: usize,
-    id: u64,
-    port: u16,
+    pub(super) replica: usize, // An index into `World::nodes`, the replicas.
+    id: u64,                   // The replica's member id.
+    port: u16,                 // The new peer port.
     retry_at: Duration,
 }
 
 impl World {
-    /// Starts to move `replica`, or the next replica if `replica` is being replaced. False if the target is down.
+    /// Starts to move `replica`, or the next one if another fault is replacing it. Returns false if that replica is down.
     pub(super) fn relocate(&mut self, replica: usize) -> bool {
         let is_being_replaced = self.replacement.as_ref().is_some_and(|current| current.replica == replica);
         let replica = if is_being_replaced { (replica + 1) % self.nodes.len() } else { replica };
@@ -41,7 +41,7 @@ impl World {
             // A replica that another fault keeps down starts on the new port later.
             if !self.restart_at.contains_key(&replica) {
                 let downtime = self.rng.millis(50, 1000);
-                self.crash(replica, false, downtime);
+                self.crash(replica, false, downtime); // No power cut. It restarts after `downtime`.
             }
         } else if self.now() >= retry_at {
             self.nodes[leader].change_members(MemberChange::Update { id, peer_addr });

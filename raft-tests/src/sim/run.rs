@@ -7,6 +7,7 @@
 //!  heal     faults end: in bounded time the cluster must serve, finish its jobs, and converge to one state
 //!  verdict  the clients' history is checked against the committed log, which must have every acknowledged write
 //! ```
+//! The `World` holds the replicas, their disks and the network. The `Load` is the clients, including the job scheduler.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,13 +31,13 @@ const INJECTION_GRACE: Duration = Duration::from_secs(15);
 /// How long a cluster may take to converge after the faults. Broken connections must time out, and a replica may need a
 /// checkpoint.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long clients work after faults ended.
+/// How long clients go on working after the cluster serves again.
 const SERVE_FOR: Duration = Duration::from_secs(3);
 /// How long the scheduler may take to finish its work in progress. The leases of killed processes must expire first.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The options of a run, other than its seed.
+/// The options of a simulation, other than its seed.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Where the event log goes.
@@ -88,6 +89,7 @@ fn run_plan(seed: u64, plan: &Plan, options: &Options) -> Report {
 
 /// Runs all phases before the verdict. Returns `None` if one failed, which records a violation.
 fn run_phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
+    // With `late_founders`, a minority starts only after the majority has formed the cluster.
     if plan.setting.late_founders && !world.form_with_a_majority() {
         world.report_stall("settle", "a majority formed no cluster");
         return None;
@@ -98,7 +100,7 @@ fn run_phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
     }
     let mut faults = Faults::new(world, &plan.faults, &plan.setting);
     let window_end = world.now() + plan.fault_window;
-    // The liveness phase begins in the middle of the faults.
+    // A liveness phase may interrupt the planned faults, so it does not wait for those that are not injected yet.
     let deadline = if plan.liveness.is_some() { window_end } else { window_end + INJECTION_GRACE };
     while world.now() < window_end || (faults.has_remaining() && world.now() < deadline) {
         if !world.violations.is_empty() {
@@ -183,7 +185,8 @@ mod tests {
         assert!(report.faults.is_empty(), "{:?}", report.faults);
     }
 
-    /// Delays a follower's acknowledgement until it has lost its log. The leader must not count it towards a quorum.
+    /// Delays a follower's acknowledgement until the follower has lost its log. The leader must not count it towards a
+    /// quorum. It acknowledges an append or, with `to_probe`, the leader's probe for the end of the follower's log.
     fn check_late_response(to_probe: bool) {
         // The fault needs a follower, and any replica may be the leader, so try it on three replicas.
         let faults = (0..3).map(|replica| PlannedFault {
@@ -212,6 +215,6 @@ mod tests {
         let report = report_of(Fault::Crash { replica: Some(0), power_cut: true }, Kind::PowerCutShort);
         assert_eq!(report.violations, Vec::<String>::new());
         assert_eq!(report.faults.get("PowerCutShort"), Some(&1));
-        assert_eq!(report.histories, 1);
+        assert_eq!(report.histories, 1); // The clients' history was checked.
     }
 }

@@ -1,4 +1,4 @@
-//! Samples the resource usage of each process, and records it in memory and in a CSV file.
+//! Samples the resource usage of each server process during the soak test, and records it in memory and in a CSV file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -45,9 +45,9 @@ impl Samples {
         Ok(())
     }
 
-    /// Returns one panel for each metric, with a line for each process.
+    /// Returns one panel of a graph for each metric, with a line for each process.
     pub fn panels(&self) -> Vec<Panel> {
-        let line = |column: usize| {
+        let lines_of = |column: usize| {
             let points =
                 |series: &Vec<Sample>| series.iter().map(|(x, values)| (*x, values[column])).collect();
             self.by_process.iter().map(|(name, samples)| (name.clone(), points(samples))).collect()
@@ -56,7 +56,7 @@ impl Samples {
         let panel = |(column, metric): (usize, &&str)| Panel {
             title: (*metric).to_owned(),
             x_label: format!("{minutes:.0} minutes"),
-            lines: line(column),
+            lines: lines_of(column),
         };
         METRICS.iter().enumerate().map(panel).collect()
     }

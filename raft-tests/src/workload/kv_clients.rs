@@ -1,7 +1,8 @@
 //! Runs clients that put, delete, read and compare-and-set a few hot keys.
 //!
-//! Every written value is unique, so a read identifies its write. Only a compare-and-set is retried after a lost
-//! response. The retry has the same compare and a new value, so at most one of the attempts succeeds.
+//! Every written value is unique, so a read identifies its write. Only a compare-and-set is retried if its outcome is
+//! unknown. The retry has the same compare and a new value, so at most one of the attempts succeeds.
+//! `Client` records every call in the history, which the checkers verify later. `Client::count` only keeps statistics.
 
 use std::time::Duration;
 
@@ -15,10 +16,8 @@ use meta_types::{
 use super::env::Client;
 
 pub const PREFIX: &str = "k/";
-/// Maximum attempts of a compare-and-set whose responses are lost.
-const MAX_ATTEMPTS: usize = 3;
-/// Maximum padding of an occasional large value, in bytes.
-const MAX_PADDING: usize = 6_000;
+const MAX_ATTEMPTS: usize = 3; // The limit for a compare-and-set whose outcome is unknown.
+const MAX_PADDING: usize = 6_000; // The bytes that are added to an occasional large value.
 
 /// Settings of the key-value clients.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +28,6 @@ pub struct KvOptions {
     pub pause: Duration,
 }
 
-/// Sends random key-value operations, one at a time.
 pub struct KvClient {
     client: Client,
     options: KvOptions,
@@ -68,7 +66,6 @@ impl KvClient {
         format!("{PREFIX}{}", self.client.rng.below(self.options.keys)).into()
     }
 
-    /// A value that no other call writes.
     fn value(&mut self) -> Bytes {
         self.write_count += 1;
         let mut value = format!("{}.{}", self.client.id, self.write_count);
@@ -133,7 +130,7 @@ impl KvClient {
         self.range(request).await;
     }
 
-    /// Reads a key, then writes it if it is unchanged.
+    /// Reads a key, then writes it if it is unchanged. The counters "won" and "lost" say whether the compare succeeded.
     async fn compare_and_set(&mut self) {
         let key = self.key();
         let Some(read) = self.range(RangeRequest::get(key.clone())).await else { return };
@@ -166,14 +163,14 @@ impl KvClient {
     /// Runs a transaction that reads, puts and deletes several keys in either branch.
     async fn write_txn(&mut self) {
         let (from, to) = (self.key(), self.key());
-        let extra_key: Bytes = format!("{PREFIX}{}", self.options.keys).into();
+        let extra_key: Bytes = format!("{PREFIX}{}", self.options.keys).into(); // `key()` never returns it.
         if from == to {
             return;
         }
         let (to_value, extra_value, else_value) = (self.value(), self.value(), self.value());
         let compare = match self.client.rng.below(4) {
             0 => Compare::exists(from.clone()),
-            1 => Compare::empty_prefix(format!("{PREFIX}none")),
+            1 => Compare::empty_prefix(format!("{PREFIX}none")), // Always true.
             2 => self.modified_before_newest(from.clone()),
             _ => Compare::absent(to.clone()),
         };
@@ -194,7 +191,6 @@ impl KvClient {
         };
         let txn = if self.client.rng.one_in(4) { self.nested(txn) } else { txn };
         self.client.count("txn");
-        // The history records the outcome.
         let _ = self.txn(txn).await;
     }
 
@@ -223,7 +219,6 @@ impl KvClient {
         let success = ranges.into_iter().map(|range| Op::Range(RangeRequest { serializable, ..range }));
         let txn = Txn { success: success.collect(), ..Txn::default() };
         self.client.count("txn that reads");
-        // The history records the outcome.
         let _ = self.txn(txn).await;
     }
 }

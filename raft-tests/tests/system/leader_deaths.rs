@@ -1,5 +1,6 @@
-//! Kills or shuts down the leader of three real replicas while 64 clients write. Writes to surviving replicas must
-//! succeed. No write may be applied twice, no acknowledged write may be lost, and renewed leases must not expire.
+//! Kills or shuts down the leader of three real replicas while 64 clients write. Writes to the surviving replicas must
+//! succeed: all of them after a shutdown, and 99% after a kill. No write may be applied twice, no acknowledged write may
+//! be lost, no rejected write may be applied, and renewed leases must not expire.
 //! `ROUNDS=30 cargo test --test system leader_deaths:: -- --nocapture` prints the counts.
 
 use std::collections::BTreeMap;
@@ -16,7 +17,6 @@ use rustix::process::Signal;
 use testkit::{Cluster, ClusterOptions, eventually, eventually_async};
 
 const WRITERS: usize = 64;
-/// The share of writes to surviving replicas that must be acknowledged when a leader is killed.
 const MIN_ACKNOWLEDGED_PER_MILLE: usize = 990;
 const KEYS_PER_PAGE: i64 = 20_000;
 
@@ -103,7 +103,6 @@ struct Downtime {
     recovered_at: Instant,
 }
 
-/// Sends `signal` to the leader, waits for its exit, and restarts it.
 fn restart_leader(cluster: &mut Cluster, signal: Signal) -> Downtime {
     let name = eventually(RECOVERY, "there is a leader", || leader(cluster).ok_or("none".to_owned()));
     let pid = cluster.pids[&name];
@@ -169,6 +168,7 @@ async fn write_during_leader_restarts(signal: Signal) -> (usize, usize) {
     let writers = Writers::start(&cluster);
     let mut downtimes = Vec::new();
     for _ in 0..testkit::rounds(testkit::campaign_size(1, 3)) {
+        // The loop restarts one leader by default, and three with METASTORE_CAMPAIGNS=full.
         writers.wait_for_progress().await;
         downtimes.push(tokio::task::block_in_place(|| restart_leader(&mut cluster, signal)));
     }
@@ -217,18 +217,20 @@ async fn leases_that_are_renewed_outlive_every_leader() {
             (id, last_renewal)
         });
     }
+    // While the leases are renewed, all their keys must survive the restarts.
     for number in 0..testkit::rounds(3) {
         let signal = if number % 2 == 0 { Signal::KILL } else { Signal::TERM };
         tokio::task::block_in_place(|| restart_leader(&mut cluster, signal));
     }
     let read_keys = || async { kv.range(RangeRequest::prefix("leased/")).await.map_err(|e| e.to_string()) };
     assert_eq!(eventually_async(RECOVERY, "keys are read", read_keys).await.value.count, LEASES);
+    // Stop the renewals. Every lease must then expire, but no earlier than one TTL after its last renewal.
     is_renewing.store(false, Ordering::Relaxed);
     let mut earliest_expiry = Instant::now() + ttl;
     while let Some(renewer) = renewers.join_next().await {
-        earliest_expiry = earliest_expiry.min(renewer.expect("no renewed lease expires").1 + ttl);
+        let (_, last_renewal) = renewer.expect("no renewed lease expires");
+        earliest_expiry = earliest_expiry.min(last_renewal + ttl);
     }
-    // Without renewals every lease expires, but none before its TTL.
     let first_expiry = eventually_async(RECOVERY, "a lease expires", || async {
         if read_keys().await?.value.count < LEASES { Ok(Instant::now()) } else { Err("all live".to_owned()) }
     })

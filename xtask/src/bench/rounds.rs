@@ -18,7 +18,7 @@ struct Counts {
     failed: usize,
 }
 
-/// Measures the cases in turns until each has had `required` quiet rounds, which are numbered from 1.
+/// Measures the cases in turns until each has had `required` quiet rounds. `measure` gets the round's number, from 1.
 pub fn repeat<C>(
     cases: &[C],
     required: usize,

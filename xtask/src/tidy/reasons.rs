@@ -16,6 +16,7 @@ pub fn check() -> anyhow::Result<Vec<String>> {
     Ok(missing(external, &read("CONTRIBUTING.md")?))
 }
 
+/// Reports each name that is not in the first column of a Markdown table in `page`. A cell may list several crates.
 fn missing<'a>(names: impl Iterator<Item = &'a str>, page: &str) -> Vec<String> {
     let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let known: Vec<&str> = rows.flat_map(|cell| cell.split(", ")).collect();

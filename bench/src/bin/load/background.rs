@@ -1,4 +1,5 @@
-//! Runs one background operation (`--beside`), such as a compaction, during the load. Only overlapping requests count.
+//! Runs one background operation (`--beside`), such as a compaction, during the load. The load generator then measures
+//! only the requests that begin or end while the operation's [`Window`] is open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -33,8 +34,8 @@ pub enum BackgroundOp {
 }
 
 impl BackgroundOp {
-    /// Returns the earliest time at which the operation could complete. For `Expire`, it first grants the leases and
-    /// waits until the first one is due. This setup is not measured.
+    /// Does the unmeasured setup, and returns the earliest time at which the operation could complete. Only `Expire` has
+    /// a setup: it grants the leases and waits until the first one is due. It can complete once the last one is due.
     pub async fn prepare(self, options: &Arc<Options>, clients: &[Client]) -> Result<Instant> {
         if self != Self::Expire {
             return Ok(Instant::now());
@@ -91,7 +92,7 @@ async fn read_all_keys(options: &Options, mut client: Client) -> Result<()> {
     }
 }
 
-/// The measurement window: the whole run, or only the duration of a background operation.
+/// The measurement window: the whole run, or only the time of a background operation. Holds one of the states below.
 #[derive(Debug)]
 pub struct Window(AtomicU8);
 

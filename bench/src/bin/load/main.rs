@@ -52,6 +52,6 @@ async fn main() -> Result<()> {
         }
         Workload::Put | Workload::Txn | Workload::Lease => requests::run(&options, &clients).await?,
     };
-    println!("{row}");
+    println!("{row}"); // One line of JSON.
     Ok(())
 }

@@ -4,8 +4,8 @@
 //! `cargo xtask conformance mixed` builds both versions and runs this test.
 //!
 //! Each stage replaces some processes, submits jobs through every dispatcher to every node, and leaves one job running.
-//! Then every dispatcher must list all jobs, and the consistency check `metactl doctor` must pass. The store's job
-//! indexes must be marked as complete if and only if every process has a version that maintains them.
+//! Then every dispatcher must list all jobs, and the consistency check `metactl doctor` must pass. The secondary indexes
+//! of jobs in the store must be marked as complete if and only if every process has a version that maintains them.
 
 mod processes;
 mod workload;
@@ -24,12 +24,12 @@ async fn main() -> anyhow::Result<()> {
     let mut processes = Processes::start(&old.canonicalize()?, &new.canonicalize()?)?;
     let mut workload = Workload::new(&processes).await;
     let stages: [&[_]; 9] = [
-        &[],
+        &[], // All processes start with the old version. A "jobmaster" is a node.
         &[("replica-1", New), ("dispatcher-1", New)],
         &[("jobmaster-1", New)],
         &[("dispatcher-2", New)],
         &[("jobmaster-2", New)],
-        &[("dispatcher-1", Old)],
+        &[("dispatcher-1", Old)], // The upgrade is complete. Roll back one dispatcher.
         &[("dispatcher-1", New)],
         // Both stop before either restarts, so no new dispatcher is left to mark the indexes as incomplete.
         &[("dispatcher-1", Old), ("dispatcher-2", Old)],
@@ -42,8 +42,8 @@ async fn main() -> anyhow::Result<()> {
         processes.check_indexes();
         println!("{processes}: {} jobs as expected", workload.job_count());
     }
-    // Only the first release lacks `cluster init`. Its `doctor` reports a running job's owner key as a violation,
-    // because the key has no lease, so cancel the job first.
+    // Finally, the old `metactl doctor` must pass too. That of the first release rejects a running job whose owner key has
+    // no lease, so cancel the job in that case. The first release is the only one without the command `cluster init`.
     if processes.run_ctl(Old, &["cluster", "init", "--help"]).is_err() {
         workload.cancel_running(&processes.cluster.rest(0)).await;
         workload.check_lists(&processes).await;

@@ -1,7 +1,7 @@
-//! Delays the syncs of any program with a seccomp filter, which holds each sync until this process lets it continue.
+//! Simulates slow disks: a seccomp filter holds each sync (fsync or fdatasync) until this process lets it continue.
 //!
-//! etcd makes raw system calls, which `LD_PRELOAD` does not reach. An attached strace stops every system call, and on two
-//! cores that costs a put more than a sync of 100 ms does.
+//! `LD_PRELOAD` would not work, because etcd makes raw system calls. strace would stop every system call, which on two
+//! cores adds more latency to a put than a sync of 100 ms does.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
@@ -27,7 +27,7 @@ impl SlowDisks {
         Ok(disks)
     }
 
-    /// From now on, every sync takes this much longer.
+    /// From now on, every sync takes this much longer. Only the first call has an effect.
     pub fn slow_down(&self, delay: Duration) {
         self.0.get_or_init(|| delay);
     }
@@ -38,15 +38,14 @@ fn install_filter() -> io::Result<OwnedFd> {
     // `k` is the operand. If a comparison is true, the filter skips `jt` instructions, and so reaches the notification.
     let instruction = |code: u32, k: u32, jt: u8| libc::sock_filter { code: code as u16, jt, jf: 0, k };
     let mut filter = [
-        // Loads the number of the system call.
-        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0), // Loads the system call's number.
         instruction(libc::BPF_JMP | libc::BPF_JEQ, libc::SYS_fsync as u32, 2),
         instruction(libc::BPF_JMP | libc::BPF_JEQ, libc::SYS_fdatasync as u32, 1),
         instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0),
         instruction(libc::BPF_RET, libc::SECCOMP_RET_USER_NOTIF, 0),
     ];
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    // Without the second flag, a signal would restart a sync and its delay.
+    // Without `WAIT_KILLABLE_RECV`, a signal would restart a sync and its delay.
     let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
     // SAFETY: `program` and `filter` outlive the call, and nothing else owns the descriptor that it returns.
     unsafe {
@@ -58,7 +57,7 @@ fn install_filter() -> io::Result<OwnedFd> {
     }
 }
 
-/// Lets each sync continue after the delay, until the [`SlowDisks`] are dropped.
+/// Receives each sync from the kernel, until [`SlowDisks`] is dropped. A second thread releases the sync after the delay.
 fn hold_syncs(listener: &OwnedFd, delay: &Weak<OnceLock<Duration>>) {
     let fd = listener.as_raw_fd();
     thread::scope(|scope| {
@@ -82,7 +81,6 @@ fn hold_syncs(listener: &OwnedFd, delay: &Weak<OnceLock<Duration>>) {
                     && libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut sync) == 0
             };
             if is_received {
-                // The receiver lives as long as the sender.
                 let _ = sender.send((Instant::now() + delay.get().copied().unwrap_or_default(), sync.id));
             }
         }

@@ -1,5 +1,6 @@
-//! Builds the Dockerfile with Buildah, and runs the compose file's services on the image's file system. The cluster must
-//! run a job, and must not run it again when its trigger id (idempotency key) is resubmitted after a restart.
+//! Builds the Dockerfile with Buildah, and runs the services of `deploy/compose.yaml` on the image's file system. It uses
+//! no container engine: `docker-compose` only parses the file, and `containers` starts each service in Linux namespaces.
+//! The cluster must run a job, and must not repeat it when its trigger id (idempotency key) is resubmitted after a restart.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -60,7 +61,6 @@ fn buildah(args: &[&str]) -> anyhow::Result<String> {
     Ok(tools::output(&mut tools::program("buildah", args))?.trim().to_owned())
 }
 
-/// A working container of Buildah, which is removed when this value is dropped.
 struct WorkingContainer(String);
 
 impl Drop for WorkingContainer {
@@ -71,11 +71,10 @@ impl Drop for WorkingContainer {
 
 struct ComposeProject {
     services: Value,
-    /// The image's configuration.
-    image: Value,
+    image: Value, // The image's OCI configuration.
     dir: PathBuf,
     network: Network,
-    last_host: u8,
+    last_host: u8, // The last byte of the IP address that was assigned most recently.
 }
 
 impl ComposeProject {
@@ -91,7 +90,7 @@ impl ComposeProject {
             eventually("the cluster is healthy", || {
                 tools::output(&mut metactl(&["cluster", "status", "--check"]))
             })?;
-            // The id "first" must return the same job after the restart. The id `trigger` then shows that a new job runs too.
+            // Both passes submit the id "first", which must give the same job. The second pass then runs a new job too.
             jobs.push(run_hello(&metactl, Path::new(HELLO_JAR), "first")?);
             run_hello(&metactl, Path::new(HELLO_JAR), trigger)?;
             // Checks the sandbox: a job must not read its node's files. The config file has the same path on every node.
@@ -104,6 +103,7 @@ impl ComposeProject {
         Ok(())
     }
 
+    /// Runs the `init` service to its end. Then starts the servers, which are the services with a health check.
     fn up(&mut self) -> anyhow::Result<BTreeMap<String, Container>> {
         self.start("init", self.spec("init")?)?.wait()?;
         let services = self.services.as_object().context("no services")?.clone();

@@ -13,20 +13,20 @@ use crate::conformance::deployment::manifests::{
 use crate::conformance::deployment::{certificates, items, scratch, text};
 use crate::tools;
 
-/// Runs `helm lint`, and checks that each invalid value is rejected with its cause.
+/// Runs `helm lint`. Checks that the error for each invalid value names its cause, and that the alert rules are rendered.
 pub fn lint() -> anyhow::Result<()> {
     for values in ["", ALL_OPTIONS] {
         tools::output(&mut helm(&["lint", "--strict", CHART], values))?;
     }
     for (values, cause) in [
-        ("replica.count=4", "count"),
-        ("replicas=3", "replicas"),
+        ("replica.count=4", "count"), // An even number.
+        ("replicas=3", "replicas"),   // An unknown key.
         ("fullnameOverride=1st", "starting with a letter"),
         ("monitoring.podMonitor=true", "networkPolicy.metricsFrom"),
         ("restore.enabled=true", "backup.existingClaim"),
         ("backup.url=s3://b,backup.existingClaim=c", "choose S3 or a volume"),
         ("backup.url=https://b", "url"),
-        ("backup.recipients[0]=AGE-SECRET-KEY-1", "recipients"),
+        ("backup.recipients[0]=AGE-SECRET-KEY-1", "recipients"), // A private key instead of a public one.
     ] {
         let error = render(values).err().with_context(|| format!("the chart accepts {values}"))?.to_string();
         let message = error.split_once("Error:").unwrap_or_default().1;
@@ -38,8 +38,8 @@ pub fn lint() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs every check except [`lint`], and reports all that fail.
 pub fn check(binaries: &Path) -> anyhow::Result<()> {
+    // `jobEgress` restricts the jobs' outgoing traffic. `admits_openshift_dns` checks that DNS is still allowed.
     let objects = render("networkPolicy.jobEgress[0].to[0].ipBlock.cidr=192.0.2.0/24")?;
     let results = [
         only_the_rollout_pod_restarts_servers(&objects),
@@ -62,6 +62,7 @@ fn rendered<'a>(objects: &'a [Value], kind: &str, suffix: &str) -> anyhow::Resul
     find(objects, kind, &format!("{RELEASE}-{suffix}").into())
 }
 
+/// The chart's *rollout pod* replaces outdated pods. Its role must name each resource, and must not allow `patch`.
 fn only_the_rollout_pod_restarts_servers(objects: &[Value]) -> anyhow::Result<()> {
     for role in ["replica", "dispatcher"] {
         let strategy = &rendered(objects, "StatefulSet", role)?["spec"]["updateStrategy"];
@@ -75,6 +76,7 @@ fn only_the_rollout_pod_restarts_servers(objects: &[Value]) -> anyhow::Result<()
     Ok(())
 }
 
+/// A Helm revision that restores a backup has no servers, so its pre-rollback hook must fail. Runs the hook's command.
 fn rejects_rollback_to_restore() -> anyhow::Result<()> {
     let objects = render("backup.enabled=true,restore.enabled=true")?;
     let hook = objects.iter().find(|obj| obj["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback");
@@ -158,7 +160,7 @@ fn admits_openshift_dns(objects: &[Value]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the names under which a pod finds `name`.
+/// Returns `name` with each DNS suffix under which a pod can resolve it.
 fn dns_names_of(name: &str) -> [String; 4] {
     let qualified = format!("{name}.{NAMESPACE}");
     [name.to_owned(), format!("{qualified}.svc"), format!("{qualified}.svc.cluster.local"), qualified]
