@@ -1,5 +1,6 @@
-//! Measures how much longer `metactl icp create` and `icp register` take if their *coordinator*, the node that drives the
-//! operation, is killed. Both add a package (ICP) to all nodes. Also measures how soon Ctrl-C frees the package's name.
+//! Measures how much longer it takes to add a package (ICP, a job's files) to all nodes if the *coordinator*, the node that
+//! drives the operation, is killed. `metactl icp create` uploads the files, and `icp register` finds them on the nodes.
+//! Both first *reserve* the package's name. This benchmark also measures how soon Ctrl-C frees that name.
 //! Run with `cargo run --release -p bench --bin coordinator_failover` on an idle machine. It uses default settings.
 
 use std::io::Write as _;
@@ -15,7 +16,7 @@ use testkit::{Cluster, ClusterOptions, binaries};
 
 const NODES: usize = 3;
 const EXIT_SIGINT: i32 = 130;
-const PACKAGE: &str = "big:1";
+const PACKAGE: &str = "big:1"; // NAME:VERSION
 const STATUS_PATH: &str = "/icp/big/1";
 const PACKAGE_RESERVATION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -24,7 +25,7 @@ struct Args {
     /// Size of the package in MiB. Each node and the client store one copy.
     #[arg(long, default_value_t = 300)]
     mib: usize,
-    /// Number of times that each figure is measured.
+    /// Number of repetitions of each measurement.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
 }
@@ -93,7 +94,6 @@ async fn start_command(cluster: &Cluster, verb: &str, file: &Path) -> Result<(Ch
     if verb == "create" {
         command.arg(file);
     } else {
-        // `register` expects the files to be on every node already.
         for node in 1..=NODES {
             let directory = cluster.path().join(format!("jobmaster-{node}/work/icp/big/1"));
             std::fs::create_dir_all(&directory)?;

@@ -3,6 +3,9 @@
 //! An acknowledged write must be in the log exactly once, at the acknowledged revision. A write with unknown outcome
 //! may be there at most once. A failed write must not be there, nor a *phantom*: a command that no client sent.
 //! Workloads write unique values, so content identifies a command. Identical commands are matched in order.
+//!
+//! A lease grant with id 0 means "any id": the client library picks one, and the history has it only if the grant was
+//! acknowledged. The other such grants cannot be matched by content, so they are matched last, by time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,6 +37,7 @@ pub struct Matching {
     pub findings: Vec<Finding>,
 }
 
+/// The operations and commands that have one content, as indexes into the history and into `Replay::executed`.
 #[derive(Default)]
 struct SameContent {
     operations: Vec<usize>,
@@ -86,8 +90,7 @@ struct Matcher<'a> {
     recorded: Recorded,
     op_to_command: Vec<Option<usize>>,
     command_to_op: Vec<Option<usize>>,
-    /// Lease grants whose id appears in no operation, because the client requested id 0 (any id).
-    auto_id_grants: Vec<usize>,
+    auto_id_grants: Vec<usize>, // The committed lease grants whose id appears in no operation.
     findings: Findings,
 }
 
@@ -135,7 +138,7 @@ impl Matcher<'_> {
     }
 
     /// Handles an acknowledged operation whose response matches no command. If a command has the same content, the two
-    /// are still paired, so that the difference is reported only once. `witness` checks the response's body.
+    /// are still paired, so that the difference is reported only once. The `witness` checker compares the bodies.
     fn handle_mismatch(&mut self, index: usize, commands: &[usize]) {
         let operation = &self.history.operations[index];
         let revision = operation.revision();
@@ -188,7 +191,6 @@ impl Matcher<'_> {
         }
     }
 
-    /// Matches the grants that requested id 0. Runs after all other commands are matched.
     fn match_auto_id_grants(&mut self) {
         let mut auto_id_grants = std::mem::take(&mut self.auto_id_grants);
         auto_id_grants.sort_unstable();
@@ -205,7 +207,7 @@ impl Matcher<'_> {
         }
     }
 
-    /// Returns a time by which the command was committed: its observed commit, or the return of a later command.
+    /// Returns an upper bound on the command's commit time: its observed commit, or a later command's acknowledgement.
     fn latest_commit_time(&self, command_index: usize) -> Option<Duration> {
         let later = self.command_to_op[command_index + 1..]
             .iter()

@@ -22,7 +22,7 @@ impl Invariant for CommittedImmutable {
         for (id, effects) in step.log_effects {
             let Some(from) = effects.truncated_from else { continue };
             let commit_index = step.before.get(id).map_or(0, |before| before.committed);
-            // Entries that a peer's checkpoint (Raft snapshot) replaced are not lost.
+            // Entries up to `purged` are in a checkpoint (Raft snapshot), so their removal loses nothing.
             let purged = step.logs.get(id).map_or(0, |log| log.purged());
             if from.max(purged + 1) <= commit_index {
                 violations

@@ -1,8 +1,8 @@
 //! Gapless revisions: the store starts at revision 1, and each log entry advances the revision by exactly the number of
 //! revisions that the entry wrote.
 //!
-//! Source: etcd's data model. Gaps are checked only if the view has the state after each entry. The simulator's view
-//! lacks those states, so `sim::verdict` compares the observed revisions with a replay of the log.
+//! Source: etcd's data model. The check for gaps needs `ReplicaView::states`, the state after each applied entry. The
+//! simulator does not provide those states, so there `sim::verdict` finds gaps, with a replay of the log.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +31,7 @@ impl Invariant for Revisions {
             }
             for mark in &replica.states {
                 let last = self.last.get(&replica.id).copied();
+                // The revision before this entry. It is unknown after a restart or a skipped entry, except at index 1.
                 let before = match last {
                     Some((incarnation, index, revision))
                         if incarnation == replica.incarnation && index + 1 == mark.index =>

@@ -14,14 +14,12 @@ pub trait Invariant {
     /// Returns the name under which violations are reported, such as `election-safety`.
     fn name(&self) -> &'static str;
 
-    /// Adds a message to `violations` for each violation in this step.
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>);
 }
 
 /// The cluster's state before and after one step.
 pub struct Step<'a> {
-    /// The replicas after the step.
-    pub view: &'a ClusterView,
+    pub view: &'a ClusterView, // The replicas after the step.
     /// A copy of each replica's log after the step, with checksums in place of payloads.
     pub logs: &'a BTreeMap<ReplicaId, LogMirror>,
     /// Each replica's state before the step. For a replica that was down, this is the state when it last ran.
@@ -37,8 +35,7 @@ pub struct Step<'a> {
 /// The fields of a [`ReplicaView`] that are compared between steps.
 #[derive(Debug, Clone, Default)]
 pub struct LastSeen {
-    /// The number of times that the replica's process has started.
-    pub incarnation: u64,
+    pub incarnation: u64, // The number of times that the replica's process has started.
     pub term: u64,
     pub vote: Option<ReplicaId>,
     pub is_leader: bool,
@@ -50,8 +47,7 @@ pub struct LastSeen {
     /// The log index of the newest checkpoint (Raft snapshot).
     pub checkpoint: u64,
     pub revision: Revision,
-    /// The replicated clock that expires leases.
-    pub lease_time_ms: u64,
+    pub lease_time_ms: u64, // The replicated clock that expires leases.
 }
 
 impl LastSeen {

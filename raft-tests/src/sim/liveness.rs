@@ -3,7 +3,7 @@
 //! Most seeds require progress only after all faults have healed. A seed with this phase instead stops injecting faults
 //! at a random moment, and gives a random majority working links and running processes. All disks and links may be
 //! slow, and the other replicas may stay crashed or partitioned. Writes, reads and lease renewals must then keep
-//! succeeding, and the term may grow by at most `MAX_NEW_TERMS`.
+//! succeeding, and the term may grow by at most `MAX_NEW_TERMS`. In this file, `World::nodes` are the replicas.
 
 use std::time::Duration;
 
@@ -16,20 +16,17 @@ use super::world::World;
 /// How long the majority may take to serve. Connections that a fault has broken time out first, and a replica that
 /// starts or fetches a checkpoint needs dozens of disk operations.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the majority must then go on serving.
-const SERVE_FOR: Duration = Duration::from_secs(8);
+const SERVE_FOR: Duration = Duration::from_secs(8); // How long the majority must then go on serving.
 /// The longest time between two successful writes, two successful reads, or two successful lease renewals.
 const MAX_GAP: Duration = Duration::from_secs(8);
 const MAX_NEW_TERMS: u64 = 4;
 const STALLED_SYNC: Duration = Duration::from_secs(10);
-/// Longer than any run.
-const FOREVER: Duration = Duration::from_secs(3600);
+const FOREVER: Duration = Duration::from_secs(3600); // Longer than any simulation.
 
 /// The conditions under which the majority must serve.
 #[derive(Debug, Clone)]
 pub struct Liveness {
-    /// The longest disk operation in the majority.
-    max_sync: Duration,
+    max_sync: Duration, // The longest disk operation in the majority.
     /// The shortest disk operation. If it equals `max_sync`, the replicas tend to act in lockstep.
     min_sync: Duration,
     round_trip: Duration,
@@ -92,24 +89,25 @@ impl Liveness {
         let is_running =
             |world: &World| majority.iter().all(|replica| world.nodes[*replica].handle().is_some());
         let keeps_electing = |world: &World| highest_term(world) > first_term + MAX_NEW_TERMS;
-        // A write, a read and a renewal must have succeeded that all began in this phase, and recently.
+        // First wait until a write, a read and a renewal succeed. Each must have begun after `start`, and recently.
         let serves_again = |world: &World| {
             is_running(world) && load.served_since() > start.max(world.now().saturating_sub(MAX_GAP / 2))
         };
         let has_recovered =
             world.step_until(RECOVERY_TIMEOUT, |world| serves_again(world) || keeps_electing(world));
+        // Then they must keep succeeding without a long gap, until one of each that began after `end` has succeeded.
         let end = world.now() + SERVE_FOR;
         let has_gap = |world: &World| world.now() > load.last_served() + MAX_GAP;
-        let has_served = || load.served_since() > end;
+        let served_to_end = || load.served_since() > end;
         if has_recovered {
-            world.step_until(FOREVER, |world| has_served() || has_gap(world) || keeps_electing(world));
+            world.step_until(FOREVER, |world| served_to_end() || has_gap(world) || keeps_electing(world));
         }
         let terms = highest_term(world).saturating_sub(first_term);
         let failure = if keeps_electing(world) {
             "keeps electing"
         } else if !has_recovered {
             "does not serve"
-        } else if !has_served() {
+        } else if !served_to_end() {
             "stops serving"
         } else {
             world.trace.record(world.now(), format_args!("live in {terms} terms"));
@@ -140,7 +138,7 @@ impl Liveness {
     /// Gives a replica outside the majority one more permanent fault, or none.
     fn inject_permanent_fault(&self, world: &mut World, faults: &mut Faults, replica: usize) {
         match self.rng.below(4) {
-            0 => world.crash(replica, false, FOREVER),
+            0 => world.crash(replica, false, FOREVER), // Without a power cut.
             1 => faults.isolate(world, replica),
             2 => world.nodes[replica].disk_latency.set((STALLED_SYNC, STALLED_SYNC)),
             _ => {}

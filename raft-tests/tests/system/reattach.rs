@@ -2,7 +2,7 @@
 //! job: adopt it without restarting it. Otherwise the old *attempt* (one start of the job) must die before the next starts.
 //!
 //! - A *guard* is the parent process of one job. It outlives the node's process, and kills the job at a deadline.
-//! - A *supervisor* watches the node's process, and releases the node's lease after that process has died.
+//! - A *supervisor* releases the node's lease after the node's process has died. Tests kill it to keep the lease alive.
 //! - A job's *owner key* names its node. The key's *fence* lists some dispatchers, the *witnesses*.
 //! - During an *outage* of the store, the node cannot renew its lease. It asks each witness to promise not to move the
 //!   job for one more lease TTL, and extends the guard's deadline only if all witnesses promise.
@@ -38,6 +38,7 @@ impl Scenario {
         let world = JobCluster::start(1, 1, usize::from(node == NODE), configure);
         testkit::sandbox::make_fifo(&world.scratch.path().join("go"));
         let directory = world.scratch.path().display().to_string();
+        // "t" is the trigger id (idempotency key). The program `LockedUntil` logs its starts, and detects overlaps.
         let mut request = run_request(&world.upload().await, "t", "LockedUntil", &[&directory]);
         request["flinkConfiguration"] = configuration;
         let rest = world.cluster.rest(0);
@@ -84,7 +85,7 @@ impl Scenario {
         self.world.assert_no_overlap();
     }
 
-    /// Lets the job exit, and checks that it finishes after exactly `starts` attempts.
+    /// Lets the job exit. It must finish after exactly `starts` attempts, and the consistency check `doctor` must pass.
     async fn finish(&self, starts: usize) {
         std::fs::write(self.world.scratch.path().join("go"), "").unwrap();
         job_reaches(&self.world.cluster.rest(0), &self.job, "FINISHED").await;
@@ -109,7 +110,8 @@ async fn a_job_outlives_restarts_and_crashes_of_a_node_and_of_a_hosting_dispatch
             assert_eq!(processes_of(&scenario.job), [scenario.main_pid], "{node}, {signal:?}");
         }
         scenario.finish(1).await;
-        assert_eq!(std::fs::read_dir(scenario.work_dir().join("guards")).unwrap().count(), 0);
+        let guard_pipes = std::fs::read_dir(scenario.work_dir().join("guards")).unwrap();
+        assert_eq!(guard_pipes.count(), 0);
     }
 }
 
@@ -120,11 +122,12 @@ async fn sigterm_stops_a_reattached_job_and_an_exit_while_the_node_is_down_is_re
     scenario.stop_node(Signal::TERM);
     assert!(is_gone(scenario.main_pid), "a node that shuts down stops its jobs");
     let ctl = scenario.world.cluster.ctl();
-    ctl.ok(&["node", "cordon", NODE]);
+    ctl.ok(&["node", "cordon", NODE]); // A cordoned node gets no new jobs.
     scenario.world.cluster.restart(NODE);
     assert!(ctl.ok(&["node", "list"]).contains("cordoned"), "a stopped node can be cordoned");
     ctl.ok(&["node", "uncordon", NODE]);
     scenario.wait_for_starts(2);
+    // The second attempt exits while the node is down. The node must record that exit, and start no third attempt.
     kill_supervisor(scenario.node_pid());
     scenario.stop_node(Signal::KILL);
     std::fs::write(scenario.world.scratch.path().join("go"), "").unwrap();
@@ -136,7 +139,7 @@ async fn sigterm_stops_a_reattached_job_and_an_exit_while_the_node_is_down_is_re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of_its_witness() {
-    // The lease is long enough for a restart of the node on a busy machine.
+    // The lease is long enough for a restart of the node on a busy machine. Killing the only replica starts the outage.
     let mut scenario =
         Scenario::start_with(NODE, json!({}), |options| steady_leases(options).set("node.lease", "10s"))
             .await;
@@ -178,6 +181,7 @@ async fn metactl_suggests_declare_dead_for_jobs_whose_node_and_only_witness_are_
         steady_leases(options).set("dispatcher.slots", "2")
     })
     .await;
+    // Allow the errors that this test causes in the logs. Then start a second job, as a *deployment* (a long-running job).
     scenario.world.cluster.faults().injects(r#"reconciler="evictions" record="/job-owner/"#);
     let (ctl, rest) = (scenario.world.cluster.ctl(), scenario.world.cluster.rest(0));
     let run = json!({ "jarId": scenario.world.upload().await, "entryClass": "Forever", "flinkConfiguration": { "engine": "process" } });
@@ -192,8 +196,8 @@ async fn metactl_suggests_declare_dead_for_jobs_whose_node_and_only_witness_are_
     kill_supervisor(scenario.node_pid());
     scenario.stop_node(Signal::KILL);
     guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
-    // Without these files, the dispatcher restarts as a new host, which is not a witness. It may move the jobs
-    // only after `node.outage-timeout` (30 min), or after an operator declares the old host dead.
+    // The dispatcher was the jobs' node and only witness. Without these files, it restarts as a new host. It may then move
+    // the jobs only after `node.outage-timeout` (30 min), or after an operator declares the old host dead.
     std::fs::remove_file(scenario.work_dir().join("id")).unwrap();
     std::fs::remove_dir_all(scenario.work_dir().join("jobs")).unwrap();
     scenario.world.cluster.restart(scenario.node);
@@ -262,7 +266,7 @@ async fn an_attempt_that_cannot_be_reattached_is_killed() {
         kill_supervisor(scenario.node_pid());
         scenario.stop_node(Signal::KILL);
         if damage == "a later protocol" {
-            // A node reattaches by reading the guard's stdout, a file with the protocol version at offset 4096.
+            // A node reattaches by reading the guard's stdout, a file. Write an unknown protocol version at its offset.
             let file = std::fs::File::options().write(true).open(format!("/proc/{guard}/fd/1")).unwrap();
             file.write_all_at(br#"{"protocol":9"#, 4096).unwrap();
         } else {
@@ -281,7 +285,7 @@ async fn a_cordon_leaves_a_job_running_and_a_drain_stops_it_only_at_the_deadline
     let (ctl, rest) = (scenario.world.cluster.ctl(), scenario.world.cluster.rest(0));
     ctl.ok(&["node", "cordon", NODE]);
     assert!(ctl.ok(&["node", "list"]).contains("cordoned"));
-    let nodes = rest.get_ok("/nodes").await;
+    let nodes = rest.get_ok("/nodes").await; // `draining` means "gets no new jobs", so a cordon sets it too.
     assert_eq!(
         (&nodes["nodes"][1]["cordoned"], &nodes["nodes"][1]["draining"]),
         (&json!(true), &json!(true))
@@ -292,6 +296,7 @@ async fn a_cordon_leaves_a_job_running_and_a_drain_stops_it_only_at_the_deadline
     assert!(started_at.elapsed().as_secs() >= 3 && is_gone(scenario.main_pid), "{:?}", started_at.elapsed());
     ctl.ok(&["node", "uncordon", NODE]);
     scenario.wait_for_starts(2);
+    // If the job exits before the deadline, the drain returns then, and the job is not restarted.
     std::thread::scope(|scope| {
         scope.spawn(|| ctl.ok(&["node", "drain", NODE, "--deadline", "3m"]));
         scenario.wait_until("the drain has begun", || ctl.ok(&["node", "list"]).contains("draining"));

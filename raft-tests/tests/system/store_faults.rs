@@ -1,5 +1,5 @@
 //! Kills and pauses real replicas. Acknowledged writes must survive the kill of all replicas, even during a checkpoint
-//! of the store, and a paused leader must serve no stale read. `ROUNDS=60` sets the number of kills and pauses.
+//! (Raft snapshot), and a paused leader must serve no stale read. `ROUNDS=60` sets the number of kills and pauses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -61,7 +61,7 @@ async fn a_thousand_puts_survive_the_death_of_all_three_replicas() {
 /// The low `checkpoint.min-log-bytes` makes checkpoints frequent, so that a kill can interrupt one.
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
-    let options = ClusterOptions::new(1, 0, 0).set("checkpoint.min-log-bytes", "64KiB");
+    let options = ClusterOptions::new(1, 0, 0).set("checkpoint.min-log-bytes", "64KiB"); // One replica.
     let mut cluster = Cluster::start(&options);
     let acknowledged: Arc<Mutex<Vec<String>>> = Arc::default();
     for round in 0..testkit::rounds(testkit::campaign_size(2, 6)) {
@@ -132,8 +132,8 @@ async fn a_paused_leader_serves_no_stale_read() {
         let find_leader = || leader(&cluster).ok_or_else(|| "no leader".to_owned());
         let name = block_in_place(|| eventually(RECOVERY, "a leader", find_leader));
         let before = acknowledged.load(Ordering::SeqCst);
+        // Pause the leader with SIGSTOP until `paused` is dropped. Either duration lets the others elect a new leader.
         let paused = Stopped::stop(&[cluster.pids[&name]]);
-        // Both pauses are long enough for the other replicas to elect a new leader.
         tokio::time::sleep(Duration::from_millis(if round % 2 == 0 { 2_500 } else { 3_500 })).await;
         drop(paused);
         eventually_async(RECOVERY, "writes resume", || async {

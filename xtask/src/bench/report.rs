@@ -1,5 +1,6 @@
 //! Compares the benchmarks' median results with their targets, and formats them as Markdown tables. Each input row is one
 //! measurement of one server in one round. Only "quiet" rounds, which no unrelated process disturbed, have rows.
+//! A *target* bounds the ratio of a metric of Metastore to that of a *reference*: etcd, or the stub server `floor`.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -12,7 +13,7 @@ use super::workloads::{Reference, Target, WORKLOADS, Workload};
 const METRICS: [(&str, &str); 6] = [
     ("pause_ms", "until the next write, ms"),
     ("cpu_us", "server CPU, us"),
-    ("a_second", "a second"),
+    ("a_second", "a second"), // Operations per second.
     ("p50_us", "p50, us"),
     ("p99_us", "p99, us"),
     ("written_bytes", "bytes written by all"),
@@ -27,7 +28,6 @@ pub fn table(rows: &[Value]) -> String {
         for target in workload.targets {
             let rows = Series { rows, workload: workload.name(), metric: target.metric };
             if let Some(line) = target_line(&rows, target) {
-                // Writing into a string cannot fail.
                 let _ = writeln!(table, "{line}");
             }
         }
@@ -71,7 +71,7 @@ pub fn missing(rows: &[Value], workload: &Workload, members: usize) -> Option<St
 
 fn target_line(rows: &Series<'_>, target: &Target) -> Option<String> {
     let ours = rows.by_round("metastore", target.members);
-    // `floor` is always one process, whatever the size of the cluster that it is compared with.
+    // "bare" and "group-commit" are the modes of `floor`, which is one process whatever the size of Metastore's cluster.
     let (name, members) = match target.reference {
         Reference::Etcd => (ETCD, target.members),
         Reference::Bare => ("bare", 1),
@@ -93,7 +93,6 @@ fn target_line(rows: &Series<'_>, target: &Target) -> Option<String> {
     ))
 }
 
-/// The results of one metric of one workload.
 struct Series<'a> {
     rows: &'a [Value],
     workload: String,
@@ -146,6 +145,7 @@ mod tests {
             })
             .collect();
         let table = table(&rows[..8]);
+        // The columns show the medians 45 (of 30, 300 and 45) and 1000 (of 100 and 1000), and the ratio in 2 rounds.
         let line = "| put-64 | 3 | server CPU, us | 45 | etcd-3.7.3 1000 | 0.30 | 2 | at most 0.33 | met |";
         assert_eq!(table.lines().skip(2).collect::<Vec<_>>(), [line]);
     }

@@ -16,13 +16,13 @@ pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
     };
     shipped::build_debug()?;
     super::build_tool("differential")?;
-    let reference = || {
+    let etcd_command = || {
         let mut command = tools::program(&etcd.join("etcd").to_string_lossy(), &["--log-level", "warn"]);
         // This test causes no power loss, so etcd needs no fsync.
         command.arg("--unsafe-no-fsync").args(FAST_PROGRESS_FLAGS);
         command
     };
-    let reference = Servers::start(1, reference, &output_dir().join("differential/etcd"))?;
+    let reference = Servers::start(1, etcd_command, &output_dir().join("differential/etcd"))?;
     let metastore =
         Servers::start(1, super::metastore_replica, &output_dir().join("differential/metastore"))?;
     let seed = args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));

@@ -5,7 +5,7 @@ use super::earlier::EarlierFlags;
 use super::{Outcome, on_path, python_module};
 use crate::{shipped::prebuilt_or_debug, tools};
 
-/// The short form leaves out the upgrade, which needs the build of an earlier release.
+/// With `is_short`, omits the upgrade, which needs the binaries of the earlier release that `flags` select.
 pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     let programs = ["python3", "ip", "unshare", "nsenter", "openssl", "haproxy", "nginx"];
     if let Some(program) = programs.iter().find(|name| !on_path(name)) {

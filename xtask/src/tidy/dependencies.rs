@@ -1,4 +1,4 @@
-//! Checks the dependencies between the workspace's crates, and those on restricted external crates.
+//! Checks the dependencies between the workspace's crates, on restricted external crates, and of the crates without I/O.
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 

@@ -1,5 +1,5 @@
-//! Compares this build with the latest release: completed runs per second, and CPU time per run. Each build runs jobs that do
-//! nothing, on a secured cluster of the same size.
+//! Compares this build with the latest release: completed runs (job submissions) per second, and CPU time per run. Each
+//! build runs jobs that do nothing, on a secured cluster of the same size.
 
 use std::path::Path;
 use std::time::Instant;
@@ -20,7 +20,7 @@ struct Measurement {
     cpu_ms: [f64; 3],
 }
 
-/// Measures both builds in turn in each round, and reports the round with the median ratio.
+/// Measures the binaries in `released` and in `bin` (this build) once per round. Reports the round with the median ratio.
 pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let mut pairs = Vec::new();
     for _ in 0..rounds.max(1) {
@@ -33,7 +33,7 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     pairs.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
     let (old, new) = &pairs[pairs.len() / 2];
     let label = "runs per second, compared with the latest release";
-    report(label, old.runs_per_second, new.runs_per_second, "at least 1");
+    report(label, old.runs_per_second, new.runs_per_second, "at least 1"); // The target for new / old.
     for (index, role) in ROLES.iter().enumerate() {
         report(&format!("CPU per run of all {role}s, ms"), old.cpu_ms[index], new.cpu_ms[index], "");
     }

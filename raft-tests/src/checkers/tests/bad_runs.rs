@@ -1,6 +1,7 @@
 //! Tests the checker of the job scheduler on scripted histories, each valid or with one anomaly.
 //! A client submits a *run* under a *trigger* id, its idempotency key. Equal *fingerprints* mean identical requests.
-//! The run creates a job. An *attempt* is one start of the job's process, and its *epoch* is a fencing token.
+//! An *attempt* is one start of the run's process on a node, and its *epoch* is a fencing token. The run can complete once
+//! the process has *created* its job. Below, "f" and "g" are fingerprints, "j" is a job, and "n1" to "n3" are nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::history::{
     RunResponse,
 };
 
-/// The history of one trigger. Each step takes a second.
+/// The history of one trigger. Each step takes a second. `post`, `get` and `delete` record a request with its response.
 #[derive(Default)]
 struct Scenario {
     now_s: u64,
@@ -122,7 +123,7 @@ fn finds_two_jobs_of_one_trigger() {
     scenario.assert_findings(&["one-job"]);
     let mut scenario = completed_run();
     scenario.history.runs.last_mut().expect("a GET").outcome = RunOutcome::Ok(completed("other"));
-    scenario.assert_findings(&["one-job", "lost-run"]);
+    scenario.assert_findings(&["one-job", "lost-run"]); // The two GETs name different jobs.
 }
 
 #[test]
@@ -145,7 +146,7 @@ fn finds_an_identical_request_rejected_as_different() {
     scenario.post("f", TriggerConflict);
     scenario.assert_findings(&["one-request"]);
     let mut scenario = Scenario::default();
-    scenario.post("f", TriggerConflict);
+    scenario.post("f", TriggerConflict); // There is no earlier request to conflict with.
     scenario.assert_findings(&["one-request"]);
 }
 
@@ -177,7 +178,7 @@ fn finds_a_deleted_run_that_comes_back() {
 #[test]
 fn finds_two_attempts_at_once() {
     let mut scenario = completed_run();
-    scenario.started("n3", 3);
+    scenario.started("n3", 3); // Attempt 2 has not ended.
     scenario.assert_findings(&["two-attempts"]);
 }
 

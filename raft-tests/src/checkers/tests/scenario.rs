@@ -20,7 +20,7 @@ use crate::history::{
     Failure, History, Input, Operation, Outcome, Reply, WatchHistory, WatchMessage, WatchResponse,
 };
 
-const ORIGIN: Origin = Origin { member: 1, boot: 11 };
+const ORIGIN: Origin = Origin { member: 1, boot: 11 }; // The process that proposes every command.
 pub const LEASE_TICK_MS: u64 = 500;
 
 #[derive(Clone)]
@@ -30,8 +30,8 @@ pub struct Scenario {
     pub now: Duration,
     pub term: u64,
     pub model: Model,
-    pub limits: Limits,
-    seq: u64,
+    pub limits: Limits, // Bounds the linearizability checker's search.
+    seq: u64,           // The last command's sequence number, by which the state machine detects duplicates.
 }
 
 pub fn put(key: &str, value: &str) -> Input {
@@ -75,8 +75,8 @@ impl Scenario {
             limits: Limits::default(),
             seq: 0,
         };
-        scenario.append(None);
-        scenario.commit(Command::RegisterOrigin);
+        scenario.append(None); // The first leader's blank entry.
+        scenario.commit(Command::RegisterOrigin); // The first command of every proposer.
         scenario
     }
 
@@ -99,7 +99,7 @@ impl Scenario {
         results.into_iter().next().expect("a new number is executed").outcome
     }
 
-    /// Starts a new term, with the blank entry that a new leader commits.
+    /// Starts a new term, and commits the new leader's blank entry.
     pub fn elect(&mut self) {
         self.term += 1;
         self.append(None);

@@ -1,5 +1,9 @@
-//! Simulates a node. It stores copies of packages (`unit` in the code), coordinates package creates, and claims and
-//! runs the jobs that are placed on it. It reports a violation if it deletes a package that one of its jobs is using.
+//! Simulates a node, a process that runs jobs. It stores copies of packages (`unit` in the code), and claims and runs the
+//! jobs that are placed on it. It reports a violation if it deletes a package that one of its jobs is using.
+//!
+//! A *create* adds a package. It has a unique operation id (`op`), and one node, its *coordinator*, drives it. The *target*
+//! nodes fetch copies. A `View` is a read of the store, and a *plan* is a transaction that is built from a view.
+//! `Session::commit` tries a plan once, and `Session::execute` retries it. Their first argument names a counter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,9 +37,9 @@ const CLAIM_INTERVAL: Duration = Duration::from_millis(120);
 #[derive(Clone)]
 pub struct Node {
     pub session: Session,
-    pub truth: Truth,
+    pub truth: Truth, // The simulated world outside the store, such as the nodes' disks.
     pub env: Env,
-    /// The *kept* attempts: job executions that survive into the next incarnation (`on-lost-store: keep`).
+    /// The *kept* attempts: job executions that survive the loss of the lease (`on-lost-store: keep`).
     pub kept: KeptAttempts,
     memory: Arc<Mutex<NodeMemory>>,
 }
@@ -46,15 +50,12 @@ struct NodeMemory {
     owned: BTreeMap<JobId, OwnedJob>,
     /// The operation ids of the package creates that a task of this node is driving.
     coordinating: BTreeSet<String>,
-    /// Packages that were removed by force.
-    purged: BTreeSet<PackageRef>,
+    purged: BTreeSet<PackageRef>, // Packages that were removed by force.
 }
 
 enum JobTask {
-    /// A newly claimed job, with the epoch (fencing token) of the claim.
-    Claimed(JobId, Revision),
-    /// An attempt that an earlier incarnation kept.
-    Reattach(Box<Attempt>),
+    Claimed(JobId, Revision), // The revision is the claim's epoch (fencing token).
+    Reattach(Box<Attempt>),   // An attempt that an earlier incarnation kept.
 }
 
 struct OwnedJob {
@@ -129,7 +130,6 @@ impl Node {
         for attempt in attempts {
             let owned = OwnedJob { packages: attempt.packages.clone(), killed: false };
             memory.owned.insert(attempt.job.clone(), owned);
-            // The receiver lives as long as this node.
             let _ = job_sender.send(JobTask::Reattach(Box::new(attempt)));
         }
     }
@@ -205,7 +205,6 @@ impl Node {
         let mut memory = self.memory.lock();
         if !memory.owned.contains_key(&job) {
             memory.owned.insert(job.clone(), OwnedJob { packages, killed: false });
-            // The receiver lives as long as this node.
             let _ = sender.send(JobTask::Claimed(job, epoch));
         }
     }
@@ -217,6 +216,7 @@ impl Node {
             let view = self.session.load(Scope::packages()).await;
             for (key, unit) in view.all::<UnitKey>().unwrap_or_default() {
                 match unit.state {
+                    // A *register* is a create from files that are already on the targets.
                     UnitState::Creating if unit.origin == UnitOrigin::Register => {
                         register::run_target(&self.session, &self.truth, &view, &key.unit, &unit).await;
                     }
@@ -250,12 +250,12 @@ impl Node {
         let package = PackageRef { unit: unit.clone(), op: record.op.clone() };
         let report = self.copy_report(unit, &record.op);
         if self.truth.disk_digest(&me.node, &package).is_none() {
-            let fetching = packages::fetching(view, &report, 0);
+            let fetching = packages::fetching(view, &report, 0); // 0 bytes so far.
             if self.session.commit("copy fetching", view, fetching).await.is_none() {
                 return;
             }
             tokio::time::sleep(rng.between(job::FETCH_TIME.0, job::FETCH_TIME.1)).await;
-            let holders = self.truth.holders(unit, &record.op);
+            let holders = self.truth.holders(unit, &record.op); // The nodes that can serve the files.
             let fails = rng.one_in(8);
             let Some((_, digest)) = rng.pick(&holders).filter(|_| !fails) else {
                 let plan = |view: &View| packages::failed(view, &report, "no source");
@@ -304,8 +304,9 @@ impl Node {
         let job_count = self.jobs_using(&package, forced);
         let report = self.copy_report(unit, &record.op);
         if job_count > 0 && forced {
-            return;
+            return; // `jobs_using` has marked the jobs to be killed. Wait until they have ended.
         }
+        // A *draining* copy waits for its jobs to end. Sometimes report that state for an unused copy too.
         if job_count > 0 || rng.one_in(3) {
             let plan = packages::draining(view, &report, job_count as u64);
             self.session.commit("copy draining", view, plan).await;
@@ -349,8 +350,8 @@ impl Node {
         }
     }
 
-    /// Deletes the unused files of finished operations. The disk is listed before the store is read: files are written
-    /// only after their reservation, so an operation that is missing from the view has ended.
+    /// Deletes the unused files of packages that no longer exist. It lists the disk before it reads the store. A create
+    /// writes its record before any file, so a listed package that is missing from the view has been removed.
     async fn delete_unused_files(&self) {
         let coordinating = self.memory.lock().coordinating.clone();
         let on_disk = self.truth.packages_on(&self.session.me.node);

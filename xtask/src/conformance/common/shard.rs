@@ -1,6 +1,7 @@
 //! Divides etcd's `common` test suite into shards. A shard is the set of tests that one process runs.
 //!
-//! Every top-level test is a shard. So is every excluded test (one that must fail), because it can crash its process.
+//! Every top-level test is a shard. An *excluded* test or subtest is one that is expected to fail against Metastore. It
+//! still runs, in a shard of its own, because it can crash its process.
 
 use super::exclusions::Exclusion;
 
@@ -8,8 +9,7 @@ use super::exclusions::Exclusion;
 pub struct Shard {
     /// The full name of a test, which runs with its subtests.
     pub test: String,
-    /// Subtests that are left to shards of their own.
-    pub skipped_subtests: Vec<String>,
+    pub skipped_subtests: Vec<String>, // Excluded subtests, which have shards of their own.
     /// For an excluded test, the texts that identify its expected failure.
     pub expected_failure: Option<&'static [&'static str]>,
 }
@@ -29,7 +29,6 @@ pub fn plan(tests: &[String], exclusions: &[Exclusion]) -> Vec<Shard> {
     regular.chain(failing).collect()
 }
 
-/// Returns true if `name` is a subtest of `parent`, at any depth.
 pub fn is_subtest(name: &str, parent: &str) -> bool {
     name.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
 }
@@ -46,7 +45,7 @@ impl Shard {
     }
 }
 
-/// Go matches each part between slashes against a regular expression of its own.
+/// Returns the pattern that matches exactly this test. Go takes one regular expression for each part between slashes.
 fn pattern(name: &str) -> String {
     let escape = |c: char| c.is_ascii_punctuation().then_some('\\').into_iter().chain([c]);
     let parts =

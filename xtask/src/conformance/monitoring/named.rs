@@ -11,7 +11,7 @@ use super::prometheus::Prometheus;
 use super::{SECURED_CLUSTER, files, has_data, wait_until};
 use crate::tools;
 
-/// True for a selector whose series exist only for a deployment or a schedule, and often only while it has a problem.
+/// True if a PromQL selector is for a metric of one deployment or schedule. Many of these exist only during a problem.
 pub fn selects_by_name(selector: &str) -> bool {
     selector.starts_with("metastore_deployment_") || selector.starts_with("metastore_schedule_")
 }
@@ -19,7 +19,7 @@ pub fn selects_by_name(selector: &str) -> bool {
 /// The suspended deployment and the paused schedule remain in the cluster afterwards.
 pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     let jar = tools::root().join("examples/hello.jar");
-    // The job runs 0 steps of 0 ms, and exits with code 1. The schedule is due only on 29 February, so it is triggered below.
+    // `args` make the job exit at once with code 1. The schedule is due only on 29 February, so it is triggered below.
     let run = serde_json::json!({ "jar": jar, "args": ["0", "0", "1"], "config": { "restart-strategy.type": "none" } });
     for (kind, head) in [("deployment", "name: prices"), ("schedule", "name: nightly\ncron: 0 0 29 2 *")] {
         let file = cluster.dir.join(format!("{kind}.yaml"));
@@ -49,7 +49,7 @@ pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     wait_until("their alerts end", || expect_firing(0))
 }
 
-/// These clusters run no Flink, so a query of Flink's metrics only has to be valid. A unit test checks the names in it.
+/// Every query must return data, except that a query of Flink's metrics only has to be valid: this cluster runs no Flink.
 fn check_dashboard(prometheus: &Prometheus) -> anyhow::Result<()> {
     let flink_name_parts = ["_checkpoint_", "_records", "_watermark_", "_ratio", "_slots"];
     for query in files::dashboard_queries(files::DEPLOYMENTS_DASHBOARD)? {

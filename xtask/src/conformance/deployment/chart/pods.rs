@@ -18,9 +18,9 @@ use crate::conformance::deployment::{
 };
 use crate::tools::{self, step};
 
-const NODE_KEY: &str = "/etc/metastore/tls/tls.key";
+const NODE_KEY: &str = "/etc/metastore/tls/tls.key"; // A node's private key, which jobs must not read.
 
-/// Runs every scenario, or only the default installation's start and restart.
+/// With `is_short`, runs only the first three steps.
 pub fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
     let mut cluster = Cluster::new("chart-default", binaries)?;
     step("pods start before their peers and names exist", || first_start(&mut cluster))?;
@@ -49,7 +49,6 @@ fn submit_hello(cluster: &Cluster, trigger: &str) -> anyhow::Result<String> {
     run_hello(&|args| cluster.metactl(args), Path::new(HELLO_JAR), trigger)
 }
 
-/// Waits until `metactl cluster status --check` succeeds, and returns the status.
 fn wait_healthy(cluster: &Cluster) -> anyhow::Result<Value> {
     let check = ["cluster", "status", "--check", "-o", "json"];
     let status = eventually("the cluster is healthy", || tools::output(&mut cluster.metactl(&check)))?;
@@ -67,10 +66,10 @@ fn expect_intact(cluster: &Cluster, trigger: &str) -> anyhow::Result<()> {
 fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
     let keys = cluster.dir.join("secrets/keys");
     fs::create_dir_all(&keys)?;
-    // 32 bytes in Base64, as the chart creates them.
+    // The key with which dispatchers encrypt secrets: 32 bytes in Base64. `secret reencrypt` below fails without it.
     fs::write(keys.join("secrets.key"), format!("{}=\n", "A".repeat(43)))?;
     cluster.apply("dispatcher.keySecret=keys")?;
-    let first_pods = ["node-1", "dispatcher-0", "replica-2"];
+    let first_pods = ["node-1", "dispatcher-0", "replica-2"]; // No quorum: they must be live, but not ready.
     first_pods.iter().try_for_each(|name| cluster.start(name))?;
     cluster.wait_for_probe("livenessProbe")?;
     for name in first_pods {
@@ -93,12 +92,12 @@ fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 /// Calls the functions of `rollout.sh` that query the servers, with the rollout pod's variables, certificate and user.
 fn observe_from_rollout(cluster: &mut Cluster) -> anyhow::Result<()> {
-    // `replica 7` does not exist, like a pod on a lost host that Kubernetes still reports as ready.
+    // `health ROLE ORDINAL STATUS` combines the pod's status in Kubernetes with a probe. `replica 7` does not exist.
     let script = r#"source /etc/metastore/rollout/rollout.sh; ready='"type": "Ready", "status": "True"'
         voters 3; health replica 1 "$ready"; health dispatcher 1 "$ready"; health replica 7 "$ready"
         health replica 1 ''; health replica 7 ''"#;
     cluster.start("rollout")?;
-    let pod = cluster.take("rollout")?;
+    let pod = cluster.take("rollout")?; // Returns the container, which keeps running.
     eventually("the rollout pod logs its first pass", || {
         let log = fs::read_to_string(cluster.dir.join("rollout.log"))?;
         // This cluster has no API server, so every pass of the script fails with this message.
@@ -160,7 +159,7 @@ fn backup_and_restore(cluster: &mut Cluster, values: &str) -> anyhow::Result<()>
         ensure!(last_success.context("no metric")?.parse::<f64>()? > 0.0, "see backup.log");
         Ok(())
     })?;
-    delete_all(cluster)?;
+    delete_all(cluster)?; // Simulate a disaster: lose all pods, and then the servers' volumes.
     for claim in fs::read_dir(cluster.dir.join("claims"))? {
         let claim = claim?;
         if claim.file_name().to_string_lossy().starts_with("data-") {
@@ -171,12 +170,12 @@ fn backup_and_restore(cluster: &mut Cluster, values: &str) -> anyhow::Result<()>
     cluster.start("restore")?;
     cluster.take("restore")?.wait()?;
     cluster.apply(values)?;
+    // A restored cluster is frozen until an operator unfreezes it, so do not wait for its pods to be ready yet.
     for name in ["replica-2", "replica-1", "node-1", "node-0", "dispatcher-0", "replica-0"] {
         cluster.start(name)?;
     }
     cluster.wait_for_probe("startupProbe")?;
     cluster.publish_names()?;
-    // A restored cluster is frozen until an operator resumes it.
     eventually("the store is unfrozen", || tools::output(&mut cluster.metactl(&["cluster", "unfreeze"])))?;
     cluster.start_servers()?;
     let jobs = wait_healthy(cluster)?["counts"]["jobs"].clone();
@@ -191,6 +190,7 @@ fn delete_all(cluster: &mut Cluster) -> anyhow::Result<()> {
     ["backup", "node", "dispatcher", "replica"].iter().try_for_each(|prefix| cluster.delete(prefix))
 }
 
+/// Grows a cluster from three to five replicas. Its certificates are Kubernetes Secrets that `secrets.sh` creates.
 fn grow_with_secrets(binaries: &Path) -> anyhow::Result<()> {
     let mut cluster = Cluster::new("chart-secrets", binaries)?;
     let apply = |cluster: &mut Cluster, replicas: u32| {
