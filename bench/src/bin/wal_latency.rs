@@ -35,12 +35,12 @@ fn measure(dir: &std::path::Path, batch: u64, prewrite_bytes: u64) -> Vec<Durati
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
     let (start, mut index, mut latencies) = (Instant::now(), 0, Vec::new());
     while start.elapsed() < DURATION {
-        let started = Instant::now();
+        let append_start = Instant::now();
         let entries = (index..index + batch)
             .map(|index| LogEntry { position: Position { term: 1, index }, payload: payload.clone() });
         wal.append(entries).expect("the log takes entries");
         wal.sync().expect("the disk syncs");
-        latencies.push(started.elapsed());
+        latencies.push(append_start.elapsed());
         index += batch;
     }
     latencies

@@ -15,10 +15,8 @@ use super::writing::Write;
 /// Every version of every key. A compaction removes nothing here: it only makes reads of older revisions fail.
 #[derive(Debug, Clone)]
 pub struct Keyspace {
-    /// The versions of each key, oldest first. A tombstone has version 0.
-    pub(super) versions: BTreeMap<Bytes, Vec<Arc<KeyValue>>>,
-    /// The events of every revision, oldest first.
-    pub(super) events: Vec<RevisionEvents>,
+    pub(super) versions: BTreeMap<Bytes, Vec<Arc<KeyValue>>>, // Oldest first. A tombstone has version 0.
+    pub(super) events: Vec<RevisionEvents>,                   // Oldest first.
     pub(super) revision: Revision,
     compacted: Option<Revision>,
 }
@@ -100,8 +98,8 @@ impl Keyspace {
         let count = kvs.len() as i64;
         let is_filtered = filter_by_revision(&mut kvs, request);
         let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
-        // Without a sort order or a filter, etcd fetches only the first `limit + 1` keys, and then sorts those by the
-        // target. The extra key shows whether there are more.
+        // Without a sort order or a filter, etcd fetches only the first `limit + 1` keys, and then sorts those by
+        // `sort_target`. The extra key shows whether there are more.
         let limits_before_sort = request.sort_order == SortOrder::None && !is_filtered;
         if limits_before_sort {
             kvs.truncate(limit.saturating_add(1));

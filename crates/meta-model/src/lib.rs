@@ -2,6 +2,9 @@
 //!
 //! The model keeps every version of every key, and serves a request by scanning them. It shares no code with the real
 //! state machine, `meta-core`, so a bug in either shows as a difference. Property tests and the simulator compare them.
+//!
+//! A log entry holds a *batch* of numbered commands from one *origin* (one start of one member). A duplicate is skipped,
+//! and a number below the origin's *low-water mark* is rejected. A batch's *stamp* is the leader's clock for lease expiry.
 
 mod keyspace;
 mod leases;
@@ -110,6 +113,7 @@ impl Model {
                 Ok((Response::LeaseKeepAlive { ttls }, Vec::new()))
             }
             Command::LeaseExpire { term: proposed_term, ids } => {
+                // An expiry that a deposed leader proposed has no effect.
                 let may_revoke = |model: &Self, id| *proposed_term == term && model.leases.is_expired(id);
                 let mut events = Vec::new();
                 for id in ids {

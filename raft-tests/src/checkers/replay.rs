@@ -35,7 +35,7 @@ pub struct Executed {
     pub term: u64,
     /// When its entry was first known to be committed.
     pub committed_at: Option<Duration>,
-    /// The proposer: a member, and the id of its current process.
+    /// The proposer: a member, and the id of the process that it ran then.
     pub origin: Origin,
     /// The proposer's sequence number.
     pub seq: u64,
@@ -134,29 +134,29 @@ impl Replay {
             return;
         };
         let actual = self.core.apply(position, batch.clone());
-        let results = self.model.apply(entry.term, batch);
+        let expected = self.model.apply(entry.term, batch);
         let commands: BTreeMap<u64, &Command> =
             batch.commands.iter().map(|item| (item.seq, &item.command)).collect();
         let mut disagree =
             |text: String| findings.add(entry.committed_at, format!("entry {}: {text}", entry.index));
         let seqs: Vec<u64> = actual.outcomes.iter().map(|(seq, _)| *seq).collect();
-        let model_seqs: Vec<u64> = results.iter().map(|result| result.seq).collect();
+        let model_seqs: Vec<u64> = expected.iter().map(|result| result.seq).collect();
         if seqs != model_seqs {
             disagree(format!("meta_core executed the commands {seqs:?}, the model {model_seqs:?}"));
         }
-        for ((seq, outcome), model) in actual.outcomes.iter().zip(&results) {
+        for ((seq, outcome), model) in actual.outcomes.iter().zip(&expected) {
             if *outcome != model.outcome {
                 disagree(format!("command {seq}: meta_core says {outcome:?}, the model {:?}", model.outcome));
             }
         }
-        let events: Vec<RevisionEvents> = results.iter().flat_map(|result| result.events.clone()).collect();
+        let events: Vec<RevisionEvents> = expected.iter().flat_map(|result| result.events.clone()).collect();
         if events != actual.events() {
             disagree(format!("meta_core wrote {:?}, the model {events:?}", actual.written));
         }
         if self.core.lease_time_ms() != self.model.leases.now_ms() {
             disagree("meta_core and the model differ in lease time".into());
         }
-        for result in results {
+        for result in expected {
             let Some(command) = commands.get(&result.seq) else { continue };
             for events in &result.events {
                 self.written.push((self.executed.len(), events.clone()));

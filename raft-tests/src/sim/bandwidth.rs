@@ -15,7 +15,6 @@ use tokio::time::Sleep;
 use super::delay::DataConnections;
 use super::net::SimNet;
 
-/// A limited connection delivers this many chunks per second.
 const CHUNKS_PER_SECOND: usize = 20;
 
 /// What each connection of a limited replica can receive.
@@ -30,7 +29,7 @@ pub struct Limit {
 #[derive(Debug, Clone, Default)]
 pub struct LimitedNet {
     limit: Arc<Mutex<Option<Limit>>>,
-    /// The connections whose responses can be delayed.
+    /// Used by another fault, `late_response`, to delay the responses on this replica's outgoing connections.
     pub outgoing: DataConnections,
 }
 
@@ -103,7 +102,7 @@ impl AsyncRead for LimitedConnection {
         let read = chunk.filled().len();
         buf.advance(read);
         this.received_bytes += read;
-        // Skip delays below 1 ms: a timer takes a whole tick, which is too long for the few bytes of a frame's header.
+        // Skip delays below 1 ms: a timer takes a whole simulator tick, which is too long for a frame's short header.
         let millis = (read * 1000 / limit.bytes_per_second) as u64;
         this.transmission = (millis > 0).then(|| Box::pin(tokio::time::sleep(Duration::from_millis(millis))));
         Poll::Ready(Ok(()))

@@ -10,9 +10,9 @@
 //!     └─ every entry ──> verdict ──> checkers   at the end
 //! ```
 //!
-//! A *run* simulates one seed. A *step* advances every host by one tick of virtual time. A *checkpoint* is a Raft
-//! snapshot. A seed is reproducible only in a fresh process that also simulates `getrandom` and the system clocks (see
-//! `bin/prove`).
+//! A *run* simulates one seed. `plan` derives the faults from the seed, and `inject` applies them. A *step* advances every
+//! host by one tick of virtual time, and `observer` then takes a *view* of all replicas. A *checkpoint* is a Raft snapshot.
+//! A seed is reproducible only in a fresh process that also simulates `getrandom` and the system clocks (see `bin/prove`).
 
 mod bandwidth;
 mod clock;

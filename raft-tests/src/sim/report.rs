@@ -1,4 +1,4 @@
-//! Reports the counters and violations of one run to `cargo xtask prove`.
+//! Reports the counters and violations of one simulated seed to `cargo xtask prove`.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,13 @@ pub struct Report {
     pub unknown_committed: u64,
     /// Watches opened.
     pub watches: u64,
-    /// Events they delivered.
+    /// Events that the watches delivered.
     pub watch_events: u64,
-    /// Calls to the run API.
+    /// Calls to the job scheduler's API for runs (submissions).
     pub run_calls: u64,
     /// Starts of job processes.
     pub job_starts: u64,
-    /// Histories checked.
+    /// 1 if the checkers ran on the clients' history, and otherwise 0.
     pub histories: u64,
     /// Entries committed.
     pub entries: u64,
@@ -47,7 +47,7 @@ pub struct Report {
     pub injected_bug_hits: u64,
     /// The violations, each as `NAME at TIME: TEXT`.
     pub violations: Vec<String>,
-    /// A hash of all events. Two runs of the same seed must produce the same hash.
+    /// A hash of all events. Two simulations of the same seed must produce the same hash.
     pub trace_hash: u64,
 }
 

@@ -1,5 +1,4 @@
-//! Measures "foreign" CPU time: the share that unrelated processes use during a benchmark. The load generator reports this share
-//! for one of its own runs. This module covers a benchmark that consists of several programs.
+//! Measures "foreign" CPU time: the share of the machine's CPU that unrelated processes use during a benchmark.
 
 use std::fs;
 
@@ -24,9 +23,9 @@ impl Ticks {
     }
 
     fn parse(machine: &str, process: &str) -> Option<Self> {
-        let machine @ [user, nice, .., steal] = numbers::<8>(machine, 1)?;
+        let machine @ [user, nice, .., steal] = numbers::<8>(machine, 1)?; // Skips the label `cpu`.
         // The command name, in parentheses, may contain spaces.
-        let [own, _, children] = numbers(process.rsplit(')').next()?, FIELDS_BEFORE_UTIME)?;
+        let [own, _, children] = numbers(process.rsplit(')').next()?, FIELDS_BEFORE_UTIME)?; // utime, stime, cutime
         Some(Self { total: machine.iter().sum(), foreign: user + nice + steal - own - children })
     }
 }

@@ -1,6 +1,7 @@
 //! Implements `cargo xtask bench --scenes`, which runs stress scenarios on Metastore and etcd: a million keys, a restart with a
 //! long log, thousands of watchers, and maintenance while clients write. [`METRICS`] lists the results and their targets. A round
-//! runs the scenarios on one server. It counts only if it is "quiet": unrelated processes used little CPU.
+//! runs the scenarios on one server. It counts only if it is "quiet": unrelated processes used little CPU. `load` runs the
+//! load generator, and returns its JSON report. A `Peer` is a product under comparison, not a Raft peer.
 
 use std::{
     fmt::Write as _,
@@ -34,13 +35,12 @@ enum Target {
     /// At most this multiple of the named metric of the same server.
     TimesMetric(f64, &'static str),
     AtMost(f64),
-    /// The metric is only a baseline for others.
     Baseline,
 }
 
 use Target::{AtMost, Baseline, FractionOfEtcd, TimesMetric};
 
-/// Which metrics a round measures. Most targets do not depend on etcd's result, so etcd measures all metrics only in round 1.
+/// Which metrics a round measures. Most targets do not depend on etcd's result, so etcd gets `All` only in round 1.
 #[derive(Clone, Copy)]
 enum Coverage {
     All,
@@ -63,12 +63,11 @@ impl Coverage {
 
 /// A light load of puts, which leaves the server capacity for a background operation.
 const PACED_PUTS: [&str; 4] = ["--rate", "200", "--clients", "8"];
-/// A million puts over 10,000 keys.
-const FEW_KEYS: [&str; 4] = ["--keys", "10000", "--versions", "100"];
+const FEW_KEYS: [&str; 4] = ["--keys", "10000", "--versions", "100"]; // A million puts in all.
 /// To grow the log, each pass rewrites this many keys. Metastore must start a checkpoint within [`MAX_REWRITES`] passes.
 const REWRITTEN_KEYS: &str = "50000";
 const MAX_REWRITES: u32 = 60;
-/// The number of puts over which the written bytes are averaged. It spans three checkpoints.
+/// The number of puts over which Metastore's written bytes are averaged. It spans three checkpoints.
 const OUR_PUTS: f64 = 1e6;
 /// The same for etcd, which commits its backend ten times a second, so that a short run gives the same average.
 const ETCD_PUTS: f64 = 1e5;
@@ -97,8 +96,8 @@ const METRICS: [(&str, Target); 17] = [
     ("the same compacted, idle for 30 s, MiB", FractionOfEtcd(1.0 / 3.0)),
 ];
 
-/// Runs all scenarios on every server but `floor`, for `required` quiet rounds. Returns a Markdown table of the medians. That takes
-/// more than an hour, so `scenes.jsonl` and `scenes.md` in `out` are written after each round.
+/// Runs `required` quiet rounds on every server that can form a cluster of three. Returns a Markdown table of the medians. That
+/// takes more than an hour, so `scenes.jsonl` and `scenes.md` in `out` are written after each round.
 pub fn run(peers: &[Peer], required: usize, out: &Path) -> anyhow::Result<String> {
     let peers: Vec<_> = peers.iter().filter(|peer| peer.supports_size(3)).enumerate().collect();
     let mut measured: Vec<_> = peers.iter().map(|(_, peer)| (peer.name, Vec::new())).collect();
@@ -154,12 +153,12 @@ fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
     (0..METRICS.len()).map(median_at).collect()
 }
 
-/// Measures one round of one server. Metastore's log is longest when it starts a checkpoint, so its round rewrites keys until
-/// then, and stores the number of passes in `rewrites`. The other servers get the same number of passes.
+/// Measures one round of one server. Metastore's log is longest when it starts a checkpoint (a Raft snapshot), so its round
+/// rewrites keys until then, and stores the number of passes in `rewrites`. The other servers get the same number of passes.
 fn measure_round(peer: &Peer, round: usize, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
     let coverage = if peer.name == OURS || round == 1 { Coverage::All } else { Coverage::VersusEtcd };
     let mut metrics = Vec::from(coverage.unless_skipped(|| watchers_and_leases(peer.start(1, dir)?))?);
-    let mut servers = peer.start(1, dir)?;
+    let mut servers = peer.start(1, dir)?; // A new cluster of one member.
     metrics.extend(million_keys(&mut servers, coverage)?);
     if peer.name == OURS {
         *rewrites = 0;
@@ -224,14 +223,14 @@ fn bytes_written(servers: Servers, min_puts: f64) -> anyhow::Result<f64> {
 /// Returns the memory with a long history, and the memory after its compaction.
 fn memory_with_history(servers: Servers) -> anyhow::Result<Vec<f64>> {
     load(&servers, "fill", &FEW_KEYS)?;
-    // No p99 is reported here that would reveal a failed put, so a failed put is an error.
+    // This load compacts the history. Unlike `puts_during`, it fails if a put fails, because no p99 would show that.
     let before = load(&servers, "put", &paced_flags("compact"))?;
     Ok(vec![memory(&before)?, idle_memory(&servers)?])
 }
 
-/// Returns the memory of filled servers after an idle period.
 fn idle_memory(servers: &Servers) -> anyhow::Result<f64> {
     sleep(IDLE);
+    // This minimal load runs only because its report has the servers' memory.
     memory(&load(servers, "get", &["--filled", "--rate", "1", "--clients", "1", "--seconds", "1"])?)
 }
 
@@ -241,7 +240,7 @@ fn puts_during(servers: &Servers, operation: &str, flags: &[&str]) -> anyhow::Re
 }
 
 fn paced_flags(operation: &str) -> Vec<&str> {
-    [&PACED_PUTS[..], &["--seconds", "120", "--beside", operation]].concat()
+    [&PACED_PUTS[..], &["--seconds", "120", "--beside", operation]].concat() // `--beside` runs it during the puts.
 }
 
 /// Returns infinity if a put failed, because the latencies cover only the successful puts.
@@ -265,7 +264,6 @@ fn table(columns: &[(&str, Vec<f64>)]) -> String {
         let values: Vec<f64> = columns.iter().map(|(_, metrics)| metrics[position]).collect();
         let cells: Vec<String> = values.iter().map(|value| format!("{value:.1}")).collect();
         let (description, verdict) = check_target(target, columns, position);
-        // Writing into a string cannot fail.
         let _ = writeln!(table, "| {label} | {} | {description} | {verdict} |", cells.join(" | "));
     }
     table

@@ -1,4 +1,4 @@
-//! Lists the workloads of `cargo xtask bench` and their targets. A target bounds the ratio of Metastore's result to that of another server.
+//! Lists the benchmark's workloads and targets. A target bounds the ratio of Metastore's result to that of another server.
 
 #[derive(Clone)]
 pub struct Workload {

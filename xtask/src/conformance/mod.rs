@@ -1,6 +1,6 @@
 //! Implements `cargo xtask conformance`, which tests Metastore with etcd's clients and test suites, with older releases and with
-//! real Flink clusters. Each suite is called a *part*. A part is skipped if the machine lacks something that it needs, such as Go, a JDK
-//! or root. `cargo xtask check` runs no part. The help of each flag names, in parentheses, the parts that the flag applies to.
+//! real Flink clusters. Each suite is called a *part*. A part is skipped if a prerequisite, such as Go or root, is missing.
+//! `cargo xtask check` runs no part. The help of each flag names, in parentheses, the parts that the flag applies to.
 
 mod arm64;
 mod cgroup;

@@ -1,5 +1,5 @@
-//! Slows every sync of a cluster and kills its leader. No job may restart, and every run must finish once. The test is
-//! `raft-tests/conformance/systest/campaigns/slow_syncs.py`.
+//! Slows every fsync of a cluster and kills its leader. No job may restart, and every run must finish exactly once.
+//! The test is `raft-tests/conformance/systest/campaigns/slow_syncs.py`.
 
 use super::{Outcome, on_path, python_module};
 use crate::{shipped::prebuilt_or_debug, tools};

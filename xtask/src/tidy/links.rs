@@ -25,7 +25,7 @@ pub const HTML: Syntax = Syntax {
 /// Returns one line for each link that is broken or leaves `root`. `files` are relative to `root`.
 pub fn check(root: &Path, files: &[String], syntax: &Syntax) -> anyhow::Result<Vec<String>> {
     let root = root.canonicalize()?;
-    let mut anchors: BTreeMap<PathBuf, BTreeSet<String>> = BTreeMap::new();
+    let mut anchor_cache: BTreeMap<PathBuf, BTreeSet<String>> = BTreeMap::new();
     let mut broken = Vec::new();
     for page in
         files.iter().filter(|file| Path::new(file).extension().is_some_and(|ext| ext == syntax.extension))
@@ -35,10 +35,12 @@ pub fn check(root: &Path, files: &[String], syntax: &Syntax) -> anyhow::Result<V
         for link in (syntax.links)(&text).into_iter().filter(|link| !link.contains("://")) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
-            let read = |file: &PathBuf| (syntax.anchors)(&std::fs::read_to_string(file).unwrap_or_default());
+            let read_anchors =
+                |file: &PathBuf| (syntax.anchors)(&std::fs::read_to_string(file).unwrap_or_default());
             let resolves = target.canonicalize().is_ok_and(|target| {
                 target.starts_with(&root)
-                    && (anchor.is_empty() || anchors.entry(target).or_insert_with_key(read).contains(anchor))
+                    && (anchor.is_empty()
+                        || anchor_cache.entry(target).or_insert_with_key(read_anchors).contains(anchor))
             });
             if !resolves {
                 broken.push(format!("{page}: broken link to {link}"));
@@ -56,7 +58,7 @@ fn attributes<'a>(html: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a st
     tags.filter_map(move |tag| tag.split_once(prefix)?.1.split('"').next())
 }
 
-/// Returns the lines outside fenced code blocks.
+/// Returns the Markdown lines outside fenced code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n```").step_by(2).flat_map(str::lines)
 }
@@ -66,7 +68,7 @@ pub fn links(text: &str) -> Vec<&str> {
     targets.filter_map(|rest| Some(rest.split_once(')')?.0)).collect()
 }
 
-/// Returns the anchors of the headings, as GitHub derives them.
+/// Returns the anchors of Markdown headings, as GitHub derives them.
 pub fn anchors(text: &str) -> BTreeSet<String> {
     let anchor = |heading: &str| {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");

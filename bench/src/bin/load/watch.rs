@@ -22,27 +22,27 @@ const DEFAULT_PUTS_PER_SECOND: u32 = 100;
 const UNMEASURED_WARM_UP: Duration = Duration::from_secs(1);
 const NEXT_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The send time of each put, in nanoseconds since `epoch`. The first 8 bytes of a value are its put's index in `nanos`.
+/// The send time of each put, in nanoseconds since `start`. The first 8 bytes of a value are its put's index in `nanos`.
 struct SendTimes {
-    epoch: Instant,
+    start: Instant,
     nanos: Vec<AtomicU64>,
     warm_up_puts: usize,
 }
 
-/// Opens the streams, sends the puts, and waits until each stream has received every event. A missing event is an error. The
-/// report also has the latency of the puts.
+/// Opens `--clients` watch streams, sends the puts through `clients`, and waits until each stream has received every event. A
+/// missing event is an error. The report also has the latency of the puts.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let rate = options.rate.unwrap_or(DEFAULT_PUTS_PER_SECOND);
     let warm_up_puts = (UNMEASURED_WARM_UP.as_secs_f64() * f64::from(rate)) as usize;
     let puts = warm_up_puts + (rate * options.seconds) as usize;
-    let watches = connect_watches(options).await?;
+    let watch_clients = connect_watches(options).await?;
     let mut streams = Vec::new();
     for number in 0..options.clients as usize {
-        let mut client = watches[number % watches.len()].clone();
+        let mut client = watch_clients[number % watch_clients.len()].clone();
         streams.push(open(&mut client, options).await?);
     }
     let nanos = (0..puts).map(|_| AtomicU64::new(0)).collect();
-    let sent = Arc::new(SendTimes { epoch: Instant::now(), nanos, warm_up_puts });
+    let sent = Arc::new(SendTimes { start: Instant::now(), nanos, warm_up_puts });
     let mut receivers = JoinSet::new();
     for stream in streams {
         receivers.spawn(receive_events(stream, sent.clone()));
@@ -51,7 +51,7 @@ pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let mut writes = JoinSet::new();
     let mut put_outcomes = Outcomes::default();
     for number in 0..puts {
-        let send_at = sent.epoch + Duration::from_secs(1).mul_f64(number as f64 / f64::from(rate));
+        let send_at = sent.start + Duration::from_secs(1).mul_f64(number as f64 / f64::from(rate));
         tokio::time::sleep_until(send_at.into()).await;
         if number == warm_up_puts {
             before = Usage::sample(&options.pids);
@@ -63,7 +63,7 @@ pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
             value[..8].copy_from_slice(&(number as u64).to_le_bytes());
             let key = options.key(number as u32 % options.keys);
             let sent_at = Instant::now();
-            sent.nanos[number].store((sent_at - sent.epoch).as_nanos() as u64, Ordering::Relaxed);
+            sent.nanos[number].store((sent_at - sent.start).as_nanos() as u64, Ordering::Relaxed);
             let response = client.kv.put(put(key, value.into())).await;
             (number, sent_at.elapsed(), response)
         });
@@ -106,7 +106,7 @@ async fn receive_events(mut stream: Streaming<WatchResponse>, sent: Arc<SendTime
     while count < sent.nanos.len() {
         let next = tokio::time::timeout(NEXT_EVENT_TIMEOUT, stream.message()).await;
         let message = next.with_context(|| format!("only {count} of {} events came", sent.nanos.len()))??;
-        let received_at = sent.epoch.elapsed();
+        let received_at = sent.start.elapsed();
         for event in message.context("a watch ended")?.events {
             let value = event.kv.context("an event without a key")?.value;
             let number = value.get(..8).and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes);

@@ -1,4 +1,5 @@
-//! Measures the time from a POST to the first line of main(), and compares it with a plain `java -cp` of the same class.
+//! Measures the time from a run's submission to the first line of its job's main(), and compares it with a bare `java -cp` of
+//! the same class. With the arguments `stamp FILE`, that main() writes the current time to FILE.
 
 use std::path::Path;
 use std::process::Command;
@@ -55,9 +56,8 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-/// Returns the time since the Unix epoch, on the clock that main() uses.
 pub fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() // main() reads the same clock.
 }
 
 /// Waits until main() has written its timestamp to `file`, and returns it.

@@ -1,6 +1,7 @@
 //! Tests that the state machine executes a command at most once, even if it is proposed twice or arrives late.
 //! Each start of a member (a *boot*) registers as a new *origin*, which numbers its commands. Commands are rejected if
 //! their member has booted again since, or if their number is below the *low-water mark* that their origin has set.
+//! `Rig` drives the state machine without Raft: `batch` only numbers commands, `apply` applies a batch, and `run` does both.
 
 use meta_types::limits::MAX_DEDUP_WINDOW;
 use meta_types::{Batch, Command, Op, Origin, PutRequest, RangeRequest, Rejection, Response, Sequenced, Txn};
@@ -53,7 +54,7 @@ fn a_rejected_command_counts_as_applied() {
 fn below_the_low_water_mark_nothing_is_executed() {
     let mut rig = Rig::new();
     let lost = rig.batch(vec![put("lost")], None);
-    rig.low_water = rig.next_seq;
+    rig.low_water = rig.next_seq; // The origin gives up on `lost`. Its next batch carries the new mark.
     rig.run(put("a")).unwrap();
     let outcome = &rig.apply(lost).outcomes[0];
     assert_eq!(outcome.1.result, Err(Rejection::BelowLowWater));
@@ -73,10 +74,10 @@ fn an_unregistered_origin_is_rejected() {
 fn a_new_boot_permanently_retires_the_previous_one() {
     let mut rig = Rig::new();
     let old_boot_batch = rig.batch(vec![Command::RegisterOrigin, put("late")], None);
-    rig.origin.boot = 200;
+    rig.origin.boot = 200; // The member restarts.
     rig.run(Command::RegisterOrigin).unwrap();
     let hash = rig.core.state_hash();
-    // A duplicate of an old registration does not reactivate its boot.
+    // A late registration of the old boot does not reactivate that boot.
     let outcomes = rig.apply(old_boot_batch).outcomes;
     assert!(outcomes.iter().all(|(_, outcome)| outcome.result == Err(Rejection::OriginRetired)));
     assert_eq!((rig.core.state_hash(), version(&rig, "late")), (hash, 0));
@@ -95,6 +96,7 @@ fn commands_older_than_the_dedup_window_are_rejected() {
     let skipped = rig.batch(vec![put("skipped")], None);
     let first = rig.batch(vec![put("first")], None);
     rig.apply(first.clone());
+    // More no-op commands than the state remembers force the low-water mark past both puts.
     for _ in 0..MAX_DEDUP_WINDOW / 1024 + 1 {
         let batch = rig.batch(vec![Command::LeaseTick; 1024], None);
         assert_eq!(rig.apply(batch).outcomes.len(), 1024);
@@ -125,7 +127,7 @@ fn a_gap_in_the_log_panics() {
     let mut rig = Rig::new();
     let mut position = rig.next_position();
     position.index += 1;
-    rig.core.skip(position);
+    rig.core.skip(position); // Applies an entry without commands.
 }
 
 #[test]

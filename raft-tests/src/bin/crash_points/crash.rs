@@ -1,7 +1,9 @@
 //! Runs one crash point: starts an operation on a package, pauses a jobmaster node `Before` or `After` one of its
 //! writes, and kills a process, the *victim*. The package must end READY on all nodes (`Everywhere`) or none (`Undone`).
 //!
-//! `First` is the node that coordinates the operation, `Second` is the other node, and `Leader` is the store's leader.
+//! `First` is the node that coordinates the operation, `Second` is the other (target) node, and `Leader` is the Raft leader.
+//! A `Point` is (operation, paused node, write, `Before` or `After`, victim, expected outcome). `judge` inspects the store
+//! and the disks, and `wishes` writes requests to the store as a dispatcher would.
 
 use std::time::{Duration, Instant};
 
@@ -66,8 +68,7 @@ fn keep_logs(world: Option<&World>, point: Point) -> String {
 
 struct Crash<'a> {
     world: &'a mut World,
-    /// The name and version of the package under test.
-    app: UnitId,
+    app: UnitId, // The name and version of the package under test.
     point_index: usize,
     point: Point,
 }
@@ -87,9 +88,10 @@ impl Crash<'_> {
             Leader => self.world.cluster.restart(&killed_replica),
         }
         if operation == OnDemand && victim != Leader {
-            self.start_fetch();
+            self.start_fetch(); // The kill may have ended the first fetch.
         }
         let outcome = self.check_outcome().await?;
+        // It must be possible to create the package again. A failed `Register` is exempt, because its files stay on disk.
         if outcome == Undone && operation != RegisterUnequal && operation != Register {
             let retried = client::create_again(&self.app, &self.world.coordinator.target()).await;
             retried.map_err(|error| anyhow!(error))?;
@@ -97,12 +99,12 @@ impl Crash<'_> {
             let is_ready = |view: &_| judge::is_everywhere(view, app, &disks);
             self.world.wait_until("READY after a retry", is_ready).await?;
         }
-        self.world.doctor()?;
+        self.world.doctor()?; // `metactl doctor` must find no problem.
         self.clean_up().await.context("failed to remove the package afterwards")?;
         Ok(outcome)
     }
 
-    /// Creates the files or the package that the operation requires.
+    /// Creates what the operation requires. `Register` makes a package of files that are already on the nodes' disks.
     async fn prepare(&self, operation: Operation) -> Result<()> {
         let (app, world) = (&self.app, &self.world);
         let created = match operation {
@@ -125,7 +127,7 @@ impl Crash<'_> {
         Ok(())
     }
 
-    /// Starts the operation, pauses a node at the step, and kills the point's victim. Returns the replica's name if the
+    /// Starts the operation, pauses a node at the write, and kills the point's victim. Returns the replica's name if the
     /// victim was the leader, and an empty string otherwise.
     async fn pause_and_kill(&mut self) -> Result<String> {
         let (operation, paused, _, _, victim, _) = self.point;
@@ -184,7 +186,6 @@ impl Crash<'_> {
         Ok(found.map(|found| found.op.clone()))
     }
 
-    /// Asks the target node to fetch the package.
     fn start_fetch(&self) {
         drop(tokio::spawn(client::post(self.app.clone(), self.world.target_node.target(), "/pull")));
     }
@@ -228,14 +229,13 @@ impl Crash<'_> {
         Ok(())
     }
 
-    /// Retries a write until it is committed, for example across an election.
     async fn retry_write(&self, write: impl AsyncFn() -> Result<(), Failure>) -> Result<()> {
         let retries = async {
             loop {
                 match write().await {
                     Ok(()) => return Ok(()),
                     Err(Failure::Refused(rejection)) => return Err(anyhow!("{rejection}")),
-                    Err(Failure::Store(_) | Failure::Contended) => sleep(RETRY_DELAY).await,
+                    Err(Failure::Store(_) | Failure::Contended) => sleep(RETRY_DELAY).await, // Such as an election.
                 }
             }
         };

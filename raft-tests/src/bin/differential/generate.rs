@@ -1,4 +1,6 @@
-//! Generates random calls from a seed. The calls share a few keys, so that they conflict. Some have an invalid field.
+//! Generates the random etcd API calls that the differential test sends to both etcd and Metastore. The calls share a few
+//! keys, so that they conflict. Some have an invalid field. `CollectEvents` and `CancelWatch` wait for a progress
+//! notification, so the generator sends neither while a watch has a start revision in the future.
 
 use std::collections::VecDeque;
 
@@ -17,7 +19,7 @@ const KEYS: u8 = 10;
 /// Every stream watches this key, so that it always has a watch and gets progress notifications.
 pub const ANCHOR_KEY: &str = "~anchor";
 const LEASE_ID_COUNT: i64 = 8;
-/// Outlasts the run, because the two stores would expire a lease at different times.
+/// Outlasts the test, because the two stores would expire a lease at different times.
 const LEASE_TTL_SECONDS: i64 = 100_000;
 /// Probability that a field gets a boundary or invalid value.
 const EDGE_CASE_PROBABILITY: f64 = 0.01;
@@ -79,7 +81,7 @@ impl Generator {
             900..910 => Call::HashKv(pb::HashKvRequest { revision: self.past_revision() }),
             910..915 => Call::Members(self.rng.random()),
             915..920 => Call::Status,
-            920..925 => Call::Alarm(pb::AlarmRequest { action: 0, ..Default::default() }),
+            920..925 => Call::Alarm(pb::AlarmRequest { action: 0, ..Default::default() }), // 0 lists the alarms.
             925 => self.large_values(),
             926 => Call::Txn(self.invalid_compare()),
             _ => self.watch_call(),
@@ -92,10 +94,9 @@ impl Generator {
             0..3 => {
                 let ttl = self.or_edge_case(LEASE_TTL_SECONDS);
                 if ttl < LEASE_TTL_SECONDS {
-                    // Revoke the lease before it can expire.
-                    self.queued.push_back(Call::Revoke(pb::LeaseRevokeRequest { id }));
+                    self.queued.push_back(Call::Revoke(pb::LeaseRevokeRequest { id })); // Before it can expire.
                 }
-                Call::Grant(pb::LeaseGrantRequest { ttl, id: if id == 0 { 1 } else { id } })
+                Call::Grant(pb::LeaseGrantRequest { ttl, id: if id == 0 { 1 } else { id } }) // 0 lets the store choose.
             }
             3 => Call::GrantWithServerId(self.or_edge_case(LEASE_TTL_SECONDS)),
             4 => Call::KeepAlive(pb::LeaseKeepAliveRequest { id }),
@@ -121,7 +122,7 @@ impl Generator {
     /// Queues puts that together exceed the size of one watch response, a watch that reads them, and their deletion.
     fn large_values(&mut self) -> Call {
         if !self.has_watch_stream || self.max_start_revision > self.revision {
-            return Call::Status;
+            return Call::Status; // A harmless substitute, because events cannot be collected now.
         }
         let start_revision = self.revision + 1;
         for key in ["large1", "large2", "large3"] {
@@ -130,7 +131,7 @@ impl Generator {
         }
         let watch = pb::WatchCreateRequest {
             key: "large".into(),
-            range_end: "largf".into(),
+            range_end: "largf".into(), // The end of the prefix `large`.
             start_revision,
             fragment: self.rng.random(),
             ..Default::default()
@@ -144,15 +145,15 @@ impl Generator {
     fn watch(&mut self) -> pb::WatchCreateRequest {
         let (key, range_end) = self.key_range();
         let start_revision = match self.rng.random_range(0..4) {
-            0 | 1 => 0,
-            // Read the events at once. Otherwise a later compaction would race with the watch's catch-up.
+            0 | 1 => 0, // From now on.
+            // From the past. Collect the events at once, or a later compaction would race with the watch's catch-up.
             2 if self.max_start_revision <= self.revision => {
                 // The write advances the revision, so that a new progress notification differs from earlier ones.
                 let write = pb::PutRequest { key: ANCHOR_KEY.into(), ..Default::default() };
                 self.queued.extend([Call::Put(write), Call::CollectEvents]);
                 self.recent_revision()
             }
-            _ => self.revision + self.rng.random_range(1..10),
+            _ => self.revision + self.rng.random_range(1..10), // From the future.
         };
         self.max_start_revision = self.max_start_revision.max(start_revision);
         pb::WatchCreateRequest {
@@ -160,7 +161,7 @@ impl Generator {
             range_end,
             start_revision,
             progress_notify: self.rng.random(),
-            filters: (0..2).filter(|_| self.rng.random_bool(0.2)).collect(),
+            filters: (0..2).filter(|_| self.rng.random_bool(0.2)).collect(), // NOPUT and NODELETE.
             prev_kv: self.rng.random(),
             watch_id: if self.rng.random_bool(0.8) { 0 } else { self.rng.random_range(1..9) },
             fragment: self.rng.random(),
@@ -252,7 +253,7 @@ impl Generator {
         pb::Compare { result: self.rng.random_range(0..4), target, key, range_end, target_union }
     }
 
-    /// Returns a transaction with an invalid comparison. Only etcd executes it, so its branches must be empty.
+    /// Returns a transaction with an invalid comparison. etcd executes it and Metastore rejects it, so it must write nothing.
     fn invalid_compare(&mut self) -> pb::TxnRequest {
         let mut compare = pb::Compare { key: "k".into(), ..Default::default() };
         let invalid = [-1, 9, i32::MAX][self.rng.random_range(0..3)];
@@ -298,7 +299,6 @@ impl Generator {
         self.or_edge_case(id)
     }
 
-    /// Returns a recent revision or, rarely, an edge case.
     fn past_revision(&mut self) -> i64 {
         let revision = self.recent_revision();
         self.or_edge_case(revision)

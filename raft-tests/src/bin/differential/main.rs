@@ -18,7 +18,6 @@ use anyhow::{Context as _, Result, bail};
 use generate::Generator;
 use server::{Call, CallResult, Reply, Server};
 
-/// Differences beyond this number are counted, but not printed.
 const MAX_PRINTED_DIFFERENCES: usize = 10;
 const MAX_PRINTED_CHARS: usize = 1500;
 
@@ -38,6 +37,7 @@ async fn main() -> Result<ExitCode> {
         let (etcd_result, our_result) = tokio::join!(etcd.call(&call), metastore.call(&call));
         rejected += usize::from(etcd_result.is_err());
         generator.observe(&etcd_result);
+        // `explain` returns an empty list for equal responses.
         match intended::explain(&call, &etcd_result, &our_result) {
             Some(reasons) => reasons.iter().for_each(|reason| *explained.entry(*reason).or_default() += 1),
             None => {
@@ -68,6 +68,7 @@ fn revision(response: &CallResult) -> Option<i64> {
 fn print_difference(number: usize, call: &Call, etcd_result: &CallResult, our_result: &CallResult) {
     let (mut etcd_result, mut our_result) = (etcd_result.clone(), our_result.clone());
     if let (Ok(Reply::Events(etcd)), Ok(Reply::Events(ours))) = (&mut etcd_result, &mut our_result) {
+        // Print only the watches whose events differ.
         let etcd_original = etcd.clone();
         etcd.retain(|id, seen| ours.get(id) != Some(seen));
         ours.retain(|id, seen| etcd_original.get(id) != Some(seen));

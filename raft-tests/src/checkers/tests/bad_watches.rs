@@ -1,14 +1,15 @@
 //! Corrupts a valid watch stream, to test that the checkers find a violation of each of etcd's watch guarantees.
+//! Findings are named after the guarantees. For example, "bookmarkable" means that progress never passes a missing event.
 
 use meta_types::{Event, KeyRange, Op, Txn};
 
 use super::scenario::{Scenario, delete, modify_kv, put};
 use crate::history::{Input, WatchHistory, WatchMessage, WatchResponse};
 
-/// A watch from revision 3. Responses 0 to 4 hold the revisions 3, 4, 5 (two keys), 7 and 8. Response 5 is progress.
+/// Watches `a/` from revision 3. Responses 0 to 4 hold the revisions 3, 4, 5 (two keys), 7 and 8. Response 5 is progress.
 fn scenario_with_watch() -> (Scenario, usize) {
     let mut scenario = Scenario::new();
-    scenario.complete(1, put("a/1", "0"));
+    scenario.complete(1, put("a/1", "0")); // Client 1 writes revision 2.
     scenario.complete(1, put("a/1", "1"));
     scenario.complete(1, put("a/2", "1"));
     let both = [Op::put("a/1", "2"), Op::put("a/2", "2")];
@@ -31,10 +32,10 @@ fn events(watch: &mut WatchHistory, response: usize) -> &mut Vec<Event> {
 }
 
 #[track_caller]
-fn assert_finds(modify: impl FnOnce(&mut WatchHistory), names: &[&str]) {
+fn assert_finds(modify: impl FnOnce(&mut WatchHistory), expected: &[&str]) {
     let (mut scenario, watch) = scenario_with_watch();
     modify(&mut scenario.history.watches[watch]);
-    scenario.assert_findings(names);
+    scenario.assert_findings(expected);
 }
 
 #[test]
@@ -64,7 +65,7 @@ fn finds_a_revision_in_two_responses() {
         let message = WatchMessage::Events { revision: 5, events: vec![second] };
         watch.responses.insert(3, WatchResponse { received_at, message });
         let WatchMessage::Events { revision, .. } = &mut watch.responses[2].message else { panic!("events") };
-        *revision = 4;
+        *revision = 4; // The first half no longer claims that revision 5 is complete.
     };
     assert_finds(split, &["atomic", "bookmarkable"]);
 }
@@ -156,7 +157,7 @@ fn finds_a_watch_wrongly_cancelled_as_compacted() {
             watch.responses.push(WatchResponse { received_at: watch.responses[0].received_at, message });
         }
     };
-    assert_finds(compacted(5), &["watch-compacted"]);
+    assert_finds(compacted(5), &["watch-compacted"]); // No compaction happened.
     // The compaction happened, but the watch had already passed it.
     let (mut scenario, watch) = scenario_with_watch();
     scenario.complete(1, Input::Compact(5));
@@ -168,7 +169,6 @@ fn finds_a_watch_wrongly_cancelled_as_compacted() {
 fn finds_undelivered_events_unless_the_watch_was_closed() {
     let truncated = |watch: &mut WatchHistory| watch.responses.truncate(2);
     assert_finds(truncated, &["watch-complete"]);
-    // A watch that its client closed need not be complete.
     let closed = |watch: &mut WatchHistory| {
         watch.responses.truncate(2);
         let received_at = watch.responses[0].received_at;

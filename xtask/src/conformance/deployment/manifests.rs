@@ -9,8 +9,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 use crate::tools;
 
 pub const CHART: &str = "deploy/helm/metastore";
-/// The release's name and namespace.
-pub const RELEASE: &str = "metastore";
+pub const RELEASE: &str = "metastore"; // The Helm release's name.
 pub const NAMESPACE: &str = "jobs";
 
 /// Values that enable every optional object.

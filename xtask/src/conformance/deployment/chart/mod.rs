@@ -1,4 +1,4 @@
-//! Checks the Helm chart: its rendered objects, its pods, and its releases on a real control plane.
+//! Checks the Helm chart: its rendered objects, its pods under a simulated kubelet, and upgrades on a real control plane.
 
 mod objects;
 mod pods;
@@ -22,6 +22,7 @@ pub fn run(is_short: bool) -> anyhow::Result<Outcome> {
     step("helm lint", objects::lint)?;
     step("the rendered objects", || objects::check(&binaries))?;
     step("which pod a rollout replaces", rollout::check_decisions)?;
+    // Without a control plane, the pods still run, but the whole check is reported as skipped.
     let skipped = skip_without(&["git", "kube-apiserver", "kube-controller-manager"]).filter(|_| !is_short);
     if !is_short && skipped.is_none() {
         releases::run(&binaries)?;
