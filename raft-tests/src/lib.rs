@@ -3,7 +3,7 @@
 //!
 //! This file has the helpers for tests with real processes. A client submits a *run* under a *trigger* id, which is an
 //! idempotency key. The run creates one job, and each start of that job is an *attempt*. The jobs are shell scripts
-//! that need no JVM: `testkit::fake_java` describes their classes, such as `Once` and `Locked`.
+//! that need no JVM (`testkit::fake_java`). A `Once` job records its start, and a `Locked` job records overlaps.
 
 pub mod checkers;
 pub mod controls;

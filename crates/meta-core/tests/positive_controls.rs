@@ -38,10 +38,10 @@ fn a_checkpoint_without_dedup_state_executes_a_duplicate() {
         let mut rig = Rig::new();
         let batch = rig.batch(vec![put("k", 0)], None);
         rig.apply(batch.clone());
-        let mut frozen = rig.core.freeze();
-        let steps = std::iter::from_fn(|| Some(frozen.step(1 << 20)).filter(|step| !step.is_empty()));
-        let mut core = Core::import(steps.flatten()).expect("the checkpoint is complete");
-        core.apply(rig.next_position(), batch);
+        let mut frozen = rig.core.freeze(); // Export a checkpoint in chunks of 1 MiB, and load it.
+        let chunks = std::iter::from_fn(|| Some(frozen.step(1 << 20)).filter(|chunk| !chunk.is_empty()));
+        let mut core = Core::import(chunks.flatten()).expect("the checkpoint is complete");
+        core.apply(rig.next_position(), batch); // The duplicate.
         core.revision()
     };
     // The put creates revision 2. Executing it again creates revision 3.
@@ -55,7 +55,7 @@ fn leases_survive_invalid_expiries_unless_the_bug_skips_their_checks() {
         rig.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("granted");
         rig.set_lease_time(6_000);
         rig.run(Command::LeaseKeepAlive { ids: vec![7] }).expect("renewed");
-        // The current leader (term 1) expires the lease, but the renewal came first.
+        // The current leader (term 1) proposed an expiry after the TTL of 5 s, but the renewal was applied first.
         rig.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("done");
         let survived_first_expiry = rig.core.lease(7).is_some();
         rig.run(Command::LeaseGrant { id: 8, ttl: 5 }).expect("granted");

@@ -82,7 +82,6 @@ fn colour(names: &[&str], name: &str) -> &'static str {
     COLOURS[index % COLOURS.len()]
 }
 
-/// Formats a number with one decimal below 10, and with none otherwise.
 fn format_value(number: f64) -> String {
     let digits = if number < 10.0 { 1 } else { 0 };
     format!("{number:.digits$}")

@@ -1,4 +1,4 @@
-//! Derives a run's plan from its seed: the cluster size, the timings and the fault schedule.
+//! Derives a simulation's plan from its seed: the cluster size, the timings and the fault schedule.
 //!
 //! A replica has at most one disk fault and one clock fault at a time, so that each can be healed independently.
 //! Network faults and crashes overlap freely. Files are damaged on only one replica, so that the cluster can recover.
@@ -15,7 +15,7 @@ use super::rng::SimRng;
 #[derive(Debug, Clone)]
 pub struct Setting {
     pub names: Vec<String>,
-    /// Whether a minority is absent at the first start.
+    /// Whether a majority forms the cluster while the other replicas have not started yet.
     pub late_founders: bool,
     pub heartbeat: Duration,
     /// Shortest and longest election timeout.
@@ -26,7 +26,7 @@ pub struct Setting {
     pub disk: (Duration, Duration),
     /// Bytes of log that trigger a checkpoint.
     pub checkpoint_bytes: u64,
-    /// For this many starts, a replica writes full checkpoints. Then it writes incremental ones, as after an upgrade.
+    /// For this many starts, a replica writes full checkpoints (Raft snapshots). Later it writes incremental ones.
     pub boots_with_full_checkpoints: u64,
     pub segment_bytes: u64,
     /// The virtual time of one step.
@@ -44,7 +44,6 @@ pub struct PlannedFault {
     pub fault: Fault,
 }
 
-/// Everything a seed decides.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub setting: Setting,
@@ -61,7 +60,6 @@ pub struct Plan {
 const TIMINGS: [(u64, u64, u64); 5] =
     [(100, 500, 800), (100, 500, 800), (100, 500, 800), (30, 150, 300), (150, 800, 1500)];
 
-/// One seed in this many checks liveness.
 const LIVENESS_ONE_IN: u64 = 6;
 
 impl Plan {
@@ -87,7 +85,7 @@ impl Plan {
             return Self::draw_liveness(setting, &rng.fork("liveness"));
         }
         let fault_window = rng.millis(5_000, 14_000);
-        let damage_target = rng.below(replicas) as usize;
+        let damage_target = rng.below(replicas) as usize; // The only replica whose files may be damaged.
         let mut faults = draw_faults(rng, Kind::RANDOM, replicas as usize, damage_target, fault_window);
         faults.extend(late_response(&rng.fork("late response"), damage_target, fault_window));
         faults.extend(slow_transfer(&rng.fork("slow transfer"), replicas, fault_window));
@@ -155,7 +153,7 @@ fn draw_faults(
     faults
 }
 
-/// Plans a `LateResponse` fault in half of the seeds. It is tried once, and counts only if the response is delivered.
+/// In half of the seeds, delays a follower's acknowledgement until that follower (`damage_target`) has lost its log.
 fn late_response(rng: &SimRng, damage_target: usize, fault_window: Duration) -> Option<PlannedFault> {
     let kind = Kind::LateResponse;
     let at = rng.millis(500, fault_window.as_millis() as u64 / 2);
@@ -163,7 +161,6 @@ fn late_response(rng: &SimRng, damage_target: usize, fault_window: Duration) -> 
     rng.one_in(2).then_some(PlannedFault { at, duration: Duration::ZERO, kind, fault })
 }
 
-/// Plans a membership change of this kind in a third of the seeds.
 fn member_change(rng: &SimRng, kind: Kind, replicas: u64, fault_window: Duration) -> Option<PlannedFault> {
     let at = rng.millis(0, fault_window.as_millis() as u64 / 2);
     let fault = kind.draw(rng, rng.below(replicas) as usize, 0)?;

@@ -1,4 +1,4 @@
-//! Records the events of a run, one per line, and hashes them. Two runs of a seed must produce the same hash.
+//! Records the events of a simulation, one per line, and hashes them. Two runs of a seed must produce the same hash.
 
 use std::fmt;
 use std::io::{BufWriter, Write};
@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use super::rng::{FNV_OFFSET_BASIS, FNV_PRIME};
 
-/// The running FNV-1a hash of the events, and the optional event log.
 pub struct Trace {
-    hash: u64,
-    file: Option<BufWriter<std::fs::File>>,
+    hash: u64,                              // FNV-1a.
+    file: Option<BufWriter<std::fs::File>>, // The optional event log.
 }
 
 impl Trace {
-    /// Creates a trace. With a file, the events are also written to it.
     pub fn new(file: Option<std::fs::File>) -> Self {
         Self { hash: FNV_OFFSET_BASIS, file: file.map(BufWriter::new) }
     }
@@ -31,7 +29,6 @@ impl Trace {
         }
     }
 
-    /// Writes a line to the event log without hashing it.
     pub fn write_unhashed(&mut self, text: impl fmt::Display) {
         if let Some(file) = &mut self.file {
             // The indent replaces the timestamp. `record` reports write errors.

@@ -1,6 +1,6 @@
 //! Tests that the history checkers report no false positives. The simulator's random clients run against `OneCore`, a
 //! correct store without Raft whose reads and writes fail at random. `OneCore` knows the exact time of each commit, so
-//! the lease checker runs with no tolerance (`slack`).
+//! the lease checker runs with no tolerance (`slack`). Runs two seeds, or eight with `METASTORE_CAMPAIGNS=full`.
 
 use std::sync::Arc;
 use std::time::Duration;

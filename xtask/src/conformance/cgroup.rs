@@ -1,4 +1,4 @@
-//! Checks the limits of jobs on cgroup v2 under systemd, in a virtual machine (`raft-tests/conformance/cgroup`).
+//! Boots a VM with cgroup v2 and systemd, and checks jobs' resource limits there (`raft-tests/conformance/cgroup`).
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Compares the responses to edge cases of etcd's API with those recorded from etcd 3.7.3 (`raft-tests/conformance/golden`).
+//! Sends edge cases of etcd's API to one Metastore replica, and compares its responses with those that were recorded
+//! from etcd 3.7.3. The Python client and the recording are in `raft-tests/conformance/golden`.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

@@ -12,7 +12,6 @@ use crate::{shipped, tools};
 /// The suite's exit code if a round had too few operations, or its check timed out.
 const EXIT_INCONCLUSIVE: i32 = 3;
 
-/// The fault that is injected during a round.
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
 pub enum Fault {
     /// Random members get SIGKILL, and restart.
@@ -61,11 +60,12 @@ pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
     }
 }
 
-/// Runs `--rounds` rounds of each profile under one fault. Returns the suite's exit code.
+/// Runs `--rounds` rounds of each traffic profile under one fault, and returns the suite's exit code. The suite calls
+/// `cluster.sh` to start the replicas at fixed endpoints, and to inject and heal the fault.
 fn run_rounds(args: &Conformance, fault: Fault, tester: &Path, bin: &Path) -> anyhow::Result<Option<i32>> {
     let name = fault.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
     let out = output_dir().join("robustness").join(&name);
-    let cluster = format!(
+    let cluster_sh = format!(
         "'{}' '{}'",
         scripts().join("robustness/cluster.sh").display(),
         out.join("cluster").display()
@@ -75,15 +75,15 @@ fn run_rounds(args: &Conformance, fault: Fault, tester: &Path, bin: &Path) -> an
     suite.env("METASTORED", bin.join("metastored"));
     let mut endpoints = "127.0.0.1:23792,127.0.0.1:23794,127.0.0.1:23796";
     if fault == Fault::Cut {
-        suite.env("NAMESPACES", "yes");
+        suite.env("NAMESPACES", "yes"); // Gives each replica its own network namespace.
         endpoints = "10.213.7.1:2379,10.213.7.2:2379,10.213.7.3:2379";
     }
     suite.args(["--endpoints", endpoints, "--profile", &args.profile, "--out"]).arg(&out);
     suite.args(["--seconds", &args.seconds.to_string(), "--rounds", &args.rounds.to_string()]);
-    suite.args(["--fault-every", "3s", "--fault-cmd", &format!("{cluster} {name}")]);
-    suite.args(["--reset-cmd", &format!("{cluster} reset"), "--heal-cmd", &format!("{cluster} heal")]);
+    suite.args(["--fault-every", "3s", "--fault-cmd", &format!("{cluster_sh} {name}")]);
+    suite.args(["--reset-cmd", &format!("{cluster_sh} reset"), "--heal-cmd", &format!("{cluster_sh} heal")]);
     let status = suite.status()?;
-    let mut stop = tools::program("sh", &["-c", &format!("{cluster} stop")]);
+    let mut stop = tools::program("sh", &["-c", &format!("{cluster_sh} stop")]);
     tools::run(stop.envs((fault == Fault::Cut).then_some(("NAMESPACES", "yes"))))?;
     Ok(status.code())
 }

@@ -1,5 +1,5 @@
-//! Implements `cargo xtask prove`, which drives the deterministic simulator. It first checks that each injected bug is caught. It
-//! then runs many seeds without a bug, each in its own process, and prints the totals.
+//! Implements `cargo xtask prove`, which drives the deterministic simulator. It first checks that each injected bug
+//! (a *control*) is caught. It then runs many seeds without a bug, each in its own process, and prints the totals.
 
 mod controls;
 mod seed;
@@ -72,7 +72,6 @@ pub fn check() -> anyhow::Result<()> {
     run(&Prove::default())
 }
 
-/// Fails if an injected bug is not caught, or if a seed fails.
 pub fn run(prove: &Prove) -> anyhow::Result<()> {
     let invoked_at = Instant::now();
     let binary = if prove.optimized { build_optimized()? } else { build()? };
@@ -141,7 +140,7 @@ impl SeedQueue {
 
 /// Builds the simulator and returns its path. The build contains all injected bugs, which are off unless a run enables one.
 fn build() -> anyhow::Result<PathBuf> {
-    // No examples exist. `--examples` makes cargo resolve features as for tests, so the real-time tests share this build.
+    // `--examples` builds nothing. It makes cargo resolve features as for tests, so that tests reuse this build.
     tools::run(tools::cargo(&["build", "--bin", "prove", "--examples"]).envs(tools::OPTIMIZED))?;
     // Runs a copy, so that a concurrent build cannot replace the simulator in the middle of a run.
     let binary = tools::target().join("debug/prove-with-controls");

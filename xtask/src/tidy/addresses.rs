@@ -1,6 +1,6 @@
-//! Checks that each reference to the manual (an "address") in a message, an alert, a systemd unit or a comment resolves.
+//! Checks that each reference to a page of the manual in a message, an alert, a systemd unit or a comment resolves.
 //!
-//! An address has the form `docs/PART/PAGE.md`, with an optional `#ANCHOR`. [`links`] checks the links of Markdown files.
+//! A reference has the form `docs/PART/PAGE.md`, with an optional `#ANCHOR`. [`links`] checks the links of Markdown files.
 
 use super::links;
 use crate::tools;
@@ -15,26 +15,26 @@ pub fn check(files: &[String]) -> Vec<String> {
     let mut broken = Vec::new();
     for file in files.iter().filter(|file| !file.starts_with(EXEMPT)) {
         let Some(text) = read(file) else { continue };
-        for address in addresses(&text) {
-            if !resolves(address, read) {
-                broken.push(format!("{file}: the manual has no {address}"));
+        for reference in references(&text) {
+            if !resolves(reference, read) {
+                broken.push(format!("{file}: the manual has no {reference}"));
             }
         }
     }
     broken
 }
 
-fn addresses(text: &str) -> Vec<&str> {
-    let ends_address = |char: char| !char.is_ascii_alphanumeric() && !"/-_.#".contains(char);
+fn references(text: &str) -> Vec<&str> {
+    let ends_reference = |char: char| !char.is_ascii_alphanumeric() && !"/-_.#".contains(char);
     text.match_indices("docs/")
-        .filter_map(|(start, _)| text[start..].split(ends_address).next())
+        .filter_map(|(start, _)| text[start..].split(ends_reference).next())
         .map(|path| path.trim_end_matches('.'))
         .filter(|path| path.contains(".md") && MANUAL_DIRS.iter().any(|dir| path.starts_with(dir)))
         .collect()
 }
 
-fn resolves(address: &str, read: impl Fn(&str) -> Option<String>) -> bool {
-    let (page, anchor) = address.split_once('#').unwrap_or((address, ""));
+fn resolves(reference: &str, read: impl Fn(&str) -> Option<String>) -> bool {
+    let (page, anchor) = reference.split_once('#').unwrap_or((reference, ""));
     read(page).is_some_and(|text| anchor.is_empty() || links::anchors(&text).contains(anchor))
 }
 
@@ -43,13 +43,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_found_in_sentences_and_paths() {
+    fn references_are_found_in_sentences_and_paths() {
         let text = "See docs/jobs/a.md. \"file:/opt/docs/operate/b-c.md#d-e\", docs/reference/{name}.md, docs/dev/f.md";
-        assert_eq!(addresses(text), ["docs/jobs/a.md", "docs/operate/b-c.md#d-e"]);
+        assert_eq!(references(text), ["docs/jobs/a.md", "docs/operate/b-c.md#d-e"]);
     }
 
     #[test]
-    fn an_address_needs_its_page_and_its_heading() {
+    fn a_reference_needs_its_page_and_its_heading() {
         let read = |page: &str| (page == "docs/jobs/a.md").then(|| "# A\n## Ship logs\n".to_owned());
         assert!(resolves("docs/jobs/a.md", read));
         assert!(resolves("docs/jobs/a.md#ship-logs", read));

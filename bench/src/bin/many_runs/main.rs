@@ -22,7 +22,7 @@ use clap::{Parser, ValueEnum};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Part {
-    /// Submissions and status queries per second, compared with the latest release and Nomad. It needs the right to create namespaces.
+    /// Submissions and status queries per second, compared with the latest release and Nomad. It needs a Linux network namespace.
     Submissions,
     /// Runs per second, compared with the latest release.
     Rate,
@@ -36,11 +36,11 @@ enum Part {
     Placement,
     /// The cost of 10,000 idle schedules, and the rate at which 1,000 are admitted.
     Schedules,
-    /// Short JVM jobs per second, compared with Nomad and xargs. It needs `java` and the right to create namespaces.
+    /// Short JVM jobs per second, compared with Nomad and xargs. It needs `java` and a Linux network namespace.
     Nomad,
     /// The console's pages in a small and in a large cluster. It needs Node.js and Chromium.
     Console,
-    /// An upgrade, restarts, a backup, `doctor` and the console, on a new cluster and on an aged one.
+    /// An upgrade, restarts, a backup, `doctor` and the console, on a new cluster and on one with many finished runs.
     Aged,
 }
 
@@ -52,13 +52,13 @@ struct Args {
     /// The directory with the binaries of the latest release.
     #[arg(long)]
     released: PathBuf,
-    /// Rounds of the rate measurement.
+    /// Repetitions of the parts submissions, rate, schedules, nomad and aged.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// The number of finished runs in the large history.
+    /// The number of finished runs in the large clusters of the parts history, console and aged.
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
-    /// The number of nodes in the wide cluster. Two cores suffice for the default.
+    /// The number of nodes in the part width. Two cores suffice for the default.
     #[arg(long, default_value_t = 128)]
     nodes: usize,
     /// What to measure.
@@ -72,6 +72,7 @@ struct Args {
 async fn main() -> Result<()> {
     let args = Args::parse();
     println!("| figure | baseline | measured | ratio | target |\n|---|---|---|---|---|");
+    // Reruns this program for one part in its own network namespace, where that part is then measured.
     let isolate = |part| nomad::isolate(part, &args.released, &args.bin, args.rounds);
     for part in &args.parts {
         match part {

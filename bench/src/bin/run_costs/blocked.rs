@@ -1,4 +1,5 @@
-//! Measures the REST server's latency while the main() methods of jobs block, exit, throw and fork many processes.
+//! Measures the REST server's latency while the main() methods of Java jobs block, exit, throw and fork many processes.
+//! All jobs run `Trial.java`, whose first argument selects the behaviour. A *trigger* is a run's idempotency key.
 
 use std::time::Instant;
 
@@ -15,11 +16,11 @@ const SAMPLES: usize = 1000;
 /// The limit on a job's processes and threads. A blocked JVM has a few dozen.
 const MAX_PROCESSES: usize = 200;
 
-/// Prints the latency of `/overview`, and fails if the blocked jobs were disturbed.
+/// Prints the latency of `/overview` without and with the jobs. Fails unless the blocked jobs still run at the end.
 pub async fn measure() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let jar = trial::build(scratch.path())?;
-    let options = ClusterOptions::new(3, 2, 1)
+    let options = ClusterOptions::new(3, 2, 1) // Replicas, dispatchers, nodes.
         .unsecured("the figures are of the loopback default")
         .set("node.slots", "32");
     let cluster = Cluster::start(&options.set("engine.process.limits.processes", MAX_PROCESSES.to_string()));

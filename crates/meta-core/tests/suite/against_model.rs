@@ -1,4 +1,4 @@
-//! Runs random steps on the real state machine and on a naive reference model, and compares their responses and states.
+//! Runs random steps on the real state machine (`Core`) and on a naive model, and compares their responses and states.
 //! Some steps save a checkpoint (a snapshot), load it and replay the rest of the log. The state must not change.
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use crate::strategies::{command, lease, range_request, reading_txn};
 /// The bytes that `history_bytes` counts for each old version, beyond its key and value, and for each event.
 const VERSION_OVERHEAD_BYTES: u64 = 160;
 const EVENT_OVERHEAD_BYTES: u64 = 96;
-const UNREGISTERED_BOOT: u64 = FIRST_BOOT - 1;
+const UNREGISTERED_BOOT: u64 = FIRST_BOOT - 1; // A start of the member that the store has never seen.
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -37,13 +37,13 @@ enum Step {
     EmptyEntry,
     Range(RangeRequest),
     ReadTxn(Txn),
-    History(i64, usize),
+    History(i64, usize), // Reads events: the start (see `resolve_revision`), and the maximum count.
     ExpireLeases,
-    Lease(i64),
+    Lease(i64), // Reads the lease with this id.
     BeginFullCheckpoint,
     /// Exports about n bytes of the full checkpoint, and loads it once it is complete.
     ExportChunk(usize),
-    FreeCompacted(usize),
+    FreeCompacted(usize), // Frees the memory of about n compacted events.
     /// Begins an incremental checkpoint, and abandons one that is in progress.
     BeginIncremental,
     FinishIncremental,
@@ -98,7 +98,7 @@ struct Harness {
 
 impl Harness {
     fn new() -> Self {
-        let rig = Rig::new();
+        let rig = Rig::new(); // Applies one entry, a registration, which the model must apply too.
         let mut model = Model::default();
         if let (position, Some(batch)) = &rig.log[0] {
             model.apply(position.term, batch);
@@ -135,6 +135,7 @@ impl Harness {
         txn
     }
 
+    /// Makes generated relative values absolute. The `term` of a generated `LeaseExpire` means "this many terms ago".
     fn resolve_command(&self, command: Command) -> Command {
         match command {
             Command::Compact(offset) => Command::Compact(self.resolve_revision(offset)),
@@ -295,7 +296,7 @@ impl Harness {
             self.checkpoint = Some(checkpoint);
             return;
         }
-        assert_eq!(checkpoint.frozen.is_sound(), Some(true));
+        assert_eq!(checkpoint.frozen.is_sound(), Some(true)); // The exported records match the state hash.
         let restored = Core::import(checkpoint.records.iter().cloned()).unwrap();
         assert_matches_model(&restored, &checkpoint.model);
         assert_eq!(restored.state_hash(), checkpoint.frozen.state_hash());
@@ -371,7 +372,7 @@ proptest! {
         assert_matches_model(&harness.rig.core, &harness.model);
         prop_assert_eq!(harness.rig.core.history_bytes(), history_bytes(&harness.model));
 
-        // Incremental checkpoints leave no compacted version behind.
+        // Incremental checkpoints hold as many key versions as a full checkpoint, so they keep no compacted version.
         harness.step(Step::BeginIncremental);
         harness.step(Step::FinishIncremental);
         assert_matches_model(&harness.saved.load().unwrap(), &harness.model);

@@ -10,10 +10,10 @@ pub const FIRST_BOOT: u64 = 100;
 pub struct Rig {
     pub core: Core,
     pub log: Vec<(EntryPosition, Option<Batch>)>,
-    /// The proposer: one start (*boot*) of one member.
+    /// The proposer: one start (*boot*) of one member. The state machine deduplicates by origin and sequence number.
     pub origin: Origin,
     pub next_seq: u64,
-    /// Sequence numbers below this mark are rejected.
+    /// The proposer has completed all commands with a lower sequence number, so the state machine rejects those.
     pub low_water: u64,
     pub term: u64,
 }
@@ -27,7 +27,7 @@ impl Rig {
         rig
     }
 
-    /// Builds a batch of new commands with the next sequence numbers.
+    /// Builds a batch of new commands with the next sequence numbers. `lease_time_ms` advances the clock of leases.
     pub fn batch(&mut self, commands: Vec<Command>, lease_time_ms: Option<u64>) -> Batch {
         let first = self.next_seq;
         self.next_seq += commands.len() as u64;

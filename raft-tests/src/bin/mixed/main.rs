@@ -44,8 +44,8 @@ async fn main() -> anyhow::Result<()> {
     store.wait_until_all_serve(&mut replicas).await?;
     let writer = Writer::start(&store).await?;
     let mut written = store.check_consistency(&writer).await?;
-    store.check_metactl(new)?;
-    // Replicas of level 1 report no level.
+    store.check_metactl(new)?; // The new CLI must work with old replicas.
+    // A replica of feature level 1 reports its level as 0, and has no `MoveLeader`.
     let old_level = store.highest_level_within(REPLICAS, Duration::from_secs(1)).await?.max(1);
     println!("{REPLICAS} old replicas: {written} keys, the same everywhere");
 
@@ -74,7 +74,7 @@ async fn main() -> anyhow::Result<()> {
         }
     }
     store.wait_for_level(FEATURE_LEVEL).await?;
-    store.check_metactl(old)?;
+    store.check_metactl(old)?; // The old CLI must work with new replicas.
     println!("feature level {FEATURE_LEVEL}, now that all are new");
 
     if old_level < FEATURE_LEVEL {

@@ -16,10 +16,9 @@ use crate::writer::{PREFIX, Writer};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One client for each replica.
 pub struct Store {
     addresses: Vec<String>,
-    replicas: Vec<EtcdKv>,
+    replicas: Vec<EtcdKv>, // One client for each replica, without failover.
 }
 
 impl Store {
@@ -70,7 +69,6 @@ impl Store {
         Ok(keys.len())
     }
 
-    /// Checks that the `metactl` in `binaries` can read from the cluster.
     pub fn check_metactl(&self, binaries: &Path) -> anyhow::Result<()> {
         let mut command = Command::new(binaries.join("metactl"));
         command.args(["--endpoints", &self.addresses.join(","), "get", "--prefix", PREFIX, "--limit", "1"]);
@@ -100,13 +98,13 @@ impl Store {
         bail!("no replica leads within {TIMEOUT:?}")
     }
 
-    /// Overwrites one key until the log is much larger than the state, so that the running replicas checkpoint and purge.
+    /// Overwrites one key through `replica`, so that the running replicas write a checkpoint and purge their Raft logs.
     pub async fn fill_log(&self, replica: usize) -> anyhow::Result<()> {
         let request =
             PutRequest { key: "filler".into(), value: vec![0; 64 << 10].into(), ..PutRequest::default() };
         for _ in 0..100 {
             let written = self.replicas[replica].put(request.clone()).await?;
-            self.replicas[replica].compact(written.revision).await?;
+            self.replicas[replica].compact(written.revision).await?; // Keeps the state smaller than the log.
         }
         Ok(())
     }

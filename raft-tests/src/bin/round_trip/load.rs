@@ -1,4 +1,5 @@
-//! Fills a store with a named data set, and clears it again. A data set is the same in every run.
+//! Fills etcd with a named data set, and clears it again, for the test that migrates data to Metastore and back through
+//! snapshots. The data sets give the B+trees of etcd's database different shapes. Each is the same in every run.
 
 use std::ops::Range;
 
@@ -35,7 +36,7 @@ pub async fn load(client: &mut Client, data_set: &str, size_mib: usize) -> Resul
             add_users(client, 60, 1_900).await
         }
         "many-users" => add_users(client, 500, 0).await,
-        "restored" => write_mixed(client, 1_000).await,
+        "restored" => write_mixed(client, 1_000).await, // The test also restores it from a native snapshot.
         "mixed" => {
             write_mixed(client, size_mib * 1024).await?;
             add_users(client, 10, 0).await
@@ -55,7 +56,7 @@ async fn write_mixed(client: &mut Client, keys: usize) -> Result<()> {
         put(client, n * 10..n * 10 + 10, size, id).await?;
     }
     delete(client, keys..keys + history_keys / 2).await?;
-    // The compact revision is a deletion, whose tombstones a watch must still see.
+    // Compact at the revision of a delete. A watch from that revision must still see the delete events.
     delete(client, keys + history_keys / 2..keys + history_keys / 2 + 5).await?;
     compact(client).await?;
     put(client, history_keys / 2..history_keys, |n| size(n + 2), 0).await?;
@@ -76,6 +77,7 @@ async fn add_users(client: &mut Client, count: usize, name_bytes: usize) -> Resu
         auth.user_add(pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() })
             .await?;
         auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await?;
+        // The role gets one key range and one single key. The type cycles through READ, WRITE and READWRITE.
         for (first, range_end) in [(n + 1, key(n + 9)), (n, Bytes::new())] {
             let perm = Some(Permission { perm_type: first as i32 % 3, key: key(first), range_end });
             auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm })
@@ -87,7 +89,8 @@ async fn add_users(client: &mut Client, count: usize, name_bytes: usize) -> Resu
     Ok(())
 }
 
-/// Deletes the last users and keys first: they are in each B+tree's last pages, which Metastore's snapshot fills least.
+/// Clears an etcd that was restored from Metastore's snapshot, so that etcd must rebalance the B+trees that Metastore
+/// wrote. Starts with the last users and keys, because the last pages of each tree are the emptiest.
 pub async fn clear(client: &mut Client) -> Result<()> {
     for name in client.users().await?.into_iter().rev().filter(|name| name != "root") {
         client.auth.user_delete(pb::AuthUserDeleteRequest { name }).await?;
@@ -96,6 +99,7 @@ pub async fn clear(client: &mut Client) -> Result<()> {
         client.lease.lease_revoke(pb::LeaseRevokeRequest { id }).await?;
     }
     let keys = client.count(0).await?.count as usize;
+    // Deletes the last keys, then the upper half, then all. Key numbers have gaps, hence the margin of 1,000.
     for first in [keys.saturating_sub(3), keys / 2, 0] {
         for from in (first..keys + 1_000).step_by(KEYS_PER_DELETE) {
             delete(client, from..from + KEYS_PER_DELETE).await?;
@@ -110,6 +114,7 @@ fn key(n: usize) -> Bytes {
     format!("/registry/{n:010}").into()
 }
 
+/// Writes `size(n)` random bytes to `key(n)`, for each `n` in `keys`. A `lease` of 0 means none.
 async fn put(
     client: &mut Client,
     keys: Range<usize>,

@@ -1,4 +1,5 @@
 //! Holds the simulated world outside the store: the nodes' disks, the reachable processes, and observed violations.
+//! A `UnitId` is a package's name and version. A `PackageRef` adds `op`, the id of the operation that created it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ struct State {
     disks: BTreeMap<DiskKey, String>,
     preinstalled: BTreeMap<(String, UnitId), String>,
     dispatchers: BTreeMap<String, DispatcherHandle>,
+    /// The inbox of each live node, by name. A node is the *coordinator* of the packages that it is asked to create.
     coordinators: BTreeMap<String, mpsc::UnboundedSender<CreateRequest>>,
     paused: BTreeSet<UnitId>, // Packages whose coordinator is paused.
     findings: Vec<String>,
@@ -92,7 +94,7 @@ impl Truth {
         state.disks.keys().filter(|(holder, _)| holder == node).map(|(_, package)| package.clone()).collect()
     }
 
-    /// Returns the name and digest for each node that has the files of the package create `op`.
+    /// Returns the name and digest for each node that has the files that the operation `op` created.
     pub fn holders(&self, unit: &UnitId, op: &str) -> Vec<(String, String)> {
         let state = self.0.lock();
         let held = state.disks.iter().filter(|((_, package), _)| package.unit == *unit && package.op == op);
@@ -159,7 +161,7 @@ impl Drop for Registration {
     }
 }
 
-/// A job's running main(). Dropping it records the exit.
+/// Records the start and, when dropped, the exit of a job's main(). `epoch` is the fencing token of the job's owner.
 pub struct MainProcess {
     env: Env,
     event: JobEvent,
@@ -188,7 +190,7 @@ impl MainProcess {
         Self { env: env.clone(), event, is_created: false }
     }
 
-    /// Records, once, that main() has created the job.
+    /// Records, once, that main() has reported its job as created.
     pub fn created(&mut self) {
         if std::mem::replace(&mut self.is_created, true) {
             return;

@@ -1,5 +1,6 @@
-//! Simulates users. Run users submit, read and delete *runs* (requests to start a job), cancel jobs, and drain nodes.
-//! Deployers create and remove packages. An inspector records the packages' state and files for the checkers.
+//! Simulates the job scheduler's users. A [`RunUser`] submits, reads and deletes *runs* (requests to start a job),
+//! cancels jobs, and drains nodes. [`deploy`] creates and removes packages (`unit` in the code). [`inspect`] records
+//! the packages' state and files for the checkers. A `View` is a snapshot of the scheduler's records in the store.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::truth::{DispatcherHandle, Truth};
 use crate::history::{CopyOnNode, PackageObservation, RunInput, RunOperation, RunOutcome, RunResponse};
 use crate::workload::env::{Client, Stage};
 
-/// Few packages, so that operations on them conflict.
+/// Names and versions. There are few packages, so that operations on them conflict.
 const PACKAGES: [(&str, &str); 3] = [("app", "1"), ("app", "2"), ("lib", "1")];
 /// Users pick among this many of the newest triggers. A *trigger* is a run's idempotency key.
 const RECENT_TRIGGERS: usize = 5;
@@ -29,7 +30,7 @@ fn package_id(index: usize) -> UnitId {
     UnitId::new(name, version).expect("a valid name and version")
 }
 
-/// A session without a lease, because a user does not register.
+/// A session for committing transactions. Its incarnation and lease are 0, because a user does not register as a node.
 fn user_session(client: &Client) -> Session {
     Session::new(client, NodeRef { node: "user".into(), incarnation: 0 }, 0)
 }
@@ -52,7 +53,7 @@ impl RunUser {
         Self { client, truth, pause }
     }
 
-    /// Sends requests until the run is over. During recovery, only ends drains and reads runs.
+    /// Sends requests until the workload ends. During recovery, it only ends drains and reads runs.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
@@ -111,7 +112,8 @@ impl RunUser {
         }
     }
 
-    /// Submits a run to one dispatcher or to two at once. Sometimes it reuses the trigger for a different request.
+    /// Submits a run to one dispatcher or to two at once. A fingerprint stands for the request's content. Sometimes it
+    /// differs from the trigger's usual one, which simulates the reuse of an idempotency key for another request.
     async fn post(&mut self, trigger: &TriggerId) {
         let program = package_id(self.client.rng.below(PACKAGES.len()));
         let mut fingerprint = format!("f{}", trigger.as_str());
@@ -190,8 +192,8 @@ impl RunUser {
         }
     }
 
-    /// Force-cancels a job whose node is unreachable. It skips jobs that main() has not created yet. For those, a
-    /// DELETE could return 200 while main() is alive. A forced cancel permits that, but the checker would report it.
+    /// Force-cancels a job whose node is unreachable. Skips a job until its program's main() reports it as created.
+    /// Before that, a forced cancel lets a DELETE return 200 while main() is alive, which the checker would report.
     async fn force_cancel_on_lost_node(&mut self) {
         let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.rng) else { return };
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
@@ -220,7 +222,7 @@ pub async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
             let missing = (0..PACKAGES.len()).map(package_id).find(|unit| is_missing(&view, unit));
             let random_package = package_id(client.rng.below(PACKAGES.len()));
             let unit = missing.filter(|_| client.rng.one_in(2)).unwrap_or(random_package);
-            // Force a removal while the coordinator is paused, so that its write of READY is stale.
+            // Remove a package by force while the node that creates it is paused, so that its write of READY is stale.
             if let Some(paused) = truth.paused_package().filter(|_| client.rng.one_in(2)) {
                 remove(&client, &view, paused, true).await;
                 continue;
@@ -248,13 +250,13 @@ fn is_missing(view: &View, unit: &UnitId) -> bool {
 
 fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
     let rng = &mut client.rng;
-    let op = format!("{:032x}", rng.bits());
+    let op = format!("{:032x}", rng.bits()); // The id of this create operation.
     let targets = [Targets::Live, Targets::Some(2), Targets::Some(1)][rng.below(3)].clone();
     let choices = [AtReservation, ManifestFirst, AfterReservation, Preinstalled];
     let content_known = choices[rng.below(choices.len())];
-    let content = format!("c{}", rng.below(2));
+    let content = format!("c{}", rng.below(2)); // Stands for the files: one of two sets.
     if content_known == Preinstalled {
-        // In half of the cases, the first node gets different files or none, so that the targets may disagree.
+        // In half of the cases, the first node gets different files or none, so that the nodes may disagree.
         let first_override = [None, None, Some(Some("digest-other")), Some(None)][rng.below(4)];
         truth.preinstall(&unit, &format!("digest-{content}"), first_override);
     }
@@ -264,7 +266,7 @@ fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
         content_known,
         targets,
         policy: [Policy::All, Policy::Majority, Policy::Copies(1)][rng.below(3)],
-        request: rng.one_in(2).then(|| format!("r{op}")),
+        request: rng.one_in(2).then(|| format!("r{op}")), // An optional idempotency key.
         op,
     };
     if truth.send_create(rng, create) {
@@ -283,8 +285,8 @@ async fn remove(client: &Client, view: &View, unit: UnitId, forced: bool) {
     }
 }
 
-/// Records each package's copies and disks. The disks are read between two reads of the store, and a package counts
-/// only if its records did not change, so the observation is consistent.
+/// Records, for each package, which nodes have a copy according to the store, and what is on their disks. It reads the
+/// disks between two reads of the store, and skips a package whose records changed, so each observation is consistent.
 pub async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
     let env = client.env.clone();
     env.until_over(async {
@@ -327,7 +329,7 @@ pub async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
     .await;
 }
 
-/// Returns each copy's node, whether the node's current incarnation reports it PRESENT, and its revision.
+/// Returns each copy's node, whether the node's current registration reports it PRESENT, and its revision.
 fn copy_records(view: &View, package: &PackageRef) -> Vec<(String, bool, i64)> {
     let prefix = records::keys::below(CopyKey::PREFIX, &package.unit);
     let stored = view.under::<CopyKey>(&prefix).unwrap_or_default();
