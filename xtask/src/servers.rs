@@ -14,10 +14,8 @@ use std::{
 use anyhow::{Context as _, bail};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The running servers, which are killed when this value is dropped.
 pub struct Servers {
     commands: Vec<Command>,
     processes: Vec<Child>,
@@ -58,7 +56,7 @@ impl Servers {
         Self::start_behind(members, command, dir, tls, |peer| Ok(peer.to_owned()))
     }
 
-    /// Like [`Self::start_with`]. `advertise` maps the address of a peer port to the one that the other members dial.
+    /// Like [`Self::start_with`], behind proxies. `advertise` maps a member's peer address to the one that the others dial.
     pub fn start_behind(
         members: usize,
         command: impl Fn() -> Command,
@@ -112,7 +110,7 @@ impl Servers {
         Self::spawn(vec![command], addresses, dir, |address| TcpStream::connect(address).is_ok())
     }
 
-    /// Starts one member whose flags are complete, and waits until it is healthy at `address`. `dir` gets its log.
+    /// Starts one member without adding flags to `command`, and waits until it is healthy at `address`. Logs to `dir`.
     pub fn start_at(command: Command, address: &str, dir: &Path) -> anyhow::Result<Self> {
         Self::spawn(vec![command], vec![address.to_owned()], dir, is_healthy)
     }
@@ -122,7 +120,7 @@ impl Servers {
         self.processes.iter().map(|process| process.id().to_string()).collect()
     }
 
-    /// Whether the first member is writing a checkpoint. It is always false for etcd.
+    /// Whether the first member is writing a checkpoint (Raft snapshot). It is always false for etcd.
     pub fn writes_checkpoint(&self) -> bool {
         let mut entries = ["n1/checkpoints", "n1/tables"]
             .into_iter()
@@ -132,7 +130,6 @@ impl Servers {
         entries.any(|entry| entry.path().extension().is_some_and(|extension| extension == "building"))
     }
 
-    /// Kills the member at this index of the addresses.
     pub fn kill(&mut self, member: usize) -> std::io::Result<()> {
         self.processes[member].kill()
     }

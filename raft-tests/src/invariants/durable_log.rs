@@ -4,7 +4,7 @@
 
 use super::step::{Invariant, Step};
 
-/// Also checks that each replica's last index matches the log that its reported changes produce.
+/// Replicas report each change of their logs, from which `step.logs` keeps copies. Each copy must end where its log does.
 pub struct DurableLog;
 
 impl Invariant for DurableLog {
@@ -22,10 +22,10 @@ impl Invariant for DurableLog {
             }
         }
         for replica in step.alive() {
-            let last = step.logs.get(&replica.id).map_or(0, |log| log.last());
-            if replica.last_log != last {
+            let copy_end = step.logs.get(&replica.id).map_or(0, |log| log.last());
+            if replica.last_log != copy_end {
                 violations.push(format!(
-                    "{} reports last index {}, but its log ends at {last}",
+                    "{} reports last index {}, but its log ends at {copy_end}",
                     replica.id, replica.last_log
                 ));
             }

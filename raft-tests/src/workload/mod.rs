@@ -1,4 +1,4 @@
-//! Runs seeded clients against a `Kv` and records their history.
+//! Runs seeded clients against a `Kv` (etcd's client API) and records their history.
 //!
 //! | clients | what they do |
 //! |---|---|
@@ -62,7 +62,7 @@ impl Default for Options {
     }
 }
 
-/// Runs all clients until [`Stage::Over`]. The job layer reports violations outside the store to `truth`.
+/// Runs all clients until [`Stage::Over`]. `truth` holds the job layer's simulated disks and processes.
 ///
 /// Client ids start at `first_id`. With several hosts, give each host its own ids, and run the job layer on only one.
 pub async fn run(env: &Env, truth: &Truth, options: Options, first_id: u64) {
@@ -81,9 +81,9 @@ pub async fn run(env: &Env, truth: &Truth, options: Options, first_id: u64) {
     for _ in 0..options.lease_clients {
         tasks.push(Box::pin(LeaseClient::new(client(), options.kv.pause).run()));
     }
-    let first_id = client().id;
+    let first_unused_id = client().id;
     if let Some(domain) = options.domain {
-        tasks.push(Box::pin(domain::run(env, truth, domain, first_id)));
+        tasks.push(Box::pin(domain::run(env, truth, domain, first_unused_id)));
     }
     while tasks.next().await.is_some() {}
 }

@@ -25,15 +25,15 @@ pub struct SeedResult {
     pub log: Vec<LogEntry>,
     /// The recorded operations and events.
     pub history: History,
-    /// The records of the job layer (the simulated scheduler) after each change.
+    /// A snapshot of the simulated job scheduler's records after each change.
     pub records: Vec<records::View>,
     /// The workload's event counters.
     pub counts: BTreeMap<&'static str, u64>,
-    /// Violations that the job layer observed outside the store.
+    /// Violations that the simulated scheduler observed outside the store, in its processes and on its disks.
     pub findings: Vec<String>,
-    /// What was still in progress at the end.
+    /// The runs, jobs and packages that were still in progress at the end.
     pub unsettled: Vec<String>,
-    /// When the run ended.
+    /// The virtual time at which the workload ended.
     pub end: Duration,
 }
 
@@ -61,10 +61,10 @@ async fn run_async(seed: u64, fault_duration: Duration) -> SeedResult {
         stage.send_replace(Stage::Over);
         unfinished
     };
-    let workload = Box::pin(run_workload(&env, &truth, Options::default(), 1));
+    let workload = Box::pin(run_workload(&env, &truth, Options::default(), 1)); // 1 is the first client's id.
     let unsettled = tokio::select! {
         biased;
-        () = store.expire_leases() => Vec::new(),
+        () = store.expire_leases() => Vec::new(), // Never returns.
         (unfinished, ()) = async { tokio::join!(advance_stages, workload) } => unfinished,
     };
     SeedResult {

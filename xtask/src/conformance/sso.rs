@@ -1,4 +1,5 @@
-//! Signs people in to a secured cluster through a real Dex (`raft-tests/conformance/systest/campaigns/sso`).
+//! Tests single sign-on to a secured cluster through Dex, a real OpenID Connect provider. The checks are in
+//! `raft-tests/conformance/systest/campaigns/sso`.
 
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use anyhow::Context as _;
 use super::{Outcome, on_path, output_dir, python_module, scripts};
 use crate::{shipped::prebuilt_or_debug, tools};
 
-/// Builds Dex on the first run. A build that fails is a failure of the part.
+/// Builds Dex on the first run. If that build fails, the test fails instead of being skipped.
 pub(super) fn run() -> anyhow::Result<Outcome> {
     if let Some(program) = ["go", "python3", "openssl"].iter().find(|name| !on_path(name)) {
         return Ok(Outcome::Skipped(format!("no {program}")));

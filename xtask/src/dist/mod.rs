@@ -13,10 +13,10 @@ use anyhow::{Context as _, bail};
 use crate::shipped::{self, BINARIES};
 use crate::{flink_plugin, installed, tidy, tools};
 
-/// The marker that `meta_types::controls` leaves in a binary that contains the injected bugs.
+/// The text that `meta_types::controls` leaves in a binary with the simulator's injected bugs, which must not ship.
 const INJECTED_BUGS_MARKER: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
-/// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then the packages with its content.
+/// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then a `.deb` and an `.rpm` of it.
 pub fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow::Result<()> {
     if let Some(program) =
         packages::PROGRAMS.iter().find(|program| !is_archive_only && !tools::on_path(program))
@@ -103,7 +103,7 @@ pub fn lay_out(root: &Path, binaries: &Path, plugin_jars: &[PathBuf], tree: &Pat
     for file in ["LICENSE", "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
         copy(&root.join(file), &tree.join(file))?;
     }
-    // The sources of earlier releases, which tests lay out too, lack some of these files.
+    // Tests also call this function on the sources of earlier releases, which lack some of these files.
     for file in ["CHANGELOG.md", "UPGRADING.md", "SECURITY.md", "DESIGN.md", "DECISIONS.md", "TESTING.md"] {
         if root.join(file).exists() {
             copy(&root.join(file), &tree.join(file))?;
@@ -179,7 +179,6 @@ mod tests {
         assert!(!has_marker(b"\x7fELF... known bugs are fixed"));
     }
 
-    /// The start scripts must find their files at the expected paths.
     #[test]
     fn the_archive_has_executable_scripts_and_non_executable_data_files() {
         let dir = tempfile::tempdir().unwrap();

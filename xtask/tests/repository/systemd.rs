@@ -3,7 +3,7 @@
 
 use std::{path::Path, process::Command};
 
-/// A SIGTERM from systemd would end a job before its node knows about the shutdown, so the job would fail instead of moving.
+/// Jobs run inside their node's unit. A job that got SIGTERM from systemd would fail instead of moving to another node.
 #[test]
 fn a_stop_signals_only_the_main_process_and_a_restart_keeps_the_jobs() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");
@@ -24,7 +24,7 @@ fn exec_stop_post_releases_the_lease_with_the_flags_of_exec_start() {
         let text = std::fs::read_to_string(units.join(format!("metastore-{role}.service"))).unwrap();
         let value = |key| text.lines().find_map(|line| line.strip_prefix(key)).unwrap();
         let (program, flags) = value("ExecStart=").split_once(' ').unwrap();
-        assert_eq!(value("ExecStopPost="), format!("-{program} release {flags}"));
+        assert_eq!(value("ExecStopPost="), format!("-{program} release {flags}")); // `-` ignores a failure.
     }
 }
 
@@ -52,7 +52,7 @@ fn systemd_accepts_the_units() {
     assert!(output.status.success() && !stderr.contains("metastore-"), "{stderr}");
 }
 
-/// An older systemd warns about `DelegateSubgroup`. A newer one fails to start the unit with it while jobs remain.
+/// Before 254, systemd warns about `DelegateSubgroup`. After 257, it fails to start a unit with that key while jobs remain.
 /// Runs `prepare-host.sh` on a temporary directory in place of `/`, with a fake `systemctl` that reports each version in turn.
 #[test]
 fn delegate_subgroup_is_set_only_for_systemd_254_to_257() {
@@ -68,9 +68,10 @@ fn delegate_subgroup_is_set_only_for_systemd_254_to_257() {
         ("253", false),
         ("258", false),
     ] {
-        let host =
+        // Shell functions shadow the commands, so that the script creates no users and sets no owners.
+        let fake =
             format!("getent() {{ :; }}; install() {{ :; }}; systemctl() {{ echo 'systemd {version}'; }}");
-        assert!(Command::new("sh").args(["-c", &format!("{host}\n{script}")]).status().unwrap().success());
+        assert!(Command::new("sh").args(["-c", &format!("{fake}\n{script}")]).status().unwrap().success());
         for role in ["dispatcher", "jobmaster"] {
             let drop_in = format!("etc/systemd/system/metastore-{role}.service.d/delegate-subgroup.conf");
             let text = std::fs::read_to_string(root.path().join(drop_in)).unwrap_or_default();

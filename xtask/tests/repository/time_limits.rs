@@ -8,7 +8,7 @@ use testkit::binaries::root;
 /// Makes [`a_test_that_hangs_is_named`] hang, and [`a_failure_before_a_hang_keeps_its_log`] fail.
 const HANG_VARIABLE: &str = "TIME_LIMITS_HANG";
 
-/// Runs a command, and returns its exit code with both of its streams.
+/// Returns a command's exit code, stdout and stderr. Unsets `CI_TIMES`, the file in which `.ci/step` reports its timing.
 fn run(command: &mut Command) -> (Option<i32>, String) {
     let output = command.env_remove("CI_TIMES").output().unwrap();
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
@@ -37,6 +37,7 @@ fn assert_times_out(expected: &[&str], with_limit: impl Fn(&str) -> Command) {
 
 #[test]
 fn a_test_that_hangs_is_named() {
+    // This branch runs only in the child process that the test starts below.
     if std::env::var_os(HANG_VARIABLE).is_some() {
         println!("waiting for a leader");
         // `sleep` inherits the output pipe, so the outer test hangs unless the runner kills `sleep` too.
@@ -78,7 +79,7 @@ fn step(limit: &str, script: &str) -> Command {
 
 #[test]
 fn a_step_that_hangs_is_named() {
-    // The script spells 600 as a product, so that only the command line of the running `sleep` can match "sleep 600".
+    // The output must list the hanging process. The script spells 600 as a product, so only that process has "sleep 600".
     let expected = ["\nwaiting for a leader\n", "sleep 600", "== example timed out"];
     assert_times_out(&expected, |seconds| step(seconds, "echo waiting for a leader; sleep $((60 * 10))"));
 }

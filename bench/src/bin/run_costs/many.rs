@@ -1,4 +1,5 @@
 //! Measures the latency of listings and status queries with 10,000 runs, 500 of them running, and the idle resource usage.
+//! A *run* is the submission of a job. Jobs sleep forever and the only node has 500 slots, so the rest stay queued.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -29,7 +30,8 @@ const IDLE_PERIOD: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub async fn measure() -> Result<()> {
-    let setup = JobCluster::start(3, 2, 1, |o| {
+    let (replicas, dispatchers, nodes) = (3, 2, 1);
+    let setup = JobCluster::start(replicas, dispatchers, nodes, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", RUNNING_JOBS.to_string())
     });
     let (rest, jar) = (setup.cluster.rest(0), setup.upload().await);
@@ -92,7 +94,7 @@ pub async fn wait_until_quiescent(endpoints: &[String]) -> Result<()> {
     let (mut last_revision, mut last_write) = (0, Instant::now());
     while last_write.elapsed() < QUIET_PERIOD {
         ensure!(started.elapsed() < TIMEOUT, "the writes to the store do not stop");
-        let revision = kv.range(RangeRequest::get("costs/none")).await?.revision;
+        let revision = kv.range(RangeRequest::get("costs/none")).await?.revision; // Any key will do.
         if revision != last_revision {
             (last_revision, last_write) = (revision, Instant::now());
         }
@@ -111,9 +113,9 @@ async fn page_latencies(rest: &Rest) -> Result<Latencies> {
         let mut seen = 0;
         loop {
             let started = Instant::now();
-            let (runs, next) = rest.page(&path).await?;
+            let (run_count, next) = rest.page(&path).await?;
             latencies.push(started.elapsed());
-            seen += runs;
+            seen += run_count;
             match next {
                 Some(next) => path = next,
                 None => break,
@@ -135,7 +137,6 @@ async fn sample(rest: &Rest, path: impl Fn(usize) -> String, count: usize) -> La
     latencies
 }
 
-/// Prints the CPU and memory usage of each process while there are no requests.
 pub async fn print_idle_usage(pids: &BTreeMap<String, u32>) {
     let before: Vec<Duration> = pids.values().map(|pid| cpu(*pid)).collect();
     tokio::time::sleep(IDLE_PERIOD).await;

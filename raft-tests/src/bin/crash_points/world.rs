@@ -1,4 +1,5 @@
-//! Runs the cluster for the crash points: three replicas, a dispatcher and two nodes, as real processes with TLS.
+//! Runs the cluster for a test that pauses a package operation at a chosen step (a *crash point*) and kills a process.
+//! The cluster has three replicas, a dispatcher and two nodes, as real processes with TLS.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,19 +20,19 @@ use crate::wishes;
 
 /// The node that coordinates each package operation, and the *target* node, which receives a copy of the package.
 pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
-/// How long the dispatcher waits before it rolls back a dead coordinator's create. It is long enough for a surviving
-/// node to complete the create first.
+/// How long the dispatcher waits before it rolls back a package whose coordinator died while creating it. It is long
+/// enough for the surviving node to complete the package first.
 const ROLLBACK_GRACE: &str = "2s";
 /// The lease TTL of [`World::dispatcher`]. It is never renewed, so it must outlast the test.
 const DISPATCHER_TTL: Duration = Duration::from_secs(6 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Nodes collect unreferenced blobs once a minute.
+/// Nodes delete unreferenced blobs (the contents of packages' files) once a minute.
 const GC_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The cluster under test. Dropping it stops all processes.
 pub struct World {
     pub kv: Arc<dyn Kv>,
-    /// A dispatcher that exists only as a record. The test submits jobs in its name.
+    /// A second dispatcher, which has a record in the store but no process. The test submits jobs in its name.
     pub dispatcher: NodeRef,
     pub dispatcher_lease: i64,
     pub coordinator: NodeProcess,
@@ -44,7 +45,7 @@ impl World {
         // The real dispatcher places jobs and rolls back abandoned creates. It stores no packages.
         let cluster =
             Cluster::start(&ClusterOptions::new(3, 1, NODES.len()).set("icp.grace", ROLLBACK_GRACE));
-        // Replace the cluster's own nodes with nodes that can pause at a step.
+        // Stop the cluster's own nodes. Below, this program starts itself in their place, as nodes that can pause.
         for pid in NODES.map(|name| cluster.pids[name]) {
             send(pid, Signal::TERM);
             until_gone(pid, Instant::now()).await;
@@ -81,7 +82,6 @@ impl World {
         Ok(View::load(&*self.kv, Scope::everything().and_indexes()).await?)
     }
 
-    /// Polls the records until `condition` holds.
     pub async fn wait_until(&self, what: &str, condition: impl Fn(&View) -> bool) -> Result<()> {
         let poll = async {
             loop {
@@ -99,7 +99,7 @@ impl World {
     }
 
     pub fn doctor(&self) -> Result<()> {
-        let output = self.cluster.ctl().run(&["doctor"]);
+        let output = self.cluster.ctl().run(&["doctor"]); // The cluster's consistency check.
         let text = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.success(), "metactl doctor: {text}{}", String::from_utf8_lossy(&output.stderr));
         Ok(())

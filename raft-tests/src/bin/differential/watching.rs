@@ -2,7 +2,7 @@
 //!
 //! How events are batched into responses depends on timing, so only each watch's sequence of events is compared. Each
 //! response is also checked against two rules. Only a response with the `fragment` flag may split a revision's events.
-//! No event may arrive after a progress notification that covers its revision.
+//! An event's revision must be above the last progress notification's, and at most that of the response's header.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +26,6 @@ const ALL_WATCHES: i64 = -1;
 /// What each watch has delivered, in order, by watch id.
 pub type EventsByWatch = BTreeMap<i64, Vec<Delivery>>;
 
-/// One item that a watch delivers to its client.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Delivery {
     /// The revision at which the watch was created, and the reason if it was rejected.
@@ -42,7 +41,7 @@ pub struct WatchStream {
     client: WatchClient<Channel>,
     stream: Option<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>)>,
     delivered: EventsByWatch,
-    positions: BTreeMap<i64, Position>,
+    positions: BTreeMap<i64, Position>, // One for each open watch, by watch id.
     /// Watches that the server ended because of a compaction, and that the client must still cancel.
     to_cancel: Vec<i64>,
     /// The store's revision, as far as this client knows.
@@ -70,7 +69,7 @@ impl WatchStream {
         }
     }
 
-    /// Opens a new stream with one watch, so that progress requests get a response.
+    /// Opens a new stream with a watch on `ANCHOR_KEY`, because a stream without watches gets no progress notifications.
     pub async fn open(&mut self) -> Result<EventsByWatch, Status> {
         let (sender, receiver) = mpsc::channel(1);
         let anchor = pb::WatchCreateRequest { key: ANCHOR_KEY.into(), ..Default::default() };
@@ -90,7 +89,7 @@ impl WatchStream {
     pub async fn create(&mut self, request: &pb::WatchCreateRequest) -> Result<EventsByWatch, Status> {
         self.send(RequestUnion::CreateRequest(request.clone())).await?;
         self.read_until(|response| response.created).await?;
-        Ok(EventsByWatch::new())
+        Ok(EventsByWatch::new()) // A later `collect_events` returns the deliveries.
     }
 
     /// Reads all pending events, and then cancels the watch.
@@ -109,7 +108,7 @@ impl WatchStream {
         loop {
             self.cancel_compacted().await?;
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await?;
-            // The response to an earlier progress request may still be in flight.
+            // Skip notifications below the store's revision: they respond to earlier progress requests.
             let store_revision = self.revision;
             let covers = |response: &pb::WatchResponse| {
                 response.header.as_ref().is_some_and(|header| header.revision >= store_revision)
@@ -122,11 +121,11 @@ impl WatchStream {
                     read?;
                     // Cancel compacted watches before a new watch reuses an id.
                     self.cancel_compacted().await?;
-                    // The second cancellation of a compacted watch leaves an empty entry at a varying time. Drop it.
+                    // etcd confirms our cancel of a compacted watch at a varying time, which leaves an empty entry.
                     self.delivered.retain(|_, delivered| !delivered.is_empty());
                     return Ok(std::mem::take(&mut self.delivered));
                 }
-                Err(_) => continue,
+                Err(_timeout) => continue,
             }
         }
     }
@@ -175,8 +174,8 @@ impl WatchStream {
         } else if response.canceled && self.positions.remove(&response.watch_id).is_some() {
             delivered.push(Delivery::Canceled(response.compact_revision, response.cancel_reason));
             if response.compact_revision > 0 {
-                // Cancel the watch, as etcd's clients do: etcd sends no progress until then. etcd responds with a
-                // second cancellation.
+                // The client must cancel a compacted watch too, or etcd sends no more progress notifications. etcd
+                // confirms with a second `canceled` response.
                 self.to_cancel.push(response.watch_id);
             }
         }

@@ -36,7 +36,7 @@ impl Drop for Replica {
 impl Replica {
     /// Configures the members of a cluster in `dir`, without starting them.
     pub fn cluster(count: usize, dir: &Path) -> anyhow::Result<Vec<Self>> {
-        // Keep all listeners open until every port is chosen, so that the ports differ.
+        // Each replica gets a client port and a peer port. All listeners stay open until the end, so the ports differ.
         let ports =
             (0..2 * count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
         let ports = ports

@@ -1,4 +1,5 @@
-//! Runs jobs through every pair of dispatcher and node, and compares the dispatchers' lists with the expected states.
+//! The workload of the rolling-upgrade test. After each *stage*, which replaces some processes, it runs jobs through
+//! every pair of dispatcher and node. It then compares the dispatchers' lists of jobs with the expected states.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,7 @@ pub struct Workload {
     jar: String,
     /// By job id. The id is also the idempotency key (`triggerId`) of the *run*, the request that starts the job.
     expected_states: BTreeMap<String, &'static str>,
-    /// The job that was left running by the previous stage.
-    running_job: Option<String>,
+    running_job: Option<String>, // Left running by the previous stage.
     deleted_runs: usize,
 }
 
@@ -27,7 +27,8 @@ impl Workload {
         self.expected_states.len()
     }
 
-    /// Runs finishing and failing jobs through each dispatcher on each node, and then replaces the running job.
+    /// Runs a finishing and a failing job through each dispatcher on each node. The other dispatcher must see both, and
+    /// deletes the finished run, whose job stays listed. Finally replaces the running job.
     pub async fn run(&mut self, processes: &Processes) {
         let dispatchers = [0, 1].map(|index| processes.cluster.rest(index));
         for drained in NODES {
@@ -82,13 +83,13 @@ impl Workload {
         .await;
     }
 
-    /// Checks the plain lists on every dispatcher, and the filtered lists on those that have them.
+    /// Checks the lists of every dispatcher. A version that has the job indexes must also filter and sort them correctly.
     pub async fn check_lists(&self, processes: &Processes) {
         for (index, name) in DISPATCHERS.into_iter().enumerate() {
             let rest = processes.cluster.rest(index);
             self.await_states(&rest).await;
-            let (overview, runs) =
-                (rest.get_ok("/overview").await, self.expected_states.len() - self.deleted_runs);
+            let overview = rest.get_ok("/overview").await;
+            let runs = self.expected_states.len() - self.deleted_runs; // `page` returns the row count first.
             assert_eq!(rest.page("/run-async").await.expect("a response").0, runs, "{name}");
             for (state, field) in [
                 ("RUNNING", "jobs-running"),

@@ -1,4 +1,9 @@
 //! Tests that the checkers find violations of real-time order, and that an unfinished search is reported.
+//!
+//! Each test scripts a valid history on a model of the store, and most then corrupt it. `complete(client, request)`
+//! runs a whole operation; `invoke`, `execute` and `respond` are its three steps. The finding `linearizability` comes
+//! from a search for a valid order. The *witness* checker verifies the order that the responses' revisions claim. It
+//! reports `stale`, `wrong-answer`, `real-time` (the log has another order) and `history` (a wrong read of a past revision).
 
 use meta_types::{Op, RangeRequest, Txn};
 use tonic::Code;
@@ -38,7 +43,7 @@ fn finds_a_stale_read_that_claims_the_current_revision() {
 fn finds_a_read_older_than_what_a_watch_showed() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
-    let watch = scenario.watch(9, "", 0);
+    let watch = scenario.watch(9, "", 0); // Client 9 watches all keys from now on.
     let read = scenario.invoke(2, get("a"));
     let outcome = scenario.execute(read);
     // The write never returns, so only the watch proves that it happened.
@@ -96,7 +101,7 @@ fn finds_a_read_of_a_compacted_revision() {
     scenario.complete(2, old.clone());
     scenario.complete(1, Input::Compact(3));
     scenario.assert_passes();
-    scenario.complete(2, old);
+    scenario.complete(2, old); // The model serves this read, although revision 2 is compacted.
     scenario.assert_findings(&["history"]);
 }
 
@@ -138,7 +143,7 @@ fn the_search_checks_transactions_across_keys() {
         panic!("the transaction has a response")
     };
     let meta_types::OpReply::Range(range) = &mut reply.replies[1] else { panic!("a range") };
-    range.kvs.clear();
+    range.kvs.clear(); // The transaction now misses `b`, which was written before it.
     range.count = 0;
     assert_eq!(search_findings(&scenario, Limits::default()), ["linearizability"]);
 }
@@ -146,6 +151,7 @@ fn the_search_checks_transactions_across_keys() {
 #[test]
 fn many_concurrent_operations_are_searched_in_few_steps() {
     let mut scenario = Scenario::new();
+    // Each round has 8 puts and 4 reads at once. Every tenth round also has a write that never returns.
     for round in 0..60 {
         let puts: Vec<usize> =
             (0..8).map(|client| scenario.invoke(client, put("a", &format!("{round}/{client}")))).collect();
@@ -155,7 +161,6 @@ fn many_concurrent_operations_are_searched_in_few_steps() {
             let outcome = scenario.execute(index);
             scenario.respond(index, outcome);
         }
-        // Each round has 8 puts and 4 reads at once. Every tenth round also has a write that never returns.
         if round % 10 == 0 {
             let index =
                 scenario.invoke(20, compare_and_set("a", scenario.revision(), &format!("{round}/swap")));
@@ -172,5 +177,5 @@ fn reaching_the_step_limit_is_a_finding() {
     assert_eq!(search_findings(&scenario, Limits { steps: 2 }), ["gave-up"]);
     let replay = Replay::new(&scenario.log);
     let matching = Matching::new(&replay, &scenario.history, Recorded::All);
-    assert!(!witness(&replay, &scenario.history, &matching).is_empty());
+    assert!(!witness(&replay, &scenario.history, &matching).is_empty()); // Finds the stale read.
 }

@@ -1,4 +1,4 @@
-//! Runs etcd's `common` test suite against `metastored etcd`, with the real etcdctl.
+//! Runs etcd's `common` test suite against `metastored etcd` (a replica that takes etcd's flags), with the real etcdctl.
 //!
 //! The suite uses fixed ports and mostly waits, so its tests run in parallel, each in a network namespace of its own.
 
@@ -22,7 +22,7 @@ use super::{Conformance, Outcome, on_path, output_dir, scripts};
 use crate::{shipped, tools};
 
 const PACKAGE: &str = "go.etcd.io/etcd/tests/v3/common";
-/// The time limit of a shard, the tests of one process. The slowest takes about two minutes.
+/// The time limit of a *shard*: the tests that one process of the suite runs. The slowest takes about two minutes.
 const SHARD_TIMEOUT: &str = "15m";
 /// Stands in for `etcd`. The suite clears most of the environment, so the script finds `metastored` next to itself.
 const ETCD_SCRIPT: &str = "#!/bin/sh\nexec \"${0%/*}/metastored\" etcd \"$@\"\n";
@@ -69,7 +69,7 @@ fn go(args: &[&str]) -> Command {
     command
 }
 
-/// A command that runs its arguments with a loopback interface of their own.
+/// Returns a command that runs its arguments in new Linux namespaces, with a private loopback interface.
 ///
 /// The PID namespace kills the servers that a crashed test leaves behind. A user namespace is needed only without root.
 fn in_namespaces(as_root: bool) -> Command {
@@ -111,7 +111,6 @@ impl Suite {
         Ok(Self { sources, program, binaries, logs, as_root })
     }
 
-    /// Returns the names of the top-level tests.
     fn list(&self) -> anyhow::Result<Vec<String>> {
         let listed = tools::output(Command::new(&self.program).args(["-test.list", "^Test"]))?;
         Ok(listed.lines().filter(|line| line.starts_with("Test")).map(str::to_owned).collect())

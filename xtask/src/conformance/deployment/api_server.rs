@@ -1,5 +1,5 @@
 //! Validates the Helm chart against a real kube-apiserver, which keeps its objects in `metastored etcd`. The server must
-//! accept each variant of the chart under its Pod Security Standard, and then a release's installation and upgrades.
+//! accept each variant of the chart under its Pod Security Standard. It must also accept `helm install` and `upgrade`.
 
 use std::fs;
 use std::path::Path;
@@ -54,9 +54,10 @@ fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
         let name = format!("{RELEASE}-secrets-key");
         run_as_admin(server, &["kubectl", "get", "secret", &name, "--output=jsonpath={.data}"])
     };
-    let first_key = secrets_key()?;
+    let first_key = secrets_key()?; // The key that encrypts jobs' secrets. It must never change.
     // The server would reject this upgrade if it changed an immutable field of a StatefulSet.
     helm("upgrade", "replica.count=5,node.count=4,image.tag=next,replica.config.quota=4GiB")?;
+    // A restore from a backup must be rejected as an upgrade, and accepted as a new installation.
     ensure!(helm("upgrade", "restore.enabled=true").is_err(), "a restore replaced a running cluster");
     uninstall()?;
     helm("install", "restore.enabled=true")?;
@@ -64,6 +65,7 @@ fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     uninstall()?;
     ensure!(secrets_key()? == first_key, "an upgrade or a new installation replaced the key for secrets");
     let claims = run_as_admin(server, &["kubectl", "get", "persistentvolumeclaims", "--output=name"])?;
+    // One claim holds the backups. The restore created the other two, for the first replica and the first node.
     ensure!(claims.lines().count() == 3, "the backup's and the restored claims must remain: {claims}");
     Ok(())
 }

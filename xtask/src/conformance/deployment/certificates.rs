@@ -11,7 +11,7 @@ use super::manifests::{NAMESPACE, find, parse};
 use super::{items, text};
 use crate::tools;
 
-/// Issues each `Certificate` that has no directory in `secrets` yet, with the fields that it requests.
+/// Issues each `Certificate` among the chart's rendered `objects`, unless `secrets` has its directory already.
 pub fn issue(objects: &[Value], secrets: &Path) -> anyhow::Result<()> {
     let mut specs: Vec<_> =
         objects.iter().filter(|obj| obj["kind"] == "Certificate").map(|obj| &obj["spec"]).collect();
@@ -37,7 +37,7 @@ pub fn issue(objects: &[Value], secrets: &Path) -> anyhow::Result<()> {
         for extension in extensions(spec) {
             openssl.args(["-addext", &extension]);
         }
-        let issuer = find(objects, "Issuer", &spec["issuerRef"]["name"])?;
+        let issuer = find(objects, "Issuer", &spec["issuerRef"]["name"])?; // Without a CA, it self-signs.
         let ca = issuer["spec"]["ca"]["secretName"].as_str().map_or(dir.clone(), |name| secrets.join(name));
         if ca != dir {
             openssl.arg("-CA").arg(ca.join("tls.crt")).arg("-CAkey").arg(ca.join("tls.key"));
@@ -52,6 +52,7 @@ fn extensions(spec: &Value) -> Vec<String> {
     if spec["isCA"] == true {
         return vec!["basicConstraints=critical,CA:TRUE".into(), "keyUsage=critical,keyCertSign".into()];
     }
+    // Translates the requested usages. Each pair is cert-manager's name and OpenSSL's.
     let usages = |mapping: &[(&str, &str)]| {
         let requested = mapping.iter().filter(|(name, _)| items(&spec["usages"]).any(|usage| usage == name));
         requested.map(|(_, name)| *name).collect::<Vec<_>>().join(",")
@@ -66,7 +67,7 @@ fn extensions(spec: &Value) -> Vec<String> {
     all.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-/// Returns the output of `secrets.sh` for the cluster directory `cluster`.
+/// Runs `secrets.sh`, which creates a CA and certificates in the directory `cluster`. Returns the Secrets' manifest.
 pub fn run_secrets_script(binaries: &Path, cluster: &Path, replicas: u32) -> anyhow::Result<String> {
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH")?);
     let args =
@@ -74,7 +75,6 @@ pub fn run_secrets_script(binaries: &Path, cluster: &Path, replicas: u32) -> any
     tools::output(tools::program("bash", &args).arg(cluster).env("PATH", path))
 }
 
-/// Writes each Secret of a manifest to its directory in `secrets`.
 pub fn write_secrets(manifest: &str, secrets: &Path) -> anyhow::Result<()> {
     for secret in parse(manifest)? {
         let dir = secrets.join(text(&secret["metadata"]["name"]));

@@ -23,7 +23,7 @@ use crate::tools::{self, on_path};
 const ALL_JOB: &str = "etcd";
 /// The Prometheus job that omits the member that is killed first. It can detect that failure only from peer metrics.
 const SURVIVORS_JOB: &str = "etcd-survivors";
-/// These alerts describe the machine, which may be overloaded.
+/// These alerts are ignored, because they fire on an overloaded machine.
 const LOAD_DEPENDENT_ALERTS: [&str; 5] = [
     "etcdGRPCRequestsSlow",
     "etcdHighCommitDurations",
@@ -127,7 +127,7 @@ fn check(mixin: &Value, binaries: &Path, dir: &Path) -> anyhow::Result<()> {
     wait_until("a healthy cluster fires nothing", || check_alerts(&prometheus, &[]))?;
     report_latencies(&prometheus)?;
 
-    client.put(KEY_COUNT..QUOTA_MIB - 4)?;
+    client.put(KEY_COUNT..QUOTA_MIB - 4)?; // 108 of 112 MiB, or 96% of the quota.
     let mut expected =
         vec![("etcdDatabaseQuotaLowSpace", ALL_JOB), ("etcdDatabaseQuotaLowSpace", SURVIVORS_JOB)];
     expected
@@ -155,7 +155,8 @@ fn start_prometheus(mixin: &Value, members: &[String], dir: &Path) -> anyhow::Re
     });
     let rules = json!({ "groups": groups.collect::<Vec<_>>() });
     let all = json!({ "job_name": ALL_JOB, "static_configs": [{ "targets": members }] });
-    // `etcdMembersDown` is `up ... or failures ...`, which drops failures with the labels of `up`. So this job adds a label.
+    // `etcdMembersDown` has the form `up ... or peer_failures ...`. PromQL's `or` drops a series on its right that has the
+    // same labels as one on its left. This job adds a label to the scraped series, so that the peer failures remain.
     let survivors = json!({
         "job_name": SURVIVORS_JOB,
         "static_configs": [{ "targets": &members[..2] }],
@@ -167,7 +168,7 @@ fn start_prometheus(mixin: &Value, members: &[String], dir: &Path) -> anyhow::Re
 fn check_queries(mixin: &Value, prometheus: &Prometheus) -> anyhow::Result<()> {
     let rules = expressions(&mixin["rules"]);
     ensure!(!rules.is_empty() && rules.len() == prometheus.rules()?.len(), "not all rules are loaded");
-    // Every selector of the mixin has matchers, unlike a label such as `grpc_type`.
+    // `selectors` also returns bare label names, such as `grpc_type`. Every real selector of the mixin has braces.
     for selector in rules.into_iter().flat_map(files::selectors).filter(|selector| selector.contains('{')) {
         has_data(prometheus, selector)?;
     }
@@ -214,12 +215,10 @@ fn report_latencies(prometheus: &Prometheus) -> anyhow::Result<()> {
 struct Client<'a> {
     binaries: &'a Path,
     endpoint: String,
-    /// A file of 1 MiB.
-    value: PathBuf,
+    value: PathBuf, // A file of 1 MiB, which is the value of every key.
 }
 
-/// A metactl that holds a stream open. It is killed when it is dropped.
-struct OpenStream(Child);
+struct OpenStream(Child); // A metactl process that holds a stream open.
 
 impl Drop for OpenStream {
     fn drop(&mut self) {

@@ -1,4 +1,4 @@
-//! Runs a Prometheus on the shipped example configurations and rules, or on others, and queries it.
+//! Runs and queries a Prometheus, with the example configurations and alert rules of `deploy/monitoring` or with others.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -16,14 +16,13 @@ use super::files::{self, items};
 const GLOBAL: &str = "global: { scrape_interval: 1s, evaluation_interval: 1s }\nrule_files: [alerts.yml]\n";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A running Prometheus. It is killed when it is dropped.
 pub struct Prometheus {
     process: Child,
     address: String,
 }
 
 impl Prometheus {
-    /// Starts in `dir`, and scrapes each cluster with the jobs of the example file that is paired with it.
+    /// Starts in `dir`. Each pair is the file name of an example configuration, and the cluster that it should scrape.
     ///
     /// It removes the rules' `for` clauses, so that an alert fires as soon as its condition holds.
     pub fn start(dir: &Path, examples: [(&str, &Cluster); 2]) -> anyhow::Result<Self> {
@@ -48,7 +47,6 @@ impl Prometheus {
         Ok(Self { process: command.spawn().context("starting prometheus")?, address })
     }
 
-    /// Returns the series of an instant query.
     pub fn query(&self, query: &str) -> anyhow::Result<Vec<Value>> {
         let encoded: Vec<_> = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let data =
@@ -89,13 +87,13 @@ fn retarget(example: &str, cluster: &Cluster) -> anyhow::Result<String> {
         jobs.lines().all(|line| line.trim() != "static_configs:"),
         "an example has a static target, which fires an alert wherever it is not served"
     );
-    // Uncomments the job for backups.
+    // Uncomments the job for backups, whose lines start with `#-` or `#  `.
     let jobs = jobs.replace("\n  #-", "\n  -").replace("\n  #  ", "\n    ");
     let between = |start: &str, end: &str| Some(jobs.split_once(start)?.1.split_once(end)?.0);
-    let dispatcher = between("- url: ", "/metrics/targets").context("an example does not use discovery")?;
+    let example_url = between("- url: ", "/metrics/targets").context("an example does not use discovery")?;
     let backup = between("targets: [\"", "\"]").context("an example has no target for backups")?;
-    let backups = format!("{:?}", Vec::from_iter(cluster.backup_address()));
+    let backups = format!("{:?}", Vec::from_iter(cluster.backup_address())); // `["HOST:PORT"]` or `[]`.
     let jobs =
-        jobs.replace(dispatcher, &cluster.dispatcher_url()?).replace(&format!("[{backup:?}]"), &backups);
+        jobs.replace(example_url, &cluster.dispatcher_url()?).replace(&format!("[{backup:?}]"), &backups);
     Ok(jobs.replace("refresh_interval: 15s", "refresh_interval: 1s"))
 }
