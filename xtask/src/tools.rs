@@ -1,4 +1,4 @@
-//! Runs other programs from the workspace's root.
+//! Provides the helpers with which xtask's commands run other programs, such as cargo and git, in the workspace's root.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,7 +14,6 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace root").to_owned()
 }
 
-/// Returns a command whose working directory is the workspace's root.
 pub fn program(name: &str, args: &[&str]) -> Command {
     let mut command = Command::new(name);
     command.args(args).current_dir(root());
@@ -35,8 +34,8 @@ pub fn cargo(args: &[&str]) -> Command {
     program(&std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()), args)
 }
 
-/// The environment that makes cargo optimize a debug build, for everything that uses real time or runs many seeds. Unlike
-/// a separate profile, this build reuses the macros and build scripts of plain `cargo test`. `.ci/run` sets it too.
+/// Makes cargo optimize a debug build, for tests on the real clock and for long simulations. Unlike a separate profile,
+/// this variable lets cargo reuse the macros and build scripts of plain `cargo test`. `.ci/run` sets the same variable.
 pub const OPTIMIZED: [(&str, &str); 1] = [("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
 
 /// Runs a program; anything but exit code 0 is an error.
@@ -48,7 +47,6 @@ pub fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a program and returns what it printed.
 pub fn output(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("starting {command:?}"))?;
     if !output.status.success() {
@@ -71,10 +69,10 @@ pub fn step(name: &str, run: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Res
     Ok(())
 }
 
-/// The version of the reference etcd.
+/// The version of etcd with which the conformance tests compare Metastore.
 pub const ETCD: &str = "3.7.3";
 
-/// Returns the directory with `etcd` and `etcdctl` of a version, or the reason why they are unavailable.
+/// Builds `etcd` and `etcdctl` unless they are cached. Returns their directory, or the reason why they are unavailable.
 pub fn etcd(version: &str) -> Result<PathBuf, String> {
     let script = root().join("raft-tests/conformance/get-etcd.sh");
     let cache_dir = root().join("target/conformance");

@@ -1,4 +1,4 @@
-//! Validates commands, and applies puts, deletes and transactions to the model's keyspace.
+//! Validates commands, and applies puts, deletes and transactions to the reference model, a naive etcd keyspace.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::Effect;
 use super::keyspace::{Keyspace, NEWEST, in_range};
 use super::leases::Leases;
 
-/// Collects the writes of one revision.
+/// The writes of one revision. Reads at `NEWEST` see each write at once, but only `finish` advances the revision.
 pub(super) struct Write<'a> {
     keys: &'a mut Keyspace,
     events: Vec<Event>,
@@ -91,6 +91,7 @@ pub(super) fn run_txn(keys: &mut Keyspace, leases: &Leases, txn: &Txn) -> Effect
     Ok((Response::Txn(reply), write.finish()))
 }
 
+/// Checks the operations of the selected branch against the current state, without running them.
 fn check_branch(keys: &Keyspace, leases: &Leases, txn: &Txn) -> Result<(), Rejection> {
     let succeeded = txn.compare.iter().all(|compare| keys.holds(compare, NEWEST));
     txn.branch(succeeded).iter().try_for_each(|op| match op {
@@ -119,7 +120,7 @@ fn run_branch(write: &mut Write<'_>, txn: &Txn, start_revision: Revision) -> Txn
 /// Rejects a command that is invalid in any state.
 pub(super) fn check_command(command: &Command) -> Result<(), Rejection> {
     match command {
-        Command::Put(put) => check_put(put),
+        Command::Put(put) => check_put_fields(put),
         Command::DeleteRange(delete) => check_key(&delete.range),
         Command::Txn(txn) => {
             check_txn(txn)?;
@@ -138,7 +139,7 @@ fn check_key(range: &KeyRange) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn check_put(put: &PutRequest) -> Result<(), Rejection> {
+fn check_put_fields(put: &PutRequest) -> Result<(), Rejection> {
     match put {
         PutRequest { key, .. } if key.is_empty() => Err(Rejection::EmptyKey),
         PutRequest { ignore_value: true, value, .. } if !value.is_empty() => Err(Rejection::ValueProvided),
@@ -153,11 +154,12 @@ fn check_txn(txn: &Txn) -> Result<(), Rejection> {
         Op::Txn(inner) => check_txn(inner),
         Op::Range(request) => check_key(&request.range),
         Op::DeleteRange(request) => check_key(&request.range),
-        Op::Put(request) => check_put(request),
+        Op::Put(request) => check_put_fields(request),
     })
 }
 
-/// Rejects a transaction that could put a key twice, or both put and delete it. `leaves` are its flattened operations.
+/// Rejects a transaction that could put a key twice, or both put and delete it. `leaves` are its operations, including
+/// the nested ones. `runs_with` is false for two operations in opposite branches, and for an operation and itself.
 fn check_duplicate_keys(leaves: &[Leaf<'_>]) -> Result<(), Rejection> {
     let conflicts = |one: &Leaf<'_>, other: &Leaf<'_>| match (one.op, other.op) {
         (Op::Put(one), Op::Put(other)) => one.key == other.key,

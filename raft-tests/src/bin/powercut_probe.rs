@@ -1,6 +1,6 @@
-//! Tests the WAL and sled checkpoints across a power cut, without Raft: `powercut_probe write|verify DATA_DIR
-//! ACKNOWLEDGED_FILE`. `write` appends entries and builds checkpoints (*generations*), and lists each in
-//! ACKNOWLEDGED_FILE once it is durable. After the power cut, `verify` checks that the listed writes survived.
+//! Tests that the WAL and the snapshots (*generations*, stored in sled) survive a power cut, without Raft. The caller cuts
+//! the power to DATA_DIR while `write` runs. `write` appends entries and builds snapshots forever, and lists each in
+//! ACKNOWLEDGED_FILE once it is durable. Afterwards, `verify` checks that the listed writes survived.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -33,7 +33,7 @@ fn open(data_dir: &Path) -> Result<(Wal, SledGenerations), Box<dyn std::error::E
 
 /// Derives an entry's payload from its index. Most have 1 to 3,000 bytes, and one in 32 has 100 KB.
 fn payload(index: u64) -> Vec<u8> {
-    let hash = index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    let hash = index.wrapping_mul(0x9E37_79B9_7F4A_7C15); // Fibonacci hashing.
     let len = if hash >> 59 == 0 { 100_000 } else { 1 + (hash >> 50) % 3000 };
     (0..len).map(|offset| (hash >> (offset % 8 * 8)) as u8).collect()
 }

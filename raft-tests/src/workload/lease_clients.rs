@@ -1,4 +1,5 @@
-//! Runs clients that grant leases, attach keys, renew on time or late, and then revoke the lease or let it expire.
+//! Runs simulated clients that grant a lease, attach keys, renew on time or late, and then revoke it or let it expire.
+//! The clients assert nothing. Their calls are recorded in the history, which the checkers verify.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::env::Client;
 
 /// The prefix of keys that are attached to leases.
 pub const PREFIX: &str = "l/";
-/// Keys that all lease clients share, so that they move from lease to lease.
+/// The number of keys that all lease clients share. A put moves such a key from one lease to another.
 const SHARED_KEYS: usize = 3;
 /// Range of the requested TTL in seconds. The store may raise it to its minimum.
 const TTL_SECONDS: (usize, usize) = (1, 3);
@@ -38,7 +39,7 @@ impl LeaseClient {
         Self { client, pause, write_count: 0 }
     }
 
-    /// Takes one lease after another through its life cycle, until the run is over.
+    /// Takes one lease after another through its life cycle, until the simulation ends.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
@@ -156,7 +157,7 @@ impl LeaseClient {
         remaining
     }
 
-    /// Polls until the lease has expired, for a bounded time, and then tries to attach a key to it.
+    /// Polls until the lease has expired, for a bounded time. Then attaches a key to it, which the store must reject.
     async fn await_expiry(&mut self, lease: Lease) {
         self.client.sleep(lease.ttl / 2, lease.ttl).await;
         let deadline = Instant::now() + lease.ttl + EXPIRY_TIMEOUT;

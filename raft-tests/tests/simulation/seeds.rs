@@ -16,8 +16,8 @@ fn run_seed(seed: u64) -> serde_json::Value {
 
 #[test]
 fn campaign_equal_seeds_give_equal_reports_and_different_seeds_give_different_traces() {
-    // Each list has one seed twice, and then another seed. The first list is for the quick size: its seeds simulate
-    // only three replicas for a short time, and seed 26 also exercises the job scheduler.
+    // Each list has one seed twice, and then another seed. The quick size uses the first list, whose seeds
+    // simulate only three replicas for a short time. Seed 26 also exercises the job scheduler.
     let seeds = testkit::campaign_size([26, 26, 138], [12, 12, 13]);
     let runs = seeds.map(|seed| std::thread::spawn(move || run_seed(seed)));
     let [first, repeated, other_seed] = runs.map(|run| run.join().unwrap());

@@ -14,7 +14,7 @@ use records::{Class, Failure, JobId, Plan, Scope, View, carry_out};
 use rustix::process::Signal;
 use testkit::{Rest, eventually_async};
 
-/// A job that runs until it is cancelled, on a cluster with two nodes.
+/// A job that runs until it is cancelled, on a cluster of three replicas, one dispatcher and two nodes.
 struct Scenario {
     world: JobCluster,
     rest: Rest,
@@ -36,6 +36,7 @@ impl Scenario {
     async fn submit(&mut self, jar: &str, trigger: &str, class: &str) {
         let dir = self.world.scratch.path().display().to_string();
         let file = self.world.starts_file();
+        // The job appends "JOB_ID ATTEMPT" to the starts file, which is in `dir`, and then sleeps for a day.
         let args = if class == "Unmarked" { vec![file.as_str()] } else { vec![dir.as_str(), "86400"] };
         let request = run_request(jar, trigger, class, &args);
         let (status, body) = self.rest.post("/run-async", &request).await.unwrap();
@@ -73,7 +74,7 @@ impl Scenario {
         assert_eq!(cancelled.0, 202, "{}", cancelled.1);
         job_reaches(&self.rest, &self.job, "CANCELED").await;
         assert_eq!(self.starts(), [format!("{} 1", self.job), format!("{} 2", self.job)]);
-        self.world.cluster.ctl().ok(&["doctor"]);
+        self.world.cluster.ctl().ok(&["doctor"]); // Checks that the store's records are consistent.
     }
 }
 
@@ -97,7 +98,7 @@ async fn campaign_a_job_moves_when_its_node_is_paused_beyond_its_lease() {
 }
 
 /// Builds the transaction with which the job's node would mark the job as finished. Returns the node's fencing token
-/// (*epoch*), the revision that was read, and the transaction's plan.
+/// (*epoch*), the revision that was read, and the uncommitted transaction (*plan*).
 async fn plan_finish(kv: &EtcdKv, job: &JobId) -> (Revision, Revision, Plan<JobState>) {
     let view = View::load(kv, Scope::default().and_job(job)).await.unwrap();
     let epoch = view.get(&JobOwnerKey::new(job)).unwrap().expect("an owner").create_revision;
@@ -112,20 +113,20 @@ fn successful_exit() -> Ending {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
     // An `Unmarked` job clears its environment, so the next node cannot find and kill the job, as if it were remote.
-    // The guard is paused too, so only the guard's kernel timer can kill the job at its deadline.
+    // The guard is paused too, so only the guard's kernel timer can kill the job before the node's lease expires.
     let scenario = Scenario::start("Unmarked").await;
     let kv = store_client(&scenario.world.cluster, &scenario.world.cluster.endpoints, EtcdOptions::default());
     let id: JobId = scenario.job.parse().unwrap();
     let pid = scenario.pid(&scenario.owner().await);
     let pids = [vec![pid], descendants(pid)].concat();
-    let [_, _guard, .., main] = pids[..] else { panic!("process, guard and child: {pids:?}") };
+    let [_, _guard, .., job_pid] = pids[..] else { panic!("process, guard and child: {pids:?}") };
     let paused = Stopped::stop(&pids);
     let (epoch, read_revision, finish_plan) = plan_finish(&kv, &id).await;
     scenario.wait_for_starts(2).await;
-    assert!(is_gone(main), "the first attempt has outlived its deadline");
+    assert!(is_gone(job_pid), "the first attempt has outlived its deadline");
 
     drop(paused);
-    // Both the old owner's in-flight write and a newly planned one are rejected.
+    // The test writes as the former node would. Its earlier transaction fails, and so does one built from a new read.
     assert_eq!(commit(&kv, finish_plan.txn(), read_revision).await.unwrap(), Commit::Conflict);
     let replanned =
         carry_out(&kv, &Scope::default().and_job(&id), |view| ended(view, &id, epoch, &successful_exit()))
@@ -139,7 +140,7 @@ async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn attempts_do_not_overlap_when_a_guard_is_killed_with_or_without_its_node() {
-    // A `LockedBySession` job leaves its lock to a child process that has called setsid.
+    // A `LockedBySession` job's lock is held by a descendant that has left the job's process group with setsid.
     for with_node in [false, true] {
         let scenario = Scenario::start("LockedBySession").await;
         let owner = scenario.owner().await;
@@ -162,10 +163,10 @@ async fn a_job_is_killed_while_the_store_and_the_dispatcher_are_paused_for_three
     let owner = scenario.owner().await;
     let replicas: Vec<u32> = (1..=3).map(|number| scenario.pid(&format!("replica-{number}"))).collect();
     let guards = children(scenario.pid(&owner));
-    scenario.world.cluster.faults().injects_outage();
+    scenario.world.cluster.faults().injects_outage(); // Lets the logs report an unavailable store.
     let paused_replicas = Stopped::stop(&replicas);
     let paused_dispatcher = Stopped::stop(&[scenario.pid("dispatcher-1")]);
-    // The node can neither renew its lease nor get the dispatcher's promise not to move the job, so the job must die.
+    // To keep the job, the node needs a renewed lease, or a dispatcher's promise not to move the job. It gets neither.
     eventually_async(RECOVERY, "the guard exits", || async {
         let alive: Vec<u32> =
             children(scenario.pid(&owner)).into_iter().filter(|pid| guards.contains(pid)).collect();

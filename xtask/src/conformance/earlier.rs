@@ -1,4 +1,4 @@
-//! Provides the source and the binaries of the earlier version from which a test upgrades.
+//! Checks out and builds the earlier version of Metastore that a suite of `cargo xtask conformance` upgrades from.
 
 use std::path::PathBuf;
 
@@ -10,12 +10,11 @@ use crate::releases::{self, Release};
 /// Selects the earlier release.
 #[derive(Debug, Args)]
 pub(super) struct EarlierFlags {
-    /// The release to upgrade from [default: the latest] (upgrade, operations, submissions). Only this release (mixed). The release
-    /// in which the checker must find two copies of a job (fencing).
+    /// The earlier release for `upgrade`, `operations` and `submissions` [default: the latest]. `mixed` then upgrades from this
+    /// release only. `fencing` runs on it, and expects its checker to find two copies of a job.
     #[arg(long, value_name = "COMMIT", value_parser = Release::parse, conflicts_with = "short")]
     from: Option<&'static Release>,
-    /// A directory with metastored and metactl of that release, which is then not built (upgrade, operations, mixed, fencing,
-    /// submissions).
+    /// Use the earlier release's metastored and metactl from this directory instead of building them.
     #[arg(long, value_name = "DIR", conflicts_with = "short")]
     from_binaries: Option<PathBuf>,
 }
@@ -33,12 +32,11 @@ impl EarlierFlags {
         self.from.unwrap_or(releases::LATEST)
     }
 
-    /// True if a flag selects one release.
     pub fn is_set(&self) -> bool {
         self.from.is_some() || self.from_binaries.is_some()
     }
 
-    /// Checks out the release, and builds it unless its binaries were named.
+    /// Checks out the release, and builds it unless `--from-binaries` is given.
     pub fn prepare(&self) -> anyhow::Result<EarlierOrSkip> {
         let release = self.release();
         let Some(binaries) = &self.from_binaries else { return build(release.commit) };
@@ -52,8 +50,8 @@ impl EarlierFlags {
 /// Checks out a commit, and makes a debug build of it.
 pub(super) fn build(commit: &str) -> anyhow::Result<EarlierOrSkip> {
     let dir = directory(commit);
-    if let Err(missing) = releases::check_out(&dir, commit) {
-        return Ok(Err(missing));
+    if let Err(skip_reason) = releases::check_out(&dir, commit) {
+        return Ok(Err(skip_reason));
     }
     Ok(Ok(Earlier { source: dir.join("source"), binaries: releases::build(&dir, false)? }))
 }

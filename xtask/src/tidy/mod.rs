@@ -1,16 +1,16 @@
 //! Implements `cargo xtask tidy`, which checks conventions that the compiler cannot. Each check returns its violations.
 
-mod addresses;
-pub mod controls;
+mod addresses; // References to the manual resolve.
+pub mod controls; // No shipped build contains the injected bugs.
 mod cycles;
 mod dependencies;
 mod doctests;
 mod imports;
 pub mod links;
 mod manual;
-mod named_tests;
-mod reasons;
-mod text;
+mod named_tests; // The tests in raft-tests/regressions.toml exist.
+mod reasons; // CONTRIBUTING.md justifies each external dependency.
+mod text; // File lengths, module comments and leftover markers.
 
 use anyhow::bail;
 

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use cargo_metadata::MetadataCommand;
 
-/// A crate, and a feature of it that only tests may turn on.
+/// `(crate, feature)`: the Cargo features that only tests may turn on. `positive-controls` compiles in the injected bugs.
 const TEST_ONLY: [(&str, &str); 4] = [
     ("tokio", "test-util"),
     ("meta-client", "testing"),
@@ -17,15 +17,16 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// Returns the test-only features that `cargo tree` enables. `selection` picks packages, and `edges` kinds of dependencies.
+/// Returns the test-only features that are on for cargo's `selection` flags, following dependencies of the kinds `edges`.
 fn test_only_features(selection: &[&str], edges: &str) -> Vec<&'static str> {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(root()).args(["tree", "--locked", "--prefix", "none", "--format", "{p} ,{f},"]);
-    // Cargo's downloads and waits for its lock stay visible, and count as progress for `.cargo/time-limit`.
+    // Show cargo's progress messages, because `.cargo/time-limit` kills a test that prints nothing for too long.
     tree.stderr(std::io::stdout());
     let output = tree.args(["--edges", edges]).args(selection).output().unwrap();
     assert!(output.status.success(), "{tree:?} ended with {}", output.status);
     let tree = String::from_utf8(output.stdout).unwrap();
+    // Each line is `CRATE VERSION ,FEATURE,FEATURE,`.
     let is_on = |(name, feature): &(&str, &str)| {
         tree.lines()
             .any(|line| line.starts_with(&format!("{name} ")) && line.contains(&format!(",{feature},")))
@@ -35,7 +36,6 @@ fn test_only_features(selection: &[&str], edges: &str) -> Vec<&'static str> {
 
 #[test]
 fn no_test_only_feature_reaches_a_shipped_binary() {
-    // The shipped selection, a plain `cargo build`, and `cargo build --workspace`.
     for selection in [&["-p", "metastored", "-p", "metactl"][..], &[], &["--workspace"]] {
         assert_eq!(test_only_features(selection, "normal"), [""; 0], "in cargo build {selection:?}");
     }

@@ -1,5 +1,5 @@
-//! Measures the CPU that idle cron schedules cost a dispatcher, and how fast it creates (*admits*) the runs of
-//! schedules that fire together.
+//! Measures how fast dispatchers create (*admit*) the runs of cron schedules that fire together, compared with runs that
+//! clients submit. Then measures the CPU time that idle schedules cost a dispatcher.
 
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -19,32 +19,32 @@ const IDLE_SCHEDULES: usize = 10_000;
 const ADMISSIONS: usize = 1_000;
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
-pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
-    let mut pairs = Vec::new();
+pub async fn measure(bin_dir: &Path, rounds: usize) -> Result<()> {
+    let mut rates = Vec::new();
     for _ in 0..rounds.max(1) {
-        let (submitted, scheduled) = (submission_rate(bin).await?, schedule_rate(bin).await?);
+        let (submitted, scheduled) = (submission_rate(bin_dir).await?, schedule_rate(bin_dir).await?);
         eprintln!("admissions per second: submitted {submitted:.0}, scheduled {scheduled:.0}");
-        pairs.push((submitted, scheduled));
+        rates.push((submitted, scheduled));
     }
-    pairs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
-    let (submitted, scheduled) = pairs[pairs.len() / 2];
+    rates.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
+    let (submitted, scheduled) = rates[rates.len() / 2]; // The round with the median ratio.
     let label = "admissions per second of 1,000 due schedules, compared with submissions";
     report(label, submitted, scheduled, "at least 1");
 
-    let target = Target::start(bin).await?;
+    let target = Target::start(bin_dir).await?;
     let baseline = idle_permille(&target).await;
-    create(&target, IDLE_SCHEDULES, "@yearly").await?;
+    create_schedules(&target, IDLE_SCHEDULES, "@yearly").await?;
     let label = "a dispatcher's CPU with 10,000 idle schedules, compared with none, in 0.1%";
     report(label, baseline, idle_permille(&target).await, "under 10");
     Ok(())
 }
 
-/// A run that no node fits, so that only its admission is measured.
+/// A run that requires a zone that no node is in. Its job never starts, so only the admission is measured.
 fn waiting_run(target: &Target) -> Value {
     json!({ "jarId": target.jar, "require": { "zone": "none" } })
 }
 
-async fn create(target: &Target, count: usize, cron: &str) -> Result<()> {
+async fn create_schedules(target: &Target, count: usize, cron: &str) -> Result<()> {
     let body = &json!({ "cron": cron, "run": waiting_run(target) });
     let apply = |number| async move {
         let (status, response) = target.rest.put(&format!("/schedules/s{number}"), body).await?;
@@ -56,7 +56,7 @@ async fn create(target: &Target, count: usize, cron: &str) -> Result<()> {
 
 /// Returns the CPU time of the busier dispatcher, in thousandths of the time that has passed.
 async fn idle_permille(target: &Target) -> f64 {
-    sleep(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(5)).await; // Lets the cluster become idle.
     let cpu_times = || target.pids("dispatcher").into_iter().map(cpu);
     let before: Vec<_> = cpu_times().collect();
     sleep(IDLE_TIME).await;
@@ -66,8 +66,8 @@ async fn idle_permille(target: &Target) -> f64 {
 }
 
 /// Returns the admissions per second of plain submissions. They go to both dispatchers, because both fire schedules.
-async fn submission_rate(bin: &Path) -> Result<f64> {
-    let target = Target::start(bin).await?;
+async fn submission_rate(bin_dir: &Path) -> Result<f64> {
+    let target = Target::start(bin_dir).await?;
     let (run, dispatchers) = (&waiting_run(&target), &[target.cluster.rest(0), target.cluster.rest(1)]);
     let submit = |number: usize| async move {
         let (status, response) = dispatchers[number % 2].post("/run-async", run).await?;
@@ -80,12 +80,12 @@ async fn submission_rate(bin: &Path) -> Result<f64> {
 }
 
 /// Returns the admissions per second of schedules, timed from their common due time until the store has every run.
-async fn schedule_rate(bin: &Path) -> Result<f64> {
-    let target = Target::start(bin).await?;
+async fn schedule_rate(bin_dir: &Path) -> Result<f64> {
+    let target = Target::start(bin_dir).await?;
     let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;
     // The first full minute that leaves at least 20 s to create the schedules.
     let minute = (UNIX_EPOCH.elapsed()?.as_secs() + 20) / 60 + 1;
-    create(&target, ADMISSIONS, &format!("{} * * * *", minute % 60)).await?;
+    create_schedules(&target, ADMISSIONS, &format!("{} * * * *", minute % 60)).await?;
     let due_at = UNIX_EPOCH + Duration::from_secs(minute * 60);
     ensure!(due_at.elapsed().is_err(), "the schedules were due before all of them were created");
     sleep(due_at.duration_since(std::time::SystemTime::now())?).await;

@@ -1,4 +1,4 @@
-//! Measures failover with default settings: from SIGKILL of a node or a dispatcher until another process has its work.
+//! Measures failover with default settings: from SIGKILL of a node or a dispatcher until another process takes over.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::trial;
 
 const ROUNDS: usize = 10;
 
-/// Prints the times for separate nodes, and for dispatchers that run jobs themselves.
+/// Uses three replicas and two dispatchers, with two nodes (`jobmasters`) or with dispatchers that run the jobs themselves.
 pub async fn measure() -> Result<()> {
     for (layout, jobmasters) in [("separate nodes", 2), ("dispatchers that host jobs", 0)] {
         let scratch = tempfile::tempdir()?;
@@ -23,6 +23,7 @@ pub async fn measure() -> Result<()> {
         let mut cluster = Cluster::start(
             &ClusterOptions::new(3, 2, jobmasters).unsecured("the figures are of the loopback default"),
         );
+        // A supervisor is a process that waits for its server's death, and then releases the server's lease.
         let supervisor =
             supervisor_of(cluster.pids["dispatcher-1"]).context("dispatcher-1 has no supervisor")?;
         println!("{layout}; an idle supervisor takes {:.1} MiB (PSS)", pss_mib(supervisor));
@@ -33,7 +34,7 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-/// Repeatedly kills the node that runs one job. The times include the time that it takes to send the signal.
+/// Starts one job, with the trigger id `moves`, and repeatedly kills its node. The times include sending the signal.
 async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> Result<()> {
     let rest = cluster.rest(0);
     let request =
@@ -41,7 +42,7 @@ async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> R
     ensure!(rest.post("/run-async", &request).await?.0 == 200, "the run was rejected");
     let job = job_of(&rest, "moves").await;
     let mut failovers = Latencies::default();
-    // Each start of the job is an *attempt*, and writes its start time to a file named after its number.
+    // With `stamp-attempt`, each attempt of the job writes its start time to a file named after the attempt's number.
     for attempt in 2..ROUNDS + 2 {
         let owner = owner_of(&rest, "moves").await;
         let killed_at = unix_time();
@@ -58,8 +59,7 @@ async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> R
 /// Repeatedly kills and restarts the dispatcher that owns a queued run, so that the other dispatcher adopts the run.
 async fn kill_dispatchers(cluster: &mut Cluster, jar: &str) -> Result<()> {
     let mut request = run_request(jar, "adopted", trial::CLASS, &["block"]);
-    // No node has that many slots.
-    request["parallelism"] = json!(10_000);
+    request["parallelism"] = json!(10_000); // No node has that many slots, so the run stays queued.
     ensure!(cluster.rest(0).post("/run-async", &request).await?.0 == 200, "the run was rejected");
     let (mut adoptions, mut restarts) = (Latencies::default(), Latencies::default());
     for round in 0..ROUNDS {

@@ -1,13 +1,13 @@
-//! Tests the state machine through its public API: against the reference model, etcd's recorded responses and golden checkpoints.
+//! Tests the store's state machine without Raft, against a reference model, etcd's recorded responses and saved snapshots.
 
 mod against_model;
 mod auth;
-mod builder;
-mod checkpoints;
+mod builder; // Import of etcd's data.
+mod checkpoints; // Snapshots.
 mod deduplication;
 mod etcd_responses;
-mod increments;
+mod increments; // Incremental snapshots.
 mod leases;
-mod pinned;
-mod rig;
-mod strategies;
+mod pinned; // Export of a point-in-time view.
+mod rig; // The test fixture.
+mod strategies; // Generators for proptest.

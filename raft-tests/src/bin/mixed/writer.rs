@@ -1,5 +1,5 @@
-//! Writes new keys continuously during the upgrade, and keeps a lease alive. A failed request fails the test. The
-//! exception is the phase that kills replicas, in which the writer retries a request that got no response.
+//! Writes new keys continuously during a rolling upgrade of the replicas, and keeps a lease alive. A failed request fails
+//! the test. Only while the test kills replicas does it allow the writer to retry a request that got no response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,7 +15,7 @@ use crate::store::Store;
 pub const PREFIX: &str = "mixed/";
 const LEASED_KEY: &str = "leased";
 const LEASE_ID: i64 = 77;
-const TTL: Duration = Duration::from_secs(10);
+const LEASE_TTL: Duration = Duration::from_secs(10);
 const WRITES_PER_RENEWAL: usize = 20;
 /// Pause between two writes, which keeps the load low.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -32,7 +32,7 @@ pub struct Writer {
 impl Writer {
     pub async fn start(store: &Store) -> anyhow::Result<Self> {
         let client = store.client()?;
-        client.lease_grant(LEASE_ID, TTL).await?;
+        client.lease_grant(LEASE_ID, LEASE_TTL).await?;
         let key = PutRequest { key: LEASED_KEY.into(), lease: LEASE_ID, ..PutRequest::default() };
         client.put(key).await?;
         let (acknowledged, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
@@ -46,7 +46,6 @@ impl Writer {
         Ok(Self { acknowledged, stop, retries_allowed, task })
     }
 
-    /// Sets whether a request that gets no response is retried.
     pub fn allow_retries(&self, allow: bool) {
         self.retries_allowed.store(allow, Ordering::SeqCst);
     }
@@ -94,7 +93,7 @@ async fn write_until_stopped(
 ) -> anyhow::Result<()> {
     let mut number = 0;
     while !stop.load(Ordering::SeqCst) {
-        // The precondition makes a retry safe.
+        // If a put was applied but its response was lost, the comparison keeps the retry from applying it again.
         let put = Txn {
             compare: vec![Compare::absent(key(number))],
             success: vec![Op::put(key(number), value(number))],

@@ -1,4 +1,5 @@
-//! Prints a store's contents as its clients see them. The test treats two stores as equal if their output is equal.
+//! Prints checksums of a store's keys, events, leases, users and roles, which it reads through etcd's API. The migration
+//! test treats an etcd and a Metastore as equal if this output is equal.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use tonic::Code;
 use crate::client::{ALL_KEYS, Client, PASSWORD};
 
 const PAGE_KEYS: i64 = 10_000;
-/// Logins are slow, so the description tries to log in as at most this many users.
+/// Logins show that the passwords were migrated. They are slow, so at most this many users are tried.
 const MAX_LOGINS: usize = 4;
 
 #[derive(Default)]
@@ -91,11 +92,11 @@ async fn digest_keys(client: &mut Client, revision: i64) -> Result<Digest> {
         let page = client.kv.range(request).await?.into_inner();
         page.kvs.iter().for_each(|kv| digest.add_version(kv));
         let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(digest) };
-        key = [&last.key[..], &[0]].concat().into();
+        key = [&last.key[..], &[0]].concat().into(); // The smallest key after the page's last one.
     }
 }
 
-async fn digest_history(client: &mut Client, start_revision: i64, last: i64) -> Result<Digest> {
+async fn digest_history(client: &mut Client, start_revision: i64, last_revision: i64) -> Result<Digest> {
     let create = pb::WatchCreateRequest {
         key: ALL_KEYS.into(),
         range_end: ALL_KEYS.into(),
@@ -106,7 +107,7 @@ async fn digest_history(client: &mut Client, start_revision: i64, last: i64) -> 
     let mut responses =
         client.watch.watch(stream::iter([request]).chain(stream::pending())).await?.into_inner();
     let (mut digest, mut last_seen) = (Digest::default(), 0);
-    while last_seen < last {
+    while last_seen < last_revision {
         let response = responses.message().await?.context("the watch ended")?;
         ensure!(!response.canceled, "the watch was canceled: {response:?}");
         for event in response.events {

@@ -1,5 +1,5 @@
 //! Simulates the *coordinator*, the node that creates a package (`unit` in the code). It reserves the name, announces
-//! the content, waits until other nodes have copied the files, and then marks the package READY or rolls it back.
+//! the *manifest* (file list), waits until other nodes have copied the files, and marks the package READY or rolls back.
 //!
 //! The coordinator sometimes pauses between a read and its write, or crashes. Another node may then take the create
 //! over under a higher *epoch* (fencing token).
@@ -25,7 +25,6 @@ pub const FIRST_EPOCH: u64 = 1;
 /// The size of the only file of a simulated package.
 pub const JAR_BYTES: u64 = 3;
 
-/// A client's request to create a package.
 #[derive(Debug, Clone)]
 pub struct CreateRequest {
     /// The package's name and version.
@@ -34,7 +33,6 @@ pub struct CreateRequest {
     pub op: String,
     /// A label from which the manifest and its digest are derived.
     pub content: String,
-    /// When the content becomes known.
     pub content_known: ContentKnown,
     /// The nodes that should hold a copy.
     pub targets: Targets,
@@ -44,7 +42,7 @@ pub struct CreateRequest {
     pub request: Option<String>,
 }
 
-/// When the content of a package becomes known.
+/// When the manifest and the files reach the coordinator, relative to the reservation of the package's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContentKnown {
     /// The manifest and the files arrive with the reservation.
@@ -67,18 +65,18 @@ pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, crea
     if create.content_known == ContentKnown::Preinstalled {
         return super::register::register(session, truth, rng, create).await;
     }
-    let (digest, content) = manifest(&create.content);
+    let (digest, file_list) = manifest(&create.content);
     let intent = Reserve {
         unit: create.unit.clone(),
         op: create.op.clone(),
-        origin: UnitOrigin::Icp,
+        origin: UnitOrigin::Icp, // As if uploaded with `metactl icp create`.
         coordinator: session.me.clone(),
         manifest: (create.content_known != ContentKnown::AfterReservation)
-            .then(|| (digest.clone(), content.clone())),
+            .then(|| (digest.clone(), file_list.clone())),
         uploading: create.content_known == ContentKnown::ManifestFirst,
         targets: create.targets.clone(),
         policy: create.policy,
-        request: create.request.clone().map(|request| (request, 0)),
+        request: create.request.clone().map(|request| (request, 0)), // Lease 0: the outcome never expires.
         now_ms: 0,
         from: None,
     };
@@ -89,11 +87,11 @@ pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, crea
         session.execute("package reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     let package = PackageRef { unit: create.unit.clone(), op: create.op.clone() };
-    truth.write_files(&session.me.node, &package, &digest);
+    truth.write_files(&session.me.node, &package, &digest); // Writes to this node's simulated disk.
     session.crash_one_in(&mut rng, 5).await;
     if create.content_known != ContentKnown::AtReservation {
         let announced = session.execute("package announced", &scope, |view| {
-            packages::announce(view, &create.unit, &create.op, FIRST_EPOCH, &digest, &content)
+            packages::announce(view, &create.unit, &create.op, FIRST_EPOCH, &digest, &file_list)
         });
         // If another node took the create over, or a user removed the package, `drive_create` finds out.
         let _ = announced.await;
@@ -118,7 +116,7 @@ pub async fn drive_create(
         let reason = match progress {
             Progress::Enough => {
                 if rng.one_in(2) {
-                    truth.set_paused(unit, true);
+                    truth.set_paused(unit, true); // Invites a user to remove the package, which makes `view` stale.
                     tokio::time::sleep(rng.between(Duration::ZERO, MAX_PAUSE)).await;
                     truth.set_paused(unit, false);
                 }

@@ -1,6 +1,7 @@
 //! Simulates a dispatcher. It serves the API for *runs*: requests to start a job, with a *trigger* as idempotency key.
 //! It also adopts the runs of dead dispatchers, places jobs on nodes, and cleans up packages (`unit` in the code).
-//! It builds transactions from reads (*views*) that may be stale, so safety depends on their preconditions.
+//! The product's `records` crate builds each transaction (*plan*) from a read (*view*). A view may be stale, so safety
+//! depends on the plan's preconditions. `Session::commit` tries a plan once; its first argument names a counter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use crate::workload::env::{Env, WorkloadRng};
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(180);
 /// A placement is abandoned if its node does not claim the job within this time.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long the dispatcher waits before it rolls back a package create whose coordinating node has died.
+/// How long the dispatcher waits to roll back a package's creation after the creating node (*coordinator*) has died.
 const COORDINATOR_GRACE: Duration = Duration::from_millis(1_500);
 /// How long a DELETE waits for the job's main() to stop.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Separates a dispatcher's random stream from those of the clients.
 const RNG_SALT: u64 = 0xd15_9a7c;
 
-/// Restart strategies with few attempts and short delays, so that jobs exhaust their budgets.
+/// Restart strategies with few attempts and short delays, so that some jobs use up all their attempts.
 const STRATEGIES: [RestartStrategy; 4] = [
     RestartStrategy::None,
     RestartStrategy::OnContainerLoss,
@@ -52,7 +53,7 @@ const STRATEGIES: [RestartStrategy; 4] = [
     }),
 ];
 
-/// Maps the id of a package create to the time at which this dispatcher first found its coordinator dead.
+/// Maps the operation id (`op`) of a package's creation to the time at which its coordinator was first found dead.
 type OrphanedSince = BTreeMap<String, Instant>;
 
 /// A dispatcher, from its registration until it crashes or loses its lease.
@@ -83,6 +84,7 @@ impl Dispatcher {
         }
     }
 
+    /// Adopts one orphaned run, and advances this dispatcher's runs. `epoch` is the owner's fencing token.
     async fn drive_runs(&self, view: &View, rng: &mut WorkloadRng) {
         let Session { me, lease, .. } = &self.session;
         let orphans = runs::orphans(view).unwrap_or_default();
@@ -95,7 +97,7 @@ impl Dispatcher {
         }
     }
 
-    /// Advances jobs that no node owns. Timeouts and delays count from when this process first saw the job's revision.
+    /// Places or ends the jobs that no node owns. Timeouts count from when this process first saw the job's revision.
     async fn drive_jobs(&self, view: &View, first_seen: &mut BTreeMap<JobId, (Revision, Instant)>) {
         let ownerless = jobs::ownerless(view).unwrap_or_default();
         first_seen.retain(|job, (revision, _)| {
@@ -121,19 +123,19 @@ impl Dispatcher {
             }
             match record.state {
                 UnitState::Creating => {
-                    // Plans a rollback. An error means that none is needed: the coordinator is alive.
+                    // `coordinator_lost` returns the plan of a rollback, or an error if the coordinator is alive.
                     let rollback = packages::coordinator_lost(view, unit, &record.op);
                     let since = *orphaned_since.entry(record.op.clone()).or_insert_with(Instant::now);
                     if rollback.is_err() {
                         orphaned_since.remove(&record.op);
                     } else if since.elapsed() > COORDINATOR_GRACE || rng.one_in(8) {
-                        // One in 8 polls skips the grace period, to race with a node that takes the create over.
+                        // One in 8 polls skips the grace period, to race with a node that becomes the new coordinator.
                         self.session.commit("create without coordinator undone", view, rollback).await;
                     }
                 }
                 UnitState::Removing | UnitState::Purging => {
                     let Some(digest) = record.manifest.clone() else {
-                        let plan = packages::finish(view, unit, &record.op);
+                        let plan = packages::finish(view, unit, &record.op); // Deletes the package's record.
                         self.session.commit("package gone", view, plan).await;
                         continue;
                     };
@@ -176,7 +178,7 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
     let view = load_view(session, Scope::run(&request.trigger)).await?;
     let (options, actor) = (Default::default(), records::ownership::Actor::ANONYMOUS);
     match runs::find_admitted(&view, runs::Lookup::new(&request.trigger, &stated, &options, &actor)) {
-        Ok(None) => {}
+        Ok(None) => {} // The trigger is new.
         Ok(Some(_)) => return Ok(RunResponse::Accepted),
         Err(rejection) => return from_rejection(rejection),
     }
@@ -251,7 +253,7 @@ pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
             return RunOutcome::Ok(RunResponse::InProgress);
         }
         Ok(Some(record)) => record.run.result.clone(),
-        // The run's *token* is a record that outlives the run, and remembers how the trigger ended.
+        // The run's record is gone. Its *token*, a record that is retained longer, still says how the run ended.
         Ok(None) | Err(_) => match view.get(&RunTokenKey::new(trigger)) {
             Ok(Some(token)) => match &token.end {
                 TokenEnd::Completed(result) => Some(result.clone()),
@@ -296,7 +298,7 @@ async fn try_delete(session: &Session, trigger: &TriggerId) -> RunApiResult {
     Ok(if has_stopped { RunResponse::Deleted } else { RunResponse::Cancelling })
 }
 
-/// Asks once to cancel a job. The history omits the call: the checks see only its effect on the records.
+/// Tries once to cancel a job. The clients' history omits the call, so the checks see only its effect in the store.
 pub async fn cancel(session: &Session, job: &JobId) {
     let request = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     let Ok(view) = View::load(&*session.kv, Scope::default().and_job(job)).await else { return };

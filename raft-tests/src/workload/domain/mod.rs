@@ -3,6 +3,7 @@
 //!
 //! Only the store and the *planners* are real: the functions of `records` that turn a request into a transaction with
 //! preconditions. A disk is a map, an HTTP request is a function call, and a crash drops the process's future.
+//! `Truth` is the world outside the store, such as the disks. `Process::run` calls `work` again after each restart.
 
 mod coordinator;
 mod dispatcher;
@@ -34,7 +35,7 @@ use super::env::Env;
 /// The size of the simulated job layer.
 #[derive(Debug, Clone, Copy)]
 pub struct DomainOptions {
-    /// Number of nodes.
+    /// Number of nodes, which run jobs and are not Raft members.
     pub nodes: usize,
     /// Number of dispatchers.
     pub dispatchers: usize,
@@ -48,14 +49,14 @@ pub struct DomainOptions {
 
 const JOBS_PER_NODE: u32 = 3;
 
-/// Runs the job layer until the run is over. Client ids start at `first_id`.
+/// Runs the job layer until the simulation ends. Client ids start at `first_id`.
 pub async fn run(env: &Env, truth: &Truth, options: DomainOptions, first_id: u64) {
     let mut ids = first_id..;
     let mut client = || env.client(ids.next().expect("the id range is unbounded"));
     let mut tasks: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     for number in 1..=options.nodes {
         let process = Process { name: format!("n{number}"), role: Role::Jobmaster, slots: JOBS_PER_NODE };
-        let kept = KeptAttempts::default();
+        let kept = KeptAttempts::default(); // The job processes that keep running when the node loses its lease.
         let work = move |session| Node::new(session, truth.clone(), env.clone(), kept.clone()).work();
         tasks.push(Box::pin(process.run(client(), work)));
     }

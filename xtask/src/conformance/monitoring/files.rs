@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::tools;
 
-/// Target labels that start with `metastore_`. [`selectors`] must not mistake them for metrics.
+/// Labels that Prometheus adds to each scrape target. They start with `metastore_`, but [`selectors`] must skip them.
 const TARGET_LABELS: [&str; 2] = ["metastore_cluster", "metastore_role"];
 
 /// The manual's page that has a section for each alert.
@@ -57,12 +57,11 @@ pub fn dashboard_queries(file: &str) -> anyhow::Result<Vec<String>> {
     targets.map(|target| Ok(target["expr"].as_str().context("a target has no expr")?.to_owned())).collect()
 }
 
-/// Iterates over a JSON array. Any other value has no items.
 pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
-/// Returns each metric that a text names, with its label matchers if it has any.
+/// Returns the PromQL selectors in a text: each metric name, with its `{label matchers}` if it has any.
 pub fn selectors(text: &str) -> Vec<&str> {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let (mut found, mut rest) = (Vec::new(), text);
@@ -106,6 +105,7 @@ mod tests {
                 continue;
             };
             for name in names.split("`, `") {
+                // The second column is the metric's type, except in the table of etcd's metrics.
                 let suffixes: &[&str] = match rest.split_whitespace().next() {
                     _ if name == "etcd_disk_wal_fsync_duration_seconds" => &["_bucket"],
                     Some("histogram") => &["_bucket", "_sum", "_count"],
@@ -131,6 +131,8 @@ mod tests {
         check_runbooks().unwrap();
         let tests = read("alerts.test.yml").unwrap();
         for (name, _) in rules().unwrap() {
+            // The first assertion on an alert expects no samples, and defines its query as the YAML anchor `&NAME`.
+            // Later assertions refer to the query as `*NAME`. One of them must expect samples, so it has no `[]`.
             let silent = format!(
                 "exp_samples: [], expr: &{name} 'count by (metastore_cluster) (ALERTS{{alertname=\"{name}\""
             );
