@@ -4,8 +4,7 @@
 use meta_types::controls::{Control, passed, set};
 use raft_tests::workload::testing::{check, run};
 
-/// Length of the fault phase, in virtual seconds.
-const FAULT_SECONDS: u64 = 20;
+const FAULT_SECONDS: u64 = 20; // Length of the fault phase, in virtual time.
 
 /// Tries `seed_count` seeds from `first_seed` on, and returns the first that catches the bug, with its violations.
 fn first_detection(control: Control, first_seed: u64, seed_count: u64) -> Option<(u64, Vec<String>)> {
@@ -22,8 +21,10 @@ fn first_detection(control: Control, first_seed: u64, seed_count: u64) -> Option
 #[test]
 fn campaign_injected_planner_bugs_are_caught_within_a_few_seeds() {
     // An injected bug affects the whole process, so a single test tries the bugs in turn.
-    let controls = [(Control::TriggerOutsideTxn, 4), (Control::ReadyWithoutGuard, 8)];
-    for (control, seed_count) in controls.into_iter().take(testkit::campaign_size(1, controls.len())) {
+    // The first bug lets one idempotency key create two jobs. The second lets a stale write mark a package READY.
+    let budgets = [(Control::TriggerOutsideTxn, 4), (Control::ReadyWithoutGuard, 8)];
+    for (control, seed_count) in budgets.into_iter().take(testkit::campaign_size(1, budgets.len())) {
+        // `campaign_size(quick, full)` returns `full` if `METASTORE_CAMPAIGNS=full`, and otherwise `quick`.
         for first_seed in testkit::campaign_size(vec![2], vec![1, 100]) {
             let detection = first_detection(control, first_seed, seed_count);
             let (seed, violations) =

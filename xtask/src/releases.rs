@@ -1,4 +1,4 @@
-//! Lists the releases, and builds earlier versions from the repository's history, each in a worktree of its own.
+//! Lists Metastore's releases, and builds earlier versions for upgrade tests and benchmarks, each in its own git worktree.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 
 use crate::{shipped, tools};
 
-/// A version that users may be running.
+/// A version that users may be running. The commit identifies it, because several releases share a version number.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Release {
     pub commit: &'static str,
@@ -30,13 +30,12 @@ const ALL: [Release; 6] = [
     Release { commit: "6ab235f0ca09fcf898be479c40c5767a90d07100", version: "0.4.0", adds: &[] },
 ];
 pub const FIRST: &Release = &ALL[0];
-/// The first release that has the Helm chart.
-pub const FIRST_WITH_CHART: &Release = &ALL[1];
+pub const FIRST_WITH_CHART: &Release = &ALL[1]; // The Helm chart.
 pub const LATEST: &Release = &ALL[ALL.len() - 1];
 
-/// Flink applications, deployments and schedules.
+/// A feature in `Release::adds`: Flink applications, deployments and schedules.
 pub const DEPLOYMENTS: &str = "deployments";
-/// The `.deb`, and `metactl cluster install`.
+/// A feature in `Release::adds`: the Debian package, and `metactl cluster install`.
 pub const PACKAGE: &str = "package";
 
 /// Git abbreviates a commit to at least this many digits.
@@ -56,7 +55,7 @@ impl Release {
         })
     }
 
-    /// Returns its own features and those of the earlier releases.
+    /// Returns the features that this release and all earlier releases have added.
     pub fn features(&self) -> Vec<&'static str> {
         let until_this = ALL.iter().rev().skip_while(|release| *release != self);
         until_this.flat_map(|release| release.adds).copied().collect()

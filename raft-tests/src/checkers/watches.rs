@@ -1,4 +1,4 @@
-//! Checks every watch against the replay of the committed log.
+//! Checks every watch in the history against the events that a replay of the committed log produces.
 //!
 //! The properties are those of etcd's "KV API guarantees" and of the watch validation in its robustness tests.
 //!
@@ -14,7 +14,7 @@
 //! | prev-kv | the previous version is wrong, or was not requested |
 //! | is-create | an update is reported as a creation, or the reverse |
 //! | watch-compacted | a watch is cancelled as compacted although the revisions that it needs exist |
-//! | watch-complete | an event is still undelivered after recovery |
+//! | watch-complete | an event is still undelivered after the faults have ended and the cluster has recovered |
 
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ impl WatchChecker<'_, '_> {
             Some((last, _)) if revision < last => {
                 self.report("ordered", Some(time), format!("{event:?} came after revision {last}"));
             }
-            Some((last, response)) if revision == last && response != response_index => {
+            Some((last, last_response)) if revision == last && last_response != response_index => {
                 self.report("atomic", Some(time), format!("revision {revision} is spread over responses"));
             }
             _ => {}
@@ -183,6 +183,7 @@ impl WatchChecker<'_, '_> {
             let text = format!("ended as compacted to {compact_revision}, which never happened");
             self.report("watch-compacted", Some(time), text);
         } else if self.claimed_revision + 1 >= compact_revision {
+            // The next revision that the watch needs has survived the compaction.
             let text =
                 format!("ended as compacted to {compact_revision} having reached {}", self.claimed_revision);
             self.report("watch-compacted", Some(time), text);

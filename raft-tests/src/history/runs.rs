@@ -1,5 +1,6 @@
 //! Defines the recorded events of the job scheduler: requests to the run API, job processes and packages.
-//! A *run* is a client's request to start a job, and a *package* holds the job's code.
+//! A *run* is a client's request to start a job. A node starts a process for the run, which executes a *package* (the
+//! user's code). The run completes once that process reports that it has *created* the job.
 
 use meta_types::Revision;
 
@@ -72,7 +73,7 @@ pub enum RunResponse {
     },
     /// GET, DELETE: 404.
     NotFound,
-    /// DELETE: 200, and no cancelled process is still alive.
+    /// DELETE: 200, the run is deleted. If the request cancelled a process, that process is dead.
     Deleted,
     /// DELETE: 202, the run is deleted and its process is being cancelled.
     Cancelling,
@@ -91,7 +92,7 @@ pub struct JobEvent {
     pub job: String,
     /// Which start of the job's process this is, counted from 1.
     pub attempt: u32,
-    /// The fencing token of the job's owner when it started the process.
+    /// The fencing token that the node held when it started the process.
     pub epoch: Revision,
     /// What happened.
     pub kind: JobEventKind,
@@ -117,9 +118,9 @@ pub struct PackageObservation {
     pub package: String,
     /// True if the package's record is READY, which means that jobs may use the package.
     pub ready: bool,
-    /// Digest of its manifest, once it has one.
+    /// Digest of the package's manifest (its list of files), once it has one.
     pub digest: Option<String>,
-    /// Its copies: one for each node with a row in the store or bytes on its disk.
+    /// Its copies: one for each node that has a record of a copy in the store, or files on its disk.
     pub copies: Vec<CopyOnNode>,
 }
 
@@ -128,7 +129,7 @@ pub struct PackageObservation {
 pub struct CopyOnNode {
     /// The node.
     pub node: String,
-    /// True if the store records this copy as PRESENT, and for the node's current incarnation, not an earlier one.
+    /// True if the store records this copy as PRESENT, and the node wrote that record since it last registered.
     pub present: bool,
     /// Digest of the files on the node's disk; `None` if it has none.
     pub disk_digest: Option<String>,

@@ -1,7 +1,7 @@
 //! Committed on a quorum: every committed or applied entry is durable on a majority of the voters.
 //!
-//! Source: the Raft paper, section 5.3 and figure 2; openraft issue 1802 was a violation. A replica that is down counts
-//! with its durable log. By Log Matching, checking the last committed entry is enough.
+//! Source: the Raft paper, section 5.3 and figure 2; openraft issue 1802 was a violation. The durable log of a replica
+//! that is down counts too. By Log Matching, it is enough to check the last entry of `step.ledger`, the committed log.
 //!
 //! Around a membership change, a quorum of either the old or the new configuration is accepted. The two intersect,
 //! because a change adds or removes one voter. A leader uses a configuration as soon as it is in its log, so a follower
@@ -15,14 +15,14 @@ use super::view::ReplicaId;
 /// A configuration: one set of voters, or two during joint consensus.
 type Configuration = Vec<BTreeSet<ReplicaId>>;
 
-/// Tracks the configurations that may have committed the last committed entry.
+/// Tracks the configurations under which the last committed entry may have been committed.
 #[derive(Default)]
 pub struct CommittedQuorum {
     max_applied: u64,
     /// The configurations of the replicas that had the highest commit index in the previous step.
     previous_configs: Vec<Configuration>,
     commit_index: u64,
-    /// The configurations in the step that committed `commit_index` and in the step before. A quorum of one is enough.
+    /// The configurations in the step that committed `commit_index` and in the step before. One must have a quorum.
     candidates: Vec<Configuration>,
 }
 
@@ -59,18 +59,19 @@ impl Invariant for CommittedQuorum {
         }
         self.previous_configs = configs;
         let has_entry = |id: &&u64| step.logs.get(id).is_some_and(|log| log.covers_durably(entry));
-        let copies = |set: &BTreeSet<ReplicaId>| set.iter().filter(has_entry).count();
-        let lacks_quorum = |set: &&BTreeSet<ReplicaId>| copies(set) * 2 <= set.len();
-        if self.candidates.iter().any(|config| !config.iter().any(|set| lacks_quorum(&set))) {
+        let copies = |voters: &BTreeSet<ReplicaId>| voters.iter().filter(has_entry).count();
+        let lacks_quorum = |voters: &&BTreeSet<ReplicaId>| copies(voters) * 2 <= voters.len();
+        // The invariant holds if some candidate has a quorum in each of its voter sets.
+        if self.candidates.iter().any(|config| !config.iter().any(|voters| lacks_quorum(&voters))) {
             return;
         }
-        for set in self.candidates.iter().flatten().filter(lacks_quorum) {
+        for voters in self.candidates.iter().flatten().filter(lacks_quorum) {
             violations.push(format!(
                 "entry {} of term {} is committed and durable on {} of the {} voters",
                 entry.index,
                 entry.term,
-                copies(set),
-                set.len()
+                copies(voters),
+                voters.len()
             ));
         }
     }

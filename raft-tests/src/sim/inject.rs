@@ -1,4 +1,5 @@
-//! Injects the planned faults when they are due, and heals them when they end (Jepsen's nemesis).
+//! Injects the planned faults when they are due, and heals them when they end (Jepsen's nemesis). `World` is the
+//! simulated cluster, and `world.nodes` are its replicas' machines. `world.lease_slack` is how late a lease may expire.
 
 use std::time::Duration;
 
@@ -18,21 +19,20 @@ const MAJORITY_DOWNTIME: Duration = Duration::from_secs(4);
 /// The action that ends a fault. A `usize` is a replica's index, and a pair is one direction of a link: `(from, to)`.
 enum Heal {
     Unblock(Vec<(usize, usize)>),
-    /// Unblocks the links. Of the majority in the second field, the first replica then loses its latest writes, and the
-    /// other replicas are killed.
+    /// The second half of `LostMajority`, with the blocked links and the majority. Unblocks the links, removes the latest
+    /// writes from the log of the majority's first replica, and kills the rest of the majority.
     LoseMajority(Vec<(usize, usize)>, Vec<usize>),
     /// Delivers the held messages.
     Release(Vec<(usize, usize)>),
     ResetLatency((usize, usize)),
     ResetBandwidth(usize),
     StopPacketLoss,
-    /// Ends a replica's disk fault, once the disk's error count exceeds the `u64`, its value at the injection.
+    /// `(replica, errors_before)`: ends a disk fault, but only once the disk's error count has exceeded `errors_before`.
     ResetDisk(usize, u64),
     ResetDiskLatency(usize),
     ResetClock(usize),
 }
 
-/// The scheduled and the active faults of a run.
 pub struct Faults {
     scheduled: Vec<PlannedFault>,
     /// For each active fault: its end time, its plan, and the action that ends it.
@@ -54,7 +54,7 @@ impl Faults {
             active: Vec::new(),
             late_response: None,
             base_disk_latency: setting.disk,
-            base_latency: setting.latency.1,
+            base_latency: setting.latency.1, // The maximum network latency without faults.
         }
     }
 
@@ -67,7 +67,7 @@ impl Faults {
             if end > now {
                 self.active.push((end, planned, heal));
             } else if !took_effect(world, &heal) {
-                fill_disk(world, &planned.fault);
+                fill_disk(world, &planned.fault); // Keep a disk fault active until it has caused an I/O error.
                 self.active.push((end, planned, heal));
             } else {
                 self.heal(world, &planned, heal);
@@ -163,6 +163,7 @@ impl Faults {
                 world.damage_log(replica, damage, planned.duration).then_some(Injected::Complete)
             }
             Fault::LostMajority { replica } => {
+                // Cut off a bare majority that includes the leader and `replica`, so that only it gets the next writes.
                 let (leader, size) = (world.leader()?, world.nodes.len());
                 let others =
                     (0..size).map(|offset| (leader + offset) % size).filter(|other| *other != replica);
@@ -174,6 +175,7 @@ impl Faults {
                 until(Heal::LoseMajority(edges, majority))
             }
             Fault::LateResponse { replica, to_probe } => {
+                // Delays a follower's acknowledgement until the follower has lost its log. `advance` runs the later steps.
                 self.late_response = LateResponse::start(world, replica, to_probe);
                 Some(Injected::Attempted)
             }
@@ -215,8 +217,8 @@ impl Faults {
                 world.links.hold(&mut world.sim, &edges);
                 until(Heal::Release(edges))
             }
-            Fault::Latency { from, to, ms } => {
-                let edge = (from, (from + to) % world.nodes.len());
+            Fault::Latency { from, to: offset, ms } => {
+                let edge = (from, (from + offset) % world.nodes.len());
                 world.links.set_max_latency(&world.sim, edge, Duration::from_millis(ms));
                 until(Heal::ResetLatency(edge))
             }
@@ -236,7 +238,7 @@ impl Faults {
         }
     }
 
-    /// A disk has one fault at a time. Returns `None` while an earlier fault is active and has raised no alarm.
+    /// A disk has one fault at a time, so returns `None` while another is active, unless that one has raised its alarm.
     fn inject_disk_fault(&mut self, world: &mut World, replica: usize, fault: DiskFault) -> Option<Injected> {
         let same_disk = |heal: &Heal| matches!(heal, Heal::ResetDisk(other, _) if *other == replica);
         if let Some(index) = self.active.iter().position(|(_, _, heal)| same_disk(heal)) {
@@ -276,7 +278,6 @@ impl Faults {
     }
 }
 
-/// What remains to be done after an injection.
 enum Injected {
     Complete,
     /// The fault may have no effect. `LateResponse` updates the fault counts itself if it succeeds.
@@ -293,7 +294,6 @@ fn raised_alarm(world: &World, fault: &Fault) -> bool {
     core.alarms().iter().any(|alarm| alarm.member == member && alarm.kind == AlarmKind::DiskFull)
 }
 
-/// A disk fault is healed only after it has caused an I/O error.
 fn took_effect(world: &World, heal: &Heal) -> bool {
     match heal {
         Heal::ResetDisk(replica, errors_before) => world.nodes[*replica].disk_errors() > *errors_before,
@@ -328,8 +328,7 @@ fn crash(world: &mut World, fault: &Fault, downtime: Duration) -> bool {
                 return false;
             }
             for replica in 0..world.nodes.len() {
-                // Machines come back one by one.
-                let stagger = world.rng.millis(0, 1000);
+                let stagger = world.rng.millis(0, 1000); // Machines come back one by one.
                 world.crash(replica, true, downtime + stagger);
             }
             true

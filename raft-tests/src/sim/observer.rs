@@ -21,18 +21,16 @@ type Payloads = BTreeMap<(u64, u64), Bytes>;
 /// What a replica had applied at some moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateSample {
-    /// Index of the last entry.
-    pub index: u64,
+    pub index: u64, // Of the last applied entry.
     pub revision: i64,
     pub hash: u64,
 }
 
-/// What is remembered of one replica between steps.
 #[derive(Default)]
 struct ReplicaTracker {
     /// The member id, or 0 before the first start.
     id: u64,
-    /// The start count of the observed process.
+    /// How often the replica had started when it was last observed. A change reveals a restart.
     incarnation: u64,
     is_up: bool,
     /// True if its log was damaged since it was last up.
@@ -71,7 +69,7 @@ impl Observer {
         self.trackers[replica].is_damaged = true;
     }
 
-    /// Returns the current view, and records its changes in the trace.
+    /// Returns the current view, and records its changes in the trace. A `Node` is the simulated machine of a replica.
     pub fn observe(&mut self, at: Duration, nodes: &[Rc<Node>], trace: &mut Trace) -> ClusterView {
         let mut replicas = Vec::new();
         for (replica, node) in nodes.iter().enumerate() {
@@ -110,7 +108,7 @@ impl Observer {
         let applied = one_based(handle.core().read().applied().map(|position| position.index));
         let committed = known_committed(&inspection, applied, tracker.last_index());
         let received_checkpoint = one_based(inspection.offered);
-        // Installing a peer's checkpoint updates the state, the log and the commit index one after another.
+        // Installing a peer's checkpoint (a Raft snapshot) updates the state, the log and the commit index one by one.
         let checkpoint_covers_commit = received_checkpoint.max(one_based(inspection.checkpoint)) >= committed;
         let is_installing =
             received_checkpoint > applied || (committed > tracker.last_index() && checkpoint_covers_commit);
@@ -121,14 +119,14 @@ impl Observer {
             tracker.record_log_changes(handle.log(), &mut self.payloads, &mut log_changes);
         }
         let current_view = if is_installing || tracker.has_gap(handle.log()) {
-            // The installation is not durable yet, so a power cut would undo it. Report the replica's previous state,
-            // or report it as down if this process has had none.
+            // The installation is not durable yet, so a power cut would undo it. Report the replica's previous view.
+            // If the replica has restarted since that view, report the replica as down.
             let (incarnation, last_log) = (tracker.incarnation, tracker.last_index());
             let alive = tracker.last_view.alive && tracker.last_view.incarnation == tracker.incarnation;
             ReplicaView { alive, incarnation, last_log, is_leader: false, ..tracker.last_view.clone() }
         } else {
-            let from = tracker.last_view.committed.min(committed) + 1;
-            self.committed_terms.extend(tracker.term_by_index.range(from..committed + 1));
+            let first_new = tracker.last_view.committed.min(committed) + 1;
+            self.committed_terms.extend(tracker.term_by_index.range(first_new..committed + 1));
             ReplicaView { committed, ..tracker.view(&handle, &inspection) }
         };
         let view = ReplicaView { id: inspection.member_id, log_changes, ..current_view };
@@ -186,7 +184,7 @@ impl ReplicaTracker {
         self.term_by_index.last_key_value().map_or(self.purged_index, |(last, _)| *last)
     }
 
-    /// True if there is a gap between the observed entries and the log's first entry, as after a peer's checkpoint.
+    /// True if the log starts beyond the end of the observed entries, as it does after a peer's checkpoint is installed.
     fn has_gap(&self, log: &Wal) -> bool {
         let first_kept = log.first_index().map_or(index_of(log.last()), |first| first) + 1; // 1-based.
         first_kept > self.last_index() + 1
@@ -197,7 +195,7 @@ impl ReplicaTracker {
         let is_stored = log.first_index().is_some_and(|first| first <= openraft_index);
         let term = log.position(openraft_index).filter(|_| is_stored)?.term;
         let payload = match payloads.get(&(index, term)) {
-            // By Log Matching, which is checked separately, index and term identify the payload.
+            // If the read fails, use the known payload. By Log Matching, the index and the term identify it.
             Some(known) if log.read(openraft_index..openraft_index + 1).is_err() => known.clone(),
             _ => log.read(openraft_index..openraft_index + 1).ok()?.pop()?.payload,
         };
@@ -233,8 +231,8 @@ impl ReplicaTracker {
         let last_to_record = if self.has_gap(log) { 0 } else { last };
         for index in next..=last_to_record {
             // A log that has failed cannot be read.
-            let Some(mark) = self.record_entry(log, index, payloads) else { break };
-            changes.push(LogChange::Appended(mark));
+            let Some(entry) = self.record_entry(log, index, payloads) else { break };
+            changes.push(LogChange::Appended(entry));
         }
         let durable = index_of(log.durable()).min(self.last_index());
         if durable > self.durable_index {
@@ -261,7 +259,8 @@ impl ReplicaTracker {
         }
     }
 
-    /// Returns the vote that the replica cast. openraft overwrites `voted_for` once it learns of an elected leader.
+    /// Returns the vote that the replica cast. Once a replica learns of an elected leader, openraft overwrites `voted_for`
+    /// with that leader, so the vote then comes from the previous view.
     fn vote(&self, inspection: &Inspection) -> Option<u64> {
         if inspection.elected && inspection.voted_for != inspection.member_id {
             return self.last_view.vote.filter(|_| self.last_view.term == inspection.term);

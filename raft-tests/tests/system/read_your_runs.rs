@@ -6,11 +6,12 @@ const CLIENTS: usize = 16;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_post_on_one_dispatcher_is_never_404_on_the_other() {
-    // These runs stay queued, because the run `busy` has the only slot.
-    let runs = testkit::campaign_size(200, 10_000);
+    let runs = testkit::campaign_size(200, 10_000); // The quick size, and the full size.
+    // Three replicas, two dispatchers, and one node that runs one job at a time.
     let world = JobCluster::start(3, 2, 1, |options| options.set("node.slots", "1"));
     let jar = world.upload().await;
     let (writer, reader) = (world.cluster.rest(0), world.cluster.rest(1));
+    // This job never ends, so all later runs stay queued.
     let busy = run_request(&jar, "busy", "Forever", &[]);
     assert_eq!(writer.post("/run-async", &busy).await.unwrap().0, 200);
     let job = raft_tests::job_of(&reader, "busy").await;
@@ -34,5 +35,5 @@ async fn campaign_a_post_on_one_dispatcher_is_never_404_on_the_other() {
         result.unwrap();
     }
     let listed = reader.get_ok("/run-async").await;
-    assert_eq!(listed.as_array().map(Vec::len), Some(runs + 1));
+    assert_eq!(listed.as_array().map(Vec::len), Some(runs + 1)); // The queued runs, and `busy`.
 }

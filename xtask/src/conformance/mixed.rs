@@ -1,17 +1,17 @@
-//! Tests rolling upgrades from older versions to this one: of the replicas while a client writes (`raft-tests/src/bin/mixed`),
-//! and of the dispatchers and nodes while jobs run (`mixed_jobs`). Each older version is built from its commit.
+//! Builds older versions, and runs two programs of `raft-tests/src/bin` that test a rolling upgrade to this version. `mixed`
+//! upgrades the replicas while a client writes. `mixed_jobs` upgrades the dispatchers and nodes while jobs run.
 
 use super::earlier::{self, Earlier, EarlierFlags};
 use super::{Outcome, output_dir};
 use crate::shipped::prebuilt_or_debug;
 use crate::{releases, tools};
 
-/// The oldest commit whose replicas interoperate with the current ones.
-///
-/// All on-disk formats stay readable, so the running peers set this limit. Before d657598, the receiver of a checkpoint did not
-/// report its progress. Before the commit below, `Maintenance.Status`, which this test calls constantly, could hang a replica.
+/// The oldest commit whose replicas can share a cluster with the current ones. Older data is still readable, but older
+/// replicas fail this test. Before this commit, `Maintenance.Status`, which the test calls constantly, could hang a replica.
+/// Before d657598, the receiver of a checkpoint (a Raft snapshot) also did not report its progress.
 const OLDEST_COMPATIBLE: &str = "d289b8a372486245230bd915defcf962a964f610";
 
+/// Upgrades from the release that `flags` select, or else from the latest release and from two older versions.
 pub fn run(flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     let release = flags.release().commit;
     let others = if flags.is_set() { &[][..] } else { &[releases::FIRST.commit, OLDEST_COMPATIBLE] };

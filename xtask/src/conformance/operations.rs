@@ -16,16 +16,16 @@ use crate::releases::{self, Release};
 use crate::shipped::prebuilt_or_debug;
 use crate::{flink_plugin, tools};
 
-/// Installs clusters from an earlier release and from this version's package. `--short` uses no earlier release.
+/// Installs clusters from this version's package and, unless `is_short`, from an earlier release.
 pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     check_has_deployments(flags.release())?;
     if let Some(reason) = skip_reason(&[&["/usr/sbin/needrestart"], &packages::PROGRAMS[..]].concat())? {
         return Ok(Outcome::Skipped(reason));
     }
     let campaign = Campaign::new("operations")?;
-    let release = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
-    packages::write(&release.join(ARCHIVE), &release, packages::Compression::Fast)?;
-    let mut script = campaign.script("campaigns.operations", &release);
+    let current = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
+    packages::write(&current.join(ARCHIVE), &current, packages::Compression::Fast)?;
+    let mut script = campaign.script("campaigns.operations", &current);
     if !is_short {
         match flags.prepare()? {
             Ok(old) => script.arg("--old").arg(campaign.write_archive("old", &old.source, &old.binaries)?),
@@ -54,14 +54,14 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ou
         Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
     let campaign = Campaign::new(&format!("upgrade-from-{}", releases::short(from.commit)))?;
-    let release = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
-    packages::write_unchecked_deb(&packages::Source::current(), &release.join(ARCHIVE), &release)?;
+    let current = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
+    packages::write_unchecked_deb(&packages::Source::current(), &current.join(ARCHIVE), &current)?;
     let old = campaign.write_archive("old", &source, &old_binaries)?;
     if from.features().contains(&releases::PACKAGE) {
         let source = packages::Source { root: source, version: from.version };
         packages::write_unchecked_deb(&source, &old.join(ARCHIVE), &old)?;
     }
-    let mut script = campaign.script("campaigns.operations.upgrade", &release);
+    let mut script = campaign.script("campaigns.operations.upgrade", &current);
     tools::run(script.arg("--old").arg(old).arg("--old-features").args(from.features()))?;
     clean_up(&campaign.scratch);
     Ok(Outcome::Passed)
@@ -78,9 +78,9 @@ pub(super) fn disasters(is_short: bool) -> anyhow::Result<Outcome> {
         return Ok(Outcome::Skipped(reason));
     }
     let campaign = Campaign::new("disasters")?;
-    let release = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
-    packages::write_unchecked_deb(&packages::Source::current(), &release.join(ARCHIVE), &release)?;
-    tools::run(&mut campaign.script("campaigns.operations.disasters", &release))?;
+    let current = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
+    packages::write_unchecked_deb(&packages::Source::current(), &current.join(ARCHIVE), &current)?;
+    tools::run(&mut campaign.script("campaigns.operations.disasters", &current))?;
     clean_up(&campaign.scratch);
     Ok(Outcome::Passed)
 }
@@ -94,7 +94,7 @@ fn check_has_deployments(release: &Release) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Names the first thing that this machine lacks: one of `programs`, or what every campaign on hosts needs.
+/// Names what this machine lacks: one of `programs`, or a prerequisite of the containers, which `hosts.sh lacking` lists.
 fn skip_reason(programs: &[&str]) -> anyhow::Result<Option<String>> {
     let mut programs = ["python3", "javac"].iter().chain(programs);
     if let Some(program) = programs.find(|program| !on_path(program) && !Path::new(program).exists()) {
@@ -104,7 +104,7 @@ fn skip_reason(programs: &[&str]) -> anyhow::Result<Option<String>> {
     Ok((!missing.trim().is_empty()).then(|| format!("no {}", missing.trim())))
 }
 
-/// The unpacked archive in a release's directory. The packages are in the same directory.
+/// The subdirectory of a version's directory that holds the unpacked archive. The packages are written next to it.
 const ARCHIVE: &str = "archive";
 
 struct Campaign {
@@ -114,10 +114,10 @@ struct Campaign {
 
 impl Campaign {
     fn new(name: &str) -> anyhow::Result<Self> {
-        Ok(Self { scratch: output_dir().join(name), flink: fetch(VERSIONS[1])? })
+        Ok(Self { scratch: output_dir().join(name), flink: fetch(VERSIONS[1])? }) // Downloads Flink 2.
     }
 
-    /// Creates the directory of a release, with its unpacked archive. `root` is the source tree of `binaries`. The
+    /// Creates a version's directory, with its unpacked archive. `root` is the source tree of `binaries`. The
     /// archive's Flink plugin is compiled only for this campaign's Flink.
     fn write_archive(&self, name: &str, root: &Path, binaries: &Path) -> anyhow::Result<PathBuf> {
         let out = self.scratch.join(name);
@@ -131,10 +131,10 @@ impl Campaign {
         Ok(out)
     }
 
-    fn script(&self, name: &str, release: &Path) -> Command {
+    fn script(&self, name: &str, current: &Path) -> Command {
         let mut script = python_module(name);
         script.arg(&self.scratch);
-        script.arg("--release").arg(release).arg("--flink").arg(&self.flink);
+        script.arg("--release").arg(current).arg("--flink").arg(&self.flink);
         script
     }
 }

@@ -1,4 +1,4 @@
-//! Generates the reference of a binary's commands from their `--help`.
+//! Generates the manual's Markdown reference of a binary's commands, by running and parsing their `--help`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ struct Help {
     options: Vec<(String, String)>,
 }
 
-/// The first command that has each argument, by the argument's name and description.
+/// Maps an argument's name and description to the first command that has the argument.
 type FirstUses = BTreeMap<(String, String), String>;
 
 /// Returns the page of a binary, with `intro` after its description. Examples are left to `--help`.
@@ -61,6 +61,7 @@ fn options(title: &str, arguments: Vec<(String, String)>, first_uses: &mut First
             items.push((format!("`{name}`"), text));
             continue;
         }
+        // A repeated option loses its `<VALUE>`. Adjacent options that link to the same command share one entry.
         let name = format!("`{}`", name.split(" <").next().unwrap_or_default());
         let text = format!("as in {}", link(first.split_once(' ').map_or(first, |(_, path)| path), first));
         match items.last_mut().filter(|(_, last)| *last == text) {
@@ -75,9 +76,8 @@ fn link(text: &str, title: &str) -> String {
     format!("[`{text}`](#{})", title.replace(' ', "-"))
 }
 
-/// clap removes the period from the end of a description.
 fn sentence(text: &str) -> String {
-    format!("{}.", one_line(text).trim_end_matches('.'))
+    format!("{}.", one_line(text).trim_end_matches('.')) // clap removes a description's final period.
 }
 
 fn parse(text: &str) -> Help {
@@ -91,14 +91,14 @@ fn parse(text: &str) -> Help {
         match line.len() - line.trim_start().len() {
             _ if content.is_empty() => {}
             0 if content == "Commands:" => entries = &mut help.commands,
-            // A subcommand only names the global options.
+            // An unindented line is a heading. The global options are listed once, so a subcommand's copy is skipped.
             0 if content.starts_with("Global options (") => break,
             0 if lines.get(index + 1).is_some_and(|next| is_option(next)) => entries = &mut help.options,
-            0 => break,
+            0 => break, // Free text, such as examples.
             // An indent of up to six starts an entry, and a deeper one continues its description.
             1..=6 => {
                 let (name, text) = content.split_once("  ").unwrap_or((content, ""));
-                entries.push((name.to_owned(), text.trim().replace("=]", "]")));
+                entries.push((name.to_owned(), text.trim().replace("=]", "]"))); // Tidies `[env: NAME=]`.
             }
             _ => {
                 if let Some((_, text)) = entries.last_mut() {

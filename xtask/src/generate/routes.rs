@@ -1,4 +1,4 @@
-//! Generates the index of REST routes from the OpenAPI document.
+//! Generates the manual's Markdown table of the dispatcher's REST routes from the OpenAPI document.
 
 use serde_json::Value;
 

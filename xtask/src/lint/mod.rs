@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: the static checks, cheapest first.
+//! Implements `cargo xtask lint`, which runs the static checks, cheapest first.
 
 mod scripts;
 
@@ -23,7 +23,7 @@ pub fn run(without_compiler: bool) -> anyhow::Result<()> {
     tools::step("docs", docs)
 }
 
-/// Advisories are left out: they need the network, and a new one would fail an unchanged commit.
+/// Skips cargo-deny's security advisories: they need the network, and a new one would fail an unchanged commit.
 fn dependencies() -> anyhow::Result<()> {
     anyhow::ensure!(tools::on_path("cargo-deny"), "cargo-deny is needed: cargo install --locked cargo-deny");
     tools::run(&mut tools::program("cargo-deny", &["--locked", "check", "licenses", "sources"]))
@@ -31,7 +31,7 @@ fn dependencies() -> anyhow::Result<()> {
 
 fn clippy() -> anyhow::Result<()> {
     let everything = ["--workspace", "--all-features", "--all-targets"];
-    // `--all-targets` leaves out the real-time tests, which have `test = false`.
+    // `--all-targets` leaves out the tests with real servers, which have `test = false` in their `Cargo.toml`.
     let integration_tests = ["--workspace", "--all-features", "--test", "*"];
     // What ships must also compile without the features that tests turn on.
     let shipped: Vec<_> = shipped::packages().collect();
@@ -44,9 +44,9 @@ fn clippy() -> anyhow::Result<()> {
 fn docs() -> anyhow::Result<()> {
     let args = ["doc", "--quiet", "--workspace", "--all-features", "--no-deps", "--document-private-items"];
     let mut doc = tools::cargo(&args);
-    // rustdoc needs every library checked. With the environment of `cargo clippy`, cargo reuses that step's results.
+    // `cargo doc` type-checks every library. With the variables that `cargo clippy` sets, it reuses clippy's results.
     let sysroot = tools::output(Command::new("rustc").args(["--print", "sysroot"]))?;
     doc.env("RUSTC_WORKSPACE_WRAPPER", Path::new(sysroot.trim()).join("bin/clippy-driver"));
-    doc.env("CLIPPY_ARGS", format!("{DENY_WARNINGS}__CLIPPY_HACKERY__"));
+    doc.env("CLIPPY_ARGS", format!("{DENY_WARNINGS}__CLIPPY_HACKERY__")); // Clippy's argument separator.
     tools::run(doc.env("RUSTDOCFLAGS", DENY_WARNINGS))
 }

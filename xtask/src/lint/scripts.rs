@@ -4,7 +4,7 @@ use anyhow::ensure;
 
 use crate::{tidy, tools};
 
-/// Scripts that are older than the linters, one path a line.
+/// The scripts that were written before the project adopted shellcheck and ruff, one path per line.
 const EXEMPT: &str = include_str!("exempt.txt");
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -14,7 +14,6 @@ enum Language {
 }
 
 impl Language {
-    /// By extension or, failing that, by the interpreter in the first line.
     fn detect(file: &str, text: &str) -> Option<Self> {
         let shebang = text.lines().next().and_then(|line| line.strip_prefix("#!")).unwrap_or_default();
         let run_by = |names: &[&str]| shebang.split([' ', '/']).any(|word| names.contains(&word));
@@ -36,7 +35,7 @@ impl Language {
     }
 }
 
-/// Parses every shell script, and lints the scripts that are not exempt.
+/// Checks the syntax of every shell script with `bash -n`, and lints the scripts that are not exempt.
 pub fn check() -> anyhow::Result<()> {
     let scripts = scripts()?;
     for (_, file) in scripts.iter().filter(|(language, _)| *language == Language::Shell) {

@@ -1,6 +1,6 @@
-//! Compares the load times of the web console's pages with 2,000 runs and 20 nodes, and with many more runs and
-//! 200 nodes. Only two nodes are processes. The others exist only in the store, as copies of one node's
-//! registration and package records.
+//! Compares the load times of the web console's pages on a small cluster (2,000 runs, 20 nodes) and a large one
+//! (`total_runs` runs, 200 nodes). Only two nodes are processes. The others exist only in the store, as copies of
+//! one node's registration and package records.
 
 use std::ops::Range;
 use std::path::Path;
@@ -18,26 +18,26 @@ use crate::load::{TRIGGER, Target};
 use crate::report;
 
 const SOURCE_NODE: &str = "jobmaster-1";
-const REQUESTS: usize = 50;
+const REQUESTS_PER_PAGE: usize = 50;
 
-pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
+pub async fn measure(bin: &Path, total_runs: usize) -> Result<()> {
     let mut target = Target::start(bin).await?;
-    target.labelled = true;
+    target.labelled = true; // Each run gets a label such as `team=a`, for the page that filters by label.
     target.run_all(0..REAL_RUNS).await?;
     let url = &target.cluster.dispatchers[0];
     let http = reqwest::Client::builder().no_proxy().build()?;
-    for name in ["a", "b", "c"] {
-        let form = Form::new().part("file", Part::text(name).file_name(name));
-        http.put(format!("{url}/icp/{name}/1.0.0")).multipart(form).send().await?.error_for_status()?;
+    for package in ["a", "b", "c"] {
+        let form = Form::new().part("file", Part::text(package).file_name(package));
+        http.put(format!("{url}/icp/{package}/1.0.0")).multipart(form).send().await?.error_for_status()?;
     }
     let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;
-    let run = format!("runs/{TRIGGER}7");
+    let run_page = format!("runs/{TRIGGER}7"); // Any one run.
     let pages = [
         "",
         "runs",
         "runs?label=team%3Da",
         "runs?q=run-0000-1",
-        &run,
+        &run_page,
         "packages",
         "nodes",
         "store?prefix=/job/",
@@ -46,7 +46,7 @@ pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
 
     copy_node(&kv, 2..20).await?;
     let small = page_times(&http, &urls).await?;
-    history::copy_runs(&target, &kv, finished).await?;
+    history::copy_runs(&target, &kv, total_runs).await?;
     copy_node(&kv, 20..200).await?;
     let large = page_times(&http, &urls).await?;
     for (page, (small, large)) in pages.iter().zip(small.iter().zip(large)) {
@@ -64,13 +64,14 @@ struct PageTimes {
 
 async fn page_times(http: &reqwest::Client, urls: &[String]) -> Result<Vec<PageTimes>> {
     tokio::time::sleep(history::SETTLE).await;
+    // Node.js runs this script, which prints one line per URL: the time that Chromium takes to draw the page.
     let script = testkit::binaries::root().join("crates/dispatcher/console/tests/load-time.js");
     let output = tokio::process::Command::new("node").arg(script).args(urls).output().await?;
     ensure!(output.status.success(), "load-time.js failed: {}", String::from_utf8_lossy(&output.stderr));
     let mut times = Vec::new();
     for (url, drawn) in urls.iter().zip(String::from_utf8(output.stdout)?.lines()) {
         let mut latencies = Latencies::default();
-        for _ in 0..REQUESTS {
+        for _ in 0..REQUESTS_PER_PAGE {
             let started = Instant::now();
             http.get(url).send().await?.error_for_status()?.bytes().await?;
             latencies.push(started.elapsed());

@@ -1,5 +1,5 @@
-//! Compares short JVM jobs per second on four slots with Nomad, and with `xargs -P`, which is the upper bound. Also measures
-//! Nomad's rate of `job dispatch`, the baseline for `submissions`.
+//! Measures how many short JVM jobs per second Metastore, Nomad and `xargs` complete, four at a time. `xargs` is the upper
+//! bound. Also measures Nomad's rate of `job dispatch`, which is the baseline of the benchmark `submissions`.
 //!
 //! In the job comparison, Metastore and Nomad are single processes that keep their state on disk. Each job requests 1 CPU and
 //! 512 MiB. Nomad runs in a network namespace of its own, so it can reach no other address.
@@ -24,9 +24,9 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// The environment variable that tells this program that [`isolate`] has started it in a network namespace.
 const ISOLATED_ENV: &str = "MANY_RUNS_ISOLATED";
 
-/// Reports the round with the median ratio to Nomad, and to xargs.
+/// Repeats the comparison `rounds` times. For each baseline, reports the round with the median ratio.
 pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
-    let jar = testkit::binaries::root().join("examples/hello.jar");
+    let jar = testkit::binaries::root().join("examples/hello.jar"); // With the argument "0", it exits at once.
     let has_nomad = is_installed().await;
     let mut rates = Vec::new();
     for _ in 0..rounds.max(1) {
@@ -37,12 +37,12 @@ pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
         rates.push((our_rate, [nomad_rate, xargs_rate]));
     }
     let baselines = [("Nomad", "at least 6"), ("`xargs -P4`", "at least 0.9")];
+    // Without Nomad, its rate is a placeholder, and its baseline is skipped.
     for (index, (name, target)) in baselines.into_iter().enumerate().skip(usize::from(!has_nomad)) {
-        // Each element of `rates` is one round: `(our_rate, [nomad_rate, xargs_rate])`.
-        rates.sort_by(|a, b| (a.0 / a.1[index]).total_cmp(&(b.0 / b.1[index])));
-        let (our_rate, baselines) = rates[rates.len() / 2];
+        rates.sort_by(|a, b| (a.0 / a.1[index]).total_cmp(&(b.0 / b.1[index]))); // By our rate / baseline.
+        let (our_rate, baseline_rates) = rates[rates.len() / 2];
         let label = format!("short JVM jobs per second, compared with {name}");
-        report(&label, baselines[index], our_rate, target);
+        report(&label, baseline_rates[index], our_rate, target);
     }
     Ok(())
 }
@@ -59,13 +59,14 @@ pub fn is_isolated() -> bool {
     std::env::var_os(ISOLATED_ENV).is_some()
 }
 
-/// Reruns this program for one benchmark in a new network namespace, and prints its table without the two header lines.
-pub async fn isolate(part: &str, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
+/// Reruns this program for the benchmark `part` in a new network namespace, and prints its table without the two header
+/// lines. `released_bin` and `bin` are the directories with the binaries of the latest release and of this build.
+pub async fn isolate(part: &str, released_bin: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let mut unshare = Command::new("unshare");
     unshare
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .arg(std::env::current_exe()?);
-    unshare.arg("--bin").arg(bin).arg("--released").arg(released);
+    unshare.arg("--bin").arg(bin).arg("--released").arg(released_bin);
     unshare.args(["--rounds", &rounds.to_string(), part]);
     let output = unshare.env(ISOLATED_ENV, "1").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
     ensure!(output.status.success(), "the comparison with Nomad failed");
@@ -143,7 +144,7 @@ pub async fn dispatches(warm_up: usize, count: usize) -> Result<f64> {
         addresses.push(format!("127.0.0.1:{port}"));
     }
     let rest = Rest::new("http://127.0.0.1:4646/v1");
-    poll_until(&rest, "/status/peers", |peers| peers[2].is_string()).await?;
+    poll_until(&rest, "/status/peers", |peers| peers[2].is_string()).await?; // All three have joined.
     let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } });
     let job = json!({ "ID": "t", "Type": "batch", "ParameterizedJob": {}, "TaskGroups": [{ "Name": "g", "Tasks": [task] }] });
     ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected the job");

@@ -1,5 +1,5 @@
-//! Generates random commands and requests for the property tests. All use the same few keys and leases, so that they
-//! conflict. Some are invalid on purpose. In `prop_oneof!`, the number before `=>` is the weight of that alternative.
+//! Generates random commands and requests for the state machine's property tests. All use the same few keys and leases,
+//! so that they conflict. Some are invalid on purpose. In `prop_oneof!`, the number before `=>` is a weight.
 
 use bytes::Bytes;
 use meta_types::{
@@ -15,7 +15,7 @@ const KEYS: [&[u8]; 12] =
 pub fn key() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         40 => (0..KEYS.len()).prop_map(|index| Bytes::from_static(KEYS[index])),
-        1 => Just(Bytes::new()),
+        1 => Just(Bytes::new()), // The empty key is invalid.
     ]
 }
 
@@ -24,7 +24,7 @@ pub fn range() -> impl Strategy<Value = KeyRange> {
         3 => key().prop_map(KeyRange::one),
         2 => key().prop_map(KeyRange::prefix),
         2 => (key(), key()).prop_map(|(key, end)| KeyRange { key, end }),
-        2 => key().prop_map(|key| KeyRange { key, end: Bytes::from_static(b"\0") }),
+        2 => key().prop_map(|key| KeyRange { key, end: Bytes::from_static(b"\0") }), // Every key from `key` on.
     ]
 }
 
@@ -41,7 +41,7 @@ fn put() -> impl Strategy<Value = PutRequest> {
     let rarely = || proptest::bool::weighted(0.1);
     (key(), value(), lease, any::<bool>(), rarely(), rarely()).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| PutRequest {
-            // An `ignore_*` flag requires an empty field. Keys of up to one byte keep it, to make invalid puts.
+            // `ignore_*` is valid only with an empty field. For short keys the field stays set, so some puts are invalid.
             value: if ignore_value && key.len() > 1 { Bytes::new() } else { value },
             lease: if ignore_lease && key.len() > 1 { 0 } else { lease },
             key,
@@ -56,8 +56,8 @@ fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
     (range(), any::<bool>()).prop_map(|(range, prev_kv)| DeleteRangeRequest { range, prev_kv })
 }
 
-/// The `revision` field counts backwards: 0 is the next revision, 1 the current one, 2 the one before, and `i64::MAX`
-/// means unset. `against_model` converts it to a real revision, as it does for the argument of `Compact`.
+/// `revision` is an offset, which the test `against_model` converts to a real revision: 0 is the next revision, 1 the
+/// current one, and 2 the one before. `i64::MAX` means unset. The argument of `Compact` is such an offset too.
 pub fn range_request() -> impl Strategy<Value = RangeRequest> {
     let revision_filter = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     let order = prop_oneof![Just(SortOrder::None), Just(SortOrder::Ascend), Just(SortOrder::Descend)];
@@ -141,11 +141,12 @@ fn alarm() -> impl Strategy<Value = Alarm> {
 }
 
 pub fn command() -> impl Strategy<Value = Command> {
-    let identity = || Identity { user: "u".into(), since: 2 };
+    let identity = || Identity { user: "u".into(), since: 2 }; // `since` is the auth revision of the password.
     let as_user = move |command| Command::AsUser { who: identity(), command: Box::new(command) };
     prop_oneof![9 => anonymous_command(), 1 => anonymous_command().prop_map(as_user)]
 }
 
+/// `LeaseExpire::term` is an offset: the test subtracts it from the current term.
 fn anonymous_command() -> impl Strategy<Value = Command> {
     let ids = || proptest::collection::vec(lease(), 0..4);
     prop_oneof![
@@ -157,7 +158,7 @@ fn anonymous_command() -> impl Strategy<Value = Command> {
         1 => lease().prop_map(|id| Command::LeaseRevoke { id }),
         1 => ids().prop_map(|ids| Command::LeaseKeepAlive { ids }),
         2 => (0..2u64, ids()).prop_map(|(terms_ago, ids)| Command::LeaseExpire { term: terms_ago, ids }),
-        1 => Just(Command::LeaseTick),
+        1 => Just(Command::LeaseTick), // Only advances the clock of the leases.
         1 => (1..3u64, 0..3u32).prop_map(|(cluster_id, feature_level)| Command::SetCluster {
             cluster_id,
             name: Bytes::from_static(b"c"),

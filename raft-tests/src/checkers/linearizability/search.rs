@@ -1,4 +1,5 @@
-//! Searches depth first for a linearization of one group: the actions (reads and writes) on a set of connected keys.
+//! Searches depth first for a linearization of one *group*: the actions (reads and writes) on one key, or on several keys
+//! that transactions connect. As in Porcupine, the search caches the states that it has visited.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,27 +19,26 @@ pub enum SearchOutcome<'a> {
 
 /// The call or the return of an action that is not linearized yet.
 #[derive(Debug, Clone, Copy)]
-struct Node {
+struct ListEntry {
     action: usize,
     is_call: bool,
     prev: usize,
     next: usize,
 }
 
-/// The sentinel node at the head of the list.
-const HEAD: usize = 0;
+const HEAD: usize = 0; // The index of the sentinel at the head of the list.
 const NONE: usize = usize::MAX;
 
 /// Calls and returns in time order, as a doubly linked list that can undo a removal.
 struct Timeline {
-    nodes: Vec<Node>,
-    /// The return node of each action, or `NONE` if it never returned.
+    entries: Vec<ListEntry>,
+    /// The return entry of each action, or `NONE` if it never returned.
     returns: Vec<usize>,
 }
 
 impl Timeline {
     fn new(actions: &[Action]) -> Self {
-        let mut events: Vec<(Duration, bool, usize)> = Vec::new();
+        let mut events: Vec<(Duration, bool, usize)> = Vec::new(); // (time, is a return, action)
         for (index, action) in actions.iter().enumerate() {
             events.push((action.invoked_at, false, index));
             if let Some(returned_at) = action.returned_at {
@@ -46,78 +46,78 @@ impl Timeline {
                 events.push((returned_at.max(action.invoked_at), true, index));
             }
         }
-        // An event is (time, is a return, action). At equal times, calls sort first, so they overlap with returns.
+        // At equal times, calls sort before returns, so the two actions count as concurrent.
         events.sort();
-        let mut nodes = vec![Node { action: NONE, is_call: false, prev: NONE, next: NONE }];
+        let mut entries = vec![ListEntry { action: NONE, is_call: false, prev: NONE, next: NONE }];
         let mut returns = vec![NONE; actions.len()];
         for (_, is_return, action) in events {
-            let index = nodes.len();
-            nodes[index - 1].next = index;
-            nodes.push(Node { action, is_call: !is_return, prev: index - 1, next: NONE });
+            let index = entries.len();
+            entries[index - 1].next = index;
+            entries.push(ListEntry { action, is_call: !is_return, prev: index - 1, next: NONE });
             if is_return {
                 returns[action] = index;
             }
         }
-        Self { nodes, returns }
+        Self { entries, returns }
     }
 
     fn unlink(&mut self, index: usize) {
-        let Node { prev, next, .. } = self.nodes[index];
-        self.nodes[prev].next = next;
+        let ListEntry { prev, next, .. } = self.entries[index];
+        self.entries[prev].next = next;
         if next != NONE {
-            self.nodes[next].prev = prev;
+            self.entries[next].prev = prev;
         }
     }
 
     fn relink(&mut self, index: usize) {
-        let Node { prev, next, .. } = self.nodes[index];
-        self.nodes[prev].next = index;
+        let ListEntry { prev, next, .. } = self.entries[index];
+        self.entries[prev].next = index;
         if next != NONE {
-            self.nodes[next].prev = index;
+            self.entries[next].prev = index;
         }
     }
 
-    /// Returns the calls that precede the first return, the likeliest first. If a read matches the state, returns only
-    /// that read. It changes nothing, so if any linearization exists, one starts with that read.
+    /// Returns the calls that may be linearized next: those before the first return. If one is a read that matches the
+    /// state, returns only that read. A read changes nothing, so if any linearization exists, one starts with that read.
     fn candidates(&self, actions: &[Action], state: &State) -> Vec<usize> {
         let mut calls = Vec::new();
-        let mut index = self.nodes[HEAD].next;
-        while index != NONE && self.nodes[index].is_call {
-            let action = &actions[self.nodes[index].action];
+        let mut index = self.entries[HEAD].next;
+        while index != NONE && self.entries[index].is_call {
+            let action = &actions[self.entries[index].action];
             if state.satisfies_read(action) {
                 return vec![index];
             }
             calls.push(index);
-            index = self.nodes[index].next;
+            index = self.entries[index].next;
         }
-        calls.sort_by_key(|call| actions[self.nodes[*call].action].priority);
+        calls.sort_by_key(|call| actions[self.entries[*call].action].priority); // The order affects only the speed.
         calls
     }
 
     /// Returns the pending action that returns first.
     fn first_return(&self) -> Option<usize> {
-        let mut index = self.nodes[HEAD].next;
+        let mut index = self.entries[HEAD].next;
         while index != NONE {
-            if !self.nodes[index].is_call {
-                return Some(self.nodes[index].action);
+            if !self.entries[index].is_call {
+                return Some(self.entries[index].action);
             }
-            index = self.nodes[index].next;
+            index = self.entries[index].next;
         }
         None
     }
 
     fn remove_action(&mut self, call: usize) {
         self.unlink(call);
-        let return_node = self.returns[self.nodes[call].action];
-        if return_node != NONE {
-            self.unlink(return_node);
+        let return_entry = self.returns[self.entries[call].action];
+        if return_entry != NONE {
+            self.unlink(return_entry);
         }
     }
 
     fn restore_action(&mut self, call: usize) {
-        let return_node = self.returns[self.nodes[call].action];
-        if return_node != NONE {
-            self.relink(return_node);
+        let return_entry = self.returns[self.entries[call].action];
+        if return_entry != NONE {
+            self.relink(return_entry);
         }
         self.relink(call);
     }
@@ -151,7 +151,7 @@ type Cache = BTreeSet<(Linearized, u64)>;
 /// A frame of the backtracking stack: the chosen call, and the candidates that remain.
 struct Frame {
     candidates: Vec<usize>,
-    next: usize,
+    next: usize, // The index of the next candidate to try.
     chosen_call: usize,
     state_before: State,
 }
@@ -161,7 +161,7 @@ pub fn search(group: &Group, mut steps_left: u64) -> SearchOutcome<'_> {
     let actions = &group.actions;
     let mut timeline = Timeline::new(actions);
     // The actions that still must be linearized. An action that never returned may be left out.
-    let mut remaining = timeline.returns.iter().filter(|return_node| **return_node != NONE).count();
+    let mut remaining = timeline.returns.iter().filter(|return_entry| **return_entry != NONE).count();
     let mut linearized = Linearized::default();
     let mut cache = Cache::default();
     let mut state = State::default();
@@ -175,11 +175,11 @@ pub fn search(group: &Group, mut steps_left: u64) -> SearchOutcome<'_> {
         steps_left -= 1;
         if let Some(call) = candidates.get(next).copied() {
             next += 1;
-            let action = timeline.nodes[call].action;
+            let action = timeline.entries[call].action;
             let Some(after) = state.apply(&actions[action]) else { continue };
             linearized.add(action);
             if !cache.insert((linearized, after.hash_sum())) {
-                linearized.remove(action);
+                linearized.remove(action); // Another order of the same actions has already reached this state.
                 continue;
             }
             timeline.remove_action(call);
@@ -197,7 +197,7 @@ pub fn search(group: &Group, mut steps_left: u64) -> SearchOutcome<'_> {
             let stuck = stuck.expect("an action that has to return is left");
             return SearchOutcome::NotLinearizable { stuck: &actions[stuck] };
         };
-        let action = timeline.nodes[frame.chosen_call].action;
+        let action = timeline.entries[frame.chosen_call].action;
         linearized.remove(action);
         timeline.restore_action(frame.chosen_call);
         remaining += usize::from(timeline.returns[action] != NONE);
