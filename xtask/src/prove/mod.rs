@@ -80,7 +80,7 @@ pub fn run(prove: &Prove) -> anyhow::Result<()> {
     if prove.controls || prove.seed.is_none() {
         let first = prove.seed.unwrap_or(1);
         let caught = controls::run(&binary, first, prove.control.as_deref(), prove.jobs())?;
-        summary.push(format!("known bugs caught: {caught} of {caught}"));
+        summary.push(format!("injected bugs caught: {caught} of {caught}"));
     }
     if !prove.controls {
         let totals = run_seeds(prove, &binary, invoked_at)?;

@@ -24,8 +24,8 @@ const SUMMED_FIELDS: [(&str, &str); 9] = [
 
 /// A run of at least this many seeds must reach the two counts below. xtask cannot import them from the simulator.
 const COVERAGE_MIN_SEEDS: u64 = 100;
-/// How many kinds of faults must take effect.
-const FAULT_KINDS: usize = 27;
+/// The number of variants of `sim::fault::Kind`. Each must take effect.
+const FAULT_KINDS: usize = 32;
 /// How many kinds of maintenance and membership calls must return a response to the simulated operator.
 const OPERATOR_RESPONSE_KINDS: usize = 5;
 const SEEDS_PER_PROGRESS_LINE: u64 = 20;
@@ -107,7 +107,7 @@ impl Totals {
             let _ = writeln!(out, "| {label} | {} |", self.sums.get(key).unwrap_or(&0));
         }
         for (response, count) in &self.operator_responses {
-            let _ = writeln!(out, "| operators told: {response} | {count} |");
+            let _ = writeln!(out, "| operator responses: {response} | {count} |");
         }
         for (kind, count) in &self.faults {
             let _ = writeln!(out, "| fault {kind} | {count} |");

@@ -104,7 +104,8 @@ fn value() -> Vec<u8> {
 impl Shared {
     async fn random_operation(&self) -> Result<(), KvError> {
         // The width of each range is the operation's share in percent.
-        match rand::rng().random_range(0..100) {
+        let percentile = rand::rng().random_range(0..100);
+        match percentile {
             0..40 => self.put().await,
             40..45 => {
                 let range = KeyRange::one(key());

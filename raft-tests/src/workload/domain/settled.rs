@@ -5,21 +5,23 @@ use records::View;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey};
 use records::record::{Phase, UnitState};
 
+const READABLE: &str = "the view covers all records, and they decode";
+
 /// Describes each unfinished run (request to start a job), job and package (`unit`), and each key that should have
 /// been deleted with them. `view` must cover all records.
 pub fn unsettled(view: &View) -> Vec<String> {
     let mut unfinished = Vec::new();
-    for (key, run) in view.all::<RunKey>().unwrap_or_default() {
+    for (key, run) in view.all::<RunKey>().expect(READABLE) {
         if run.phase != Phase::Completed {
             unfinished.push(format!("{} is {:?}", key.encode(), run.phase));
         }
     }
-    for (key, job) in view.all::<JobKey>().unwrap_or_default() {
+    for (key, job) in view.all::<JobKey>().expect(READABLE) {
         if !job.state.is_terminal() {
             unfinished.push(format!("{} is {}", key.encode(), job.state.as_str()));
         }
     }
-    for (key, unit) in view.all::<UnitKey>().unwrap_or_default() {
+    for (key, unit) in view.all::<UnitKey>().expect(READABLE) {
         if unit.state != UnitState::Ready {
             unfinished.push(format!("{} is {:?}", key.encode(), unit.state));
         }
@@ -33,5 +35,5 @@ pub fn unsettled(view: &View) -> Vec<String> {
 }
 
 fn add_leftover_keys<K: TypedKey>(view: &View, unfinished: &mut Vec<String>) {
-    unfinished.extend(view.all::<K>().unwrap_or_default().into_iter().map(|(key, _)| key.encode()));
+    unfinished.extend(view.all::<K>().expect(READABLE).into_iter().map(|(key, _)| key.encode()));
 }
