@@ -9,6 +9,7 @@ use meta_types::controls::Control;
 /// An injected bug and how it must be detected.
 #[derive(Debug, Clone, Copy)]
 pub struct BugDetection {
+    /// The switch that injects the bug.
     pub control: Control,
     /// The names under which checkers and invariants report a violation. At least one of them must be reported.
     pub caught_by: &'static [&'static str],

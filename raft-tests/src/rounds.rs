@@ -48,7 +48,9 @@ pub fn steady_leases(options: ClusterOptions) -> ClusterOptions {
 /// Totals over all rounds.
 #[derive(Debug, Default)]
 pub struct Counts {
+    /// Rounds that have been played.
     pub rounds: u32,
+    /// Runs that have been submitted.
     pub runs: usize,
     /// Attempts of all jobs. Each attempt after a job's first is a failover.
     pub starts: usize,
@@ -69,6 +71,7 @@ impl Counts {
     }
 }
 
+/// A real cluster under test, with the state that lasts from one round to the next.
 pub struct Rounds {
     world: JobCluster,
     rng: StdRng,

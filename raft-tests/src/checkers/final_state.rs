@@ -8,8 +8,11 @@ use super::{Finding, Findings};
 /// A replica's state after recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinalState {
+    /// The replica's member id.
     pub replica: u64,
+    /// Index of the last applied entry.
     pub applied_index: u64,
+    /// The store's revision after that entry.
     pub revision: Revision,
     /// The incrementally maintained state hash.
     pub hash: u64,

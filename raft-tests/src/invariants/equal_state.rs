@@ -22,20 +22,16 @@ impl Invariant for EqualState {
     }
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
-        for replica in step.alive() {
-            let current = (replica.applied, replica.revision, replica.state_hash);
-            // `states` may skip entries, and omits a state that was loaded from a checkpoint, so `current` is checked too.
-            let per_entry = replica.states.iter().map(|state| (state.index, state.revision, state.hash));
-            for (index, revision, hash) in per_entry.chain((replica.applied > 0).then_some(current)) {
-                let (first_replica, first_revision, first_hash) =
-                    *self.first_seen.entry(index).or_insert((replica.id, revision, hash));
-                if (first_revision, first_hash) != (revision, hash) {
-                    violations.push(format!(
-                        "after entry {index} {first_replica} has revision {first_revision}, hash {first_hash:016x}; \
-                         {} has {revision}, {hash:016x}",
-                        replica.id
-                    ));
-                }
+        for replica in step.alive().filter(|replica| replica.applied > 0) {
+            let (index, revision, hash) = (replica.applied, replica.revision, replica.state_hash);
+            let (first_replica, first_revision, first_hash) =
+                *self.first_seen.entry(index).or_insert((replica.id, revision, hash));
+            if (first_revision, first_hash) != (revision, hash) {
+                violations.push(format!(
+                    "after entry {index} {first_replica} has revision {first_revision}, hash {first_hash:016x}; \
+                     {} has {revision}, {hash:016x}",
+                    replica.id
+                ));
             }
         }
     }

@@ -28,7 +28,7 @@ mod step;
 mod tests;
 mod view;
 
-pub use self::view::{ClusterView, EntryMark, LeaseMark, LogChange, ReplicaId, ReplicaView, StateMark};
+pub use self::view::{ClusterView, EntryMark, LeaseMark, LogChange, ReplicaId, ReplicaView};
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -92,7 +92,7 @@ impl Invariants {
                 Box::new(log_order::LogOrder),
                 Box::new(monotonic::Monotonic),
                 Box::<equal_state::EqualState>::default(),
-                Box::<revisions::Revisions>::default(),
+                Box::new(revisions::Revisions),
                 Box::<lease_bounds::LeaseBounds>::default(),
                 Box::<record_rules::RecordRules>::default(),
             ],

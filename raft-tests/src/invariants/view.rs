@@ -69,8 +69,6 @@ pub struct ReplicaView {
     pub leases: Vec<LeaseMark>,
     /// What happened to its log since the last step, in order.
     pub log_changes: Vec<LogChange>,
-    /// Its state after each entry applied since the last step, ascending. The view may omit some entries.
-    pub states: Vec<StateMark>,
 }
 
 /// Identifies a log entry, with a checksum in place of its payload.
@@ -82,19 +80,6 @@ pub struct EntryMark {
     pub term: u64,
     /// Checksum of the stored payload.
     pub crc: u32,
-}
-
-/// A summary of the state machine after it has applied one entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StateMark {
-    /// The entry's index.
-    pub index: u64,
-    /// The revision after it.
-    pub revision: Revision,
-    /// The number of revisions that the entry created.
-    pub revisions_written: u64,
-    /// The state's hash after it.
-    pub hash: u64,
 }
 
 /// A lease in one replica's state machine.

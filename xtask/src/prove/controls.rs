@@ -57,7 +57,11 @@ pub fn run(binary: &Path, first_seed: u64, only: Option<&str>, jobs: usize) -> a
     });
     let missed = missed.into_inner().expect("no worker panicked");
     let caught = bugs.len() - missed.len();
-    println!("\ninjected bugs caught: {caught} of {}, {:.0} s\n", bugs.len(), started.elapsed().as_secs_f64());
+    println!(
+        "\ninjected bugs caught: {caught} of {}, {:.0} s\n",
+        bugs.len(),
+        started.elapsed().as_secs_f64()
+    );
     if !missed.is_empty() {
         bail!("not caught: {}", missed.join(", "));
     }

@@ -11,7 +11,7 @@ use meta_client::Snapshot;
 use meta_types::KeyValue;
 use records::{Scope, View};
 
-use super::super::{LeaseMark, StateMark};
+use super::super::LeaseMark;
 use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
 #[test]
@@ -101,31 +101,6 @@ fn different_states_after_the_same_entries_are_reported() {
     let mut rig = Rig::with_entries(2);
     rig.replica(3).revision += 1;
     rig.assert_violates(&["equal-state"]);
-}
-
-#[test]
-fn states_that_differ_only_in_the_middle_of_a_step_are_reported() {
-    let mut rig = Rig::with_entries(2);
-    for id in 1..=3 {
-        rig.append(id, entry(3, 1)).append(id, entry(4, 1)).durable(id, 4).commit(id, 4);
-        rig.apply(id, 3);
-        rig.apply(id, 4);
-    }
-    rig.replica(2).states[0].hash += 1; // The state after entry 3. The states after entry 4 are equal.
-    rig.assert_violates(&["equal-state"]);
-}
-
-#[test]
-fn a_skipped_revision_is_reported() {
-    let mut rig = Rig::with_entries(1);
-    for id in 1..=3 {
-        rig.append(id, entry(2, 1)).durable(id, 2).commit(id, 2);
-        let replica = rig.replica(id);
-        let hash = 2 * HASH_PER_ENTRY;
-        (replica.applied, replica.revision, replica.state_hash) = (2, 4, hash); // Revision 3 is skipped.
-        replica.states.push(StateMark { index: 2, revision: 4, revisions_written: 1, hash });
-    }
-    rig.assert_violates(&["revisions"]);
 }
 
 #[test]

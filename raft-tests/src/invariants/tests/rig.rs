@@ -4,9 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::{
-    ClusterView, EntryMark, Invariants, LogChange, ReplicaId, ReplicaView, StateMark, Violation,
-};
+use super::super::{ClusterView, EntryMark, Invariants, LogChange, ReplicaId, ReplicaView, Violation};
 
 /// The fake state hash is this multiple of the applied index.
 pub const HASH_PER_ENTRY: u64 = 7;
@@ -101,10 +99,9 @@ impl Rig {
     /// Applies the entry at `index`. The store starts at revision 1, and each entry writes one revision.
     pub fn apply(&mut self, id: ReplicaId, index: u64) -> &mut Self {
         let replica = self.replica(id);
-        let (revision, hash) = (1 + index as i64, HASH_PER_ENTRY * index);
-        let mark = StateMark { index, revision, revisions_written: 1, hash };
-        (replica.applied, replica.revision, replica.state_hash) = (index, mark.revision, mark.hash);
-        replica.states.push(mark);
+        replica.applied = index;
+        replica.revision = 1 + index as i64;
+        replica.state_hash = HASH_PER_ENTRY * index;
         self
     }
 
@@ -134,7 +131,6 @@ impl Rig {
         self.view.records.clear();
         for replica in &mut self.view.replicas {
             replica.log_changes.clear();
-            replica.states.clear();
             replica.leases.clear();
         }
         found
