@@ -47,7 +47,10 @@ fn main() -> anyhow::Result<ExitCode> {
         runtime.block_on(node::run(&arguments[1..]))?;
         return Ok(ExitCode::SUCCESS);
     }
-    anyhow::ensure!(arguments.is_empty(), "usage: crash_points   (CRASH_POINT=TEXT: some of the points)");
+    anyhow::ensure!(
+        arguments.is_empty(),
+        "usage: crash_points   (set CRASH_POINT=TEXT to run only matching points)"
+    );
     let chosen = points::chosen();
     println!("{} points", chosen.len());
     let mut summary = Summary::new(&chosen);

@@ -26,7 +26,7 @@ const MAIN_RUN_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration
 /// Interval at which the owner checks whether the job was cancelled, or the node was asked to give up its jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A *kept* job outlives its node's lease. To exercise that, one in N polls of such a job cuts its node off from the store.
-const CUT_OFF_ONE_IN: usize = 3;
+const LOSE_LEASE_ONE_IN: usize = 3;
 pub const FETCH_TIME: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
 
 /// Why an attempt does not start.
@@ -265,7 +265,7 @@ async fn run_main(node: &Node, rng: &mut WorkloadRng, attempt: &mut Attempt) -> 
         tokio::time::sleep(step).await;
         attempt.remaining -= step;
         if attempt.is_kept {
-            session.cut_off_one_in(rng, CUT_OFF_ONE_IN).await;
+            session.lose_lease_one_in(rng, LOSE_LEASE_ONE_IN).await;
         }
         let view = session.load(scope.clone()).await;
         let Ok(Some(stored)) = jobs::job(&view, job) else {

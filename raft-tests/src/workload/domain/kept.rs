@@ -63,7 +63,7 @@ impl<'a> AttemptGuard<'a> {
 impl Drop for AttemptGuard<'_> {
     fn drop(&mut self) {
         if let Some(attempt) = self.attempt.take().filter(|attempt| attempt.is_kept)
-            && self.session.is_cut_off()
+            && self.session.has_lost_lease()
         {
             self.session.env.counters.count("main kept without a lease");
             self.kept.0.lock().push(attempt);

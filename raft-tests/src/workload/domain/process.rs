@@ -1,8 +1,8 @@
 //! Simulates the life cycle of a node or dispatcher: register under a lease, renew it, crash or lose the lease, and
 //! restart. Each registration starts a new *incarnation*. An incarnation's work is one future, so a crash stops all of
-//! it at once. Only jobs with `on-lost-store: keep` survive the loss of the lease.
+//! it at once. The module `kept` simulates the jobs that outlast their node's lease.
 //!
-//! A process is *cut off*, and stops working, one TTL after it sent its last acknowledged renewal. It writes through
+//! A process loses its lease, and stops working, one TTL after it sent its last acknowledged renewal. It writes through
 //! *plans*: transactions that are built from a `View` (a read of the store), with preconditions on what was read.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -25,7 +25,7 @@ const TTL: Duration = Duration::from_secs(3);
 const RENEWALS_PER_TTL: u32 = 5;
 pub const BACKOFF: Duration = Duration::from_millis(150);
 const FAULT_PHASE_UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
-/// During the fault phase, one write in N *freezes* its process: the process pauses for 1 to `MAX_FROZEN_TTLS` TTLs.
+/// During the fault phase, one write in N *freezes* its process: the write is sent 1 to `MAX_FROZEN_TTLS` TTLs late.
 const FREEZE_ONE_IN: u64 = 60;
 const MAX_FROZEN_TTLS: u32 = 3;
 /// Range of the downtime after a crash. A short one restarts the process before its old lease has expired.
@@ -49,8 +49,8 @@ pub struct Session {
     /// The connection to the store, which records each call in the history.
     pub kv: Arc<RecordingKv>,
     pub env: Env,
-    crash_signal: Arc<Notify>,
-    cut_off: Arc<AtomicBool>,
+    end_incarnation: Arc<Notify>,
+    lease_lost: Arc<AtomicBool>,
 }
 
 impl Process {
@@ -74,8 +74,8 @@ impl Process {
                         env.counters.count("process killed");
                         is_killed = true;
                     }
-                    () = session.crash_signal.notified() => {
-                        let counter = if session.is_cut_off() { "process cut off" } else { "process died in the middle" };
+                    () = session.end_incarnation.notified() => {
+                        let counter = if session.has_lost_lease() { "process cut off" } else { "process died in the middle" };
                         env.counters.count(counter);
                     }
                     () = session.hold_lease(lease_deadline) => env.counters.count("process lost its lease"),
@@ -165,33 +165,33 @@ async fn keep_alive(session: &Session, mut lease_deadline: Instant) {
 impl Session {
     pub fn new(client: &Client, me: NodeRef, lease: LeaseId) -> Self {
         let (kv, env) = (client.kv.clone(), client.env.clone());
-        Self { me, lease, kv, env, crash_signal: Arc::default(), cut_off: Arc::default() }
+        Self { me, lease, kv, env, end_incarnation: Arc::default(), lease_lost: Arc::default() }
     }
 
-    /// Keeps the lease alive. Once that fails, marks the process as cut off and returns.
+    /// Keeps the lease alive. Once that fails, records the loss of the lease and returns.
     async fn hold_lease(&self, lease_deadline: Instant) {
         keep_alive(self, lease_deadline).await;
-        self.cut_off.store(true, Ordering::Relaxed);
+        self.lease_lost.store(true, Ordering::Relaxed);
     }
 
     /// True if the process has lost its lease without crashing.
-    pub fn is_cut_off(&self) -> bool {
-        self.cut_off.load(Ordering::Relaxed)
+    pub fn has_lost_lease(&self) -> bool {
+        self.lease_lost.load(Ordering::Relaxed)
     }
 
     /// A crash point: during the fault phase, crashes the process with probability `1 / n`.
     pub async fn crash_one_in(&self, rng: &mut WorkloadRng, n: usize) {
         if rng.one_in(n) && self.env.is_fault_phase() {
-            self.crash_signal.notify_one();
+            self.end_incarnation.notify_one();
             std::future::pending::<()>().await;
         }
     }
 
-    /// During the fault phase, cuts the process off from the store with probability `1 / n`.
-    pub async fn cut_off_one_in(&self, rng: &mut WorkloadRng, n: usize) {
+    /// During the fault phase, ends the incarnation with probability `1 / n`, as if it had lost its lease.
+    pub async fn lose_lease_one_in(&self, rng: &mut WorkloadRng, n: usize) {
         if rng.one_in(n) && self.env.is_fault_phase() {
-            self.cut_off.store(true, Ordering::Relaxed);
-            self.crash_signal.notify_one();
+            self.lease_lost.store(true, Ordering::Relaxed);
+            self.end_incarnation.notify_one();
             std::future::pending::<()>().await;
         }
     }
@@ -224,7 +224,7 @@ impl Session {
             })
             .await;
         });
-        self.crash_signal.notify_one();
+        self.end_incarnation.notify_one();
         std::future::pending::<()>().await;
     }
 
