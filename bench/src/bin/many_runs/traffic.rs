@@ -23,8 +23,9 @@ use crate::report;
 
 const INITIAL_NODES: usize = 2; // `Target::start` starts these itself.
 const PROXIED_NODES: usize = 8;
-const LOAD_DURATION: Duration = Duration::from_secs(30);
-const RUNS_PER_NODE: usize = 6;
+/// With 200 nodes, this gives 10 runs per second, which two cores can carry.
+const LOAD_DURATION: Duration = Duration::from_secs(60);
+const RUNS_PER_NODE: usize = 3;
 const PACKAGES: usize = 5;
 /// The time after which the nodes have reacted to a change.
 const SETTLE: Duration = Duration::from_secs(3);
