@@ -6,8 +6,8 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-use super::control::Order;
-use super::deadline::Deadline;
+use super::control::{Boottime, Order};
+use super::deadline::{Deadline, due_before};
 use super::sys;
 
 /// An event that wakes the guard.
@@ -30,9 +30,9 @@ pub struct Events {
 }
 
 impl Events {
-    /// Watches `init`, and reads commands from stdin.
-    pub fn new(init: Pid) -> io::Result<Self> {
-        Ok(Self { init: pidfd_open(init, PidfdFlags::empty())?, orders: Orders::default() })
+    /// Watches `init`, and reads commands from stdin. `orders` are those that were read before.
+    pub fn new(init: Pid, orders: Orders) -> io::Result<Self> {
+        Ok(Self { init: pidfd_open(init, PidfdFlags::empty())?, orders })
     }
 
     /// Waits for the next event. Init's exit has priority, so a program that exited by itself is recorded as such,
@@ -61,13 +61,30 @@ impl Events {
 
 /// Commands that have been read but not yet executed.
 #[derive(Default)]
-struct Orders {
+pub struct Orders {
     complete: VecDeque<Order>,
     /// An incomplete line.
     rest: Vec<u8>,
 }
 
 impl Orders {
+    /// Returns the newest deadline without waiting, and keeps the other commands. As in [`Events::next`], a renewal
+    /// is ignored once `deadline` is due.
+    pub fn renew(&mut self, mut deadline: Boottime, from: impl AsFd) -> Boottime {
+        let [can_read] = sys::readable([from.as_fd()], false);
+        if !can_read || due_before(deadline) <= Boottime::now() {
+            return deadline;
+        }
+        // The caller notices a closed pipe later.
+        self.read(from);
+        self.complete.retain(|order| {
+            let Order::Deadline(next) = order else { return true };
+            deadline = *next;
+            false
+        });
+        deadline
+    }
+
     fn is_empty(&self) -> bool {
         self.complete.is_empty()
     }
@@ -102,7 +119,19 @@ impl Orders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::Boottime;
+
+    #[test]
+    fn a_deadline_is_renewed_before_the_start_unless_it_has_passed() {
+        let (read, write) = rustix::pipe::pipe().unwrap();
+        let mut orders = Orders::default();
+        let (passed, first) = (Boottime::from_ns(7), Boottime::from_ns(u64::MAX / 2));
+        assert_eq!(orders.renew(first, &read), first);
+        let sent = [Order::Terminate, Order::Deadline(Boottime::NEVER)].map(Order::line).concat();
+        rustix::io::write(&write, sent.as_bytes()).unwrap();
+        assert_eq!(orders.renew(passed, &read), passed);
+        assert_eq!(orders.renew(first, &read), Boottime::NEVER);
+        assert_eq!((orders.next(), orders.next()), (Some(Order::Terminate), None));
+    }
 
     #[test]
     fn orders_are_read_however_they_are_cut_and_nonsense_is_passed_over() {

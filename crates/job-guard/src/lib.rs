@@ -64,13 +64,13 @@ use cgroup::Group;
 use control::{Boottime, CONTROL_ENV, Order};
 use deadline::Deadline;
 pub use deadline::due_before;
-use events::{Event, Events};
+use events::{Event, Events, Orders};
 use init::InitReport;
 use memory::MemoryWatch;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use spec::{AttemptDir, Cause, ExitRecord, Spec, Usage};
-use tree::{JOB_MARK, kill_of_job};
+use tree::{JOB_MARK, kill_of_job_with_progress};
 
 /// How long to keep killing leftover processes before giving up.
 pub const TAKE_OVER_WITHIN: Duration = Duration::from_secs(20);
@@ -114,15 +114,16 @@ fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), Stri
     let started_at_ms = control::now_ms();
     let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at_ms);
     let mut usage = Usage::default();
-    let end = match kill_earlier_attempts(&spec, deadline) {
+    let mut orders = Orders::default();
+    let end = match kill_earlier_attempts(&spec, deadline, &mut orders) {
         // This is no fault of the program, so the job must move to another node instead of failing.
         Err(reason) => {
             eprintln!("guard: {reason}");
             record(Cause::Deadline, &InitReport::Killed)
         }
         // The parent may have died before this guard took the lock, and its lease may be released already.
-        Ok(()) if sys::is_hung_up(io::stdin().as_fd()) => record(Cause::ParentGone, &InitReport::Killed),
-        Ok(()) => match start(&dir, &spec, deadline, new_mask) {
+        Ok(_) if sys::is_hung_up(io::stdin().as_fd()) => record(Cause::ParentGone, &InitReport::Killed),
+        Ok(deadline) => match start(&dir, &spec, deadline, orders, new_mask) {
             Ok(running) => {
                 let (cause, report, used) = running.supervise(&dir);
                 usage = used;
@@ -152,16 +153,23 @@ fn remove_control_pipe() {
 }
 
 /// Kills the processes that earlier attempts of the job left on this host, under any owner. Without a namespace,
-/// processes survive if the guard is killed together with its parent.
-fn kill_earlier_attempts(spec: &Spec, deadline: Boottime) -> Result<(), String> {
+/// processes survive if the guard is killed together with its parent. Returns the renewed deadline.
+fn kill_earlier_attempts(
+    spec: &Spec,
+    mut deadline: Boottime,
+    orders: &mut Orders,
+) -> Result<Boottime, String> {
     let mark = spec.env.get(JOB_MARK).filter(|_| spec.attempt > 1);
-    if mark.is_some_and(|mark| !kill_of_job(mark, TAKE_OVER_WITHIN)) {
+    // If many jobs restart at once on a host with many processes, their scans outlast the first deadline. Each failed start
+    // would cause another scan, so none would ever succeed.
+    let renew = || deadline = orders.renew(deadline, io::stdin());
+    if mark.is_some_and(|mark| !kill_of_job_with_progress(mark, TAKE_OVER_WITHIN, renew)) {
         return Err("failed to kill a process of an earlier attempt on this host".into());
     }
     if due_before(deadline) <= Boottime::now() {
         return Err("the lease deadline passed before the attempt started".into());
     }
-    Ok(())
+    Ok(deadline)
 }
 
 /// Starts a new session, because a terminal's signals are meant for the parent, which then closes the pipe. Only the
@@ -194,7 +202,13 @@ fn is_single_threaded() -> bool {
     std::fs::read_dir("/proc/self/task").map_or(true, |threads| threads.count() == 1)
 }
 
-fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime, new_mask: NewMask) -> Result<Running, String> {
+fn start(
+    dir: &AttemptDir,
+    spec: &Spec,
+    deadline: Boottime,
+    orders: Orders,
+    new_mask: NewMask,
+) -> Result<Running, String> {
     if !is_single_threaded() {
         return Err("the guard has more than one thread before it forks: is _RJEM_MALLOC_CONF set?".into());
     }
@@ -218,7 +232,7 @@ fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime, new_mask: NewMask) -
     let memory = MemoryWatch::default();
     let watched =
         spec.limits.not_enforced_by(limited).memory_bytes.map_or(Ok(()), |limit| memory.start(init, limit));
-    let events = watched.and_then(|()| Events::new(init)).map_err(|e| {
+    let events = watched.and_then(|()| Events::new(init, orders)).map_err(|e| {
         kill_all(init, &group);
         format!("failed to watch the program: {e}")
     })?;

@@ -149,28 +149,38 @@ pub fn kill_marked(mark: &str, within: Duration) -> bool {
 pub fn kill_marked_except(mark: &str, spared: &[String], within: Duration) -> bool {
     let entry = format!("{MARK}={mark}");
     let spared: HashSet<Vec<u8>> = spared.iter().map(|mark| format!("{MARK}={mark}").into_bytes()).collect();
-    kill_all(&|variable| variable.starts_with(entry.as_bytes()) && !spared.contains(variable), within)
+    kill_all(&|variable| variable.starts_with(entry.as_bytes()) && !spared.contains(variable), within, || ())
 }
 
 /// Like [`kill_marked`], for the processes of all attempts of one job on this host.
 pub fn kill_of_job(mark: &str, within: Duration) -> bool {
+    kill_of_job_with_progress(mark, within, || ())
+}
+
+/// Like [`kill_of_job`], and calls `progress` before it examines each process of the host.
+pub(super) fn kill_of_job_with_progress(mark: &str, within: Duration, progress: impl FnMut()) -> bool {
     let entry = format!("{JOB_MARK}={mark}");
-    kill_all(&|variable| variable.starts_with(entry.as_bytes()), within)
+    kill_all(&|variable| variable.starts_with(entry.as_bytes()), within, progress)
 }
 
 /// Like [`kill_of_job`], but spares the processes whose marker is `spared`.
 #[doc(hidden)]
 pub fn kill_of_job_except(mark: &str, spared: &str, within: Duration) -> bool {
     let (entry, spared) = (format!("{JOB_MARK}={mark}"), format!("{JOB_MARK}={spared}"));
-    kill_all(&|variable| variable.starts_with(entry.as_bytes()) && variable != spared.as_bytes(), within)
+    kill_all(
+        &|variable| variable.starts_with(entry.as_bytes()) && variable != spared.as_bytes(),
+        within,
+        || (),
+    )
 }
 
-fn kill_all(is_marker: IsMarker<'_>, within: Duration) -> bool {
+fn kill_all(is_marker: IsMarker<'_>, within: Duration, mut progress: impl FnMut()) -> bool {
     let give_up = Instant::now() + within;
     let mut has_rescanned = false;
     loop {
         let (mut left, mut hidden) = (false, false);
         for pid in all_pids().filter(|pid| *pid != getpid()) {
+            progress();
             match mark_of(pid, is_marker) {
                 Mark::Found if kill_if_marked(pid, is_marker) => left = true,
                 // It has exited or called `exec` in the meantime.

@@ -28,7 +28,7 @@ const LOAD_DURATION: Duration = Duration::from_secs(60);
 const RUNS_PER_NODE: usize = 3;
 const PACKAGES: usize = 5;
 /// The time after which the nodes have reacted to a change.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE: Duration = Duration::from_secs(10);
 
 /// The bytes that the store sends to one proxied node: per job that it runs, per package, and per restart of another node.
 struct Traffic {
