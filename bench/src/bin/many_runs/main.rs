@@ -59,7 +59,7 @@ struct Args {
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
     /// The number of nodes in the part width. Two cores suffice for the default.
-    #[arg(long, default_value_t = 128)]
+    #[arg(long, default_value_t = 200)]
     nodes: usize,
     /// What to measure.
     #[arg(value_enum, default_values = [
