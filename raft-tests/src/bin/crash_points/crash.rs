@@ -2,8 +2,8 @@
 //! writes, and kills a process, the *victim*. The package must end READY on all nodes (`Everywhere`) or none (`Undone`).
 //!
 //! `First` is the node that coordinates the operation, `Second` is the other (target) node, and `Leader` is the Raft leader.
-//! A `Point` is (operation, paused node, write, `Before` or `After`, victim, expected outcome). `judge` inspects the store
-//! and the disks, and `wishes` writes requests to the store as a dispatcher would.
+//! A `Point` is (operation, paused node, write, `Before` or `After`, victim, expected outcome). The test writes its requests
+//! to the store as a dispatcher would, and then inspects the store and the disks.
 
 use std::time::{Duration, Instant};
 

@@ -47,7 +47,7 @@ impl Drop for SlowLink {
 ///
 /// The kernel accepts or refuses a connection to the proxy without delay, so this function simulates both delays. The
 /// first bytes wait an extra round trip, as for a handshake. The end of the stream waits an extra round trip too, as for
-/// the refusal of the next connection.
+/// the rejection of the next connection.
 fn forward(mut from: TcpStream, mut to: TcpStream, round_trip: Duration) -> std::io::Result<()> {
     to.set_nodelay(true)?;
     let connected_at = Instant::now() + round_trip;
