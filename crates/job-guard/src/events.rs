@@ -30,7 +30,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Watches `init`, and reads commands from stdin. `orders` are those that were read before.
+    /// Watches `init`, and reads commands from stdin. `orders` holds the commands that were read before the start.
     pub fn new(init: Pid, orders: Orders) -> io::Result<Self> {
         Ok(Self { init: pidfd_open(init, PidfdFlags::empty())?, orders })
     }
@@ -68,14 +68,14 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// Returns the newest deadline without waiting, and keeps the other commands. As in [`Events::next`], a renewal
-    /// is ignored once `deadline` is due.
+    /// Reads pending commands without blocking, and returns the newest deadline. Other commands stay queued. As in
+    /// [`Events::next`], a renewal is ignored once `deadline` is due.
     pub fn renew(&mut self, mut deadline: Boottime, from: impl AsFd) -> Boottime {
         let [can_read] = sys::readable([from.as_fd()], false);
         if !can_read || due_before(deadline) <= Boottime::now() {
             return deadline;
         }
-        // The caller notices a closed pipe later.
+        // `guard` detects a closed pipe after the scan.
         self.read(from);
         self.complete.retain(|order| {
             let Order::Deadline(next) = order else { return true };

@@ -160,8 +160,8 @@ fn kill_earlier_attempts(
     orders: &mut Orders,
 ) -> Result<Boottime, String> {
     let mark = spec.env.get(JOB_MARK).filter(|_| spec.attempt > 1);
-    // If many jobs restart at once on a host with many processes, their scans outlast the first deadline. Each failed start
-    // would cause another scan, so none would ever succeed.
+    // Accept renewals during the scan, which can outlast the first deadline on a busy host. Otherwise every retry would
+    // time out too.
     let renew = || deadline = orders.renew(deadline, io::stdin());
     if mark.is_some_and(|mark| !kill_of_job_with_progress(mark, TAKE_OVER_WITHIN, renew)) {
         return Err("failed to kill a process of an earlier attempt on this host".into());
