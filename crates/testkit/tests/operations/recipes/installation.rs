@@ -13,7 +13,7 @@ fn the_metastorage_is_installed_alone_and_then_gets_nodes() {
     let Some(mut site) = Site::with_package(&[]) else { return };
     // The machines have the package's files already.
     site.is_at("sudo apt install", "true with");
-    site.is_at("install metastore_0.5.0_amd64.deb", "install --timeout 2m");
+    site.is_at("install metastore_0.6.0_amd64.deb", "install --timeout 2m");
     site.follow("operate/install.md#install-the-metastorage");
     connect_an_application(&mut site);
     site.ok("metactl backup save backups");
