@@ -50,7 +50,12 @@ pub(super) enum Newest<'a> {
 pub(super) fn newest<'a>(snapshots: &'a Snapshots, tracking: &Tracking) -> Option<Newest<'a>> {
     let checkpoint = snapshots.checkpoint.as_ref();
     let counts = |savepoint: &&StateSnapshot| {
-        let is_current = tracking.started_at_ms.is_none_or(|at_ms| at_ms <= savepoint.completed_at);
+        let is_current = match (&tracking.start, tracking.started_at_ms) {
+            (Some(start), Some(at_ms)) if start.at_ms == at_ms => start.after_id < savepoint.id,
+            // A node of an earlier release has recorded the start.
+            (_, Some(at_ms)) => at_ms <= savepoint.completed_at,
+            (_, None) => true,
+        };
         let stands_in = is_current && checkpoint.is_none_or(|checkpoint| checkpoint.path.is_none());
         checkpoint.is_none_or(|checkpoint| checkpoint.id < savepoint.id)
             && (snapshots.stopped || snapshots.interval_ms == Some(0) || stands_in)

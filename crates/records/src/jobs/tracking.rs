@@ -5,7 +5,7 @@ use meta_types::Revision;
 
 use super::continuity::Restart;
 use super::owner::update;
-use super::verify::mismatch;
+use super::verify::{mismatch, task_start};
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{
@@ -218,6 +218,11 @@ impl Tracked<'_> {
 
     /// Records the snapshots of a report, unless they descend from the wrong state.
     fn merge(&mut self, report: &Report) {
+        // Each REST server of a cluster has its own cache, so a report can be older than the one before.
+        let previous_ms = self.tracking.start.as_ref().and_then(|start| start.previous_ms);
+        if previous_ms.is_some() && previous_ms == report.started_at_ms() {
+            return;
+        }
         if self.tracking.rejection.is_none() && self.job.keeps_state() {
             self.tracking.rejection =
                 mismatch((self.id, self.job), (&self.snapshots, &self.tracking), report);
@@ -250,8 +255,19 @@ impl Tracked<'_> {
         if let Some((stop, checkpoint)) = stop.zip(self.snapshots.checkpoint.as_mut()) {
             checkpoint.path.take_if(|_| checkpoint.id < stop.id);
         }
-        if self.snapshots.checkpoint.as_ref().is_none_or(|checkpoint| checkpoint.path.is_none()) {
-            self.tracking.started_at_ms = self.tracking.started_at_ms.max(report.started_at_ms());
+        self.note_start(report);
+    }
+
+    /// A restart from a retained checkpoint is recorded only with the next snapshot, so a restart loop costs no writes.
+    fn note_start(&mut self, report: &Report) {
+        let Some(start) = task_start(&self.snapshots, &self.tracking, report) else { return };
+        let has_new_snapshot =
+            self.tracking.start.as_ref().is_none_or(|known| known.seen_id != start.seen_id);
+        if has_new_snapshot
+            || self.snapshots.checkpoint.as_ref().is_none_or(|checkpoint| checkpoint.path.is_none())
+        {
+            self.tracking.started_at_ms = Some(start.at_ms);
+            self.tracking.start = Some(start);
         }
     }
 
@@ -298,8 +314,10 @@ impl Tracked<'_> {
     /// Requests a stop with a savepoint, if the job cannot move without one. Its deployment then starts the next job.
     fn stop_for_drain(&mut self, now_ms: u64) {
         let is_too_soon = self.snapshots.requests.last().is_some_and(|last| {
-            last.is_pending()
-                || (last.action == SnapshotAction::Stop && now_ms < last.requested_at + DRAIN_RETRY_MS)
+            // A request that is dated in the future delays nothing.
+            let is_recent =
+                now_ms.checked_sub(last.requested_at).is_some_and(|age_ms| age_ms < DRAIN_RETRY_MS);
+            last.is_pending() || (last.action == SnapshotAction::Stop && is_recent)
         });
         if !is_too_soon && !self.snapshots.stopped && self.job.forbids(Restart::Move).is_some() {
             let dir = self.job.state_policy().savepoint_dir;

@@ -1,12 +1,13 @@
 //! Compares the state that Flink has restored with the state that a job was meant to run on.
 //!
-//! The times that are compared all come from the JobManager that made the report, except after a failover. A clock that
-//! differs then can hide a wrong restore, but does not make a right one look wrong.
+//! A restore is wrong if the job had completed a newer snapshot before it. Dates cannot tell that, because a JobManager's
+//! clock may step, and its successor has another. So the record keeps the order in which the owner has seen starts and
+//! snapshots ([`TaskStart`]).
 
 use super::continuity::{NEWEST_STATE, Newest, newest};
 use super::tracking::{Report, Restored};
 use crate::names::JobId;
-use crate::record::{Job, Snapshots, Tracking};
+use crate::record::{Job, Snapshots, StateSnapshot, TaskStart, Tracking};
 
 /// Returns what is wrong with the state that the report shows, as a predicate of the job.
 pub(super) fn mismatch(
@@ -16,7 +17,7 @@ pub(super) fn mismatch(
 ) -> Option<String> {
     let has_checkpointing = snapshots.interval_ms != Some(0);
     let has_restarted =
-        tracking.started_at_ms.zip(report.running_since_ms).is_some_and(|(known, since)| known < since);
+        tracking.started_at_ms.zip(report.running_since_ms).is_some_and(|(known, since)| known != since);
     if has_restarted && !has_checkpointing && report.restored.is_none() {
         return Some("takes no checkpoints, and was restarted by Flink from empty state".to_owned());
     }
@@ -28,7 +29,8 @@ pub(super) fn mismatch(
     let found = report.restored.as_ref().map_or("empty state", |restored| &restored.path);
     if let Some(floor) = floor {
         let is_older = report.restored.as_ref().is_none_or(|restored| restored.id < floor.id);
-        let is_later = report.started_at_ms().is_some_and(|at_ms| floor.completed_at < at_ms);
+        let is_later =
+            task_start(snapshots, tracking, report).is_some_and(|start| floor.id <= start.after_id);
         return (is_older && is_later).then(|| {
             format!("was restarted by Flink from {found}, although it had completed snapshot {}", floor.id)
         });
@@ -47,6 +49,44 @@ pub(super) fn mismatch(
          Flink's configuration",
         origin.unwrap_or("empty state")
     ))
+}
+
+/// Places the report's start among the recorded snapshots. Returns `None` if the report shows no start.
+pub(super) fn task_start(snapshots: &Snapshots, tracking: &Tracking, report: &Report) -> Option<TaskStart> {
+    let (at_ms, known) = (report.started_at_ms()?, tracking.start.as_ref());
+    let seen_id = snapshots.latest().map_or(0, |latest| latest.id);
+    if let Some(known) = known.filter(|known| known.at_ms == at_ms) {
+        return Some(TaskStart { seen_id, ..known.clone() });
+    }
+    let is_earlier = |snapshot: &&StateSnapshot| {
+        known.is_some_and(|known| snapshot.id <= known.seen_id) || report.starts_after(snapshot, at_ms)
+    };
+    let earlier = snapshots.checkpoint.iter().chain(&snapshots.savepoints).filter(is_earlier);
+    Some(TaskStart {
+        at_ms,
+        previous_ms: known.map(|known| known.at_ms),
+        after_id: earlier.map(|snapshot| snapshot.id).max().unwrap_or(0),
+        seen_id,
+        ..TaskStart::default()
+    })
+}
+
+impl Report {
+    /// Orders this report's start, at `start_ms`, and a snapshot that the owner has not seen under an earlier start.
+    fn starts_after(&self, snapshot: &StateSnapshot, start_ms: u64) -> bool {
+        // A JobManager lists what it has completed, so such a snapshot is its predecessor's.
+        if self.checkpoint.iter().chain(&self.savepoints).all(|listed| listed.id < snapshot.id) {
+            return true;
+        }
+        // A JobManager restores its latest checkpoint, so one with a higher id follows the start.
+        let restored_id = self.restored.as_ref().map_or(0, |restored| restored.id);
+        if self.checkpoint.as_ref().is_some_and(|latest| restored_id < latest.id && latest.id <= snapshot.id)
+        {
+            return false;
+        }
+        // The owner has seen neither without the other, and Flink reports no other order.
+        snapshot.completed_at < start_ms
+    }
 }
 
 impl Restored {

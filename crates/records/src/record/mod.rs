@@ -37,7 +37,7 @@ pub use flink::application::{Application, FlinkApplication, Hold, Mode, StateChe
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;
 pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
-pub(crate) use flink::tracking::JobStart;
+pub(crate) use flink::tracking::{JobStart, TaskStart};
 pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tracking};
 #[doc(hidden)]
 pub use jobs::exit_class::ExitClass;

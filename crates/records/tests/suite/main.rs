@@ -14,6 +14,7 @@ mod due_times;
 mod failover;
 mod fencing;
 mod flink;
+mod flink_clocks;
 mod frozen;
 mod guess;
 mod health;

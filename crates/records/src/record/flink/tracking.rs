@@ -67,9 +67,12 @@ impl Backend {
 pub struct Tracking {
     /// `None` until the job has run on a node that verifies its state.
     pub backend: Option<Backend>,
-    /// When Flink last started the job's tasks, by the JobManager's clock. It is not updated while the job has a
-    /// checkpoint to continue from.
+    /// When Flink last started the job's tasks, by the JobManager's clock. While the job has a checkpoint to continue
+    /// from, it is updated only with the next snapshot.
     pub(crate) started_at_ms: Option<u64>,
+    /// The place of that start among the job's snapshots. Earlier releases preserve it, and do not update it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) start: Option<TaskStart>,
     /// Why the job must not go on. Its owner cancels it, and records none of its later snapshots.
     pub rejection: Option<String>,
     /// True if the newest checkpoint was looked up after Flink had lost the job.
@@ -78,6 +81,23 @@ pub struct Tracking {
     pub(crate) may_be_drained: bool,
     #[serde(flatten)]
     pub(crate) extra: Extra,
+}
+
+/// A start of a job's tasks. Its time only identifies it, and checkpoint ids order it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TaskStart {
+    /// Its time by the JobManager's clock.
+    pub at_ms: u64,
+    /// The time of the start that was recorded before it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_ms: Option<u64>,
+    /// The id of the last snapshot before it, or 0.
+    pub after_id: u64,
+    /// The id of the last snapshot that was known while it was the latest start, or 0.
+    pub seen_id: u64,
+    #[serde(flatten)]
+    pub extra: Extra,
 }
 
 /// `/flink-ha/<jobId>/state`: the newest state of a deployment's application. Flink's plugin writes it before the job

@@ -1,0 +1,144 @@
+//! Tests that a job's record judges the job's state in the same way whatever its JobManagers' clocks show (P9, P12).
+
+use records::JobId;
+use records::jobs::{Checkpointing, Continuation, Observed, Report, Restart, Restored, continuation};
+use records::record::{Job, StateSnapshot};
+use serde_json::json;
+
+const ORIGIN: &str = "s3://savepoints/origin";
+const ORIGIN_ID: u64 = 5;
+const NOON: u64 = 1_800_000_000_000;
+const HOUR: u64 = 3_600_000;
+
+/// The record of a stateful deployment's job.
+struct Tracked(Job);
+
+impl Tracked {
+    fn new(origin: Option<&str>, interval_ms: u64) -> Self {
+        let program = json!({ "unit": records::UnitId::new("p", "1").unwrap(), "op": "op" });
+        let spec = json!({
+            "name": "Main", "program": program, "jar_file": "a.jar", "parallelism": 1, "savepoint_path": origin,
+        });
+        let record = json!({
+            "trigger": "t", "state": "RUNNING", "admitted_at_ms": 0, "spec": spec, "state_policy": { "is_stateful": true },
+        });
+        let mut job = Self(serde_json::from_value(record).unwrap());
+        job.observe(Observed::Settings(Checkpointing { interval_ms, ..Checkpointing::default() }));
+        job
+    }
+
+    fn observe(&mut self, seen: Observed) {
+        self.0.observe(&JobId::from_random(1), &seen);
+    }
+
+    /// Observes a report twice, as successive polls do, and returns the job's rejection.
+    fn poll(&mut self, report: Report) -> Option<String> {
+        self.observe(Observed::Running(report.clone()));
+        self.observe(Observed::Running(report));
+        self.0.tracking().rejection
+    }
+}
+
+fn checkpoint_path(id: u64) -> String {
+    format!("s3://checkpoints/{}/chk-{id}", JobId::from_random(1))
+}
+
+fn restored(id: u64, at_ms: u64) -> Report {
+    let path = if id == ORIGIN_ID { ORIGIN.to_owned() } else { checkpoint_path(id) };
+    Report { restored: Some(Restored { id, path, at_ms }), ..Report::default() }
+}
+
+fn empty_since(at_ms: u64) -> Report {
+    Report { running_since_ms: Some(at_ms), ..Report::default() }
+}
+
+fn with_checkpoint(start: Report, id: u64, at_ms: u64) -> Report {
+    let checkpoint = Some(StateSnapshot::new(id, Some(checkpoint_path(id)), at_ms));
+    Report { checkpoint, has_triggered: true, ..start }
+}
+
+fn with_savepoint(start: Report, id: u64, at_ms: u64) -> Report {
+    let savepoints = vec![StateSnapshot::new(id, Some(format!("s3://savepoints/{id}")), at_ms)];
+    Report { savepoints, has_triggered: true, ..start }
+}
+
+#[test]
+fn a_checkpoint_that_is_dated_before_its_start_cancels_no_job() {
+    let mut job = Tracked::new(Some(ORIGIN), 1000);
+    assert_eq!(job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 6, NOON - HOUR)), None);
+    assert_eq!(job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 7, NOON - 2 * HOUR)), None);
+}
+
+#[test]
+fn a_savepoint_that_is_dated_before_its_start_cancels_no_job() {
+    for (origin, start) in [(Some(ORIGIN), restored(ORIGIN_ID, NOON)), (None, empty_since(NOON))] {
+        let mut job = Tracked::new(origin, 0);
+        job.poll(start.clone());
+        assert_eq!(job.poll(with_savepoint(start, 6, NOON - HOUR)), None);
+    }
+}
+
+#[test]
+fn a_job_manager_whose_clock_is_behind_hides_no_restore_of_older_state() {
+    let wrong = restored(ORIGIN_ID, NOON - HOUR);
+    for report in [empty_since(NOON - HOUR), wrong.clone(), with_checkpoint(wrong, 11, NOON - HOUR + 1)] {
+        let mut job = Tracked::new(Some(ORIGIN), 1000);
+        job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1));
+        assert!(job.poll(report).is_some_and(|reason| reason.ends_with("had completed snapshot 10")));
+    }
+}
+
+#[test]
+fn a_clock_that_steps_back_hides_no_restart_without_checkpoints() {
+    let mut job = Tracked::new(None, 0);
+    job.poll(empty_since(NOON));
+    assert!(job.poll(empty_since(NOON - HOUR)).is_some());
+
+    let mut job = Tracked::new(Some(ORIGIN), 0);
+    job.poll(with_savepoint(restored(ORIGIN_ID, NOON), 6, NOON + 1));
+    assert!(job.poll(with_savepoint(restored(ORIGIN_ID, NOON - HOUR), 6, NOON + 1)).is_some());
+}
+
+#[test]
+fn a_savepoint_stands_in_for_a_checkpoint_until_the_next_start() {
+    for (savepoint_ms, restart_ms) in [(NOON - HOUR, NOON + HOUR), (NOON + HOUR, NOON - HOUR)] {
+        let mut job = Tracked::new(Some(ORIGIN), 1000);
+        job.poll(restored(ORIGIN_ID, NOON));
+        job.poll(with_savepoint(restored(ORIGIN_ID, NOON), 6, savepoint_ms));
+        let savepoint = Continuation::Snapshot(Some("s3://savepoints/6".into()));
+        assert_eq!(continuation(&job.0, Restart::Cancellation), savepoint);
+        job.poll(with_savepoint(restored(ORIGIN_ID, restart_ms), 6, savepoint_ms));
+        assert_eq!(continuation(&job.0, Restart::Cancellation), Continuation::Origin);
+    }
+}
+
+#[test]
+fn a_cached_report_of_the_previous_start_is_no_restart() {
+    let mut job = Tracked::new(Some(ORIGIN), 1000);
+    let first = with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1);
+    job.poll(first.clone());
+    assert_eq!(job.poll(with_checkpoint(restored(10, NOON + 2), 11, NOON + 3)), None);
+    assert_eq!(job.poll(first), None);
+}
+
+#[test]
+fn a_start_that_only_an_earlier_release_has_seen_is_no_restart() {
+    let mut job = Tracked::new(Some(ORIGIN), 1000);
+    job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1));
+    // That release records the checkpoints of the next start, and preserves the fields that it does not know.
+    let mut record = serde_json::to_value(&job.0).unwrap();
+    record["snapshots"]["checkpoint"] = json!(StateSnapshot::new(12, Some(checkpoint_path(12)), NOON + 3));
+    job.0 = serde_json::from_value(record).unwrap();
+    assert_eq!(job.poll(with_checkpoint(restored(10, NOON + 2), 13, NOON + 4)), None);
+}
+
+#[test]
+fn a_failed_stop_from_the_future_delays_no_drain() {
+    let mut job = Tracked::new(None, 0);
+    job.observe(Observed::Draining(NOON + HOUR));
+    job.observe(Observed::Completed(1, Err("failed".into()), Report::default()));
+    job.observe(Observed::Draining(NOON + HOUR + 1));
+    assert!(job.0.snapshots().pending().is_none());
+    job.observe(Observed::Draining(NOON));
+    assert!(job.0.snapshots().pending().is_some());
+}
