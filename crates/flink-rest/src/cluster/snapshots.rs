@@ -47,9 +47,10 @@ pub struct Execution {
     pub has_tasks: bool,
     /// True for a batch job.
     pub is_batch: bool,
-    /// When a running job last became RUNNING, by the JobManager's clock, and how long ago. For an ended job, that
-    /// counts as very long.
-    pub running: Option<(u64, Duration)>,
+    /// When a running or ended job last became RUNNING, by the JobManager's clock.
+    pub running_since_ms: Option<u64>,
+    /// True if the job has ended.
+    pub has_ended: bool,
 }
 
 /// A request for a savepoint.
@@ -174,16 +175,13 @@ impl Cluster {
     #[doc(hidden)]
     pub async fn execution(&self, job: &str) -> Result<Execution, ClusterError> {
         let details: JobDetails = self.find(&format!("/jobs/{job}")).await?.unwrap_or_default();
-        let now_ms = match details.state {
-            JobStatus::Running => details.now,
-            state => state.is_terminal().then_some(u64::MAX),
-        };
-        let times = details.timestamps.running.filter(|since_ms| *since_ms > 0).zip(now_ms);
+        let has_ended = details.state.is_terminal();
+        let has_run = has_ended || details.state == JobStatus::Running;
         Ok(Execution {
             has_tasks: !details.vertices.is_empty(),
             is_batch: details.is_batch(),
-            running: times
-                .map(|(since_ms, now_ms)| (since_ms, Duration::from_millis(now_ms.saturating_sub(since_ms)))),
+            running_since_ms: details.timestamps.running.filter(|since_ms| has_run && *since_ms > 0),
+            has_ended,
         })
     }
 

@@ -23,6 +23,7 @@ mod main_method;
 mod monitor;
 mod moving;
 mod observer;
+mod onsets;
 mod operations;
 mod report;
 mod rescale;

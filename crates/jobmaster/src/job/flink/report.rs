@@ -8,6 +8,7 @@ use records::JobId;
 use records::jobs::{Checkpointing, Report, Restored, flink_duration_ms};
 use records::record::{Backend, Job, JobRole, StateSnapshot};
 
+use super::onsets::Onsets;
 use crate::engine::flink::Flink;
 
 /// Covers the time that the JobManager takes to fill its cache.
@@ -50,21 +51,32 @@ pub(super) async fn settings(
     }))
 }
 
-pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report, ClusterError> {
+/// `starts` times the job's last start, which counts only once the cached statistics must be from after it.
+pub(super) async fn read(
+    flink: &Flink,
+    id: &JobId,
+    job: &Job,
+    starts: &mut Onsets<u64>,
+) -> Result<Report, ClusterError> {
     let mut statistics = flink.cluster.statistics(id.as_str()).await?;
     let mut running_since_ms = None;
     // Without a restore or a checkpoint, only the job's own timestamps show that it has started, or started again.
     if job.keeps_state() && statistics.restored.is_none() && statistics.checkpoint.is_none() {
         let execution = flink.cluster.execution(id.as_str()).await?;
         let margin = cache_time(flink, job).await? + CACHE_MARGIN / 2;
-        running_since_ms = execution.running.filter(|(_, time)| *time > margin).map(|(since_ms, _)| since_ms);
+        starts.observe(execution.running_since_ms);
+        let is_settled = execution.has_ended || starts.earliest().is_some_and(|seen| seen.elapsed() > margin);
+        running_since_ms = execution.running_since_ms.filter(|_| is_settled);
         // Read again, so that they are not from before that start.
         statistics = flink.cluster.statistics(id.as_str()).await?;
         // The adaptive scheduler has none between two executions, while the cached details still say RUNNING.
         let state = flink.status(id).await?;
         if state.is_none_or(|state| state != JobStatus::Running && !state.is_terminal()) {
             running_since_ms = None;
+            starts.observe(None);
         }
+    } else {
+        starts.observe(None);
     }
     let snapshot =
         |completed: &Completed| StateSnapshot::new(completed.id, completed.path.clone(), completed.at_ms);

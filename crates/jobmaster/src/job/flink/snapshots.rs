@@ -16,6 +16,7 @@ use records::record::{ExitClass, Job, JobState, SnapshotAction, SnapshotRequest}
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::graph::read_report;
+use super::onsets::Onsets;
 use super::report::{self, CACHE_MARGIN};
 use super::{disk, operations};
 use crate::blocking::blocking;
@@ -44,6 +45,8 @@ pub(super) struct SnapshotTracker<'a> {
     was_created: bool,
     /// When this owner last read the statistics.
     read_at: Option<Instant>,
+    /// When it first saw the job's last start, if only the job's timestamps show that.
+    starts: Onsets<u64>,
     /// The attempt of an application's JobManager.
     dir: Option<AttemptDir>,
     has_async_state: bool,
@@ -57,6 +60,7 @@ impl<'a> SnapshotTracker<'a> {
             known: job.clone(),
             was_created: job.is_created(),
             read_at: None,
+            starts: Onsets::default(),
             dir: None,
             has_async_state: false,
         }
@@ -148,7 +152,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     async fn report(&mut self) -> Result<Report, ClusterError> {
-        let mut report = report::read(self.flink, &self.owner.id, &self.known).await?;
+        let mut report = report::read(self.flink, &self.owner.id, &self.known, &mut self.starts).await?;
         // No other job could restore such a checkpoint, so it counts as one that is not retained.
         if let Some((checkpoint, private)) = report.checkpoint.as_mut().zip(self.private_dirs()) {
             checkpoint.path.take_if(|path| private.contains(path));
@@ -164,13 +168,25 @@ impl<'a> SnapshotTracker<'a> {
         since: Instant,
         wanted: Option<&str>,
     ) -> Result<Option<Report>, ClusterError> {
-        let fresh_at = since + report::cache_time(self.flink, &self.known).await? + CACHE_MARGIN;
+        let cache_time = report::cache_time(self.flink, &self.known).await? + CACHE_MARGIN;
+        let fresh_at = since + cache_time;
+        let mut has_awaited_start = false;
         loop {
             let (is_fresh, report) = (fresh_at <= Instant::now(), self.report().await);
             if self.flink.status(&self.owner.id).await?.is_none() {
                 return Ok(None);
             }
             let report = report?;
+            // A start before `since` shows by now, but a report has it only a cache time after it was first seen.
+            if is_fresh
+                && !has_awaited_start
+                && report.running_since_ms.is_none()
+                && let Some(seen) = self.starts.earliest()
+            {
+                has_awaited_start = true;
+                sleep_until(seen + cache_time).await;
+                continue;
+            }
             if is_fresh
                 || report
                     .savepoints

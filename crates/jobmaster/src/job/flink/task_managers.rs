@@ -2,6 +2,8 @@
 //!
 //! Each TaskManager is a job that restarts without limit, on any node. Its record has the cause of its last failure.
 
+use std::time::Duration;
+
 use cluster_member::now_ms;
 use flink_rest::cluster::Cluster;
 use records::View;
@@ -10,11 +12,12 @@ use records::record::{Exit, Job, JobState};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::onsets::Onsets;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::owner::Owner;
 
 /// A TaskManager starts and registers within this time, unless its host is very busy.
-const REGISTRATION_DUE_MS: u64 = 30_000;
+const REGISTRATION_DUE: Duration = Duration::from_secs(30);
 
 /// Keeps `cause` up to date with the reason why a TaskManager is missing. Returns once the application must fail,
 /// because no TaskManager can start.
@@ -24,7 +27,7 @@ pub(super) async fn until_no_task_manager_starts(
     cause: &watch::Sender<Option<String>>,
 ) -> Exit {
     let mut polls = flink.polls();
-    let mut missing_since = None;
+    let mut unregistered = Onsets::default();
     loop {
         // Follows the pace of the polls, except for hurried ones.
         let _ = tokio::join!(sleep(PERIOD), polls.changed());
@@ -48,11 +51,11 @@ pub(super) async fn until_no_task_manager_starts(
         if let Some(exit) = start_failure(&application, &missing) {
             return exit;
         }
-        missing_since = if missing.is_empty() { None } else { missing_since.or(Some(now_ms())) };
+        let attempt = |row: &TaskManagerRow| (row.name.clone(), row.attempt);
+        unregistered.observe(missing.iter().filter(|row| row.state == JobState::Running).map(attempt));
         // After a failover, a TaskManager that has run for long needs time to register again.
         let is_overdue = |row: &&TaskManagerRow| {
-            let since_ms = missing_since.unwrap_or_default().max(row.started_at_ms);
-            row.state == JobState::Running && now_ms().saturating_sub(since_ms) >= REGISTRATION_DUE_MS
+            unregistered.get(&attempt(row)).is_some_and(|seen| seen.elapsed() >= REGISTRATION_DUE)
         };
         cause.send_replace(match missing.iter().find(is_overdue) {
             Some(row) => Some(describe_unregistered(flink, row).await),

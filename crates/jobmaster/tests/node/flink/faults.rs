@@ -97,6 +97,20 @@ async fn a_savepoint_whose_operation_is_lost_is_taken_again_and_such_a_stop_is_f
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_without_checkpoints_is_verified_after_flinks_clock_has_stepped_back() {
+    let (mut orders, flink) = start().await;
+    orders.run.spec.configuration.remove("execution.checkpointing.interval");
+    orders.policy.healthy_after = "1s".parse().unwrap();
+    orders.control("step-clock-back");
+    let job = orders.apply("v1").await;
+    flink.memory().executions.get_mut(&job).unwrap().fail();
+    orders.request_savepoint(&job).await;
+    let ended = orders.until_job(&job, "its rejection", |job| job.tracking().rejection.is_some()).await;
+    assert_eq!(ended.snapshots().savepoints, [], "a savepoint of the empty state must not count");
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_whose_stop_fails_keeps_running() {
     let (mut orders, flink) = start().await;
     let job = orders.apply("v1").await;

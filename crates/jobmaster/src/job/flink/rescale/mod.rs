@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use self::advice::{Advice, Advisor};
 use self::slots::Supply;
+use super::onsets::Onsets;
 use super::sampler::sample;
 use super::vertices::VertexReader;
 use crate::engine::flink::{Flink, PERIOD};
@@ -30,7 +31,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(10);
 /// Flink logs an error each time that it is asked for the bounds of a job without the adaptive scheduler.
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(600);
 /// Flink may delay a rescale until the next checkpoint. One that takes longer than this no longer excuses restarts.
-const RESCALE_TIMEOUT_MS: u64 = 600_000;
+const RESCALE_TIMEOUT: Duration = Duration::from_secs(600);
 
 const NOT_ADAPTIVE: &str = "the job does not use the adaptive scheduler (jobmanager.scheduler)";
 const UNMARKED: &str = "Flink does not report which operators the program has fixed at 1: name an operator, or give \
@@ -83,6 +84,8 @@ struct Rescaler<'a> {
     awaited: Option<(u32, Instant)>,
     /// The autoscaler's growth for which TaskManagers are starting.
     pending: Option<Proposal>,
+    /// The rescale in progress, by the number of its decision.
+    rescales: Onsets<u32>,
 }
 
 /// Samples and rescales the job while the cluster has it.
@@ -98,6 +101,7 @@ pub(super) async fn sample_and_rescale(owner: &Owner, flink: &Flink, dir: Option
         rejected_at: None,
         awaited: None,
         pending: None,
+        rescales: Onsets::default(),
     };
     tokio::select! {
         never = Box::pin(sample(owner, flink, dir, &sender)) => never,
@@ -140,6 +144,7 @@ impl Rescaler<'_> {
     /// Returns true if the next step is due at once.
     async fn step(&mut self, job: &Job) -> Result<bool, ClusterError> {
         let (scaling, measurement) = (job.scaling(), self.measurements.borrow_and_update().clone());
+        self.rescales.observe(scaling.status.is_rescaling.then(|| scaling.status.last_number()));
         // During a rescale, it is of the parallelism before.
         let measurement = if scaling.status.is_rescaling { None } else { measurement };
         let mut advice = measurement.as_ref().and_then(|(_, outcome)| Advice::of(outcome, &scaling));
@@ -275,7 +280,7 @@ impl Rescaler<'_> {
         let differs = |bounds: &&BTreeMap<String, u32>| {
             layout.vertices.iter().any(|vertex| bounds.get(&vertex.id) != Some(&vertex.parallelism))
         };
-        let decided_at = scaling.status.decisions.last().map_or(0, |decision| decision.at);
+        let is_overdue = self.rescales.earliest().is_some_and(|seen| seen.elapsed() > RESCALE_TIMEOUT);
         if let Some(mut bounds) = layout.bounds.as_ref().filter(differs).cloned() {
             // The decision may be of an earlier owner, or of an earlier job (P9).
             if !self.owner.read().await.is_ok_and(|job| scaling::obstacle(&job).is_none()) {
@@ -287,9 +292,7 @@ impl Rescaler<'_> {
                 Ok(()) => tracing::info!(slots = layout.slots(), "asked Flink to rescale the job"),
                 Err(error) => tracing::warn!(%error, "failed to rescale the job; retrying"),
             }
-        } else if scaling.status.is_rescaling
-            && (layout.is_reached || now_ms() > decided_at + RESCALE_TIMEOUT_MS)
-        {
+        } else if scaling.status.is_rescaling && (layout.is_reached || is_overdue) {
             let known = scaling.status.last_number();
             self.note(|scaling| scaling.status.is_rescaling &= scaling.status.last_number() != known).await;
         }

@@ -67,8 +67,9 @@ impl Execution {
         if self.placement.is_empty() {
             nodes.clear();
         }
+        let step_ms = if self.command() == "step-clock-back" { 3_600_000 } else { 0 };
         json!({
-            "name": "contract", "state": state, "now": now_ms(), "vertices": vertices,
+            "name": "contract", "state": state, "now": now_ms() - step_ms, "vertices": vertices,
             "timestamps": { "RUNNING": if nodes.is_empty() { 0 } else { self.running_since_ms } },
             "plan": { "type": "STREAMING", "nodes": nodes },
         })
