@@ -60,12 +60,14 @@ impl Baseline {
 
     /// Returns the baseline with its verdict, or `None` if it no longer counts.
     pub(super) fn judged(
-        self,
+        mut self,
         (vertex, load): (&VertexReading, &Load),
         is_overloaded: bool,
         now_ms: u64,
     ) -> Option<Self> {
-        let age_ms = now_ms.saturating_sub(self.at_ms);
+        // A baseline that is dated in the future ages from now.
+        self.at_ms = self.at_ms.min(now_ms);
+        let age_ms = now_ms - self.at_ms;
         let is_current = age_ms < BASELINE_LIFE_MS;
         let expected = share(vertex, self.parallelism) / share(vertex, vertex.parallelism);
         if self.has_helped == Some(true) {

@@ -80,7 +80,7 @@ impl PollHistory {
         let has_restarted = match state {
             JobStatus::Restarting => self.was_running || self.last_restart_ms().is_none(),
             _ => self.steady.zip(activity).is_some_and(|(before, after)| {
-                before.modified_ms < after.modified_ms && after.finished_tasks <= before.finished_tasks
+                before.modified_ms != after.modified_ms && after.finished_tasks <= before.finished_tasks
             }),
         };
         self.was_running = is_running;
@@ -135,6 +135,15 @@ mod tests {
                 restart[1],
                 (3, JobStatus::Running, 3, Running),
             ],
+        );
+    }
+
+    #[test]
+    fn restarts_are_detected_after_the_job_managers_clock_has_stepped_back() {
+        let polls = [(0, 9000, Running), (1, 2, Running), (2, 3, Restarting)];
+        check(
+            false,
+            &polls.map(|(second, modified_ms, expected)| (second, JobStatus::Running, modified_ms, expected)),
         );
     }
 

@@ -32,6 +32,17 @@ fn a_throttled_source_gets_one_trial_and_grows_when_the_limit_is_lifted() {
 }
 
 #[test]
+fn a_baseline_from_the_future_expires_within_a_day() {
+    let mut stream = fetching(4, 100.0);
+    stream.throttle = 30.0;
+    stream.run(3600);
+    assert_eq!(stream.slots(), [8, 4]);
+    stream.baselines.values_mut().for_each(|baseline| baseline.at_ms += 365 * 86_400_000);
+    stream.run(25 * 3600);
+    assert_eq!(stream.slots(), [8, 4, 8, 4]);
+}
+
+#[test]
 fn a_job_does_not_shrink_while_its_lag_grows() {
     let mut stream = Stream::pipeline(16, 100.0);
     stream.throttle = 20.0;

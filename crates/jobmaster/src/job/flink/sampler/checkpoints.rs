@@ -76,7 +76,8 @@ fn with_statistics(settings: CheckpointReading, statistics: CheckpointStatistics
         completed_at_ms: completed.latest_ack_timestamp,
         size_bytes: completed.state_size,
         duration_ms: completed.end_to_end_duration,
-        longest_ms: durations.fold(0, u64::max),
+        // Flink subtracts two dates, so a longer duration is a step of its clock.
+        longest_ms: durations.fold(0, u64::max).min(settings.timeout_ms),
         failed: counts.failed,
         in_progress: checkpoints(Completion::InProgress).filter_map(|entry| entry.id).min(),
         is_taking_savepoint: entries(Completion::InProgress).any(|entry| entry.is_savepoint),
@@ -107,4 +108,17 @@ pub(super) async fn waiting_for(
     // Once every task has acknowledged it, the JobManager writes its metadata.
     let subject = vertex.map_or("the checkpoint storage", |vertex| &vertex.name);
     Some(format!("checkpoint {checkpoint} is waiting for {subject}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_step_during_a_checkpoint_does_not_suspend_the_stall_timeout() {
+        let response =
+            serde_json::json!({ "latest": { "completed": { "id": 1, "end_to_end_duration": 86_400_000 } } });
+        let settings = CheckpointReading { timeout_ms: 600_000, ..CheckpointReading::default() };
+        assert_eq!(with_statistics(settings, serde_json::from_value(response).unwrap()).longest_ms, 600_000);
+    }
 }

@@ -35,17 +35,17 @@ impl FailureCounter {
         }
         let history = cluster.exceptions(owner.id.as_str(), 3).await?.history;
         let times: Vec<u64> = history.entries.iter().filter_map(|entry| entry.timestamp).collect();
-        // The failures before the first reading may be months old.
-        let known_ms = self.last_ms.unwrap_or(u64::MAX);
         self.restarts = restarts;
-        self.last_ms = Some(times.iter().copied().max().unwrap_or(0));
-        Ok(if self.departures.any_within(SHRINK_TIME) { 0 } else { distinct_failures(times, known_ms) })
+        // The failures before the first reading may be months old.
+        let Some(known_ms) = self.last_ms.replace(times.first().copied().unwrap_or(0)) else { return Ok(0) };
+        Ok(if self.departures.any_within(SHRINK_TIME) { 0 } else { distinct_failures(&times, known_ms) })
     }
 }
 
-/// Counts the failures after the one at `known_ms`.
-fn distinct_failures(mut times: Vec<u64>, known_ms: u64) -> usize {
-    times.retain(|at_ms| at_ms.saturating_sub(known_ms) >= SAME_FAILURE_MS);
+/// Counts the failures after the one at `known_ms`. Flink lists the newest first, whatever their dates are.
+fn distinct_failures(times: &[u64], known_ms: u64) -> usize {
+    let is_new = |at_ms: &u64| at_ms.abs_diff(known_ms) >= SAME_FAILURE_MS;
+    let mut times: Vec<u64> = times.iter().copied().take_while(is_new).collect();
     times.sort_unstable();
     times.dedup_by(|later, first| *later - *first < SAME_FAILURE_MS);
     times.len()
@@ -57,9 +57,13 @@ mod tests {
 
     #[test]
     fn the_failures_of_several_regions_count_once() {
-        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 0), 1);
-        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 9000), 0);
-        assert_eq!(distinct_failures(vec![9000, 7000, 5000], 3000), 3);
-        assert_eq!(distinct_failures(vec![9000, 7000, 5000], u64::MAX), 0);
+        assert_eq!(distinct_failures(&[9040, 9020, 9000], 0), 1);
+        assert_eq!(distinct_failures(&[9040, 9020, 9000], 9000), 0);
+        assert_eq!(distinct_failures(&[9000, 7000, 5000], 3000), 3);
+    }
+
+    #[test]
+    fn failures_count_after_the_job_managers_clock_has_stepped_back() {
+        assert_eq!(distinct_failures(&[4000, 2000, 9000], 9000), 2);
     }
 }

@@ -30,7 +30,7 @@ pub struct Stream {
     pub outcome: Option<Outcome>,
     /// A source knows its lag as of its last fetch.
     fetched_lag: f64,
-    baselines: BTreeMap<String, Baseline>,
+    pub baselines: BTreeMap<String, Baseline>,
     autoscaler: Autoscaler,
     reading: Reading,
 }
