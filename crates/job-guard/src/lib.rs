@@ -111,8 +111,8 @@ fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), Stri
     let lock = dir.lock().map_err(|e| format!("{}: {e}", dir.path().display()))?;
     let spec = dir.read_spec()?;
     detach().map_err(|e| format!("cannot detach: {e}"))?;
-    let started_at_ms = control::now_ms();
-    let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at_ms);
+    let started_at = Boottime::now();
+    let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at);
     let mut usage = Usage::default();
     let mut orders = Orders::default();
     let end = match kill_earlier_attempts(&spec, deadline, &mut orders) {

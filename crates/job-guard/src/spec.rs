@@ -32,6 +32,7 @@ use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::cgroup::Limited;
+use super::control::{Boottime, now_ms};
 use super::init::{InitReport, code_and_signal};
 use super::remove::remove_tree;
 use super::sandbox::Plan;
@@ -161,19 +162,20 @@ pub struct ExitRecord {
     /// Why the program could not be started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Start time in Unix milliseconds, by the wall clock.
+    /// Start time in Unix milliseconds: the end time minus the attempt's duration, even if the wall clock has stepped.
     pub started_at_ms: u64,
     /// End time in Unix milliseconds, by the wall clock.
     pub ended_at_ms: u64,
 }
 
 impl ExitRecord {
-    pub(super) fn new(spec: &Spec, cause: Cause, report: &InitReport, started_at_ms: u64) -> Self {
+    pub(super) fn new(spec: &Spec, cause: Cause, report: &InitReport, started_at: Boottime) -> Self {
         let (cause, (code, signal), error) = match report {
             InitReport::NotStarted(reason) => (Cause::NotStarted, (None, None), Some(reason.clone())),
             InitReport::Ended(raw) => (cause, code_and_signal(*raw), None),
             InitReport::Killed => (cause, (None, Some(libc::SIGKILL)), None),
         };
+        let (ended_at_ms, lived_ms) = (now_ms(), Boottime::now().as_ms() - started_at.as_ms());
         Self {
             v: ATTEMPT_VERSION,
             job: spec.job.clone(),
@@ -183,8 +185,8 @@ impl ExitRecord {
             code,
             signal,
             error,
-            started_at_ms,
-            ended_at_ms: crate::control::now_ms(),
+            started_at_ms: ended_at_ms.saturating_sub(lived_ms),
+            ended_at_ms,
         }
     }
 
@@ -459,5 +461,18 @@ mod tests {
         }
         dir.remove_launch_files();
         assert!(!own.exists() && other.exists() && !attempt.path().join(EXTERNAL_DIRS).exists());
+    }
+
+    #[test]
+    fn the_times_of_an_exit_differ_by_the_attempts_duration() {
+        let spec = serde_json::json!({
+            "v": 1, "job": "job", "attempt": 1, "epoch": 1, "program": "true", "args": [], "env": {},
+            "current_dir": "/", "stream_limit_bytes": 0, "limits": Limits::default(),
+            "isolation": Isolation::Subreaper,
+        });
+        let spec = serde_json::from_value(spec).unwrap();
+        let started_at = Boottime::from_ms(Boottime::now().as_ms() - 5000);
+        let exit = ExitRecord::new(&spec, Cause::Exited, &InitReport::Killed, started_at);
+        assert!((5000..60_000).contains(&(exit.ended_at_ms - exit.started_at_ms)));
     }
 }

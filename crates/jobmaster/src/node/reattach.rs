@@ -32,9 +32,7 @@ pub(super) fn attach(pipes: &GuardPipes, survivors: Vec<Survivor>) -> Vec<(JobId
         let (id, job, spec) =
             (survivor.guard.job.clone(), survivor.handover.job.clone(), survivor.spec.clone());
         tracing::info!(job = %id, attempt = spec.attempt, "reattached to a running attempt");
-        let started_at_ms = job.attempts.last().map_or(0, |attempt| attempt.started_at_ms);
-        let age = Duration::from_millis(cluster_member::now_ms().saturating_sub(started_at_ms));
-        let started_at = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+        let started_at = Instant::now().checked_sub(survivor.age).unwrap_or_else(Instant::now);
         let (attempt, epoch) = (Attempt::reattach(pipes, survivor), spec.epoch);
         attempt.list(&id, &job, spec.attempt);
         let (is_created, is_left) = (false, true);

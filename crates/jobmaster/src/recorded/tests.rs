@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::process::{Child, Command};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_member::node_api::{JobSamples, StateDeletion, StateFailures, StateListing, Verified};
 use job_guard::control::Order;
@@ -66,6 +66,7 @@ fn file_of(recording: &Recording, job: &str, name: &str) -> Vec<u8> {
 #[test]
 fn a_node_reattaches_to_the_guards_of_each_release() {
     for recording in Recording::all() {
+        let began = Instant::now();
         let _guards = RUNNING.map(|name| StandIn::start(&recording, name));
         let work_dir = WorkDir::take(recording.work_dir()).unwrap();
         assert_eq!(work_dir.id.as_bytes(), recording.read("work/id"));
@@ -82,6 +83,10 @@ fn a_node_reattaches_to_the_guards_of_each_release() {
             assert_keeps_fields(&file[PAGE..], &survivor.handover);
             assert_keeps_fields(&file_of(&recording, name, "spec.json"), &survivor.spec);
             assert_eq!(survivor.permit.is_none(), name == "kept");
+            assert!(
+                survivor.age <= began.elapsed() + Duration::from_secs(1),
+                "the age is not that of the recorded date"
+            );
             assert_eq!(survivor.spec.env[MARK], survivor.guard.dir.mark());
             assert!(survivor.spec.env[JOB_MARK].starts_with(recording.job(name)));
             // A job also writes back the fields that it does not know, so these are checked by their meaning.

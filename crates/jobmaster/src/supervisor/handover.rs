@@ -14,8 +14,9 @@ use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use job_guard::control::Order;
+use job_guard::control::{Boottime, Order};
 use job_guard::extras::Secrets;
 use job_guard::spec::{AttemptDir, Spec};
 use records::JobId;
@@ -23,6 +24,7 @@ use records::fencing::Permit;
 use records::record::Job;
 use rustix::fs::{CWD, FileType, MemfdFlags, Mode, OFlags, memfd_create, mknodat, open};
 use rustix::io::Errno;
+use rustix::param::clock_ticks_per_second;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
 
@@ -149,6 +151,17 @@ pub(crate) struct Survivor {
     pub file: HandoverFile,
     pub pipe: OwnedFd,
     pub pidfd: OwnedFd,
+    /// For how long the guard has run.
+    pub age: Duration,
+}
+
+/// Returns for how long a process has run. The kernel counts its start from the boot, so no wall clock is involved.
+fn process_age(pid: Pid) -> Option<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
+    // The start is field 22. The command name in parentheses is field 2, and may contain any character.
+    let ticks: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
+    let started_ms = ticks * 1000 / clock_ticks_per_second();
+    Some(Duration::from_millis(Boottime::now().as_ms().saturating_sub(started_ms)))
 }
 
 /// Lists the guards that are running. Its time does not depend on the number of ended jobs.
@@ -194,17 +207,18 @@ impl LiveGuard {
             let pid = self.dir.running_guard().ok_or_else(|| io::Error::other("it has not started"))?;
             let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
             let (file, permit, handover) = HandoverFile::of_guard(pid)?;
+            let age = process_age(pid).unwrap_or_default();
             if self.dir.running_guard() != Some(pid) {
                 return Err(io::Error::other("it has exited"));
             }
             if handover.node != node {
                 return Err(io::Error::other(format!("it belongs to node.name {}", handover.node)));
             }
-            Ok((self.dir.read_spec().map_err(io::Error::other)?, handover, permit, file, pipe, pidfd))
+            Ok((self.dir.read_spec().map_err(io::Error::other)?, handover, permit, file, pipe, pidfd, age))
         };
         match open() {
-            Ok((spec, handover, permit, file, pipe, pidfd)) => {
-                Some(Survivor { guard: self, spec, handover, permit, file, pipe, pidfd })
+            Ok((spec, handover, permit, file, pipe, pidfd, age)) => {
+                Some(Survivor { guard: self, spec, handover, permit, file, pipe, pidfd, age })
             }
             Err(error) => {
                 tracing::warn!(job = %self.job, %error, "failed to reattach to a job guard; killing its attempt");
@@ -212,5 +226,16 @@ impl LiveGuard {
                 None
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_age_of_a_process_counts_from_its_start() {
+        std::thread::sleep(Duration::from_millis(50));
+        assert!(process_age(rustix::process::getpid()).unwrap() >= Duration::from_millis(50));
     }
 }
