@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`session`] | registers the process under a lease, and keeps the lease alive |
 //! | [`watch_cache`] | keeps a local copy of the records up to date, and waits for changes |
+//! | `clock` | follows the time on which the cluster's hosts agree |
 //! | [`reconciler`] | runs a reconciler in a loop, and records its rounds |
 //! | [`retention`] | shares the leases that expire finished records |
 //! | [`node_api`] | defines the types of the nodes' HTTP API, and a client for it |
@@ -12,6 +13,8 @@
 //! | [`body`] | receives multipart request bodies |
 
 pub mod body;
+#[doc(hidden)]
+pub mod clock;
 mod compat;
 pub mod flink_leader;
 mod job_settings;

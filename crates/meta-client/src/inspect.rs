@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cluster_clock::{Query, Verdict};
 use meta_types::LeaseId;
 
 use crate::kv::{KvError, Usage};
@@ -20,6 +21,11 @@ pub trait Inspect: Send + Sync {
     async fn alarms(&self) -> Result<Vec<Alarm>, KvError>;
     /// Returns the ids of all leases. A secured store denies this to dispatchers and nodes.
     async fn leases(&self) -> Result<Vec<LeaseId>, KvError>;
+    /// Compares a clock with the cluster's. Returns `None` if the store does not do that.
+    #[doc(hidden)]
+    async fn compare_clocks(&self, _query: Query) -> Result<Option<Verdict>, KvError> {
+        Ok(None)
+    }
 }
 
 /// One member of the store.

@@ -97,9 +97,13 @@ impl Replica {
             net: Arc::new(TcpNet),
             workers: Arc::new(Threads),
         };
+        let name = raft_options.node_name.clone();
         let mut replica =
             Box::pin(Self::launch(options, raft_options, seams, ports, extension, shutdown, |_| ())).await?;
         replica.tasks.push(spawn_task(&replica.context, open_peer_port::run(replica.context.clone())));
+        // Not in `launch`, because it reads the host's clocks, which the simulator does not control.
+        let context = replica.context.clone();
+        replica.tasks.push(spawn_task(&replica.context, async move { context.follow_clock(&name).await }));
         Ok(replica)
     }
 

@@ -10,6 +10,7 @@ pub mod address;
 pub mod audit;
 pub mod boot;
 pub mod browser;
+mod clock_metrics;
 mod compat;
 pub mod config;
 mod connection_metrics;

@@ -30,6 +30,7 @@ impl Metrics {
         registry.register("metastore_build", "Version and role of the process", info);
         registry.register_collector(Box::new(crate::process::Process));
         registry.register_collector(Box::new(crate::connection_metrics::ConnectionMetrics));
+        registry.register_collector(Box::new(crate::clock_metrics::ClockMetrics));
         registry.register_collector(Box::new(crate::tls_metrics::TlsMetrics));
         Self(Arc::new(Mutex::new(registry)))
     }

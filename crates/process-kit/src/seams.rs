@@ -1,13 +1,13 @@
 //! Reads the system's clocks and randomness, and implements the `Clock` and `Rng` traits of `meta-types` with them.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use meta_types::seams::{Clock, Rng};
 
-/// Returns the milliseconds since the Unix epoch. Use it for timestamps only: the wall clock can jump, so it must not
-/// drive a deadline or a lease.
+/// Returns the time on which the cluster's hosts agree, in milliseconds since the Unix epoch. Use it for dates only: it
+/// can step, so it must not drive a timeout or a lease.
 pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    cluster_clock::now_ms()
 }
 
 /// The system's monotonic clock, measured from the creation of this value.

@@ -73,7 +73,8 @@ pub(crate) fn cause(error: &Error) -> String {
             "the peer does not trust the CA of our certificate"
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
-            "the peer reports that our certificate has expired"
+            "the peer reports that our certificate has expired or is not valid yet; if its dates are right, the peer's \
+             clock is wrong"
         }
         Error::AlertReceived(Alert::CertificateRevoked) => "the peer reports that our certificate is revoked",
         Error::AlertReceived(

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, LazyLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest;
 use rustls::RootCertStore;
@@ -10,7 +10,7 @@ use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::asn1_rs::Any;
-use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer as _};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use crate::constraints::SUPPORTED_KEYS;
 use crate::error::TlsError;
@@ -82,12 +82,15 @@ fn rsa_key_without_null(der: &[u8]) -> Option<Vec<u8>> {
 
 fn check_leaf(der: &[u8], allow_expired: bool) -> Result<(), String> {
     let certificate = parse_certificate(der)?;
-    let (validity, now) = (certificate.validity(), ASN1Time::now());
+    let (validity, now) = (certificate.validity(), (cluster_clock::now_ms() / 1000).cast_signed());
     if allow_expired {
         Ok(())
-    } else if validity.not_after < now {
-        Err(format!("the certificate expired on {}; renew it", validity.not_after))
-    } else if validity.not_before > now {
+    } else if validity.not_after.timestamp() < now {
+        Err(format!(
+            "the certificate expired on {}; renew it, or correct this host's clock",
+            validity.not_after
+        ))
+    } else if validity.not_before.timestamp() > now {
         Err(format!("the certificate is not valid before {}; check this host's clock", validity.not_before))
     } else {
         Ok(())
@@ -112,7 +115,8 @@ impl Trust {
                 .map_err(|error| format!("{error}; replace that CA certificate"))?;
         }
         let trust = Self { roots, certificates };
-        if trust.not_after(None).is_some_and(|end| end < SystemTime::now()) {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_millis(cluster_clock::now_ms());
+        if trust.not_after(None).is_some_and(|end| end < now) {
             return Err("every CA certificate in the file has expired; add the current CA".to_owned());
         }
         Ok(trust)

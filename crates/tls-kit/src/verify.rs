@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -58,12 +59,15 @@ impl Verifier {
         purpose: Purpose,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
     ) -> Result<(), Error> {
         let material = self.tls.material();
         let trust = &material.trust.unwrap_or_else(Trust::system);
-        Chain { leaf, intermediates, trust, constraints: Constraints { purpose, now } }
-            .verify(self.algorithms().all)?;
+        let verify_at = |now_ms| {
+            let constraints = Constraints { purpose, now: unix_time(now_ms) };
+            Chain { leaf, intermediates, trust, constraints }.verify(self.algorithms().all)
+        };
+        let (now_ms, other_ms) = cluster_clock::certificate_times_ms();
+        verify_at(now_ms).or_else(|error| other_ms.map_or(Err(error), verify_at))?;
         let is_revoked = std::iter::once(leaf).chain(intermediates).any(|der| material.revoked.contains(der));
         if is_revoked && !self.admits_revoked {
             return Err(CertificateError::Revoked.into());
@@ -73,6 +77,10 @@ impl Verifier {
             .and_then(|identity| rule(&identity))
             .map_err(rejected)
     }
+}
+
+pub(crate) fn unix_time(ms: u64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(ms))
 }
 
 /// Handshake signatures are verified with the key alone, because webpki does not read every accepted certificate.
@@ -144,10 +152,10 @@ impl ServerCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
-        now: UnixTime,
+        _host_time: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.skip {
-            self.verify(Purpose::Server, leaf, intermediates, now)?;
+            self.verify(Purpose::Server, leaf, intermediates)?;
             check_name(leaf, name)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -169,9 +177,9 @@ impl ClientCertVerifier for Verifier {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
+        _host_time: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(Purpose::Client, leaf, intermediates, now)?;
+        self.verify(Purpose::Client, leaf, intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -182,8 +190,8 @@ impl Tls {
     /// Fails unless a process with the same CA and CRL files accepts this certificate from a server and from a client.
     pub fn check_mutual(&self) -> Result<(), TlsError> {
         let Some(own) = self.material().own else { return Ok(()) };
-        let (verifier, chain, now) = (Verifier::new(self.clone()), &own.key.cert, UnixTime::now());
-        let verify = |purpose| verifier.verify(purpose, &chain[0], &chain[1..], now);
+        let (verifier, chain) = (Verifier::new(self.clone()), &own.key.cert);
+        let verify = |purpose| verifier.verify(purpose, &chain[0], &chain[1..]);
         [Purpose::Server, Purpose::Client].into_iter().try_for_each(verify).map_err(|error| {
             let options = self.options();
             options.cert.error(format!(

@@ -9,18 +9,31 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("meta-types", &[]),
     ("record-kinds", &["meta-types"]),
     ("retry-policy", &[]),
+    ("cluster-clock", &[]),
     ("job-guard", &[]),
-    ("tls-kit", &[]),
+    ("tls-kit", &["cluster-clock"]),
     ("connection-limits", &["retry-policy"]),
     ("meta-core", &["meta-types"]),
     ("meta-model", &["meta-types"]),
     ("meta-store", &["meta-types"]),
-    ("meta-raft", &["meta-types", "meta-core", "meta-store", "connection-limits", "retry-policy", "tls-kit"]),
+    (
+        "meta-raft",
+        &[
+            "cluster-clock",
+            "meta-types",
+            "meta-core",
+            "meta-store",
+            "connection-limits",
+            "retry-policy",
+            "tls-kit",
+        ],
+    ),
     ("meta-api", &["meta-types"]),
     ("etcd-snapshot", &["meta-types"]),
     (
         "meta-replica",
         &[
+            "cluster-clock",
             "meta-types",
             "meta-core",
             "meta-store",
@@ -34,15 +47,19 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "tls-kit",
         ],
     ),
-    ("meta-client", &["meta-types", "meta-api", "connection-limits", "retry-policy", "tls-kit"]),
-    ("records", &["meta-types", "meta-client", "record-kinds"]),
+    (
+        "meta-client",
+        &["cluster-clock", "meta-types", "meta-api", "connection-limits", "retry-policy", "tls-kit"],
+    ),
+    ("records", &["cluster-clock", "meta-types", "meta-client", "record-kinds"]),
     ("icp-store", &["records", "connection-limits", "retry-policy", "tls-kit"]),
     ("flink-rest", &["connection-limits", "retry-policy", "tls-kit"]),
-    ("rest-model", &["meta-types", "records", "icp-store", "process-kit"]),
-    ("process-kit", &["meta-types", "connection-limits", "retry-policy", "tls-kit"]),
+    ("rest-model", &["cluster-clock", "meta-types", "records", "icp-store", "process-kit"]),
+    ("process-kit", &["cluster-clock", "meta-types", "connection-limits", "retry-policy", "tls-kit"]),
     (
         "cluster-member",
         &[
+            "cluster-clock",
             "meta-types",
             "meta-client",
             "records",
@@ -57,6 +74,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "jobmaster",
         &[
+            "cluster-clock",
             "job-guard",
             "cluster-member",
             "meta-types",
@@ -74,6 +92,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "dispatcher",
         &[
+            "cluster-clock",
             "cluster-member",
             "meta-types",
             "meta-client",
@@ -107,6 +126,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "metactl",
         &[
+            "cluster-clock",
             "meta-types",
             "meta-api",
             "etcd-snapshot",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cluster_clock::{METADATA_KEY, Query, Verdict};
 use futures_util::future::join_all;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::cluster_client::ClusterClient;
@@ -10,10 +11,11 @@ use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use meta_api::socket_url::{check_responder, preferred_url};
 use meta_types::LeaseId;
+use tonic::metadata::BinaryMetadataValue;
 use tonic::{Response, Status};
 
 use super::EtcdKv;
-use super::connection::Repeat;
+use super::connection::{Repeat, timed};
 use super::login::Line;
 use crate::inspect::{Alarm, Inspect, Member, MemberStatus};
 use crate::kv::{KvError, Usage};
@@ -79,6 +81,23 @@ impl Inspect for EtcdKv {
         };
         let leases = self.unary(Repeat::Always, pb::LeaseLeasesRequest {}, send).await?.leases;
         Ok(leases.iter().map(|lease| lease.id).collect())
+    }
+
+    async fn compare_clocks(&self, query: Query) -> Result<Option<Verdict>, KvError> {
+        let query =
+            BinaryMetadataValue::from_bytes(&serde_json::to_vec(&query).expect("a query is plain data"));
+        let call = |line, limit| {
+            let mut request = timed(pb::StatusRequest {}, limit);
+            request.metadata_mut().insert_bin(METADATA_KEY, query.clone());
+            async move { MaintenanceClient::new(line).status(request).await }
+        };
+        let response = match self.connections.call(Repeat::Always, call).await {
+            // etcd may reserve the call for its administrators.
+            Err(KvError::Rejected { .. }) => return Ok(None),
+            response => response?,
+        };
+        let json = response.metadata().get_bin(METADATA_KEY).and_then(|verdict| verdict.to_bytes().ok());
+        Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))
     }
 }
 

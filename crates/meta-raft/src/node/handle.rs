@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cluster_clock::{Query, Verdict};
 use meta_core::Core;
 use meta_store::Wal;
 use meta_types::seams::Clock;
@@ -18,6 +19,7 @@ use crate::checkpoint::damage::DamageReport;
 use crate::checkpoint::storage::TableUsage;
 use crate::checkpoint::store::Checkpoints;
 use crate::error::{DefragmentError, ProposeError, ReadError};
+use crate::leader::clocks::ClockService;
 use crate::leader::handler::successor;
 use crate::leader::read_index::ReadQueue;
 use crate::maintenance::defragment::DefragmentRequest;
@@ -46,6 +48,7 @@ pub(crate) struct Inner {
     pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) flush_times: Arc<FlushTimes>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clocks: Arc<ClockService>,
     pub(crate) commit_times: Arc<Latencies>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) checkpoints: Arc<Checkpoints>,
@@ -108,6 +111,12 @@ impl RaftHandle {
     /// Waits until this replica's state includes everything that was committed when this was called.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), ReadError> {
         self.inner.reads.read(self.inner.state.applied(), timeout).await
+    }
+
+    /// Compares a clock with the cluster's, through the leader. Returns `None` if the leader's release cannot do that.
+    #[doc(hidden)]
+    pub async fn compare_clocks(&self, query: Query) -> Result<Option<Verdict>, ReadError> {
+        self.inner.clocks.compare(query).await
     }
 
     /// Changes the membership through the current leader. If the future is dropped, the change may still be applied.

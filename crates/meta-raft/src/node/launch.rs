@@ -22,6 +22,7 @@ use crate::bootstrap::discovery::{Candidate, Discovery};
 use crate::bootstrap::recover::Start;
 use crate::checkpoint::store::Checkpoints;
 use crate::config::{JoinOptions, RaftOptions, Seams};
+use crate::leader::clocks::ClockService;
 use crate::leader::forwarder::BatchForwarder;
 use crate::leader::handler::LeaderHandler;
 use crate::leader::read_index::{ReadQueue, ReadRounds};
@@ -127,6 +128,7 @@ impl Launch {
         let members = self.members(&handler, &status);
         let disk_space = Arc::new(self.disk_space_monitor());
         let (leader_left, suspicion) = self.monitor_leader(&raft, &status, &mut tasks);
+        let clocks = Arc::new(self.clock_service(&status));
         *self.server.running.write() = Some(Arc::new(Running {
             cluster_id,
             member_id,
@@ -146,6 +148,7 @@ impl Launch {
             suspicion,
             beacons: Beacons::new(self.seams.workers.clone()),
             callers: self.caller_check(&status),
+            clocks: clocks.clone(),
         }));
         tasks.spawn(self.status_publisher(&raft, to).run());
         tasks.spawn(self.forwarder(&handler, &status).run());
@@ -178,6 +181,7 @@ impl Launch {
             lease_clock,
             flush_times,
             clock: seams.clock,
+            clocks,
             commit_times: disk.commit_times,
             wal,
             checkpoints,
@@ -210,6 +214,16 @@ impl Launch {
             flush_times: self.parts.flush_times.clone(),
             hold: self.parts.hold.clone(),
             stall: Arc::default(),
+        }
+    }
+
+    fn clock_service(&self, status: &watch::Receiver<RaftStatus>) -> ClockService {
+        ClockService {
+            tally: Mutex::default(),
+            clock: self.seams.clock.clone(),
+            lease_clock: self.parts.lease_clock.clone(),
+            peers: self.peers.clone(),
+            status: status.clone(),
         }
     }
 

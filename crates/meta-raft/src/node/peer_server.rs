@@ -27,6 +27,7 @@ use crate::adapter::Raft;
 use crate::adapter::log_store::QUEUE_BYTES;
 use crate::bootstrap::discovery::{self, Discovery};
 use crate::checkpoint::store::Checkpoints;
+use crate::leader::clocks::ClockService;
 use crate::leader::handler::LeaderHandler;
 use crate::leader::read_index::ReadQueue;
 use crate::membership::admission;
@@ -68,6 +69,7 @@ pub(crate) struct Running {
     pub(crate) beacons: Beacons,
     pub(crate) callers: CallerCheck,
     pub(crate) reads: Arc<ReadQueue>,
+    pub(crate) clocks: Arc<ClockService>,
 }
 
 /// The server on the peer port.
@@ -404,6 +406,8 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
         Request::StateHashes if !*state.is_trusted.borrow() => Reply::StateHashes(Vec::new()),
         Request::StateHashes => Reply::StateHashes(state.recent_hashes()),
         Request::Suspects { term } => Reply::Suspects(running.suspicion.holds(term)),
+        Request::Clock(_) if !is_member() => Reply::Clock(None),
+        Request::Clock(query) => running.clocks.respond_to_peer(&query),
         Request::Members(request) => Reply::Members(members.handler.handle(&request).await),
     }
 }

@@ -104,6 +104,8 @@ pub(crate) enum Request {
         /// The leader's term.
         term: u64,
     },
+    /// A `cluster_clock::Query` for the leader, as JSON. A replica of 0.5.0 or older closes the connection.
+    Clock(String),
 }
 
 /// The response to a [`Request`].
@@ -129,6 +131,8 @@ pub(crate) enum Reply {
     StateHashes(Vec<StateHash>),
     /// True if the receiver suspects the leader of that term.
     Suspects(bool),
+    /// A `cluster_clock::Verdict` as JSON, or `None` if the receiver is not the leader.
+    Clock(Option<String>),
 }
 
 /// The outcome of a batch at the leader.

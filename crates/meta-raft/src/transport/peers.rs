@@ -54,7 +54,7 @@ pub(crate) struct PeerLinks {
     pub(crate) heartbeats: Arc<Link>,
     /// Carries votes, leadership transfers, forwarded batches and read index requests.
     pub(crate) control: Arc<Link>,
-    /// Carries only the probes that measure the round-trip time.
+    /// Carries only the probes that measure the round-trip time, and the comparisons of clocks.
     pub(crate) probes: Arc<Link>,
 }
 

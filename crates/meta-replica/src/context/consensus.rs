@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_clock::{Query, Verdict};
 use futures_util::future::BoxFuture;
 use meta_core::Core;
 use meta_raft::{
@@ -75,6 +76,11 @@ pub trait Consensus: Send + Sync + 'static {
     /// Returns the damage to the checkpoint's tables.
     fn damage_report(&self) -> DamageReport {
         DamageReport::default()
+    }
+    /// Compares a clock with the cluster's, through the leader. Returns `None` if the leader's release cannot do that.
+    #[doc(hidden)]
+    fn compare_clocks(&self, _query: Query) -> BoxFuture<'_, Result<Option<Verdict>, ReadError>> {
+        Box::pin(async { Ok(None) })
     }
 }
 
@@ -157,5 +163,9 @@ impl Consensus for RaftHandle {
 
     fn damage_report(&self) -> DamageReport {
         Self::damage_report(self)
+    }
+
+    fn compare_clocks(&self, query: Query) -> BoxFuture<'_, Result<Option<Verdict>, ReadError>> {
+        Box::pin(Self::compare_clocks(self, query))
     }
 }

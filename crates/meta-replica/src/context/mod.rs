@@ -1,6 +1,7 @@
 //! Holds what all handlers share, and implements the admission checks and the proposal path that they use.
 
 mod access;
+mod clocks;
 pub(crate) mod consensus;
 pub(crate) mod gate;
 mod health;

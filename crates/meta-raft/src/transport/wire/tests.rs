@@ -91,6 +91,12 @@ fn failure_detection_messages_keep_their_bytes() {
 }
 
 #[test]
+fn clock_messages_keep_their_bytes() {
+    assert_eq!(encode_body(&Request::Clock("{}".into())).unwrap(), golden("clock"));
+    assert_eq!(encode_body(&Reply::Clock(Some("{}".into()))).unwrap(), golden("clock-verdict"));
+}
+
+#[test]
 fn a_commit_position_from_a_later_term_than_the_sender_is_ignored() {
     let received = |commit| {
         let (head, payloads) = Append::split(append(7, commit)).unwrap();

@@ -3,8 +3,7 @@
 mod jwt;
 mod simple;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
+use cluster_clock::now_ms;
 use meta_core::Core;
 use meta_types::Identity;
 use tonic::Status;
@@ -44,8 +43,8 @@ impl Grant {
 impl Tokens {
     pub(crate) fn issue(&self, grant: &Grant) -> Result<String, Status> {
         match self {
-            Self::Simple(_) => Ok(simple::sign(&grant.key, &grant.user, grant.has_issue_time.then(unix_ms))),
-            Self::Jwt(jwt) => jwt.sign(&grant.user.user, grant.auth_revision, unix_ms()),
+            Self::Simple(_) => Ok(simple::sign(&grant.key, &grant.user, grant.has_issue_time.then(now_ms))),
+            Self::Jwt(jwt) => jwt.sign(&grant.user.user, grant.auth_revision, now_ms()),
         }
     }
 
@@ -53,11 +52,9 @@ impl Tokens {
     pub(crate) fn verify(&self, core: &Core, token: &str, ignore_expiry: bool) -> Option<Identity> {
         let auth = core.auth();
         let (user, is_live) = match self {
-            Self::Simple(simple) => {
-                simple.verify(auth.token_key(), token, has_issue_time(core), unix_ms())?
-            }
+            Self::Simple(simple) => simple.verify(auth.token_key(), token, has_issue_time(core), now_ms())?,
             Self::Jwt(jwt) => {
-                let (claims, is_live) = jwt.verify(token, unix_ms())?;
+                let (claims, is_live) = jwt.verify(token, now_ms())?;
                 // A token from before the user's current password is invalid.
                 let user = auth.users().get(&claims.username).filter(|user| user.since <= claims.revision)?;
                 (Identity { user: claims.username, since: user.since }, is_live)
@@ -69,9 +66,4 @@ impl Tokens {
 
 fn has_issue_time(core: &Core) -> bool {
     core.cluster().is_some_and(|cluster| cluster.feature_level >= ISSUE_TIME_LEVEL)
-}
-
-/// Tokens use the wall clock, because one replica checks a time that another one wrote.
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }

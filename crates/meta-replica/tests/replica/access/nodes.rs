@@ -1,5 +1,7 @@
 //! Checks that with `security.node-identity` a node's certificate changes only that node's records.
 
+use cluster_clock::{Ballot, Query, Role as Voting, Voter};
+use meta_client::inspect::Inspect as _;
 use meta_client::{EtcdKv, Kv as _};
 use meta_types::{DeleteRangeRequest, KeyRange, Op, RangeRequest, Txn};
 use tls_kit::Role;
@@ -44,4 +46,44 @@ async fn a_node_changes_only_its_own_records() {
     assert!(applies(&dispatcher, delete(KeyRange::one("/job-assigned/a/j"))).await);
     assert!(!applies(&a, put("/job/j")).await, "the job has left the node");
     a.lease_revoke(lease).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_votes_on_the_time_only_under_a_name_that_it_may_register() {
+    let store =
+        Store::start(|options| (options.security.enable, options.security.node_identity) = (true, true))
+            .await;
+    for ((holder, role), (name, voting), is_counted) in [
+        (("a", Role::Node), ("a", Voting::Node), true),
+        (("a", Role::Node), ("b", Voting::Node), false),
+        (("a", Role::Node), ("a", Voting::Dispatcher), false),
+        (("d", Role::Dispatcher), ("d", Voting::Dispatcher), true),
+        (("d", Role::Dispatcher), ("r2", Voting::Replica), false),
+        (("f", Role::Flink), ("f", Voting::Node), false),
+    ] {
+        let connector = store.pki.connector(Some(&store.pki.issue(holder, Some(role))));
+        let kv = EtcdKv::connect_with([store.url()], client_options(), connector).unwrap();
+        let ask =
+            async |ballot| kv.compare_clocks(Query { ballot, wants_agreement: true }).await.unwrap().unwrap();
+        // All ballots are from one host, which ties with the replica's, and so does not move the calendar.
+        let (voter, verdict) = (Voter { role: voting, name: name.to_owned() }, ask(None).await);
+        let ballot = |voter, wall_lead_ms| Ballot {
+            voter,
+            host: 1,
+            tally: verdict.tally,
+            wall_lead_ms,
+            calendar_lead_ms: None,
+        };
+        let far_ahead = 1 << 45;
+        let verdict = testkit::eventually_async(crate::rig::PATIENCE, "the replica has voted", async || {
+            let verdict = ask(Some(ballot(voter.clone(), far_ahead))).await;
+            if verdict.calendar_lead_ms.is_some_and(|lead_ms| lead_ms != far_ahead) {
+                Ok(verdict)
+            } else {
+                Err(String::new())
+            }
+        });
+        let wrong = verdict.await.agreement.unwrap().wrong;
+        assert_eq!(wrong.iter().any(|clock| clock.voter == voter), is_counted, "{holder} as {voter:?}");
+    }
 }

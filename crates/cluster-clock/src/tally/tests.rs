@@ -1,0 +1,133 @@
+//! Tests which time the tally chooses. Each voter is a name, a host and the lead of its wall clock.
+
+use super::*;
+use crate::message::Role;
+
+const DAY: i64 = 86_400_000;
+
+struct Leader {
+    tally: Tally,
+    term: u64,
+    now_ms: u64,
+}
+
+impl Leader {
+    fn new() -> Self {
+        Self { tally: Tally::default(), term: 1, now_ms: 0 }
+    }
+
+    fn ask(&mut self, ballot: Option<Ballot>) -> Verdict {
+        self.tally.respond(Query { ballot, wants_agreement: true }, self.term, self.now_ms, 0)
+    }
+
+    fn vote(
+        &mut self,
+        (name, host, wall_lead_ms): (&str, u64, i64),
+        calendar_lead_ms: Option<i64>,
+    ) -> Verdict {
+        let (voter, tally) = (Voter { role: Role::Node, name: name.to_owned() }, self.ask(None).tally);
+        self.ask(Some(Ballot { voter, host, tally, wall_lead_ms, calendar_lead_ms }))
+    }
+
+    /// Has these voters vote for half a minute, after which other ballots have expired.
+    fn settle(&mut self, voters: &[(&str, u64, i64)]) -> Verdict {
+        for _ in 0..6 {
+            voters.iter().for_each(|voter| drop(self.vote(*voter, None)));
+            self.now_ms += VOTE_EVERY_MS;
+        }
+        self.ask(None)
+    }
+}
+
+fn named(verdict: &Verdict) -> Vec<(&str, i64)> {
+    let wrong = &verdict.agreement.as_ref().unwrap().wrong;
+    wrong.iter().map(|clock| (clock.voter.name.as_str(), clock.offset_ms)).collect()
+}
+
+fn is_split(verdict: &Verdict) -> bool {
+    verdict.agreement.as_ref().unwrap().is_split
+}
+
+#[test]
+fn one_host_is_outvoted_however_many_processes_it_has() {
+    for skew in [DAY, -DAY, 30_000] {
+        let voters = [("a", 1, 0), ("b", 2, 0), ("c1", 3, skew), ("c2", 3, skew), ("c3", 3, skew)];
+        let verdict = Leader::new().settle(&voters);
+        assert_eq!((verdict.calendar_lead_ms, is_split(&verdict)), (Some(0), false));
+        assert_eq!(named(&verdict), [("c1", skew), ("c2", skew), ("c3", skew)]);
+    }
+}
+
+#[test]
+fn clocks_within_the_tolerance_agree_on_their_median() {
+    let verdict = Leader::new().settle(&[("a", 1, -900), ("b", 2, 40), ("c", 3, 1_000)]);
+    assert_eq!((verdict.calendar_lead_ms, named(&verdict)), (Some(40), vec![]));
+}
+
+#[test]
+fn a_tie_keeps_the_calendar_and_is_reported() {
+    for skew in [DAY, -DAY] {
+        let mut leader = Leader::new();
+        leader.settle(&[("a", 1, 0), ("b1", 2, 0), ("b2", 2, 0), ("b3", 2, 0)]);
+        let verdict = leader.settle(&[("a", 1, 0), ("b1", 2, skew), ("b2", 2, skew), ("b3", 2, skew)]);
+        assert_eq!((verdict.calendar_lead_ms, verdict.is_settled, is_split(&verdict)), (Some(0), true, true));
+    }
+}
+
+#[test]
+fn a_tie_at_a_cold_start_takes_the_earlier_time() {
+    let mut leader = Leader::new();
+    assert!(!leader.vote(("ahead", 1, DAY), None).is_settled, "the first voter alone settles nothing");
+    assert_eq!(leader.settle(&[("right", 2, 0), ("ahead", 1, DAY)]).calendar_lead_ms, Some(0));
+}
+
+#[test]
+fn the_calendar_steps_once_most_hosts_have() {
+    let mut leader = Leader::new();
+    leader.settle(&[("a", 1, 0), ("b", 2, 0), ("c", 3, 0)]);
+    assert_eq!(leader.vote(("a", 1, DAY), Some(0)).calendar_lead_ms, Some(0));
+    assert_eq!(leader.vote(("b", 2, DAY), Some(0)).calendar_lead_ms, Some(DAY));
+}
+
+#[test]
+fn after_an_election_or_an_outage_the_first_voters_do_not_decide() {
+    for (terms, silence_ms) in [(1, 0), (0, 60_000)] {
+        let mut leader = Leader::new();
+        leader.settle(&[("a", 1, 0), ("b", 2, 0), ("wrong", 3, DAY)]);
+        leader.term += terms;
+        leader.now_ms += silence_ms;
+        assert!(!leader.vote(("restarted", 3, DAY), None).is_settled);
+        for _ in 0..=VOTE_EVERY_MS / 1000 {
+            let verdict = leader.vote(("wrong", 3, DAY), Some(0));
+            assert_eq!((verdict.calendar_lead_ms, verdict.is_settled), (Some(0), true));
+            leader.now_ms += 1000;
+        }
+    }
+}
+
+#[test]
+fn a_ballot_for_another_tally_or_out_of_range_is_ignored() {
+    let mut leader = Leader::new();
+    let (voter, tally) = (Voter { role: Role::Node, name: "a".to_owned() }, leader.ask(None).tally);
+    let valid = Ballot { voter, host: 1, tally, wall_lead_ms: 0, calendar_lead_ms: None };
+    for ballot in [
+        Ballot { tally: tally ^ 1, ..valid.clone() },
+        Ballot { wall_lead_ms: i64::MAX, ..valid.clone() },
+        Ballot { calendar_lead_ms: Some(i64::MIN), ..valid.clone() },
+    ] {
+        assert_eq!(leader.ask(Some(ballot)).calendar_lead_ms, None);
+    }
+    assert_eq!(leader.ask(Some(valid)).calendar_lead_ms, Some(0));
+}
+
+#[test]
+fn a_large_cluster_lists_a_few_wrong_clocks_and_forgets_those_that_have_left() {
+    let names: Vec<_> = (0..300).map(|number| format!("node-{number}")).collect();
+    let lead = |host| if host < 100 { DAY } else { 0 };
+    let voters: Vec<_> =
+        names.iter().zip(0..).map(|(name, host)| (name.as_str(), host, lead(host))).collect();
+    let mut leader = Leader::new();
+    let agreement = leader.settle(&voters).agreement.unwrap();
+    assert_eq!((agreement.wrong.len(), agreement.unlisted, agreement.is_split), (MAX_LISTED, 90, false));
+    assert_eq!(leader.settle(&voters[100..]).agreement.unwrap(), Agreement::default());
+}
