@@ -50,6 +50,25 @@ tests:
               summary: "bad: the ca of r1 expires in 28d 23h 0m 0s"
               runbook: docs/operate/alerts.md#metastorecertificateexpiring
 
+  # The time service of "corrected" sets its clock a minute after the boot.
+  - name: MetastoreClockWrong
+    interval: 1m
+    input_series:
+      - { series: 'metastore_clock_offset_seconds{metastore_cluster="bad", instance="n1"}', values: '-600x5' }
+      - { series: 'metastore_clock_offset_seconds{metastore_cluster="good", instance="n1"}', values: '1.5x5' }
+      - { series: 'metastore_clock_offset_seconds{metastore_cluster="corrected", instance="n1"}', values: '7200x1 0x4' }
+    promql_expr_test:
+      - { eval_time: 1m, exp_samples: [], expr: &MetastoreClockWrong 'count by (metastore_cluster) (ALERTS{alertname="MetastoreClockWrong", alertstate="firing"})' }
+      - { eval_time: 2m, exp_samples: *bad, expr: *MetastoreClockWrong }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: MetastoreClockWrong
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, instance: n1, severity: warning }
+            exp_annotations:
+              summary: "bad: the clock of n1 is 10m 0s off"
+              runbook: docs/operate/alerts.md#metastoreclockwrong
+
   # Two days are left, and four in "good".
   - name: MetastoreCertificateExpiryImminent
     interval: 1m
@@ -632,6 +651,14 @@ tests:
       - { series: 'metastore_backup_interval_seconds{metastore_cluster="daily"}', values: '86400x3' }
     promql_expr_test:
       - { eval_time: 2h29m, exp_samples: [], expr: &MetastoreBackupTooOld 'count by (metastore_cluster) (ALERTS{alertname="MetastoreBackupTooOld", alertstate="firing"})' }
+      - { eval_time: 2h35m, exp_samples: *bad, expr: *MetastoreBackupTooOld }
+
+  - name: MetastoreBackupTooOld with a date in the future
+    interval: 1h
+    input_series:
+      - { series: 'metastore_backup_last_success_timestamp_seconds{metastore_cluster="bad"}', values: '2592000x3' }
+      - { series: 'metastore_backup_interval_seconds{metastore_cluster="bad"}', values: '3600x3' }
+    promql_expr_test:
       - { eval_time: 2h35m, exp_samples: *bad, expr: *MetastoreBackupTooOld }
 
   # A failure whose retry succeeds does not count.

@@ -45,6 +45,14 @@ groups:
           summary: "{{ $labels.metastore_cluster }}: the {{ $labels.kind }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           runbook: docs/operate/alerts.md#metastorecertificateexpiryimminent
 
+      - alert: MetastoreClockWrong
+        expr: abs(metastore_clock_offset_seconds) > 2
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off"
+          runbook: docs/operate/alerts.md#metastoreclockwrong
+
       - alert: MetastoreConnectionsRejected
         expr: rate(metastore_connections_dropped_total{reason="rejected"}[5m]) > 0
         for: 10m
@@ -364,10 +372,10 @@ groups:
 
   - name: metastore-backups
     rules:
-      # Looks back three days, so that it also fires when the schedule's process is gone.
+      # Looks back three days, so that it also fires when the schedule's process is gone. A date in the future proves no backup.
       - alert: MetastoreBackupTooOld
         expr: |
-          time() - max by (metastore_cluster) (last_over_time(metastore_backup_last_success_timestamp_seconds[3d]))
+          abs(time() - max by (metastore_cluster) (last_over_time(metastore_backup_last_success_timestamp_seconds[3d])))
           > 2 * max by (metastore_cluster) (last_over_time(metastore_backup_interval_seconds[3d]))
         for: 30m
         labels: { severity: critical }

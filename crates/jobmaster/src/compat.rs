@@ -432,3 +432,15 @@ fn the_package_adapters_keep_their_signatures() {
     creates::<icp_store::Manifest, Listed>(create_listed);
     registers(register);
 }
+
+impl crate::state::kept::KeptAttempts {
+    #[doc(hidden)]
+    #[deprecated = "a node does this by itself"]
+    pub async fn mind(
+        &self,
+        views: tokio::sync::watch::Receiver<records::View>,
+        grace: std::time::Duration,
+    ) -> std::convert::Infallible {
+        self.enforce(views, || Some(cluster_member::now_ms().into()), grace).await
+    }
+}

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base64::DecodeError;
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
+use cluster_clock::{Agreement, Role, Voter, WrongClock};
 use meta_types::{KeyRange, KeyValue, RangeReply, RangeRequest};
 use records::record::SecurityStatus;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,57 @@ pub struct StoreMembers {
     pub members: Vec<StoreMember>,
     /// The alarms.
     pub alarms: Vec<StoreAlarm>,
+    /// How well the hosts' clocks agree. A store of 0.5.0 or older does not report that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clocks: Option<StoreClocks>,
+}
+
+/// The cluster's time, and the processes whose clocks differ from it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct StoreClocks {
+    /// The time on which most hosts agree, in milliseconds since the Unix epoch.
+    pub now: u64,
+    /// True if no time has more than half of the hosts.
+    pub is_split: bool,
+    /// The first ten processes whose clocks differ by more than 2 s.
+    pub wrong: Vec<ClockOffset>,
+    /// The number of further ones.
+    pub unlisted: usize,
+}
+
+/// A process whose clock differs from the cluster's time.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ClockOffset {
+    /// `replica`, `dispatcher` or `node`.
+    #[schema(value_type = String)]
+    pub role: Role,
+    /// The process's name.
+    pub name: String,
+    /// By how many milliseconds its clock is ahead.
+    pub offset_ms: i64,
+}
+
+#[doc(hidden)]
+impl StoreClocks {
+    pub fn new(Agreement { is_split, wrong, unlisted }: Agreement, now: u64) -> Self {
+        let row =
+            |WrongClock { voter: Voter { role, name }, offset_ms }| ClockOffset { role, name, offset_ms };
+        Self { now, is_split, wrong: wrong.into_iter().map(row).collect(), unlisted }
+    }
+
+    pub fn into_agreement(self) -> Agreement {
+        let clock =
+            |ClockOffset { role, name, offset_ms }| WrongClock { voter: Voter { role, name }, offset_ms };
+        Agreement {
+            is_split: self.is_split,
+            wrong: self.wrong.into_iter().map(clock).collect(),
+            unlisted: self.unlisted,
+        }
+    }
 }
 
 /// One member of the store. If it has an `error`, the fields after that one have no meaning.

@@ -2,6 +2,7 @@
 //! schedule jobs, and *nodes* (`jobmaster-N`) run them. A *run* is a request for one job, and its *trigger id* is its
 //! idempotency key. Jobs are the shell scripts of `testkit::fake_java`. `metactl doctor` checks the stored records.
 
+mod clocks;
 mod duplicates;
 mod failover;
 mod frozen;

@@ -73,6 +73,12 @@ pub(crate) async fn step(
     match done {
         Ok(Executed { answer: Some(answer), revision, wrote }) => {
             report(app, &key.name, &answer);
+            if wrote && record.timetable().is_ok_and(|table| record.is_ahead(&table, request.tick.now_ms)) {
+                tracing::warn!(
+                    schedule = key.name,
+                    "returned a schedule to the present, because a clock was ahead; due times that have run early are skipped"
+                );
+            }
             Ok(Some(Executed { answer, revision, wrote }))
         }
         Ok(Executed { answer: None, .. }) | Err(Failure::Contended) => Ok(None),

@@ -9,6 +9,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use cluster_member::body::{Spool, SpooledFile};
+use cluster_member::clock::MemberClock;
 use cluster_member::session::Session;
 use flink_rest::RestError;
 use flink_rest::answers::QueueStatus;
@@ -137,7 +138,9 @@ impl AppState {
 
 impl Registrar {
     pub async fn run(self, session: watch::Sender<Option<Session>>, shutdown: Shutdown) {
-        self.run_on(None, session, shutdown).await;
+        let clock =
+            MemberClock::start(self.kv.clone(), cluster_clock::Role::Dispatcher, &self.name, &shutdown);
+        self.run_on(None, clock, session, shutdown).await;
     }
 }
 

@@ -6,7 +6,6 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use cluster_member::now_ms;
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_types::Revision;
 use process_kit::RoundReport;
@@ -76,16 +75,20 @@ impl PlacementReconciler {
 
     async fn plan(&mut self, view: &View) -> Result<Scheduled, ApiError> {
         let elapsed_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let (name, keys, now_ms) = (&self.app.options.node_name, &self.keys.0, now_ms());
-        let scheduled = self.scheduler.plan(view, Round::new(name, elapsed_ms, now_ms, keys))?;
+        let now = self.app.clock.now();
+        let (name, keys) = (&self.app.options.node_name, &self.keys.0);
+        let round = |retention| {
+            let mut round = Round::new(name, elapsed_ms, now.date_ms, keys);
+            (round.steady_ms, round.retention) = (now.steady_ms, retention);
+            round
+        };
+        let scheduled = self.scheduler.plan(view, round(0))?;
         if !scheduled.steps.iter().any(|planned| matches!(planned.step.driven, Driven::Ended(_))) {
             return Ok(scheduled);
         }
         // Few rounds end a job, and a lease that is granted stays for the whole retention.
         let retention = self.app.retentions.job.lease(&*self.app.kv).await?;
-        let mut round = Round::new(name, elapsed_ms, now_ms, keys);
-        round.retention = retention;
-        Ok(self.scheduler.plan(view, round)?)
+        Ok(self.scheduler.plan(view, round(retention))?)
     }
 
     /// Ends the jobs whose host became unreachable after their forced cancellation was requested.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use cluster_clock::TOLERANCE_MS;
 use cluster_member::now_ms;
 use cluster_member::reconciler::Reconciler;
 use futures_util::future::join_all;
@@ -52,6 +53,8 @@ pub(crate) struct ScheduleReconciler {
     schedule_of: HashMap<JobId, String>,
     /// The time of each schedule's next step.
     wakes: BTreeSet<(u64, String)>,
+    /// The latest date at which a round has begun since all schedules were last tracked.
+    latest_ms: u64,
     unreadable: BTreeMap<String, String>,
     states: Family<[(&'static str, &'static str); 1], Gauge>,
     last_missed: Gauge,
@@ -66,6 +69,7 @@ impl ScheduleReconciler {
             tracked: HashMap::new(),
             schedule_of: HashMap::new(),
             wakes: BTreeSet::new(),
+            latest_ms: 0,
             unreadable: BTreeMap::new(),
             states: Family::default(),
             last_missed: Gauge::default(),
@@ -112,6 +116,11 @@ impl ScheduleReconciler {
     }
 
     fn track(&mut self, view: &View, name: &str, record: Result<Schedule, String>) {
+        let mut is_ahead = false;
+        let record = record.and_then(|record| {
+            is_ahead = record.is_ahead(&record.timetable().map_err(|error| error.text)?, now_ms());
+            Ok(record)
+        });
         let state = record.as_ref().map_or(UNREADABLE, |record| record.status().as_str());
         let active: Vec<_> = record.iter().flat_map(Schedule::active_jobs).cloned().collect();
         let has_ended = active.iter().any(|job| !is_live(view, job));
@@ -123,7 +132,7 @@ impl ScheduleReconciler {
                 // A time in the future is that of a wrong clock, and would keep the alert firing.
                 let missed = record.missed_at_ms.unwrap_or(0).min(now_ms()) / 1000;
                 self.last_missed.set(self.last_missed.get().max(missed as i64));
-                self.wake(name, if has_ended { Some(0) } else { record.wants_run_at() }, false);
+                self.wake(name, if has_ended || is_ahead { Some(0) } else { record.wants_run_at() }, false);
             }
             Err(error) => drop(self.unreadable.insert(name.to_owned(), error)),
         }
@@ -134,9 +143,7 @@ impl ScheduleReconciler {
             self.forget(&name);
             let Some(record) = record.transpose() else { continue };
             let record = record.map(|stored| stored.value).map_err(|error| error.to_string());
-            let valid =
-                record.and_then(|record| record.timetable().map(|_| record).map_err(|error| error.text));
-            self.track(view, &name, valid);
+            self.track(view, &name, record);
         }
         for (JobKey { job }, _) in self.jobs.keys_since(view) {
             if let Some(name) = self.schedule_of.get(&job).filter(|_| !is_live(view, &job)).cloned() {
@@ -145,12 +152,23 @@ impl ScheduleReconciler {
         }
     }
 
+    /// Tracks all schedules again if the calendar has stepped back, because any of them may now be ahead of it.
+    fn follow_calendar(&mut self, view: &View) {
+        let now_ms = now_ms();
+        if now_ms + TOLERANCE_MS < self.latest_ms {
+            (self.records, self.latest_ms) = (Changes::default(), 0);
+            self.last_missed.set(0);
+            self.observe(view);
+        }
+        self.latest_ms = self.latest_ms.max(now_ms);
+    }
+
     /// Returns the schedules whose step this dispatcher takes now, and postpones those that another one prefers.
     fn take_due(&mut self, view: &View) -> Result<Vec<ScheduleKey>, ApiError> {
         let now_ms = now_ms();
         let mut due: Vec<_> =
             self.wakes.range(..(now_ms + 1, String::new())).map(|(_, name)| name.clone()).collect();
-        if due.is_empty() {
+        if due.is_empty() || !self.app.clock.is_settled() {
             return Ok(Vec::new());
         }
         let nodes = view.all::<NodeKey>()?.into_iter();
@@ -180,13 +198,15 @@ impl Reconciler for ScheduleReconciler {
     type Error = ApiError;
 
     fn next_due(&self) -> Duration {
+        let pause = if self.app.clock.is_settled() { MIN_PAUSE } else { Duration::from_millis(RETRY_MS) };
         let left =
-            |(at_ms, _): &(u64, String)| Duration::from_millis(at_ms.saturating_sub(now_ms())).max(MIN_PAUSE);
+            |(at_ms, _): &(u64, String)| Duration::from_millis(at_ms.saturating_sub(now_ms())).max(pause);
         self.wakes.first().map_or(RECONCILE_EVERY, left)
     }
 
     async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         self.observe(view);
+        self.follow_calendar(view);
         for (name, error) in &self.unreadable {
             report.leave_aside(ScheduleKey::new(name).encode(), error);
         }

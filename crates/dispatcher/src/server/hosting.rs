@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cluster_member::now_ms;
+use cluster_member::clock::MemberClock;
 use cluster_member::session::{Session, report_security, security_status};
 use jobmaster::{HostConfig, NodeOptions, WorkDir};
 use meta_client::Kv;
@@ -37,7 +37,7 @@ pub(crate) struct Identity {
     pub directory: Option<WorkDir>,
 }
 
-/// Registers this process in the configured mode, and also returns its witness id. `drained` is cancelled at shutdown,
+/// Registers this process in the configured mode, and also returns its witness id and its clock. `drained` is cancelled at shutdown,
 /// once the REST server has finished its requests.
 pub(crate) async fn start(
     kv: Arc<dyn Kv>,
@@ -47,7 +47,7 @@ pub(crate) async fn start(
     shutdown: &Shutdown,
     drained: CancellationToken,
     Identity { security, directory }: Identity,
-) -> Result<(Hosting, String), jobmaster::NodeError> {
+) -> Result<(Hosting, String, MemberClock), jobmaster::NodeError> {
     if options.single_enable {
         tracing::info!("jobs run in separate nodes (jobmanager.jobmaster.single.enable)");
         let (sender, session) = watch::channel(None);
@@ -62,16 +62,18 @@ pub(crate) async fn start(
             node.set_security(&security_status(&security));
             tokio::spawn(report_security(kv.clone(), security, session.clone()));
         }
+        let clock =
+            MemberClock::start(kv.clone(), cluster_clock::Role::Dispatcher, &options.node_name, shutdown);
         let registrar = Registrar { kv, name: options.node_name.clone(), node, ttl: options.lease, drained };
-        shutdown.spawn("registration", registrar.run_on(directory, sender, shutdown.clone()));
-        return Ok((Hosting { session, node: None }, witness_id));
+        shutdown.spawn("registration", registrar.run_on(directory, clock.clone(), sender, shutdown.clone()));
+        return Ok((Hosting { session, node: None }, witness_id, clock));
     }
     tracing::info!(slots = options.slots, "jobs run in this process (jobmanager.jobmaster.single.enable)");
     let node =
         NodeOptions { rest_address: Some(advertised.to_owned()), drained, ..node_options(options, host) };
     let node = jobmaster::Node::start(kv, node, shutdown.clone()).await?;
-    let witness_id = node.witness_id();
-    Ok((Hosting { session: node.session(), node: Some(node) }, witness_id))
+    let (witness_id, clock) = (node.witness_id(), node.clock());
+    Ok((Hosting { session: node.session(), node: Some(node) }, witness_id, clock))
 }
 
 /// Returns the options of the node that a dispatcher embeds when it hosts JobMasters.
@@ -100,7 +102,8 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         java: None,
         single_enable: Some(options.single_enable),
         boot: format!("{:032x}", rand::random::<u128>()),
-        started_at_ms: now_ms(),
+        // The registrar sets it, once it has the cluster's time.
+        started_at_ms: 0,
         work_dir: None,
         flink: None,
         flink_home: None,

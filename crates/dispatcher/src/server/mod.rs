@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cluster_member::body::Spool;
+use cluster_member::clock::MemberClock;
 use cluster_member::flink_leader;
 use cluster_member::node_api::NodeClient;
 use cluster_member::session::Session;
@@ -141,10 +142,11 @@ impl Dispatcher {
         let draining = drained.clone().drop_guard();
         let is_secured = host.security.enable;
         let identity = Identity { security: Some(port.protection.security.clone()), directory };
-        let (Hosting { session, node }, witness_id) =
+        let (Hosting { session, node }, witness_id, clock) =
             hosting::start(kv.clone(), &options, host, &advertised, &shutdown, drained, identity).await?;
         let watch_cache = start_cache(kv.clone(), readiness.clone(), &metrics, &shutdown);
-        let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
+        let mut app =
+            app_state((kv, clock), options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
         app.flink = flink.map(Arc::new);
         app.promises = Arc::new(PromiseLog::new(witness_id));
@@ -241,7 +243,7 @@ fn listen_of(options: &DispatcherOptions) -> Listen {
 }
 
 fn app_state(
-    kv: Arc<dyn Kv>,
+    (kv, clock): (Arc<dyn Kv>, MemberClock),
     options: DispatcherOptions,
     advertised: &str,
     session: watch::Receiver<Option<Session>>,
@@ -263,6 +265,7 @@ fn app_state(
         nodes: NodeClient::new(watch_cache.views())?,
         batched: with_known_nodes(Arc::new(Batched::new(kv.clone())), watch_cache.views()),
         kv: with_known_nodes(kv, watch_cache.views()),
+        clock,
         mirror: watch_cache,
         last_jobs: JobCache::default(),
         flink: None,

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_member::clock::MemberClock;
 use cluster_member::session::{KeepAlive, Registration, Session, until_drained};
 use jobmaster::WorkDir;
 use meta_client::Kv;
@@ -36,12 +37,17 @@ impl Registrar {
     /// requests in flight, then revokes the lease so that other dispatchers take over immediately.
     /// It first revokes the lease of an earlier process on `directory`, whose lock it holds.
     pub(crate) async fn run_on(
-        self,
+        mut self,
         directory: Option<WorkDir>,
+        clock: MemberClock,
         session: watch::Sender<Option<Session>>,
         shutdown: Shutdown,
     ) {
         let token = shutdown.token();
+        if token.run_until_cancelled(clock.until_current(|_| ())).await.is_none() {
+            return;
+        }
+        self.node.started_at_ms = clock.now().date_ms;
         let mut registration = Registration::new(&*self.kv, &self.name, &self.node, self.ttl);
         if let Some(directory) = &directory {
             registration.predecessors = &directory.predecessors;

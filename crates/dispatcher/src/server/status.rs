@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::Response;
+use cluster_member::clock::MemberClock;
 use flink_rest::path::canonical;
 use meta_client::Kv;
 use meta_types::KeyRange;
@@ -39,7 +40,8 @@ impl StatusService {
         // Nothing is uploaded. With a directory that exists, nothing is created either.
         let options = DispatcherOptions { web_tmpdir: "/".into(), ..DispatcherOptions::default() };
         let (_, no_session) = watch::channel(None);
-        let app = app_state(kv, options, "", no_session, &unexported, no_cache, shutdown)?;
+        let clock = MemberClock::idle(kv.clone());
+        let app = app_state((kv, clock), options, "", no_session, &unexported, no_cache, shutdown)?;
         let gate = is_secured.then(|| Gate::start(app.clone(), None, shutdown));
         Ok(Self(status::service(app, gate)))
     }

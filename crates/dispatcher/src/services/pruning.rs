@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use cluster_member::node_api::{NodeError, StateDeletion, StateFailures, StateListing};
-use cluster_member::now_ms;
 use flink_rest::RestError;
 use http::StatusCode;
 use records::pruning::{self, Place, Selection, StateRow, StateStatus, decide, uncovered};
@@ -35,7 +34,8 @@ struct Node {
 impl<'a> Inventory<'a> {
     pub async fn take(app: &'a AppState, mut selection: Selection) -> Result<Self, ApiError> {
         // A write during the listing is then never older than the selection's limit.
-        selection.now_ms = now_ms();
+        let now = app.clock.refresh().await?;
+        (selection.now_ms, selection.steady_ms) = (now.date_ms, now.steady_ms);
         let before = read_records(app).await?;
         let (node, listing) = list(app).await?;
         Ok(Self { app, node, listing, views: vec![before, read_records(app).await?], selection })

@@ -21,6 +21,7 @@ pub(crate) mod teams;
 use std::sync::Arc;
 
 use cluster_member::body::Spool;
+use cluster_member::clock::MemberClock;
 use cluster_member::node_api::NodeClient;
 use cluster_member::session::Session;
 use cluster_member::watch_cache::WatchCache;
@@ -58,6 +59,8 @@ pub struct AppState {
     pub kv: Arc<dyn Kv>,
     /// The client for the steps that every run takes, which share requests during a burst.
     pub(crate) batched: Arc<dyn Kv>,
+    /// The time for planners.
+    pub(crate) clock: MemberClock,
     /// The dispatcher's configuration.
     pub options: Arc<DispatcherOptions>,
     /// The advertised address of the REST server, `HOST:PORT[/PREFIX]`, after `https://` if it uses TLS.

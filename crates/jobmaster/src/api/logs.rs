@@ -29,6 +29,12 @@ pub(super) struct OutputQuery {
     since: Option<u64>,
 }
 
+/// Converts a date to this host's clock, by which job guards index their output. A clock that is ahead may have been right
+/// when the lines were written, and a response may start too early but not too late.
+fn in_index(since_ms: u64, host_offset_ms: i64) -> u64 {
+    since_ms.saturating_add_signed(host_offset_ms.min(0))
+}
+
 pub(super) async fn output(
     State(host): State<Arc<Host>>,
     Path((job, attempt, stream)): Path<(String, u32, String)>,
@@ -52,6 +58,7 @@ pub(super) async fn output(
         _ => disk_failed(error),
     };
     if let Some(since_ms) = query.since {
+        let since_ms = in_index(since_ms, cluster_clock::offset_ms().unwrap_or(0));
         let offset = blocking(move || logs::offset_since(&dir, &stream, since_ms)).await.map_err(failed)?;
         let offset = offset.ok_or_else(|| {
             let text = format!(
@@ -71,4 +78,14 @@ pub(super) async fn output(
         (LOG_OFFSET, chunk.offset.to_string()),
     ];
     Ok((headers, chunk.bytes).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_hides_no_recent_output() {
+        assert_eq!([-600, 0, 600].map(|offset_ms| in_index(1000, offset_ms)), [400, 1000, 1000]);
+    }
 }

@@ -8,11 +8,10 @@
 
 use std::time::Duration;
 
-use cluster_member::now_ms;
 use records::applications::move_scope;
 use records::jobs::Restart;
 use records::keys::{JobKey, NodeDrainKey};
-use records::nodes::{is_cordoned, leaves_at};
+use records::nodes::{is_cordoned, must_leave};
 use records::record::{Job, JobRole, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::sleep;
@@ -71,8 +70,8 @@ pub(crate) async fn until_drained(owner: &Owner, job: &Job) {
                 // A deployment may have adopted the job since it started.
                 let cached = view.readable(&JobKey::new(&owner.id)).ok().flatten();
                 let job = cached.as_ref().map_or(job, |cached| &cached.value);
-                if is_due(&view, node, job)
-                    && read_drain(owner).await.is_some_and(|view| is_due(&view, node, job))
+                if is_due(owner, &view, node, job)
+                    && read_drain(owner).await.is_some_and(|view| is_due(owner, &view, node, job))
                 {
                     return;
                 }
@@ -100,9 +99,10 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     };
     let node = &owner.host.options.name;
     let Some(application) = records.readable(&key).ok().flatten().map(|found| found.value) else {
-        return is_due(view, node, own);
+        return is_due(owner, view, node, own);
     };
-    let is_leaving = is_due(view, node, &application) || has_leaving_process(owner, id, &application).await;
+    let is_leaving =
+        is_due(owner, view, node, &application) || has_leaving_process(owner, id, &application).await;
     let must_stop_first = |job: &Job| job.membership().is_some() && needs_savepoint(job);
     if !is_leaving || must_stop_first(&application) {
         return false;
@@ -129,14 +129,14 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
 /// Reads from the store, because the watch cache has only this node's jobs. False during an outage.
 async fn has_leaving_process(owner: &Owner, id: &JobId, application: &Job) -> bool {
     let view = View::load(&*owner.host.kv, move_scope(id, application)).await;
-    view.is_ok_and(|view| application.must_move(&view, id, now_ms()))
+    view.is_ok_and(|view| application.must_move(&view, id, owner.host.clock.now()))
 }
 
 /// True if one of the processes of this JobMaster's application waits on a draining node.
 pub(crate) async fn must_stop_for_drain(owner: &Owner, job: &Job) -> bool {
     let view = owner.host.views.borrow().clone();
     let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
-    let is_any_due = || closed.iter().any(|key| is_due(&view, &key.node, job));
+    let is_any_due = || closed.iter().any(|key| is_due(owner, &view, &key.node, job));
     if !job.is_application() || job.forbids(Restart::Move).is_none() || !is_any_due() {
         return false;
     }
@@ -144,6 +144,6 @@ pub(crate) async fn must_stop_for_drain(owner: &Owner, job: &Job) -> bool {
     needs_savepoint(&job) && has_leaving_process(owner, &owner.id, &job).await
 }
 
-fn is_due(view: &View, node: &str, job: &Job) -> bool {
-    leaves_at(view, node, job).is_ok_and(|at_ms| at_ms.is_some_and(|at_ms| at_ms <= now_ms()))
+fn is_due(owner: &Owner, view: &View, node: &str, job: &Job) -> bool {
+    must_leave(view, node, job, owner.host.clock.now())
 }

@@ -90,7 +90,7 @@ fn handover(owner: &Owner, job: &Job, number: u32) -> Option<Handover> {
         return None;
     }
     let mut job = job.clone();
-    job.start_time_limit(now_ms());
+    job.start_time_limit(owner.host.clock.now());
     job.attempts = vec![records::record::Attempt { number, started_at_ms: now_ms(), ..Default::default() }];
     let secrets = if job.role().is_flink_process() { owner.known_secrets() } else { Secrets::new() };
     Some(Handover::new(&owner.host.options.name, job, secrets))

@@ -43,7 +43,7 @@ pub(super) async fn start(
         Ok(started) => started,
         Err(halt) => return Outcome::new(halt, Stage::CannotStart),
     };
-    job.start_time_limit(now_ms());
+    job.start_time_limit(owner.host.clock.now());
     let (epoch, started_at) = (owner.epoch, Instant::now());
     let running =
         RunningAttempt { job, epoch, attempt, spec, started_at, is_created: false, is_left: false, holds };

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use cluster_member::now_ms;
 use records::jobs::{start_attempt, start_with_uses};
 use records::keys::{JobKey, JobOwnerKey};
 use records::record::{Job, PackageRef};
@@ -61,7 +60,10 @@ impl<'a> Starter<'a> {
             }
             self.uses.begin(job, job.attempt + 1).await?;
             until_may_start(owner, job).await;
-            count_attempt(owner, job, |view| start_attempt(view, &owner.id, owner.epoch, now_ms())).await
+            count_attempt(owner, job, |view| {
+                start_attempt(view, &owner.id, owner.epoch, owner.host.clock.now())
+            })
+            .await
         };
         tokio::select! {
             halt = until_stop_reason(owner, job, false) => Err(Outcome::new(halt, Stage::NotStarted)),
@@ -89,7 +91,13 @@ impl<'a> Starter<'a> {
         until_may_start(self.owner, job).await;
         self.uses.expect(packages);
         let planner = |view: &View| {
-            start_with_uses(view, &self.owner.id, self.owner.epoch, self.owner.session.lease, now_ms())
+            start_with_uses(
+                view,
+                &self.owner.id,
+                self.owner.epoch,
+                self.owner.session.lease,
+                self.owner.host.clock.now(),
+            )
         };
         let (done, after) = commit_guess(&*self.owner.host.kv, &guess, planner).await.ok()??;
         self.known = Some(after);

@@ -1,5 +1,6 @@
 //! Determines from the records when and why a JobMaster must stop supervising its job.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use meta_types::Revision;
@@ -8,11 +9,11 @@ use records::keys::{JobCancelKey, JobOwnerKey, UnitKey};
 use records::nodes::leaves_at;
 use records::record::{Exit, ExitClass, Job, JobState, PackageRef, UnitState};
 use records::{Class, JobId, Rejection, View};
+use tokio::time::sleep;
 
 use crate::engine::failure;
 use crate::job::drain::until_drained;
 use crate::job::owner::Owner;
-use crate::state::kept::out_of_time;
 
 /// Why a JobMaster stops supervising its job.
 #[derive(Debug, Clone)]
@@ -121,10 +122,22 @@ fn drained(node: &str) -> StopReason {
     StopReason::Released(format!("node {node} is being drained"))
 }
 
+/// Returns when the job's time limit has passed. Without one, it never returns.
+async fn until_out_of_time(owner: &Owner, job: &Job) {
+    /// Steady time catches up at once after the host was suspended.
+    const LONGEST_SLEEP_MS: u64 = 5_000;
+    let clock = &owner.host.clock;
+    let Some(end) = job.time_limit(clock.now()) else { return std::future::pending().await };
+    while let left_ms @ 1.. = end.left_ms(clock.now()) {
+        sleep(Duration::from_millis(left_ms.min(LONGEST_SLEEP_MS))).await;
+    }
+}
+
 /// Waits until the job must stop running on this node, and returns the reason.
 pub(crate) async fn until_stop_reason(owner: &Owner, job: &Job, main_started: bool) -> StopReason {
     let mut views = owner.host.views.clone();
     let lost = &owner.session.lost;
+    let mut out_of_time = pin!(until_out_of_time(owner, job));
     let mut must_leave = Box::pin(until_drained(owner, job));
     loop {
         let view = views.borrow_and_update().clone();
@@ -135,7 +148,7 @@ pub(crate) async fn until_stop_reason(owner: &Owner, job: &Job, main_started: bo
             biased;
             // First, because losing the lease also cancels `stop`, and must not be mistaken for a graceful stop.
             () = lost.cancelled() => return StopReason::Fenced("this node lost its registration".into()),
-            () = out_of_time(job.deadline_ms()) => return StopReason::failed(time_limit_exit(job), false),
+            () = &mut out_of_time => return StopReason::failed(time_limit_exit(job), false),
             () = owner.stop.cancelled() => {
                 return StopReason::Released(format!("node {} is stopping", owner.host.options.name));
             }

@@ -20,6 +20,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_clock::Role as ClockRole;
+use cluster_member::clock::MemberClock;
 use cluster_member::flink_leader;
 use cluster_member::now_ms;
 use cluster_member::session::{
@@ -38,7 +40,7 @@ use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes}
 use records::frozen::refuse_if_frozen;
 use records::keys::{FrozenKey, NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
-use records::record::{Capabilities, Capability, Node as NodeRecord, Offer, UnitState};
+use records::record::{Capabilities, Capability, Node as NodeRecord, Offer, Role, UnitState};
 use records::{Class, Failure, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::sync::{Notify, watch};
@@ -129,7 +131,10 @@ impl Node {
         let (views, rereads) = watch_cache::start(kv.clone(), &options.name, readiness.clone(), &shutdown);
         readiness.waiting("registration", "not registered yet");
         let (session_in, session) = watch::channel(None);
+        let role =
+            if options.roles.contains(&Role::Dispatcher) { ClockRole::Dispatcher } else { ClockRole::Node };
         let host = Arc::new(Host {
+            clock: MemberClock::start(kv.clone(), role, &options.name, &shutdown),
             kv: with_known_nodes(kv, views.clone()),
             fetcher: Fetcher::with_peers(store.clone(), Peers::new(port.protection.transport()), &advertised),
             store,
@@ -208,6 +213,12 @@ impl Node {
     #[doc(hidden)]
     pub fn witness_id(&self) -> String {
         NodeRecord::witness_id_of(&self.host.options.name, &self.host.work_dir_id)
+    }
+
+    /// Returns the clock, which the dispatcher that hosts this node shares.
+    #[doc(hidden)]
+    pub fn clock(&self) -> MemberClock {
+        self.host.clock.clone()
     }
 
     /// Returns the conditions that `/readyz` reports.
@@ -346,8 +357,16 @@ impl Runner {
 
     async fn run_sessions(&self, sessions: watch::Sender<Option<Session>>) {
         let end = self.host.shutdown.token();
-        let mind = || self.host.kept.mind(self.host.views.clone(), self.host.options.host.cancel_grace);
+        let mind = || {
+            self.host.kept.enforce(
+                self.host.views.clone(),
+                || self.host.clock.known(),
+                self.host.options.host.cancel_grace,
+            )
+        };
+        let waiting = |reason: &str| self.readiness.waiting("registration", reason);
         let prepared = async {
+            self.host.clock.until_current(waiting).await;
             self.deregister_predecessor().await;
             recovery::report_owned(Reporter::of(&self.host), Some(&self.work_dir.id)).await;
             self.sweep().await;
@@ -362,7 +381,7 @@ impl Runner {
             let session = tokio::select! {
                 () = end.cancelled() => return,
                 never = mind() => match never {},
-                session = registrar.register(|reason| self.readiness.waiting("registration", reason)) => session,
+                session = registrar.register(waiting) => session,
             };
             // The renewal has a thread of its own, which must not outlive this task if it panics or is dropped.
             let _renewal = session.lost.clone().drop_guard();

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use cluster_member::now_ms;
 use futures_util::future::join_all;
 use job_guard::control::Order;
 use job_guard::spec::Spec;
@@ -13,12 +12,16 @@ use meta_types::Revision;
 use parking_lot::Mutex;
 use records::keys::JobOwnerKey;
 use records::record::Job;
+use records::time::Now;
 use records::{JobId, View};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
+
+/// The interval at which the time limits of kept attempts are checked.
+const RECHECK: Duration = Duration::from_millis(250);
 
 /// A started attempt and its JobMaster's state for it.
 #[derive(Debug)]
@@ -77,24 +80,37 @@ impl KeptAttempts {
     }
 
     /// Kills each kept attempt whose epoch has ended, which happens when its job is cancelled by force, and stops each
-    /// at its time limit, with `grace` before SIGKILL. Never returns.
-    pub async fn mind(&self, mut views: watch::Receiver<View>, grace: Duration) -> Infallible {
+    /// at its time limit, with `grace` before SIGKILL. `now` is `None` while the time is unknown. Never returns.
+    pub(crate) async fn enforce(
+        &self,
+        mut views: watch::Receiver<View>,
+        now: impl Fn() -> Option<Now>,
+        grace: Duration,
+    ) -> Infallible {
         loop {
             let view = views.borrow_and_update().clone();
             for (job, running) in self.fenced(&view) {
                 tracing::warn!(%job, epoch = running.epoch, "the epoch of a kept attempt has ended; killing it");
                 running.end(Duration::ZERO).await;
             }
-            let is_late =
-                |_: &JobId, it: &mut RunningAttempt| it.job.deadline_ms().is_some_and(|at| at <= now_ms());
-            let late: Vec<_> = self.running.lock().extract_if(is_late).collect();
-            join_all(late.into_iter().map(|(_, running)| running.end(grace))).await;
-            let next = self.running.lock().values().filter_map(|running| running.job.deadline_ms()).min();
+            let late = now().map(|now| self.late(now)).unwrap_or_default();
+            join_all(late.into_iter().map(|running| running.end(grace))).await;
+            let has_limit = self.running.lock().values().any(|running| running.job.deadline_ms().is_some());
             tokio::select! {
                 Ok(()) = views.changed() => {}
-                () = out_of_time(next) => {}
+                () = sleep(RECHECK), if has_limit => {}
+                else => std::future::pending().await,
             }
         }
+    }
+
+    /// Removes the attempts whose time limit has passed.
+    fn late(&self, now: Now) -> Vec<RunningAttempt> {
+        let is_late = |_: &JobId, running: &mut RunningAttempt| {
+            running.job.start_time_limit(now);
+            running.job.time_limit(now).is_some_and(|end| end.has_passed(now))
+        };
+        self.running.lock().extract_if(is_late).map(|(_, running)| running).collect()
     }
 
     fn fenced(&self, view: &View) -> Vec<(JobId, RunningAttempt)> {
@@ -117,15 +133,5 @@ impl KeptAttempts {
     pub(crate) async fn end_unreattachable(&self, grace: Duration) {
         let ending: Vec<_> = self.running.lock().extract_if(|_, it| !it.attempt.is_reattachable()).collect();
         join_all(ending.into_iter().map(|(_, running)| running.end(grace))).await;
-    }
-}
-
-/// Returns when the wall clock has reached the end of a time limit. Without one, it never returns.
-pub(crate) async fn out_of_time(deadline_ms: Option<u64>) {
-    /// The clock may be set, or the host suspended, during a sleep.
-    const LONGEST_SLEEP_MS: u64 = 60_000;
-    let Some(deadline_ms) = deadline_ms else { return std::future::pending().await };
-    while let Some(left_ms @ 1..) = deadline_ms.checked_sub(now_ms()) {
-        sleep(Duration::from_millis(left_ms.min(LONGEST_SLEEP_MS))).await;
     }
 }

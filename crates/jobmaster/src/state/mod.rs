@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use cluster_member::clock::MemberClock;
 use cluster_member::session::{ActiveSession, Session};
 use icp_store::{Fetcher, PackageStore};
 use meta_client::Kv;
@@ -48,6 +49,8 @@ pub struct Host {
     pub options: NodeOptions,
     /// The client of the store.
     pub kv: Arc<dyn Kv>,
+    /// The time for planners.
+    pub(crate) clock: MemberClock,
     /// The packages on disk.
     pub store: PackageStore,
     /// Fetches packages from other nodes.

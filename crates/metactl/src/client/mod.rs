@@ -6,6 +6,7 @@
 
 mod caller;
 mod changes;
+mod clocks;
 mod compat;
 mod deployments;
 mod jar_stub;
@@ -32,6 +33,7 @@ use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
 
 pub use self::{
+    clocks::Clocks,
     jar_stub::preview_with_stub,
     job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
     nodes::{NodeState, NodeSummary, Presence},

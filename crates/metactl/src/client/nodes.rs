@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{Client, source::warn_unreadable};
 use crate::{
     exit::{CONFLICT, Failure},
-    show::{self, Timestamp},
+    show::Timestamp,
 };
 
 // The variants have no doc comments, which would switch `--help` to its long layout.
@@ -120,14 +120,14 @@ impl Client<'_> {
 
     /// Stops placements on a node.
     pub async fn cordon(self, node: &str) -> Result<(), Failure> {
-        let now_ms = show::now_ms();
+        let now_ms = self.sync_clock().await.date_ms;
         self.commit(&nodes::departures_scope(), "node list", |view: &View| nodes::cordon(view, node, now_ms))
             .await
     }
 
     /// Ends the drain of a node, and keeps it closed to new jobs.
     pub async fn only_cordon(self, node: &str) -> Result<(), Failure> {
-        let now_ms = show::now_ms();
+        let now_ms = self.sync_clock().await.date_ms;
         self.commit(&nodes::departures_scope(), "node list", |view: &View| {
             nodes::only_cordon(view, node, now_ms)
         })
@@ -164,15 +164,15 @@ impl Client<'_> {
         timeout: Duration,
         mut report: impl FnMut(Vec<JobId>),
     ) -> Result<bool, Failure> {
-        let now_ms = show::now_ms();
+        let now = self.sync_clock().await;
         let drain = |view: &View| {
             if view.get(&NodeKey { node: node.into() })?.is_some_and(|found| !found.is_server()) {
                 let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
                 return Err(Rejection::wrong_state(reason));
             }
-            match deadline.map(|it| now_ms.saturating_add(it.as_millis().try_into().unwrap_or(u64::MAX))) {
-                Some(deadline_ms) => nodes::drain_until(view, node, now_ms, deadline_ms),
-                None => nodes::drain(view, node, now_ms),
+            match deadline.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX)) {
+                Some(duration_ms) => nodes::drain_within(view, node, now, duration_ms),
+                None => nodes::drain(view, node, now.date_ms),
             }
         };
         self.commit(&nodes::departures_scope(), "node list", drain).await?;

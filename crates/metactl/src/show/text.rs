@@ -21,10 +21,9 @@ pub fn one_line(text: &str) -> String {
     plain(&text.replace(['\n', '\t'], " "))
 }
 
-/// The wall clock, in milliseconds since the epoch.
+/// Returns this machine's time, or after `Client::sync_clock` the cluster's, in milliseconds since the epoch.
 pub fn now_ms() -> u64 {
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+    cluster_clock::now_ms()
 }
 
 /// Formats the time since `at_ms` in whole seconds, as [`span`] does. A time in the future is `0s`.

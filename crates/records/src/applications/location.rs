@@ -13,6 +13,7 @@ use crate::names::JobId;
 use crate::nodes;
 use crate::record::{Job, JobState, TaskManager};
 use crate::refusal::Rejection;
+use crate::time::Now;
 use crate::view::{Scope, View};
 
 /// Where the job of a process is.
@@ -80,10 +81,11 @@ pub fn move_scope(id: &JobId, job: &Job) -> Scope {
 impl Job {
     /// True if the application's JobManager or one of its TaskManagers is on a node that it must leave now. The standby
     /// JobManager does not count, because it moves without a restart of the job.
-    pub fn must_move(&self, view: &View, id: &JobId, now_ms: u64) -> bool {
+    pub fn must_move(&self, view: &View, id: &JobId, now: impl Into<Now>) -> bool {
+        let now = now.into();
         let numbers = self.application().unwrap_or_default().task_managers;
         let task_managers = numbers.into_iter().filter_map(|number| Location::of_member(view, id, number));
         let mut hosts = task_managers.chain([Location::of(self)]).filter_map(|location| location.node);
-        hosts.any(|node| matches!(nodes::leaves_at(view, &node, self), Ok(Some(at_ms)) if at_ms <= now_ms))
+        hosts.any(|node| nodes::must_leave(view, &node, self, now))
     }
 }

@@ -109,7 +109,7 @@ pub fn drive_among(
         (server.capacity.slots, server.has_flink) = (slots.slots.into(), slots.has_flink);
         server
     };
-    drive_on(view, &mut Fleet::new(slots.iter().map(server).collect()), request)
+    drive_on(view, &mut Fleet::new(slots.iter().map(server).collect()), request, request.now_ms.into())
 }
 
 #[deprecated(note = "use `Scheduler`")]

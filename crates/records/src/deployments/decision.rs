@@ -4,6 +4,7 @@ use std::fmt;
 
 use meta_client::Stored;
 
+use super::timers::Moment;
 use crate::jobs::Unplaceable;
 use crate::names::{JobId, UnitId};
 use crate::record::{Job, SavedState, TimeLimit, display_wait_reason};
@@ -74,7 +75,7 @@ pub(super) enum Preparation {
 /// What is due for a job that stays.
 pub(super) enum Maintenance {
     Nothing {
-        until_ms: Option<u64>,
+        until: Option<Moment>,
     },
     /// Cancels the job, after which the next one starts from its last checkpoint.
     RestartStalled {
@@ -91,30 +92,30 @@ pub(super) enum Wait {
     /// The deployment is suspended, finished or blocked.
     User,
     Backoff {
-        until_ms: u64,
+        until: Moment,
     },
     /// The store was restored, and Flink has yet to show that the job still runs.
     Confirmation,
     /// An adopted job is running although its record does not say so yet.
     Adoption,
     Request {
-        until_ms: Option<u64>,
+        until: Option<Moment>,
     },
     JobEnd,
     NextJobReady {
-        until_ms: u64,
+        until: Moment,
     },
     NextJobEnd {
-        until_ms: Option<u64>,
+        until: Option<Moment>,
     },
 }
 
 impl Wait {
-    pub fn until_ms(self) -> Option<u64> {
+    pub fn until(self) -> Option<Moment> {
         match self {
             Self::User | Self::Confirmation | Self::Adoption | Self::JobEnd => None,
-            Self::Backoff { until_ms } | Self::NextJobReady { until_ms } => Some(until_ms),
-            Self::Request { until_ms } | Self::NextJobEnd { until_ms } => until_ms,
+            Self::Backoff { until } | Self::NextJobReady { until } => Some(until),
+            Self::Request { until } | Self::NextJobEnd { until } => until,
         }
     }
 
@@ -137,7 +138,7 @@ pub(super) struct Obstruction {
     pub obstacle: Obstacle,
     /// Since when the deployment has had any obstacle.
     pub since_ms: u64,
-    pub recheck_ms: u64,
+    pub recheck: Moment,
     /// True if the generation has waited for its `health-timeout`, and fails.
     pub is_overdue: bool,
 }

@@ -2,6 +2,7 @@
 
 use super::Tick;
 use super::situation::Situation;
+use super::timers::{Moment, Timers};
 use crate::record::{Deployment, Generation, GenerationVerdict};
 use crate::view::View;
 
@@ -14,9 +15,10 @@ pub(super) struct Draft<'a> {
     pub live: Option<&'a View>,
     pub name: &'a str,
     pub tick: &'a Tick,
+    pub timers: Timers,
     pub record: Deployment,
     /// When the next step is due even if no record changes.
-    pub due_ms: Option<u64>,
+    pub due: Option<Moment>,
     /// What the step has decided to wait for.
     pub waits_for: Option<&'static str>,
 }
@@ -24,17 +26,24 @@ pub(super) struct Draft<'a> {
 impl Draft<'_> {
     /// Returns the input of a decision.
     pub fn situation(&self) -> Situation<'_> {
-        Situation { view: self.view, live: self.live, name: self.name, tick: self.tick, record: &self.record }
+        Situation {
+            view: self.view,
+            live: self.live,
+            name: self.name,
+            tick: self.tick,
+            timers: &self.timers,
+            record: &self.record,
+        }
     }
 
-    pub fn is_past(&self, at_ms: u64) -> bool {
-        self.situation().is_past(at_ms)
+    pub fn is_past(&self, moment: Moment) -> bool {
+        self.situation().is_past(moment)
     }
 
     /// Asks for another step at this time, unless it has passed.
-    pub fn wake_at(&mut self, at_ms: u64) {
-        if !self.is_past(at_ms) {
-            self.due_ms = Some(self.due_ms.map_or(at_ms, |due_ms| due_ms.min(at_ms)));
+    pub fn wake_at(&mut self, moment: Moment) {
+        if !self.is_past(moment) {
+            self.due = Some(self.due.map_or(moment, |due| due.min(moment)));
         }
     }
 

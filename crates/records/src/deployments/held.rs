@@ -4,6 +4,7 @@ use super::Tick;
 use super::change::{ChangeRequest, decide};
 use super::grants::run_directory;
 use super::situation::Situation;
+use super::timers::Timers;
 use crate::jobs::NEWEST_STATE;
 use crate::keys::{DeploymentKey, JobKey};
 use crate::names::JobId;
@@ -19,7 +20,8 @@ const HELD_BACK: &str = "/metastore/held-back";
 /// Returns the run that the deployment would start after the request. Scope: [`super::change_scope`].
 pub fn trial(view: &View, request: &ChangeRequest, tick: &Tick) -> Result<Trial, Rejection> {
     let (record, _) = decide(view, &ChangeRequest { retries: None, ..request.clone() })?;
-    let situation = Situation { view, live: None, name: &request.name, tick, record: &record };
+    let timers = &Timers::of(&record, None, tick);
+    let situation = Situation { view, live: None, name: &request.name, tick, timers, record: &record };
     let job = record.job().map(JobKey::new).filter(|key| view.knows(key));
     let job = job.map(|key| view.readable(&key)).transpose()?.flatten();
     let mut held = situation.held_admission(record.job().zip(job.as_deref()))?;

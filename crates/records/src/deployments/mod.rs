@@ -21,7 +21,7 @@
 //! | `decide` | that record, which it cannot change | one outcome of `decision`, with its reason |
 //! | `act` | that outcome | events, and the writes to jobs and runs |
 //!
-//! Delays and timeouts are wall-clock times. A wrong clock changes when a step is taken, never the state that is used.
+//! `timers` measures all delays and timeouts, so that no host's clock decides when a step is taken.
 
 mod act;
 mod change;
@@ -33,12 +33,14 @@ mod failed;
 mod grants;
 mod held;
 mod ids;
+mod job_ends;
 mod observe;
 mod reconcile;
 mod restore;
 mod scaling;
 mod situation;
 mod status;
+mod timers;
 mod validate;
 
 pub use change::{Change, ChangeRequest, Changed, change, change_scope, preview};

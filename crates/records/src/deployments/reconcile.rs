@@ -4,6 +4,7 @@ use meta_client::Stored;
 
 use super::decision::{JobDecision, StartDecision};
 use super::draft::Draft;
+use super::timers::Timers;
 use super::{Tick, ids};
 use crate::jobs::Orphan;
 use crate::keys::{DeploymentKey, JobKey, NewestStateKey, NodeSeenKey, PinKey, SecretKey};
@@ -21,7 +22,7 @@ const MAX_DECISIONS: usize = 3;
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Stepped {
-    /// When another step is due even if neither the deployment nor its job changes.
+    /// When another step is due, by the date of its [`Tick`], even if neither the deployment nor its job changes.
     pub due_ms: Option<u64>,
     /// What the step has done or observed.
     pub events: Vec<DeploymentEvent>,
@@ -55,11 +56,13 @@ pub fn step(
 ) -> Result<Plan<Stepped>, Rejection> {
     let Some(stored) = view.get(key)? else { return Ok(Plan::already(Stepped::default())) };
     let record = Deployment { obstacle: None, ..stored.value.clone() };
-    let mut draft = Draft { view, live, name: &key.name, tick, record, due_ms: None, waits_for: None };
+    let job = record.job().map(|job| view.get(&JobKey::new(job))).transpose()?.flatten();
+    let timers = Timers::of(&record, job.as_deref(), tick);
+    let mut draft = Draft { view, live, name: &key.name, tick, timers, record, due: None, waits_for: None };
     let (mut steps, mut live_job) = (Steps::new(), None);
     draft.observe_next()?;
     if let Some(mut current) = draft.record.current.take() {
-        match view.get(&JobKey::new(&current.job))? {
+        match job {
             Some(job) if !job.state.is_terminal() => {
                 let stranded = Orphan::as_waiting(view, &current.job, &job, None);
                 draft.observe(&mut current, stranded.as_ref().unwrap_or(&job));
@@ -96,7 +99,11 @@ pub fn step(
         Some(_) if stored.obstacle.is_some() => {}
         Some(obstacle) => draft.warn(&format!("generation {} cannot start: {obstacle}", stored.desired)),
     }
-    draft.assess(live_job.as_ref());
+    draft.assess(live_job.as_ref(), &stored);
+    draft.timers.store(&mut draft.record, live_job.as_ref());
+    if let Some(steady_ms) = tick.steady_ms {
+        draft.record.note_job_ends(steady_ms);
+    }
     if draft.record != stored.value && has_mixed_dispatchers(view) {
         keep_wording(&mut draft.record, &stored);
     }
@@ -105,7 +112,7 @@ pub fn step(
     let steps =
         steps.when(!is_deleted && draft.record != stored.value, |steps| steps.put(key, &draft.record));
     Ok(steps.unchanged(key, &stored).answer(Stepped {
-        due_ms: draft.due_ms,
+        due_ms: draft.due.map(|due| tick.now_ms.saturating_add(due.ms_since(draft.timers.now))),
         events,
         waits_for: draft.waits_for,
     }))

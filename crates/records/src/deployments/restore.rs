@@ -3,7 +3,7 @@
 use crate::jobs::NEWEST_STATE;
 use crate::keys::DeploymentKey;
 use crate::plan::{Plan, Steps};
-use crate::record::{Deployment, Generation, JobPhase, RESTORED, SavedState};
+use crate::record::{Attempt, Deployment, Generation, JobPhase, RESTORED, SavedState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -15,6 +15,8 @@ pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Pl
     };
     let mut record =
         Deployment { restored_at_ms: now_ms, start: None, obstacle_since_ms: 0, ..stored.value.clone() };
+    record.set_restored_at_revision(Some((now_ms, view.revision())));
+    record.set_job_ends(Vec::new());
     record.note(now_ms, true, "the store was restored from a backup");
     match &mut record.current {
         _ if !stored.is_stateful() => {}
@@ -34,6 +36,15 @@ impl Deployment {
             _ if self.has_index(last) => "continues from the newest checkpoint in its state directory",
             Some(_) => "goes on if Flink still runs its job, and is blocked otherwise",
             None => "is blocked until you name its state",
+        }
+    }
+
+    /// True if the attempt has begun since the store was last restored.
+    pub(super) fn is_after_restore(&self, attempt: &Attempt) -> bool {
+        match self.restored_at_revision() {
+            Some((at_ms, revision)) if at_ms == self.restored_at_ms => attempt.epoch > revision,
+            // An earlier release has recorded the restore.
+            _ => attempt.started_at_ms >= self.restored_at_ms,
         }
     }
 

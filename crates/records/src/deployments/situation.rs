@@ -2,6 +2,7 @@
 
 use meta_client::Stored;
 
+use super::timers::{Moment, Timers};
 use super::validate::labelled;
 use super::{Tick, ids};
 use crate::keys::{JobKey, NodeKey, RunKey, RunTokenKey};
@@ -27,12 +28,13 @@ pub(super) struct Situation<'a> {
     pub live: Option<&'a View>,
     pub name: &'a str,
     pub tick: &'a Tick,
+    pub timers: &'a Timers,
     pub record: &'a Deployment,
 }
 
 impl<'a> Situation<'a> {
-    pub fn is_past(&self, at_ms: u64) -> bool {
-        at_ms <= self.tick.now_ms
+    pub fn is_past(&self, moment: Moment) -> bool {
+        moment <= self.timers.now
     }
 
     pub fn desired(&self) -> Result<&'a Generation, Rejection> {

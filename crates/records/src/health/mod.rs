@@ -12,6 +12,8 @@ use serde::Serialize;
 pub use self::observed::{Alarm, EVICTIONS, FLINK_PROBE, Observed, Replica, WITNESS_PROBE};
 pub use self::quorum::Quorum;
 #[doc(hidden)]
+pub use self::reasons::of_clocks;
+#[doc(hidden)]
 pub use crate::compat::health::{Health, Verdict};
 use crate::keys::{FrozenKey, NodeSeenKey};
 use crate::refusal::Rejection;
@@ -84,6 +86,8 @@ pub enum ReasonKind {
     ReconcilerFailing,
     /// A replica that the cluster has replaced or removed has tried to connect.
     ReplacedHost,
+    /// The clock of a replica, a dispatcher or a node differs from that of most hosts.
+    WrongClock,
 }
 
 /// One cause of a verdict other than healthy.
@@ -117,6 +121,7 @@ pub fn scope() -> Scope {
 pub fn assess(observed: &Observed, view: Option<&View>) -> Result<ClusterHealth, Rejection> {
     let quorum = Quorum::of(&observed.replicas, view.is_some());
     let mut reasons = reasons::of_store(observed, quorum);
+    reasons.extend(of_clocks(&observed.clocks));
     if let Some(view) = view {
         reasons.extend(reasons::of_nodes(view)?);
         reasons.extend(reasons::of_reconcilers(observed, view));

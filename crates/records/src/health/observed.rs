@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_clock::Agreement;
+
 /// The row of `GET /reconcilers` in which a node reports whether its Flink cluster responds.
 pub const FLINK_PROBE: &str = "flink-probe";
 /// The row in which a node reports whether the dispatchers respond to its requests for promises.
@@ -25,6 +27,9 @@ pub struct Observed {
     pub reconciler_errors: BTreeMap<(String, String), String>,
     /// The replaced replicas that any member has heard from, as `NAME on HOST`.
     pub replaced_hosts: BTreeSet<String>,
+    /// The clocks that differ from the cluster's time.
+    #[doc(hidden)]
+    pub clocks: Agreement,
 }
 
 /// One member of the store.

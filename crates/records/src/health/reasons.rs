@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use cluster_clock::Agreement;
+
 use super::{Alarm, MAX_REASONS_PER_KIND, Observed, Quorum, Reason, ReasonKind};
 use crate::frozen::refuse_if_frozen;
 use crate::keys::NodeKey;
@@ -54,6 +56,25 @@ pub(super) fn of_store(observed: &Observed, quorum: Quorum) -> Vec<Reason> {
         .chain(bounded(ReasonKind::Alarm, alarms, "alarms"))
         .chain(unknown_alarms)
         .collect()
+}
+
+/// Returns a reason for each process whose clock is wrong, and one if no clock is known to be right.
+pub fn of_clocks(clocks: &Agreement) -> Vec<Reason> {
+    let kind = ReasonKind::WrongClock;
+    let split = "no majority of the hosts agrees on the time, so dates and due times may follow a wrong clock: check the \
+                 time service of every host";
+    let (reference, remedy) = match clocks.is_split {
+        true => ("the cluster's time", ""),
+        false => ("most hosts", ": correct it, and check that host's time service"),
+    };
+    let wrong = clocks.wrong.iter().map(|clock| Reason {
+        kind,
+        subject: Some(clock.voter.name.clone()),
+        text: format!("{clock}, compared with {reference}{remedy}"),
+    });
+    let unlisted = format!("{} more clocks are wrong: see metastore_clock_offset_seconds", clocks.unlisted);
+    let split = clocks.is_split.then(|| general(kind, split.to_owned()));
+    split.into_iter().chain(wrong).chain((clocks.unlisted > 0).then(|| general(kind, unlisted))).collect()
 }
 
 pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {

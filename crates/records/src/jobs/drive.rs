@@ -15,6 +15,7 @@ use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::record::{ExitClass, IndexEntry, Job, JobRole, JobState, NodeRef, Placed};
 use crate::refusal::Rejection;
+use crate::time::Now;
 use crate::view::View;
 
 /// A request to plan the next step for a job without an owner.
@@ -80,12 +81,12 @@ pub fn drive(view: &View, request: &Drive) -> Result<Plan<Driven>, Rejection> {
     let jobs = view.all::<JobKey>()?;
     let others = jobs.iter().filter(|(key, _)| key.job != request.job);
     let mut fleet = Fleet::of(view, others.map(|(key, job)| (&key.job, &job.value)))?;
-    let Step { driven, writes } = drive_on(view, &mut fleet, request)?;
+    let Step { driven, writes } = drive_on(view, &mut fleet, request, request.now_ms.into())?;
     Ok(writes.answer(driven))
 }
 
 /// Like [`drive()`], on a fleet that does not count the job itself.
-pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive) -> Result<Step, Rejection> {
+pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive, now: Now) -> Result<Step, Rejection> {
     let key = JobKey::new(&request.job);
     let owner = JobOwnerKey::new(&request.job);
     let Some(found) = view.get(&key)? else { return Ok(Step::already(Driven::Settled)) };
@@ -99,7 +100,7 @@ pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive) -> Resul
         let writes = terminate(steps, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Canceled), writes });
     }
-    let is_late = is_out_of_time(&found, request.now_ms);
+    let is_late = is_out_of_time(&found, now);
     if is_late || !found.may_start() {
         let lost = owner_lost(&found, request);
         let end = if is_late { Ending { exit: time_limit_exit(&found), ..lost } } else { lost };
@@ -124,8 +125,8 @@ pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive) -> Resul
 
 /// True if a dispatcher is to end a job without an owner for its time limit. A job that a Flink cluster may have gets
 /// an owner, which cancels it there.
-pub(super) fn is_out_of_time(job: &Job, now_ms: u64) -> bool {
-    job.role() != JobRole::SessionJob && job.deadline_ms().is_some_and(|deadline| deadline <= now_ms)
+pub(super) fn is_out_of_time(job: &Job, now: Now) -> bool {
+    job.role() != JobRole::SessionJob && job.time_limit(now).is_some_and(|end| end.has_passed(now))
 }
 
 /// Fails a job that lost its owner after main() had started, and that may not start again.

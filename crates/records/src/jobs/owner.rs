@@ -13,6 +13,7 @@ use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::record::{Attempt, Job, JobOwner, JobRole, JobState, NodeRef, OnLostStore, Usage};
 use crate::refusal::{Class, Rejection};
+use crate::time::Now;
 use crate::view::View;
 
 /// Records a new attempt and returns its number. An epoch has at most one attempt. The owner must not start main()
@@ -21,8 +22,13 @@ use crate::view::View;
 /// The job must hold a use of each package on the owner's node ([`crate::packages::begin_use`], with the job id as the
 /// holder). Those uses are preconditions, so the attempt starts only on packages that are READY or pinned.
 /// Scope: [`crate::Scope::start`].
-pub fn start_attempt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Rejection> {
-    begin(view, job, epoch, |attempt| attempt.started_at_ms = now_ms)
+pub fn start_attempt(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    now: impl Into<Now>,
+) -> Result<Plan<u32>, Rejection> {
+    begin(view, job, epoch, now.into(), |_| ())
 }
 
 /// Like [`start_attempt`], before the job is submitted to a Flink cluster, which runs main(). A later owner must
@@ -32,27 +38,22 @@ pub fn submit(
     job: &JobId,
     epoch: Revision,
     job_manager: Option<&str>,
-    now_ms: u64,
+    now: impl Into<Now>,
 ) -> Result<Plan<u32>, Rejection> {
-    begin(view, job, epoch, |attempt| {
-        attempt.started_at_ms = now_ms;
-        attempt.job_manager = job_manager.map(Into::into);
-    })
+    begin(view, job, epoch, now.into(), |attempt| attempt.job_manager = job_manager.map(Into::into))
 }
 
 /// Like [`start_attempt`], for a job that the Flink cluster already has. main() is not started again, so the node needs
 /// none of the packages. Scope: the job ([`crate::Scope::and_job`]).
-pub fn adopt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Rejection> {
-    begin(view, job, epoch, |attempt| {
-        attempt.started_at_ms = now_ms;
-        attempt.not_started = true;
-    })
+pub fn adopt(view: &View, job: &JobId, epoch: Revision, now: impl Into<Now>) -> Result<Plan<u32>, Rejection> {
+    begin(view, job, epoch, now.into(), |attempt| attempt.not_started = true)
 }
 
 fn begin(
     view: &View,
     job: &JobId,
     epoch: Revision,
+    now: Now,
     describe: impl FnOnce(&mut Attempt),
 ) -> Result<Plan<u32>, Rejection> {
     let owned = owned(view, job, epoch)?;
@@ -73,18 +74,18 @@ fn begin(
     record.waiting = None;
     record.unfit.clear();
     let owner = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
-    let mut attempt = Attempt { number: record.attempt, owner, epoch, ..Attempt::default() };
+    let mut attempt =
+        Attempt { number: record.attempt, owner, epoch, started_at_ms: now.date_ms, ..Attempt::default() };
     describe(&mut attempt);
     if record.role() == JobRole::SessionJob && !attempt.not_started {
         record.set_main_pending(true);
     }
     let steps = if attempt.not_started { owned.steps() } else { owned.packages_in_use(view, job)? };
-    let now_ms = attempt.started_at_ms;
-    record.start_time_limit(now_ms);
+    record.start_time_limit(now);
     record.attempts.push(attempt);
     let surplus = record.attempts.len().saturating_sub(Job::MAX_ATTEMPTS_KEPT);
     record.attempts.drain(..surplus);
-    history::record(&owned.found.value, &mut record, now_ms);
+    history::record(&owned.found.value, &mut record, now.date_ms);
     let number = record.attempt;
     // Detach a kept job's owner key from the lease, so that only a node that knows the attempt's outcome deletes it.
     // This needs a work directory id, without which a returning node cannot be recognized.

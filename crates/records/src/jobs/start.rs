@@ -10,6 +10,7 @@ use crate::packages::{BeginUse, begin_use};
 use crate::plan::Plan;
 use crate::record::{NodeRef, PackageRef};
 use crate::refusal::Rejection;
+use crate::time::Now;
 use crate::view::{Scope, View};
 
 impl Scope {
@@ -34,11 +35,12 @@ pub fn start_with_uses(
     job: &JobId,
     epoch: Revision,
     lease: LeaseId,
-    now_ms: u64,
+    now: impl Into<Now>,
 ) -> Result<Plan<u32>, Rejection> {
+    let now = now.into();
     let owned = owned(view, job, epoch)?;
     if owned.started().is_ok() {
-        return start_attempt(view, job, epoch, now_ms);
+        return start_attempt(view, job, epoch, now);
     }
     let me = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
     let mut uses = Plan::already(());
@@ -55,11 +57,11 @@ pub fn start_with_uses(
             job: Some(job.clone()),
             epoch: Some(epoch),
             attempt: owned.found.attempt + 1,
-            now_ms,
+            now_ms: now.date_ms,
         };
         uses = uses.then(view, |view| begin_use(view, &request))?;
     }
-    let plan = uses.then(view, |view| start_attempt(view, job, epoch, now_ms))?;
+    let plan = uses.then(view, |view| start_attempt(view, job, epoch, now))?;
     // A replica that confines nodes adds a compare.
     if plan.txn().compare.len() >= MAX_TXN_OPS {
         return Err(Rejection::not_yet(format!(

@@ -5,6 +5,7 @@ use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, Steps};
 use crate::record::{Capability, Job, JobRole, NodeDrain, Role};
 use crate::refusal::Rejection;
+use crate::time::{Deadline, Now};
 use crate::view::View;
 
 /// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays
@@ -15,8 +16,16 @@ pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection
 
 /// Like [`drain`], but batch jobs stay until they end, or until `deadline_ms`. Scope: [`crate::Scope::nodes`].
 pub fn drain_until(view: &View, node: &str, now_ms: u64, deadline_ms: u64) -> Result<Plan<()>, Rejection> {
-    let mut record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
-    record.set_deadline_ms(Some(deadline_ms));
+    drain_within(view, node, now_ms.min(deadline_ms).into(), deadline_ms.saturating_sub(now_ms))
+}
+
+/// Like [`drain_until`], with a deadline that no wall clock moves.
+#[doc(hidden)]
+pub fn drain_within(view: &View, node: &str, now: Now, duration_ms: u64) -> Result<Plan<()>, Rejection> {
+    let mut record = NodeDrain { since_ms: now.date_ms, ..NodeDrain::default() };
+    let deadline = now.after(duration_ms);
+    record.set_deadline_ms(Some(deadline.date_ms));
+    record.set_steady_deadline_ms(deadline.steady_ms);
     close(view, node, record)
 }
 
@@ -93,15 +102,23 @@ pub fn is_cordoned(view: &View, node: &str) -> Result<bool, Rejection> {
     Ok(view.readable(&NodeDrainKey { node: node.into() })?.is_some_and(|drain| drain.is_cordon()))
 }
 
-/// Returns the wall-clock time from which a started job must leave the node, or `None` if it may stay. An unreadable
-/// request counts as a drain.
+/// Returns from when a started job must leave the node, or `None` if it may stay. An unreadable request counts as a drain.
 #[doc(hidden)]
-pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<u64>, Rejection> {
+pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<Deadline>, Rejection> {
     if !is_draining(view, node)? {
         return Ok(None);
     }
     let drain = view.readable(&NodeDrainKey { node: node.into() })?.map(|it| it.value).unwrap_or_default();
-    Ok((!drain.is_cordon()).then(|| drain.deadline_ms().filter(|_| is_batch(job)).unwrap_or(0)))
+    Ok((!drain.is_cordon()).then(|| match drain.deadline_ms().filter(|_| is_batch(job)) {
+        Some(date_ms) => Deadline { date_ms, steady_ms: drain.steady_deadline_ms() },
+        None => Deadline { date_ms: 0, steady_ms: None },
+    }))
+}
+
+/// True if a started job must leave the node now.
+#[doc(hidden)]
+pub fn must_leave(view: &View, node: &str, job: &Job, now: Now) -> bool {
+    matches!(leaves_at(view, node, job), Ok(Some(deadline)) if deadline.has_passed(now))
 }
 
 /// True for a job that is expected to end by itself. One on a session cluster is not disturbed when its owner moves.

@@ -18,7 +18,10 @@ pub use departures::{
     DEPARTED_RETENTION, MAX_DEPARTED, departed, departures_scope, forget, mark_stopped, settle_departures,
 };
 pub(crate) use drain::is_batch;
-pub use drain::{cancel_drain, cordon, drain, drain_until, is_cordoned, is_draining, leaves_at, only_cordon};
+pub use drain::{
+    cancel_drain, cordon, drain, drain_until, drain_within, is_cordoned, is_draining, leaves_at, must_leave,
+    only_cordon,
+};
 pub use register::{Register, end_registration, register, say_stopping, update};
 
 /// True if this incarnation of the node is still registered.

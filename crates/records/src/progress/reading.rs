@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reading {
-    /// The JobManager's clock, in milliseconds since the Unix epoch.
+    /// The JobManager's clock, in milliseconds since the Unix epoch. The autoscaler gets a monotonic clock instead.
     pub now_ms: u64,
     /// True if all tasks that have not finished are running.
     pub is_running: bool,

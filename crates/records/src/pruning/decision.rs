@@ -63,7 +63,7 @@ pub struct StateRow {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Selection {
-    /// The deployments, each with the time since an entry's last write before which it is kept.
+    /// The deployments, each with the age below which an entry is kept.
     pub deployments: BTreeMap<String, TimeLimit>,
     /// That time for all other deployments and for single applications. With `None`, they are not selected.
     pub others: Option<TimeLimit>,
@@ -71,8 +71,10 @@ pub struct Selection {
     pub orphans: bool,
     /// If it is set, only entries with these paths count as unused.
     pub only: Option<BTreeSet<String>>,
-    /// The wall-clock time.
+    /// The date. No record accounts for an orphan, so its age is the time since its last write.
     pub now_ms: u64,
+    /// Steady time, which gives the time since an entry's job has ended. Without it, every entry is aged as an orphan is.
+    pub steady_ms: Option<u64>,
 }
 
 impl Selection {
@@ -99,7 +101,7 @@ pub fn decide(
     let entries: Vec<_> = entries.iter().filter_map(|entry| Some((Place::of(&entry.path)?, entry))).collect();
     let evidence = Evidence::of(views, &entries)?;
     let mut verdicts: Vec<_> = entries.iter().map(|(place, entry)| evidence.verdict(place, entry)).collect();
-    apply_selection(&entries, &mut verdicts, selection);
+    apply_selection(&entries, &mut verdicts, selection, &evidence);
     follow_references(&entries, &mut verdicts);
     let selected =
         entries.iter().zip(verdicts).filter(|((place, _), _)| selection.min_age(place.owner).is_some());
@@ -218,6 +220,7 @@ fn apply_selection(
     entries: &[(Place<'_>, &StateEntry)],
     verdicts: &mut [StatusWithReason],
     selection: &Selection,
+    evidence: &Evidence<'_>,
 ) {
     // Another cluster's live job writes only its own checkpoints, but also needs the older entries beside them.
     let mut last_orphan_write = BTreeMap::new();
@@ -229,19 +232,21 @@ fn apply_selection(
     }
     let mut deletions = 0;
     for ((place, entry), (status, reason)) in entries.iter().zip(verdicts) {
-        let (written_ms, subject) = match *status {
-            StateStatus::Unused => (entry.modified_ms, ""),
-            StateStatus::Orphaned if selection.orphans => {
-                (last_orphan_write[&place.owner], "it or an orphan beside it was ")
+        let since = |written_ms| selection.now_ms.saturating_sub(written_ms);
+        let (age_ms, event) = match (*status, evidence.record(place).zip(selection.steady_ms)) {
+            (StateStatus::Unused, Some((record, steady_ms))) => {
+                (record.ended_for_ms(place.key, steady_ms), "its job has ended")
+            }
+            (StateStatus::Unused, None) => (since(entry.modified_ms), "written"),
+            (StateStatus::Orphaned, _) if selection.orphans => {
+                (since(last_orphan_write[&place.owner]), "it or an orphan beside it was written")
             }
             _ => continue,
         };
         let is_listed = selection.only.as_ref().is_none_or(|only| only.contains(&entry.path));
         let obstacle = match selection.min_age(place.owner) {
             None => Some("not selected".to_owned()),
-            Some(age) if selection.now_ms.saturating_sub(written_ms) < age.millis() => {
-                Some(format!("{subject}written in the last {age}"))
-            }
+            Some(age) if age_ms < age.millis() => Some(format!("{event} in the last {age}")),
             Some(_) if !is_listed => Some("left to the next prune".to_owned()),
             Some(_) if deletions == MAX_DELETIONS => {
                 Some(format!("a prune deletes at most {MAX_DELETIONS} entries"))

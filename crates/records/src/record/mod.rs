@@ -21,7 +21,6 @@ pub use access::team::{GROUP_PREFIX, Team};
 pub use access::token::{Token, UserRole};
 #[doc(hidden)]
 pub use access::user::{Attested, LoginUser, Person};
-pub(crate) use deployment::RESTORED;
 pub use deployment::phase::DeploymentEvent;
 pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, NextJob, Phase as JobPhase, SavedState};
 pub use deployment::policy::{DeploymentPolicy, UpgradeMode};
@@ -32,13 +31,14 @@ pub use deployment::scaling::{Autoscale, AutoscaleMode, ScalingAdvice, ScalingDe
 #[doc(hidden)]
 pub use deployment::scaling::{Baseline, JobScaling, RescaleRequest};
 pub use deployment::{Deployment, DeploymentSavepoint, Generation, GenerationVerdict, Membership, StartFrom};
+pub(crate) use deployment::{JobEnds, RESTORED};
 pub(crate) use flink::application::Leaving;
 pub use flink::application::{Application, FlinkApplication, Hold, Mode, StateCheck, TaskManager};
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;
 pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
-pub(crate) use flink::tracking::{JobStart, TaskStart};
 pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tracking};
+pub(crate) use flink::tracking::{JobStart, TaskStart};
 #[doc(hidden)]
 pub use jobs::exit_class::ExitClass;
 #[doc(hidden)]

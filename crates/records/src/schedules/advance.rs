@@ -128,6 +128,7 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
     let (record, table) = (Schedule { obstacle: None, ..stored.value.clone() }, stored.timetable()?);
     let mut step = Step { view, name: &key.name, request, table, record, entries: Vec::new() };
     step.record.conclude(view)?;
+    step.record.rewind(&step.table, request.tick.now_ms);
     step.limit_catch_up(&stored);
     // After a catch-up the first due time is another, which the scope lacks.
     let steps = if step.entries.is_empty() { step.start()? } else { Steps::new() };

@@ -331,10 +331,7 @@ impl Schedule {
 
     fn resume(&mut self, now_ms: u64) -> Result<(), Rejection> {
         let table = self.timetable()?;
-        if self.is_ahead(now_ms) {
-            (self.handled_ms, self.next_ms) = (now_ms, table.after(now_ms));
-            self.missed_at_ms.take_if(|at| *at > now_ms);
-        }
+        self.rewind(&table, now_ms);
         if std::mem::take(&mut self.paused) {
             self.skip_until(&table, now_ms, paused(), now_ms);
         }

@@ -13,9 +13,6 @@ use crate::record::{
 use crate::runs::template::flatten;
 use crate::time::rfc3339;
 
-/// A dispatcher's clock is wrong if it has handled a due time that is this far in the future.
-const MAX_SKEW_MS: u64 = 3_600_000;
-
 /// What a schedule is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -139,14 +136,7 @@ impl Schedule {
     }
 
     /// Returns what an operator should look into.
-    pub fn problem(&self, name: &str, now_ms: u64) -> Option<String> {
-        if self.is_ahead(now_ms) {
-            return Some(format!(
-                "it has handled the due time {}, so a dispatcher's clock was ahead: correct it, and run metactl schedule \
-                 resume {name}",
-                rfc3339(self.handled_ms)
-            ));
-        }
+    pub fn problem(&self, _name: &str, now_ms: u64) -> Option<String> {
         if self.paused || self.obstacle.is_some() {
             return self.obstacle.clone();
         }
@@ -159,10 +149,6 @@ impl Schedule {
         });
         let missed = self.missed_at_ms.filter(|at| now_ms.saturating_sub(*at) < 86_400_000);
         failure.or_else(|| missed.map(|at| format!("it skipped missed due times at {}", rfc3339(at))))
-    }
-
-    pub(super) fn is_ahead(&self, now_ms: u64) -> bool {
-        self.handled_ms > now_ms.saturating_add(MAX_SKEW_MS)
     }
 }
 

@@ -20,6 +20,7 @@ mod guess;
 mod health;
 mod history;
 mod holds;
+mod hosts;
 mod indexed;
 mod indexer;
 mod interleave;

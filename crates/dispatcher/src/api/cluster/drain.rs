@@ -29,12 +29,13 @@ pub(crate) async fn drain(
     Path(node): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (query, now) = (parameters_of(&request, &["deadline"])?, now_ms());
+    let query = parameters_of(&request, &["deadline"])?;
     let deadline = query.non_empty("deadline").map(str::parse::<TimeLimit>).transpose();
     let deadline = deadline.map_err(|error| bad_request(format!("deadline: {error}")))?;
+    let now = app.clock.now();
     commit(&app, &node, |view| match deadline {
-        Some(deadline) => nodes::drain_until(view, &node, now, now.saturating_add(deadline.millis())),
-        None => nodes::drain(view, &node, now),
+        Some(deadline) => nodes::drain_within(view, &node, now, deadline.millis()),
+        None => nodes::drain(view, &node, now.date_ms),
     })
     .await
 }

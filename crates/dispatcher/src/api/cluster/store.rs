@@ -12,7 +12,9 @@ use meta_client::inspect::Member;
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{Access, Op, OpReply, RangeRequest, Txn};
 use records::kinds::profile::DISPATCHER;
-use rest_model::{ErrorResponse, StoreAlarm, StoreMember, StoreMembers, StorePages, StoreRanges};
+use rest_model::{
+    ErrorResponse, StoreAlarm, StoreClocks, StoreMember, StoreMembers, StorePages, StoreRanges,
+};
 
 use crate::body::typed_body;
 use crate::error::{ApiError, bad_request};
@@ -24,7 +26,7 @@ use crate::state::{AppState, with_deadline};
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 const MAX_BODY_BYTES: usize = 256 << 10;
 
-/// Lists the store's members with their status, and its alarms.
+/// Lists the store's members with their status, its alarms, and the cluster's wrong clocks.
 #[utoipa::path(get, path = "/records/members", tag = "about", operation_id = "store_members",
     responses((status = 200, description = "The members", body = StoreMembers)))]
 pub(crate) async fn members(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
@@ -39,6 +41,8 @@ pub(crate) async fn members(State(app): State<AppState>, request: Request) -> Re
             alarm.kind = raised.kind.to_owned();
             list.alarms.push(alarm);
         }
+        let agreement = with_deadline(app.clock.agreement()).await?;
+        list.clocks = agreement.map(|agreement| StoreClocks::new(agreement, cluster_member::now_ms()));
     }
     Ok(respond::ok(&list))
 }

@@ -22,7 +22,7 @@ const DEFAULT_MIN_AGE: Duration = Duration::from_secs(3600);
 query_parameters! {
     /// Selects the entries of the state directory that count as unused.
     struct SelectionParameters {
-        /// Keep what was written within this time, such as `0s` or `7d`. The default is `1h`
+        /// Keep the state of jobs that have ended, and orphans that were written, within this time, such as `0s` or `7d`. The default is `1h`
         "older-than" => older_than: String,
         /// Select only the directory of this deployment, which may be deleted
         "deployment" => deployment: String,
@@ -61,7 +61,7 @@ pub(crate) async fn prune(State(app): State<AppState>, request: Request) -> Resu
 /// Unlike `POST /state/prune`, the deployment's owner may call it. It deletes no orphans.
 #[utoipa::path(post, path = "/deployments/{name}/prune-state", tag = "deployments", operation_id = "deployment_prune_state",
     params(("name" = String, Path, description = "The deployment's name"),
-        ("older-than" = Option<String>, Query, description = "Keep what was written within this time. The default is `1h`")),
+        ("older-than" = Option<String>, Query, description = "Keep the state of jobs that have ended, and orphans that were written, within this time. The default is `1h`")),
     responses((status = 200, description = "The deployment's entries, including the deleted ones", body = StateReport),
         (status = 404, description = "There is no such deployment", body = ErrorResponse),
         (status = 409, description = "No live node has a state directory", body = ErrorResponse),

@@ -78,7 +78,9 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
         response.map_err(|error| error.to_string())
     };
     let read = timeout(READ_TIMEOUT, app.fresh(health::scope()));
-    let (members, alarms, view, probes) = tokio::join!(members(app), alarms, read, flink_probes(app));
+    let clocks = timeout(READ_TIMEOUT, app.clock.agreement());
+    let (members, alarms, view, probes, clocks) =
+        tokio::join!(members(app), alarms, read, flink_probes(app), clocks);
     // The last known records say nothing about the present health.
     let view = if app.stale_ms().is_some() { None } else { view.ok().and_then(Result::ok) };
     let known = members.as_deref().unwrap_or_default();
@@ -98,6 +100,7 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
     observed.alarms = alarms.iter().flatten().map(|alarm| named(alarm, known)).collect();
     // A store that serves no read has other reasons.
     observed.alarms_error = alarms.err().filter(|_| view.is_some());
+    observed.clocks = clocks.ok().and_then(Result::ok).flatten().unwrap_or_default();
     observed.flink_errors = probes.flink_errors();
     Ok(Report { health: health::assess(&observed, view.as_ref())?, members, is_readable: view.is_some() })
 }

@@ -66,7 +66,7 @@ impl<'a> Submission<'a> {
             begin = self.begin_attempt(job, observer, uses) => begin,
         };
         let begin = begin.inspect_err(|_| self.stage = Stage::CannotStart)?;
-        job.start_time_limit(now_ms());
+        job.start_time_limit(self.owner.host.clock.now());
         let mut submitted = None;
         if let Begin::Submit(number, permit) = begin {
             *main =
@@ -149,8 +149,10 @@ impl<'a> Submission<'a> {
         };
         // A job that ran there and is missing may still be recovered, so it is adopted too.
         if seen.state.is_some() || job.is_created() {
-            count_attempt(self.owner, job, |view| adopt(view, &self.owner.id, self.owner.epoch, now_ms()))
-                .await?;
+            count_attempt(self.owner, job, |view| {
+                adopt(view, &self.owner.id, self.owner.epoch, self.owner.host.clock.now())
+            })
+            .await?;
             return Ok(Begin::Adopted);
         }
         if is_foreign {
@@ -184,7 +186,7 @@ impl<'a> Submission<'a> {
         let permit = self.submission_permit(observer).await?;
         let job_manager = about.job_manager.as_deref();
         let number = count_attempt(self.owner, job, |view| {
-            submit(view, &self.owner.id, self.owner.epoch, job_manager, now_ms())
+            submit(view, &self.owner.id, self.owner.epoch, job_manager, self.owner.host.clock.now())
         })
         .await?;
         Ok(Begin::Submit(number, permit))

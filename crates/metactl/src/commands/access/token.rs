@@ -86,7 +86,7 @@ impl Create {
         let context = self.prepare_context(globals).await?;
         // The default generator of `rand` is a CSPRNG that the operating system seeds.
         let secret = Secret::from_random(rand::random());
-        let now_ms = show::now_ms();
+        let now_ms = globals.client().sync_clock().await.date_ms;
         let mut request = NewToken::new(secret.clone(), &self.name, self.role, now_ms);
         request.expires_at_ms = self.ttl.map(|ttl| now_ms + ttl.as_millis() as u64);
         (request.created_by, request.is_additional) = (creator(globals), self.add);

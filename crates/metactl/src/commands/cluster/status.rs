@@ -25,7 +25,7 @@ use crate::commands::jobs::{outage, report::unhealthy_deployment};
 use crate::commands::maintenance::{alarm, member::Members, quorum::Census};
 use crate::{
     cli::Globals,
-    client::{Live, RawStore, load_from},
+    client::{Clocks, Live, RawStore, load_from},
     exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
     show::{self, Table, Tone},
 };
@@ -76,9 +76,10 @@ impl Status {
             live => live?,
         };
         let (census, alarms) = (Census::take(globals).await?, alarms(&members).await?);
+        let clocks = globals.client().clocks().await;
         self.show(
             globals,
-            &Page::collect(globals, &RawStore::Replica(members.store), census, alarms, &live).await?,
+            &Page::collect(globals, &RawStore::Replica(members.store), census, alarms, clocks, &live).await?,
         )
     }
 
@@ -139,14 +140,15 @@ struct Page {
 
 impl Page {
     async fn through_dispatchers(globals: &Globals) -> Result<Self, Failure> {
-        let (found, store) = (globals.client().store_members().await?, globals.client().raw_store().await?);
+        let found = globals.client().store_members().await?;
+        let (clocks, store) = (Clocks::reported(found.clocks), globals.client().raw_store().await?);
         let census = Census::of_dispatcher(found.members);
         let members: Vec<_> = census.members.iter().map(|(member, _)| member.clone()).collect();
         let kind = |name| pb::AlarmType::from_str_name(name).unwrap_or_default();
         let alarms =
             found.alarms.iter().map(|alarm| named(&members, alarm.member, kind(&alarm.kind))).collect();
         let live = Live::new(live::load(&store, health::scope()).await?, &live::totals(&store).await?)?;
-        Self::collect(globals, &store, census, alarms, &live).await
+        Self::collect(globals, &store, census, alarms, Ok(clocks), &live).await
     }
 
     async fn collect(
@@ -154,12 +156,20 @@ impl Page {
         store: &RawStore,
         census: Census,
         alarms: Vec<(Alarm, String)>,
+        clocks: Result<Clocks, Failure>,
         live: &Live,
     ) -> Result<Self, Failure> {
         let view = &live.view;
         let (quorum, mut observed) = (census.verdict(true), observed(&census, true, alarms));
         let security = Summary::collect(globals, store, &census, view).await?;
         let mut warnings = Vec::from_iter(differing_modes(view)?);
+        match clocks {
+            Ok(clocks) => {
+                warnings.extend(clocks.own_warning());
+                observed.clocks = clocks.agreement;
+            }
+            Err(failure) => warnings.push(format!("the clocks were not checked: {failure}")),
+        }
         warnings.extend(security.warnings((show::now_ms() / 1000).cast_signed()));
         let reconcilers = reconcilers(globals, view, &mut warnings).await?;
         observed.flink_errors = reconcilers.flink_errors();

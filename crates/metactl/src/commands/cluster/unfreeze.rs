@@ -97,6 +97,7 @@ impl Unfreeze {
             ));
         }
         let kv = globals.client().kv()?;
+        globals.client().sync_clock().await;
         let revision = frozen.snapshot_revision;
         let mut reason =
             format!("the job was unfinished at revision {revision}, to which the store was restored");

@@ -45,8 +45,8 @@ const EXAMPLES: &str = "Examples:
   metactl doctor --production --backups s3://backups/metastore
 
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
-A package that lacks only some copies, or whose nodes are down, is a warning. So are a reconciler that keeps
-failing, unrepaired damage on a replica's disk, a process that has not loaded the current certificates or revocations,
+A package that lacks only some copies, or whose nodes are down, is a warning. So are a wrong clock, a reconciler that
+keeps failing, unrepaired damage on a replica's disk, a process that has not loaded the current certificates or revocations,
 a secret whose key a dispatcher lacks, a deployment that is unhealthy or cannot grow, a node that cannot reach a
 dispatcher, a Flink cluster that has jobs and no leader, a team that is missing, a private team that is exposed, a role
 or rule that matches no one or too many, and a person who cannot sign in.
@@ -85,6 +85,7 @@ impl Doctor {
             Some(format!("node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
         });
         warnings.extend(full);
+        warnings.extend(or_unchecked("clocks", check_clocks(globals).await));
         warnings.extend(check_reconcilers(globals, &view).await);
         warnings.extend(check_deployments(&view)?);
         warnings.extend(check_schedules(&view)?);
@@ -148,6 +149,13 @@ async fn check_details(store: &RawStore) -> Result<(Vec<Violation>, Vec<String>)
         }
     }
     Ok((violations, warnings))
+}
+
+/// Returns a warning for each wrong clock, including this machine's.
+async fn check_clocks(globals: &Globals) -> Result<Vec<String>, Failure> {
+    let clocks = globals.client().clocks().await?;
+    let wrong = records::health::of_clocks(&clocks.agreement);
+    Ok(wrong.iter().map(|reason| show::one_line(&reason.text)).chain(clocks.own_warning()).collect())
 }
 
 /// Returns a warning for each reconciler that keeps failing.

@@ -59,9 +59,9 @@ impl Draft<'_> {
     fn keep(&mut self, maintenance: Maintenance, current: &mut CurrentJob, job: &Stored<Job>) -> Steps {
         current.failed_stops = 0;
         let (action, target) = match maintenance {
-            Maintenance::Nothing { until_ms } => {
-                if let Some(until_ms) = until_ms {
-                    self.wake_at(until_ms);
+            Maintenance::Nothing { until } => {
+                if let Some(until) = until {
+                    self.wake_at(until);
                 }
                 return Steps::new();
             }

@@ -48,8 +48,8 @@ impl Draft<'_> {
 
     fn wait(&mut self, wait: Wait) {
         self.waits_for = Some(wait.as_str());
-        if let Some(until_ms) = wait.until_ms() {
-            self.wake_at(until_ms);
+        if let Some(until) = wait.until() {
+            self.wake_at(until);
         }
     }
 
@@ -61,7 +61,7 @@ impl Draft<'_> {
         }
         self.record.obstacle = Some(text);
         self.record.obstacle_since_ms = obstruction.since_ms;
-        self.wake_at(obstruction.recheck_ms);
+        self.wake_at(obstruction.recheck);
     }
 }
 

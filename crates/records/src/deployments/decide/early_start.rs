@@ -15,6 +15,7 @@ use crate::deployments::decision::{
     GenerationFailure, JobDecision, LateStart, NextJobEnd, Preparation, Wait,
 };
 use crate::deployments::situation::Situation;
+use crate::deployments::timers::Moment;
 use crate::jobs::why_unplaceable;
 use crate::keys::{FlinkApplicationKey, JobKey};
 use crate::nodes;
@@ -63,28 +64,29 @@ impl Situation<'_> {
     fn await_next(&self, next: &NextJob, held: &Job) -> EarlyStart {
         let application = held.application().unwrap_or_default();
         let timeout = self.record.policy.health_timeout;
-        let ready_by_ms = next.admitted_at_ms.saturating_add(timeout.millis());
+        let admitted = self.timers.since(next.admitted_at_ms);
+        let ready_by = admitted + timeout.millis();
         let is_placed = application.last_number > 0 || held.placed.is_some() || held.attempt > 0;
         let (within_ms, not_placed) = if held.role() == JobRole::Check {
             (PLACE_CHECK_WITHIN_MS.min(timeout.millis() / 2), NextJobEnd::CheckNotPlaced)
         } else {
             (PLACE_WITHIN_MS, NextJobEnd::NotPlaced)
         };
-        let placed_by_ms = if is_placed { u64::MAX } else { next.admitted_at_ms + within_ms };
+        let placed_by = if is_placed { Moment::NEVER } else { admitted + within_ms };
         EarlyStart::First(if !self.wants(next, held) {
             // `why_cancel_next` cancels the job in this step, and the next step decides again.
-            JobDecision::Wait(Wait::NextJobEnd { until_ms: None })
+            JobDecision::Wait(Wait::NextJobEnd { until: None })
         } else if application.hold == Some(Hold::Ready) {
             return EarlyStart::StopCurrentJob;
         } else if held.slot_shortage().is_some() {
             JobDecision::CancelNext(NextJobEnd::NoSlots)
-        } else if self.is_past(placed_by_ms) {
+        } else if self.is_past(placed_by) {
             JobDecision::CancelNext(not_placed)
-        } else if self.is_past(ready_by_ms) {
+        } else if self.is_past(ready_by) {
             let cause = held.wait_or_failure().map(str::to_owned);
             JobDecision::FailUpgrade(GenerationFailure::NotReady { job: next.job.clone(), timeout, cause })
         } else {
-            JobDecision::Wait(Wait::NextJobReady { until_ms: placed_by_ms.min(ready_by_ms) })
+            JobDecision::Wait(Wait::NextJobReady { until: placed_by.min(ready_by) })
         })
     }
 
@@ -123,7 +125,7 @@ impl Situation<'_> {
         request.is_check = obstacle.is_some();
         Ok(match obstacle {
             Some(LateStart::Placement(_)) if self.has_ending_next(live, current)? => {
-                JobDecision::Wait(Wait::NextJobEnd { until_ms: Some(self.tick.now_ms + RECHECK_MS) })
+                JobDecision::Wait(Wait::NextJobEnd { until: Some(self.timers.now + RECHECK_MS) })
             }
             Some(reason) if !self.is_worth_a_check(live, current, &request)? => {
                 JobDecision::Prepare(Preparation::DeclineEarlyStart(reason))
@@ -184,6 +186,6 @@ impl Situation<'_> {
         for job in later.flat_map(|generation| &generation.job) {
             has_processes |= live.created_at(&FlinkApplicationKey::new(job))?.is_some();
         }
-        Ok(has_processes && !self.is_past(self.desired()?.created_at_ms.saturating_add(END_WITHIN_MS)))
+        Ok(has_processes && !self.is_past(self.timers.since(self.desired()?.created_at_ms) + END_WITHIN_MS))
     }
 }

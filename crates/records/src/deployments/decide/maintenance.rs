@@ -2,15 +2,16 @@
 
 use crate::deployments::decision::{JobDecision, Maintenance, Preparation};
 use crate::deployments::situation::Situation;
+use crate::deployments::timers::{Moment, last_savepoints};
 use crate::jobs::{Restart, continuation};
 use crate::names::JobId;
-use crate::record::{Activity, CurrentJob, Job, JobPhase, SavedState, SnapshotAction, StartFrom};
+use crate::record::{Activity, CurrentJob, Job, JobPhase, SavedState, StartFrom};
 
 const DISPOSAL_RETRY_MS: u64 = 60_000;
 
 /// A decision that applies from a time on.
 struct Task {
-    due_ms: u64,
+    due: Moment,
     decision: JobDecision,
 }
 
@@ -26,11 +27,10 @@ impl Situation<'_> {
             tasks.extend(self.disposals(current));
             tasks.extend(self.periodic_savepoint(current, job));
         }
-        let until_ms =
-            tasks.iter().map(|task| task.due_ms).chain(self.capacity_recheck_ms(current, job)).min();
-        match tasks.into_iter().find(|task| self.is_past(task.due_ms)) {
+        let until = tasks.iter().map(|task| task.due).chain(self.capacity_recheck(current, job)).min();
+        match tasks.into_iter().find(|task| self.is_past(task.due)) {
             Some(task) => task.decision,
-            None => JobDecision::Keep(Maintenance::Nothing { until_ms }),
+            None => JobDecision::Keep(Maintenance::Nothing { until }),
         }
     }
 
@@ -51,19 +51,17 @@ impl Situation<'_> {
         } else {
             return None;
         };
-        let checkpoint_ms = job.snapshots().checkpoint.map_or(0, |checkpoint| checkpoint.completed_at);
-        let stalled_ms = stall.since.max(current.activity_since_ms).max(checkpoint_ms);
-        Some(Task { due_ms: stalled_ms.saturating_add(after.millis()), decision })
+        let checkpoint_ms = job.snapshots().checkpoint.map(|checkpoint| checkpoint.completed_at);
+        let dates = [stall.since, current.activity_since_ms].into_iter().chain(checkpoint_ms);
+        let stalled = dates.map(|date_ms| self.timers.since(date_ms)).max()?;
+        Some(Task { due: stalled + after.millis(), decision })
     }
 
     fn periodic_savepoint(&self, current: &CurrentJob, job: &Job) -> Option<Task> {
         let interval = self.record.policy.savepoint_interval?;
-        let requests = job.snapshots().requests;
-        let tried = requests.iter().filter(|request| request.action == SnapshotAction::Savepoint);
-        let taken_ms = self.record.savepoints.last().map(|savepoint| savepoint.taken_at);
-        let last_ms = tried.map(|request| request.requested_at).chain(taken_ms).max();
-        let due_ms = last_ms.unwrap_or(current.admitted_at_ms) + interval.millis();
-        Some(Task { due_ms, decision: JobDecision::Keep(Maintenance::TakeSavepoint) })
+        let last = last_savepoints(self.record, Some(job)).map(|date_ms| self.timers.since(date_ms)).max();
+        let due = last.unwrap_or(self.timers.since(current.admitted_at_ms)) + interval.millis();
+        Some(Task { due, decision: JobDecision::Keep(Maintenance::TakeSavepoint) })
     }
 
     /// Returns the deletions of the savepoints beyond `savepoint-keep`, oldest first.
@@ -76,7 +74,9 @@ impl Situation<'_> {
                 !self.needs(&savepoint.path, current) && !is_of_other_run(&savepoint.path, current)
             })
             .map(|savepoint| Task {
-                due_ms: savepoint.disposal_failed_at.map_or(0, |at_ms| at_ms + DISPOSAL_RETRY_MS),
+                due: savepoint
+                    .disposal_failed_at
+                    .map_or(Moment::PAST, |at_ms| self.timers.since(at_ms) + DISPOSAL_RETRY_MS),
                 decision: JobDecision::Keep(Maintenance::DeleteSavepoint(savepoint.path.clone())),
             })
             .collect()

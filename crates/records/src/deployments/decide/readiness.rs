@@ -46,10 +46,11 @@ impl Situation<'_> {
         let (record, desired) = (self.record, self.desired()?);
         let since_ms =
             if record.obstacle_since_ms == 0 { self.tick.now_ms } else { record.obstacle_since_ms };
-        let deadline_ms = desired.created_at_ms.max(since_ms) + record.policy.health_timeout.millis();
-        let is_overdue = record.is_pending(desired.number) && self.is_past(deadline_ms);
-        let recheck_ms = self.tick.now_ms + RECHECK_MS;
-        Ok(Readiness::Obstructed(Obstruction { obstacle, since_ms, recheck_ms, is_overdue }))
+        let began = self.timers.since(desired.created_at_ms).max(self.timers.since(since_ms));
+        let is_overdue =
+            record.is_pending(desired.number) && self.is_past(began + record.policy.health_timeout.millis());
+        let recheck = self.timers.now + RECHECK_MS;
+        Ok(Readiness::Obstructed(Obstruction { obstacle, since_ms, recheck, is_overdue }))
     }
 
     /// Without a job to protect, the next one waits for busy nodes in the queue, where it has its place. If it was scaled

@@ -19,8 +19,9 @@ impl Situation<'_> {
         if is_idle {
             return Ok(StartDecision::Wait(Wait::User));
         }
-        if !self.is_past(record.retry_at_ms) {
-            return Ok(StartDecision::Wait(Wait::Backoff { until_ms: record.retry_at_ms }));
+        let retry_at = self.timers.retry_at(record, false);
+        if !self.is_past(retry_at) {
+            return Ok(StartDecision::Wait(Wait::Backoff { until: retry_at }));
         }
         Ok(match (self.next_job()?, record.next_state()) {
             (Some((next, held)), from @ (SavedState::At(_) | SavedState::Empty))
@@ -28,7 +29,7 @@ impl Situation<'_> {
             {
                 StartDecision::Promote(next.job, Box::new(held), from)
             }
-            (Some(_), _) => StartDecision::Wait(Wait::NextJobEnd { until_ms: None }),
+            (Some(_), _) => StartDecision::Wait(Wait::NextJobEnd { until: None }),
             (None, _) => match self.readiness(None)? {
                 Readiness::Ready(request) => self.admit_or_adopt(request)?,
                 Readiness::After(preparation) => StartDecision::Prepare(preparation),

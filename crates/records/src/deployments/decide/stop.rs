@@ -11,6 +11,7 @@
 use super::Intent;
 use crate::deployments::decision::{GenerationFailure, JobDecision, KillReason, Wait};
 use crate::deployments::situation::Situation;
+use crate::deployments::timers::{Moment, Timers};
 use crate::jobs::{Restart, continuation};
 use crate::record::{Activity, CurrentJob, Job, SnapshotAction, SnapshotRequest, UpgradeMode};
 use crate::refusal::Rejection;
@@ -25,6 +26,7 @@ const STOP_MARGIN_MS: u64 = 120_000;
 impl Situation<'_> {
     /// Decides for a job that must end, and has no pending request.
     pub(super) fn stop(&self, current: &CurrentJob, job: &Job) -> JobDecision {
+        let retry_at = self.timers.retry_at(self.record, true);
         let has_no_state = job.spec.engine.is_process() || !job.is_created();
         if has_no_state && job.membership().is_some_and(|member| member.adopted) {
             JobDecision::Wait(Wait::Adoption)
@@ -36,10 +38,10 @@ impl Situation<'_> {
             JobDecision::Cancel
         } else if current.failed_stops >= MAX_FAILED_STOPS {
             JobDecision::GiveUp(failed_savepoints(current, job))
-        } else if self.is_past(self.record.retry_at_ms) {
+        } else if self.is_past(retry_at) {
             JobDecision::StopWithSavepoint
         } else {
-            JobDecision::Wait(Wait::Backoff { until_ms: self.record.retry_at_ms })
+            JobDecision::Wait(Wait::Backoff { until: retry_at })
         }
     }
 
@@ -51,12 +53,15 @@ impl Situation<'_> {
         request: &SnapshotRequest,
     ) -> Result<JobDecision, Rejection> {
         let must_end = self.intent(current) != Intent::Keep || current.phase.is_stopping();
-        let deadline_ms =
-            if must_end && job.is_application() { deadline_ms(current, job, request) } else { None };
+        let deadline = if must_end && job.is_application() {
+            deadline(self.timers, current, job, request)
+        } else {
+            None
+        };
         let kill = || Ok(JobDecision::Kill(KillReason::RequestOverdue));
-        if deadline_ms.is_none_or(|at_ms| !self.is_past(at_ms)) {
-            let until_ms = deadline_ms.into_iter().chain(self.capacity_recheck_ms(current, job)).min();
-            Ok(JobDecision::Wait(Wait::Request { until_ms }))
+        if deadline.is_none_or(|deadline| !self.is_past(deadline)) {
+            let until = deadline.into_iter().chain(self.capacity_recheck(current, job)).min();
+            Ok(JobDecision::Wait(Wait::Request { until }))
         } else if current.phase.is_stopping() {
             kill()
         } else {
@@ -98,16 +103,15 @@ impl Situation<'_> {
 }
 
 /// Returns when an application's JobManager has had enough time for a request.
-fn deadline_ms(current: &CurrentJob, job: &Job, request: &SnapshotRequest) -> Option<u64> {
+fn deadline(timers: &Timers, current: &CurrentJob, job: &Job, request: &SnapshotRequest) -> Option<Moment> {
     let timeout_ms = job.tracking().backend.unwrap_or_default().savepoint_timeout_ms();
+    let requested = timers.since(request.requested_at);
     match (request.action, request.started) {
-        (SnapshotAction::Stop, true) => {
-            Some(request.requested_at.saturating_add(timeout_ms).saturating_add(STOP_MARGIN_MS))
-        }
-        (SnapshotAction::Cancel, true) => Some(request.requested_at + CANCEL_TIMEOUT_MS),
+        (SnapshotAction::Stop, true) => Some(requested + timeout_ms + STOP_MARGIN_MS),
+        (SnapshotAction::Cancel, true) => Some(requested + CANCEL_TIMEOUT_MS),
         // Its owner is about to take the request, or to lose its lease.
         _ if current.activity == Activity::Running => None,
-        _ => Some(request.requested_at.max(current.activity_since_ms) + UNSERVED_TIMEOUT_MS),
+        _ => Some(requested.max(timers.since(current.activity_since_ms)) + UNSERVED_TIMEOUT_MS),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::Intent;
 use crate::applications::MAX_TASK_MANAGERS;
 use crate::deployments::situation::Situation;
+use crate::deployments::timers::Moment;
 use crate::jobs::task_manager_capacity;
 use crate::record::{Application, CurrentJob, Job, display_wait_reason};
 use crate::refusal::Rejection;
@@ -48,8 +49,8 @@ impl Situation<'_> {
     }
 
     /// Returns when a job that lacks slots may get more. Capacity becomes free without a change of its records.
-    pub(super) fn capacity_recheck_ms(&self, current: &CurrentJob, job: &Job) -> Option<u64> {
-        self.lacking_slots(current, job).and(self.live).map(|_| self.tick.now_ms + RECHECK_MS)
+    pub(super) fn capacity_recheck(&self, current: &CurrentJob, job: &Job) -> Option<Moment> {
+        self.lacking_slots(current, job).and(self.live).map(|_| self.timers.now + RECHECK_MS)
     }
 
     /// Returns the job's application, if the job stays and its owner has asked for more slots than it has.

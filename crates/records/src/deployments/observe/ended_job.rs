@@ -1,6 +1,7 @@
 //! Records the end of a deployment's job: the state that it left, and whether its generation has failed.
 
 use crate::deployments::draft::Draft;
+use crate::deployments::timers::{FIRST_BACKOFF_MS, MAX_BACKOFF_MS, backoff_ms};
 use crate::jobs::{Continuation, MissingSnapshot, NEWEST_STATE, Restart, continuation};
 use crate::keys::NewestStateKey;
 use crate::record::{CurrentJob, Exit, Job, JobState, SavedState, SnapshotAction, keep_last};
@@ -9,9 +10,6 @@ use crate::refusal::Rejection;
 const MAX_UNCONFIRMED: usize = 4;
 /// A job that Flink has lost says little about its generation, unless that keeps happening.
 const MAX_LOST: u32 = 2;
-const FIRST_BACKOFF_MS: u64 = 1_000;
-/// Also the time after which a job's failure no longer counts as one in a row.
-const MAX_BACKOFF_MS: u64 = 300_000;
 
 impl Draft<'_> {
     /// Forgets a job that has ended, or whose record is gone.
@@ -151,12 +149,13 @@ impl Draft<'_> {
             self.fail(current.generation, reason, self.record.stable);
         }
         self.note_restart(self.tick.now_ms, reason);
-        let (record, now_ms) = (&mut self.record, self.tick.now_ms);
+        // A job that has run for longer than the longest backoff starts a new count.
+        let has_lasted = self.is_past(self.timers.since(current.admitted_at_ms) + MAX_BACKOFF_MS);
+        let record = &mut self.record;
         if record.desired == current.generation {
-            let is_in_a_row = !current.phase.is_healthy() || now_ms < current.admitted_at_ms + MAX_BACKOFF_MS;
+            let is_in_a_row = !(current.phase.is_healthy() && has_lasted);
             record.failures = if is_in_a_row { record.failures.saturating_add(1) } else { 1 };
-            record.retry_at_ms =
-                now_ms + MAX_BACKOFF_MS.min(FIRST_BACKOFF_MS << (record.failures - 1).min(16));
+            record.retry_at_ms = self.tick.now_ms + backoff_ms(record.failures);
         }
     }
 }

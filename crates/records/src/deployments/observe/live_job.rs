@@ -2,6 +2,7 @@
 
 use super::interruptions::why_down;
 use crate::deployments::draft::Draft;
+use crate::deployments::timers::Moment;
 use crate::deployments::validate::WITHOUT_CHECKPOINTS;
 use crate::jobs::WaitCause;
 use crate::record::{Activity, CurrentJob, GenerationVerdict, Job, JobPhase, JobState, SavedState};
@@ -22,11 +23,11 @@ impl Draft<'_> {
         }
         match current.phase {
             JobPhase::Confirming { was_healthy } => match self.confirmed_at(current, job) {
-                Some(at_ms) if self.is_past(at_ms) => {
+                Some(moment) if self.is_past(moment) => {
                     self.info(&format!("job {} has kept running through the restore", current.job));
                     current.phase = JobPhase::active(was_healthy);
                 }
-                Some(at_ms) => self.wake_at(at_ms),
+                Some(moment) => self.wake_at(moment),
                 None => {}
             },
             JobPhase::Starting | JobPhase::Stopping { was_healthy: false } => self.judge(current, job),
@@ -58,12 +59,12 @@ impl Draft<'_> {
 
     /// Returns when a job counts as having survived a restore of the store, or `None` while nothing shows that it has.
     /// Only a session cluster can have kept a job. An application would start from the backup's checkpoint.
-    fn confirmed_at(&self, current: &CurrentJob, job: &Job) -> Option<u64> {
+    fn confirmed_at(&self, current: &CurrentJob, job: &Job) -> Option<Moment> {
         let is_on_cluster = matches!(current.activity, Activity::Running | Activity::Restoring)
             || job.wait_cause() == Some(WaitCause::FlinkRestart);
-        let adopted_ms = job.attempts.last()?.started_at_ms;
-        (!job.is_application() && is_on_cluster && adopted_ms >= self.record.restored_at_ms)
-            .then_some(adopted_ms + CONFIRM_AFTER_MS)
+        let attempt = job.attempts.last()?;
+        (!job.is_application() && is_on_cluster && self.record.is_after_restore(attempt))
+            .then(|| self.timers.since(attempt.started_at_ms) + CONFIRM_AFTER_MS)
     }
 
     /// Marks a job that is not healthy yet as healthy, or fails its generation at the deadline.
@@ -72,11 +73,12 @@ impl Draft<'_> {
             && current.activity == Activity::Running
             && job.is_verified()
             && job.tracking().rejection.is_none();
-        let healthy_ms = current.activity_since_ms + self.record.policy.healthy_after.millis();
+        let healthy_at =
+            self.timers.since(current.activity_since_ms) + self.record.policy.healthy_after.millis();
         if is_counting_time {
-            self.wake_at(healthy_ms);
+            self.wake_at(healthy_at);
         }
-        let has_worked = (is_counting_time && self.is_past(healthy_ms)) || job.snapshots().latest().is_some();
+        let has_worked = (is_counting_time && self.is_past(healthy_at)) || job.snapshots().latest().is_some();
         if has_worked && !is_rescaling(job) {
             self.mark_healthy(current);
             if is_timed(job) && job.keeps_state() {
@@ -94,14 +96,15 @@ impl Draft<'_> {
         } else {
             job.snapshots().interval_ms.unwrap_or(0).saturating_mul(2)
         };
-        let deadline_ms =
-            self.restored_by(current, job).saturating_add(timeout.millis()).saturating_add(needed_ms);
-        let restarting_deadline_ms = (current.activity == Activity::Restarting)
-            .then_some(current.activity_since_ms + RESTARTING_TIMEOUT_MS);
-        let problem = if restarting_deadline_ms.is_some_and(|at_ms| self.is_past(at_ms)) {
+        let deadline = self.restored_by(current, job) + timeout.millis() + needed_ms;
+        let restarting_deadline = match current.activity {
+            Activity::Restarting => self.timers.since(current.activity_since_ms) + RESTARTING_TIMEOUT_MS,
+            _ => Moment::NEVER,
+        };
+        let problem = if self.is_past(restarting_deadline) {
             "keeps restarting".to_owned()
-        } else if !self.is_past(deadline_ms) {
-            return self.wake_at(deadline_ms.min(restarting_deadline_ms.unwrap_or(u64::MAX)));
+        } else if !self.is_past(deadline) {
+            return self.wake_at(deadline.min(restarting_deadline));
         } else if current.activity == Activity::Restoring && has_state(current, job) {
             "did not start within its restore-timeout and health-timeout".to_owned()
         } else {
@@ -118,12 +121,13 @@ impl Draft<'_> {
     }
 
     /// Returns the time from which `health-timeout` counts: the end of the restore, within `restore-timeout`.
-    fn restored_by(&self, current: &CurrentJob, job: &Job) -> u64 {
-        let latest_ms = current.admitted_at_ms + self.record.policy.restore_timeout_ms();
+    fn restored_by(&self, current: &CurrentJob, job: &Job) -> Moment {
+        let admitted = self.timers.since(current.admitted_at_ms);
+        let latest = admitted + self.record.policy.restore_timeout_ms();
         match current.activity {
-            _ if !has_state(current, job) => current.admitted_at_ms,
-            Activity::Restoring => latest_ms,
-            _ => current.activity_since_ms.clamp(current.admitted_at_ms, latest_ms),
+            _ if !has_state(current, job) => admitted,
+            Activity::Restoring => latest,
+            _ => self.timers.since(current.activity_since_ms).clamp(admitted, latest),
         }
     }
 

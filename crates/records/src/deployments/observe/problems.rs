@@ -5,16 +5,18 @@
 
 use super::interruptions::{Interruption, why_down};
 use crate::deployments::draft::Draft;
+use crate::deployments::timers::Moment;
 use crate::record::{
-    Activity, Goal, Job, JobRole, JobState, Problem, ProblemKind, display_wait_reason, root_cause,
+    Activity, Deployment, Goal, Job, JobRole, JobState, Problem, ProblemKind, RecentRestarts,
+    display_wait_reason, root_cause,
 };
 
 /// How long a generation that has been healthy may be without a running job.
 const DOWN_GRACE_MS: u64 = 60_000;
 
 impl Draft<'_> {
-    /// Brings the record's problems up to date. `job` is its live job.
-    pub fn assess(&mut self, job: Option<&Job>) {
+    /// Brings the record's problems up to date. `job` is its live job, and `stored` the record before the step.
+    pub fn assess(&mut self, job: Option<&Job>, stored: &Deployment) {
         let before = std::mem::take(&mut self.record.health.problems);
         let record = &self.record;
         if record.current.is_none() && (record.goal != Goal::Run || record.finished == Some(record.desired)) {
@@ -32,7 +34,10 @@ impl Draft<'_> {
         problems.extend(savepoint_failure.map(|failure| {
             Problem::new(ProblemKind::FailingSavepoints, self.tick.now_ms, root_cause(failure))
         }));
-        problems.extend(self.restart_loop(job));
+        // Only a restart begins a loop. Otherwise two dispatchers whose times differ slightly would end and begin it in turn.
+        let restart_loop = self.restart_loop(job);
+        let has_restarted = self.record.health.recent != stored.health.recent;
+        problems.extend(restart_loop.filter(|_| has_restarted || earlier(ProblemKind::Restarts).is_some()));
         problems.extend(self.outage(job, earlier(ProblemKind::NotRunning).is_some()));
         problems.sort_by_key(|problem| problem.kind);
         problems.dedup_by_key(|problem| problem.kind);
@@ -53,6 +58,7 @@ impl Draft<'_> {
 
     /// Counts a start of the deployment's job that no user has requested.
     pub fn note_restart(&mut self, at_ms: u64, cause: &str) {
+        self.timers.start(at_ms, 0);
         let health = &mut self.record.health;
         health.restarts += 1;
         health.recent.push(at_ms);
@@ -82,9 +88,11 @@ impl Draft<'_> {
                 self.note_restart(attempt.started_at_ms.min(self.tick.now_ms), cause);
             }
         }
-        let (since_ms, until_ms) = self.record.health.recent.as_loop()?;
-        self.wake_at(until_ms);
-        (!self.is_past(until_ms))
+        let (dates, mut moments) = (self.record.health.recent.times_ms(), RecentRestarts::default());
+        dates.iter().for_each(|date_ms| moments.push(self.timers.since(*date_ms).0));
+        let (since_ms, until) = (*dates.first()?, Moment(moments.as_loop()?.1));
+        self.wake_at(until);
+        (!self.is_past(until))
             .then(|| Problem::new(ProblemKind::Restarts, since_ms, &self.record.health.restart_cause))
     }
 
@@ -115,8 +123,8 @@ impl Draft<'_> {
         let of_job = || job.and_then(why_down).map(|reason| display_wait_reason(root_cause(&reason)));
         let cause = waiting.or_else(of_job).or_else(|| failure().map(Into::into));
         let cause = cause.unwrap_or_else(|| "its job is starting".to_owned());
-        let due_ms = since_ms.saturating_add(grace_ms);
-        self.wake_at(due_ms);
-        self.is_past(due_ms).then(|| Problem::new(ProblemKind::NotRunning, since_ms, &cause))
+        let due = if grace_ms == 0 { Moment::PAST } else { self.timers.since(since_ms) + grace_ms };
+        self.wake_at(due);
+        self.is_past(due).then(|| Problem::new(ProblemKind::NotRunning, since_ms, &cause))
     }
 }

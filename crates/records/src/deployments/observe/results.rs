@@ -1,15 +1,13 @@
 //! Records the results of the requests to a deployment's job: savepoints, stops and deletions of savepoints.
 
 use crate::deployments::draft::Draft;
+use crate::deployments::timers::MAX_STOP_RETRY_MS;
 use crate::record::{CurrentJob, DeploymentSavepoint, JobPhase, SnapshotAction, Snapshots, keep_last};
 
 /// Older savepoints leave the record, and keep their files.
 const MAX_LISTED: usize = 50;
 /// The delay after a failed stop grows by this much with each failure.
 const STOP_RETRY_MS: u64 = 2_000;
-/// After a slow failure the delay is a tenth of its time, up to this. The owner's next sample then shows whether the job
-/// is stalled, before another stop takes as long.
-const MAX_SLOW_STOP_RETRY_MS: u64 = 45_000;
 const PERIODIC_FAILED: &str = "a periodic savepoint failed";
 
 impl Draft<'_> {
@@ -52,10 +50,10 @@ impl Draft<'_> {
                     if let JobPhase::Stopping { was_healthy } = current.phase {
                         current.phase = JobPhase::active(was_healthy);
                     }
-                    let slow_ms =
-                        MAX_SLOW_STOP_RETRY_MS.min(now_ms.saturating_sub(request.requested_at) / 10);
-                    self.record.retry_at_ms =
-                        now_ms + slow_ms.max(STOP_RETRY_MS * u64::from(current.failed_stops));
+                    // After a slow failure, wait a tenth of its time before another stop takes as long.
+                    let slow_ms = self.timers.now.ms_since(self.timers.since(request.requested_at)) / 10;
+                    let delay_ms = slow_ms.max(STOP_RETRY_MS * u64::from(current.failed_stops));
+                    self.record.retry_at_ms = now_ms + delay_ms.min(MAX_STOP_RETRY_MS);
                 }
                 (_, None) if request.id.is_none() => {
                     let failure = format!("{PERIODIC_FAILED}: {error}");

@@ -234,7 +234,7 @@ impl Fleet {
             None => job.task_manager().map(|own| own.replaces_epoch).filter(|epoch| *epoch > 0)?,
         };
         let has_restarted = |server: &Server| {
-            server.id.incarnation > epoch && now_ms.saturating_sub(server.started_at_ms) < MAINTENANCE_MS
+            server.id.incarnation > epoch && now_ms.abs_diff(server.started_at_ms) < MAINTENANCE_MS
         };
         let restarted: Vec<bool> = self.servers.iter().map(has_restarted).collect();
         self.choose(shape, id, &[], |node| restarted[node] && is_allowed(node))

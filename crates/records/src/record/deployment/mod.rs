@@ -114,6 +114,15 @@ pub struct DeploymentSavepoint {
     pub(crate) extra: Extra,
 }
 
+/// By `steady_ms`, every job up to the sequence number `through` had ended, except `live`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobEnds {
+    pub through: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub live: Option<u32>,
+    pub steady_ms: u64,
+}
+
 /// A job that is kept running. [`crate::deployments`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "StoredDeployment", into = "StoredDeployment")]
@@ -185,6 +194,12 @@ fields!(Deployment with Creator {
     "needs_savepoint": Option<u32> => pub(crate) needs_savepoint, pub(crate) set_needs_savepoint;
     /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
     "kept_packages": Option<BTreeSet<super::PackageRef>> => pub(crate) kept_packages, pub(crate) set_kept_packages;
+    /// For each date from which a timeout counts, the steady time at which it was first seen.
+    "timers": BTreeMap<u64, u64> => pub(crate) timers, pub(crate) set_timers;
+    /// When its jobs had ended, in steady time and oldest first.
+    "job_ends": Vec<JobEnds> => pub(crate) job_ends, pub(crate) set_job_ends;
+    /// A value of `restored_at_ms`, and the store's revision when that restore was recorded.
+    "restored_at_revision": Option<(u64, i64)> => pub(crate) restored_at_revision, pub(crate) set_restored_at_revision;
 });
 
 impl Deployment {

@@ -28,6 +28,10 @@ impl RecentRestarts {
         keep_last(&mut self.0, Self::COUNT);
     }
 
+    pub(crate) fn times_ms(&self) -> &[u64] {
+        &self.0
+    }
+
     /// Returns the time of the last restart.
     pub fn last_ms(&self) -> Option<u64> {
         self.0.last().copied()
@@ -36,7 +40,8 @@ impl RecentRestarts {
     /// Returns when a restart loop began, and when it counts as over: after twice the mean time between its restarts.
     pub(crate) fn as_loop(&self) -> Option<(u64, u64)> {
         let (first, last) = (*self.0.first()?, *self.0.last()?);
-        let span = last.saturating_sub(first);
+        // Restarts before and after a step back of the clock are not simultaneous.
+        let span = self.0.iter().max()? - self.0.iter().min()?;
         (self.0.len() >= Self::COUNT && span <= LOOP_WINDOW_MS)
             .then(|| (first, last.saturating_add(span.max(MIN_QUIET_MS))))
     }
@@ -46,5 +51,16 @@ impl RecentRestarts {
         let [.., before, last] = self.0[..] else { return true };
         let interval = last.saturating_sub(before);
         interval >= RELAPSE_MS || now_ms >= last + MIN_SETTLING_MS.max(interval * 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_that_is_dated_in_the_future_makes_no_loop() {
+        let hour_ms = 3_600_000;
+        assert_eq!(RecentRestarts(vec![24 * hour_ms, hour_ms, 2 * hour_ms]).as_loop(), None);
     }
 }

@@ -267,6 +267,8 @@ fields!(Job with Creator, Options {
     "history": Log => pub(crate) stored_log, pub(crate) set_stored_log;
     /// Returns when the job's time limit ends, in Unix milliseconds, once main() has started.
     "deadline_ms": Option<u64> => pub deadline_ms, pub(crate) set_deadline_ms;
+    /// The same in steady time, which decides.
+    "steady_deadline_ms": Option<u64> => pub(crate) steady_deadline_ms, pub(crate) set_steady_deadline_ms;
     /// What the kept attempts have used, by their numbers.
     "usage": BTreeMap<u32, Usage> => pub(crate) usage, pub(in crate::record) set_usage;
     /// Returns the checkpoints and savepoints of a job on a Flink cluster.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use cluster_clock::{Deadline, Now, TOLERANCE_MS};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -158,10 +159,30 @@ impl Job {
     }
 
     /// Starts the job's time limit, unless it has none or an earlier attempt has started it.
-    pub fn start_time_limit(&mut self, now_ms: u64) {
-        if let (None, Some(limit)) = (self.deadline_ms(), self.options().time_limit) {
-            self.set_deadline_ms(Some(now_ms.saturating_add(limit.millis())));
-        }
+    pub fn start_time_limit(&mut self, now: impl Into<Now>) {
+        let now = now.into();
+        let Some(limit) = self.options().time_limit else { return };
+        let deadline = self.time_limit(now).unwrap_or_else(|| now.after(limit.millis()));
+        self.set_deadline_ms(Some(deadline.date_ms));
+        self.set_steady_deadline_ms(deadline.steady_ms);
+    }
+
+    /// Returns the end of the job's time limit, once main() has started. A limit whose stored end cannot be right
+    /// starts again `now`.
+    #[doc(hidden)]
+    pub fn time_limit(&self, now: Now) -> Option<Deadline> {
+        let stored = Deadline { date_ms: self.deadline_ms()?, steady_ms: self.steady_deadline_ms() };
+        let (Some(limit), Some(_)) = (self.options().time_limit, now.steady_ms) else { return Some(stored) };
+        let (left_ms, limit_ms) = (stored.left_ms(now), limit.millis());
+        // A wrong clock of an earlier release has dated it, or a restore from etcd's format has reset steady time.
+        let starts_later = left_ms > limit_ms.saturating_add(TOLERANCE_MS);
+        let starts_before_admission = stored.steady_ms.is_none()
+            && stored.date_ms.saturating_add(TOLERANCE_MS) < self.admitted_at_ms.saturating_add(limit_ms);
+        Some(match stored.steady_ms {
+            _ if starts_later || starts_before_admission => now.after(limit_ms),
+            Some(_) => stored,
+            None => Deadline { steady_ms: now.after(left_ms).steady_ms, ..stored },
+        })
     }
 
     /// Records what the attempt of `epoch` has used, if that is the last one.

@@ -153,4 +153,6 @@ fields!(NodeDrain {
     "cordon": bool => pub is_cordon, pub(crate) set_cordon;
     /// Returns until when batch jobs may stay, in Unix milliseconds.
     "deadline_ms": Option<u64> => pub deadline_ms, pub(crate) set_deadline_ms;
+    /// The same in steady time, which decides.
+    "steady_deadline_ms": Option<u64> => pub(crate) steady_deadline_ms, pub(crate) set_steady_deadline_ms;
 });

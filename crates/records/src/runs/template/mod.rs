@@ -14,6 +14,7 @@ use crate::packages::guard_ready;
 use crate::plan::Steps;
 use crate::record::{NodeRef, PackageRef, Pin, PinnedRuns, RunTemplate};
 use crate::refusal::Rejection;
+use crate::time::Now;
 use crate::view::{Scope, View};
 
 /// The name is the start of each run's trigger id.
@@ -44,14 +45,18 @@ pub struct Tick {
     pub dispatcher: NodeRef,
     /// That dispatcher's lease.
     pub lease: LeaseId,
-    /// The wall-clock time.
+    /// The date, for records and due times.
     pub now_ms: u64,
+    /// Steady time, which measures delays and timeouts. Defaults to `None`, with which the date does.
+    #[doc(hidden)]
+    pub steady_ms: Option<u64>,
 }
 
 impl Tick {
     /// Creates the inputs from their fields.
-    pub fn new(dispatcher: NodeRef, lease: LeaseId, now_ms: u64) -> Self {
-        Self { dispatcher, lease, now_ms }
+    pub fn new(dispatcher: NodeRef, lease: LeaseId, now: impl Into<Now>) -> Self {
+        let Now { date_ms, steady_ms } = now.into();
+        Self { dispatcher, lease, now_ms: date_ms, steady_ms }
     }
 }
 

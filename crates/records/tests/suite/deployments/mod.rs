@@ -1,6 +1,7 @@
 //! Tests deployments against a model of Flink.
 
 mod checks;
+mod clocks;
 mod continuity;
 mod crashes;
 mod early_start;

@@ -13,6 +13,7 @@ use records::record::{
     RestartStrategy, Role, RunTemplate, StartFrom, UpgradeMode,
 };
 use records::runs::{Admission, admit_run};
+use records::time::Now;
 use records::{JobId, Plan, Rejection, View, frozen, jobs, nodes};
 
 use super::flink::Flink;
@@ -63,6 +64,19 @@ impl Config {
     }
 }
 
+/// By how much the processes' dates are ahead of the real time, which is Flink's `now_ms`. The cluster's calendar would
+/// make them agree, but no timeout may depend on that.
+pub struct Clocks {
+    /// Each dispatcher takes a step in turn. The first one also handles requests.
+    pub dispatchers_ms: Vec<i64>,
+    pub node_ms: i64,
+    /// Otherwise the dispatchers are of 0.5.0, or their store is.
+    pub has_steady_time: bool,
+}
+
+/// The real time at which the model begins.
+const START_MS: u64 = 1 << 40;
+
 pub struct Model {
     /// The revision at which a step last wrote nothing, and when the next one was due.
     asleep: Cell<Option<(i64, u64)>>,
@@ -83,6 +97,7 @@ pub struct Model {
     pub node: Proc,
     /// The epoch in which the owner has submitted its job, or started its JobManager.
     pub submitted: i64,
+    pub clocks: Clocks,
     dispatcher: Proc,
     tracker: Tracker,
 }
@@ -139,7 +154,7 @@ impl Model {
         let (program, mut policy) = (world.package("p:1", &node, "x"), DeploymentPolicy::default());
         policy.upgrade_mode = config.mode;
         let mut flink = Flink::new(config, world.kv.clone());
-        flink.now_ms = 1 << 40;
+        flink.now_ms = START_MS;
         let (crashing, draining) = (None, None);
         Self {
             world,
@@ -155,6 +170,7 @@ impl Model {
             asleep: Cell::new(None),
             node,
             submitted: 0,
+            clocks: Clocks { dispatchers_ms: vec![0], node_ms: 0, has_steady_time: true },
             dispatcher,
             tracker: Tracker::default(),
         }
@@ -189,7 +205,8 @@ impl Model {
     }
 
     pub fn request(&mut self, change: Change, start: Option<StartFrom>) -> Result<Changed, Rejection> {
-        let mut request = ChangeRequest::new(key().name, change, Actor::ANONYMOUS, 0xabc, self.flink.now_ms);
+        let mut request =
+            ChangeRequest::new(key().name, change, Actor::ANONYMOUS, 0xabc, self.time_of(0).date_ms);
         request.start = start;
         request.retries = self.retries;
         let scope = deployments::change_scope(&request, self.world.view().get(&key())?.as_deref());
@@ -224,14 +241,40 @@ impl Model {
 
     /// Plans a dispatcher's step on the records of its scope. The caller may commit it late, or never.
     pub fn plan(&self) -> Plan<Stepped> {
+        self.plan_on(0)
+    }
+
+    /// Returns the time that a dispatcher passes to its planners.
+    pub fn time_of(&self, dispatcher: usize) -> Now {
+        Now {
+            date_ms: self.flink.now_ms.saturating_add_signed(self.clocks.dispatchers_ms[dispatcher]),
+            steady_ms: self.clocks.has_steady_time.then(|| self.flink.now_ms - START_MS),
+        }
+    }
+
+    /// Returns the date that the node writes.
+    pub fn node_ms(&self) -> u64 {
+        self.flink.now_ms.saturating_add_signed(self.clocks.node_ms)
+    }
+
+    /// Replaces dispatchers of 0.5.0.
+    pub fn upgrade_dispatchers(&mut self) {
+        self.clocks.has_steady_time = true;
+        self.asleep.set(None);
+    }
+
+    fn plan_on(&self, dispatcher: usize) -> Plan<Stepped> {
         let all = self.world.view();
         let Some(record) = all.get(&key()).unwrap() else { return Plan::already(Stepped::default()) };
         let view = View::guess(&deployments::reconcile_scope(&key(), &record).unwrap(), &[&all]);
-        let tick = Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, self.flink.now_ms);
+        let tick = Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, self.time_of(dispatcher));
         let plan = deployments::step(&view, &key(), &tick, Some(&all)).unwrap();
         if plan.is_empty() {
             let stepped = plan.answer(all.revision());
-            self.asleep.set(Some((all.revision(), stepped.due_ms.unwrap_or(u64::MAX))));
+            let due_ms = stepped
+                .due_ms
+                .map_or(u64::MAX, |due_ms| self.flink.now_ms.saturating_add(due_ms - tick.now_ms));
+            self.asleep.set(self.clocks.has_steady_time.then_some((all.revision(), due_ms)));
             return Plan::already(stepped);
         }
         // A real dispatcher would not have taken this step.
@@ -288,7 +331,9 @@ impl Model {
         if self.flink.config.is_application {
             self.reconcile_applications();
         }
-        self.world.commit(self.plan()).unwrap();
+        for dispatcher in 0..self.clocks.dispatchers_ms.len() {
+            self.world.commit(self.plan_on(dispatcher)).unwrap();
+        }
         self.held_steps();
         self.owner_step();
     }

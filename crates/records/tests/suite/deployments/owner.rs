@@ -104,12 +104,10 @@ impl Model {
             }
             Some(FlinkJob { is_down: true, .. }) => self.job_manager_failed(owned),
             None if !job.is_created() => self.submit(owned, has_attempt),
-            _ if !has_attempt => {
-                _ = self.on_node().must(|view| jobs::adopt(view, id, epoch, self.flink.now_ms))
-            }
+            _ if !has_attempt => _ = self.on_node().must(|view| jobs::adopt(view, id, epoch, self.node_ms())),
             None => self.finish(owned, JobState::Failed, failure(Some("ENGINE_FORGOT"), "forgotten")),
             Some(_) if !job.is_created() || job.state != JobState::Running && job.waiting.is_none() => {
-                self.on_node().must(|view| jobs::created(view, id, epoch, self.flink.now_ms));
+                self.on_node().must(|view| jobs::created(view, id, epoch, self.node_ms()));
                 self.flink.jobs.get_mut(id).unwrap().is_seen = true;
             }
             Some(FlinkJob { ended: Some(state), .. }) => self.finish(owned, state, failure(None, "it ended")),
@@ -126,7 +124,7 @@ impl Model {
         let using = packages::BeginUse { epoch: Some(*epoch), ..begin(&self.program, id, &self.node) };
         self.on_node().must(|view| packages::begin_use(view, &using));
         let job_manager = self.flink.restarts.to_string();
-        self.on_node().must(|view| jobs::submit(view, id, *epoch, Some(&job_manager), self.flink.now_ms));
+        self.on_node().must(|view| jobs::submit(view, id, *epoch, Some(&job_manager), self.node_ms()));
     }
 
     /// Submits a job to the session cluster.
@@ -251,13 +249,13 @@ impl Model {
             return;
         }
         if job.forbids(Restart::Move).is_some() {
-            return drop(self.observe(owned, Observed::Draining(self.flink.now_ms)));
+            return drop(self.observe(owned, Observed::Draining(self.node_ms())));
         }
         self.flink.restart(id, true);
         self.flink.kill_job_manager();
         self.draining = None;
         self.on_node()
-            .must(|view| jobs::release_job(view, Release::new(id, epoch, "drained", self.flink.now_ms)));
+            .must(|view| jobs::release_job(view, Release::new(id, epoch, "drained", self.node_ms())));
     }
 
     /// Records the last snapshots, and in the next step the end.
@@ -296,7 +294,7 @@ impl Model {
             exit,
             created: self.flink.jobs.contains_key(&owned.id),
             retention: 0,
-            now_ms: self.flink.now_ms,
+            now_ms: self.node_ms(),
         }
     }
 

@@ -24,7 +24,7 @@ fn report(model: &Model, problems: &[Problem]) {
 
 pub fn report_stall(model: &Model) {
     let cause = "Connection refused\n at Kafka";
-    report(model, &[Problem::new(ProblemKind::StalledCheckpoints, model.flink.now_ms, cause)]);
+    report(model, &[Problem::new(ProblemKind::StalledCheckpoints, model.node_ms(), cause)]);
 }
 
 /// Returns the start of the stall.

@@ -183,6 +183,54 @@ fn orphans_need_a_request_and_are_as_recent_as_the_newest_beside_them() {
 }
 
 #[test]
+fn state_is_aged_from_the_end_of_its_job_whatever_the_dispatchers_or_the_storage_date() {
+    const HOUR: u64 = 3_600_000;
+    for (dispatcher_ms, storage_ms) in
+        [(0, 0), (400 * HOUR as i64, 0), (0, -400 * HOUR as i64), (0, 400 * HOUR as i64)]
+    {
+        let mut model = upgraded();
+        model.clocks.dispatchers_ms = vec![dispatcher_ms];
+        let statuses = |model: &Model, written_ms: u64| {
+            let (mut entries, mut selection) = (model.entries(), Selection::default());
+            entries
+                .iter_mut()
+                .for_each(|entry| entry.modified_ms = written_ms.saturating_add_signed(storage_ms));
+            selection.others = Some(Duration::from_millis(24 * HOUR).into());
+            (selection.now_ms, selection.steady_ms) = (model.time_of(0).date_ms, model.time_of(0).steady_ms);
+            model.statuses(&entries, &selection)
+        };
+        let written_ms = model.flink.now_ms;
+        model.flink.now_ms += 23 * HOUR;
+        assert_eq!(statuses(&model, written_ms), "KKNN");
+        model.flink.now_ms += HOUR;
+        assert_eq!(statuses(&model, written_ms), "UUNN");
+    }
+}
+
+#[test]
+fn a_deployment_with_many_jobs_prunes_none_early_and_the_old_ones_in_time() {
+    const HOUR: u64 = 3_600_000;
+    const JOBS: usize = 60;
+    let mut model = Model::running_with(Config { mode: UpgradeMode::LastState, ..Config::application() });
+    for number in 1..JOBS {
+        model.apply(&format!("version-{number}"));
+        model.settle(Status::Running);
+        model.flink.now_ms += HOUR;
+    }
+    for hours in [3, 10, 30] {
+        let mut selection = Selection::default();
+        selection.others = Some(Duration::from_millis(hours as u64 * HOUR).into());
+        selection.steady_ms = model.time_of(0).steady_ms;
+        let statuses = model.statuses(&model.entries(), &selection);
+        let kept = JOBS - statuses.matches('U').count();
+        assert!(
+            (hours..=hours * 3 / 2 + 1).contains(&kept) && statuses.starts_with(&"U".repeat(JOBS - kept)),
+            "{statuses}"
+        );
+    }
+}
+
+#[test]
 fn a_blocked_deployment_keeps_everything() {
     let mut model = upgraded();
     model.flink.end(&model.job().unwrap().0, JobState::Failed);

@@ -1,5 +1,6 @@
 //! Tests the overlap rules, the catch-up limits and the requests of schedules, and that no due time runs twice.
 
+mod clocks;
 pub mod model;
 
 use meta_client::TypedKey as _;
@@ -234,16 +235,7 @@ async fn a_restore_skips_what_may_have_run_unless_the_schedule_catches_up() {
 }
 
 #[test]
-fn resume_repairs_what_a_clock_far_ahead_has_done() {
-    let mut model = Model::new(Overlap::Allow);
-    model.at(100_000);
-    model.at(1);
-    assert!(model.record().problem("s", model.now_ms).unwrap().contains("clock was ahead"));
-    assert_eq!(model.request(ScheduleChange::Resume).unwrap().next_due, Some(START + 2 * MINUTE));
-}
-
-#[test]
-fn campaign_each_due_time_has_one_run_or_skip_whatever_dies_and_however_clocks_differ() {
+fn campaign_each_due_time_has_one_run_or_skip_whatever_dies() {
     let cases = testkit::campaign_size(12, 60);
     let config =
         Config { cases, rng_seed: RngSeed::Fixed(56), failure_persistence: None, ..Config::default() };
@@ -253,8 +245,8 @@ fn campaign_each_due_time_has_one_run_or_skip_whatever_dies_and_however_clocks_d
             let (mut model, mut handled, mut runs) = (Model::new(overlap), Vec::new(), 0);
             let mut late = model.plan(START);
             for (event, seconds) in events {
-                // Each step is that of a dispatcher whose clock is up to 100 s off.
-                let clock_ms = model.now_ms + seconds * 1000 - 100_000;
+                // Each step is that of a dispatcher whose calendar is up to 2 s off.
+                let clock_ms = model.now_ms + seconds * 20 - 2_000;
                 let plan = match event {
                     0..3 => Some(model.plan(clock_ms)),
                     3 | 4 => Some(std::mem::replace(&mut late, model.plan(clock_ms))),

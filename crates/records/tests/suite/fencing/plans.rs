@@ -160,7 +160,10 @@ fn a_cordon_keeps_jobs_and_a_deadline_keeps_batch_jobs() {
     let batch = s.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value;
     let mut on_flink = batch.clone();
     on_flink.spec.engine = records::record::Engine::Flink;
-    let leave = || [&batch, &on_flink].map(|job| nodes::leaves_at(&s.world.view(), "c", job).unwrap());
+    let leave = || {
+        [&batch, &on_flink]
+            .map(|job| nodes::leaves_at(&s.world.view(), "c", job).unwrap().map(|at| at.date_ms))
+    };
     s.world.must(|view| nodes::cordon(view, "c", 1));
     assert_eq!((leave(), nodes::is_draining(&s.world.view(), "c")), ([None, None], Ok(true)));
     s.world.must(|view| nodes::drain_until(view, "c", 1, 900));
@@ -168,6 +171,11 @@ fn a_cordon_keeps_jobs_and_a_deadline_keeps_batch_jobs() {
     assert_eq!(leave(), [Some(900), Some(0)]);
     s.world.must(|view| nodes::drain(view, "c", 3));
     assert_eq!(leave(), [Some(0), Some(0)]);
+
+    let at = |date_ms, steady_ms| records::time::Now { date_ms, steady_ms: Some(steady_ms) };
+    s.world.must(|view| nodes::drain_within(view, "c", at(5_000, 100), 900));
+    let must_leave = |now| nodes::must_leave(&s.world.view(), "c", &batch, now);
+    assert!(!must_leave(at(u64::MAX, 999)) && must_leave(at(0, 1_000)), "no date moves the deadline");
 }
 
 #[test]
@@ -190,4 +198,5 @@ fn stored_fences_cordons_and_deadlines_keep_their_form() {
     assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());
     let drain = read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-deadline.json"));
     assert_eq!((drain.is_cordon(), drain.deadline_ms()), (false, Some(3_601_000)));
+    read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-steady-deadline.json"));
 }

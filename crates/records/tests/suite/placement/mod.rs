@@ -163,6 +163,35 @@ fn a_time_limit_counts_from_the_first_start_across_a_failover() {
 }
 
 #[test]
+fn no_step_of_the_calendar_moves_a_time_limit() {
+    for skew_ms in [-86_400_000, 86_400_000] {
+        let mut site = with_slots(1);
+        let id = site.submit("u", 1, json!({ "timeLimit": "10s" }));
+        site.tick();
+        site.skew_ms = skew_ms;
+        site.start("a", Resources::new(0, 0, 0), "x");
+        (0..9).for_each(|_| drop(site.tick()));
+        assert!(!site.record(&id).state.is_terminal(), "{skew_ms}");
+        site.tick();
+        assert_eq!(site.record(&id).state, JobState::Failed, "{skew_ms}");
+    }
+}
+
+#[test]
+fn a_time_limit_that_an_earlier_release_has_dated_keeps_its_end_unless_that_cannot_be_right() {
+    for (node_skew_ms, left_ms) in [(0, 900_000), (-1_800_000, 1_200_000), (7_776_000_000, 1_200_000)] {
+        let mut site = with_slots(1);
+        let id = site.submit("u", 1, json!({ "timeLimit": "20m" }));
+        let mut job = site.record(&id);
+        job.start_time_limit(site.now_ms.saturating_add_signed(node_skew_ms));
+        site.now_ms += 300_000;
+        job.start_time_limit(site.now());
+        site.skew_ms = 86_400_000;
+        assert_eq!(job.time_limit(site.now()).unwrap().left_ms(site.now()), left_ms);
+    }
+}
+
+#[test]
 fn a_node_of_an_earlier_release_gets_no_job_with_a_requirement() {
     let mut site = Site::new(1);
     site.world.server("old");

@@ -10,6 +10,7 @@ use records::record::{
     Capability, Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, Role, RunOptions,
 };
 use records::secrets::Cipher;
+use records::time::Now;
 use records::{JobId, View, nodes};
 use serde_json::Value;
 
@@ -32,7 +33,10 @@ impl Cipher for Plain {
 
 pub struct Site {
     pub world: World,
+    /// The real time, which is also steady time.
     pub now_ms: u64,
+    /// By how much the calendar is ahead of it.
+    pub skew_ms: i64,
     /// The configuration of the next runs.
     pub configuration: BTreeMap<String, String>,
     pub servers: BTreeMap<String, Proc>,
@@ -52,6 +56,7 @@ impl Site {
         Self {
             world,
             now_ms: 1 << 40,
+            skew_ms: 0,
             configuration: BTreeMap::new(),
             servers: BTreeMap::new(),
             dispatchers,
@@ -86,6 +91,10 @@ impl Site {
         self.servers.insert(name.to_owned(), server);
     }
 
+    pub fn now(&self) -> Now {
+        Now { date_ms: self.now_ms.saturating_add_signed(self.skew_ms), steady_ms: Some(self.now_ms) }
+    }
+
     pub fn set_quota(&self, user: &str, caps: Value) {
         let caps: Caps = serde_json::from_value(caps).unwrap();
         self.world.must(|view| quotas::set(view, user, caps));
@@ -110,9 +119,11 @@ impl Site {
 
     /// Runs one round of a dispatcher on `view`, which may be stale, and commits the steps that do not conflict.
     pub fn place(&mut self, dispatcher: usize, view: &View) {
+        let now = self.now();
         let (proc, scheduler) = &mut self.dispatchers[dispatcher];
-        let scheduled =
-            scheduler.plan(view, Round::new(&proc.me.node, self.now_ms, self.now_ms, &Plain)).unwrap();
+        let mut round = Round::new(&proc.me.node, self.now_ms, now.date_ms, &Plain);
+        round.steady_ms = now.steady_ms;
+        let scheduled = scheduler.plan(view, round).unwrap();
         assert!(scheduled.skipped.is_empty(), "{:?}", scheduled.skipped);
         let mut fences = Fences::default();
         for planned in scheduled.steps {
@@ -159,7 +170,7 @@ impl Site {
             ..crate::world::begin(&self.program, id, server)
         };
         self.world.on(server).must(|view| records::packages::begin_use(view, &begin));
-        self.world.on(server).must(|view| jobs::start_attempt(view, id, epoch, self.now_ms));
+        self.world.on(server).must(|view| jobs::start_attempt(view, id, epoch, self.now()));
     }
 
     /// Advances the clock by a second, and returns the jobs that start.

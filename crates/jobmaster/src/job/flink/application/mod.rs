@@ -98,7 +98,7 @@ pub(in crate::job) async fn start(
         Ok(started) => started,
         Err(halt) => return Outcome::new(halt, Stage::CannotStart),
     };
-    job.start_time_limit(now_ms());
+    job.start_time_limit(owner.host.clock.now());
     let (epoch, started_at, is_created) = (owner.epoch, Instant::now(), job.is_created());
     let running = RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left: false, holds };
     Box::pin(supervise(owner, starter, &flink, running)).await

@@ -1,5 +1,6 @@
 //! Feeds the autoscaler with the readings of a job, and adds its outcome to the samples.
 
+use cluster_clock::monotonic_ms;
 use cluster_member::now_ms;
 use flink_rest::cluster::Cluster;
 use records::progress::{Reading, Sample};
@@ -60,7 +61,9 @@ pub(super) fn measure(
         slots_per_step: each.unwrap_or(1),
         now_ms: now_ms(),
     };
-    let Some(outcome) = autoscaler.observe(reading, conditions) else {
+    // On this clock, a step of Flink's clocks fills no window. It shows as a gap in the busy times, which begins a new one.
+    let timed = Reading { now_ms: monotonic_ms(), ..reading.clone() };
+    let Some(outcome) = autoscaler.observe(&timed, conditions) else {
         sample.autoscaler =
             Some(format!("waiting for {} of metrics without a restart or a gap", policy.window));
         return None;
@@ -73,4 +76,43 @@ pub(super) fn measure(
     sample.autoscaler =
         Some(proposed.or(outcome.limit.clone()).unwrap_or_else(|| "no rescale is due".into()));
     Some((parallelism, outcome))
+}
+
+#[cfg(test)]
+mod tests {
+    use records::progress::{Meter, VertexReading};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_step_of_flinks_clocks_fills_no_window() {
+        let program = json!({ "unit": records::UnitId::new("p", "1").unwrap(), "op": "op" });
+        let job: Job = serde_json::from_value(json!({
+            "trigger": "t", "state": "RUNNING", "admitted_at_ms": 0, "scaling": { "policy": { "max-parallelism": 8 } },
+            "spec": { "name": "Main", "program": program, "jar_file": "a.jar", "parallelism": 2 },
+        }))
+        .unwrap();
+        let mut autoscaler = Autoscaler::default();
+        for now_ms in [1000, 3_600_000] {
+            // Flink counts all time that a task has not waited as busy.
+            let busy_ms = now_ms as f64;
+            let vertex = VertexReading {
+                parallelism: 1,
+                max_parallelism: 128,
+                running_subtasks: 1,
+                records_read: Some(busy_ms.sqrt()),
+                records_written: Some(0.0),
+                busy_ms: Some(busy_ms),
+                idle_ms: Some(0.0),
+                backpressured_ms: Some(0.0),
+                subtask_times: vec![(busy_ms, busy_ms)],
+                ..VertexReading::default()
+            };
+            let reading = Reading { now_ms, is_running: true, vertices: vec![vertex], ..Reading::default() };
+            let mut sample = Meter::default().measure(&reading, 0);
+            assert_eq!(measure(&mut autoscaler, Some(&job), &reading, &mut sample), None);
+            assert!(sample.autoscaler.is_some_and(|status| status.starts_with("waiting for")));
+        }
+    }
 }

@@ -22,7 +22,7 @@ pub struct StateOptions {
     /// Delete the entries that the same command lists as unused without this flag.
     #[arg(long)]
     prune: bool,
-    /// Keep what was written within this time [default: 1h]
+    /// Keep the state of jobs that have ended, and orphans that were written, within this time [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     older_than: Option<Duration>,
     /// Count as unused what deleted deployments and ended applications have left. Another cluster's state in the same

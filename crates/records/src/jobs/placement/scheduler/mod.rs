@@ -31,6 +31,7 @@ use crate::plan::Steps;
 use crate::record::{Caps, Job, JobRole, NodeRef, Resources, TimeLimit};
 use crate::refusal::Rejection;
 use crate::secrets::{self, Cipher};
+use crate::time::Now;
 use crate::{View, quotas};
 
 /// How long a node has to claim a job before the job is placed again. The time doubles with each such move: a node claims
@@ -66,8 +67,11 @@ pub struct Round<'a> {
     pub dispatcher: &'a str,
     /// The time on the dispatcher's monotonic clock, which measures restart delays and timeouts.
     pub elapsed_ms: u64,
-    /// The wall-clock time, for time limits and for display.
+    /// The date, for records and for estimates.
     pub now_ms: u64,
+    /// Steady time, which ends time limits. Defaults to `None`, with which the date does.
+    #[doc(hidden)]
+    pub steady_ms: Option<u64>,
     /// The retention lease for the jobs that the round ends. Defaults to 0, which keeps them forever.
     pub retention: LeaseId,
     /// The dispatcher's keys. Call [`Scheduler::recheck_secrets`] when they change.
@@ -77,7 +81,11 @@ pub struct Round<'a> {
 impl<'a> Round<'a> {
     /// Creates the inputs with the default.
     pub fn new(dispatcher: &'a str, elapsed_ms: u64, now_ms: u64, cipher: &'a dyn Cipher) -> Self {
-        Self { dispatcher, elapsed_ms, now_ms, retention: 0, cipher }
+        Self { dispatcher, elapsed_ms, now_ms, steady_ms: None, retention: 0, cipher }
+    }
+
+    fn now(&self) -> Now {
+        Now { date_ms: self.now_ms, steady_ms: self.steady_ms }
     }
 }
 
@@ -326,7 +334,7 @@ impl Scheduler {
         job.moves = before.as_ref().map_or(0, |(known, _)| known.moves_at(&record));
         let (shape, resumes_ms) = (Shape::of(&record), since_ms.saturating_add(record.pause_ms.unwrap_or(0)));
         let is_cancelled = mod_revision(view, &JobCancelKey::new(id)) != 0;
-        let timer_ms = if is_cancelled || !record.may_start() || is_out_of_time(&record, round.now_ms) {
+        let timer_ms = if is_cancelled || !record.may_start() || is_out_of_time(&record, round.now()) {
             self.due.insert(id.clone());
             None
         } else if round.elapsed_ms < resumes_ms {
@@ -343,9 +351,10 @@ impl Scheduler {
         } else {
             self.enqueue(view, id, &mut job, shape, before, round)
         };
-        let left_ms = record.deadline_ms().and_then(|deadline| deadline.checked_sub(round.now_ms + 1));
+        let left_ms =
+            record.time_limit(round.now()).map(|end| end.left_ms(round.now())).filter(|left_ms| *left_ms > 0);
         job.timer_ms =
-            timer_ms.into_iter().chain(left_ms.map(|left| round.elapsed_ms.saturating_add(left + 1))).min();
+            timer_ms.into_iter().chain(left_ms.map(|left| round.elapsed_ms.saturating_add(left))).min();
         self.timers.extend(job.timer_ms.map(|at_ms| (at_ms, id.clone())));
         self.tracked.insert(id.clone(), job);
     }
@@ -438,7 +447,7 @@ impl Scheduler {
             retention: round.retention,
             now_ms: round.now_ms,
         };
-        let step = drive_on(view, &mut self.fleet, &request);
+        let step = drive_on(view, &mut self.fleet, &request, round.now());
         if let Some((node, holding)) = held {
             self.fleet.hold(node, id, holding);
             if let Ok(Step { driven: Driven::Placed(NodeRef { node: name, .. }), .. }) = &step

@@ -20,6 +20,7 @@ use crate::names::JobId;
 use crate::parsed::mod_revision;
 use crate::plan::Steps;
 use crate::record::{Caps, Resources};
+use crate::time::Now;
 use crate::{View, nodes, quotas};
 
 const NEEDED: &str = "another job needs its capacity or its share of the quota";
@@ -67,7 +68,7 @@ impl Scheduler {
         let mut dispensable = Vec::new();
         for (id, application) in self.standbys.clone() {
             let Some(node) = self.tracked[&id].node else { continue };
-            match self.status(view, (&id, node), &application, round.now_ms) {
+            match self.status(view, (&id, node), &application, round.now()) {
                 Status::Successor => takeovers.push(self.hold_takeover(application, node, round)),
                 Status::Awaited => takeovers.push(self.hold_takeover(id, node, round)),
                 Status::InTransition => {}
@@ -99,13 +100,7 @@ impl Scheduler {
         takeovers
     }
 
-    fn status(
-        &self,
-        view: &View,
-        (id, own_node): (&JobId, usize),
-        application: &JobId,
-        now_ms: u64,
-    ) -> Status {
+    fn status(&self, view: &View, (id, own_node): (&JobId, usize), application: &JobId, now: Now) -> Status {
         let Some(job_manager) = self.tracked.get(application) else { return Status::InTransition };
         if mod_revision(view, &JobCancelKey::new(id)) != 0 {
             return Status::InTransition;
@@ -135,7 +130,7 @@ impl Scheduler {
         let is_drained = || {
             nodes::is_draining(view, &server.id.node) == Ok(true)
                 && record.is_replaced_first()
-                && record.must_move(view, application, now_ms)
+                && record.must_move(view, application, now)
         };
         if server.is_closed && (is_stopping() || is_drained()) {
             Status::Awaited

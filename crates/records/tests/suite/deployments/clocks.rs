@@ -1,0 +1,200 @@
+//! Tests that no wall clock changes what a deployment does (P12). Each dispatcher and the node have their own.
+
+use proptest::collection::vec;
+use proptest::test_runner::{self, RngSeed, TestRunner};
+use records::deployments::{Change, Status};
+use records::record::{JobState, ProblemKind};
+
+use super::model::{Config, Model};
+use crate::hosts::{HOSTS, skews};
+
+const MINUTE: i64 = 60_000;
+const DAY: i64 = 86_400_000;
+
+/// A healthy deployment with three dispatchers.
+fn running(config: Config) -> Model {
+    let mut model = Model::running_with(config);
+    model.clocks.dispatchers_ms = vec![0; HOSTS];
+    model
+}
+
+fn events(model: &Model) -> Vec<String> {
+    model.record().events.into_iter().map(|event| event.text).collect()
+}
+
+fn seconds(model: &mut Model, count: u64) {
+    (0..count).for_each(|_| model.step());
+}
+
+#[test]
+fn a_wrong_dispatcher_kills_no_job_that_is_taking_its_savepoint() {
+    for offsets_ms in [[0, 0, 15 * MINUTE], [-15 * MINUTE, 0, 0]] {
+        let mut model = running(Config { has_checkpoints: false, ..Config::application() });
+        model.clocks.dispatchers_ms = offsets_ms.to_vec();
+        model.request(Change::Suspend, None).unwrap();
+        model.until(|model| model.record().job().is_none());
+        assert_eq!(model.record().savepoints.len(), 1, "{:#?}", events(&model));
+        model.request(Change::Resume, None).unwrap();
+        model.settle(Status::Running);
+        assert!(model.last_start().1 > 0);
+    }
+}
+
+#[test]
+fn a_job_is_healthy_only_after_it_has_really_run_for_healthy_after() {
+    for offsets_ms in [[0, 0, MINUTE], [-MINUTE, 0, 0], [DAY; 3]] {
+        let mut model = running(Config { has_checkpoints: false, ..Config::application() });
+        model.policy.healthy_after = "30s".parse().unwrap();
+        model.clocks.dispatchers_ms = offsets_ms.map(|offset_ms| offset_ms % DAY).to_vec();
+        model.apply("v2");
+        model.until(|model| model.flink.starts.len() == 2);
+        seconds(&mut model, 5);
+        model.clocks.dispatchers_ms = offsets_ms.to_vec();
+        for _ in 0..20 {
+            // A timeout survives any number of restarts.
+            model.kill_dispatcher();
+            model.step();
+            assert_eq!(model.record().stable, Some(1), "{offsets_ms:?}");
+        }
+        seconds(&mut model, 15);
+        assert_eq!(model.record().stable, Some(2), "{offsets_ms:?}");
+    }
+}
+
+#[test]
+fn a_backoff_that_an_earlier_release_has_dated_in_the_future_has_its_usual_length() {
+    let mut model = running(Config::application());
+    model.clocks.has_steady_time = false;
+    model.clocks.dispatchers_ms = vec![90 * DAY];
+    model.flink.end(&model.job().unwrap().0, JobState::Failed);
+    model.until(|model| model.record().job().is_none());
+    model.clocks.dispatchers_ms = vec![0];
+    model.upgrade_dispatchers();
+    seconds(&mut model, 3);
+    assert!(model.record().job().is_some(), "{:#?}", events(&model));
+}
+
+#[test]
+fn periodic_savepoints_go_on_after_one_that_an_earlier_release_has_dated_in_the_future() {
+    let mut model = running(Config::application());
+    model.clocks.has_steady_time = false;
+    model.policy.savepoint_interval = "10s".parse().ok();
+    model.apply("v1");
+    model.clocks.dispatchers_ms = vec![DAY];
+    model.until(|model| model.record().savepoints.len() == 1);
+    model.clocks.dispatchers_ms = vec![0];
+    model.upgrade_dispatchers();
+    seconds(&mut model, 40);
+    assert!((3..=5).contains(&model.record().savepoints.len()), "{:#?}", model.record().savepoints);
+}
+
+#[test]
+fn an_upgrade_from_a_release_without_timers_keeps_the_rhythm_of_savepoints_and_finds_no_restart_loop() {
+    let mut model = running(Config::application());
+    model.clocks.has_steady_time = false;
+    for _ in 0..3 {
+        let (id, _) = model.job().unwrap();
+        model.flink.end(&id, JobState::Failed);
+        model.until(|model| model.job().is_some_and(|(next, _)| next != id));
+        model.settle(Status::Running);
+        model.flink.now_ms += DAY as u64;
+    }
+    model.policy.savepoint_interval = "1d".parse().ok();
+    model.apply("v1");
+    model.until(|model| model.record().savepoints.len() == 1);
+    model.flink.now_ms += (DAY - MINUTE) as u64;
+    model.upgrade_dispatchers();
+    seconds(&mut model, 70);
+    assert_eq!(model.record().savepoints.len(), 2);
+    assert!(!events(&model).iter().any(|event| event.contains(ProblemKind::Restarts.summary())));
+}
+
+#[test]
+fn a_job_is_confirmed_after_a_restore_whatever_its_node_dates_its_attempt() {
+    for node_ms in [-DAY, DAY] {
+        let mut model = running(Config::default());
+        model.clocks.node_ms = node_ms;
+        model.restore(&model.world.view());
+        seconds(&mut model, 20);
+        assert!(
+            events(&model).last().unwrap().ends_with("has kept running through the restore"),
+            "{node_ms}"
+        );
+    }
+}
+
+/// What happens to the deployment, how many seconds pass, and which clock steps to which offset after the first of them.
+type Event = (u8, u64, (usize, i64));
+
+/// Returns what the deployment has done after each second.
+fn history(config: Config, events: &[Event], has_wrong_clocks: bool) -> Vec<String> {
+    let mut model = running(config);
+    model.policy.savepoint_interval = "15s".parse().ok();
+    model.policy.health_timeout = "40s".parse().unwrap();
+    model.apply("v1");
+    let mut history = Vec::new();
+    for (number, &(event, seconds, (clock, offset_ms))) in events.iter().enumerate() {
+        match event {
+            0 => drop(model.request(Change::Suspend, None)),
+            1 => drop(model.request(Change::Resume, None)),
+            2 | 3 => drop(model.apply(&format!("v{number}"))),
+            4 => drop(model.apply(["crash", "huge", "hangs"][number % 3])),
+            5 => model.flink.live().iter().for_each(|id| model.flink.end(id, JobState::Failed)),
+            6 => model.kill_job_manager(),
+            7 => model.kill_node(),
+            _ => model.flink.savepoints_fail = number % 2 == 0,
+        }
+        for second in 0..seconds {
+            let clocks = &mut model.clocks;
+            match clock {
+                _ if second != 1 || !has_wrong_clocks => {}
+                0..HOSTS => clocks.dispatchers_ms[clock] = offset_ms,
+                HOSTS => clocks.node_ms = offset_ms,
+                _ => (clocks.dispatchers_ms, clocks.node_ms) = (vec![offset_ms; HOSTS], offset_ms),
+            }
+            model.step();
+            if second % 4 == 3 {
+                model.flink.checkpoint();
+            }
+            let record = model.record();
+            let last = record.events.last().map(|event| (event.number, &event.text));
+            history.push(format!("{:?}, {} savepoints, {last:?}", record.status(), record.savepoints.len()));
+        }
+    }
+    history
+}
+
+#[test]
+fn campaign_a_deployment_does_the_same_whatever_the_clocks_show() {
+    let cases = testkit::campaign_size(6, 40);
+    let config = test_runner::Config {
+        cases,
+        rng_seed: RngSeed::Fixed(57),
+        failure_persistence: None,
+        max_shrink_iters: 50,
+        ..Default::default()
+    };
+    let events = vec((0..9_u8, 2..50_u64, (0..HOSTS + 2, skews())), 1..8);
+    let outcome = TestRunner::new(config).run(&(0..4_usize, events), |(kind, events)| {
+        let without_checkpoints = Config { has_checkpoints: false, ..Config::application() };
+        let config =
+            [Config::default(), Config::application(), Config::starting_early(), without_checkpoints][kind];
+        let (right, wrong) = (history(config, &events, false), history(config, &events, true));
+        let difference = right.iter().zip(&wrong).enumerate().find(|(_, (right, wrong))| right != wrong);
+        assert_eq!(difference, None);
+        Ok(())
+    });
+    outcome.unwrap();
+}
+
+#[test]
+fn the_stored_form_of_the_timers_is_pinned() {
+    let mut model = running(Config::application());
+    model.restore(&model.world.view());
+    model.settle(Status::Running);
+    let fields = ["timers", "job_ends", "restored_at_revision"];
+    let written = serde_json::Value::from_iter(fields.map(|name| (name, model.record().extra[name].clone())));
+    let stored = include_str!("../../../testdata/deployment-timers.json");
+    let stored: serde_json::Value = serde_json::from_str(stored).unwrap();
+    assert_eq!(written, stored, "{written}");
+}

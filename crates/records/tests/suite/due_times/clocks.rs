@@ -1,0 +1,100 @@
+//! Tests schedules with a dispatcher on each of three hosts, whose clocks differ and step (P12).
+
+use proptest::collection::vec;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use records::keys::JobKey;
+use records::record::{JobState, Overlap, ScheduleEntry};
+use records::schedules::ScheduleChange;
+
+use super::model::{MINUTE, Model, START};
+use crate::hosts::{HOSTS, Hosts, skews};
+
+/// Has each host's dispatcher take its steps at the model's time, and returns what they have recorded.
+fn take_steps(model: &mut Model, hosts: &mut Hosts) -> Vec<ScheduleEntry> {
+    let mut entries = Vec::new();
+    for host in 0..HOSTS {
+        for _ in 0..20 {
+            let plan = model.plan(hosts.date_on(host, model.now_ms));
+            if plan.is_empty() {
+                break;
+            }
+            entries.extend(model.world.commit(plan).unwrap().entries);
+        }
+    }
+    while !model.live().is_empty() {
+        model.end(JobState::Finished);
+    }
+    entries
+}
+
+fn check(cases: u32) -> TestRunner {
+    TestRunner::new(Config {
+        cases,
+        rng_seed: RngSeed::Fixed(58),
+        failure_persistence: None,
+        ..Config::default()
+    })
+}
+
+#[test]
+fn campaign_one_wrong_host_changes_no_due_time_and_no_date() {
+    let outcome = check(testkit::campaign_size(4, 20)).run(&vec((0..HOSTS, skews()), 12), |steps| {
+        let (mut model, mut hosts) = (Model::new(Overlap::Allow), Hosts::default());
+        for (wrong, offset_ms) in steps {
+            hosts.offsets_ms = std::array::from_fn(|host| if host == wrong { offset_ms } else { 0 });
+            model.now_ms += MINUTE;
+            let entries = take_steps(&mut model, &mut hosts);
+            let runs: Vec<_> =
+                entries.iter().map(|entry| (entry.due, entry.at, entry.job.is_some())).collect();
+            assert_eq!(runs, [(model.now_ms, model.now_ms, true)]);
+        }
+        Ok(())
+    });
+    outcome.unwrap();
+}
+
+#[test]
+fn campaign_a_schedule_follows_the_correction_of_all_clocks_and_runs_nothing_twice() {
+    let outcome = check(testkit::campaign_size(4, 20)).run(&vec(skews(), 1..5), |steps| {
+        let (mut model, mut hosts, mut started) = (Model::new(Overlap::Allow), Hosts::default(), Vec::new());
+        for offset_ms in steps.into_iter().chain([0; 3]) {
+            hosts.offsets_ms = [offset_ms; HOSTS];
+            model.now_ms += MINUTE;
+            let entries = take_steps(&mut model, &mut hosts);
+            started.extend(entries.iter().filter(|entry| entry.job.is_some()).map(|entry| entry.due));
+        }
+        assert_eq!(model.record().next_due(), Some(model.now_ms + MINUTE));
+        assert_eq!(started.iter().filter(|due| **due == model.now_ms).count(), 1, "{}", model.history());
+        started.sort_unstable();
+        started.dedup();
+        assert_eq!(model.world.view().keys::<JobKey>().unwrap().len(), started.len());
+        Ok(())
+    });
+    outcome.unwrap();
+}
+
+#[test]
+fn a_schedule_that_an_earlier_release_has_advanced_or_applied_in_the_future_runs_again() {
+    for minutes_ahead in [50, 90 * 1440] {
+        let mut advanced = Model::new(Overlap::Allow);
+        advanced.at(minutes_ahead);
+        let mut applied = Model::new(Overlap::Allow);
+        applied.now_ms += minutes_ahead * MINUTE;
+        applied.policy.cron = "*/1 * * * *".into();
+        applied.apply().unwrap();
+        for mut model in [advanced, applied] {
+            (1..=2).for_each(|minute| model.at(minute));
+            assert!(model.history().ends_with(", 2 active"), "{}", model.history());
+            assert_eq!(model.record().problem("s", model.now_ms), None);
+        }
+    }
+}
+
+#[test]
+fn a_paused_schedule_that_is_ahead_resumes_in_the_present() {
+    let mut model = Model::new(Overlap::Allow);
+    model.at(50);
+    model.request(ScheduleChange::Pause).unwrap();
+    model.now_ms = START + MINUTE;
+    assert_eq!(model.request(ScheduleChange::Resume).unwrap().next_due, Some(START + 2 * MINUTE));
+}

@@ -1,0 +1,42 @@
+//! Gives each host of a model a wall clock of its own, and runs the leader's real tally over them.
+
+use cluster_clock::{Ballot, Query, Role, Tally, Voter};
+use proptest::prelude::Strategy;
+
+pub const HOSTS: usize = 3;
+
+/// Offsets from 30 s to years, in both directions, and no offset. They are not round, so that no two dates are equal by
+/// chance.
+pub fn skews() -> impl Strategy<Value = i64> {
+    let sizes = vec![0, 30_137, 900_271, 3_000_419, 86_400_563, 7_776_000_691, 157_680_000_827];
+    (proptest::sample::select(sizes), proptest::bool::ANY)
+        .prop_map(|(size, is_ahead)| if is_ahead { size } else { -size })
+}
+
+#[derive(Default)]
+pub struct Hosts {
+    /// By how much each host's clock is ahead.
+    pub offsets_ms: [i64; HOSTS],
+    tally: Tally,
+    leader_ms: u64,
+}
+
+impl Hosts {
+    /// Returns the date that a dispatcher of `host` passes to its planners at the real time `real_ms`.
+    pub fn date_on(&mut self, host: usize, real_ms: u64) -> u64 {
+        self.leader_ms += 1000;
+        let mut verdict = self.tally.respond(Query::default(), 1, self.leader_ms, 0);
+        for voting in (0..HOSTS).map(|later| (host + 1 + later) % HOSTS) {
+            let ballot = Ballot {
+                voter: Voter { role: Role::Dispatcher, name: voting.to_string() },
+                host: voting as u64,
+                tally: verdict.tally,
+                wall_lead_ms: self.offsets_ms[voting],
+                calendar_lead_ms: None,
+            };
+            verdict =
+                self.tally.respond(Query { ballot: Some(ballot), ..Query::default() }, 1, self.leader_ms, 0);
+        }
+        real_ms.saturating_add_signed(verdict.calendar_lead_ms.unwrap())
+    }
+}
