@@ -34,6 +34,7 @@ impl Reader {
             store: index.store.clone(),
             packages: index.packages.clone(),
             missing: index.missing.clone(),
+            follows: index.follows.clone(),
             encrypted: None,
             shared: None,
             ..*index

@@ -35,8 +35,7 @@ impl CopyBackup {
                     draft.add_file(file, async |output| backup.copy_file(file, output)).await?;
                 }
             }
-            let Index { store, packages, missing, .. } = backup.index;
-            draft.publish(Index { created_ms, store, snapshot_bytes, packages, missing, ..Index::default() })
+            draft.publish(Index { scheduled: false, encrypted: None, shared: None, ..backup.index })
         })
         .await
     }

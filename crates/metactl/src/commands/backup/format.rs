@@ -76,8 +76,14 @@ struct Envelope<T> {
 /// The content of `backup.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Index {
-    /// When the snapshot was requested, in Unix milliseconds.
+    /// When the snapshot was requested, in Unix milliseconds. The clock may have been wrong, so this gives no order.
     pub created_ms: u64,
+    /// One more than the highest number among the backups that the location had. 0 up to release 0.5.0.
+    #[serde(default)]
+    pub sequence: u64,
+    /// Backups that the location had before the snapshot was requested: the newest of this cluster, and the unreadable ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub follows: Vec<String>,
     /// True if `backup schedule` wrote it. Retention deletes no other backup.
     pub scheduled: bool,
     /// The snapshot's summary, which ties the index to that snapshot.

@@ -3,7 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `storage`, `encryption` | single files, local or in S3, and their encryption with age |
-//! | `format`, `catalog` | the files of one backup; the names and the list of backups |
+//! | `format`, `catalog` | the files of one backup; the names, the list and the order of backups |
 //! | `reader`, `writer` | reading and verifying a backup; writing, publishing and deleting one |
 //! | `inventory` | the packages that a snapshot's records name |
 //! | `save`, `schedule`, `retention`, `metrics`, `copy`, `verify` | taking, keeping and checking backups |
@@ -171,15 +171,13 @@ impl Backup {
     }
 }
 
-/// Returns when the newest backup of a cluster was saved that lacks no package, in Unix milliseconds.
-pub(super) fn newest_of_cluster(directory: &Path, cluster_id: u64) -> Result<Option<u64>, Failure> {
+/// Returns the newest backup of a cluster that lacks no package.
+pub(super) fn newest_of_cluster(directory: &Path, cluster_id: u64) -> Result<Option<format::Index>, Failure> {
     let directory = Location::parse(directory, CancellationToken::new())?;
-    let mut newest_first = catalog::entries(&directory)?.rev().filter_map(|entry| entry.index.ok());
-    let found = newest_first.find(|index| {
-        let missing = index.encrypted.as_ref().map_or(index.missing.len(), |encrypted| encrypted.missing);
-        missing == 0 && u64::from_str_radix(&index.store.cluster_id, 16) == Ok(cluster_id)
-    });
-    Ok(found.map(|index| index.created_ms))
+    let is_wanted = |index: &format::Index| {
+        index.missing_count() == 0 && u64::from_str_radix(&index.store.cluster_id, 16) == Ok(cluster_id)
+    };
+    Ok(catalog::newest_of_each_cluster(&directory, is_wanted)?.pop())
 }
 
 fn list(globals: &Globals, directory: &Location) -> CommandResult {
@@ -195,7 +193,7 @@ fn list(globals: &Globals, directory: &Location) -> CommandResult {
         objects.push(index.to_json(&location));
         rows.push(vec![
             name,
-            show::age(index.created_ms),
+            index.age_ms(show::now_ms()).map_or_else(|| "future".to_owned(), |_| show::age(index.created_ms)),
             if index.scheduled { "schedule" } else { "save" }.to_owned(),
             index.store.cluster_id.clone(),
             index.store.revision.to_string(),

@@ -76,7 +76,9 @@ impl Save {
     ) -> Result<(Location, Index), Failure> {
         let mut number = 1;
         loop {
-            let (store, created_ms) = (Store::connect(globals).await?, show::now_ms());
+            let (earlier, store) = (writer.entries()?, Store::connect(globals).await?);
+            globals.client().sync_clock().await;
+            let created_ms = show::now_ms();
             let mut draft = writer.draft(created_ms)?;
             let attempt = Attempt {
                 globals,
@@ -86,7 +88,10 @@ impl Save {
                 dispatchers: None,
             };
             match Box::pin(attempt.run(&mut draft)).await? {
-                Outcome::Complete(index) => return draft.publish(Index { created_ms, scheduled, ..*index }),
+                Outcome::Complete(mut index) => {
+                    index.follow(&earlier);
+                    return draft.publish(Index { created_ms, scheduled, ..*index });
+                }
                 Outcome::Outdated(failure) if number == MAX_ATTEMPTS => {
                     return Err(failure.with_note(&format!("gave up after {MAX_ATTEMPTS} snapshots")));
                 }

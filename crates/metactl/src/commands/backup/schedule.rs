@@ -69,6 +69,7 @@ impl Schedule {
             create_dirs(location.as_ref())?;
         }
         let metrics = BackupMetrics::new(self.every);
+        shutdown.token().run_until_cancelled(Box::pin(globals.client().sync_clock())).await;
         let mut due = Instant::now();
         let last = match last_success(&location) {
             // An outage of S3 must show in the metrics as failed backups, not end the schedule.
@@ -78,9 +79,8 @@ impl Schedule {
             }
             last => last?,
         };
-        if let Some(last) = last {
+        if let Some((last, age)) = last {
             metrics.succeeded(&last);
-            let age = Duration::from_millis(show::now_ms().saturating_sub(last.created_ms));
             due += self.every.saturating_sub(age);
         }
         if self.once {
@@ -164,11 +164,13 @@ impl Schedule {
     }
 }
 
-/// Returns the newest scheduled backup. One from the future is ignored: it would delay backups and hide their absence.
-fn last_success(directory: &Location) -> Result<Option<Index>, Failure> {
-    let now_ms = show::now_ms();
-    let mut indexes = catalog::entries(directory)?.filter_map(|entry| entry.index.ok());
-    Ok(indexes.rfind(|index| index.scheduled && index.created_ms <= now_ms))
+/// Returns the newest scheduled backup and its age. One with a date in the future does not count: it would delay backups
+/// and hide their absence.
+fn last_success(directory: &Location) -> Result<Option<(Index, Duration)>, Failure> {
+    let (newest, now_ms) =
+        (catalog::newest_of_each_cluster(directory, |index| index.scheduled)?, show::now_ms());
+    let with_age = |index: Index| index.age_ms(now_ms).map(|age_ms| (index, Duration::from_millis(age_ms)));
+    Ok(newest.into_iter().filter_map(with_age).min_by_key(|(_, age)| *age))
 }
 
 fn log(text: &str) {

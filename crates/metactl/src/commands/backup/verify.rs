@@ -40,7 +40,7 @@ impl Verify {
 }
 
 fn check_readable(globals: &Globals, location: &Location) -> CommandResult {
-    let mut backups: Vec<_> = catalog::entries(location)?.map(|entry| entry.location).collect();
+    let mut backups: Vec<_> = catalog::entries(location)?.into_iter().map(|entry| entry.location).collect();
     backups.extend(location.join(INDEX).exists()?.then(|| location.clone()));
     if backups.is_empty() {
         return Err(failure(location, "it contains no backup"));

@@ -54,6 +54,7 @@ impl From<&Unread> for Verdict {
 }
 
 pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Path>) -> CommandResult {
+    globals.client().sync_clock().await;
     let view = records::live::load(
         store,
         departures_scope().and_all::<NodeDrainKey>().and_all::<JobOwnerKey>().and_all::<FrozenKey>(),
@@ -291,17 +292,22 @@ fn backup(census: &Census, location: Option<&Path>) -> Option<String> {
         );
     };
     match newest_of_cluster(location, id) {
-        Ok(Some(at_ms)) if show::now_ms().saturating_sub(at_ms) <= MAX_BACKUP_AGE_MS => None,
-        Ok(Some(at_ms)) => Some(format!(
-            "the newest complete backup is of {}: check metastore-backup.timer",
-            show::time(at_ms)
-        )),
+        Ok(Some(newest)) => date_problem(newest.created_ms, newest.age_ms(show::now_ms())),
         Ok(None) => Some(format!(
             "{} has no complete backup of this cluster, whose id is {id:x}: save one",
             location.display()
         )),
         Err(failure) => Some(failure.to_string()),
     }
+}
+
+fn date_problem(created_ms: u64, age_ms: Option<u64>) -> Option<String> {
+    let remedy = match age_ms {
+        Some(age_ms) if age_ms <= MAX_BACKUP_AGE_MS => return None,
+        Some(_) => ": check metastore-backup.timer",
+        None => ", which is in the future: correct the clock that is wrong, and save a backup",
+    };
+    Some(format!("the newest complete backup is of {}{remedy}", show::time(created_ms)))
 }
 
 #[cfg(test)]

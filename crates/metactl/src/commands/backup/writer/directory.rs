@@ -34,7 +34,7 @@ const CHECKSUM_BYTES: usize = 64;
 pub struct Directory {
     location: Location,
     partial: Location,
-    /// The backups and the abandoned drafts whose files may be reused, oldest first.
+    /// The backups and the abandoned drafts whose files may be reused. The last is tried first.
     earlier: Vec<Location>,
     draft: Option<Location>,
     _lock: File,
@@ -155,7 +155,9 @@ mod tests {
     use meta_api::snapshot::Summary;
 
     use super::*;
-    use crate::commands::backup::{catalog::name_of, format::INDEX, retention::Retention, writer::Writer};
+    use crate::commands::backup::{
+        catalog::name_of, format::INDEX, newest_of_cluster, retention::Retention, writer::Writer,
+    };
 
     fn location(path: &Path) -> Location {
         Location::parse(path, Default::default()).unwrap()
@@ -214,6 +216,53 @@ mod tests {
         assert!(error().contains("several clusters"));
         fs::remove_file(other.join(INDEX)).unwrap();
         assert!(error().contains(&other.join(INDEX).display().to_string()));
+    }
+
+    /// Adds a scheduled backup as `backup schedule` does.
+    fn save(writer: &mut Writer, created_ms: u64, revision: i64) -> (PathBuf, Index) {
+        let store = Summary { cluster_id: "a".into(), revision, ..Summary::default() };
+        let mut index = Index { created_ms, scheduled: true, store, ..Index::default() };
+        index.follow(&writer.entries().unwrap());
+        let (location, index) = writer.draft(created_ms).unwrap().publish(index).unwrap();
+        (location.as_ref().to_owned(), index)
+    }
+
+    #[test]
+    fn the_last_backup_is_the_newest_whatever_its_date() {
+        // An idle store keeps its revision.
+        for revisions in [[1, 2, 3, 4, 5], [1; 5]] {
+            let dir = tempfile::tempdir().unwrap();
+            let (mut writer, mut saved) = (open(dir.path()).unwrap(), Vec::new());
+            for (created_ms, revision) in [50, 9000, 51, 2, 52].into_iter().zip(revisions) {
+                let (path, index) = save(&mut writer, created_ms, revision);
+                writer.expire(&index, Retention { keep: 2, keep_daily: 0, keep_weekly: 0 }).unwrap();
+                assert_eq!(resolve(dir.path()).unwrap(), path);
+                assert_eq!(newest_of_cluster(dir.path(), 0xa).unwrap().unwrap().created_ms, created_ms);
+                saved.push(path);
+                let left: Vec<_> =
+                    writer.entries().unwrap().iter().map(|it| dir.path().join(&it.name)).collect();
+                assert_eq!(left, saved[saved.len().saturating_sub(2)..]);
+            }
+        }
+    }
+
+    #[test]
+    fn no_backup_is_chosen_while_the_order_is_unknown() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = || resolve(dir.path()).unwrap_err().to_string();
+        let mut writer = open(dir.path()).unwrap();
+        let (_, (behind, _)) = (save(&mut writer, 50, 1), save(&mut writer, 2, 2));
+        fs::write(behind.join(INDEX), "{").unwrap();
+        assert!(error().contains("it may be the newest"), "{}", error());
+        let (before_rollback, _) = save(&mut writer, 51, 9);
+        assert_eq!(resolve(dir.path()).unwrap(), before_rollback);
+
+        let (after_rollback, index) = save(&mut writer, 52, 5);
+        writer.expire(&index, Retention { keep: 1, keep_daily: 0, keep_weekly: 0 }).unwrap();
+        assert!(before_rollback.exists() && after_rollback.exists());
+        assert!(error().contains("rollback"), "{}", error());
+        let (caught_up, _) = save(&mut writer, 53, 10);
+        assert_eq!(resolve(dir.path()).unwrap(), caught_up);
     }
 
     #[test]

@@ -97,27 +97,32 @@ impl Writer {
         Ok(Draft { writer: self, staged, target, sizes: HashMap::new() })
     }
 
+    /// Returns the backups that the location has.
+    pub fn entries(&self) -> Result<Vec<Entry>, Failure> {
+        catalog::entries(&self.location)
+    }
+
     /// Deletes the backups before `newest` that no tier keeps, and returns their locations.
     pub fn expire(&mut self, newest: &Index, retention: Retention) -> Result<Vec<Location>, Failure> {
-        let (mut keeps, mut expired) = (retention.keeper(), Vec::new());
-        keeps(newest.created_ms);
-        for entry in catalog::entries(&self.location)?.rev() {
-            let is_older = |index: &Index| {
-                index.scheduled
-                    && index.store.cluster_id == newest.store.cluster_id
-                    && index.created_ms < newest.created_ms
-                    && entry.name == name_of(index.created_ms)
-            };
+        let (mut older, mut dates_ms) = (Vec::new(), vec![newest.created_ms]);
+        for entry in self.entries()?.into_iter().rev() {
+            let Ok(index) = &entry.index else { continue };
+            let is_older =
+                index.store.cluster_id == newest.store.cluster_id && index.position() < newest.position();
             // A backup that was renamed or added to is the operator's.
-            if !entry.index.as_ref().is_ok_and(is_older)
-                || !self.repository.contents(&entry.location)?.iter().all(|name| is_part(name))
+            if is_older
+                && index.scheduled
+                && entry.name == name_of(index.created_ms)
+                && self.repository.contents(&entry.location)?.iter().all(|name| is_part(name))
             {
-                continue;
+                dates_ms.push(index.created_ms);
+                older.push(entry);
             }
-            if entry.index.as_ref().is_ok_and(|index| !keeps(index.created_ms)) {
-                self.repository.delete(&entry)?;
-                expired.push(entry.location);
-            }
+        }
+        let (kept, mut expired) = (retention.kept(&dates_ms), Vec::new());
+        for (_, entry) in (1..).zip(older).filter(|(number, _)| !kept.contains(number)) {
+            self.repository.delete(&entry)?;
+            expired.push(entry.location);
         }
         Ok(expired)
     }

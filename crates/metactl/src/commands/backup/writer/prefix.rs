@@ -60,8 +60,9 @@ impl Prefix {
     pub fn open(location: &Location, bucket: &Arc<Bucket>, key: &Key) -> Result<Self, Failure> {
         let marker = Marker::create(location, bucket, key, Work::Write)?;
         reject_backup(location)?;
+        marker.delete_dead(Work::Sweep)?;
         let deadline = Instant::now() + SWEEP_WAIT.0;
-        while !marker.others(Work::Sweep)?.0.is_empty() {
+        while marker.sees(Work::Sweep)? {
             if Instant::now() > deadline {
                 let text = format!("another process is deleting unused files in {location}: try again later");
                 return Err(Failure::new(CONFLICT, text));
@@ -175,14 +176,13 @@ impl Repository for Prefix {
     }
 
     fn sweep(&mut self) -> Result<(), Failure> {
-        self.marker = None;
+        // A sweep's marker would keep the writers out during this wait.
+        self.marker.take().map_or(Ok(()), |marker| marker.delete_dead(Work::Write))?;
         let marker = Marker::create(&self.location, &self.bucket, &self.key, Work::Sweep)?;
-        let (writers, stale) = marker.others(Work::Write)?;
-        if !writers.is_empty() {
+        if marker.sees(Work::Write)? {
             // The sweep after the next backup deletes the same files.
             return Ok(());
         }
-        marker.delete(&[stale, marker.others(Work::Sweep)?.1].concat())?;
         for batch in self.garbage()?.chunks(DELETE_BATCH) {
             if !marker.is_held() {
                 return Err(failure(
