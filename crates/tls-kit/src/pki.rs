@@ -197,6 +197,14 @@ pub fn inspect(bundle: &[u8]) -> Result<Vec<Identity>, TlsError> {
     all.iter().map(|der| Identity::parse(der, &[]).map_err(TlsError)).collect()
 }
 
+/// Returns the first and the last second, in Unix time, at which the first certificate of a file is valid.
+#[doc(hidden)]
+pub fn validity(bundle: &[u8]) -> Result<(i64, i64), TlsError> {
+    let all = certificates(bundle).map_err(TlsError)?;
+    let leaf = parse_certificate(&all[0]).map_err(TlsError)?;
+    Ok((leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp()))
+}
+
 /// Returns the [`Identity::serial`] numbers that the content of a CRL file revokes.
 #[doc(hidden)]
 pub fn revoked_serials(lists: &[u8]) -> Result<Vec<Vec<u8>>, TlsError> {

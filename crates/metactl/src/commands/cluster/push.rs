@@ -58,10 +58,10 @@ pub(super) async fn push(
     let (listed, mut survey) = (members::listed(directory)?, site.survey().lenient());
     survey.add(&site.home, listed.iter().map(|process| process.host.as_str()));
     let all: Vec<_> = listed.iter().collect();
+    let checked = if is_forced { site.check_validity(&survey, &all) } else { site.check_push(&survey, &all) };
+    checked.map_err(|failure| failure.with_note("nothing was changed"))?;
     if is_forced {
         site.adopt_keys(&survey, &all)?;
-    } else {
-        site.check_newest(&survey, &all).map_err(|failure| failure.with_note("nothing was changed"))?;
     }
     site.save_edited_configs(&survey)?;
     let (mut copied, mut failures, mut unlisted) = (Vec::new(), Vec::new(), Vec::new());

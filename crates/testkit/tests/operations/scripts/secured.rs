@@ -7,11 +7,12 @@ use testkit::{Cluster, ClusterOptions, Ctl, own_address};
 use super::all_say;
 use super::home::{Home, serves};
 
-/// Replaces ssh. The remote host has its own copy of the archive, in `remote/`.
+/// Replaces ssh. The remote host has its own copy of the archive, in `remote/`. Programs in `remote/path/` replace
+/// the system's.
 pub const SSH: &str = r#"#!/bin/bash
 while [ "$1" != -- ]; do shift; done
 here=$(printf %q "$METASTORE_HOME")
-exec env -i PATH="$PATH" bash -c "${3//"$here"/"$here/remote"}"
+exec env -i PATH="$METASTORE_HOME/remote/path:$PATH" bash -c "${3//"$here"/"$here/remote"}"
 "#;
 
 /// The names in a directory.
@@ -83,6 +84,23 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     let pid = home.running("dispatcher-1");
     home.ok("metactl cluster cert revoke alice");
     home.ok("metactl cluster cert renew jobmaster-1");
+
+    // While the remote host's clock is behind, no host gets a new certificate.
+    let (date, installed) = (home.path("remote/path/date"), home.path("remote/secrets/jobmaster-1/tls.crt"));
+    let before = std::fs::read(&installed).unwrap();
+    std::fs::create_dir(home.path("remote/path")).unwrap();
+    std::fs::write(&date, "#!/bin/sh\nexec /bin/date -d -9hours \"$@\"\n").unwrap();
+    std::fs::set_permissions(&date, std::fs::Permissions::from_mode(0o755)).unwrap();
+    for line in ["metactl cluster push", "metactl cluster push --force", "start-cluster.sh"] {
+        let did = home.run(line);
+        assert!(
+            did.code != 0 && did.err.contains("certificate of jobmaster-1 is not valid before"),
+            "{did:?}"
+        );
+        assert!(did.err.contains("this machine's clock is 9h ahead"), "{did:?}");
+    }
+    assert_eq!(std::fs::read(&installed).unwrap(), before);
+    std::fs::remove_file(&date).unwrap();
     all_say(&home.ok("start-cluster.sh --push"), &names, "installed");
     assert!(!alice_reads(), "the push has ended before the revocation was in service");
     let log = std::fs::read_to_string(home.path("remote/log/jobmaster-1.log")).unwrap();

@@ -136,7 +136,7 @@ impl Hosts<'_> {
 
     /// Puts the revocation list in service.
     async fn push(&self, globals: &Globals, processes: &[&Process]) -> Result<(), Failure> {
-        self.site.check_newest(self.survey, processes)?;
+        self.site.check_push(self.survey, processes)?;
         self.site.push(self.survey, processes, false).into_iter().collect::<Result<(), _>>()?;
         let outcomes = self.site.await_loaded(globals, self.survey, processes, LOAD_TIMEOUT).await?;
         for (process, outcome) in processes.iter().zip(outcomes) {

@@ -100,6 +100,8 @@ impl Run<'_> {
             }
             return Ok(());
         }
+        self.check_certificates(&self.remaining())
+            .map_err(|failure| failure.with_note("nothing was changed"))?;
         self.warn_of_bystanders();
         self.warn_of_hosts();
         self.warn_of_layout();
@@ -311,6 +313,7 @@ impl Run<'_> {
                 self.announce(step, steps.len());
                 (step.clone(), Instant::now(), Instant::now())
             });
+            self.check_certificates(&steps)?;
             let left = self.options.timeout.saturating_sub(began.elapsed());
             match self.execute(step, left).await {
                 Ok(()) => self.done.push(step.clone()),
@@ -341,6 +344,21 @@ impl Run<'_> {
                 self.done.push(next.clone());
             }
         }
+    }
+
+    /// Fails if one of `steps` would install a certificate that a host rejects. A new process gets its certificate in a step,
+    /// so this is repeated before each.
+    fn check_certificates(&self, steps: &[Step]) -> Result<(), Failure> {
+        let installs = |step: &Step| match step {
+            Step::Distribute | Step::Process(Action::Configure, _) => true,
+            // The start scripts send a process its files at each start.
+            Step::Process(Action::Start | Action::Restart, _) => self.site.systemd.is_none(),
+            _ => false,
+        };
+        if !steps.iter().any(installs) {
+            return Ok(());
+        }
+        self.site.check_validity(&self.survey, &Vec::from_iter(self.intent.wanted()))
     }
 
     /// Fails if a process that was started has ended or changed since.

@@ -181,7 +181,7 @@ impl<'a> Installer<'a> {
             };
             return Err(Failure::new(CONFLICT, conflict));
         }
-        self.site.check_newest(&self.survey, &self.processes.iter().collect::<Vec<_>>())
+        self.site.check_push(&self.survey, &self.processes.iter().collect::<Vec<_>>())
     }
 
     /// Applies `work` to all items at once, and names the item in each failure.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use cluster_clock::monotonic_ms;
 use process_kit::address::host_port;
 
 use super::{Home, address_of, config, in_parallel, lists::is_name, same_host};
@@ -93,6 +94,21 @@ fn setting<'a>(words: &'a str, key: &str) -> &'a str {
     words.split_whitespace().find_map(|word| word.strip_prefix(key)?.strip_prefix('=')).unwrap_or_default()
 }
 
+/// A reading of a host's wall clock.
+#[derive(Debug, Clone, Copy)]
+pub struct Clock {
+    reading_ms: u64,
+    /// The monotonic clock of this machine when the reading had arrived.
+    arrived_ms: u64,
+}
+
+impl Clock {
+    /// Returns what the host's clock shows now, in Unix milliseconds. The result may be a few seconds behind.
+    pub fn now_ms(self) -> u64 {
+        self.reading_ms.saturating_add(monotonic_ms() - self.arrived_ms)
+    }
+}
+
 /// What one host has.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
@@ -114,16 +130,21 @@ pub struct Host {
     pub files: BTreeMap<Kind, String>,
     /// Why a unit's config could not be printed. Only a [lenient](Survey::lenient) survey has such a host.
     pub unreadable: BTreeMap<Kind, String>,
+    pub clock: Option<Clock>,
 }
 
 impl Host {
-    fn parse(facts: &str) -> Self {
+    fn parse(facts: &str, arrived_ms: u64) -> Self {
         let (mut host, mut units) = (Self::default(), BTreeMap::new());
         for line in facts.lines() {
             let (fact, rest) = line.split_once(' ').unwrap_or((line, ""));
             let (subject, text) = rest.split_once(' ').unwrap_or((rest, ""));
             match (fact, Kind::of_role(subject)) {
                 ("installed", _) => (host.is_installed, host.binary) = (true, rest.to_owned()),
+                ("clock", _) => {
+                    let clock = |seconds: u64| Clock { reading_ms: seconds.saturating_mul(1000), arrived_ms };
+                    host.clock = rest.parse().ok().map(clock);
+                }
                 ("package", _) => host.has_package = true,
                 ("release", _) => host.release = Some(rest.to_owned()),
                 ("staged", _) => host.staged = Some(rest.to_owned()),
@@ -237,10 +258,11 @@ impl Survey {
         let new: BTreeMap<_, _> = hosts.into_iter().map(|host| (same_host(host), host)).collect();
         let new: Vec<_> = new.into_iter().filter(|(key, _)| !self.hosts.contains_key(key)).collect();
         let words = home.script(SCRIPT, &[], self.systemd.as_deref());
-        let outputs = in_parallel(&new, |(key, host)| (home.run(host, &words, None), address_of(key)));
-        for ((key, _), (output, address)) in new.into_iter().zip(outputs) {
+        let outputs =
+            in_parallel(&new, |(key, host)| (home.run(host, &words, None), monotonic_ms(), address_of(key)));
+        for ((key, _), (output, arrived_ms, address)) in new.into_iter().zip(outputs) {
             let host = match output.is_ok && output.out.lines().any(|line| line == "end of records") {
-                true => Ok(Host::parse(&output.out)),
+                true => Ok(Host::parse(&output.out, arrived_ms)),
                 false => Err(format!(
                     "cannot {} of {key}: {}",
                     if self.systemd.is_some() { "read the units" } else { "list the data directories" },

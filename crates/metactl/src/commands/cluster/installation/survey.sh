@@ -54,4 +54,5 @@ else
     fi
   done
 fi
+echo "clock $(date +%s)"
 echo 'end of records'

@@ -47,7 +47,7 @@ impl Started {
         };
         // The hosts may have missed a renewal, a revocation or a new key for secrets.
         let all: Vec<_> = present.iter().collect();
-        site.check_newest(&installer.survey, &all)?;
+        site.check_push(&installer.survey, &all)?;
         site.push(&installer.survey, &all, false).into_iter().collect::<Result<(), _>>()?;
         // Empty replicas that do not find the restored one could form another cluster.
         installer.start(&[seed])?;

@@ -32,6 +32,8 @@ pub fn start(script: &mut Script, arguments: &[&str]) -> Result<(), Failure> {
     layout.check_ports(&script.home, separate_jobmasters)?;
     warn(&layout, &survey);
 
+    check_certificates(&script.home, &layout, &layout.entries, &survey)?;
+
     let replicas = layout.replicas();
     let peers = Peers { replicas: &replicas, separate_jobmasters, directory: layout.directory.as_deref() };
     let restored = match arguments {
@@ -53,6 +55,18 @@ pub fn start(script: &mut Script, arguments: &[&str]) -> Result<(), Failure> {
     }
     restored.remaining_steps.iter().for_each(say);
     Ok(())
+}
+
+/// Fails if a host would reject a certificate that the start of `entries` installs.
+pub fn check_certificates(
+    home: &Home,
+    layout: &Layout,
+    entries: &[Entry],
+    survey: &Survey,
+) -> Result<(), Failure> {
+    let site = Site { home: home.clone(), systemd: None, directory: layout.directory.clone() };
+    let processes: Vec<_> = entries.iter().map(|entry| &entry.process).collect();
+    site.check_validity(survey, &processes).map_err(|failure| failure.with_note("nothing was started"))
 }
 
 /// Starts a process, unless its name is a guess.

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use super::cluster::{start_entry, stop_entry};
+use super::cluster::{check_certificates, start_entry, stop_entry};
 use super::{Script, relay};
 use crate::commands::cluster::installation::survey::{Source, Survey};
 use crate::commands::cluster::installation::{
@@ -107,6 +107,9 @@ fn choose(
         survey.add(home, [host]);
         chosen.push(unlisted(&survey, host, port));
         layout.entries.extend(chosen.clone());
+    }
+    if is_start {
+        check_certificates(home, &layout, &chosen, &survey)?;
     }
     Ok((layout, chosen))
 }

@@ -9,6 +9,7 @@ pub mod push;
 mod release;
 mod saved_configs;
 mod software;
+mod validity;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

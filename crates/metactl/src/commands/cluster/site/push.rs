@@ -67,7 +67,7 @@ impl Site {
     }
 
     /// Returns the content of a process's certificate, revocations and keys for secrets on its host.
-    fn read_secrets(&self, survey: &Survey, process: &Process) -> Result<[String; 3], Failure> {
+    pub(super) fn read_secrets(&self, survey: &Survey, process: &Process) -> Result<[String; 3], Failure> {
         let Process { name, host, .. } = process;
         let files =
             self.operate(host, Script::Files, &["show_secrets", &self.secrets(survey, process)?], None)?;
@@ -99,9 +99,15 @@ impl Site {
         Ok(())
     }
 
+    /// Fails if a push would do harm. Call it before anything is changed on any host.
+    pub fn check_push(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
+        self.check_newest(survey, processes)?;
+        self.check_validity(survey, processes)
+    }
+
     /// Fails if a host has files that the cluster directory does not know. A push would then undo a revocation, delete a
     /// key for secrets, or take over another cluster.
-    pub fn check_newest(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
+    fn check_newest(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
         let directory = self.cluster_directory()?;
         let check = |process: &&Process| {
             let Process { name, host, .. } = process;
