@@ -1,4 +1,5 @@
 """Starts a Metastore cluster on loopback with deploy/local-cluster.sh."""
+import os
 import shutil
 import subprocess
 from contextlib import ExitStack
@@ -76,6 +77,20 @@ class Cluster:
         endpoint = output.split("endpoint ", 1)[1].split()[0]
         return f"replica-{self.endpoints.index(endpoint) + 1}"
 
+    def leader(self) -> str:
+        """Returns the name of the replica that leads."""
+        def find() -> str | None:
+            replicas = (f"replica-{number}" for number in range(1, len(self.endpoints) + 1))
+            return next((name for name in replicas if "\nmetastore_raft_is_leader 1" in self.metrics(name)), None)
+
+        return until("a replica leads", find)
+
+    def metrics(self, name: str) -> str:
+        """Returns the metrics of a process, or nothing if it does not serve them."""
+        url = (self.dir / f"{name}.url").read_text().strip()
+        status, text = http_request(f"{url}/metrics", opener=self._opener)
+        return str(text) if status == 200 else ""
+
     def request(self, path: str, method: str = "GET", body: bytes | None = None) -> tuple[int | None, Any]:
         """Calls the first dispatcher as the administrator."""
         return http_request(self.url + path, method, body, opener=self._opener)
@@ -97,6 +112,9 @@ class Cluster:
         check_logs(self.dir.glob("*.log"), self.injected)
 
     def _script(self, *args: str) -> str:
-        done = subprocess.run([self.bin / "local-cluster.sh", *args, "--dir", self.dir], capture_output=True, text=True, check=False)
+        # The script would prefer the caller's METASTORE_BIN to the binaries beside it.
+        variables = os.environ | {"METASTORE_BIN": str(self.bin)}
+        command: Command = [self.bin / "local-cluster.sh", *args, "--dir", self.dir]
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
         check_quietly(f"local-cluster.sh {args[0]}", done.returncode == 0, done.stdout + done.stderr)
         return done.stdout

@@ -25,13 +25,14 @@ APPLICATION = ["--mode", "application", "--memory", "1GiB", "-Djobmanager.memory
 
 
 class Testbed:
-    """A replica, a dispatcher and a node. The node runs applications, or submits to a session cluster without high availability.
+    """By default a replica, a dispatcher and a node. A node runs applications, or submits to a session cluster without high availability.
 
     `mode` is application or session, and `storage` is file or s3. `home` is a copy of the installation `original`, with the plugin.
     """
 
     def __init__(self, stack: ExitStack, original: Path, program: Path, scratch: Path, mode: str = "application", storage: str = "file",
-                 more_flink: dict[str, str] | None = None, more_node: dict[str, str] | None = None, nodes: int = 1) -> None:
+                 more_flink: dict[str, str] | None = None, more_node: dict[str, str] | None = None, nodes: int = 1, *,
+                 replicas: int = 1, dispatchers: int = 1) -> None:
         # An S3 client that lacked its keys must not ask a cloud's metadata service for some.
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         shutil.rmtree(scratch, ignore_errors=True)
@@ -42,7 +43,8 @@ class Testbed:
         self.state_url = self.state.as_uri()
         self.session: SessionCluster | None = None
         settings = self.set_up_flink(stack, mode, storage, more_flink or {}) | NODE_SETTINGS | (more_node or {})
-        self.cluster = Cluster(stack, program, scratch, settings, nodes=nodes, session=self.session)
+        self.cluster = Cluster(stack, program, scratch, settings, replicas=replicas, dispatchers=dispatchers, nodes=nodes,
+                               session=self.session)
 
     def set_up_flink(self, stack: ExitStack, mode: str, storage: str, more: dict[str, str]) -> dict[str, str]:
         """Starts the storage and any session cluster, and returns the node's settings for them."""

@@ -1,0 +1,1 @@
+"""The campaign that gives the processes of a cluster wrong clocks."""
