@@ -179,7 +179,8 @@ class Campaign:
             "restart": lambda: self.application.upgrade_during(lambda: restart(str(name))),
         }
         # Half of the shifts come just before the action, when no process has noticed them. The others interrupt its timeouts.
-        delay = self.rng.choice([0, self.rng.random() * 4])
+        # A suspension stops the job at once, so a later shift would miss the stop.
+        delay = 0 if step.action == "suspend" else self.rng.choice([0, self.rng.random() * 4])
         if step.action != "restart" and not delay:
             shift()
         self.expected_starts += 1
