@@ -11,7 +11,8 @@ use crate::releases::{self, Release};
 #[derive(Debug, Args)]
 pub(super) struct EarlierFlags {
     /// The earlier release for `upgrade`, `operations` and `submissions` [default: the latest]. `mixed` then upgrades from this
-    /// release only. `fencing` runs on it, and expects its checker to find two copies of a job.
+    /// release only. `fencing` runs on it, and expects its checker to find two copies of a job. With this flag or the next,
+    /// `flink-clocks` runs one dispatcher of the release.
     #[arg(long, value_name = "COMMIT", value_parser = Release::parse, conflicts_with = "short")]
     from: Option<&'static Release>,
     /// Use the earlier release's metastored and metactl from this directory instead of building them.

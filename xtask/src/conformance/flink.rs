@@ -221,6 +221,27 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Outcome> {
     on_versions(true, &binaries, &[("campaigns.flink.recovery", &["--large", &args.state_mib.to_string()])])
 }
 
+/// Gives processes wrong clocks under a deployment on the newest version. If `args` select an earlier release, one dispatcher runs it.
+pub(super) fn clocks(args: &Conformance) -> anyhow::Result<Outcome> {
+    if args.short {
+        return Ok(Outcome::Skipped("it has no short form".into()));
+    }
+    if let Some(skipped) = skip_without(&["cc"]) {
+        return Ok(skipped);
+    }
+    let mut flags = Vec::new();
+    flags.extend(args.seed.map(|seed| format!("--seed={seed}")));
+    flags.extend(args.filter.as_ref().map(|filter| format!("--filter={filter}")));
+    if args.earlier.is_set() {
+        match args.earlier.prepare()? {
+            Ok(earlier) => flags.push(format!("--earlier={}", earlier.binaries.display())),
+            Err(reason) => return Ok(Outcome::Skipped(reason)),
+        }
+    }
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    on_versions(true, &binaries()?, &[("campaigns.flink.clocks", flags.as_slice())])
+}
+
 fn skip_without(extra_programs: &[&str]) -> Option<Outcome> {
     let mut programs = ["python3", "javac", "jar"].iter().chain(extra_programs);
     programs.find(|program| !on_path(program)).map(|program| Outcome::Skipped(format!("no {program}")))

@@ -43,14 +43,14 @@ const EXIT_SKIPPED: u8 = 3;
 pub struct Conformance {
     /// The part to run; all by default.
     part: Option<Part>,
-    /// The random seed (differential), or that of the first round (flink-recovery).
+    /// The random seed (differential, flink-clocks), or that of the first round (flink-recovery).
     #[arg(long)]
     seed: Option<u64>,
     /// How many calls are made (differential).
     #[arg(long, default_value_t = 100_000)]
     operations: u64,
     /// Selects by name: a substring of a top-level test or of an expected failure (common), a regular expression for
-    /// scenarios (faults), or a filter for jobs (flink-third-party).
+    /// scenarios (faults), a filter for jobs (flink-third-party), or a substring of steps (flink-clocks).
     #[arg(long)]
     filter: Option<String>,
     /// How many tests (common) or clusters (faults) run at a time.
@@ -72,7 +72,7 @@ pub struct Conformance {
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     /// Runs the short form of each part that has one: fewer scenarios and rounds, only the newest Flink, and no older
-    /// release of Metastore. Skips the parts upgrade and disasters.
+    /// release of Metastore. Skips the parts upgrade, disasters and flink-clocks.
     #[arg(long)]
     short: bool,
     /// Only the Kafka pipelines, on the newest Flink (flink-recovery).
@@ -145,6 +145,8 @@ enum Part {
     FlinkApplications,
     /// Deployments in random configurations, with large state, and with Kafka, through upgrades, kills and a restore.
     FlinkRecovery,
+    /// Each role in turn, and then all, get a wrong clock while a deployment is upgraded, suspended and failed over.
+    FlinkClocks,
     /// The autoscaler on a job that reads from Kafka, in an application and on a session cluster, with too few slots.
     FlinkAutoscaling,
     /// SQL scripts, compared with Flink's SQL client. Also checks that secrets and a private team's data do not leak.
@@ -215,6 +217,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Flink => flink::run(args.short),
             Part::FlinkApplications => flink::applications(args.short),
             Part::FlinkRecovery => flink::recovery(args),
+            Part::FlinkClocks => flink::clocks(args),
             Part::FlinkAutoscaling => flink::autoscaling(),
             Part::FlinkSql => flink::sql(args.short),
             Part::FlinkMoving => flink::migration(args.short),
