@@ -32,12 +32,9 @@ pub fn offset_ms() -> Option<i64> {
     Some(host_ms() as i64 - agreed_ms()? as i64)
 }
 
-/// Returns the times of which one must be within a certificate's validity: the calendar, and this host's clock if the
-/// calendar is stale. Otherwise a process that has missed the correction of all clocks could never connect to learn of it.
-pub fn certificate_times_ms() -> (u64, Option<u64>) {
-    let is_stale = monotonic_ms().saturating_sub(CONFIRMED_MS.load(Ordering::Relaxed)) > STALE_AFTER_MS;
-    let is_off = offset_ms().is_some_and(|offset_ms| offset_ms.unsigned_abs() > PRECISION_MS);
-    (now_ms(), (is_stale && is_off).then(host_ms))
+/// True if the calendar may have missed a step, because the leader has not confirmed it recently.
+pub fn is_stale() -> bool {
+    monotonic_ms().saturating_sub(CONFIRMED_MS.load(Ordering::Relaxed)) > STALE_AFTER_MS
 }
 
 fn agreed_ms() -> Option<u64> {
@@ -48,7 +45,7 @@ pub(crate) fn lead_ms() -> Option<i64> {
     Some(LEAD_MS.load(Ordering::Relaxed)).filter(|lead_ms| *lead_ms != UNKNOWN)
 }
 
-pub(crate) fn set_lead_ms(lead_ms: i64) {
-    LEAD_MS.store(lead_ms, Ordering::Relaxed);
+pub(crate) fn set_lead_ms(lead_ms: Option<i64>) {
+    LEAD_MS.store(lead_ms.unwrap_or(UNKNOWN), Ordering::Relaxed);
     CONFIRMED_MS.store(monotonic_ms(), Ordering::Relaxed);
 }

@@ -18,6 +18,8 @@ const VOTE_EVERY: Duration = Duration::from_millis(VOTE_EVERY_MS);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The interval between attempts while the store does not respond, or the calendar is not settled.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
+/// During an upgrade, only some replicas report the time. A process keeps what it knows for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// A slower exchange does not show precisely enough when the leader read its clock.
 const MAX_ROUND_TRIP_MS: u64 = 2 * PRECISION_MS;
 
@@ -99,7 +101,7 @@ impl ClusterClock {
                 tracing::debug!(%error, "failed to compare the clock with the store's leader; retrying");
             });
             match compared {
-                Ok(Some(verdict)) if verdict.is_settled => {
+                Ok(Some(verdict)) if verdict.is_settled || is_replica => {
                     self.report();
                     let votes_often = is_replica || is_off();
                     let next = Instant::now() + VOTE_EVERY;
@@ -138,8 +140,9 @@ impl ClusterClock {
     {
         let sent_ms = monotonic_ms();
         let verdict = ask(Query { ballot, wants_agreement: self.voter.is_none() }).await?;
-        if let Some(verdict) = &verdict {
-            self.adopt(verdict, sent_ms, monotonic_ms());
+        match &verdict {
+            Some(verdict) => self.adopt(verdict, sent_ms, monotonic_ms()),
+            None => self.forget_if_outdated(),
         }
         self.state.lock().has_compared = true;
         Ok(verdict)
@@ -168,8 +171,18 @@ impl ClusterClock {
             let step = describe_offset(step_ms);
             tracing::warn!(step, "the clocks of most hosts have stepped; following them");
         }
-        calendar::set_lead_ms(lead_ms);
+        calendar::set_lead_ms(Some(lead_ms));
         state.is_settled = verdict.is_settled;
+    }
+
+    /// Returns to this host's clock once the store has stopped reporting the time, as after a rollback of the replicas.
+    fn forget_if_outdated(&self) {
+        let mut state = self.state.lock();
+        if state.steady.is_some_and(|(_, received)| received.elapsed() > FORGET_AFTER) {
+            *state = State::default();
+            calendar::set_lead_ms(None);
+            tracing::warn!("the store no longer reports the cluster's time; using this host's clock");
+        }
     }
 
     /// Logs when this host's clock begins or ceases to disagree.

@@ -30,7 +30,7 @@
 //! A process advances steady time by itself too, also during an outage of the store, after which it is ahead until its
 //! next call. So a dispatcher calls again before a deployment's step writes anything.
 //!
-//! A store of 0.5.0 or older reports neither time. Until it is upgraded, each process uses its own wall clock for both.
+//! A store of 0.5.0 or older reports neither time. Each process then uses its own wall clock for both.
 
 mod calendar;
 mod follower;
@@ -39,7 +39,7 @@ mod message;
 mod now;
 mod tally;
 
-pub use calendar::{certificate_times_ms, from_host, now_ms, offset_ms};
+pub use calendar::{from_host, is_stale, now_ms, offset_ms};
 pub use follower::ClusterClock;
 pub use host::{host_ms, monotonic_ms};
 pub use message::{

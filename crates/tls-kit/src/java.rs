@@ -4,11 +4,11 @@
 //! file's permissions protect the key, as they do in the PEM file.
 
 use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use crate::constraints::{Constraints, Purpose, parse};
 use crate::source::Tls;
-use crate::verify::unix_time;
+use crate::verify::on_calendar;
 
 /// The password of every JKS file and of its key. Java requires one.
 pub const JAVA_STORE_PASSWORD: &str = "changeit";
@@ -43,7 +43,7 @@ impl Tls {
     pub fn java_trust_store(&self) -> Option<Vec<u8>> {
         let (trust, constraints) = (
             self.material().trust?,
-            Constraints { purpose: Purpose::Server, now: unix_time(cluster_clock::now_ms()) },
+            Constraints { purpose: Purpose::Server, now: on_calendar(UnixTime::now()) },
         );
         let is_usable = |der: &&CertificateDer<'_>| {
             parse(der).is_ok_and(|it| constraints.check_fields(&it, usize::MAX).is_ok())

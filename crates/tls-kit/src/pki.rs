@@ -46,13 +46,22 @@ pub struct Request {
     pub key: KeyKind,
     /// The end of the validity. A CA shortens it to its own.
     pub not_after: SystemTime,
+    /// The start of the validity. Defaults to shortly before the certificate is issued.
+    pub(crate) not_before: Option<SystemTime>,
 }
 
 impl Request {
     /// A client certificate with an ECDSA key that is valid for `validity` from now.
     pub fn new(name: impl Into<String>, role: Option<Role>, validity: Duration) -> Self {
         let not_after = (SystemTime::now() + validity.min(LATEST)).min(SystemTime::UNIX_EPOCH + LATEST);
-        Self { name: name.into(), role, hosts: Vec::new(), key: KeyKind::default(), not_after }
+        Self {
+            name: name.into(),
+            role,
+            hosts: Vec::new(),
+            key: KeyKind::default(),
+            not_after,
+            not_before: None,
+        }
     }
 
     fn generate_key(&self) -> Result<KeyPair, rcgen::Error> {
@@ -74,7 +83,8 @@ impl Request {
             params.distinguished_name.push(DnType::OrganizationalUnitName, format!("{ROLE_PREFIX}{role}"));
         }
         params.distinguished_name.push(DnType::CommonName, self.name.as_str());
-        params.not_before = (SystemTime::now().min(self.not_after) - BACKDATE).into();
+        params.not_before =
+            self.not_before.unwrap_or_else(|| SystemTime::now().min(self.not_after) - BACKDATE).into();
         params.not_after = self.not_after.into();
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -125,7 +135,10 @@ pub struct Ca {
 impl Ca {
     /// Generates a root CA. Give each CA its own `name`, because CRLs identify their CA by name.
     pub fn generate(name: &str, validity: Duration) -> Result<Issued, TlsError> {
-        let request = Request::new(name, None, validity);
+        Self::generate_for(&Request::new(name, None, validity))
+    }
+
+    pub(crate) fn generate_for(request: &Request) -> Result<Issued, TlsError> {
         let mut params = request.params()?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

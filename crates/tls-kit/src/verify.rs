@@ -59,15 +59,18 @@ impl Verifier {
         purpose: Purpose,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
+        host_time: UnixTime,
     ) -> Result<(), Error> {
         let material = self.tls.material();
         let trust = &material.trust.unwrap_or_else(Trust::system);
-        let verify_at = |now_ms| {
-            let constraints = Constraints { purpose, now: unix_time(now_ms) };
-            Chain { leaf, intermediates, trust, constraints }.verify(self.algorithms().all)
+        let verify_at = |now| {
+            Chain { leaf, intermediates, trust, constraints: Constraints { purpose, now } }
+                .verify(self.algorithms().all)
         };
-        let (now_ms, other_ms) = cluster_clock::certificate_times_ms();
-        verify_at(now_ms).or_else(|error| other_ms.map_or(Err(error), verify_at))?;
+        let calendar = on_calendar(host_time);
+        // Otherwise a process that has missed the correction of all clocks could never connect to learn of it.
+        let trusts_host = calendar != host_time && cluster_clock::is_stale();
+        verify_at(calendar).or_else(|error| if trusts_host { verify_at(host_time) } else { Err(error) })?;
         let is_revoked = std::iter::once(leaf).chain(intermediates).any(|der| material.revoked.contains(der));
         if is_revoked && !self.admits_revoked {
             return Err(CertificateError::Revoked.into());
@@ -79,8 +82,9 @@ impl Verifier {
     }
 }
 
-pub(crate) fn unix_time(ms: u64) -> UnixTime {
-    UnixTime::since_unix_epoch(Duration::from_millis(ms))
+/// Converts this host's time to the one on which the cluster's hosts agree.
+pub(crate) fn on_calendar(host_time: UnixTime) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(cluster_clock::from_host(host_time.as_secs() * 1000)))
 }
 
 /// Handshake signatures are verified with the key alone, because webpki does not read every accepted certificate.
@@ -152,10 +156,10 @@ impl ServerCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
-        _host_time: UnixTime,
+        host_time: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.skip {
-            self.verify(Purpose::Server, leaf, intermediates)?;
+            self.verify(Purpose::Server, leaf, intermediates, host_time)?;
             check_name(leaf, name)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -177,9 +181,9 @@ impl ClientCertVerifier for Verifier {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _host_time: UnixTime,
+        host_time: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(Purpose::Client, leaf, intermediates)?;
+        self.verify(Purpose::Client, leaf, intermediates, host_time)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -191,7 +195,7 @@ impl Tls {
     pub fn check_mutual(&self) -> Result<(), TlsError> {
         let Some(own) = self.material().own else { return Ok(()) };
         let (verifier, chain) = (Verifier::new(self.clone()), &own.key.cert);
-        let verify = |purpose| verifier.verify(purpose, &chain[0], &chain[1..]);
+        let verify = |purpose| verifier.verify(purpose, &chain[0], &chain[1..], UnixTime::now());
         [Purpose::Server, Purpose::Client].into_iter().try_for_each(verify).map_err(|error| {
             let options = self.options();
             options.cert.error(format!(

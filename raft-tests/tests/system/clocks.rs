@@ -7,10 +7,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use testkit::{Cluster, ClusterOptions, binaries, eventually, fake_java, sandbox};
+use testkit::{Cluster, ClusterOptions, binaries, eventually, sandbox};
 
 const NAMES: [&str; 7] =
     ["replica-1", "replica-2", "replica-3", "dispatcher-1", "dispatcher-2", "jobmaster-1", "jobmaster-2"];
+/// Stands in for `java`. A job sleeps for the seconds of its last argument.
+const JAVA: &str =
+    "#!/bin/sh\n[ \"$1\" != -version ] || exit 0\nfor seconds; do :; done\nexec sleep \"$seconds\"\n";
 const DAY: i64 = 86_400;
 const WITHIN: Duration = Duration::from_secs(60);
 
@@ -37,7 +40,7 @@ impl Site {
         sandbox::write_program(&path.join("metastored"), &script);
         std::os::unix::fs::symlink(binaries::path("metactl"), path.join("metactl")).unwrap();
         NAMES.iter().for_each(|name| std::fs::write(path.join(name), [0; 16]).unwrap());
-        let cluster = Cluster::start_from(path, &ClusterOptions::new(3, 2, 2).java(fake_java::SCRIPT));
+        let cluster = Cluster::start_from(path, &ClusterOptions::new(3, 2, 2).java(JAVA));
         Self { cluster, directory }
     }
 
@@ -52,10 +55,10 @@ impl Site {
         self.cluster.ctl().json(&Vec::from_iter(line.split(' ')))
     }
 
-    fn apply(&self, kind: &str, settings: &str, class: &str) {
+    fn apply(&self, kind: &str, settings: &str, seconds: u32) {
         let (file, jar) =
             (self.directory.path().join("file.yaml"), binaries::root().join("examples/hello.jar"));
-        std::fs::write(&file, format!("{settings}\nrun: {{jar: {}, entry-class: {class}}}\n", jar.display()))
+        std::fs::write(&file, format!("{settings}\nrun: {{jar: {}, args: [{seconds}]}}\n", jar.display()))
             .unwrap();
         self.cluster.ctl().ok(&[kind, "apply", "-f", file.to_str().unwrap()]);
     }
@@ -98,14 +101,11 @@ fn now() -> i64 {
 #[test]
 fn wrong_clocks_are_named_and_outvoted_and_a_step_of_all_clocks_ends_no_timeout() {
     let mut site = Site::start();
-    site.apply("schedule", "name: tick\ncron: '@every 5s'\noverlap: allow", "Hello");
-    site.apply("deployment", "name: service\nhealthy-after: 1h\nhealth-timeout: 1h", "Forever");
+    site.apply("schedule", "name: tick\ncron: '@every 5s'\noverlap: allow", 0);
+    site.apply("deployment", "name: service\nhealthy-after: 1h\nhealth-timeout: 1h", 86_400);
     let jar = binaries::root().join("examples/hello.jar");
     let submit = |site: &Site, name: &str, limit: &str| {
-        let line = format!(
-            "run submit {} --entry-class Forever --trigger-id {name} --time-limit {limit}",
-            jar.display()
-        );
+        let line = format!("run submit --trigger-id {name} --time-limit {limit} {} 86400", jar.display());
         site.json(&line);
     };
     submit(&site, "limited", "1h");
@@ -139,5 +139,8 @@ fn wrong_clocks_are_named_and_outvoted_and_a_step_of_all_clocks_ends_no_timeout(
     assert!(submitted.elapsed() >= Duration::from_secs(6));
     assert!(state("limited").contains("RUNNING: attempt 1"), "{}", state("limited"));
     let events = site.cluster.ctl().ok(&["deployment", "describe", "service"]);
-    assert!(!events.contains("is healthy") && !events.contains("has failed"), "{events}");
+    assert!(
+        !events.contains("is healthy") && !events.contains("FAILED") && !events.contains("has failed"),
+        "{events}"
+    );
 }

@@ -3,7 +3,7 @@
 //! Each host has one vote, which its processes share. The calendar is the median of the clocks that agree with each other
 //! and have the most votes. In a tie, as on two hosts, the calendar stays as it is, because the clock that has stepped is
 //! more likely the wrong one. If it matches neither, the earlier time wins: a late run is caught up, but an early one cannot
-//! be undone.
+//! be undone. Clocks that have once lost do not win because other hosts fall silent, as during a reboot.
 //!
 //! A new leader first has only a few ballots, which may all be from one wrong host. So it continues the calendar that
 //! those voters already follow, until every process has had time to vote.
@@ -11,7 +11,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-use crate::message::{Agreement, Ballot, Query, Verdict, Voter, WrongClock};
+use crate::message::{Agreement, Ballot, Query, Role, Verdict, Voter, WrongClock};
 
 /// Clocks that differ by no more than this agree.
 pub const TOLERANCE_MS: u64 = 2_000;
@@ -20,8 +20,11 @@ pub(crate) const VOTE_EVERY_MS: u64 = 5_000;
 const BALLOT_LIFE_MS: u64 = 4 * VOTE_EVERY_MS;
 /// How long a new tally continues the voters' calendar.
 const HANDOVER_MS: u64 = VOTE_EVERY_MS + 1_000;
-/// How long a new tally is unsettled if no voter has a calendar. Processes that are starting vote several times a second.
+/// How long a new tally is unsettled if no voter has a calendar, from when it has more than the leader's ballot. Processes
+/// that are starting vote several times a second.
 const COLD_START_MS: u64 = 2_000;
+/// How long the calendar stays if its voters have fallen silent, and no other clock has changed.
+const ABSENCE_MS: u64 = 3_600_000;
 /// After this long without a query, the store has had an outage, and most ballots are about to expire.
 const MAX_SILENCE_MS: u64 = 8_000;
 /// A tally of more ballots than this is counted once a second, and not for each query.
@@ -47,10 +50,22 @@ struct Round {
     began_ms: u64,
     queried_ms: u64,
     counted_ms: u64,
-    ballots: BTreeMap<Voter, (Ballot, u64)>,
+    /// When a ballot first came from a client or a second replica.
+    joined_ms: Option<u64>,
+    /// When the calendar last had the most votes.
+    won_ms: u64,
+    ballots: BTreeMap<Voter, Cast>,
     calendar_lead_ms: Option<i64>,
     is_settled: bool,
     agreement: Agreement,
+}
+
+#[derive(Debug)]
+struct Cast {
+    ballot: Ballot,
+    received_ms: u64,
+    /// True if the calendar has had the most votes since this clock last stepped.
+    is_counted: bool,
 }
 
 impl Tally {
@@ -60,7 +75,7 @@ impl Tally {
         let round = self.round.get_or_insert_with(|| Round::new(term, now_ms));
         round.queried_ms = now_ms;
         if let Some(ballot) = query.ballot.filter(|ballot| round.accepts(ballot)) {
-            round.ballots.insert(ballot.voter.clone(), (ballot, now_ms));
+            round.cast(ballot, now_ms);
         }
         if round.ballots.len() <= SMALL || now_ms >= round.counted_ms + 1_000 {
             round.count(now_ms);
@@ -84,6 +99,8 @@ impl Round {
             began_ms: now_ms,
             queried_ms: now_ms,
             counted_ms: now_ms,
+            joined_ms: None,
+            won_ms: now_ms,
             ballots: BTreeMap::new(),
             calendar_lead_ms: None,
             is_settled: false,
@@ -99,31 +116,68 @@ impl Round {
             && (self.ballots.len() < MAX_BALLOTS || self.ballots.contains_key(&ballot.voter))
     }
 
+    fn cast(&mut self, ballot: Ballot, now_ms: u64) {
+        let is_counted = self.ballots.get(&ballot.voter).is_some_and(|earlier| {
+            earlier.is_counted && agree(earlier.ballot.wall_lead_ms, ballot.wall_lead_ms)
+        });
+        let is_client = ballot.voter.role != Role::Replica;
+        self.ballots.insert(ballot.voter.clone(), Cast { ballot, received_ms: now_ms, is_counted });
+        if is_client || self.ballots.len() > 1 {
+            self.joined_ms.get_or_insert(now_ms);
+        }
+    }
+
     fn count(&mut self, now_ms: u64) {
         self.counted_ms = now_ms;
-        self.ballots.retain(|_, (_, received_ms)| now_ms < *received_ms + BALLOT_LIFE_MS);
-        let age_ms = now_ms.saturating_sub(self.began_ms);
-        let ballots = || self.ballots.values().map(|(ballot, _)| ballot);
-        let current = self.calendar_lead_ms.filter(|_| self.is_settled);
-        let followed = ballots().filter_map(|ballot| Some((ballot.calendar_lead_ms?, ballot.host)));
-        let continued = if age_ms < HANDOVER_MS { largest_group(followed.collect(), current) } else { None };
-        let walls =
-            largest_group(ballots().map(|ballot| (ballot.wall_lead_ms, ballot.host)).collect(), current);
-        let Some(walls) = walls else {
+        self.ballots.retain(|_, cast| now_ms < cast.received_ms + BALLOT_LIFE_MS);
+        let current_ms = self.calendar_lead_ms.filter(|_| self.is_settled);
+        let walls = self.ballots.values().map(|cast| (cast.ballot.wall_lead_ms, cast.ballot.host));
+        let Some(winner) = largest_group(walls.collect(), current_ms) else {
             self.agreement = Agreement::default();
             return;
         };
-        let calendar_ms = continued.unwrap_or(walls).lead_ms;
+        let handed_over_ms = self.handed_over_ms(now_ms, current_ms);
+        let kept_ms = current_ms
+            .filter(|current_ms| !agree(*current_ms, winner.lead_ms) && self.wins_by_absence(winner, now_ms));
+        if handed_over_ms.or(kept_ms).is_none() && self.is_settled {
+            self.won_ms = now_ms;
+            self.ballots.values_mut().for_each(|cast| cast.is_counted = true);
+        }
+        let calendar_ms = handed_over_ms.or(kept_ms).unwrap_or(winner.lead_ms);
         self.calendar_lead_ms = Some(calendar_ms);
-        self.is_settled |= continued.is_some() || age_ms >= COLD_START_MS;
-        let offsets =
-            self.ballots.iter().map(|(voter, (ballot, _))| (voter, ballot.wall_lead_ms - calendar_ms));
-        let mut wrong = offsets.filter(|(_, offset_ms)| offset_ms.unsigned_abs() > TOLERANCE_MS);
-        let listed = wrong.by_ref().take(MAX_LISTED);
-        let listed =
-            listed.map(|(voter, offset_ms)| WrongClock { voter: voter.clone(), offset_ms }).collect();
-        self.agreement = Agreement { is_split: !walls.is_majority, wrong: listed, unlisted: wrong.count() };
+        self.is_settled |= handed_over_ms.is_some()
+            || self.joined_ms.is_some_and(|joined_ms| now_ms >= joined_ms + COLD_START_MS);
+        self.agreement = self.agreement_with(calendar_ms, !winner.is_majority || kept_ms.is_some());
     }
+
+    /// Returns the calendar that the voters follow, while this tally is too new to have all ballots.
+    fn handed_over_ms(&self, now_ms: u64, current_ms: Option<i64>) -> Option<i64> {
+        if now_ms >= self.began_ms + HANDOVER_MS {
+            return None;
+        }
+        let followed =
+            self.ballots.values().filter_map(|cast| Some((cast.ballot.calendar_lead_ms?, cast.ballot.host)));
+        largest_group(followed.collect(), current_ms).map(|group| group.lead_ms)
+    }
+
+    /// True if the group has the most votes only because others have expired.
+    fn wins_by_absence(&self, group: Group, now_ms: u64) -> bool {
+        let mut members = self.ballots.values().filter(|cast| agree(cast.ballot.wall_lead_ms, group.lead_ms));
+        now_ms < self.won_ms + ABSENCE_MS && members.all(|cast| cast.is_counted)
+    }
+
+    fn agreement_with(&self, calendar_ms: i64, is_split: bool) -> Agreement {
+        let mut wrong = self.ballots.iter().filter(|(_, cast)| !agree(cast.ballot.wall_lead_ms, calendar_ms));
+        let listed = wrong.by_ref().take(MAX_LISTED).map(|(voter, cast)| WrongClock {
+            voter: voter.clone(),
+            offset_ms: cast.ballot.wall_lead_ms - calendar_ms,
+        });
+        Agreement { is_split, wrong: listed.collect(), unlisted: wrong.count() }
+    }
+}
+
+fn agree(one_ms: i64, other_ms: i64) -> bool {
+    one_ms.abs_diff(other_ms) <= TOLERANCE_MS
 }
 
 /// Clocks that agree with each other.
@@ -149,7 +203,7 @@ fn largest_group(mut clocks: Vec<(i64, u64)>, current_ms: Option<i64>) -> Option
     let groups = clocks.iter().enumerate().map(|(first, (earliest_ms, _))| {
         let end = clocks.partition_point(|(lead_ms, _)| *lead_ms <= earliest_ms + TOLERANCE_MS as i64);
         let (median_ms, _) = clocks[(first + end - 1) / 2];
-        let is_current = current_ms.is_some_and(|current_ms| current_ms.abs_diff(median_ms) <= TOLERANCE_MS);
+        let is_current = current_ms.is_some_and(|current_ms| agree(current_ms, median_ms));
         ((votes_before[end] - votes_before[first]).round() as u64, is_current, Reverse(median_ms))
     });
     let (votes, _, Reverse(lead_ms)) = groups.max()?;

@@ -1,7 +1,6 @@
 //! Tests which time the tally chooses. Each voter is a name, a host and the lead of its wall clock.
 
 use super::*;
-use crate::message::Role;
 
 const DAY: i64 = 86_400_000;
 
@@ -25,7 +24,8 @@ impl Leader {
         (name, host, wall_lead_ms): (&str, u64, i64),
         calendar_lead_ms: Option<i64>,
     ) -> Verdict {
-        let (voter, tally) = (Voter { role: Role::Node, name: name.to_owned() }, self.ask(None).tally);
+        let role = if name == "replica" { Role::Replica } else { Role::Node };
+        let (voter, tally) = (Voter { role, name: name.to_owned() }, self.ask(None).tally);
         self.ask(Some(Ballot { voter, host, tally, wall_lead_ms, calendar_lead_ms }))
     }
 
@@ -79,6 +79,26 @@ fn a_tie_at_a_cold_start_takes_the_earlier_time() {
     let mut leader = Leader::new();
     assert!(!leader.vote(("ahead", 1, DAY), None).is_settled, "the first voter alone settles nothing");
     assert_eq!(leader.settle(&[("right", 2, 0), ("ahead", 1, DAY)]).calendar_lead_ms, Some(0));
+}
+
+#[test]
+fn a_replica_that_starts_alone_settles_nothing() {
+    let mut leader = Leader::new();
+    assert!(!leader.settle(&[("replica", 1, DAY)]).is_settled);
+    assert!(!leader.vote(("right", 2, 0), None).is_settled);
+    let verdict = leader.settle(&[("replica", 1, DAY), ("right", 2, 0)]);
+    assert_eq!((verdict.calendar_lead_ms, verdict.is_settled), (Some(0), true));
+}
+
+#[test]
+fn a_clock_that_has_lost_wins_only_after_the_others_were_absent_for_an_hour() {
+    let mut leader = Leader::new();
+    leader.settle(&[("right", 1, 0), ("wrong", 2, 0)]);
+    leader.settle(&[("right", 1, 0), ("wrong", 2, DAY)]);
+    let alone = leader.settle(&[("wrong", 2, DAY)]);
+    assert_eq!((alone.calendar_lead_ms, is_split(&alone)), (Some(0), true));
+    let later = (0..120).map(|_| leader.settle(&[("wrong", 2, DAY)])).last().unwrap();
+    assert_eq!(later.calendar_lead_ms, Some(DAY));
 }
 
 #[test]

@@ -5,9 +5,10 @@ use meta_client::TypedKey as _;
 use meta_types::KeyRange;
 use records::deployments::Tick;
 use records::keys::{RunOwnerKey, ScheduleKey};
+use records::nodes::dispatcher_without;
 use records::owner_rights::OwnerRights;
 use records::plan::unless_stale;
-use records::record::Schedule;
+use records::record::{Capability, Schedule};
 use records::schedules::{Advance, Advanced, advance, advance_scope};
 use records::{Executed, Failure, JobId, Scope, View, quotas};
 
@@ -42,6 +43,11 @@ pub(crate) async fn step(
     let (session, actor) = (app.session()?, record.actor());
     let mut request =
         Advance::new(Tick::new(session.me, session.lease, now_ms()), JobId::from_random(rand::random()));
+    let is_ahead = record.timetable().is_ok_and(|table| record.is_ahead(&table, request.tick.now_ms));
+    if is_ahead {
+        request.may_rewind =
+            dispatcher_without(&app.mirror.views().borrow(), Capability::CALENDAR)?.is_none();
+    }
     let submitter = Submitter::new(&app.mirror.views().borrow(), &actor);
     let (mut _permit, mut _turn) = (None, None);
     if record.wants_run_at().is_some_and(|at| at <= request.tick.now_ms) {
@@ -73,10 +79,10 @@ pub(crate) async fn step(
     match done {
         Ok(Executed { answer: Some(answer), revision, wrote }) => {
             report(app, &key.name, &answer);
-            if wrote && record.timetable().is_ok_and(|table| record.is_ahead(&table, request.tick.now_ms)) {
+            if wrote && is_ahead && request.may_rewind {
                 tracing::warn!(
                     schedule = key.name,
-                    "returned a schedule to the present, because a clock was ahead; due times that have run early are skipped"
+                    "the schedule was ahead of the cluster's time; returned it to the present"
                 );
             }
             Ok(Some(Executed { answer, revision, wrote }))

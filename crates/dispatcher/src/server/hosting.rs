@@ -129,6 +129,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::GRAPHS,
         Capability::YIELDING_STANDBYS,
         Capability::REPLACEMENTS,
+        Capability::CALENDAR,
     ] {
         node.advertise(capability);
     }

@@ -272,6 +272,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::IDENTITIES,
         Capability::GRAPHS,
         Capability::YIELDING_STANDBYS,
+        Capability::CALENDAR,
     ]
     .into_iter()
     .filter(|_| node.is_dispatcher());

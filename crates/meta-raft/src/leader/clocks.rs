@@ -31,11 +31,8 @@ pub(crate) struct ClockService {
 impl ClockService {
     /// Returns the leader's verdict, or `None` if the leader is of a release that has none.
     pub(crate) async fn compare(&self, query: Query) -> Result<Option<Verdict>, ReadError> {
-        let route = {
-            let status = self.status.borrow();
-            self.peers.route(status.leader, &status)
-        };
-        match route.ok_or(ReadError::Timeout)? {
+        let status = self.status.borrow().clone();
+        match self.peers.route(status.leader, &status).ok_or(ReadError::Timeout)? {
             Route::Local => self.respond(query).map(Some).ok_or(ReadError::Timeout),
             Route::Remote(links) => {
                 let forwarded = timeout(FORWARD_TIMEOUT, forward(&links.probes, &query)).await;

@@ -26,11 +26,10 @@ impl Clocks {
 
     /// Returns a warning if this machine's clock is wrong.
     pub fn own_warning(&self) -> Option<String> {
+        let remedy = if self.agreement.is_split { "" } else { ": correct it before you issue certificates" };
+        let offset = describe_offset(self.own_offset_ms);
         (self.own_offset_ms.unsigned_abs() > TOLERANCE_MS).then(|| {
-            format!(
-                "the clock of this machine is {}, compared with the cluster's time: correct it before you issue certificates",
-                describe_offset(self.own_offset_ms)
-            )
+            format!("the clock of this machine is {offset}, compared with the cluster's time{remedy}")
         })
     }
 }

@@ -118,7 +118,14 @@ pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<Deadline>,
 /// True if a started job must leave the node now.
 #[doc(hidden)]
 pub fn must_leave(view: &View, node: &str, job: &Job, now: Now) -> bool {
-    matches!(leaves_at(view, node, job), Ok(Some(deadline)) if deadline.has_passed(now))
+    let Ok(Some(mut deadline)) = leaves_at(view, node, job) else { return false };
+    let drain = view.readable(&NodeDrainKey { node: node.into() }).ok().flatten();
+    let length_ms = deadline.date_ms.saturating_sub(drain.map_or(0, |drain| drain.since_ms));
+    if deadline.left_ms(now) > length_ms.saturating_add(cluster_clock::TOLERANCE_MS) {
+        // A restore from etcd's format has reset steady time.
+        deadline.steady_ms = None;
+    }
+    deadline.has_passed(now)
 }
 
 /// True for a job that is expected to end by itself. One on a session cluster is not disturbed when its owner moves.

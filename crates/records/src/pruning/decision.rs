@@ -235,7 +235,7 @@ fn apply_selection(
         let since = |written_ms| selection.now_ms.saturating_sub(written_ms);
         let (age_ms, event) = match (*status, evidence.record(place).zip(selection.steady_ms)) {
             (StateStatus::Unused, Some((record, steady_ms))) => {
-                (record.ended_for_ms(place.key, steady_ms), "its job has ended")
+                (record.ended_for_ms(place.key, steady_ms), "its job ended")
             }
             (StateStatus::Unused, None) => (since(entry.modified_ms), "written"),
             (StateStatus::Orphaned, _) if selection.orphans => {
@@ -246,7 +246,7 @@ fn apply_selection(
         let is_listed = selection.only.as_ref().is_none_or(|only| only.contains(&entry.path));
         let obstacle = match selection.min_age(place.owner) {
             None => Some("not selected".to_owned()),
-            Some(age) if age_ms < age.millis() => Some(format!("{event} in the last {age}")),
+            Some(age) if age_ms < age.millis() => Some(format!("{event} less than {age} ago")),
             Some(_) if !is_listed => Some("left to the next prune".to_owned()),
             Some(_) if deletions == MAX_DELETIONS => {
                 Some(format!("a prune deletes at most {MAX_DELETIONS} entries"))

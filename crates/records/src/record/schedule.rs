@@ -226,6 +226,8 @@ fields!(Schedule with Creator {
     "readable_state": BTreeSet<String> => pub readable_state, pub(crate) set_readable_state;
     /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
     "kept_packages": Option<BTreeSet<super::PackageRef>> => pub(crate) kept_packages, pub(crate) set_kept_packages;
+    /// Its next due time before each of the last times that it was returned to the present.
+    "rewound_from": Vec<u64> => pub(crate) rewound_from, pub(crate) set_rewound_from;
 });
 
 impl Schedule {

@@ -8,8 +8,6 @@ use crate::view::View;
 
 /// The entries that are kept besides those of active runs.
 const MAX_ENTRIES: usize = 20;
-/// Two dispatchers' calendars differ by less, unless one has yet to follow a step.
-const SLACK_MS: u64 = 5_000;
 
 impl ScheduleEntry {
     pub(super) fn new(due: u64, origin: RunOrigin, outcome: ScheduleOutcome, at: u64) -> Self {
@@ -77,22 +75,6 @@ impl Schedule {
             excess -= usize::from(is_dropped);
             !is_dropped
         });
-    }
-
-    /// True if the schedule would pass over a future due time, because the calendar was ahead when it was last advanced.
-    #[doc(hidden)]
-    pub fn is_ahead(&self, table: &Timetable, now_ms: u64) -> bool {
-        let soon_ms = now_ms.saturating_add(SLACK_MS);
-        let passes_over = |due_ms| self.next_ms.is_none_or(|next_ms| next_ms > due_ms);
-        self.handled_ms > soon_ms || table.after(soon_ms).is_some_and(passes_over)
-    }
-
-    /// Returns a schedule that is ahead to the present. A due time that has a run already is then skipped as a duplicate.
-    pub(super) fn rewind(&mut self, table: &Timetable, now_ms: u64) {
-        if self.is_ahead(table, now_ms) {
-            (self.handled_ms, self.next_ms) = (self.handled_ms.min(now_ms), table.after(now_ms));
-            self.missed_at_ms.take_if(|at_ms| *at_ms > now_ms);
-        }
     }
 
     /// Moves the backfill to its first due time after `ms`, or ends it.

@@ -9,6 +9,7 @@ mod advance;
 mod change;
 mod cron_fields;
 mod history;
+mod rewind;
 mod run;
 mod status;
 mod timetable;

@@ -136,7 +136,12 @@ impl Schedule {
     }
 
     /// Returns what an operator should look into.
-    pub fn problem(&self, _name: &str, now_ms: u64) -> Option<String> {
+    pub fn problem(&self, name: &str, now_ms: u64) -> Option<String> {
+        if !self.paused && self.timetable().is_ok_and(|table| self.is_ahead(&table, now_ms)) {
+            return Some(format!(
+                "a clock that was ahead has advanced it: upgrade all dispatchers, or run metactl schedule resume {name}"
+            ));
+        }
         if self.paused || self.obstacle.is_some() {
             return self.obstacle.clone();
         }

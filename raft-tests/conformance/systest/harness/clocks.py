@@ -13,8 +13,8 @@ from systest.harness.processes import run_quietly
 YEAR = 365 * 86_400
 # The cluster's certificates are issued this long ago, and are valid for the CA's ten years.
 CERTIFICATE_AGE = 5 * YEAR
-# The certificates of a Flink application are valid from an hour before its start. A JVM that is further behind cannot connect.
-JOB_OFFSETS = range(-1800, CERTIFICATE_AGE)
+# Flink's JVMs check the store's certificates by their own clock, so they cannot connect with other offsets.
+JOB_OFFSETS = range(-CERTIFICATE_AGE + YEAR, CERTIFICATE_AGE)
 # For this many seconds after all clocks have stepped, a process may still use the time from before.
 SETTLE = 10
 

@@ -219,8 +219,9 @@ impl FakeNode {
         let copy = self.copy(op);
         let scope = Scope::default().and_key(&key);
         carry_out(&self.0.kv, &scope, |view| match view.get(&key)? {
-            Some(_) => Ok(records::Plan::already(())),
-            None => Ok(Steps::new().absent(&key).put(&key, &copy).answer(())),
+            // A dispatcher may have asked this node to fetch a further copy.
+            Some(found) if found.state != CopyState::Fetching => Ok(records::Plan::already(())),
+            _ => Ok(Steps::new().as_in(view, &key).put(&key, &copy).answer(())),
         })
         .await
         .unwrap();

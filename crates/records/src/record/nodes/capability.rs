@@ -77,6 +77,9 @@ impl Capability {
     /// Knows the processes of an application that are started before those which they replace.
     #[doc(hidden)]
     pub const REPLACEMENTS: Self = Self("replacements");
+    /// As a dispatcher, takes due times from the calendar of the majority, and not from its own clock.
+    #[doc(hidden)]
+    pub const CALENDAR: Self = Self("calendar");
     /// Runs standby JobManagers: each installation of Flink has a plugin for that, and no fixed port.
     #[doc(hidden)]
     pub const STANDBY_JOB_MANAGERS: Self = Self("standby-jobmanagers");

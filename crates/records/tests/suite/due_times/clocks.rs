@@ -91,6 +91,45 @@ fn a_schedule_that_an_earlier_release_has_advanced_or_applied_in_the_future_runs
 }
 
 #[test]
+fn the_correction_of_clocks_that_were_behind_catches_up_nothing_and_cancels_no_run() {
+    for (overlap, minutes_behind) in [(Overlap::Allow, [50, 20]), (Overlap::Replace, [4320, 9000])] {
+        let mut model = Model::new(overlap);
+        model.now_ms += 10_000 * MINUTE;
+        model.policy.cron = "0 * * * *".into();
+        model.apply().unwrap();
+        model.request(ScheduleChange::Trigger(None)).unwrap();
+        model.at(10_000);
+        let before = (model.live(), model.record().next_due());
+        minutes_behind.into_iter().for_each(|minutes| model.at(10_000 - minutes));
+        model.at(10_000);
+        assert_eq!((model.live(), model.record().next_due()), before, "{}", model.history());
+        assert!(!model.history().contains("stopping") && model.record().problem("s", model.now_ms).is_none());
+    }
+}
+
+#[test]
+fn a_due_time_that_has_run_already_replaces_no_run() {
+    let mut model = Model::new(Overlap::Replace);
+    model.at(1);
+    model.end(JobState::Finished);
+    for minute in [2, 0, 1] {
+        model.at(minute);
+    }
+    assert_eq!(model.history(), "1 finished, 2 active, 1 duplicate");
+}
+
+#[test]
+fn a_schedule_is_not_rewound_beside_a_dispatcher_that_would_advance_it_again() {
+    let mut model = Model::new(Overlap::Allow);
+    model.at(50);
+    model.may_rewind = false;
+    let before = model.record();
+    model.at(1);
+    assert_eq!(model.record(), before);
+    assert!(before.problem("s", model.now_ms).unwrap().contains("metactl schedule resume s"));
+}
+
+#[test]
 fn a_paused_schedule_that_is_ahead_resumes_in_the_present() {
     let mut model = Model::new(Overlap::Allow);
     model.at(50);

@@ -24,6 +24,7 @@ pub struct Model {
     pub run: RunTemplate,
     pub program: PackageRef,
     pub obstacle: Option<String>,
+    pub may_rewind: bool,
     pub dispatcher: Proc,
     pub node: Proc,
     ids: u128,
@@ -46,8 +47,18 @@ impl Model {
         let spec = spec(&program, 1, RestartStrategy::OnContainerLoss);
         let run =
             RunTemplate::new(stated("d"), Default::default(), spec, Default::default(), "app.jar".into());
-        let mut model =
-            Self { world, now_ms: START, policy, run, program, obstacle: None, dispatcher, node, ids: 0 };
+        let mut model = Self {
+            world,
+            now_ms: START,
+            policy,
+            run,
+            program,
+            obstacle: None,
+            may_rewind: true,
+            dispatcher,
+            node,
+            ids: 0,
+        };
         model.apply().unwrap();
         model
     }
@@ -77,6 +88,7 @@ impl Model {
         self.ids += 1;
         let mut request =
             Advance::new(Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, now_ms), job(self.ids));
+        request.may_rewind = self.may_rewind;
         request.obstacle.clone_from(&self.obstacle);
         let scope = schedules::advance_scope(&key(), &self.record(), &request).unwrap();
         assert!(scope.ranges().len() <= meta_types::limits::MAX_TXN_OPS);
