@@ -17,6 +17,8 @@ from systest.harness.deployment import Deployment
 DATED = {"events": "at", "generations": "created-at", "savepoints": "taken-at", "history": "at"}
 # The seconds from a date to its appearance in a response, which may include an election. It is less than the smallest offset.
 MAX_AGE = 20
+# A savepoint has the date of its request, which the next JobManager may have to complete.
+MAX_SAVEPOINT_AGE = 120
 # The seconds in which a wrong clock must be named, or a corrected one forgotten.
 NAMED_WITHIN = 30
 
@@ -45,9 +47,10 @@ class Dates:
         status, body = self.cluster.request(route)
         if status != 200:
             return
-        ranges = self.clocks.dates(self.read_at[route] - MAX_AGE, time.monotonic())
+        read_before, received_at = self.read_at[route], time.monotonic()
         self.read_at[route] = sent_at
         for kind, millis, entry in dated_entries(body):
+            ranges = self.clocks.dates(read_before - (MAX_SAVEPOINT_AGE if kind == "savepoints" else MAX_AGE), received_at)
             is_new = (route, kind, millis) not in self.seen
             self.seen.add((route, kind, millis))
             if is_new and not any(first <= millis / 1000 <= last + TOLERANCE for first, last in ranges):
