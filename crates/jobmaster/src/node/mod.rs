@@ -8,6 +8,7 @@ mod kernel;
 mod port;
 mod promises;
 mod reattach;
+mod record;
 pub(crate) mod registrar;
 pub(crate) mod release;
 mod sandbox;
@@ -24,9 +25,7 @@ use cluster_clock::Role as ClockRole;
 use cluster_member::clock::MemberClock;
 use cluster_member::flink_leader;
 use cluster_member::now_ms;
-use cluster_member::session::{
-    ActiveSession, Session, report_failures, report_security, security_status, until_drained,
-};
+use cluster_member::session::{ActiveSession, Session, report_failures, report_security, until_drained};
 use cluster_member::watch_cache::with_known_nodes;
 use futures_util::future::join_all;
 use icp_store::Fetcher;
@@ -40,7 +39,7 @@ use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes}
 use records::frozen::refuse_if_frozen;
 use records::keys::{FrozenKey, NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
-use records::record::{Capabilities, Capability, Node as NodeRecord, Offer, Role, UnitState};
+use records::record::{Node as NodeRecord, Offer, Role, UnitState};
 use records::{Class, Failure, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::sync::{Notify, watch};
@@ -53,8 +52,7 @@ use crate::config::limits::LAST_WRITES;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::direct;
 use crate::engine::flink::cancelled::CancelledJobs;
-use crate::engine::flink::installations::{Installations, line_of};
-use crate::engine::process::find_program;
+use crate::engine::flink::installations::Installations;
 use crate::job::claims::Claims;
 use crate::job::recovery::{self, Reporter};
 use crate::node::equipment::{Equipment, equip, shared_mounts};
@@ -242,60 +240,6 @@ fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
     NodePort::load(options)
 }
 
-/// Returns the capabilities that this node advertises.
-fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
-    let always = [
-        Capability::AUTOSCALING,
-        Capability::TEAMS,
-        Capability::CORDON,
-        Capability::DEPLOYMENTS,
-        Capability::ENVIRONMENT,
-        Capability::FILE_MODES,
-        Capability::FILES,
-        Capability::INDEXES,
-        Capability::JAR_LAUNCH,
-        Capability::JVM_OPTIONS,
-        Capability::PACKAGE_NOTICES,
-        Capability::PRUNING,
-        Capability::SAMPLES,
-        Capability::REPLACEMENTS,
-        Capability::RESOURCES,
-        Capability::SECRETS,
-        Capability::SPREAD_COPIES,
-        Capability::STANDBY,
-        Capability::START_STATE,
-    ];
-    let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
-    let dispatching = [
-        Capability::PLACEMENT,
-        Capability::SCHEDULES,
-        Capability::IDENTITIES,
-        Capability::GRAPHS,
-        Capability::YIELDING_STANDBYS,
-        Capability::CALENDAR,
-    ]
-    .into_iter()
-    .filter(|_| node.is_dispatcher());
-    let scripts = node
-        .flink_home
-        .as_ref()
-        .and_then(|home| line_of(Path::new(home)).ok())
-        .map(|_| Capability::FLINK_SCRIPTS);
-    let mut all: Capabilities =
-        always.into_iter().chain(flink_client).chain(dispatching).chain(scripts).collect();
-    applications.iter().flat_map(|it| it.homes.keys()).for_each(|line| all.insert_flink(line));
-    if applications.is_some_and(Installations::can_check_jobs) {
-        all.insert(Capability::CHECKS);
-    }
-    if applications.is_some_and(Installations::can_hold_jobs) {
-        all.insert(Capability::HELD_JOBS);
-    }
-    if applications.is_some_and(Installations::can_run_standbys) {
-        all.insert(Capability::STANDBY_JOB_MANAGERS);
-    }
-    all
-}
-
 fn take_over(path: &Path, name: &str) -> Result<(WorkDir, Vec<Survivor>), NodeError> {
     let work_dir = WorkDir::take(path)?;
     let survivors = work_dir.reattach(name)?;
@@ -444,43 +388,7 @@ impl Runner {
 
     fn registrar(&self) -> Registrar {
         let options = &self.host.options;
-        let address = options.advertised(self.address);
-        let mut node = NodeRecord {
-            roles: options.roles.clone(),
-            rest_address: None,
-            node_address: Some(address),
-            slots: options.slots(),
-            version: process_kit::version::get().into(),
-            java: find_program(&options.host.java).ok().map(|path| path.display().to_string()),
-            flink: self.host.flink.as_ref().map(|flink| flink.cluster.address()),
-            flink_home: self.host.flink.as_ref().and_then(|flink| flink.home()),
-            single_enable: options.single_enable,
-            boot: self.work_dir.boot.clone(),
-            started_at_ms: now_ms(),
-            work_dir: Some(self.work_dir.id.clone()),
-            stopping: false,
-            extra: Default::default(),
-        };
-        if let Some(url) = &options.rest_address {
-            node.set_rest_url(url);
-        }
-        node.set_security(&security_status(&self.security));
-        let applications = self.host.applications.as_ref().map(|it| &it.installations);
-        node.advertise(capabilities(&node, applications));
-        if self.host.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
-            node.advertise(Capability::PORT_RANGE);
-        }
-        if !options.host.reattach_timeout.is_zero() {
-            node.advertise(Capability::REATTACH);
-        }
-        if node.is_dispatcher() {
-            node.set_witness_id(Some(&NodeRecord::witness_id_of(&options.name, &self.work_dir.id)));
-        }
-        node.set_flink_line(applications.map(|it| it.default.as_str()));
-        node.set_offer(&self.offer);
-        node.set_labels(&options.host.resources.labels().unwrap_or_default());
-        node.set_sealing_key(Some(&self.host.recipient.public_key()));
-        node.set_isolation_warning(options.sandbox.warning.as_deref());
+        let node = record::describe(&self.host, &self.work_dir, self.address, &self.security, &self.offer);
         Registrar {
             kv: self.host.kv.clone(),
             name: options.name.clone(),

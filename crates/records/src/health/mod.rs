@@ -4,12 +4,16 @@
 //! reasons. The function is pure.
 
 mod observed;
+mod odd_hosts;
 mod quorum;
 mod reasons;
+mod settings;
 
 use serde::Serialize;
 
 pub use self::observed::{Alarm, EVICTIONS, FLINK_PROBE, Observed, Replica, WITNESS_PROBE};
+#[doc(hidden)]
+pub use self::odd_hosts::odd_hosts;
 pub use self::quorum::Quorum;
 #[doc(hidden)]
 pub use self::reasons::of_clocks;
@@ -88,6 +92,10 @@ pub enum ReasonKind {
     ReplacedHost,
     /// The clock of a replica, a dispatcher or a node differs from that of most hosts.
     WrongClock,
+    /// A node cannot start Java or Flink, or has an old plugin, or a dispatcher reaches no node.
+    HostFault,
+    /// A process has another value than the others for a setting that acts on the whole cluster.
+    SettingDiffers,
 }
 
 /// One cause of a verdict other than healthy.
@@ -124,6 +132,7 @@ pub fn assess(observed: &Observed, view: Option<&View>) -> Result<ClusterHealth,
     reasons.extend(of_clocks(&observed.clocks));
     if let Some(view) = view {
         reasons.extend(reasons::of_nodes(view)?);
+        reasons.extend(odd_hosts(observed, view)?);
         reasons.extend(reasons::of_reconcilers(observed, view));
         reasons.extend(reasons::of_packages(view)?);
         reasons.extend(reasons::of_flink(observed, view)?);

@@ -152,7 +152,11 @@ fn general(kind: ReasonKind, text: String) -> Reason {
 }
 
 /// Converts the first pairs of subject and text into reasons, and counts the rest as "N more `rest`".
-fn bounded(kind: ReasonKind, mut found: impl Iterator<Item = (String, String)>, rest: &str) -> Vec<Reason> {
+pub(super) fn bounded(
+    kind: ReasonKind,
+    mut found: impl Iterator<Item = (String, String)>,
+    rest: &str,
+) -> Vec<Reason> {
     let listed = found.by_ref().take(MAX_REASONS_PER_KIND);
     let mut reasons: Vec<_> =
         listed.map(|(subject, text)| Reason { kind, subject: Some(subject), text }).collect();

@@ -4,6 +4,8 @@ mod departures;
 mod drain;
 #[doc(hidden)]
 pub mod failing;
+#[doc(hidden)]
+pub mod faults;
 pub(crate) mod freeze;
 mod register;
 

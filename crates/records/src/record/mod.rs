@@ -55,6 +55,8 @@ pub(crate) use jobs::root_cause::error_line;
 pub use jobs::root_cause::root_cause;
 pub use jobs::wait_text::display_wait_reason;
 pub use nodes::capability::{Capabilities, Capability};
+#[doc(hidden)]
+pub use nodes::fault::Fault;
 pub use nodes::frozen::Frozen;
 pub use nodes::node::{Node, NodeDrain, NodeRef, Role};
 pub use nodes::security::SecurityStatus;

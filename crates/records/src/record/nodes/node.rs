@@ -100,6 +100,9 @@ fields!(Node {
     /// Returns the process's reconcilers that keep failing, each with the time at which that began.
     #[doc(hidden)]
     "failing_reconcilers": BTreeMap<String, u64> => pub failing_reconcilers, pub(crate) set_failing_reconcilers(&BTreeMap<String, u64>);
+    /// Returns what the process has found wrong with itself: a line for each [`super::fault::Fault`].
+    #[doc(hidden)]
+    "faults": BTreeMap<String, String> => pub faults, pub set_faults(&BTreeMap<String, String>);
     /// `https` if the REST API uses TLS. Earlier releases prepend `http://` to `rest_address`, so it has no scheme.
     "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
 });
