@@ -110,6 +110,7 @@ impl<'a> Situation<'a> {
         request.membership = Some(self.membership(false));
         request.state_policy = self.record.state_policy(StatePolicy::default());
         request.scaling = self.record.next_scaling(&generation.run);
+        request.failed_on = self.record.failed_on();
         let known = self.record.graph_slots().filter(|(number, _)| *number == generation.number);
         request.graph_slots = known.map_or(0, |(_, slots)| slots);
         Ok(request)

@@ -66,6 +66,10 @@ pub fn claim_within(
         );
         return Err(Rejection::new(Class::NotYet, text));
     }
+    // A dispatcher of an earlier release knows no faults. It moves a job that is not claimed.
+    if let Some(fault) = server.fault_for(&shape) {
+        return Err(Rejection::not_yet(fault));
+    }
     let drain = NodeDrainKey::new(&me.node);
     if nodes::is_leaving(view, me)? || nodes::is_draining(view, &me.node)? {
         return Err(Rejection::new(Class::NotYet, format!("node {} takes no new jobs", me.node)));

@@ -11,7 +11,7 @@ use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Attempt, Job, JobOwner, JobRole, JobState, NodeRef, OnLostStore, Usage};
+use crate::record::{Attempt, FailedOn, Job, JobOwner, JobRole, JobState, NodeRef, OnLostStore, Usage};
 use crate::refusal::{Class, Rejection};
 use crate::time::Now;
 use crate::view::View;
@@ -255,6 +255,9 @@ pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Reject
         }
         let surplus = record.unfit.len().saturating_sub(Job::MAX_UNFIT_KEPT);
         record.unfit.drain(..surplus);
+    } else {
+        // The attempt has not failed, which ends the series.
+        record.set_failed_on(FailedOn::default());
     }
     Ok(owned.release_steps(job, record, now_ms).answer(()))
 }

@@ -12,7 +12,9 @@ use super::owner::{ended_using, owned};
 use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::plan::Plan;
-use crate::record::{Exit, ExitClass, Job, JobState, RestartStrategy, Usage};
+use crate::record::{
+    Exit, ExitClass, FailedOn, Job, JobRole, JobState, QUICK_FAILURE_MS, RestartStrategy, Usage,
+};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -86,11 +88,26 @@ pub fn main_failed_using(
         record.created_at_ms = record.created_at_ms.or(Some(request.ending.now_ms));
     }
     record.failures = restart.failures;
+    record.set_failed_on(if is_quick(&record, request) {
+        FailedOn::after(&record)
+    } else {
+        FailedOn::default()
+    });
     record.pause_ms = Some(restart.pause_ms);
     record.waiting = Some(waiting(&record, &request.ending.exit, restart.pause_ms));
     record.last_failure = Some(request.ending.exit.clone());
     let steps = owned.release_steps(job, record, request.ending.now_ms).absent(&cancel);
     Ok(steps.answer(AfterFailure::Restarts { pause_ms: restart.pause_ms }))
+}
+
+/// True if the next attempt is to prefer another node. A TaskManager that had registered, or was killed, returns to its
+/// local state instead. Its owner reports a duration only for one that had registered.
+fn is_quick(job: &Job, failure: &MainFailed) -> bool {
+    if job.role() == JobRole::TaskManager {
+        failure.ran_ms == 0 && failure.ending.exit.known_class() != Some(ExitClass::Killed)
+    } else {
+        failure.ran_ms < QUICK_FAILURE_MS
+    }
 }
 
 fn waiting(job: &Job, exit: &Exit, pause_ms: u64) -> String {

@@ -16,8 +16,8 @@ pub struct NodeSlots {
     pub slots: u32,
     /// The free slots. Negative if the node has fewer slots than its jobs take.
     pub free: i64,
-    /// True if the node takes no new jobs: it is draining or stopping, or it lacks Java or disk space while another
-    /// node has that.
+    /// True if the node takes no new jobs: it is draining or stopping, its Java does not start, or it lacks Java or disk
+    /// space while another node has that.
     pub closed: bool,
     /// True if it can submit jobs to a Flink cluster.
     pub has_flink: bool,
@@ -37,7 +37,8 @@ pub fn count_slots<'a>(
 ) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
     let count = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
     let slots = |server: Server| {
-        let Server { id, capacity, used, is_closed: closed, has_flink, .. } = server;
+        let closed = server.offers_no_slots();
+        let Server { id, capacity, used, has_flink, .. } = server;
         let slots = u32::try_from(capacity.slots).unwrap_or(u32::MAX);
         (id, NodeSlots { slots, free: count(capacity.slots) - count(used.slots), closed, has_flink })
     };
@@ -72,7 +73,7 @@ pub fn count_load<'a>(
         let load = NodeLoad {
             capacity: server.capacity,
             used: server.used_with_standbys(),
-            closed: server.is_closed,
+            closed: server.offers_no_slots(),
         };
         (server.id, load)
     };

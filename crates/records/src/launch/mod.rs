@@ -140,6 +140,12 @@ fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Rejection> {
 }
 
 fn no_effect(key: &str, engine: Engine) -> String {
+    if key == "env.java.home" {
+        return format!(
+            "{key} has no effect in a run: on the nodes, set it in the configuration of Flink, or set \
+             engine.process.java for engine process"
+        );
+    }
     let reason = match engine {
         Engine::Process => {
             "set JVM options with env.java.opts.all, and the JVM with engine.process.java on the node"

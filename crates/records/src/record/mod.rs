@@ -41,6 +41,9 @@ pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tr
 pub(crate) use flink::tracking::{JobStart, TaskStart};
 #[doc(hidden)]
 pub use jobs::exit_class::ExitClass;
+pub(crate) use jobs::failed_on::FailedOn;
+#[doc(hidden)]
+pub use jobs::failed_on::QUICK_FAILURE_MS;
 #[doc(hidden)]
 pub use jobs::fence::{Fence, Witness};
 pub use jobs::history::{OutputTail, Repeat, Repeats, StreamTail};
@@ -56,7 +59,7 @@ pub use jobs::root_cause::root_cause;
 pub use jobs::wait_text::display_wait_reason;
 pub use nodes::capability::{Capabilities, Capability};
 #[doc(hidden)]
-pub use nodes::fault::Fault;
+pub use nodes::fault::{Fault, Runtime};
 pub use nodes::frozen::Frozen;
 pub use nodes::node::{Node, NodeDrain, NodeRef, Role};
 pub use nodes::security::SecurityStatus;

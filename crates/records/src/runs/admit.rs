@@ -17,8 +17,8 @@ use crate::ownership::Actor;
 use crate::packages::{are_same_packages, guard_ready};
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Application, Capabilities, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin,
-    Run, RunOptions, RunOwner, StateCheck, StatePolicy, StatedRequest, TokenEnd,
+    Application, Capabilities, FailedOn, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef,
+    Phase, Pin, Run, RunOptions, RunOwner, StateCheck, StatePolicy, StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -89,6 +89,8 @@ pub struct Admission {
     pub(crate) graph_slots: u32,
     /// The parallelism that its deployment has scaled its operators to.
     pub(crate) scaling: JobScaling,
+    /// The nodes on which its deployment's jobs have just failed.
+    pub(crate) failed_on: FailedOn,
 }
 
 impl Admission {
@@ -125,6 +127,7 @@ impl Admission {
             state_check: None,
             graph_slots: 0,
             scaling: JobScaling::default(),
+            failed_on: FailedOn::default(),
         }
     }
 }
@@ -314,6 +317,7 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     job.set_membership(request.membership.clone());
     job.set_state_policy(request.state_policy.clone());
     job.set_scaling(request.scaling.clone());
+    job.set_failed_on(request.failed_on.clone());
     job.require(request.requires.clone());
     job.require(package_requirements(view, &job)?);
     Ok(job)

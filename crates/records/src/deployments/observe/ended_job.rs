@@ -4,7 +4,7 @@ use crate::deployments::draft::Draft;
 use crate::deployments::timers::{FIRST_BACKOFF_MS, MAX_BACKOFF_MS, backoff_ms};
 use crate::jobs::{Continuation, MissingSnapshot, NEWEST_STATE, Restart, continuation};
 use crate::keys::NewestStateKey;
-use crate::record::{CurrentJob, Exit, Job, JobState, SavedState, SnapshotAction, keep_last};
+use crate::record::{CurrentJob, Exit, FailedOn, Job, JobState, SavedState, SnapshotAction, keep_last};
 use crate::refusal::Rejection;
 
 const MAX_UNCONFIRMED: usize = 4;
@@ -152,8 +152,9 @@ impl Draft<'_> {
         // A job that has run for longer than the longest backoff starts a new count.
         let has_lasted = self.is_past(self.timers.since(current.admitted_at_ms) + MAX_BACKOFF_MS);
         let record = &mut self.record;
+        let is_in_a_row = !(current.phase.is_healthy() && has_lasted);
+        record.set_failed_on(if is_in_a_row { FailedOn::after(job) } else { FailedOn::default() });
         if record.desired == current.generation {
-            let is_in_a_row = !(current.phase.is_healthy() && has_lasted);
             record.failures = if is_in_a_row { record.failures.saturating_add(1) } else { 1 };
             record.retry_at_ms = self.tick.now_ms + backoff_ms(record.failures);
         }

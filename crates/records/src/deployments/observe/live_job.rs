@@ -5,7 +5,7 @@ use crate::deployments::draft::Draft;
 use crate::deployments::timers::Moment;
 use crate::deployments::validate::WITHOUT_CHECKPOINTS;
 use crate::jobs::WaitCause;
-use crate::record::{Activity, CurrentJob, GenerationVerdict, Job, JobPhase, JobState, SavedState};
+use crate::record::{Activity, CurrentJob, FailedOn, GenerationVerdict, Job, JobPhase, JobState, SavedState};
 
 /// A generation whose first job stays RESTARTING for this long has failed.
 const RESTARTING_TIMEOUT_MS: u64 = 30_000;
@@ -117,6 +117,7 @@ impl Draft<'_> {
         } else {
             "no checkpoint has completed"
         });
+        self.record.set_failed_on(FailedOn::after(job));
         self.fail(current.generation, &format!("job {} {problem}: {cause}", current.job), self.record.stable);
     }
 
@@ -147,6 +148,7 @@ impl Draft<'_> {
         record.desired = record.desired.max(current.generation);
         record.state = current.from.clone();
         record.failure = None;
+        record.set_failed_on(FailedOn::default());
         record.start.take_if(|(from, _)| *from <= current.generation);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::deployments::draft::Draft;
 use crate::keys::JobKey;
-use crate::record::{Application, JobRole, JobState, NextJob};
+use crate::record::{Application, FailedOn, JobRole, JobState, NextJob};
 use crate::refusal::Rejection;
 
 impl Draft<'_> {
@@ -25,6 +25,7 @@ impl Draft<'_> {
             (Some(job), Some(running)) if self.situation().wants(&next, &job) => {
                 let cause = job.exit.as_ref().map_or("", |exit| &exit.text);
                 let reason = format!("job {} is {}: {cause}", next.job, job.state.as_str());
+                self.record.set_failed_on(FailedOn::after(&job));
                 self.fail(next.generation, reason.trim_end().trim_end_matches(':'), Some(running));
             }
             _ => self.info(&format!("job {} has ended before it started", next.job)),

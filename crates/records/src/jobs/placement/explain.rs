@@ -102,7 +102,14 @@ fn among(mut servers: Vec<&Server>, shape: &Shape) -> String {
         let labels: Vec<_> = shape.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         return format!("no node can fit the job: none that takes jobs has the labels {}", labels.join(","));
     }
-    too_large(&servers, shape).unwrap_or_else(|| busy(&servers, shape))
+    let fault = servers.iter().find_map(|server| server.fault_for(shape));
+    servers.retain(|server| server.fault_for(shape).is_none());
+    match (fault, too_large(&servers, shape)) {
+        (Some(fault), _) if !servers.iter().any(|server| server.suits(shape)) => {
+            format!("no working node can take the job: {fault}")
+        }
+        (_, reason) => reason.unwrap_or_else(|| busy(&servers, shape)),
+    }
 }
 
 fn too_large(servers: &[&Server], shape: &Shape) -> Option<String> {

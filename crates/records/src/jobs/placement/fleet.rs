@@ -10,7 +10,7 @@ use crate::keys::JobOwnerKey;
 use crate::names::JobId;
 use crate::nodes;
 use crate::rank::rank;
-use crate::record::{Job, Node, NodeRef, TaskManager};
+use crate::record::{Fault, Job, Node, NodeRef, TaskManager};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -60,13 +60,15 @@ impl Fleet {
         // If no node has Java, the job is placed anyway, so that its node reports the error.
         let java_is_needed = live.iter().any(|(_, node)| node.java.is_some());
         let is_open = |id: &NodeRef, node: &Node| {
-            let has_no_java = java_is_needed && node.java.is_none();
+            // A node that reports the fault is closed only to the jobs that need this Java.
+            let has_no_java = java_is_needed && node.java.is_none() && node.fault(&Fault::JAVA).is_none();
             Ok::<_, Rejection>(!(node.stopping || has_no_java || nodes::is_draining(view, &id.node)?))
         };
         // Likewise, a node with a full disk gets jobs only if no other node can run them.
         let has_substitute = |full: &Node| {
             live.iter().any(|(id, other)| {
                 other.disk_problem().is_none()
+                    && other.failed_tests(java_is_needed).is_empty()
                     && is_open(id, other) == Ok(true)
                     && (other.flink.is_some() || full.flink.is_none())
                     && (other.flink_home.is_some() || full.flink_home.is_none())
@@ -75,7 +77,8 @@ impl Fleet {
         let mut servers = Vec::new();
         for (id, node) in &live {
             let is_closed = !is_open(id, node)? || (node.disk_problem().is_some() && has_substitute(node));
-            servers.push(Server::new(id.clone(), node, is_closed));
+            let failed_tests = node.failed_tests(java_is_needed);
+            servers.push(Server { failed_tests, ..Server::new(id.clone(), node, is_closed) });
         }
         Ok(Self::new(servers))
     }
@@ -213,10 +216,28 @@ impl Fleet {
         })
     }
 
+    /// Chooses the allowed node for a job, by all its preferences. The first is to avoid the nodes on which it has just failed.
+    pub fn choose_for(
+        &mut self,
+        (id, job): (&JobId, &Job),
+        shape: &Shape,
+        now_ms: u64,
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
+        job.failed_on().to_avoid().find_map(|avoided| {
+            let find = |node: &NodeRef| self.find(&node.node, Some(node.incarnation));
+            let avoided: Vec<usize> = avoided.iter().filter_map(find).collect();
+            let is_allowed = |node| !avoided.contains(&node) && is_allowed(node);
+            self.choose_restarted((id, job), shape, now_ms, is_allowed)
+                .or_else(|| self.choose_for_task_manager((id, job), shape, is_allowed))
+                .or_else(|| self.choose(shape, id, &job.unfit, is_allowed))
+        })
+    }
+
     /// Chooses, for a job whose node is under maintenance, a node that has restarted since the job's last attempt began.
     /// In a rolling reboot, any other node would soon have to release the job again. A replacement is placed like the
     /// process that it replaces.
-    pub fn choose_restarted(
+    fn choose_restarted(
         &mut self,
         (id, job): (&JobId, &Job),
         shape: &Shape,
@@ -241,7 +262,7 @@ impl Fleet {
     }
 
     /// Chooses the node that has a TaskManager's local state, or else one without another TaskManager of its application.
-    pub fn choose_for_task_manager(
+    fn choose_for_task_manager(
         &mut self,
         (id, job): (&JobId, &Job),
         shape: &Shape,

@@ -140,12 +140,11 @@ impl<'a> Pass<'a> {
         };
         let is_allowed =
             |node| self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding));
-        let unfit = record().map_or(&[][..], |job| &job.unfit);
-        let preferred = record().and_then(|job| {
-            let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
-            restarted.or_else(|| self.fleet.choose_for_task_manager((id, job), &key.shape, is_allowed))
-        });
-        let Some(node) = preferred.or_else(|| self.fleet.choose(&key.shape, id, unfit, is_allowed)) else {
+        let chosen = match record() {
+            Some(job) => self.fleet.choose_for((id, job), &key.shape, self.now_ms, is_allowed),
+            None => self.fleet.choose(&key.shape, id, &[], is_allowed),
+        };
+        let Some(node) = chosen else {
             self.block(key, record);
             return Err(Cause::Reserved);
         };
@@ -200,8 +199,7 @@ impl<'a> Pass<'a> {
         };
         let apart: Vec<bool> = self.fleet.servers().iter().map(is_apart).collect();
         let mut choose = |is_allowed: &dyn Fn(usize) -> bool| {
-            let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
-            restarted.or_else(|| self.fleet.choose(&key.shape, id, &job.unfit, is_allowed))
+            self.fleet.choose_for((id, job), &key.shape, self.now_ms, is_allowed)
         };
         let node = choose(&|node| apart[node] && fits[node])
             .or_else(|| choose(&|node| node != leader && fits[node]));
@@ -234,7 +232,7 @@ impl<'a> Pass<'a> {
     ) -> Option<Members> {
         let version = gang.version.clone().or_else(|| self.fleet[job_manager].flink_line.clone())?;
         let (mut shape, holding) = (gang.shape.clone(), Holding { demand: gang.shape.demand, ..holding });
-        shape.capabilities.insert_flink(&version);
+        shape.set_flink_line(&version);
         let (mut nodes, mut used) = (Vec::new(), vec![self.fleet[job_manager].id.clone()]);
         for member in (1..).take(gang.count).map(|number| TaskManager::job_id(id, number)) {
             let is_allowed = |node| self.reservations.get(&node).is_none_or(|it| it.admits(holding));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::names::JobId;
 use crate::rank::rank;
-use crate::record::{Capabilities, Job, JobRole, Node, NodeRef, Resources};
+use crate::record::{Capabilities, Fault, Job, JobRole, Node, NodeRef, Resources, Runtime};
 
 /// Everything that decides on which nodes a job can run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -13,6 +13,7 @@ pub(crate) struct Shape {
     pub labels: BTreeMap<String, String>,
     pub capabilities: Capabilities,
     pub needs_flink: bool,
+    pub runtime: Option<Runtime>,
 }
 
 impl Shape {
@@ -23,6 +24,15 @@ impl Shape {
             labels: job.options().require,
             capabilities: job.requirements(),
             needs_flink,
+            runtime: job.runtime(),
+        }
+    }
+
+    /// Fixes the line of Flink of an application that states none.
+    pub fn set_flink_line(&mut self, line: &str) {
+        self.capabilities.insert_flink(line);
+        if self.runtime == Some(Runtime::DefaultFlink) {
+            self.runtime = Some(Runtime::Flink(line.to_owned()));
         }
     }
 }
@@ -69,6 +79,8 @@ pub(crate) struct Server {
     pub flink_line: Option<String>,
     /// True if it takes no new jobs.
     pub is_closed: bool,
+    /// [`Node::failed_tests`].
+    pub failed_tests: BTreeMap<String, String>,
     pub started_at_ms: u64,
     pub jobs: BTreeMap<JobId, Holding>,
     /// The sum of the demands of `jobs`.
@@ -88,6 +100,7 @@ impl Server {
             has_flink: node.flink.is_some(),
             flink_line: node.flink_line().map(Into::into),
             is_closed,
+            failed_tests: node.failed_tests(false),
             started_at_ms: node.started_at_ms,
             ..Self::default()
         }
@@ -118,6 +131,20 @@ impl Server {
         self.job_memory_bytes.is_none_or(|limit| shape.demand.memory_bytes <= limit)
     }
 
+    /// Returns the fault for which the node cannot start a job of this shape, as a sentence.
+    pub fn fault_for(&self, shape: &Shape) -> Option<String> {
+        if self.failed_tests.is_empty() {
+            return None;
+        }
+        let fault = shape.runtime.as_ref()?.fault(self.flink_line.as_deref())?;
+        Some(format!("node {} {}", self.id.node, self.failed_tests.get(fault.as_str())?))
+    }
+
+    /// True if its free slots are of no use to jobs of engine `process`.
+    pub fn offers_no_slots(&self) -> bool {
+        self.is_closed || self.failed_tests.contains_key(Fault::JAVA.as_str())
+    }
+
     /// True if the node would take the job once it is idle.
     pub fn suits(&self, shape: &Shape) -> bool {
         !self.is_closed
@@ -125,6 +152,7 @@ impl Server {
             && shape.demand.fits_in(self.capacity)
             && self.allows_memory(shape)
             && self.has_labels(shape)
+            && self.fault_for(shape).is_none()
             && self.capabilities.covers(&shape.capabilities)
     }
 }

@@ -198,6 +198,8 @@ fields!(Deployment with Creator {
     "timers": BTreeMap<u64, u64> => pub(crate) timers, pub(crate) set_timers;
     /// When its jobs had ended, in steady time and oldest first.
     "job_ends": Vec<JobEnds> => pub(crate) job_ends, pub(crate) set_job_ends;
+    /// The nodes on which its jobs have failed since one was last healthy.
+    "failed_on": super::FailedOn => pub(crate) failed_on, pub(crate) set_failed_on;
     /// A value of `restored_at_ms`, and the store's revision when that restore was recorded.
     "restored_at_revision": Option<(u64, i64)> => pub(crate) restored_at_revision, pub(crate) set_restored_at_revision;
 });

@@ -6,6 +6,7 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
+use super::failed_on::FailedOn;
 use super::fence::Fence;
 use super::log::Log;
 use super::resources::Usage;
@@ -299,6 +300,8 @@ fields!(Job with Creator, Options {
     /// Returns the state with which the graph of a held application is compared.
     #[doc(hidden)]
     "state_check": Option<StateCheck> => pub state_check, pub(crate) set_state_check;
+    /// The nodes on which it, or its deployment's previous job, has just failed.
+    "failed_on": FailedOn => pub(crate) failed_on, pub(crate) set_failed_on;
     /// Returns which TaskManager of an application the job is.
     "task_manager": Option<TaskManager> => pub task_manager, pub(crate) set_task_manager;
 });

@@ -1,6 +1,7 @@
 //! Defines the records of jobs, with their resources, restarts, history and indexes.
 
 pub(super) mod exit_class;
+pub(super) mod failed_on;
 pub(super) mod fence;
 pub(super) mod history;
 pub(super) mod index;

@@ -1,8 +1,10 @@
 //! Names what a live process can find wrong with itself, and reports in its registration.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use super::node::Node;
+use crate::record::{Job, JobRole, LaunchKey};
 
 /// A key of [`Node::faults`]. Later releases may write others, which are shown and have no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,7 +44,70 @@ impl fmt::Display for Fault {
     }
 }
 
+/// The program of a node with which a job starts. A node tests each, and takes no jobs for one that has failed its test.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Runtime {
+    /// `engine.process.java`.
+    Java,
+    /// The `bin/flink` of `engine.flink.home`.
+    FlinkClient,
+    /// The installation of this line.
+    Flink(String),
+    /// The installation that is the node's default.
+    DefaultFlink,
+}
+
+impl Runtime {
+    /// Returns the fault that a failed test is reported as. `default_line` is the node's default line of Flink.
+    pub fn fault(&self, default_line: Option<&str>) -> Option<Fault> {
+        match self {
+            Self::Java => Some(Fault::JAVA),
+            Self::FlinkClient => Some(Fault::FLINK_CLIENT),
+            Self::Flink(line) => Some(Fault::flink(line)),
+            Self::DefaultFlink => default_line.map(Fault::flink),
+        }
+    }
+}
+
+impl Job {
+    /// Returns what the job's next attempt starts with, or `None` if the node's tests say nothing about that attempt.
+    #[doc(hidden)]
+    pub fn runtime(&self) -> Option<Runtime> {
+        let is_java_home = |key: &String| {
+            LaunchKey::of(key, crate::record::Engine::Process) == Some(LaunchKey::Variable("JAVA_HOME"))
+        };
+        match self.role() {
+            JobRole::Process => Some(Runtime::Java),
+            // Flink's scripts then use the run's own Java.
+            _ if self.spec.configuration.keys().any(is_java_home) => None,
+            // The next owner only follows a job that the cluster has.
+            JobRole::SessionJob => (!self.is_created()).then_some(Runtime::FlinkClient),
+            _ => {
+                let line =
+                    self.application().map_or_else(|| Some(self.task_manager()?.version), |it| it.version);
+                Some(line.map_or(Runtime::DefaultFlink, Runtime::Flink))
+            }
+        }
+    }
+}
+
 impl Node {
+    /// Returns the cause and the remedy of a fault, if the process reports it.
+    #[doc(hidden)]
+    pub fn fault(&self, fault: &Fault) -> Option<String> {
+        self.faults().remove(fault.as_str())
+    }
+
+    /// Returns the faults that keep jobs from the node. A Java that is not installed counts only if `java_is_needed`: a
+    /// cluster without any Java places its jobs, so that they fail with a message.
+    pub(crate) fn failed_tests(&self, java_is_needed: bool) -> BTreeMap<String, String> {
+        let mut faults = self.faults();
+        let counts_java = java_is_needed || self.java.is_some();
+        faults.retain(|name, _| name.starts_with("flink-") || (name == Fault::JAVA.as_str() && counts_java));
+        faults
+    }
+
     /// Records a fault with one line that has its cause and its remedy, or clears it. The line continues a sentence whose
     /// subject is the process, as in "cannot start Java: ...". Every viewer can read it.
     #[doc(hidden)]
