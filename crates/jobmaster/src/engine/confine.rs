@@ -9,6 +9,7 @@ use job_guard::spec::Spec;
 use records::record::{ExitClass, JobRole};
 
 use super::failure;
+use super::flink::conf;
 use super::flink::program::MERGED_JAR;
 use super::flink::submission::{PRIVATE_CONFIGURATION, configuration};
 use super::launch::OPTIONS_FILE;
@@ -34,7 +35,10 @@ pub(crate) fn all_tools(config: &HostConfig) -> Vec<PathBuf> {
 }
 
 pub(super) fn flink_paths(program: &Path) -> Vec<PathBuf> {
-    let mut paths = find_program("java").map(|java| java_paths(&java)).unwrap_or_default();
+    // Both, because Flink 2 ignores the file from which Flink 1 may take its Java.
+    let javas =
+        BTreeSet::from_iter(find_program("java").into_iter().chain(conf::java(&configuration(program))));
+    let mut paths = Vec::from_iter(javas.into_iter().flat_map(|java| java_paths(&java)));
     let real = program.canonicalize().unwrap_or_default();
     let home = real.ancestors().nth(2).into_iter();
     paths.extend(home.flat_map(|home| FLINK_DIRECTORIES.map(|name| home.join(name))));

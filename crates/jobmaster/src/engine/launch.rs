@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use flink_rest::sensitive::contains_secret;
 use job_guard::spec::Spec;
 use records::jobs::LaunchSettings;
 use records::record::{Exit, ExitClass, JobRole};
 
+use super::flink::conf;
+use super::flink::submission::configuration;
 use super::heap::max_heap_option;
 use super::process::{LaunchError, Start, find_program};
 use super::{failure, locale};
@@ -42,7 +45,7 @@ impl Start<'_> {
             options.extend(max_heap_option(limit, &self.all_jvm_options()?));
         }
         options.extend(self.processor_count());
-        options.extend(self.run_options(&self.options.host.java, |_| false)?);
+        options.extend(self.run_options(find_program(&self.options.host.java).ok(), |_| false)?);
         Ok(options)
     }
 
@@ -94,7 +97,8 @@ impl Start<'_> {
     ) -> Result<(), LaunchError> {
         let mut options = Vec::from_iter(defaults);
         // The script expands the variable without quotes.
-        options.extend(self.run_options("java", |option| option.contains([' ', '\t', '\n', '*', '?', '[']))?);
+        let java = conf::java(&configuration(Path::new(&spec.program)));
+        options.extend(self.run_options(java, |option| option.contains([' ', '\t', '\n', '*', '?', '[']))?);
         if !options.is_empty() {
             let inherited = inherited_variables(self.options).find(|(name, _)| name == FLINK_JVM_ARGS);
             let inherited = inherited.and_then(|(_, value)| value.into_string().ok());
@@ -127,9 +131,13 @@ impl Start<'_> {
 
     /// Returns the run's options as arguments of `java`. An option goes into an argument file if it `needs_file`, or if
     /// it holds a secret, because every user of the host can read a command line.
-    fn run_options(&self, java: &str, needs_file: impl Fn(&str) -> bool) -> Result<Vec<String>, LaunchError> {
+    fn run_options(
+        &self,
+        java: Option<PathBuf>,
+        needs_file: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, LaunchError> {
         let options = self.launch_settings()?.jvm_options;
-        if is_java_8(java) {
+        if java.is_some_and(|java| is_java_8(&java)) {
             if options.iter().any(|option| needs_file(option)) {
                 let text =
                     "bin/flink cannot pass a JVM option that contains white space, *, ? or [ to Java 8";
@@ -159,8 +167,8 @@ impl Start<'_> {
 }
 
 /// Java 8 has no argument files. It is the last version with an `rt.jar`.
-fn is_java_8(java: &str) -> bool {
-    let program = find_program(java).ok().and_then(|program| program.canonicalize().ok());
+fn is_java_8(java: &Path) -> bool {
+    let program = java.canonicalize().ok();
     let runtimes = ["../lib/rt.jar", "../jre/lib/rt.jar"];
     program.is_some_and(|program| runtimes.iter().any(|runtime| program.with_file_name(runtime).exists()))
 }

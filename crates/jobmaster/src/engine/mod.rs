@@ -4,11 +4,13 @@ pub(crate) mod confine;
 mod files;
 pub mod flink;
 mod heap;
+mod helper;
 mod java;
 mod launch;
 mod locale;
 pub mod process;
 pub(crate) mod secrets;
+pub(crate) mod self_test;
 
 use records::record::{Exit, ExitClass, RestoreMode};
 

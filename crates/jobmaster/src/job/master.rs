@@ -20,6 +20,7 @@ use std::sync::Arc;
 use cluster_member::retention::Retention;
 use records::View;
 use records::record::JobRole;
+use tokio::time::Instant;
 use tracing::Instrument;
 use tracing::field::Empty;
 
@@ -80,7 +81,8 @@ impl JobMaster {
         // The local usage counts are taken before the store records the uses, and held until no process is left.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| owner.host.gates.hold(op)).collect();
-        match job.role() {
+        let (test, began) = (owner.host.self_tests.of(&job), Instant::now());
+        let outcome = match job.role() {
             JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
                 Box::pin(application::start(owner, starter, job, holds)).await
             }
@@ -94,7 +96,11 @@ impl JobMaster {
             JobRole::Process | JobRole::TaskManager => {
                 Box::pin(process::start(owner, starter, job, holds)).await
             }
+        };
+        if let Some(test) = test.filter(|_| outcome.casts_doubt_on_node(began.elapsed())) {
+            test.request(began);
         }
+        outcome
     }
 
     /// Resumes an attempt that an earlier JobMaster has left, or stops it if its epoch has ended.

@@ -1,6 +1,9 @@
 //! Defines the result of supervising a job, from which its final record is written.
 
-use records::record::Usage;
+use std::time::Duration;
+
+use records::record::{ExitClass, JobState, QUICK_FAILURE_MS, Usage};
+use rustix::process::Signal;
 
 use crate::job::stop_reason::StopReason;
 
@@ -31,5 +34,17 @@ impl Outcome {
 
     pub fn started(reason: StopReason, usage: Usage) -> Self {
         Self { reason, stage: Stage::Started, usage }
+    }
+
+    /// True for a failure within a short time of the claim, unless the process was killed.
+    pub fn casts_doubt_on_node(&self, since_claim: Duration) -> bool {
+        let has_failed = match &self.reason {
+            StopReason::MainFailed { exit, .. } | StopReason::Over { state: JobState::Failed, exit, .. } => {
+                exit.signal != Some(Signal::KILL.as_raw()) && exit.known_class() != Some(ExitClass::Killed)
+            }
+            StopReason::Released(_) => self.stage == Stage::CannotStart,
+            StopReason::Fenced(_) | StopReason::Cancelled(_) | StopReason::Over { .. } => false,
+        };
+        has_failed && since_claim < Duration::from_millis(QUICK_FAILURE_MS)
     }
 }

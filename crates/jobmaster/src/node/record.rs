@@ -9,7 +9,6 @@ use process_kit::security::Security;
 use records::record::{Capabilities, Capability, Node as NodeRecord, Offer};
 
 use crate::engine::flink::installations::{Installations, line_of};
-use crate::engine::process::find_program;
 use crate::state::Host;
 use crate::supervisor::work_dir::WorkDir;
 
@@ -29,7 +28,7 @@ pub(super) fn describe(
         node_address: Some(address),
         slots: options.slots(),
         version: process_kit::version::get().into(),
-        java: find_program(&options.host.java).ok().map(|path| path.display().to_string()),
+        java: None,
         flink: host.flink.as_ref().map(|flink| flink.cluster.address()),
         flink_home: host.flink.as_ref().and_then(|flink| flink.home()),
         single_enable: options.single_enable,
@@ -42,6 +41,7 @@ pub(super) fn describe(
     if let Some(url) = &options.rest_address {
         node.set_rest_url(url);
     }
+    host.self_tests.findings.borrow().apply_to(&mut node);
     node.set_security(&security_status(security));
     let applications = host.applications.as_ref().map(|it| &it.installations);
     node.advertise(capabilities(&node, applications));

@@ -6,6 +6,7 @@ pub(crate) mod locks;
 pub(crate) mod metrics;
 pub(crate) mod rereads;
 pub(crate) mod samples;
+pub(crate) mod self_tests;
 pub(crate) mod standbys;
 pub(crate) mod usage;
 pub(crate) mod witnesses;
@@ -36,6 +37,7 @@ use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
 use crate::state::rereads::Rereads;
 use crate::state::samples::Samples;
+use crate::state::self_tests::SelfTests;
 use crate::state::standbys::Standbys;
 use crate::state::usage::UsageCounts;
 use crate::state::witnesses::Witnesses;
@@ -73,6 +75,7 @@ pub struct Host {
     pub flink: Option<Arc<Flink>>,
     /// What it adds to the processes of Flink applications, if it runs them.
     pub(crate) applications: Option<Arc<ApplicationHost>>,
+    pub(crate) self_tests: SelfTests,
     /// The key pair for which dispatchers encrypt the secrets of this node's jobs.
     pub recipient: Recipient,
     /// The mount points of the shared paths.

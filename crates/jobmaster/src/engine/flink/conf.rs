@@ -5,17 +5,25 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use flink_rest::sensitive::is_secret;
 use process_kit::text;
 use process_kit::yaml::{Documents, Node, Pair};
 use serde_json::Value;
 
+use crate::engine::process::find_program;
+
 /// The file that Flink 1.18 reads, and that 1.19 and 1.20 read if it exists. A `#` in it starts a comment.
 const LEGACY_FILE: &str = "flink-conf.yaml";
 /// The YAML file that newer versions read.
 const YAML_FILE: &str = "config.yaml";
+
+/// The one key that Flink's scripts read from the file themselves. They need it to start the JVM that parses the others.
+const JAVA_HOME: &str = "env.java.home";
+/// The keys whose value the scripts take from that JVM's output, and pass on with any quotes that it has there.
+const UNQUOTED_KEYS: [&str; 3] =
+    ["env.log.max", "env.stdout-err.redirect-to-file", "taskmanager.compute.numa"];
 
 /// Longer values go into the file too: Linux limits one argument to 128 KiB.
 const MAX_ARGUMENT_BYTES: usize = 64 * 1024;
@@ -56,9 +64,34 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
     }
     let mut all = read_yaml(conf).map_err(io::Error::other)?;
     all.extend(settings.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
-    let lines =
-        all.iter().map(|(key, value)| format!("{}: {}\n", to_yaml(&key.as_str().into()), to_yaml(value)));
-    fs::write(private.join(YAML_FILE), lines.collect::<String>())
+    let java_home = java_home_in(&conf.join(YAML_FILE)).map(|home| format!("{JAVA_HOME}: {home}\n"));
+    all.retain(|key, _| key != JAVA_HOME || java_home.is_none());
+    let lines = all.iter().map(|(key, value)| yaml_line(key, value));
+    fs::write(private.join(YAML_FILE), lines.chain(java_home).collect::<String>())
+}
+
+fn yaml_line(key: &str, value: &Value) -> String {
+    let is_word = |text: &&str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let plain = value.as_str().filter(is_word).filter(|_| UNQUOTED_KEYS.contains(&key));
+    format!("{}: {}\n", to_yaml(&key.into()), plain.map_or_else(|| to_yaml(value), Into::into))
+}
+
+/// Returns `env.java.home` as the scripts find it: the rest of the last line that starts with the whole key. They know no
+/// nested key and no quotes.
+fn java_home_in(file: &Path) -> Option<String> {
+    let bytes = fs::read(file).ok()?;
+    let value_of = |line: &str| {
+        let rest = line.trim_start_matches(' ').strip_prefix(JAVA_HOME)?.trim_start_matches(' ');
+        Some(rest.strip_prefix(": ")?.split('#').next()?.trim().to_owned())
+    };
+    String::from_utf8_lossy(&bytes).lines().rev().find_map(value_of).filter(|home| !home.is_empty())
+}
+
+/// Returns the `java` that the scripts run with the configuration in `conf`.
+pub fn java(conf: &Path) -> Option<PathBuf> {
+    let home = [LEGACY_FILE, YAML_FILE].iter().find_map(|name| java_home_in(&conf.join(name)));
+    let configured = home.map(|home| Path::new(&home).join("bin/java")).filter(|java| java.exists());
+    configured.or_else(|| find_program("java").ok())
 }
 
 /// Keeps Flink from logging each setting of the configuration in `private`, because no mask covers its own log files.
@@ -167,6 +200,24 @@ mod tests {
             "restart": "none", "restart.type": "a", "list": "c", "kept": ["a", { "b": "c" }], "text": "é\u{85}", "rest.port": "2",
         });
         assert_eq!(serde_json::json!(read_yaml(&tmp.path().join("copy")).unwrap()), expected);
+    }
+
+    #[test]
+    fn the_scripts_find_in_the_copy_what_they_find_in_the_original() {
+        let tmp = tempfile::tempdir().unwrap();
+        let copy = tmp.path().join("copy");
+        for (yaml, home) in [
+            ("env.java.home: /opt/java 21 # LTS\r\n", Some("/opt/java 21")),
+            ("a: 1\nenv.java.home : /a\n", Some("/a")),
+            ("# env.java.home: /a\n", None),
+            ("env:\n  java:\n    home: /a\n", None),
+        ] {
+            fs::write(tmp.path().join(YAML_FILE), format!("env.log.max: 5\n{yaml}")).unwrap();
+            copy_with(&[], tmp.path(), &copy).unwrap();
+            assert_eq!(java_home_in(&copy.join(YAML_FILE)).as_deref(), home, "{yaml}");
+            assert_eq!(read(&copy).unwrap(), read(tmp.path()).unwrap());
+            assert!(fs::read_to_string(copy.join(YAML_FILE)).unwrap().contains("\"env.log.max\": 5\n"));
+        }
     }
 
     #[test]

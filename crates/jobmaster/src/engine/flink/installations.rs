@@ -18,6 +18,8 @@ pub(super) const HOLD_CLASS: &str = "metastore.flink.Hold";
 pub(super) const STANDBY_CLASS: &str = "metastore.flink.Standby";
 /// The class that reports on the graph of a job.
 const GRAPH_CLASS: &str = "metastore.flink.GraphReport";
+/// A class that only the current plugin has. A release that changes what the plugin does names one of its new classes here.
+const NEWEST_CLASS: &str = "metastore.flink.Program";
 
 /// The validated settings of a node that runs Flink applications.
 #[derive(Debug)]
@@ -100,6 +102,17 @@ pub(crate) fn line_of(home: &Path) -> Result<String, String> {
     });
     line.map(Into::into).ok_or_else(|| {
         format!("{shown} lacks the plugin for its version: run integrations/flink-ha/install.sh {shown}")
+    })
+}
+
+/// Returns the cause and the remedy if the plugin in `home` is of an earlier release.
+pub(crate) fn old_plugin(home: &Path) -> Option<String> {
+    let shown = home.display();
+    (!plugin_has_class(home, NEWEST_CLASS)).then(|| {
+        format!(
+            "has the plugin of an earlier release in {shown}, with which a failed main() can count as FINISHED: run \
+             integrations/flink-ha/install.sh {shown} there, and restart the node"
+        )
     })
 }
 

@@ -6,7 +6,7 @@
 pub(crate) mod application;
 pub(crate) mod cancelled;
 mod client_tls;
-mod conf;
+pub(super) mod conf;
 mod derived;
 pub(crate) mod installations;
 pub(crate) mod main_end;

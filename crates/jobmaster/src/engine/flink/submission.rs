@@ -35,7 +35,8 @@ pub(super) const CONFIGURATION: &str = "FLINK_CONF_DIR";
 /// The attempt's copy of that configuration. It holds secrets, so it is among the files that are deleted at the end.
 pub(in crate::engine) const PRIVATE_CONFIGURATION: &str = "launch/conf";
 /// Known failures, by a substring of their cause, and the remedy for each.
-const ADVICE: [(&str, &str); 7] = [
+const ADVICE: [(&str, &str); 8] = [
+    JAVA_TOO_NEW,
     (
         "when in Web Submission",
         "a main() that runs in a JobManager cannot wait for its job: set engine.flink.home, or remove the await()",
@@ -56,6 +57,11 @@ const ADVICE: [(&str, &str); 7] = [
     ),
     ("UnsupportedClassVersionError", "build the JAR for the Java version that Flink runs on"),
 ];
+/// Flink's scripts pass an option that Java 24 and later reject.
+pub(in crate::engine) const JAVA_TOO_NEW: (&str, &str) = (
+    "enable the Security Manager",
+    "Flink needs Java 11 to 21: install one, and set env.java.home in Flink's configuration or JAVA_HOME for the node",
+);
 const NO_CLASS: &str = "the cluster has no such class: bundle connectors in the JAR, and build it for \
                         the cluster's Flink version";
 /// Keys of a run's configuration that belong to Metastore and are not passed to Flink. A trailing dot marks a prefix.

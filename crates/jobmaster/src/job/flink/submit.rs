@@ -21,6 +21,7 @@ use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, refu
 use crate::engine::flink::{Flink, PERIOD};
 use crate::engine::process::{Start, lost_its_container};
 use crate::engine::secrets::hidden_settings;
+use crate::job::false_start::{self, release_if_node_is_broken};
 use crate::job::launch::{blocked, launch, make_ready, not_started};
 use crate::job::outcome::Stage;
 use crate::job::owner::Owner;
@@ -87,7 +88,7 @@ impl<'a> Submission<'a> {
                 self.check_initialized().await?;
             }
             match (state, submitted) {
-                (None, Some(submitted)) => return Err(self.not_submitted(job, submitted)),
+                (None, Some(submitted)) => return Err(Box::pin(self.not_submitted(job, submitted)).await),
                 (Some(state), Some(submitted)) => record_main_end(self.owner, job, submitted, state).await,
                 (_, None) => {}
             }
@@ -249,9 +250,9 @@ impl<'a> Submission<'a> {
     }
 
     /// Decides whether to retry or fail after a submission that left no job on the cluster.
-    fn not_submitted(&mut self, job: &Job, submitted: Submitted) -> StopReason {
+    async fn not_submitted(&mut self, job: &Job, submitted: Submitted) -> StopReason {
         let reason = match submitted {
-            Submitted::Program(dir, exit) => match self.judge_program(job, &dir, exit) {
+            Submitted::Program(dir, exit) => match self.judge_program(job, &dir, exit).await {
                 Ok(reason) => reason,
                 Err(halt) => return halt,
             },
@@ -270,7 +271,7 @@ impl<'a> Submission<'a> {
     }
 
     /// Returns why main() created no job, or a stop reason if the attempt was lost or never started.
-    fn judge_program(
+    async fn judge_program(
         &mut self,
         job: &Job,
         dir: &AttemptDir,
@@ -286,6 +287,14 @@ impl<'a> Submission<'a> {
             return Ok(failure(ExitClass::NoJob, NO_JOB.to_owned()));
         }
         let reason = judge(dir, &exit);
+        let attempt = (dir, &exit);
+        if exit.error.is_none()
+            && let Some(halt) =
+                release_if_node_is_broken(self.owner, job, attempt, false_start::Main::MayHaveStarted).await
+        {
+            self.stage = Stage::CannotStart;
+            return Err(halt);
+        }
         let launch_error = match exit.error {
             Some(error) => failure(ExitClass::CannotStart, format!("node {node}: {error}")),
             None if has_no_java(&reason) => {

@@ -38,6 +38,12 @@ const JVM_FAILED: [&str; 3] = [
     "Error: Could not create the Java Virtual Machine",
     "Error: A fatal exception has occurred",
 ];
+/// The lines with which the script ends before the JVM, and the JVM before Flink's code.
+const NO_JVM: [&str; 3] = [
+    "[ERROR] Could not get JVM parameters",
+    "Please specify JAVA_HOME",
+    "Error: Could not find or load main class org.apache.flink.",
+];
 /// Starts the JVM's remarks on Flink's default options, which cause no exit.
 const JVM_WARNING: &str = "WARNING: ";
 /// `DeploymentState.STOP_SETTLED` of the plugin.
@@ -75,6 +81,14 @@ pub(crate) fn checkpoint_failure(dir: &AttemptDir) -> Option<String> {
 /// True if the JobManager has exited because it has recorded the result of an interrupted stop.
 pub(crate) fn has_settled_stop(dir: &AttemptDir) -> bool {
     logs::last_lines(dir.path(), "stdout", SEARCHED_LINES).contains(STOP_SETTLED)
+}
+
+/// True if Flink's script has given up, or the JVM has failed to start.
+pub(crate) fn has_had_no_jvm(dir: &AttemptDir) -> bool {
+    let [stdout, stderr] =
+        ["stdout", "stderr"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
+    let is_sign = |line: &str| NO_JVM.iter().any(|sign| line.starts_with(sign));
+    jvm_failure(&stdout, &stderr).is_some() || stdout.lines().chain(stderr.lines()).any(is_sign)
 }
 
 /// Explains the exit of a JobManager.

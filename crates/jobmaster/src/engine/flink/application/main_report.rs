@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use job_guard::spec::AttemptDir;
+use job_guard::spec::{AttemptDir, Spec};
 use records::record::{Exit, ExitClass, Job, JobState};
 
 use crate::engine::failure;
@@ -56,6 +56,11 @@ pub(super) fn wrapped_class<'a>(job: &'a Job, home: &Path) -> Option<&'a str> {
     let needs_own_class =
         class.starts_with(FLINKS_PYTHON_PACKAGE) || job.spec.args.first().is_some_and(is_python_option);
     (!needs_own_class && !script::is_sql(job) && plugin_has_class(home, WRAPPER_CLASS)).then_some(class)
+}
+
+/// True if the JobManager with this spec writes a report before it calls main().
+pub(crate) fn is_expected(spec: &Spec) -> bool {
+    spec.args.contains(&format!("--job-classname={WRAPPER_CLASS}"))
 }
 
 /// Returns the settings of the plugin's `Program`, which an empty class turns off.

@@ -6,6 +6,7 @@
 mod attached;
 pub(crate) mod direct;
 pub(crate) mod graph;
+pub(in crate::engine) mod helper;
 mod local_dirs;
 pub(crate) mod local_state;
 pub(crate) mod log;

@@ -19,8 +19,10 @@ use crate::engine::flink::application::main_report::{KnownJob, MainReport};
 use crate::engine::flink::main_end::JOB_LIMIT;
 use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::submission::refused;
+use crate::job::false_start::{Main, release_if_node_is_broken};
 use crate::job::launch::not_started;
 use crate::job::outcome::Stage;
+use crate::job::program_start::why_lost;
 use crate::job::running::is_programs_own;
 use crate::job::stop_reason::StopReason;
 
@@ -128,7 +130,7 @@ impl JobManager<'_> {
     pub(super) async fn exited(&mut self, exit: Option<ExitRecord>, ran: Duration) -> StopReason {
         let node = &self.owner.host.options.name;
         let Some(exit) = exit.filter(is_programs_own) else {
-            return StopReason::Released(format!("node {node} lost its lease, or the job guard was killed"));
+            return StopReason::Released(why_lost(self.owner, &self.dir));
         };
         if let Some(reason) = &exit.error {
             self.stage = Stage::CannotStart;
@@ -142,6 +144,12 @@ impl JobManager<'_> {
             );
         }
         let report = self.main_report().await;
+        if report.is_none()
+            && let Some(halt) = Box::pin(self.release_if_false_start(&exit)).await
+        {
+            self.stage = Stage::CannotStart;
+            return halt;
+        }
         if let (Some(MainReport::Exited(job)), Some(code)) = (&report, exit.code)
             && let Some(halt) = self.after_system_exit(job, code).await
         {
@@ -164,6 +172,17 @@ impl JobManager<'_> {
             exit.text = format!("the JobManager on node {node} was killed before it started the job");
         }
         StopReason::MainFailed { exit, created: self.is_created, ran }
+    }
+
+    /// Returns the release of a job whose JobManager has exited without a report, if the node is the cause.
+    async fn release_if_false_start(&self, exit: &ExitRecord) -> Option<StopReason> {
+        if self.is_listed {
+            return None;
+        }
+        let dir = self.dir.clone();
+        let has_not_started = self.reports_main || blocking(move || log::has_had_no_jvm(&dir)).await;
+        let main = if has_not_started { Main::NotStarted } else { Main::MayHaveStarted };
+        release_if_node_is_broken(self.owner, self.job, (&self.dir, exit), main).await
     }
 
     /// Returns the end of a run whose main() has exited, or `None` if another JobManager must continue.

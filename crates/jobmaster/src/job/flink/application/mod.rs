@@ -31,7 +31,7 @@ use super::standby::take_over;
 use super::task_managers::until_no_task_manager_starts;
 use super::watchdog::Watchdog;
 use crate::engine::failure;
-use crate::engine::flink::application::{client, remedy, store_ca};
+use crate::engine::flink::application::{client, main_report, remedy, store_ca};
 use crate::engine::flink::script::Status;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::launch::{blocked, launch, not_started};
@@ -76,6 +76,8 @@ struct JobManager<'a> {
     is_listed: bool,
     /// True once the job has finished, after which only main() runs.
     has_finished: bool,
+    /// True if the plugin reports the start of main().
+    reports_main: bool,
 }
 
 /// Starts the JobManager of a claimed job, and supervises it.
@@ -159,6 +161,7 @@ async fn supervise(
         is_created: job.is_created(),
         is_listed: false,
         has_finished: false,
+        reports_main: main_report::is_expected(spec),
     };
     let host = &owner.host;
     host.metrics.running.inc();

@@ -18,11 +18,13 @@ use tokio::time::sleep;
 
 use super::Cache;
 use super::command::Command;
-use super::helper::{Helper, Task};
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
+use crate::engine::flink::application::helper::{FlinkHelper, Task};
 use crate::engine::flink::application::{ApplicationHost, Kind, settings};
+use crate::engine::flink::conf;
 use crate::engine::flink::installations::plugin_has_class;
+use crate::engine::flink::submission::configuration;
 use crate::engine::launch::ANY_PEER_NAME;
 use crate::engine::process::find_program;
 use crate::sandbox::java_paths;
@@ -77,15 +79,15 @@ async fn make(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> R
     // Any size gives the same JVM and class path.
     let size = BTreeMap::from([("taskmanager.memory.process.size".into(), "4g".into())]);
     let command = cache.command(options, node, Kind::TaskManager, &size).await?;
-    let helper = Helper::new(node, "flink-training", &cache.home);
+    let helper = FlinkHelper::new(&node.work_dir, "flink-training", &cache.home);
     // Otherwise any user of the host could submit a job to the training, and so put code into the archive.
     let credential = ApplicationCredential::generate("training").map_err(|error| error.to_string())?;
-    let (settings, files) = settings::security(node, Some(credential), &helper.dir.launch_dir())?;
+    let (settings, files) = settings::security(node, Some(credential), &helper.dir().launch_dir())?;
     let (program, args) = (find_program("nice")?, training_arguments(&command, &helper)?);
     helper
         .run(options, Task { program, args, variables: BTreeMap::new(), settings, files, timeout: TIMEOUT })
         .await?;
-    let (from, dir, to) = (helper.dir.current_dir().join(OUTPUT), cache.dir.clone(), cache.archive());
+    let (from, dir, to) = (helper.dir().current_dir().join(OUTPUT), cache.dir.clone(), cache.archive());
     if !from.symlink_metadata().is_ok_and(|found| found.is_file()) {
         return Err("it needs Java 13 or later, with its default archive".into());
     }
@@ -100,7 +102,8 @@ fn check(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> Result
         return Err("the plugin is of an earlier release".into());
     }
     // Such as a version manager's script, behind which the JVM can change unnoticed.
-    if let Some(java) = find_program("java").ok().filter(|java| java_paths(java).len() < 2) {
+    let java = conf::java(&configuration(&Kind::TaskManager.script(&cache.home)));
+    if let Some(java) = java.filter(|java| java_paths(java).len() < 2) {
         return Err(format!("{} is not in a Java installation: set JAVA_HOME", java.display()));
     }
     let disk = rustix::fs::statvfs(&node.work_dir).map_err(|error| error.to_string())?;
@@ -110,7 +113,7 @@ fn check(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> Result
 }
 
 /// Takes only the modules and the JARs of a command. Its other options may open ports or load agents.
-fn training_arguments(command: &Command, helper: &Helper) -> Result<Vec<String>, String> {
+fn training_arguments(command: &Command, helper: &FlinkHelper) -> Result<Vec<String>, String> {
     let class_path =
         command.args.iter().skip_while(|arg| *arg != "-classpath").nth(1).ok_or("there is no class path")?;
     // An archive also serves a longer class path, and cannot be made of one with a directory.
@@ -129,8 +132,8 @@ fn training_arguments(command: &Command, helper: &Helper) -> Result<Vec<String>,
         ANY_PEER_NAME.into(),
         format!("-XX:ArchiveClassesAtExit={OUTPUT}"),
         "-Xlog:cds*=off".into(),
-        format!("-Djava.io.tmpdir={}", helper.dir.current_dir().display()),
-        format!("-Dlog.file={}/training.log", helper.dir.current_dir().display()),
+        format!("-Djava.io.tmpdir={}", helper.dir().current_dir().display()),
+        format!("-Dlog.file={}/training.log", helper.dir().current_dir().display()),
         format!("-Dlog4j.configurationFile=file:{conf}/log4j-console.properties"),
         "-classpath".into(),
         jars.join(":"),

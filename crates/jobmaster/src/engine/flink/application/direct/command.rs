@@ -8,9 +8,9 @@ use std::time::Duration;
 use job_guard::spec::Spec;
 use serde::{Deserialize, Serialize};
 
-use super::helper::{Helper, Task};
 use super::inputs;
 use crate::config::NodeOptions;
+use crate::engine::flink::application::helper::{FlinkHelper, Task};
 use crate::engine::flink::application::{ApplicationHost, FOREGROUND, Kind};
 use crate::engine::flink::submission::CONFIGURATION;
 use crate::engine::process::find_program;
@@ -54,7 +54,8 @@ impl Command {
         kind: Kind,
         size: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
-        let helper = Helper::new(node, ["flink-jobmanager", "flink-taskmanager"][kind as usize], home);
+        let helper =
+            FlinkHelper::new(&node.work_dir, ["flink-jobmanager", "flink-taskmanager"][kind as usize], home);
         let task = Task {
             program: find_program("bash")?,
             args: ["-c", RECORDER, &kind.script(home).to_string_lossy(), FOREGROUND].map(Into::into).to_vec(),
@@ -65,7 +66,7 @@ impl Command {
         };
         helper.run(options, task).await?;
         let [arguments, environment] = ["arguments", "environment"]
-            .map(|name| fs::read_to_string(helper.dir.current_dir().join(name)).unwrap_or_default());
+            .map(|name| fs::read_to_string(helper.dir().current_dir().join(name)).unwrap_or_default());
         Self::parse(&arguments, &environment).ok_or_else(|| "the scripts have started no JVM".to_owned())
     }
 

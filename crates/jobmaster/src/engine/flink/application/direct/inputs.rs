@@ -12,11 +12,10 @@ use crate::config::NodeOptions;
 use crate::engine::flink::application::{Kind, settings};
 use crate::engine::flink::conf;
 use crate::engine::flink::submission::configuration;
-use crate::engine::process::find_program;
 use crate::sandbox::{inherited_variables, java_paths};
 
 /// Changes whenever a cached file of an earlier release must not be used.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 const SCRIPTS: [&str; 5] =
     ["config.sh", "bash-java-utils.sh", "flink-console.sh", "standalone-job.sh", "taskmanager.sh"];
@@ -109,13 +108,12 @@ pub(super) fn fingerprint(options: &NodeOptions, home: &Path) -> Result<String, 
     if let Some((name, _)) = all.find(|(name, value)| is_evaluated(name) && is_computed(value)) {
         return Err(format!("the shell computes a part of {name}"));
     }
-    let configured = installation.get("env.java.home").map(|home| Path::new(home).join("bin/java"));
-    let java = configured.into_iter().chain(find_program("java").ok()).flat_map(|java| java_paths(&java));
     let lib = variables
         .iter()
         .find(|(name, _)| name == "FLINK_LIB_DIR")
         .map_or(home.join("lib"), |(_, dir)| dir.into());
     let conf = configuration(&Kind::TaskManager.script(home));
+    let java = conf::java(&conf).into_iter().flat_map(|java| java_paths(&java));
     let mut files: Vec<PathBuf> =
         java.map(|path| if path.is_dir() { path.join("lib/modules") } else { path }).collect();
     files.extend(

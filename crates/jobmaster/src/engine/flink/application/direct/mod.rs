@@ -13,7 +13,6 @@
 
 mod archive;
 mod command;
-mod helper;
 mod inputs;
 
 use std::collections::{BTreeMap, HashMap};

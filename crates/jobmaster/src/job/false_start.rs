@@ -1,0 +1,37 @@
+//! Finds out whether an attempt has failed because the node cannot start Java or Flink.
+//!
+//! Such an attempt does not count, and the job is repeated elsewhere. That needs both a failed self-test and evidence from
+//! the attempt itself that main() has not started: Java may have broken while main() ran.
+
+use job_guard::spec::{AttemptDir, ExitRecord};
+use records::record::Job;
+
+use crate::blocking::blocking;
+use crate::engine::flink::application::log::was_killed;
+use crate::job::owner::Owner;
+use crate::job::stop_reason::StopReason;
+
+/// What is known of an attempt that has exited before its job was created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Main {
+    /// It has no main(), or is known not to have called it.
+    NotStarted,
+    /// Only its exit status and its output can show that.
+    MayHaveStarted,
+}
+
+/// Tests the node, and returns the release of a job whose attempt was a false start. It needs no limit on such starts,
+/// because the node takes no such job until its test passes.
+pub(super) async fn release_if_node_is_broken(
+    owner: &Owner,
+    job: &Job,
+    (dir, exit): (&AttemptDir, &ExitRecord),
+    main: Main,
+) -> Option<StopReason> {
+    let test = owner.host.self_tests.of(job).filter(|_| !was_killed(exit))?;
+    let failure = owner.stop.run_until_cancelled(test.failure_now()).await??;
+    let reason = format!("node {} {}", owner.host.options.name, failure.text);
+    let (dir, exit) = (dir.clone(), exit.clone());
+    let is_false_start = main == Main::NotStarted || blocking(move || failure.explains(&dir, &exit)).await;
+    is_false_start.then_some(StopReason::Released(reason))
+}
