@@ -1,12 +1,12 @@
 //! Writes a process's node record under a lease. Nothing is granted or written while the cluster is frozen or another
-//! process holds the name.
+//! process holds or has reserved the name.
 
 use std::time::Duration;
 
 use meta_client::{Kv, KvError};
 use meta_types::LeaseId;
-use records::keys::NodeKey;
-use records::nodes::{Register, register};
+use records::keys::{NodeKey, NodeSeenKey};
+use records::nodes::{Register, register_unless_reserved, reserving_lease};
 use records::record::Node;
 use records::{Failure, Scope, View, carry_out};
 use retry_policy::Policy;
@@ -16,6 +16,8 @@ use crate::watch_cache::change_after;
 
 /// How often the records are read again if the watch reports no change.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the lease of a reservation is checked, whose end changes no record.
+const RESERVATION_POLL: Duration = Duration::from_millis(500);
 
 /// What happens to the lease of a registration attempt that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,15 +94,15 @@ impl<'a> Registration<'a> {
         waiting: impl Fn(&str),
     ) -> Result<Registered<T>, Failure> {
         self.revoke_predecessor().await?;
-        until_free(self.kv, self.name, self.node, waiting).await?;
+        let ended = wait_for_name(self.kv, self.name, self.node, waiting).await?;
         let sent_at = clock();
         let (lease, ttl) = match *unused {
             Some((lease, ttl)) if self.kv.lease_keep_alive(lease).await?.is_some() => (lease, ttl),
             _ => self.kv.lease_grant(0, self.ttl).await.map(|granted| (granted.id, granted.ttl))?,
         };
         let request = Register { name: self.name.to_owned(), node: self.node.clone(), lease };
-        let failure = match carry_out(self.kv, &Scope::registration(), |view| register(view, &request)).await
-        {
+        let planner = |view: &View| register_unless_reserved(view, &request, ended);
+        let failure = match carry_out(self.kv, &scope_of(self.name), planner).await {
             Ok(done) => return Ok(Registered { session: Session { me: done.answer, lease }, ttl, sent_at }),
             Err(failure) => failure,
         };
@@ -132,19 +134,37 @@ impl<'a> Registration<'a> {
 
 /// Waits until `node` may register as `name`. Passes each rejection to `waiting`, and logs it when the reason changes.
 pub async fn until_free(kv: &dyn Kv, name: &str, node: &Node, waiting: impl Fn(&str)) -> Result<(), Failure> {
+    wait_for_name(kv, name, node, waiting).await.map(drop)
+}
+
+fn scope_of(name: &str) -> Scope {
+    Scope::registration().and_key(&NodeSeenKey { node: name.to_owned() })
+}
+
+/// Like [`until_free`]. Returns the lease of another work directory's reservation, which has ended.
+async fn wait_for_name(
+    kv: &dyn Kv,
+    name: &str,
+    node: &Node,
+    waiting: impl Fn(&str),
+) -> Result<Option<LeaseId>, Failure> {
     // This request is only planned, never executed, so it needs no lease.
     let request = Register { name: name.to_owned(), node: node.clone(), lease: 0 };
     let mut logged = String::new();
     loop {
-        let scope = Scope::registration();
+        let scope = scope_of(name);
         let view = View::load(kv, scope.clone()).await?;
-        let Err(rejection) = register(&view, &request) else { return Ok(()) };
+        let (ended, poll) = match reserving_lease(&view, &request)? {
+            Some(lease) if kv.lease_time_to_live(lease).await?.is_some() => (None, RESERVATION_POLL),
+            ended => (ended, POLL_INTERVAL),
+        };
+        let Err(rejection) = register_unless_reserved(&view, &request, ended) else { return Ok(ended) };
         let reason = rejection.to_string();
         waiting(&reason);
         if logged != reason {
             tracing::warn!(node = name, reason, "cannot register the node yet; waiting");
             logged = reason;
         }
-        let _ = tokio::time::timeout(POLL_INTERVAL, change_after(kv, &scope, view.revision())).await;
+        let _ = tokio::time::timeout(poll, change_after(kv, &scope, view.revision())).await;
     }
 }

@@ -25,6 +25,8 @@ pub use drain::{
     only_cordon,
 };
 pub use register::{Register, end_registration, register, say_stopping, update};
+#[doc(hidden)]
+pub use register::{register_unless_reserved, reserve_name, reserving_lease};
 
 /// True if this incarnation of the node is still registered.
 pub fn is_alive(view: &View, node: &NodeRef) -> Result<bool, Rejection> {

@@ -2,6 +2,9 @@
 //!
 //! The key's create revision is the node's incarnation. When the lease expires the key is deleted, which fences every
 //! write of that incarnation.
+//!
+//! A node that restarts has no registration for a moment. Another process with its name could register then, and strand its
+//! jobs. So the node first reserves the name for its work directory, for as long as a lease lives.
 
 use meta_client::TypedKey as _;
 use meta_types::LeaseId;
@@ -51,6 +54,46 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
             .put(&NodeSeenKey::new(&request.name), &NodeSeen::of(&request.node))
             .answer_at(move |incarnation| NodeRef { node: name, incarnation })),
     }
+}
+
+/// Like [`register`], but also fails with [`Class::NotYet`] while the name is reserved for another work directory. `ended` is
+/// a lease that the caller has seen to have ended. Scope: [`crate::Scope::registration`] and the name's [`NodeSeenKey`].
+pub fn register_unless_reserved(
+    view: &View,
+    request: &Register,
+    ended: Option<LeaseId>,
+) -> Result<Plan<NodeRef>, Rejection> {
+    let (plan, name) = (register(view, request)?, &request.name);
+    if plan.is_empty() {
+        return Ok(plan);
+    }
+    if reserving_lease(view, request)?.is_some_and(|lease| Some(lease) != ended) {
+        return Err(Rejection::not_yet(format!(
+            "the name {name} is reserved for a restarting node with another work-dir, until its lease expires; each \
+             process needs a unique node.name"
+        )));
+    }
+    Steps::new().as_in(view, &NodeSeenKey::new(name)).answer(()).then(view, |_| Ok(plan))
+}
+
+/// Returns the lease that reserves the requested name for another work directory. It may have ended.
+pub fn reserving_lease(view: &View, request: &Register) -> Result<Option<LeaseId>, Rejection> {
+    let reservation =
+        view.readable(&NodeSeenKey::new(&request.name))?.and_then(|seen| seen.value.reservation);
+    Ok(reservation.filter(|it| request.node.work_dir.as_ref() != Some(&it.work_dir)).map(|it| it.lease))
+}
+
+/// Reserves the name of a registered node for its work directory while `lease` lives, or until the next registration.
+/// Scope: the node's [`NodeKey`] and [`NodeSeenKey`].
+pub fn reserve_name(view: &View, me: &NodeRef, lease: LeaseId) -> Result<Plan<()>, Rejection> {
+    let key = NodeSeenKey::new(&me.node);
+    let work_dir = registration(view, me).ok().and_then(|held| held.value.work_dir);
+    let (Some(work_dir), Some(seen)) = (work_dir, view.readable(&key)?) else { return Ok(Plan::already(())) };
+    if seen.reservation.as_ref().is_some_and(|it| it.lease == lease) {
+        return Ok(Plan::already(()));
+    }
+    let steps = Steps::new().stands(&NodeKey::new(&me.node), me.incarnation).unchanged(&key, &seen);
+    Ok(steps.put(&key, &seen.reserved(work_dir, lease)).answer(()))
 }
 
 /// Replaces a node's own record, keeping its lease and incarnation. Scope: [`crate::Scope::nodes`].

@@ -1,6 +1,7 @@
 //! Defines `/node-seen/<node>`: what the cluster remembers of a process after its registration is gone.
 
 use meta_client::{Extra, Record};
+use meta_types::LeaseId;
 use serde::{Deserialize, Serialize};
 
 use super::node::{Node, Role};
@@ -31,7 +32,19 @@ pub struct NodeSeen {
     /// When the process shut down, or when a dispatcher noticed that its registration was gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_at_ms: Option<u64>,
+    /// Set if the process has left its name to the next one on its work directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reservation: Option<Reservation>,
     /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+/// Keeps a name for the work directory with this id, while the lease lives.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reservation {
+    pub work_dir: String,
+    pub lease: LeaseId,
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -39,6 +52,10 @@ pub struct NodeSeen {
 impl Record for NodeSeen {}
 
 impl NodeSeen {
+    pub(crate) fn reserved(&self, work_dir: String, lease: LeaseId) -> Self {
+        Self { reservation: Some(Reservation { work_dir, lease, extra: Extra::default() }), ..self.clone() }
+    }
+
     pub(crate) fn of(node: &Node) -> Self {
         Self {
             roles: node.roles.clone(),
@@ -49,6 +66,7 @@ impl NodeSeen {
             started_at_ms: node.started_at_ms,
             stopped: false,
             left_at_ms: None,
+            reservation: None,
             extra: Extra::default(),
         }
     }
