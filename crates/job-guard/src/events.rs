@@ -1,4 +1,4 @@
-//! Waits for the job guard's next event: a command, the exit of its parent or of init, or the deadline.
+//! Waits for the job guard's next event: a command, the exit of its parent or of its child, or the deadline.
 
 use std::collections::VecDeque;
 use std::io;
@@ -6,8 +6,8 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-use super::control::{Boottime, Order};
-use super::deadline::{Deadline, due_before};
+use super::control::Order;
+use super::deadline::Deadline;
 use super::sys;
 
 /// An event that wakes the guard.
@@ -19,32 +19,37 @@ pub enum Event {
     DeadlineReached,
     /// The parent died or closed the pipe.
     ParentGone,
-    /// Init has exited, and is not reaped yet.
-    InitExited,
+    /// The child has exited, and is not reaped yet.
+    ChildExited,
 }
 
 /// The event sources of one attempt.
 pub struct Events {
-    init: OwnedFd,
+    child: OwnedFd,
     orders: Orders,
 }
 
 impl Events {
-    /// Watches `init`, and reads commands from stdin. `orders` holds the commands that were read before the start.
-    pub fn new(init: Pid, orders: Orders) -> io::Result<Self> {
-        Ok(Self { init: pidfd_open(init, PidfdFlags::empty())?, orders })
+    /// Watches `child`, which is init or the scan before it, and reads commands from stdin. `orders` holds the commands that were read before the start.
+    pub fn new(child: Pid, orders: Orders) -> io::Result<Self> {
+        Ok(Self { child: pidfd_open(child, PidfdFlags::empty())?, orders })
     }
 
-    /// Waits for the next event. Init's exit has priority, so a program that exited by itself is recorded as such,
+    /// Returns the commands that have been read but not executed.
+    pub fn into_orders(self) -> Orders {
+        self.orders
+    }
+
+    /// Waits for the next event. The child's exit has priority, so a program that exited by itself is recorded as such,
     /// however late the guard notices. The deadline has priority over commands, so a late renewal is ignored.
     pub fn next(&mut self, deadline: &Deadline) -> Event {
         loop {
             let stdin = io::stdin();
             let wait = self.orders.is_empty() && !deadline.is_due();
-            let of = [self.init.as_fd(), deadline.as_fd(), stdin.as_fd()];
+            let of = [self.child.as_fd(), deadline.as_fd(), stdin.as_fd()];
             let [exited, _, can_read] = sys::readable(of, wait);
             if exited {
-                return Event::InitExited;
+                return Event::ChildExited;
             }
             if deadline.is_due() {
                 return Event::DeadlineReached;
@@ -68,23 +73,6 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// Reads pending commands without blocking, and returns the newest deadline. Other commands stay queued. As in
-    /// [`Events::next`], a renewal is ignored once `deadline` is due.
-    pub fn renew(&mut self, mut deadline: Boottime, from: impl AsFd) -> Boottime {
-        let [can_read] = sys::readable([from.as_fd()], false);
-        if !can_read || due_before(deadline) <= Boottime::now() {
-            return deadline;
-        }
-        // `guard` detects a closed pipe after the scan.
-        self.read(from);
-        self.complete.retain(|order| {
-            let Order::Deadline(next) = order else { return true };
-            deadline = *next;
-            false
-        });
-        deadline
-    }
-
     fn is_empty(&self) -> bool {
         self.complete.is_empty()
     }
@@ -119,19 +107,7 @@ impl Orders {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_deadline_is_renewed_before_the_start_unless_it_has_passed() {
-        let (read, write) = rustix::pipe::pipe().unwrap();
-        let mut orders = Orders::default();
-        let (passed, first) = (Boottime::from_ns(7), Boottime::from_ns(u64::MAX / 2));
-        assert_eq!(orders.renew(first, &read), first);
-        let sent = [Order::Terminate, Order::Deadline(Boottime::NEVER)].map(Order::line).concat();
-        rustix::io::write(&write, sent.as_bytes()).unwrap();
-        assert_eq!(orders.renew(passed, &read), passed);
-        assert_eq!(orders.renew(first, &read), Boottime::NEVER);
-        assert_eq!((orders.next(), orders.next()), (Some(Order::Terminate), None));
-    }
+    use crate::control::Boottime;
 
     #[test]
     fn orders_are_read_however_they_are_cut_and_nonsense_is_passed_over() {

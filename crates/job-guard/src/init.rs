@@ -122,7 +122,7 @@ fn start_with(
                 sys::exit_now(1);
             }
             // A host that runs out of memory then kills a job before a node or a replica. Without /proc, sizes decide.
-            let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+            let _ = std::fs::write("/proc/self/oom_score_adj", tree::OOM_SCORE);
             // If it cannot join the groups, the guard and the rlimits enforce the limits.
             let setup = prepare(ends, isolation, outside).map(|()| group.join(is_inside).unwrap_or_default());
             // Last, because it takes the host's file system away.

@@ -19,7 +19,7 @@
 //!   namespace, the program dies by its own parent-death signal. Its descendants are found by a marker in their
 //!   environment: at once by the node, or else when the node starts again.
 //! * Before a later attempt starts, the processes that earlier attempts left on this host are found by the job's marker
-//!   and killed.
+//!   and killed (`earlier_attempts`).
 //! * The guard holds a lock (flock) on the attempt's directory, and durably records how the attempt ended before it
 //!   exits.
 //!
@@ -34,6 +34,7 @@ compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in 
 pub mod cgroup;
 pub mod control;
 mod deadline;
+mod earlier_attempts;
 mod events;
 #[doc(hidden)]
 pub mod extras;
@@ -64,13 +65,14 @@ use cgroup::Group;
 use control::{Boottime, CONTROL_ENV, Order};
 use deadline::Deadline;
 pub use deadline::due_before;
+use earlier_attempts::Scan;
 use events::{Event, Events, Orders};
 use init::InitReport;
 use memory::MemoryWatch;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use spec::{AttemptDir, Cause, ExitRecord, Spec, Usage};
-use tree::{JOB_MARK, kill_of_job_with_progress};
+use tree::JOB_MARK;
 
 /// How long to keep killing leftover processes before giving up.
 pub const TAKE_OVER_WITHIN: Duration = Duration::from_secs(20);
@@ -111,19 +113,24 @@ fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), Stri
     let lock = dir.lock().map_err(|e| format!("{}: {e}", dir.path().display()))?;
     let spec = dir.read_spec()?;
     detach().map_err(|e| format!("cannot detach: {e}"))?;
+    // A read from the FIFO would otherwise update its access time, and wait for the journal of its file system.
+    let _ = fcntl_setfl(io::stdin(), OFlags::NOATIME);
+    let cleared = clear_host(&dir, &spec, deadline);
     let started_at = Boottime::now();
     let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at);
     let mut usage = Usage::default();
-    let mut orders = Orders::default();
-    let end = match kill_earlier_attempts(&spec, deadline, &mut orders) {
-        // This is no fault of the program, so the job must move to another node instead of failing.
-        Err(reason) => {
-            eprintln!("guard: {reason}");
+    let end = match cleared {
+        Err(reason) => record(Cause::NotStarted, &InitReport::NotStarted(reason)),
+        Ok(Scan::Ended(cause)) => record(cause, &InitReport::Killed),
+        Ok(Scan::Clear(deadline, _)) if is_due(deadline) => {
+            eprintln!("guard: the lease deadline passed before the attempt started");
             record(Cause::Deadline, &InitReport::Killed)
         }
         // The parent may have died before this guard took the lock, and its lease may be released already.
-        Ok(_) if sys::is_hung_up(io::stdin().as_fd()) => record(Cause::ParentGone, &InitReport::Killed),
-        Ok(deadline) => match start(&dir, &spec, deadline, orders, new_mask) {
+        Ok(Scan::Clear(..)) if sys::is_hung_up(io::stdin().as_fd()) => {
+            record(Cause::ParentGone, &InitReport::Killed)
+        }
+        Ok(Scan::Clear(deadline, orders)) => match start(&dir, &spec, deadline, orders, new_mask) {
             Ok(running) => {
                 let (cause, report, used) = running.supervise(&dir);
                 usage = used;
@@ -152,24 +159,19 @@ fn remove_control_pipe() {
     let _ = std::env::var_os(CONTROL_ENV).map(std::fs::remove_file);
 }
 
-/// Kills the processes that earlier attempts of the job left on this host, under any owner. Without a namespace,
-/// processes survive if the guard is killed together with its parent. Returns the renewed deadline.
-fn kill_earlier_attempts(
-    spec: &Spec,
-    mut deadline: Boottime,
-    orders: &mut Orders,
-) -> Result<Boottime, String> {
-    let mark = spec.env.get(JOB_MARK).filter(|_| spec.attempt > 1);
-    // Accept renewals during the scan, which can outlast the first deadline on a busy host. Otherwise every retry would
-    // time out too.
-    let renew = || deadline = orders.renew(deadline, io::stdin());
-    if mark.is_some_and(|mark| !kill_of_job_with_progress(mark, TAKE_OVER_WITHIN, renew)) {
-        return Err("failed to kill a process of an earlier attempt on this host".into());
+/// Checks that the guard can fork, and kills what earlier attempts have left. A first attempt needs no scan.
+fn clear_host(dir: &AttemptDir, spec: &Spec, deadline: Boottime) -> Result<Scan, String> {
+    if !is_single_threaded() {
+        return Err("the guard has more than one thread before it forks: is _RJEM_MALLOC_CONF set?".into());
     }
-    if due_before(deadline) <= Boottime::now() {
-        return Err("the lease deadline passed before the attempt started".into());
+    match spec.env.get(JOB_MARK) {
+        Some(mark) if spec.attempt > 1 && !is_due(deadline) => earlier_attempts::kill(dir, mark, deadline),
+        Some(_) | None => Ok(Scan::Clear(deadline, Orders::default())),
     }
-    Ok(deadline)
+}
+
+fn is_due(deadline: Boottime) -> bool {
+    due_before(deadline) <= Boottime::now()
 }
 
 /// Starts a new session, because a terminal's signals are meant for the parent, which then closes the pipe. Only the
@@ -209,9 +211,6 @@ fn start(
     orders: Orders,
     new_mask: NewMask,
 ) -> Result<Running, String> {
-    if !is_single_threaded() {
-        return Err("the guard has more than one thread before it forks: is _RJEM_MALLOC_CONF set?".into());
-    }
     let sandbox = std::env::var_os(sandbox::SANDBOX_ENV).map(|_| dir.read_sandbox()).transpose()?;
     let pipe = || {
         rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)
@@ -221,8 +220,6 @@ fn start(
     let ends = init::Ends { stdout: out.1, stderr: err.1, report: report.1, alive: alive.0 };
     let name = format!("{}-{}-{}", spec.job, spec.attempt, spec.epoch);
     let group = Group::with_cpus(&name, spec.limits, extras::cpu_millis());
-    // A read from the FIFO would otherwise update its access time, and wait for the journal of its file system.
-    let _ = fcntl_setfl(io::stdin(), OFlags::NOATIME);
     let deadline =
         Deadline::arm(deadline).map_err(|e| format!("failed to create the deadline's timers: {e}"))?;
     let init::Started { pid: init, isolation, limited, failed } =
@@ -293,8 +290,8 @@ impl Running {
                 Event::Ordered(Order::Kill) => break Cause::Cancelled,
                 Event::DeadlineReached => break Cause::Deadline,
                 Event::ParentGone => break Cause::ParentGone,
-                Event::InitExited if ordered_to_stop => break Cause::Cancelled,
-                Event::InitExited => break Cause::Exited,
+                Event::ChildExited if ordered_to_stop => break Cause::Cancelled,
+                Event::ChildExited => break Cause::Exited,
             }
         };
         let _ = kill_process(self.init, Signal::KILL);

@@ -4,7 +4,8 @@
 //! <work-dir>/jobs/<job>/<attempt>/
 //!   spec.json      what the guard starts; synced with exit.json, which is useless without it
 //!   lock           held (flock) while any process of the attempt may be alive; contains the guard's PID
-//!   guard.json     its isolation, and why stronger ones failed
+//!   waiting.json   which process of an earlier attempt has delayed the start
+//!   guard.json     its isolation, and why stronger ones failed; written when the program starts
 //!   out-of-memory  exists if it was killed for exceeding its memory limit
 //!   exit.json.tmp  disk space for exit.json, reserved before the start
 //!   exit.json      how it ended and what it used, written durably by the guard before it releases the lock
@@ -36,6 +37,7 @@ use super::control::{Boottime, now_ms};
 use super::init::{InitReport, code_and_signal};
 use super::remove::remove_tree;
 use super::sandbox::Plan;
+use super::tree::guarded_by;
 
 /// Version of the files' format.
 pub const ATTEMPT_VERSION: u32 = 1;
@@ -45,6 +47,8 @@ const EXIT_RESERVED_BYTES: usize = 8 * 1024;
 const OUT_OF_MEMORY: &str = "out-of-memory";
 const EXTERNAL_DIRS: &str = "external-dirs.json";
 const SANDBOX: &str = "sandbox.json";
+const GUARD: &str = "guard.json";
+const WAITING: &str = "waiting.json";
 const SPEC: &str = "spec.json";
 const EXIT: &str = "exit.json";
 
@@ -349,14 +353,10 @@ impl AttemptDir {
         fs::read_to_string(self.path.join("lock")).ok()?.trim().parse().ok()
     }
 
-    /// Returns the PID of the guard that holds the lock. It is trusted only if that process has this directory on its
-    /// command line.
+    /// Returns the PID of the guard that holds the lock. It is trusted only if that process guards this directory.
     #[doc(hidden)]
     pub fn running_guard(&self) -> Option<Pid> {
-        let pid = self.holder()?;
-        let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let is_ours = command.split(|b| *b == 0).any(|arg| arg == self.path.as_os_str().as_encoded_bytes());
-        Pid::from_raw(pid).filter(|_| is_ours)
+        Pid::from_raw(self.holder()?).filter(|pid| guarded_by(&[*pid]).contains(self))
     }
 
     /// Reads the spec.
@@ -396,10 +396,26 @@ impl AttemptDir {
         }
     }
 
-    /// Not synced: the note only serves diagnosis.
+    /// Not synced: the note matters only while the attempt runs.
     pub(super) fn note_guard(&self, isolation: Isolation, failed: &[String]) -> io::Result<()> {
         let note = GuardNote { v: ATTEMPT_VERSION, pid: std::process::id(), isolation, failed };
-        self.write_unsynced("guard.json", &note)
+        self.write_unsynced(GUARD, &note)
+    }
+
+    /// True once the guard has started the program. On a full disk, its note is left under the temporary name.
+    #[doc(hidden)]
+    pub fn has_started(&self) -> bool {
+        self.temporary(GUARD).exists() || self.path.join(GUARD).exists()
+    }
+
+    pub(super) fn note_wait(&self, reason: &str) -> io::Result<()> {
+        self.write_unsynced(WAITING, &reason)
+    }
+
+    /// Returns what has kept the guard from starting the program, unless it has started it since.
+    #[doc(hidden)]
+    pub fn wait_reason(&self) -> Option<String> {
+        self.read(WAITING).ok().flatten().filter(|_| !self.has_started())
     }
 
     pub(super) fn note_exceeded_memory(&self) -> io::Result<()> {

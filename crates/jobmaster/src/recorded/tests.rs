@@ -74,7 +74,7 @@ fn a_node_reattaches_to_the_guards_of_each_release() {
             format!("{}\n", work_dir.predecessors.join("\n")).as_bytes(),
             recording.read("work/boots")
         );
-        let survivors = work_dir.reattach(NODE).unwrap();
+        let survivors = work_dir.reattach(NODE);
         for name in RUNNING {
             let survivor = survivors.iter().find(|it| it.guard.job.as_str() == recording.job(name));
             let survivor = survivor.unwrap_or_else(|| panic!("failed to reattach to the job {name}"));

@@ -12,7 +12,7 @@ use job_guard::extras::{Extras, Secrets};
 use job_guard::remove::remove_tree;
 use job_guard::sandbox::SANDBOX_ENV;
 use job_guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
-use job_guard::tree::kill_marked;
+use job_guard::tree::kill_marked_except;
 use records::JobId;
 use records::record::{Job, Usage};
 use rest_model::RunningJob;
@@ -208,10 +208,16 @@ impl Attempt {
         }
         // Kill the processes that survived the guard. The attempt has not ended while any of them is alive.
         let mark = self.dir.mark();
-        let kill = move || kill_adopted(TAKE_OVER_WITHIN) && kill_marked(&mark, TAKE_OVER_WITHIN);
-        while !blocking(kill.clone()).await {
+        let kill = move || {
+            if !kill_adopted(TAKE_OVER_WITHIN) {
+                return Err("an adopted process has not exited".to_owned());
+            }
+            kill_marked_except(&mark, &[], TAKE_OVER_WITHIN).map_err(|obstacle| obstacle.to_string())
+        };
+        while let Err(reason) = blocking(kill.clone()).await {
             tracing::error!(
                 attempt = %self.dir.path().display(),
+                reason,
                 "failed to kill a process of an ended attempt; retrying"
             );
         }

@@ -2,7 +2,8 @@
 //! and reads how its attempts ended.
 //!
 //! 1. Lock the work directory, so that only one process uses it.
-//! 2. Open the guards that are still running, and order those that cannot be opened to kill their attempts.
+//! 2. Open the guards that are still running, and order those that cannot be opened to kill their attempts. The node
+//!    renews the deadlines of the opened ones during the next steps, which a stuck process can delay.
 //! 3. Lock every other attempt that has a guard or a control pipe. Its guard exits within moments; one that does not is killed.
 //! 4. Kill every process that has the marker of such an attempt in its environment.
 //! 5. Read the attempts' exit records, which are reported if their epoch is still current.
@@ -21,7 +22,7 @@ use std::{fs, io};
 
 use job_guard::TAKE_OVER_WITHIN;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
-use job_guard::tree::{guarded_below, kill_marked, kill_marked_except};
+use job_guard::tree::{Obstacle, guarded_below, kill_marked_except};
 use records::JobId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -99,7 +100,8 @@ impl Vacant {
         let jobs_dir = self.path.join("jobs");
         let attempts = jobs.iter().flat_map(|job| attempts_of(&jobs_dir.join(job.as_str())));
         live_guards(&self.path).iter().for_each(LiveGuard::kill);
-        kill_attempts(&self.path, attempts.map(|(_, dir)| dir).collect(), &[])
+        let attempts = attempts.map(|(_, dir)| dir).collect();
+        kill_attempts(&self.path, attempts, &[])?.map_err(|obstacle| not_killed(&jobs_dir, obstacle))
     }
 }
 
@@ -137,27 +139,40 @@ impl WorkDir {
     /// Kills the processes of an earlier run.
     pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
         live_guards(&self.path).iter().for_each(LiveGuard::kill);
-        self.kill_all_but(&[])
+        let killed = kill_attempts(&self.path, Vec::new(), &[])?;
+        killed.map_err(|obstacle| not_killed(&self.jobs(), obstacle))?;
+        remove_stale_pipes(&self.path);
+        Ok(())
     }
 
-    /// Opens the running guards of the node with this name, and kills all other processes of an earlier run.
-    pub(crate) fn reattach(&self, node: &str) -> Result<Vec<Survivor>, NodeError> {
-        let survivors: Vec<_> =
-            live_guards(&self.path).into_iter().filter_map(|guard| guard.open(node)).collect();
-        self.kill_all_but(&Vec::from_iter(survivors.iter().map(|it| it.guard.dir.mark())))?;
-        Ok(survivors)
+    /// Opens the running guards of the node with this name. It looks at no other process.
+    pub(crate) fn reattach(&self, node: &str) -> Vec<Survivor> {
+        live_guards(&self.path).into_iter().filter_map(|guard| guard.open(node)).collect()
     }
 
-    fn kill_all_but(&self, spared: &[String]) -> Result<(), NodeError> {
-        kill_attempts(&self.path, Vec::new(), spared)?;
+    /// Kills the processes of an earlier run, except those of the attempts whose marker is in `spared`.
+    pub(crate) fn kill_all_but(&self, spared: &[String]) -> Result<(), NodeError> {
+        match kill_attempts(&self.path, Vec::new(), spared)? {
+            Ok(()) => {}
+            // A failed start would end the reattached jobs, and fence nothing: the lease expires either way. Before this
+            // host releases or restarts the process's own job, it waits for that process again.
+            Err(obstacle) if obstacle.is_killed => {
+                tracing::warn!(%obstacle, "starting beside a killed process")
+            }
+            Err(obstacle) => return Err(not_killed(&self.jobs(), obstacle)),
+        }
         remove_stale_pipes(&self.path);
         Ok(())
     }
 }
 
 /// Waits for the guards of `attempts` and for all others in `work_dir`, then kills every process that has a marker of
-/// that directory. It skips the attempts whose marker is in `spared`.
-fn kill_attempts(work_dir: &Path, mut attempts: Vec<AttemptDir>, spared: &[String]) -> Result<(), NodeError> {
+/// that directory. It skips the attempts whose marker is in `spared`. The inner error is a process that remains.
+fn kill_attempts(
+    work_dir: &Path,
+    mut attempts: Vec<AttemptDir>,
+    spared: &[String],
+) -> Result<Result<(), Obstacle>, NodeError> {
     let jobs = &work_dir.join("jobs");
     attempts.extend(named_guards(work_dir).map(|guard| guard.dir).chain(guarded_below(jobs)));
     let mut seen: HashSet<_> = spared.iter().cloned().collect();
@@ -172,13 +187,16 @@ fn kill_attempts(work_dir: &Path, mut attempts: Vec<AttemptDir>, spared: &[Strin
             unfinished.push((dir, lock));
         }
     }
-    if !kill_marked_except(&format!("{}/", jobs.display()), spared, TAKE_OVER_WITHIN) {
-        return Err(NodeError::Leftover { path: jobs.into() });
+    let killed = kill_marked_except(&format!("{}/", jobs.display()), spared, TAKE_OVER_WITHIN);
+    if killed.is_ok() {
+        unfinished.iter().for_each(|(dir, _lock)| dir.remove_launch_files());
     }
-    for (dir, _lock) in unfinished {
-        dir.remove_launch_files();
-    }
-    Ok(())
+    Ok(killed)
+}
+
+fn not_killed(path: &Path, obstacle: Obstacle) -> NodeError {
+    tracing::error!(%obstacle, "failed to kill the processes of earlier attempts");
+    NodeError::Leftover { path: path.into() }
 }
 
 impl Leftover {
@@ -196,9 +214,8 @@ impl Leftover {
 /// Kills the processes of an attempt that has no JobMaster. Blocks, usually for at most a few seconds.
 pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
     let _lock = take_lock(dir)?;
-    if !kill_marked(&dir.mark(), TAKE_OVER_WITHIN) {
-        return Err(NodeError::Leftover { path: dir.path().into() });
-    }
+    kill_marked_except(&dir.mark(), &[], TAKE_OVER_WITHIN)
+        .map_err(|obstacle| not_killed(dir.path(), obstacle))?;
     dir.remove_launch_files();
     Ok(())
 }
