@@ -65,7 +65,12 @@ pub enum NodeError {
 
 impl From<NodeError> for RestError {
     fn from(error: NodeError) -> Self {
-        Self::new(StatusCode::BAD_GATEWAY, format!("node {error}; try again"))
+        let status = match error {
+            // Nothing was sent, and clients try the next dispatcher after this status.
+            NodeError::NotReached { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            NodeError::Lost { .. } => StatusCode::BAD_GATEWAY,
+        };
+        Self::new(status, format!("node {error}; try again"))
     }
 }
 
@@ -113,6 +118,8 @@ pub struct NodeClient {
     http: reqwest::Client,
     transport: Transport,
     views: watch::Receiver<View>,
+    /// The process that makes the calls, such as `dispatcher d1`.
+    caller: Option<Arc<str>>,
 }
 
 impl NodeClient {
@@ -127,7 +134,20 @@ impl NodeClient {
         transport: Transport,
     ) -> Result<Self, reqwest::Error> {
         let http = transport.client().connect_timeout(NODE_CONNECT_TIMEOUT).build()?;
-        Ok(Self { http, transport, views })
+        Ok(Self { http, transport, views, caller: None })
+    }
+
+    /// Names the calling process in the errors of connections, which may be its fault and not the node's.
+    #[doc(hidden)]
+    pub fn called_by(self, caller: &str) -> Self {
+        Self { caller: Some(caller.into()), ..self }
+    }
+
+    fn with_caller(&self, mut error: NodeError) -> NodeError {
+        if let (NodeError::NotReached { why, .. }, Some(caller)) = (&mut error, &self.caller) {
+            *why = format!("{caller} failed to connect: {why}");
+        }
+        error
     }
 
     /// Returns the URL of a path on a node's port, with the scheme that this client uses.
@@ -235,7 +255,7 @@ impl NodeClient {
     /// Sends a request, and fails if the node's registration expires first: a frozen node keeps its connection open.
     async fn send(&self, address: &str, request: reqwest::RequestBuilder) -> Result<NodeResponse, NodeError> {
         tokio::select! {
-            response = send(address, request) => response,
+            response = send(address, request) => response.map_err(|error| self.with_caller(error)),
             () = self.until_deregistered(address) => {
                 let why = "its registration has expired".to_owned();
                 Err(NodeError::Lost { address: address.to_owned(), why })
@@ -295,7 +315,7 @@ impl NodeClient {
         dns::prefetch([address]).await;
         let sent = self.http.get(self.transport.url(address, path_and_query)).headers(headers).send();
         let response = match tokio::time::timeout(NODE_RESPONSE_TIMEOUT, sent).await {
-            Ok(sent) => sent.map_err(|error| classify(address, &error))?,
+            Ok(sent) => sent.map_err(|error| self.with_caller(classify(address, &error)))?,
             Err(_) => {
                 let why = format!("no response within {NODE_RESPONSE_TIMEOUT:?}");
                 return Err(NodeError::Lost { address: address.to_owned(), why });

@@ -8,6 +8,7 @@ pub(crate) mod deployments;
 pub(crate) mod evictions;
 pub(crate) mod history_budget;
 pub(crate) mod indexer;
+pub(crate) mod node_probe;
 pub(crate) mod packages;
 mod peers;
 pub(crate) mod placement;

@@ -41,7 +41,7 @@ use crate::reconcilers::pruning::StatePruner;
 use crate::reconcilers::runs::RunReconciler;
 use crate::reconcilers::schedules::ScheduleReconciler;
 use crate::reconcilers::secrets::SecretSweeper;
-use crate::reconcilers::{history_budget, indexer, run_holds, runner};
+use crate::reconcilers::{history_budget, indexer, node_probe, run_holds, runner};
 use crate::server::hosting::{Hosting, Identity};
 use crate::server::port::RestPort;
 use crate::state::AppState;
@@ -147,7 +147,8 @@ impl Dispatcher {
         let watch_cache = start_cache(kv.clone(), readiness.clone(), &metrics, &shutdown);
         let mut app =
             app_state((kv, clock), options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
-        app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
+        app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?
+            .called_by(&format!("dispatcher {}", app.options.node_name));
         app.flink = flink.map(Arc::new);
         app.promises = Arc::new(PromiseLog::new(witness_id));
         if let Some(flink) = app.flink.clone() {
@@ -161,6 +162,9 @@ impl Dispatcher {
         let service = port.guard(rest_service(&app, gate, &metrics, &readiness, &shutdown));
         spawn_reconcilers(&app, is_secured, &metrics, &shutdown);
         spawn_maintenance(&app, &metrics, &shutdown);
+        tokio::spawn(
+            shutdown.token().run_until_cancelled_owned(node_probe::run(app.clone(), readiness.clone())),
+        );
         spawn_readiness(session.clone(), readiness, &shutdown);
         let acceptor = port.protection.acceptor;
         let served = serve_with(ListenerKind::Rest, listener, acceptor, service.clone(), shutdown.token());

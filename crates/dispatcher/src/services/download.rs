@@ -1,7 +1,7 @@
 //! Streams one file of a package from a node that holds it.
 
 use axum::response::Response;
-use cluster_member::node_api::sources;
+use cluster_member::node_api::{NodeError, sources};
 use flink_rest::RestError;
 use http::{HeaderMap, StatusCode};
 use records::keys::{ManifestKey, UnitKey};
@@ -32,7 +32,7 @@ pub(crate) async fn file_of(
     }
     let addresses = holders_of(app, &view, unit, digest).await?;
     let path = format!("/blobs/{digest}");
-    let mut failures = Vec::new();
+    let (mut failures, mut unreached) = (Vec::new(), 0);
     for address in addresses {
         match app.nodes.pass_get_with(&address, &path, range.clone()).await {
             Ok(response)
@@ -42,13 +42,19 @@ pub(crate) async fn file_of(
                 return Ok(response);
             }
             Ok(response) => failures.push(format!("{address} responded with {}", response.status())),
-            Err(error) => failures.push(error.to_string()),
+            Err(error) => {
+                unreached += usize::from(matches!(error, NodeError::NotReached { .. }));
+                failures.push(error.to_string());
+            }
         }
     }
+    // Another dispatcher may reach the holders.
+    let is_cut_off = unreached > 0 && unreached == failures.len();
+    let status = if is_cut_off { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_GATEWAY };
     let failures =
         if failures.is_empty() { "no node with a copy is alive".to_owned() } else { failures.join("; ") };
     let text = format!("failed to download the file of {unit} from any node: {failures}; try again");
-    Err(RestError::new(StatusCode::BAD_GATEWAY, text).into())
+    Err(RestError::new(status, text).into())
 }
 
 /// Streams the file at `path` in a package that a run pins.

@@ -12,6 +12,7 @@ pub(crate) mod named;
 pub(crate) mod outage;
 pub(crate) mod promises;
 pub(crate) mod quota;
+pub(crate) mod reach;
 pub(crate) mod reader;
 pub(crate) mod retention;
 pub(crate) mod run_queue;
@@ -213,11 +214,14 @@ impl AppState {
     }
 
     /// Returns the live nodes in random order. Drained nodes come later, then those of earlier releases, and those
-    /// with a full disk last.
+    /// with a full disk last. A dispatcher that is cut off from them fails at once, instead of timing out on each.
     pub async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
         let view = self.fresh(Scope::registration()).await?;
         // No node can register then, and the advice to start one would be wrong.
         refuse_if_frozen(&view)?;
+        if let Some(reason) = reach::cut_off(&view, &self.options.node_name) {
+            return Err(error::unavailable(reason).into());
+        }
         let mut servers: Vec<_> =
             live_servers(&view)?.into_iter().map(|(of, node)| (of.node, node)).collect();
         for i in (1..servers.len()).rev() {

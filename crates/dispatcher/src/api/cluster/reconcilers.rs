@@ -99,7 +99,9 @@ async fn fetch_results(app: &AppState, asked: &Target) -> Result<Reconcilers, St
         }
     };
     let response = tokio::time::timeout(QUERY_TIMEOUT, request).await;
-    let response = response.map_err(|_| format!("no response from {address} within {QUERY_TIMEOUT:?}"))?;
+    let name = &app.options.node_name;
+    let response = response
+        .map_err(|_| format!("dispatcher {name} got no response from {address} within {QUERY_TIMEOUT:?}"))?;
     serde_json::from_value(response.map_err(|error| error.to_string())?).map_err(|error| {
         format!("failed to parse the response of {address}: {error}; it may run a different version")
     })

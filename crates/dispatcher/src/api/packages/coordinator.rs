@@ -39,7 +39,9 @@ async fn candidates(app: &AppState, preferred: Option<String>) -> Result<Vec<Str
 }
 
 async fn probe(app: &AppState, address: &str) -> Result<(), RestError> {
-    let status = app.nodes.pass_get(address, "/livez").await?.status();
+    // The client's request has not been sent, so it may go to another dispatcher.
+    let response = app.nodes.pass_get(address, "/livez").await;
+    let status = response.map_err(|error| error::unavailable(format!("node {error}; try again")))?.status();
     if status.is_success() {
         return Ok(());
     }

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use records::{View, keys::NodeKey};
+use records::{
+    View,
+    keys::NodeKey,
+    record::{Fault, Node},
+};
 use rest_model::{ReconcilerRow, Reconcilers, Unreachable};
 
 use crate::{cli::Globals, exit::Failure, show};
@@ -14,20 +18,40 @@ pub async fn reconcilers(
     view: &View,
     warnings: &mut Vec<String>,
 ) -> Result<Reconcilers, Failure> {
-    if !view.all::<NodeKey>()?.iter().any(|(_, node)| node.is_dispatcher()) {
+    let live = Vec::from_iter(view.all::<NodeKey>()?.into_iter().map(|(_, node)| node.value));
+    if !live.iter().any(Node::is_dispatcher) {
         return Ok(Reconcilers::default());
     }
     let all = globals.client().reconcilers().await.unwrap_or_else(|failure| {
         warnings.push(format!("failed to get the reconciler status: {failure}"));
         Reconcilers::default()
     });
-    for Unreachable { role, node, error, .. } in all.unreachable.iter().flatten() {
-        warnings.push(format!("{role} {node}: failed to get its reconciler status: {error}"));
-    }
+    warnings.extend(unreachable_warnings(all.unreachable.as_deref().unwrap_or_default(), &live));
     // Every dispatcher reports the same skipped records, so they are deduplicated.
     let skipped: BTreeSet<_> = all.reconcilers.iter().flat_map(|row| &row.result.left_aside).collect();
     warnings.extend(skipped.into_iter().map(|(record, reason)| format!("{record} is skipped: {reason}")));
     Ok(all)
+}
+
+/// Names each process that has not responded. If no node has, the dispatcher that asked them is the likelier cause, and its
+/// error names it.
+fn unreachable_warnings(unreachable: &[Unreachable], live: &[Node]) -> Vec<String> {
+    let nodes = live.iter().filter(|node| node.is_server()).count();
+    let silent = Vec::from_iter(unreachable.iter().filter(|process| process.role == "server"));
+    let is_reported = live.iter().any(|node| node.fault(&Fault::NODES_UNREACHABLE).is_some());
+    if let Some(first) = silent.first()
+        && silent.len() >= nodes
+        && (nodes > 1 || is_reported)
+    {
+        return vec![format!(
+            "the dispatcher that was asked for the reconciler status reaches no node: {}",
+            first.error
+        )];
+    }
+    let warning = |Unreachable { role, node, error, .. }: &Unreachable| {
+        format!("{role} {node}: failed to get its reconciler status: {error}")
+    };
+    unreachable.iter().map(warning).collect()
 }
 
 /// Formats one row. The action counts are totals since the process started; the duration is that of the last pass.
