@@ -34,8 +34,10 @@ if [ -n "${METASTORE_UNITS:-}" ]; then
     [ "$pid" = 0 ] || echo "unit $role $(instance "$pid" 2> /dev/null)"
   done
 else
-  grep -lszxF -e "$home/conf/replica.toml" -e "$home/conf/dispatcher.toml" -e "$home/conf/jobmaster.toml" \
-    /proc/[0-9]*/cmdline | cut -d / -f 3 | while read -r pid; do
+  # The command line of a process that is stuck in the kernel cannot be read, so other programs are ruled out by their name.
+  { grep -lsx metastored /proc/[0-9]*/comm | cut -d / -f 3; cat "$home"/run/*.pid; } 2> /dev/null | sort -un | while read -r pid; do
+    timeout 10 grep -qszxF -e "$home/conf/replica.toml" -e "$home/conf/dispatcher.toml" -e "$home/conf/jobmaster.toml" \
+      "/proc/$pid/cmdline" || continue
     printf 'process %s %s\n' "$(instance "$pid")" "$(tr '\0\n' '  ' < "/proc/$pid/cmdline")"
   done 2> /dev/null
   data=${METASTORE_DATA:-$home/data}

@@ -131,8 +131,10 @@ forget_shared() { as "$(unit_user "$1")" rm -rf "$2/$3"; }
 
 # Prints a line for each JobManager and TaskManager: its role, its job, and the hexadecimal ports on which other hosts reach it.
 flink_ports() {
-  grep -lszE '^org\.apache\.flink\..*(ClusterEntryPoint|TaskManagerRunner)$' /proc/[0-9]*/cmdline | while read -r file; do
+  grep -lsE '/metastore-[a-z]*\.service' /proc/[0-9]*/cgroup | while read -r file; do
     process=${file%/*}
+    # The command line of a process that is stuck in the kernel cannot be read.
+    timeout 2 grep -qszE '^org\.apache\.flink\..*(ClusterEntryPoint|TaskManagerRunner)$' "$process/cmdline" || continue
     role=$(sed -n 's|.*/metastore-\([a-z]*\)\.service.*|\1|p' "$process/cgroup" | head -n 1)
     job=$(tr '\0' '\n' < "$process/environ" | sed -n 's/^JOB_ID=//p' | head -n 1)
     sockets=$(find "$process/fd" -lname 'socket:*' -printf '%l' || true)

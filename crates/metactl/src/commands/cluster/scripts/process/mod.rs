@@ -94,7 +94,10 @@ impl Machine {
 
     fn pid_of(&self, name: &str) -> Option<i32> {
         let hint = fs::read_to_string(self.pid_file(name)).ok().and_then(|text| text.trim().parse().ok());
-        hint.into_iter().chain(procfs::all()).find(|pid| self.is_process(*pid, name))
+        hint.filter(|pid| procfs::may_be_ours(*pid))
+            .into_iter()
+            .chain(procfs::candidates())
+            .find(|pid| self.is_process(*pid, name))
     }
 
     /// Locks a process's name, so that two starts at once start one process.
@@ -142,8 +145,7 @@ impl Machine {
     }
 
     fn stop_all(&self, kind: Kind) -> Result<(), Failure> {
-        let names: BTreeSet<_> =
-            procfs::all().into_iter().filter_map(|pid| self.name_of(pid, kind)).collect();
+        let names: BTreeSet<_> = procfs::candidates().filter_map(|pid| self.name_of(pid, kind)).collect();
         if names.is_empty() {
             print(format!("no {} is running", kind.name()));
         }

@@ -1,13 +1,30 @@
 //! Reads the processes of this machine from `/proc`.
 
-use std::fs;
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
 
-/// The ids of all processes, in ascending order.
-pub fn all() -> Vec<i32> {
+/// How long the command line of another program may take to read.
+const READ_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The ids of the processes that may be ours, in ascending order.
+pub fn candidates() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut pids: Vec<_> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     pids.sort_unstable();
-    pids
+    pids.into_iter().filter(|pid| may_be_ours(*pid))
+}
+
+/// False for another program that is stuck with its memory map locked, whose command line cannot be read. The thread that
+/// finds this out stays blocked until this short-lived process exits.
+pub fn may_be_ours(pid: i32) -> bool {
+    if fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"metastored\n") {
+        return true;
+    }
+    // A wrapper may have started the server under another name.
+    let (sender, receiver) = mpsc::channel();
+    let reader = thread::Builder::new().spawn(move || sender.send(command_line(pid)));
+    reader.is_err() || receiver.recv_timeout(READ_TIMEOUT).is_ok()
 }
 
 /// The arguments of a process, each followed by a space. Empty if it has ended.
