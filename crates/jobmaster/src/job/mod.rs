@@ -2,6 +2,7 @@
 
 pub(crate) mod claims;
 mod drain;
+mod false_start;
 pub(crate) mod finish;
 pub(crate) mod flink;
 pub(crate) mod kills;
@@ -14,6 +15,7 @@ mod output_tail;
 pub(crate) mod owner;
 mod package_uses;
 mod process;
+mod program_start;
 mod prune;
 pub(crate) mod recovery;
 pub(crate) mod running;

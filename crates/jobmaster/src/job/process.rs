@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use job_guard::control::Order;
-use job_guard::spec::{Cause, ExitRecord, Spec};
+use job_guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use records::jobs::created;
 use records::record::{ExitClass, Job, JobRole, JobState};
 use tokio::time::{Instant, sleep, timeout};
@@ -13,10 +13,12 @@ use crate::config::limits::{ALIVE_AFTER, RELEASE_PAUSE};
 use crate::engine::failure;
 use crate::engine::flink::application::{log, store_ca};
 use crate::engine::process::{is_present, judge, poll_interval, was_created};
+use crate::job::false_start::{Main, release_if_node_is_broken};
 use crate::job::flink::{Watchdog, has_closed_its_tasks, report_local_state};
 use crate::job::launch::{launch, not_started};
 use crate::job::outcome::{Outcome, Stage};
 use crate::job::owner::Owner;
+use crate::job::program_start::{explain_wait, until_alive, why_lost};
 use crate::job::running::{hand_over, is_programs_own, maintain_owner, stop_attempt};
 use crate::job::start::Starter;
 use crate::job::stop_reason::{StopReason, until_stop_reason};
@@ -74,7 +76,8 @@ async fn watch(
     mut running: RunningAttempt,
 ) -> (Outcome, Option<&'static str>) {
     let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
-    let store_ca = store_ca::keep_current(owner.host.applications.as_deref(), attempt.dir().clone());
+    let dir = attempt.dir().clone();
+    let store_ca = store_ca::keep_current(owner.host.applications.as_deref(), dir.clone());
     let is_task_manager = job.role() == JobRole::TaskManager;
     let mut watchdog = Watchdog::new(owner);
     let permit = (spec.attempt, attempt.permit());
@@ -84,7 +87,8 @@ async fn watch(
         never = async { Box::pin(report_local_state(owner, job)).await }, if is_task_manager => match never {},
         halt = async { Box::pin(watchdog.until_task_manager_hangs(job)).await }, if is_task_manager => Err(halt),
         halt = until_stop_reason(owner, job, true) => Err(halt),
-        halt = record_created(owner, spec, is_created) => Err(halt),
+        never = async { Box::pin(explain_wait(owner, &dir)).await }, if spec.attempt > 1 => match never {},
+        halt = record_created(owner, &dir, spec, is_created) => Err(halt),
         halt = Box::pin(maintain_owner(owner, job, permit, *is_left, &mut starter.uses)) => Err(halt),
     };
     let usage = attempt.usage;
@@ -100,7 +104,25 @@ async fn watch(
             (Outcome { reason, stage: Stage::CannotStart, usage }, None)
         }
         Ok(exit) => {
-            let (mut halt, end) = ended_by_itself(owner, &running, exit);
+            let (mut halt, end) = ended_by_itself(owner, &running, exit.clone());
+            let main = match halt {
+                StopReason::MainFailed { .. } if is_task_manager => {
+                    (!watchdog.has_started()).then_some(Main::NotStarted)
+                }
+                StopReason::MainFailed { created: false, .. } => Some(Main::MayHaveStarted),
+                _ => None,
+            };
+            if let (Some(main), Some(exit)) = (main, &exit)
+                && let Some(reason) = Box::pin(release_if_node_is_broken(
+                    owner,
+                    &running.job,
+                    (running.attempt.dir(), exit),
+                    main,
+                ))
+                .await
+            {
+                return (Outcome { reason, stage: Stage::CannotStart, usage }, None);
+            }
             // A slow start must not reset the count of a TaskManager's failures in a row.
             if is_task_manager
                 && !watchdog.has_started()
@@ -143,8 +165,7 @@ fn ended_by_itself(
 ) -> (StopReason, &'static str) {
     let RunningAttempt { job, attempt, spec, is_created, is_left, started_at, .. } = running;
     let Some(exit) = exit.filter(is_programs_own) else {
-        let reason = format!("node {} lost its lease, or the job guard was killed", owner.host.options.name);
-        return (StopReason::Released(reason), LOST);
+        return (StopReason::Released(why_lost(owner, attempt.dir())), LOST);
     };
     // The file may have appeared just before the exit, and a resumed attempt may have been created while it had no
     // JobMaster.
@@ -167,9 +188,9 @@ fn ended_by_itself(
 }
 
 /// Waits until the job counts as created, and records that. Returns only if the write is rejected.
-async fn record_created(owner: &Owner, spec: &Spec, is_created: &mut bool) -> StopReason {
+async fn record_created(owner: &Owner, dir: &AttemptDir, spec: &Spec, is_created: &mut bool) -> StopReason {
     match &spec.created_file {
-        None => sleep(ALIVE_AFTER).await,
+        None => until_alive(dir).await,
         Some(file) => {
             let since = Instant::now();
             while !is_present(file) {

@@ -12,6 +12,7 @@ mod record;
 pub(crate) mod registrar;
 pub(crate) mod release;
 mod sandbox;
+mod self_tests;
 mod watch_cache;
 
 use std::collections::BTreeSet;
@@ -30,7 +31,6 @@ use cluster_member::watch_cache::with_known_nodes;
 use futures_util::future::join_all;
 use icp_store::Fetcher;
 use icp_store::peer::Peers;
-use job_guard::cgroup;
 use job_guard::control::Boottime;
 use meta_client::Kv;
 use meta_types::LeaseId;
@@ -66,9 +66,9 @@ use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
 use crate::state::metrics::{NodeMetrics, OutageGauges};
+use crate::state::self_tests::SelfTests;
 use crate::state::usage::UsageCounts;
 use crate::state::witnesses::Witnesses;
-use crate::supervisor::handover::Survivor;
 use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::WorkDir;
 use crate::transfer::fan_out::FanOut;
@@ -108,7 +108,8 @@ impl Node {
         let witnesses = Witnesses::new(&port.protection.transport(), tls, &options.name, &advertised)
             .map_err(|error| ConfigError::invalid("tls", error.to_string()))?;
         let (path, name) = (options.host.work_dir.clone(), options.name.clone());
-        let (work_dir, survivors) = blocking(move || take_over(&path, &name)).await?;
+        let (work_dir, survivors) = blocking(move || reattach::take_over(&path, &name)).await?;
+        let leftovers = reattach::kill_leftovers(work_dir.clone(), &survivors);
         let pipes = GuardPipes::default();
         pipes.inherit(promises::of_predecessor(work_dir.path()));
         let attempts = reattach::attach(&pipes, survivors);
@@ -118,9 +119,13 @@ impl Node {
             sleep(PROTECT_AFTER).await;
             protect(&*kv, &pipes, &witnesses, &inherited, keep_alive, work_dir.path()).await
         };
+        let equips = async {
+            leftovers.await?;
+            equip(options, &*kv, &port, address, &work_dir, &shutdown).await
+        };
         let equipped = tokio::select! {
             never = Box::pin(protects) => match never {},
-            equipped = Box::pin(equip(options, &*kv, &port, address, &work_dir, &shutdown)) => equipped,
+            equipped = Box::pin(equips) => equipped,
         };
         // A start that fails must leave the attempts to the next one.
         let Equipment { options, applications, mounts, offer, recipient, store } =
@@ -131,7 +136,9 @@ impl Node {
         let (session_in, session) = watch::channel(None);
         let role =
             if options.roles.contains(&Role::Dispatcher) { ClockRole::Dispatcher } else { ClockRole::Node };
+        let installations = applications.as_ref().map(|it| &it.installations);
         let host = Arc::new(Host {
+            self_tests: SelfTests::new(&options.host, flink.as_deref(), installations),
             clock: MemberClock::start(kv.clone(), role, &options.name, &shutdown),
             kv: with_known_nodes(kv, views.clone()),
             fetcher: Fetcher::with_peers(store.clone(), Peers::new(port.protection.transport()), &advertised),
@@ -173,6 +180,7 @@ impl Node {
         tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
         tokio::spawn(report_failures(host.kv.clone(), host.rounds.clone(), host.session.clone()));
         port.serve(listener, app, &shutdown);
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(host.clone())));
         if let Some(flink) = host.flink.clone() {
             let polls = flink.clone().poll(CancelledJobs::in_store(host.kv.clone()));
             let kv = host.kv.clone();
@@ -240,13 +248,6 @@ fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
     NodePort::load(options)
 }
 
-fn take_over(path: &Path, name: &str) -> Result<(WorkDir, Vec<Survivor>), NodeError> {
-    let work_dir = WorkDir::take(path)?;
-    let survivors = work_dir.reattach(name)?;
-    cgroup::sweep();
-    Ok((work_dir, survivors))
-}
-
 /// Extends the deadlines that the session's own renewals do not: by the leases of earlier processes, and by promises.
 async fn protect(
     kv: &dyn Kv,
@@ -264,7 +265,7 @@ struct Runner {
     offer: Offer,
     security: Security,
     host: Arc<Host>,
-    work_dir: WorkDir,
+    work_dir: Arc<WorkDir>,
     /// The leases of earlier processes on which running attempts depend.
     inherited: BTreeSet<LeaseId>,
     readiness: Readiness,
@@ -343,6 +344,9 @@ impl Runner {
                 if self.host.shutdown.is_restart() && self.host.kept.has_reattachable() {
                     self.leave_to_successor(&session).await;
                 } else {
+                    if self.host.shutdown.is_restart() {
+                        reattach::reserve_briefly(&*self.host.kv, me, self.host.options.lease).await;
+                    }
                     session.revoke(&*self.host.kv, LAST_WRITES).await;
                 }
                 session.lost.cancel();
@@ -408,8 +412,9 @@ impl Runner {
         let agent = tokio::spawn(PackageAgent::new(self.host.clone(), session.clone()).run());
         let collector = tokio::spawn(gc::run(self.host.clone(), session.clone()));
         let disk = tokio::spawn(disk::report(self.host.clone(), session.clone()));
+        let faults = tokio::spawn(self_tests::report(self.host.clone(), session.clone()));
         Claims::new(&self.host, session).run().await;
-        for task in [agent, collector, disk] {
+        for task in [agent, collector, disk, faults] {
             task.abort();
             // The task was aborted, or its panic has already been logged.
             let _ = task.await;
