@@ -85,7 +85,10 @@ async fn fetch(app: &AppState, id: &JobId, job: &Job) -> Result<Option<Bytes>, R
     let address =
         address.ok_or_else(|| unavailable(format!("node {name}, which ran job {id}, is not alive")))?;
     let path = format!("/jobs/{id}/attempts/{}/metrics", attempt.number);
-    let (head, body) = app.nodes.pass_get(&address, &path).await?.into_parts();
+    // On this route, 503 means that the process has no report.
+    let response = app.nodes.pass_get(&address, &path).await;
+    let (head, body) =
+        response.map_err(|error| bad_gateway(format!("node {error}; try again")))?.into_parts();
     let body = timeout(NODE_RESPONSE_TIMEOUT, to_bytes(body, MAX_FLINK_METRICS_BYTES)).await;
     let body = body.ok().and_then(Result::ok);
     let body =
