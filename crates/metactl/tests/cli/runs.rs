@@ -135,6 +135,7 @@ fn runs_jobs_and_nodes_of_a_live_cluster() {
     }
     let site = Site::start();
     waiting_ends_with_the_jobs_end(&site);
+    waiting_ends_if_the_job_has_expired_before_its_run(&site);
     a_dispatcher_is_enough(&site);
     a_deleted_run_stays_deleted(&site);
     logs_are_whole(&site);
@@ -142,6 +143,16 @@ fn runs_jobs_and_nodes_of_a_live_cluster() {
     a_file_for_the_class_path_is_deployed_first(&site);
     a_drained_node_is_left_by_its_jobs(&site);
     logs_are_followed_from_attempt_to_attempt(&site);
+}
+
+fn waiting_ends_if_the_job_has_expired_before_its_run(site: &Site) {
+    let submit = |flag| site.run(&site.submit("expired", "finish", &[flag], &[]));
+    ends("the first submission", &submit("--wait"), 0, "FINISHED");
+    site.ctl.ok(&["del", &format!("/job/{}", site.job_in("expired", "FINISHED"))]);
+    site.ends("run wait expired --timeout 10s", 5, "no longer retained");
+    for flag in ["--wait", "--follow"] {
+        ends(flag, &submit(flag), 5, "no longer retained");
+    }
 }
 
 fn a_dispatcher_is_enough(site: &Site) {

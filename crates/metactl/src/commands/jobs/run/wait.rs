@@ -5,7 +5,7 @@ use std::{ops::ControlFlow, time::Duration};
 use records::record::ExitClass;
 use records::{
     JobId, TriggerId,
-    record::{JobState, RunResult},
+    record::{JobState, Phase, RunResult},
 };
 
 use super::{
@@ -105,9 +105,12 @@ fn exit_code(report: &Report) -> Result<Option<u8>, Failure> {
         (_, Some(RunResult::FailureCause(_)), _) | (Some(JobState::Failed), ..) => JOB_FAILED,
         (Some(JobState::Finished), ..) => OK,
         (None, ..) if report.is_deleted() => JOB_CANCELLED,
-        (None, _, Some(token)) if report.run.is_none() => {
-            let (id, ended) = (&token.job, show::time(token.ended_at_ms));
-            let text = format!("the final state of job {id} is no longer retained; its run ended at {ended}");
+        // The job's record can expire before or after the run's, and never returns.
+        (None, _, token) if report.phase() == Phase::Completed => {
+            let ended =
+                token.as_ref().map(|token| format!("; its run ended at {}", show::time(token.ended_at_ms)));
+            let (id, ended) = (&report.job_id, ended.unwrap_or_default());
+            let text = format!("the final state of job {id} is no longer retained (job.retention){ended}");
             return Err(Failure::not_found(text));
         }
         _ => return Ok(None),
