@@ -8,6 +8,7 @@ use std::time::Duration;
 use connection_limits::dns;
 use meta_api::socket_url::SocketUrl;
 use meta_api::status::{ErrorClass, classify};
+use meta_types::Rejection;
 use meta_types::seams::Rng;
 use retry_policy::{Backoff, Policy};
 use tls_kit::Connector;
@@ -277,6 +278,7 @@ impl Connections {
         let (mut tries, mut timeouts) = (0, 0);
         let mut try_timeout = self.options.try_timeout;
         let mut unknown = None;
+        let mut no_space = None;
         let mut logins = if self.options.login.is_some() { MAX_LOGINS } else { 0 };
         loop {
             let at = route.endpoint();
@@ -321,6 +323,15 @@ impl Connections {
             let again = match &error {
                 KvError::NotSent(_) => true,
                 KvError::Unknown(_) => repeat != Repeat::IfNotSent,
+                // One replica may have a smaller quota than the others, so a second one is asked.
+                KvError::Rejected { code: RESOURCE_EXHAUSTED, message }
+                    if no_space.is_none()
+                        && self.channels.len() > 1
+                        && *message == Rejection::NoSpace.to_string() =>
+                {
+                    no_space = Some(error.clone());
+                    true
+                }
                 // A full store rejected this attempt, but an earlier one without a response may have been applied.
                 KvError::Rejected { code: RESOURCE_EXHAUSTED, .. } => return Err(unknown.unwrap_or(error)),
                 KvError::Rejected { .. } | KvError::Compacted { .. } => return Err(error),
@@ -341,7 +352,7 @@ impl Connections {
             let has_time = Instant::now() + wait + self.options.call_timeout / 10 < deadline;
             if !again || !has_time {
                 route.give_up();
-                return Err(unknown.unwrap_or(error));
+                return Err(unknown.or(no_space).unwrap_or(error));
             }
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;

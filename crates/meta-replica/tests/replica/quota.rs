@@ -5,12 +5,14 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
 use meta_api::pb::etcdserverpb::request_op::Request;
+use meta_client::{EtcdKv, Kv as _, KvError};
 use meta_replica::{Replica, ReplicaOptions};
+use meta_types::PutRequest;
 use process_kit::Shutdown;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::rig::{Lone, channel, options, within};
+use crate::rig::{Lone, Three, channel, options, within};
 
 const QUOTA: u64 = 100_000;
 const VALUE: usize = 20_000;
@@ -58,4 +60,25 @@ async fn the_quota_holds_from_the_first_request_after_a_restart() {
     );
     let codes = [put.err(), txn.err(), grant.err()].map(|error| error.map(|status| status.code()));
     assert_eq!(codes, [Some(Code::ResourceExhausted); 3]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_leaves_the_one_replica_whose_smaller_quota_is_exceeded() {
+    let three =
+        Three::start_with(|index, options| options.quota.0 = if index == 0 { 1 } else { QUOTA }).await;
+    // Each client starts at a random endpoint.
+    let write = async |key: &'static str, bytes: usize| {
+        let endpoints = (0..3).map(|index| three.alive(index).client_addr().to_string());
+        let request =
+            PutRequest { key: key.into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() };
+        EtcdKv::connect(endpoints, Default::default()).unwrap().put(request).await
+    };
+    for _ in 0..30 {
+        write("small", 10).await.unwrap();
+    }
+    write("large", 2 * QUOTA as usize).await.unwrap();
+    for index in 0..3 {
+        crate::rig::get(&mut three.kv(index).await, "small").await;
+    }
+    assert!(matches!(write("small", 10).await, Err(KvError::Rejected { code: 8, .. })), "the store is full");
 }
