@@ -9,6 +9,7 @@
 mod estimate;
 mod expire;
 mod oldest;
+mod quota;
 
 use meta_client::{Kv, KvError, TypedKey as _, Usage};
 use meta_types::Revision;
@@ -16,6 +17,8 @@ use meta_types::Revision;
 use self::expire::{Candidate, expire, trim_tokens};
 pub use self::expire::{Expired, TOKEN_TEXT_BYTES};
 use self::oldest::Oldest;
+#[doc(hidden)]
+pub use self::quota::with_largest_quota;
 use crate::keys::{FrozenKey, JobKey, RunKey, RunTokenKey};
 use crate::plan::{Failure, carry_out};
 use crate::scan::count;
@@ -41,6 +44,9 @@ pub struct Enforced {
     pub usage: Option<Usage>,
     /// What the call removed.
     pub expired: Expired,
+    /// True if one replica's quota asks for more expiry, and too few of the others have reported theirs.
+    #[doc(hidden)]
+    pub is_quota_in_doubt: bool,
 }
 
 /// The last estimate of the history's size, and the state of the store at that time.
@@ -72,7 +78,8 @@ pub struct Budget {
 
 impl Budget {
     /// Expires history if it exceeds `max_bytes` or half of the store's quota, or if the store is nearly full.
-    /// A `max_bytes` of 0 leaves only the quota's limits. It changes nothing in a frozen cluster.
+    /// A `max_bytes` of 0 leaves only the quota's limits, which follow the replica with the largest quota. It changes
+    /// nothing in a frozen cluster.
     pub async fn enforce(&mut self, kv: &dyn Kv, max_bytes: u64) -> Result<Enforced, Failure> {
         let counted =
             count(kv, [JobKey::PREFIX, RunKey::PREFIX, RunTokenKey::PREFIX, FrozenKey::PREFIX]).await?;
@@ -88,6 +95,14 @@ impl Budget {
             };
         self.measured = Some(measured);
         let estimate = usage.map_or(measured.bytes, |usage| measured.bytes.min(usage.used));
+        let to_free = |usage| excess(estimate, limit(max_bytes, usage), usage);
+        let (usage, is_quota_in_doubt) = match usage {
+            Some(own) if to_free(usage) > to_free(None) => {
+                let largest = with_largest_quota(kv, own).await;
+                (largest, largest.is_none())
+            }
+            _ => (usage, false),
+        };
         let limit = limit(max_bytes, usage);
         let (excess, mut expired) = (excess(estimate, limit, usage), Expired::default());
         if excess > 0 && frozen == 0 {
@@ -97,7 +112,13 @@ impl Budget {
             expired = self.free(kv, excess, target).await?;
             self.measured = Some(measured).filter(|_| expired.bytes == 0);
         }
-        Ok(Enforced { estimate: estimate.saturating_sub(expired.bytes), limit, usage, expired })
+        Ok(Enforced {
+            estimate: estimate.saturating_sub(expired.bytes),
+            limit,
+            usage,
+            expired,
+            is_quota_in_doubt,
+        })
     }
 
     /// Frees `bytes`, oldest first. It stops early once the store uses only `target`, because another dispatcher may be
