@@ -6,6 +6,7 @@
 //! | [`watch_cache`] | keeps a local copy of the records up to date, and waits for changes |
 //! | `clock` | follows the time on which the cluster's hosts agree |
 //! | [`reconciler`] | runs a reconciler in a loop, and records its rounds |
+//! | `settings` | finds the most cautious values of the settings that decide what is deleted |
 //! | [`retention`] | shares the leases that expire finished records |
 //! | [`node_api`] | defines the types of the nodes' HTTP API, and a client for it |
 //! | [`flink_leader`] | follows the leading JobManager of a Flink cluster |
@@ -23,6 +24,8 @@ pub mod port;
 pub mod reconciler;
 pub mod retention;
 pub mod session;
+#[doc(hidden)]
+pub mod settings;
 pub mod watch_cache;
 
 pub use job_settings::CreatedBy;

@@ -12,32 +12,45 @@ use records::record::Engine;
 
 use crate::public_url::PublicUrl;
 
+/// A smaller history budget causes a warning. It was probably meant to have a unit.
+const SMALL_BUDGET: ByteSize = ByteSize(64 << 10);
+
 process_kit::config! {
     /// Defaults for the settings that a job's own configuration omits. They are applied when the run is admitted.
     pub struct JobDefaults {
         /// Default engine: "process" runs a job as a JVM on a node; "flink" submits it to the Flink cluster in
         /// engine.flink.rest.
+        #[cluster_wide(Same)]
         "engine" => engine: String = "process".to_owned(),
         /// Default restart strategy of engine "process". With "none", main() starts at most once, so the job also fails
         /// when its node is lost. With "on-container-loss", the job moves when its node is lost, but fails when main()
         /// fails. "fixed-delay" and "exponential-delay" also restart a main() that fails after the job was created.
+        #[cluster_wide(Same)]
         "restart-strategy.type" => strategy: String = "on-container-loss".to_owned(),
         /// Maximum number of restarts over the job's lifetime with "fixed-delay".
+        #[cluster_wide(Same)]
         "restart-strategy.fixed-delay.attempts" => fixed_attempts: String = "1".to_owned(),
         /// Delay before each restart with "fixed-delay", in Flink's duration format.
+        #[cluster_wide(Same)]
         "restart-strategy.fixed-delay.delay" => fixed_delay: String = "1 s".to_owned(),
         /// Delay before the first restart with "exponential-delay", in Flink's duration format.
+        #[cluster_wide(Same)]
         "restart-strategy.exponential-delay.initial-backoff" => initial_backoff: String = "1 s".to_owned(),
         /// Upper limit of the delay with "exponential-delay".
+        #[cluster_wide(Same)]
         "restart-strategy.exponential-delay.max-backoff" => max_backoff: String = "1 min".to_owned(),
         /// Factor by which the delay grows after each consecutive failure, from 1 to 1000.
+        #[cluster_wide(Same)]
         "restart-strategy.exponential-delay.backoff-multiplier" => multiplier: String = "1.5".to_owned(),
         /// An attempt that runs for this long resets the delay and the count of consecutive failures.
+        #[cluster_wide(Same)]
         "restart-strategy.exponential-delay.reset-backoff-threshold" => reset_threshold: String = "1 h".to_owned(),
         /// Fraction, from 0 to 1, by which each delay is randomly lengthened or shortened, so that jobs that failed
         /// together do not restart together.
+        #[cluster_wide(Same)]
         "restart-strategy.exponential-delay.jitter-factor" => jitter: String = "0.1".to_owned(),
         /// Maximum number of consecutive restarts before the job fails, or "infinite".
+        #[cluster_wide(Same)]
         "restart-strategy.exponential-delay.attempts-before-reset-backoff" => attempts_in_a_row: String =
             "infinite".to_owned(),
     }
@@ -90,6 +103,7 @@ process_kit::config! {
         /// Default for a job whose node cannot reach the store for longer than its lease. "kill" stops the job before
         /// the lease expires, so that it can move to another node. "keep" lets it run through the outage, but it can
         /// then move only after its node is back and confirms that the job has stopped.
+        #[cluster_wide(Same)]
         "on-lost-store" => on_lost_store: String = "kill".to_owned(),
         /// Name of this dispatcher, unique among dispatchers and nodes.
         "node.name" => node_name: String = "dispatcher-1".to_owned(),
@@ -104,7 +118,8 @@ process_kit::config! {
         /// responses use it. Empty = advertise.rest, adjusted by the X-Forwarded-Proto, -Host and -Prefix headers.
         "web.public-url" => public_url: String = String::new(),
         /// true: jobs run in separate nodes, and this process only places them. false: this process also
-        /// runs jobs and stores packages. Use the same value on all dispatchers.
+        /// runs jobs and stores packages.
+        #[cluster_wide(Same)]
         "jobmanager.jobmaster.single.enable" => single_enable: bool = false,
         /// Number of slots that this process offers while jobmanager.jobmaster.single.enable is false. A job takes as
         /// many slots as its parallelism. 0 = the number of CPU cores.
@@ -120,6 +135,7 @@ process_kit::config! {
         "web.auth.max-failures" => auth_max_failures: u32 = 30,
         /// The viewers who read the metrics of every team, also of private ones, so that their alerts fire. They get no
         /// other record of those teams.
+        #[cluster_wide(Same)]
         "web.auth.metrics-users" => metrics_users: Vec<String> = vec!["prometheus".to_owned()],
         /// Maximum size of an uploaded JAR, and of a request that is forwarded to Flink. Larger ones get 413.
         "web.upload.max-bytes" => upload_max_bytes: ByteSize = ByteSize(1 << 30),
@@ -129,6 +145,7 @@ process_kit::config! {
         /// Grace period before the dispatcher rolls back a create whose coordinator is lost, forgets a dead node's
         /// package copies, or removes an unreferenced upload. A local file whose submission may still be uploading gets 60
         /// times as long. Keep it longer than a node's restart.
+        #[cluster_wide(Largest)]
         "icp.grace" => icp_grace: Duration = Duration::from_secs(60),
         /// TTL of this process's lease. If its host fails or is cut off, others take over its runs and jobs after this
         /// time. A shorter lease speeds that up, but expires during shorter outages of the store. The lease of a
@@ -136,18 +153,23 @@ process_kit::config! {
         "node.lease" => lease: Duration = Duration::from_secs(15),
         /// How long a run stays in the store after its job has ended. After that, its status request returns 410 with
         /// only the result. 0 = forever.
+        #[cluster_wide(ZeroOrLargest)]
         "run.retention" => run_retention: Duration = Duration::from_secs(24 * 3600),
         /// How long a run's triggerId stays reserved after its job has ended, so that a retry cannot start it again.
         /// At least run.retention. 0 = forever.
+        #[cluster_wide(ZeroOrLargest)]
         "run.token-retention" => token_retention: Duration = Duration::from_secs(7 * 24 * 3600),
         /// How long an ended job stays in the store and can be queried. 0 = forever.
+        #[cluster_wide(ZeroOrLargest)]
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
         /// Maximum size of the run history in the store: ended jobs, completed runs, their index entries and saved
         /// output. Above it, the oldest expire before their retention ends; trigger ids stay reserved. At most half of
-        /// the store's quota applies, also with 0. Use the same value on all dispatchers.
+        /// the store's quota applies, also with 0.
+        #[cluster_wide(ZeroOrLargest)]
         "run.history.max-bytes" => history_max_bytes: ByteSize = ByteSize(1 << 30),
         /// Maximum number of runs in progress in the cluster. Further submissions get 429. 0 = no limit. Several
         /// dispatchers that admit runs at the same moment can exceed it, because each may fill the remaining capacity.
+        #[cluster_wide(Same)]
         "run.queue.max" => run_queue_max: u64 = 20_000,
         /// File with the keys that encrypt secrets, the same on all dispatchers; `metactl secret key add` creates it. It
         /// is read again when it changes. Keep a copy apart from the backups. Empty = this dispatcher has no secrets.
@@ -156,6 +178,7 @@ process_kit::config! {
         /// run is stored. Further ones get 503. At least 1.
         "run.submit.concurrent" => run_submit_concurrent: u32 = 256,
         /// Parallelism of a job whose request does not set one. At least 1. With 1, a job on Flink gets Flink's default.
+        #[cluster_wide(Same)]
         "parallelism.default" => parallelism: u32 = 1,
         /// Allows the ports of this process to listen on addresses other than loopback without TLS or authentication.
         /// Any client that reaches them can then run code on the nodes.
@@ -167,6 +190,27 @@ impl DispatcherOptions {
     /// Returns the directory for buffered uploads: `web.tmpdir`, or else the system's temporary directory.
     pub fn spool_directory(&self) -> PathBuf {
         if self.web_tmpdir.as_os_str().is_empty() { std::env::temp_dir() } else { self.web_tmpdir.clone() }
+    }
+
+    /// Describes the values that are valid, but delete more than their author is likely to want.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if (1..SMALL_BUDGET.0).contains(&self.history_max_bytes.0) {
+            warnings.push(format!(
+                "run.history.max-bytes = {}: almost every run is deleted as soon as it ends; a number without a unit is \
+                 bytes, so write a size such as 1GiB",
+                self.history_max_bytes
+            ));
+        }
+        if self.icp_grace.is_zero() {
+            warnings.push(
+                "icp.grace = 0: an upload may be removed before its run is stored; 0 does not mean forever here, so write \
+                 a duration such as 1m"
+                    .to_owned(),
+            );
+        }
+        warnings
     }
 
     /// Rejects invalid values and combinations.
@@ -193,5 +237,22 @@ impl DispatcherOptions {
             .to_owned());
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tiny_budget_and_no_grace_period_are_accepted_with_a_warning() {
+        let with = |bytes, icp_grace| DispatcherOptions {
+            history_max_bytes: ByteSize(bytes),
+            icp_grace,
+            ..Default::default()
+        };
+        assert_eq!(with(0, Duration::from_secs(1)).warnings(), [""; 0]);
+        let odd = with(2, Duration::ZERO);
+        assert_eq!((odd.check(), odd.warnings().len()), (Ok(()), 2));
     }
 }

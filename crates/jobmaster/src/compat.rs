@@ -151,7 +151,7 @@ pub mod job_master {
     impl JobMaster {
         pub async fn run(self, left: Option<super::kept::Running>) -> bool {
             let Self { host, tenure, id, epoch, stop } = self;
-            let retention = cluster_member::retention::Retention::new(host.options.job_retention);
+            let retention = host.job_retention();
             let owner = crate::job::owner::Owner::new(host, tenure, id, epoch, stop);
             let master = crate::job::master::JobMaster { owner, retention: retention.into() };
             Box::pin(master.run(left, None)).await

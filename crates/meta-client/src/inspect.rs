@@ -64,6 +64,9 @@ pub struct MemberStatus {
     pub feature_level: u64,
     /// How it protects its ports, as JSON. etcd does not report that.
     pub security: Option<String>,
+    /// Its values of the config keys that act on the whole cluster, as JSON.
+    #[doc(hidden)]
+    pub settings: Option<String>,
 }
 
 impl MemberStatus {

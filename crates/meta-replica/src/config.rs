@@ -92,6 +92,7 @@ process_kit::config! {
         "cluster.max-learners" => max_learners: usize = 1,
         /// Maximum size of the current keys and values. Above it, puts and lease
         /// grants are rejected until deletes bring the size down to 90% of the quota.
+        #[cluster_wide(Largest)]
         "quota" => quota: ByteSize = ByteSize(2 << 30),
         /// Let `alarm disarm` succeed while the quota is exceeded, as in etcd. It clears the NOSPACE alarm of the replica
         /// that serves it, until that replica rejects another write. Without it, the command fails and names the remedy.
@@ -99,17 +100,22 @@ process_kit::config! {
         /// Maximum size of the history (older versions of keys). Above it, the leader compacts the oldest revisions. A
         /// larger history uses more memory or disk, but lets watches resume from older revisions. 0 = no limit; the history
         /// then counts towards the quota.
+        #[cluster_wide(Same)]
         "history.max-bytes" => history_max_bytes: ByteSize = ByteSize(256 << 20),
         /// Retention time of the history: the leader compacts older revisions, at intervals of a tenth of this time.
         /// 0 disables periodic compaction.
+        #[cluster_wide(Same)]
         "auto-compaction.periodic" => compact_periodic: Duration = Duration::ZERO,
         /// Number of revisions to retain: the leader compacts older ones every five minutes. 0 disables compaction by
         /// revision count.
+        #[cluster_wide(Same)]
         "auto-compaction.revisions" => compact_revisions: u64 = 0,
         /// Maximum size of a write request or transaction, up to 10MiB. Large requests delay the writes behind them.
+        #[cluster_wide(Same)]
         "limits.request-bytes" => request_bytes: ByteSize = ByteSize(MAX_REQUEST_BYTES as u64),
         /// Maximum number of compares, or of operations in one branch, of a transaction. Dispatchers and nodes
         /// need at least 128.
+        #[cluster_wide(Same)]
         "limits.txn-ops" => txn_ops: usize = MAX_TXN_OPS,
         /// Memory budget for large responses (1 MiB or more) that clients are still reading. A request that gets no
         /// share before its deadline fails with "too many requests". A response larger than the budget is sent alone.

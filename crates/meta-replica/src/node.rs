@@ -12,6 +12,7 @@ use meta_raft::{
 use meta_store::RealDisk;
 use meta_types::Revision;
 use meta_types::limits::RequestLimits;
+use process_kit::Config as _;
 use process_kit::{Metrics, Shutdown, SystemClock, SystemRng, service};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -363,6 +364,7 @@ fn build(
         response_budget: ResponseBudget::new(options.answer_bytes.0, seams.workers.clone()),
         passwords: Passwords::new(options.bcrypt_cost, seams.rng.clone(), seams.workers.clone()),
         security,
+        settings: serde_json::json!(options.cluster_wide()).to_string(),
         policy,
         login_limit: Arc::new(LoginLimit::new(options.auth.failed_logins, seams.clock.clone())),
         leader_grace: options.election_max,

@@ -289,3 +289,37 @@ fn no_log_level_hides_warnings_by_accident() {
         assert!(filter(typed).unwrap_err().contains("unknown level"), "{typed}");
     }
 }
+
+process_kit::config! {
+    /// A role with a key for each rule.
+    struct MarkedConfig {
+        include { other: OtherConfig }
+        /// Kept.
+        #[cluster_wide(ZeroOrLargest)]
+        "retention" => retention: Duration = Duration::ZERO,
+        /// Awaited.
+        #[cluster_wide(Largest)]
+        "grace" => grace: Duration = Duration::ZERO,
+        /// Shared.
+        #[cluster_wide(SameIfSet)]
+        "url" => url: String = String::new(),
+    }
+}
+
+#[test]
+fn marked_keys_are_published_and_described() {
+    let published = |sets: &[&str]| {
+        serde_json::json!(load::<MarkedConfig>(&sources(None, &[], sets)).unwrap().config.cluster_wide())
+    };
+    let defaults = serde_json::json!({
+        "values": { "grace": "0ms", "retention": "0ms" }, "caution": { "grace": 0, "retention": u64::MAX },
+    });
+    assert_eq!(published(&[]), defaults);
+    let set = published(&["retention=24h", "url=s3://key:s3cret@bucket"]);
+    assert_eq!(set["values"]["retention"], "1d");
+    assert_eq!(set["caution"]["retention"], 86_400_000);
+    assert_eq!(set["values"]["url"], "s3://key:******@bucket");
+    let rows = MarkedConfig::rows();
+    let marked = rows.iter().filter(|row| row.text.concat().contains("Cluster-wide")).map(|row| row.key);
+    assert_eq!(marked.collect::<Vec<_>>(), ["retention", "grace", "url"]);
+}

@@ -23,7 +23,8 @@ macro_rules! rows {
             }
             /// The last registration under a node name, which outlives the process.
             NodeSeenKey("/node-seen/", node: String) => record::NodeSeen {
-                Detail, Period, dispatcher: Write, node: Write, rest: ByPrefix, visible: Everyone
+                Detail, Period, dispatcher: Write, node: Write, rest: ByPrefix, visible: Everyone,
+                cached_by: [Dispatcher, Node]
             }
             /// A package in the cluster.
             UnitKey("/icp/unit/", unit: UnitId) => record::Unit {

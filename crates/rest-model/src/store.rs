@@ -6,7 +6,7 @@ use base64::DecodeError;
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
 use cluster_clock::{Agreement, Role, Voter, WrongClock};
 use meta_types::{KeyRange, KeyValue, RangeReply, RangeRequest};
-use records::record::SecurityStatus;
+use records::record::{SecurityStatus, Settings};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -101,6 +101,11 @@ pub struct StoreMember {
     /// How it protects its ports.
     #[schema(value_type = Option<Object>)]
     pub security: Option<SecurityStatus>,
+    /// Its `quota` in bytes, or 0 if it has reported none.
+    pub quota: u64,
+    /// Its values of the config keys that act on the whole cluster.
+    #[schema(value_type = Option<Object>)]
+    pub settings: Option<Settings>,
 }
 
 /// An active alarm.

@@ -36,7 +36,11 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
             continue;
         }
         let started = Instant::now();
-        let enforced = budget.enforce(&*app.kv, app.options.history_max_bytes.0);
+        let enforced = async {
+            let max_bytes =
+                app.settings.get(&*app.kv, "run.history.max-bytes", app.options.history_max_bytes).await?;
+            budget.enforce(&*app.kv, max_bytes.0).await
+        };
         pause = match recorded(&app.rounds, NAME, enforced).await {
             Some(round) => {
                 metrics.record(&round);
@@ -56,6 +60,12 @@ fn time_to_fill(usage: Usage) -> Duration {
 }
 
 fn report(round: &Enforced) {
+    if round.is_quota_in_doubt {
+        tracing::warn!(
+            "a replica is running out of quota, but no majority of the replicas has reported its own, so no run history \
+             expires for it; list every replica in store.endpoints"
+        );
+    }
     let Expired { jobs, runs, texts, bytes, .. } = round.expired;
     if bytes > 0 {
         let (used, quota) = round.usage.map(|usage| (usage.used, usage.quota)).unzip();

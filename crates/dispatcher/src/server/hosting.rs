@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use cluster_member::clock::MemberClock;
 use cluster_member::session::{Session, report_security, security_status};
+use cluster_member::settings::published;
 use jobmaster::{HostConfig, NodeOptions, WorkDir};
 use meta_client::Kv;
 use process_kit::Shutdown;
@@ -87,6 +88,7 @@ pub fn node_options(options: &DispatcherOptions, host: HostConfig) -> NodeOption
         host,
         roles: vec![Role::Dispatcher, Role::Jobmaster],
         single_enable: Some(false),
+        dispatcher_settings: published(options),
         ..NodeOptions::default()
     }
 }
@@ -111,6 +113,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         extra: Default::default(),
     };
     node.set_rest_url(advertised);
+    node.set_settings(&published(options));
     for capability in [
         Capability::PLACEMENT,
         Capability::INDEXES,

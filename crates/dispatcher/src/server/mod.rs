@@ -14,6 +14,7 @@ use cluster_member::clock::MemberClock;
 use cluster_member::flink_leader;
 use cluster_member::node_api::NodeClient;
 use cluster_member::session::Session;
+use cluster_member::settings::{CautiousSettings, published};
 use cluster_member::watch_cache::{WatchCache, with_known_nodes};
 use connection_limits::ListenerKind;
 use flink_rest::cluster::Cluster;
@@ -128,6 +129,9 @@ impl Dispatcher {
         shutdown: Shutdown,
     ) -> Result<Self, StartError> {
         let (port, flink) = prepare(&options, &host)?;
+        for warning in options.warnings() {
+            tracing::warn!("{warning}");
+        }
         let listener = Binding::new(listen_of(&options)).protected(host.security.enable).bind().await?;
         let rest_address = listener.local_addr().map_err(|source| BindError::Refused {
             addr: options.listen_rest,
@@ -258,10 +262,11 @@ fn app_state(
     let directory = options.spool_directory();
     let spool = Spool::open(directory.clone(), options.upload_max_bytes.0)
         .map_err(|source| StartError::Spool { directory: directory.display().to_string(), source })?;
+    let settings = CautiousSettings::new(published(&options), Some(watch_cache.views()));
     let retentions = Retentions {
-        run: Retention::new(options.run_retention),
-        token: Retention::new(options.token_retention),
-        job: Retention::new(options.job_retention),
+        run: Retention::of_setting(&settings, "run.retention", options.run_retention),
+        token: Retention::of_setting(&settings, "run.token-retention", options.token_retention),
+        job: Retention::of_setting(&settings, "job.retention", options.job_retention),
     };
     let counters = DispatcherMetrics::default();
     metrics.with(|registry| counters.register(registry));
@@ -285,6 +290,7 @@ fn app_state(
         address: advertised.into(),
         session,
         spool,
+        settings,
         retentions: Arc::new(retentions),
         metrics: counters,
         rounds: Rounds::default(),

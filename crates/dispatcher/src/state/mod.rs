@@ -25,6 +25,7 @@ use cluster_member::body::Spool;
 use cluster_member::clock::MemberClock;
 use cluster_member::node_api::NodeClient;
 use cluster_member::session::Session;
+use cluster_member::settings::CautiousSettings;
 use cluster_member::watch_cache::WatchCache;
 use flink_rest::RestError;
 use flink_rest::cluster::Cluster;
@@ -96,6 +97,8 @@ pub struct AppState {
     pub(crate) audience: Audience,
     /// The directory that buffers uploads.
     pub spool: Spool,
+    /// The values of the settings that decide what is deleted.
+    pub(crate) settings: CautiousSettings,
     /// The leases that expire the records of ended runs and jobs.
     pub retentions: Arc<Retentions>,
     /// The dispatcher's counters.

@@ -13,11 +13,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_member::CreatedBy;
+use cluster_member::settings::published;
 use job_guard::logs::STREAM_LIMIT_BYTES;
 use job_guard::spec::{Isolation, Limits};
 use process_kit::address::host_port;
 use process_kit::{ByteSize, ConfigError};
-use records::record::Role;
+use records::record::{Role, Settings};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::flink::{FlinkSettings, FlinkTlsOptions};
@@ -44,6 +45,7 @@ process_kit::config! {
         "engine.process.java" => java: String = "java".to_owned(),
         /// When a job counts as created: "started" (its process has run for 1 s, or exited with 0) or "signal" (the
         /// program has created the file JOB_CREATED_FILE). A run can override this key.
+        #[cluster_wide(Same)]
         "engine.process.created" => created: String = "started".to_owned(),
         /// How a job's processes are contained: "namespace" (a PID namespace; needs root), "user-namespace",
         /// "subreaper" (needs no privilege), or "auto" for the first of these that works. Only "auto" falls back.
@@ -72,6 +74,7 @@ process_kit::config! {
         "engine.flink.home" => flink_home: PathBuf = PathBuf::new(),
         /// Shared storage for the checkpoints, savepoints and high availability data of Flink applications: a path that every
         /// node has mounted, or a URL such as s3://bucket/flink. With it and engine.flink.home, this node runs applications.
+        #[cluster_wide(SameIfSet)]
         "engine.flink.state-dir" => flink_state_dir: String = String::new(),
         /// Installations of further Flink versions, which an application can choose with flinkVersion.
         "engine.flink.other-homes" => flink_other_homes: Vec<String> = Vec::new(),
@@ -101,6 +104,7 @@ process_kit::config! {
         "engine.flink.unresponsive-after" => flink_unresponsive_after: Duration = Duration::from_secs(60),
         /// What to do if a node failed while it submitted a job, and the Flink cluster cannot tell whether the job ran:
         /// "fail" (with OUTCOME_UNKNOWN) or "resubmit" (the job may run twice).
+        #[cluster_wide(Same)]
         "engine.flink.on-unknown" => flink_on_unknown: String = "fail".to_owned(),
         /// Maximum size kept of an attempt's stdout, and of its stderr. About a sixteenth, or 1 MiB if that is less,
         /// holds the first lines, and the rest the most recent ones. It also bounds the logs of Flink applications.
@@ -165,6 +169,7 @@ process_kit::config! {
         /// tolerates longer network faults and slower restarts, but delays failover from a silent host. It must exceed 2 x node.keep-alive + node.lease.margin.
         "node.lease" => lease: Duration = Duration::from_secs(15),
         /// How long the record and the output of a job are kept after it has ended. 0 = forever.
+        #[cluster_wide(ZeroOrLargest)]
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
         /// Allows the node API to listen on a non-loopback address without TLS or authentication. Any client that
         /// reaches it can then deploy code.
@@ -208,6 +213,9 @@ pub struct NodeOptions {
     pub rest_address: Option<String>,
     /// `jobmanager.jobmaster.single.enable`, for a dispatcher.
     pub single_enable: Option<bool>,
+    /// The cluster-wide settings of a dispatcher, which are published with the node's own.
+    #[doc(hidden)]
+    pub dispatcher_settings: Settings,
     /// The job guard's program and leading arguments; empty = this executable with the argument `guard`.
     pub guard: Vec<OsString>,
     /// The strongest isolation to try.
@@ -231,6 +239,7 @@ impl Default for NodeOptions {
             roles: vec![Role::Jobmaster],
             rest_address: None,
             single_enable: None,
+            dispatcher_settings: Settings::default(),
             guard: Vec::new(),
             isolation: Isolation::default(),
             drained: cancelled_token(),
@@ -254,6 +263,16 @@ impl NodeOptions {
                 host_port(advertised, Some(address.port())).unwrap_or_else(|_| advertised.to_owned())
             }
         }
+    }
+
+    /// Returns the process's values of the keys that act on the whole cluster.
+    pub(crate) fn cluster_wide(&self) -> Settings {
+        let (job_retention, host) = (self.job_retention, self.host.clone());
+        let own = published(&JobmasterConfig { job_retention, host, ..JobmasterConfig::default() });
+        let mut all = self.dispatcher_settings.clone();
+        all.values.extend(own.values);
+        all.caution.extend(own.caution);
+        all
     }
 
     /// Returns the number of slots, with 0 resolved to the number of CPU cores.

@@ -56,7 +56,7 @@ impl<'a> Claims<'a> {
     /// Creates the claim loop of one session.
     pub fn new(host: &'a Arc<Host>, session: &'a ActiveSession) -> Self {
         let (running, masters) = (HashMap::new(), JoinSet::new());
-        let retention = Arc::new(Retention::new(host.options.job_retention));
+        let retention = Arc::new(host.job_retention());
         Self {
             host,
             session,
@@ -257,7 +257,7 @@ impl<'a> Claims<'a> {
         let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
         let owner = Owner::new(host, session, id.clone(), epoch, stop);
         if self.retained == JOBS_PER_RETENTION {
-            self.retention = Arc::new(Retention::new(self.host.options.job_retention));
+            self.retention = Arc::new(self.host.job_retention());
             self.retained = 0;
         }
         self.retained += 1;

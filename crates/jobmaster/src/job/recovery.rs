@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_member::now_ms;
+use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
+use cluster_member::settings::CautiousSettings;
 use job_guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use meta_client::{Kv, KvError};
 use meta_types::{LeaseId, Revision};
@@ -20,6 +22,7 @@ use retry_policy::Policy;
 use tokio::time::sleep;
 
 use crate::blocking::blocking;
+use crate::config::NodeOptions;
 use crate::engine::process::{judge, was_created};
 use crate::job::{kills, output_tail};
 use crate::node_error::NodeError;
@@ -45,10 +48,10 @@ impl<'a> Reporter<'a> {
 
     /// Returns the lease that expires the record of an ended job, or 0 if such records are kept forever.
     async fn retention_lease(self) -> Result<LeaseId, KvError> {
-        match self.job_retention {
-            Duration::ZERO => Ok(0),
-            ttl => Ok(self.kv.lease_grant(0, ttl).await?.id),
-        }
+        // There may be no watch cache, and few jobs end this way.
+        let own = NodeOptions { job_retention: self.job_retention, ..NodeOptions::default() };
+        let settings = CautiousSettings::new(own.cluster_wide(), None);
+        Retention::of_setting(&settings, "job.retention", self.job_retention).lease(self.kv).await
     }
 }
 

@@ -27,6 +27,7 @@ use cluster_member::clock::MemberClock;
 use cluster_member::flink_leader;
 use cluster_member::now_ms;
 use cluster_member::session::{ActiveSession, Session, report_failures, report_security, until_drained};
+use cluster_member::settings::CautiousSettings;
 use cluster_member::watch_cache::with_known_nodes;
 use futures_util::future::join_all;
 use icp_store::Fetcher;
@@ -157,6 +158,7 @@ impl Node {
             state_listing: Arc::default(),
             pipes,
             witnesses,
+            settings: CautiousSettings::new(options.cluster_wide(), Some(views.clone())),
             views,
             rereads,
             session,

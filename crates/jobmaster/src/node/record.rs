@@ -56,6 +56,7 @@ pub(super) fn describe(
     }
     node.set_flink_line(applications.map(|it| it.default.as_str()));
     node.set_offer(offer);
+    node.set_settings(&options.cluster_wide());
     node.set_labels(&options.host.resources.labels().unwrap_or_default());
     node.set_sealing_key(Some(&host.recipient.public_key()));
     node.set_isolation_warning(options.sandbox.warning.as_deref());

@@ -16,7 +16,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster_member::clock::MemberClock;
+use cluster_member::retention::Retention;
 use cluster_member::session::{ActiveSession, Session};
+use cluster_member::settings::CautiousSettings;
 use icp_store::{Fetcher, PackageStore};
 use meta_client::Kv;
 use process_kit::{Rounds, Shutdown};
@@ -91,6 +93,8 @@ pub struct Host {
     /// appear.
     pub views: watch::Receiver<View>,
     pub(crate) rereads: Rereads,
+    /// The values of the settings that decide what is deleted.
+    pub(crate) settings: CautiousSettings,
     /// The current session; `None` while the node is not registered.
     pub session: watch::Receiver<Option<Session>>,
     /// The directory that holds the attempts of all jobs.
@@ -117,6 +121,11 @@ pub struct Host {
 }
 
 impl Host {
+    /// Returns a new source of the leases that expire the records of ended jobs.
+    pub(crate) fn job_retention(&self) -> Retention {
+        Retention::of_setting(&self.settings, "job.retention", self.options.job_retention)
+    }
+
     /// Commits a plan, retrying store errors until the session is lost. The error is the planner's rejection, or FENCED
     /// if the session was lost.
     pub async fn commit<T: Send>(

@@ -123,11 +123,14 @@ fn is_same(a: &str, b: &str) -> bool {
 }
 
 fn member_status(response: Response<pb::StatusResponse>) -> MemberStatus {
-    let header = response.metadata().get("metastore-security");
-    let security = header.map(|json| String::from_utf8_lossy(json.as_bytes()).into_owned());
+    let header = |name| {
+        response.metadata().get(name).map(|json| String::from_utf8_lossy(json.as_bytes()).into_owned())
+    };
+    let (security, settings) = (header("metastore-security"), header("metastore-settings"));
     let status = response.into_inner();
     MemberStatus {
         security,
+        settings,
         term: status.raft_term,
         feature_level: status.feature_level.into(),
         leader: Some(status.leader).filter(|leader| *leader != 0),

@@ -11,9 +11,11 @@ process_kit::config! {
     pub struct AuthOptions {
         /// Lifetime of a store user's token. Each use of a simple token restarts it; a JWT expires at a fixed time.
         /// Clients then log in again, which costs one bcrypt hash. 0 = simple tokens never expire.
+        #[cluster_wide(Same)]
         "auth.token-ttl" => token_ttl: Duration = Duration::from_secs(300),
         /// Issue JWTs with this method: RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or
         /// HS512. Empty = simple tokens, signed with a key that the cluster generates.
+        #[cluster_wide(Same)]
         "auth.jwt.sign-method" => jwt_method: String = String::new(),
         /// The key that signs JWTs (PEM), or the secret of an HS method. Without it, this replica only verifies tokens.
         "auth.jwt.private-key-file" => jwt_private_key: PathBuf = PathBuf::new(),

@@ -73,6 +73,8 @@ pub(crate) struct Context {
     pub(crate) response_budget: ResponseBudget,
     pub(crate) passwords: Passwords,
     pub(crate) security: Arc<ReplicaSecurity>,
+    /// The values of the keys that act on the whole cluster, as JSON.
+    pub(crate) settings: String,
     pub(crate) policy: Policy,
     pub(crate) login_limit: Arc<LoginLimit>,
     pub(crate) leader_grace: Duration,

@@ -218,6 +218,9 @@ impl Maintenance for MaintenanceService {
             if let Ok(report) = context.security.report().parse() {
                 response.metadata_mut().insert("metastore-security", report);
             }
+            if let Ok(settings) = context.settings.parse() {
+                response.metadata_mut().insert("metastore-settings", settings);
+            }
             if let Some(verdict) = context.clock_verdict(&request).await? {
                 response.metadata_mut().insert_bin(cluster_clock::METADATA_KEY, verdict);
             }

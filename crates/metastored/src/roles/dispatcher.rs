@@ -45,6 +45,13 @@ fn check(config: &DispatcherRole) -> anyhow::Result<()> {
 
 /// Runs a dispatcher until it receives SIGTERM, SIGINT or SIGUSR2.
 pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
+    let check = |config: &DispatcherRole| {
+        // A dispatcher that starts logs them.
+        if args.check_config {
+            config.dispatcher.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+        }
+        check(config)
+    };
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.host)? else { return Ok(()) };
     let security = config.host.security.load(Role::Dispatcher)?;
     let kv = store(&config.store, &security, dispatcher::limits::STORE_DEADLINE)?;

@@ -4,6 +4,8 @@
 //! loader, `--print-config` and the annotated files in `conf/` are all generated from that definition. A TOML file may
 //! use tables, dotted keys or quoted dotted keys; all are flattened first.
 
+#[doc(hidden)]
+pub mod cluster_wide;
 mod error;
 mod load;
 mod path;
@@ -42,6 +44,16 @@ pub trait Config: Sized {
     fn read(values: &Values) -> Result<Self, ConfigError>;
     /// Returns every key with its current value, as plain text.
     fn settings(&self) -> Vec<(&'static str, String)>;
+    /// Adds the values of the keys that act on the whole cluster.
+    #[doc(hidden)]
+    fn add_cluster_wide(&self, _published: &mut cluster_wide::ClusterWide) {}
+    /// Returns the values of the keys that act on the whole cluster.
+    #[doc(hidden)]
+    fn cluster_wide(&self) -> cluster_wide::ClusterWide {
+        let mut published = cluster_wide::ClusterWide::default();
+        self.add_cluster_wide(&mut published);
+        published
+    }
 }
 
 /// Returns the rows without duplicates. Two sections of a role may share a key, which then applies to both.
@@ -53,6 +65,9 @@ pub fn rows_of<C: Config>() -> Vec<Row> {
 }
 
 /// Defines a config struct, its defaults and its [`Config`].
+///
+/// A key that acts on the whole cluster has `#[cluster_wide(RULE)]` after its comment, with a rule of the module
+/// `cluster_wide`.
 ///
 /// ```
 /// process_kit::config! {
@@ -75,7 +90,10 @@ macro_rules! config {
         $(#[$meta:meta])*
         $vis:vis struct $name:ident {
             $(include { $($section:ident : $section_type:ty),* $(,)? })?
-            $($(#[doc = $doc:literal])+ $key:literal => $field:ident : $type:ty = $default:expr),* $(,)?
+            $(
+                $(#[doc = $doc:literal])+ $(#[cluster_wide($rule:ident)])?
+                $key:literal => $field:ident : $type:ty = $default:expr
+            ),* $(,)?
         }
     ) => {
         $(#[$meta])*
@@ -107,7 +125,10 @@ macro_rules! config {
                     rows.push($crate::config::Row {
                         key: $key,
                         default: $crate::config::ConfigValue::show(&default),
-                        text: vec![$($doc.trim()),+],
+                        text: vec![
+                            $($doc.trim(),)+
+                            $(<$crate::config::cluster_wide::$rule as $crate::config::cluster_wide::Rule<$type>>::TEXT)?
+                        ],
                         said: |values| {
                             let value = values.get::<$type>($key).ok().flatten()?;
                             Some($crate::config::ConfigValue::show(&value))
@@ -131,6 +152,15 @@ macro_rules! config {
                 let mut settings = vec![$(($key, $crate::config::ConfigValue::plain(&self.$field))),*];
                 $($(settings.extend($crate::config::Config::settings(&self.$section));)*)?
                 settings
+            }
+
+            fn add_cluster_wide(&self, _published: &mut $crate::config::cluster_wide::ClusterWide) {
+                $($($crate::config::Config::add_cluster_wide(&self.$section, _published);)*)?
+                $($(
+                    <$crate::config::cluster_wide::$rule as $crate::config::cluster_wide::Rule<$type>>::publish(
+                        $key, &self.$field, _published,
+                    );
+                )?)*
             }
         }
 

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_clock::Agreement;
+use meta_types::size;
+
+use crate::record::Settings;
 
 /// The row of `GET /reconcilers` in which a node reports whether its Flink cluster responds.
 pub const FLINK_PROBE: &str = "flink-probe";
@@ -46,12 +49,22 @@ pub struct Replica {
     pub problem: Option<String>,
     /// The damage on its disk that it has not repaired.
     pub damage: Option<String>,
+    /// Its values of the config keys that act on the whole cluster.
+    #[doc(hidden)]
+    pub settings: Settings,
 }
 
 impl Replica {
     /// Describes a member.
     pub fn new(name: impl Into<String>, is_voter: bool, error: Option<String>) -> Self {
-        Self { name: name.into(), is_voter, error, problem: None, damage: None }
+        Self {
+            name: name.into(),
+            is_voter,
+            error,
+            problem: None,
+            damage: None,
+            settings: Settings::default(),
+        }
     }
 
     /// Sets [`Replica::problem`].
@@ -64,6 +77,17 @@ impl Replica {
     #[must_use]
     pub fn with_damage(self, damage: Option<String>) -> Self {
         Self { damage, ..self }
+    }
+
+    /// Sets the settings from the member's status. An earlier release reports only its `quota`, and 0 stands for none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_settings(self, mut settings: Settings, quota: u64) -> Self {
+        if quota > 0 {
+            settings.values.insert("quota".to_owned(), size::format(quota));
+            settings.caution.insert("quota".to_owned(), quota);
+        }
+        Self { settings, ..self }
     }
 
     /// Describes its unrepaired damage in a sentence, if it has any.

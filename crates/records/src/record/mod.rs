@@ -64,6 +64,8 @@ pub use nodes::frozen::Frozen;
 pub use nodes::node::{Node, NodeDrain, NodeRef, Role};
 pub use nodes::security::SecurityStatus;
 pub use nodes::seen::NodeSeen;
+#[doc(hidden)]
+pub use nodes::settings::Settings;
 pub use packages::copy::{Copy, CopyState, Use};
 pub use packages::manifest::{Manifest, ManifestFile};
 pub use packages::references::{Jar, NameHolder, Pin, Req, ReqOutcome};

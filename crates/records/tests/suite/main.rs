@@ -42,6 +42,7 @@ mod resume;
 mod retention;
 mod scaling;
 mod schedules;
+mod settings;
 mod sim;
 mod sim_disk;
 mod sim_jobs;

@@ -62,6 +62,8 @@ fn row(member: Member) -> StoreMember {
             row.term = status.term;
             row.applied = status.applied;
             row.problems = status.errors;
+            row.quota = status.usage.quota;
+            row.settings = status.settings.and_then(|json| serde_json::from_str(&json).ok());
             row.security = status.security.and_then(|json| serde_json::from_str(&json).ok());
         }
     }

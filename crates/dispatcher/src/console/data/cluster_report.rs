@@ -89,7 +89,10 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
         .iter()
         .map(|it| {
             let problem = it.status.as_ref().ok().and_then(|status| status.problem(view.is_some()));
+            let status = it.status.as_ref().ok();
+            let settings = status.and_then(|status| serde_json::from_str(status.settings.as_deref()?).ok());
             Replica::new(&it.name, it.is_voter, it.status.as_ref().err().cloned())
+                .with_settings(settings.unwrap_or_default(), status.map_or(0, |status| status.usage.quota))
                 .with_problem(problem)
                 .with_damage(it.status.as_ref().ok().and_then(|status| status.damage()))
         })

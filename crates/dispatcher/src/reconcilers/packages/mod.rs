@@ -9,6 +9,7 @@
 mod replacements;
 
 use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_client::TypedKey;
@@ -150,7 +151,7 @@ impl PackageReconciler {
     }
 
     /// Returns the cleanups whose grace period has expired, and forgets those whose condition no longer holds.
-    fn expired(&mut self, waiting: Vec<Cleanup>) -> Vec<Cleanup> {
+    fn expired(&mut self, waiting: Vec<Cleanup>, icp_grace: Duration) -> Vec<Cleanup> {
         let now = Instant::now();
         let current: HashSet<&Cleanup> = waiting.iter().collect();
         self.seen.retain(|cleanup, _| current.contains(cleanup));
@@ -159,10 +160,8 @@ impl PackageReconciler {
         let mut expired = Vec::new();
         for cleanup in waiting {
             let grace = match &cleanup {
-                Cleanup::Unreferenced { unit, .. } if self.may_await_its_job(unit) => {
-                    file_grace(self.app.options.icp_grace)
-                }
-                _ => self.app.options.icp_grace,
+                Cleanup::Unreferenced { unit, .. } if self.may_await_its_job(unit) => file_grace(icp_grace),
+                _ => icp_grace,
             };
             let since = *self.seen.entry(cleanup.clone()).or_insert(now);
             if now.duration_since(since) >= grace || self.blocks_a_rollback(&cleanup) {
@@ -318,7 +317,8 @@ impl Reconciler for PackageReconciler {
         skip_unreadable(report, &self.units);
         skip_unreadable(report, &self.copies);
         self.finish_removals(view, report).await?;
-        for cleanup in self.expired(self.waiting(view)?) {
+        let grace = self.app.settings.get(&*self.app.kv, "icp.grace", self.app.options.icp_grace).await?;
+        for cleanup in self.expired(self.waiting(view)?, grace) {
             if let Err(error) = self.clean_up(&cleanup, report).await {
                 cleanup.skip(report, error)?;
             }

@@ -9,6 +9,7 @@ mod indexer;
 mod labels;
 mod limits;
 mod list;
+mod odd_settings;
 mod retention;
 mod retries;
 mod slow_store;

@@ -3,7 +3,7 @@
 //!
 //! | records | in a view | updated |
 //! |---|---|---|
-//! | *shared*: nodes, drains, the index status | all, exactly as of its revision | by watches |
+//! | *shared*: live and remembered nodes, drains, the index status | all, exactly as of its revision | by watches |
 //! | jobs, owners, cancel requests | this node's, as of its revision or later | read on an event, and every second |
 //! | packages, copies | this node's | read on a notice or a request, and every 10 s |
 //! | pins | the first of each package that is being removed | read with the jobs |

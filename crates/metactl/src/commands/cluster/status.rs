@@ -162,7 +162,7 @@ impl Page {
         let view = &live.view;
         let (quorum, mut observed) = (census.verdict(true), observed(&census, true, alarms));
         let security = Summary::collect(globals, store, &census, view).await?;
-        let mut warnings = Vec::from_iter(differing_modes(view)?);
+        let mut warnings = Vec::new();
         match clocks {
             Ok(clocks) => {
                 warnings.extend(clocks.own_warning());
@@ -410,22 +410,6 @@ async fn unhealthy_deployments(globals: &Globals, store: &RawStore, nodes: &View
     rows
 }
 
-/// Warns if the dispatchers disagree on whether they host JobMasters.
-fn differing_modes(view: &View) -> Result<Option<String>, Failure> {
-    let mut dispatchers = view.all::<NodeKey>()?;
-    dispatchers.retain(|(_, node)| node.is_dispatcher());
-    if dispatchers.windows(2).all(|pair| pair[0].1.single_enable == pair[1].1.single_enable) {
-        return Ok(None);
-    }
-    let values = dispatchers
-        .iter()
-        .map(|(key, node)| format!("{}={}", key.node, node.single_enable.unwrap_or_default()));
-    Ok(Some(format!(
-        "jobmanager.jobmaster.single.enable differs among dispatchers ({}): set the same value on all",
-        values.collect::<Vec<_>>().join(", ")
-    )))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -434,16 +418,6 @@ mod tests {
     use meta_types::{KeyRange, KeyValue};
 
     use super::*;
-
-    /// Nodes as they are in the store: name, roles, `single.enable`.
-    fn view(nodes: &[(&str, &str, Option<bool>)]) -> View {
-        let kvs = nodes.iter().map(|(name, role, single)| {
-            let record = json!({ "v": 1, "roles": [role], "single_enable": single, "boot": "b" });
-            let key = NodeKey::new(&(*name).to_owned()).encode();
-            Arc::new(KeyValue { key: key.into(), value: record.to_string().into(), ..KeyValue::default() })
-        });
-        Snapshot::new(1, vec![KeyRange::prefix("/node")], kvs.collect::<Vec<_>>()).into()
-    }
 
     #[test]
     fn who_submits_to_flink_says_how() {
@@ -458,17 +432,5 @@ mod tests {
         let view = Snapshot::new(1, vec![KeyRange::prefix("/node")], kvs.to_vec()).into();
         let found: Vec<_> = flink(&view).unwrap().iter().map(|node| node["main"].clone()).collect();
         assert_eq!(found, ["/opt/flink", "in the JobManager"]);
-    }
-
-    #[test]
-    fn differing_modes_of_dispatchers_are_a_warning() {
-        let found = |nodes: &[_]| Vec::from_iter(differing_modes(&view(nodes)).unwrap());
-        let differ =
-            [("d1", "dispatcher", Some(true)), ("d2", "dispatcher", Some(false)), ("j1", "jobmaster", None)];
-        let said_of_two = found(&differ);
-        assert_eq!(said_of_two.len(), 1, "{said_of_two:?}");
-        assert!(said_of_two[0].contains("differs among dispatchers (d1=true, d2=false)"), "{said_of_two:?}");
-        assert!(found(&[differ[0], differ[2]]).is_empty());
-        assert!(found(&[]).is_empty());
     }
 }

@@ -51,7 +51,7 @@ pub struct Unfreeze {
     /// List the unfinished work and the rights of the snapshot, and change nothing.
     #[arg(long, conflicts_with_all = ["resume", "fail_unfinished"])]
     dry_run: bool,
-    /// How long the failed jobs' records are kept; 0 = forever. Pass the cluster's job.retention, which is not in the store.
+    /// How long the failed jobs' records are kept; 0 = forever. Pass the cluster's job.retention.
     #[arg(long, default_value = "7d", value_name = "TIME", value_parser = duration)]
     job_retention: Duration,
 }

@@ -8,7 +8,7 @@ use meta_api::socket_url::{check_responder, preferred_url};
 use meta_api::status::{member_damage, member_problem};
 use records::{
     health::{Quorum, Replica},
-    record::SecurityStatus,
+    record::{SecurityStatus, Settings},
 };
 use rest_model::StoreMember;
 use tonic::Response;
@@ -17,13 +17,18 @@ use crate::{cli::Globals, exit::Failure, store::Store};
 
 /// The metadata of a status response that holds the replica's [`SecurityStatus`] as JSON.
 const SECURITY_HEADER: &str = "metastore-security";
+/// The same for its [`Settings`].
+const SETTINGS_HEADER: &str = "metastore-settings";
 
 /// The members, and which of them respond. Needs no quorum.
+#[derive(Default)]
 pub struct Census {
     /// Each member with its status, by name.
     pub members: Vec<(pb::Member, Result<pb::StatusResponse, Failure>)>,
     /// The security of each member that responded, by id. A real etcd does not report it.
     pub security: BTreeMap<u64, SecurityStatus>,
+    /// The cluster-wide settings of each member that reported them, by id.
+    settings: BTreeMap<u64, Settings>,
 }
 
 impl Census {
@@ -48,11 +53,12 @@ impl Census {
             };
             (member, status)
         };
-        let mut census = Self { members: Vec::new(), security: BTreeMap::new() };
+        let mut census = Self::default();
         for (member, response) in join_all(members.into_iter().map(ask)).await {
             census
                 .security
                 .extend(response.as_ref().ok().and_then(security_of).map(|status| (member.id, status)));
+            census.settings.extend(response.as_ref().ok().and_then(settings_of).map(|it| (member.id, it)));
             census.members.push((member, response.map(Response::into_inner)));
         }
         Ok(census)
@@ -60,7 +66,7 @@ impl Census {
 
     /// Takes what a dispatcher has collected.
     pub fn of_dispatcher(rows: Vec<StoreMember>) -> Self {
-        let mut census = Self { members: Vec::new(), security: BTreeMap::new() };
+        let mut census = Self::default();
         for row in rows {
             let (id, is_learner) = (row.id, !row.is_voter);
             let member = pb::Member {
@@ -77,9 +83,11 @@ impl Census {
                 raft_term: row.term,
                 raft_applied_index: row.applied,
                 errors: row.problems,
+                db_size_quota: row.quota.cast_signed(),
                 is_learner,
                 ..Default::default()
             };
+            census.settings.extend(row.settings.map(|settings| (id, settings)));
             census.security.extend(row.security.map(|security| (id, security)));
             census
                 .members
@@ -100,7 +108,9 @@ impl Census {
             let error = status.as_ref().err().filter(|failure| failure.is_server_specific());
             let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
             let problem = status.as_ref().ok().and_then(|status| member_problem(&status.errors, serves));
+            let quota = status.as_ref().map_or(0, |status| status.db_size_quota.unsigned_abs());
             Replica::new(name, !member.is_learner, error.map(Failure::to_string))
+                .with_settings(self.settings.get(&member.id).cloned().unwrap_or_default(), quota)
                 .with_problem(problem)
                 .with_damage(status.as_ref().ok().and_then(|status| member_damage(&status.errors)))
         };
@@ -132,6 +142,10 @@ fn security_of(response: &Response<pb::StatusResponse>) -> Option<SecurityStatus
         // A replica of an earlier release has no TLS.
         None => (!response.get_ref().program_version.is_empty()).then(SecurityStatus::default),
     }
+}
+
+fn settings_of(response: &Response<pb::StatusResponse>) -> Option<Settings> {
+    serde_json::from_slice(response.metadata().get(SETTINGS_HEADER)?.as_bytes()).ok()
 }
 
 /// Returns one replica's local member list, which needs no quorum and may be stale.

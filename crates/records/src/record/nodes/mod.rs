@@ -6,3 +6,4 @@ pub(super) mod frozen;
 pub(super) mod node;
 pub(super) mod security;
 pub(super) mod seen;
+pub(super) mod settings;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::capability::Capabilities;
 use super::security::SecurityStatus;
+use super::settings::Settings;
 use crate::record::Offer;
 use crate::record::fields::fields;
 
@@ -103,6 +104,9 @@ fields!(Node {
     /// Returns what the process has found wrong with itself: a line for each [`super::fault::Fault`].
     #[doc(hidden)]
     "faults": BTreeMap<String, String> => pub faults, pub set_faults(&BTreeMap<String, String>);
+    /// Returns the process's values of the config keys that act on the whole cluster.
+    #[doc(hidden)]
+    "settings": Settings => pub settings, pub set_settings(&Settings);
     /// `https` if the REST API uses TLS. Earlier releases prepend `http://` to `rest_address`, so it has no scheme.
     "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
 });

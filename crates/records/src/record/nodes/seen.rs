@@ -1,10 +1,12 @@
 //! Defines `/node-seen/<node>`: what the cluster remembers of a process after its registration is gone.
 
-use meta_client::{Extra, Record};
+use meta_client::Extra;
 use meta_types::LeaseId;
 use serde::{Deserialize, Serialize};
 
 use super::node::{Node, Role};
+use super::settings::Settings;
+use crate::record::fields::fields;
 
 /// The last registration under a node name. [`crate::nodes::departed`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +51,11 @@ pub(crate) struct Reservation {
     pub extra: Extra,
 }
 
-impl Record for NodeSeen {}
+fields!(NodeSeen {
+    /// Returns the process's settings that decide what is deleted. They stay in effect while it restarts.
+    #[doc(hidden)]
+    "settings": Settings => pub settings, set_settings(&Settings);
+});
 
 impl NodeSeen {
     pub(crate) fn reserved(&self, work_dir: String, lease: LeaseId) -> Self {
@@ -57,7 +63,7 @@ impl NodeSeen {
     }
 
     pub(crate) fn of(node: &Node) -> Self {
-        Self {
+        let mut seen = Self {
             roles: node.roles.clone(),
             boot: node.boot.clone(),
             rest_address: node.rest_address.clone(),
@@ -68,6 +74,8 @@ impl NodeSeen {
             left_at_ms: None,
             reservation: None,
             extra: Extra::default(),
-        }
+        };
+        seen.set_settings(&node.settings().of_deletions());
+        seen
     }
 }

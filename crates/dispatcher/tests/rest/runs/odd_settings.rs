@@ -1,0 +1,66 @@
+//! Tests that a dispatcher with shorter retentions and a smaller budget than its peer deletes nothing early.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatcher::{Dispatcher, DispatcherOptions};
+use jobmaster::HostConfig;
+use meta_client::Kv as _;
+use meta_types::{Op, Txn};
+use process_kit::{ByteSize, Shutdown};
+use serde_json::json;
+
+use crate::support::{Cluster, PATIENCE};
+
+const ORPHAN: &str = "/icp/manifest/0123";
+
+/// Registers a dispatcher with the default settings, and stops it.
+async fn come_and_go(cluster: &Cluster) {
+    let (spool, shutdown) = (tempfile::tempdir().unwrap(), Shutdown::new());
+    let options = DispatcherOptions {
+        node_name: "cautious".into(),
+        listen_rest: testkit::own_port(),
+        web_tmpdir: spool.path().into(),
+        single_enable: true,
+        ..DispatcherOptions::default()
+    };
+    let kv = Arc::new(cluster.kv.clone());
+    let mut started = Dispatcher::start(kv, options, HostConfig::default(), shutdown.clone()).await.unwrap();
+    tokio::time::timeout(PATIENCE, started.session.wait_for(Option::is_some)).await.unwrap().unwrap();
+    shutdown.finish(PATIENCE).await;
+}
+
+/// The odd dispatcher has never seen the other one registered, as after a restart of both.
+#[tokio::test]
+async fn the_values_of_a_stopped_dispatcher_apply_until_it_is_forgotten() {
+    let mut cluster = Cluster::start(0).await;
+    come_and_go(&cluster).await;
+    let orphan = Op::put(ORPHAN, r#"{"v":1,"files":[]}"#);
+    cluster.kv.txn(Txn { success: vec![orphan], ..Txn::default() }).await.unwrap();
+    let odd = |options: &mut DispatcherOptions| {
+        options.run_retention = Duration::from_secs(1);
+        options.token_retention = Duration::from_secs(1);
+        options.history_max_bytes = ByteSize(2);
+        options.icp_grace = Duration::ZERO;
+    };
+    cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), odd).await;
+    let limit = cluster.until(|| async {
+        let metrics = cluster.get(0, "/metrics").await.text;
+        let limit =
+            metrics.lines().find_map(|it| it.strip_prefix("metastore_dispatcher_history_limit_bytes "));
+        limit.filter(|limit| *limit != "0").map(str::to_owned)
+    });
+    assert_eq!(limit.await, (1_u64 << 30).to_string());
+
+    cluster.node("n1", 2).await;
+    let body = json!({ "triggerId": "t", "jarId": cluster.upload().await, "entryClass": "Throw" });
+    cluster.post(0, "/run-async", &body.to_string()).await;
+    cluster.completed(0, "t").await;
+    cluster.kv.advance(Duration::from_secs(5));
+    let counts = || ["/run/", "/job/", "/run-token/", ORPHAN].map(|prefix| cluster.count(prefix));
+    assert_eq!(counts(), [1; 4]);
+
+    cluster.kv.txn(Txn { success: vec![Op::delete("/node-seen/cautious")], ..Txn::default() }).await.unwrap();
+    cluster.until(|| async { (counts() == [0, 0, 1, 0]).then_some(()) }).await;
+    cluster.stop().await;
+}

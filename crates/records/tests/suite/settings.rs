@@ -1,0 +1,95 @@
+//! Tests which process is named when cluster-wide settings differ.
+
+use std::time::Duration;
+
+use records::health::{MAX_REASONS_PER_KIND, Observed, ReasonKind, Replica, assess};
+use records::nodes::{self, Register};
+use records::record::{Node, Role, Settings};
+
+use crate::world::{Proc, World, node};
+
+/// The key, its value and its caution.
+type Setting<'a> = (&'a str, &'a str, Option<u64>);
+
+const WEEK: Setting = ("job.retention", "7d", Some(7));
+const DAY: Setting = ("job.retention", "1d", Some(1));
+
+fn register(world: &World, name: &str, node: Node) -> Proc {
+    let lease = world.kv.grant(Duration::from_secs(15)).id;
+    let request = Register { name: name.into(), node, lease };
+    Proc { me: world.must(|view| nodes::register(view, &request)), lease }
+}
+
+fn start(world: &World, name: &str, values: &[Setting]) -> Proc {
+    let (mut node, mut settings) = (node(&[Role::Jobmaster], 1, name), Settings::default());
+    for (key, value, caution) in values {
+        settings.values.insert((*key).to_owned(), (*value).to_owned());
+        settings.caution.extend(caution.map(|caution| ((*key).to_owned(), caution)));
+    }
+    node.set_settings(&settings);
+    register(world, name, node)
+}
+
+/// Returns each reason's subject, and its text up to the remedy.
+fn named(world: &World, observed: &Observed) -> Vec<String> {
+    let reasons = assess(observed, Some(&world.view())).unwrap().reasons.into_iter();
+    let reasons = reasons.filter(|reason| reason.kind == ReasonKind::SettingDiffers);
+    reasons
+        .map(|it| format!("{}: {}", it.subject.unwrap_or_default(), it.text.split(':').next().unwrap()))
+        .collect()
+}
+
+#[test]
+fn the_minority_is_named_even_if_its_value_is_in_effect() {
+    let (world, observed) = (World::default(), Observed::default());
+    world.server("released");
+    start(&world, "a", &[DAY]);
+    assert_eq!(named(&world, &observed), [""; 0]);
+    start(&world, "b", &[WEEK]);
+    let tie = "a: node a has job.retention = 1d, but b has 7d, and 7d decides what is deleted";
+    assert_eq!(named(&world, &observed), [tie]);
+    start(&world, "c", &[DAY]);
+    let minority =
+        "b: node b has job.retention = 7d, but a and 1 more have 1d, and 7d decides what is deleted";
+    assert_eq!(named(&world, &observed), [minority]);
+}
+
+#[test]
+fn a_process_that_has_left_is_named_only_while_its_value_is_in_effect() {
+    let (world, observed) = (World::default(), Observed::default());
+    start(&world, "a", &[DAY, ("engine", "flink", None)]);
+    world.kill(&start(&world, "shorter", &[("job.retention", "1s", Some(0)), ("engine", "process", None)]));
+    world.kill(&start(&world, "longer", &[WEEK]));
+    let text = "longer: process longer has left with job.retention = 7d, but a has 1d, and 7d decides what is deleted for a \
+                day after it left";
+    assert_eq!(named(&world, &observed), [text]);
+    world.must(|view| nodes::forget(view, "longer"));
+    assert_eq!(named(&world, &observed), [""; 0]);
+}
+
+#[test]
+fn earlier_releases_are_compared_by_their_quota_and_their_mode() {
+    let (world, mut observed) = (World::default(), Observed::default());
+    for (name, quota) in [("r1", 4 << 20), ("r2", 2 << 30), ("silent", 0)] {
+        observed.replicas.push(Replica::new(name, true, None).with_settings(Settings::default(), quota));
+    }
+    for (name, value) in [("d2", true), ("d1", false)] {
+        register(&world, name, Node { single_enable: Some(value), ..node(&[Role::Dispatcher], 0, name) });
+    }
+    let mode = "d1: dispatcher d1 has jobmanager.jobmaster.single.enable = false, but d2 has true, and each uses its own value";
+    let quota = "r1: replica r1 has quota = 4MiB, but r2 has 2GiB, and 2GiB decides what is deleted";
+    assert_eq!(named(&world, &observed), [mode, quota]);
+}
+
+#[test]
+fn a_process_with_many_odd_settings_does_not_hide_another() {
+    let world = World::default();
+    let keys: Vec<_> = (0..2 * MAX_REASONS_PER_KIND).map(|number| format!("a{number}")).collect();
+    for (name, value, retention) in [("a", "x", WEEK), ("b", "y", WEEK), ("c", "x", DAY)] {
+        let values: Vec<_> = keys.iter().map(|key| (key.as_str(), value, None)).chain([retention]).collect();
+        start(&world, name, &values);
+    }
+    let reasons = named(&world, &Observed::default());
+    assert_eq!(reasons.len(), MAX_REASONS_PER_KIND + 1);
+    assert!(reasons[1].starts_with("c: "), "{reasons:?}");
+}
