@@ -69,6 +69,35 @@ tests:
               summary: "bad: the clock of n1 is 10m 0s off"
               runbook: docs/operate/alerts.md#metastoreclockwrong
 
+  # Two dispatchers report the same fault. A rolling change makes a setting of "changing" differ for ten minutes.
+  - name: MetastoreOddHost
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_odd_hosts{metastore_cluster="bad", instance="d1", host="n2", reason="node n2 cannot start Java"}', values: '1x20' }
+      - { series: 'metastore_cluster_odd_hosts{metastore_cluster="bad", instance="d2", host="n2", reason="node n2 cannot start Java"}', values: '1x20' }
+      - { series: 'metastore_cluster_odd_hosts{metastore_cluster="changing", instance="d1", host="d2", reason="icp.grace"}', values: '1x10 stale' }
+      - { series: 'metastore_quota_bytes{metastore_cluster="bad", instance="r1"}', values: '1000x20' }
+      - { series: 'metastore_quota_bytes{metastore_cluster="bad", instance="r2"}', values: '2000x20' }
+      - { series: 'metastore_quota_bytes{metastore_cluster="good", instance="r1"}', values: '1000x20' }
+      - { series: 'metastore_quota_bytes{metastore_cluster="good", instance="r2"}', values: '1000x20' }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: MetastoreOddHost, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: MetastoreOddHost
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, host: n2, reason: node n2 cannot start Java, severity: warning }
+            exp_annotations:
+              summary: "bad: node n2 cannot start Java"
+              runbook: docs/operate/alerts.md#metastoreoddhost
+          - exp_labels:
+              metastore_cluster: bad
+              host: r1
+              reason: "replica r1 has a smaller quota than another: set the same on every replica"
+              severity: warning
+            exp_annotations:
+              summary: "bad: replica r1 has a smaller quota than another: set the same on every replica"
+              runbook: docs/operate/alerts.md#metastoreoddhost
+
   # Two days are left, and four in "good".
   - name: MetastoreCertificateExpiryImminent
     interval: 1m

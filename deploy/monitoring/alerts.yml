@@ -53,6 +53,20 @@ groups:
           summary: "{{ $labels.metastore_cluster }}: the clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off"
           runbook: docs/operate/alerts.md#metastoreclockwrong
 
+      # The delay outlasts a rolling change of a setting. Dispatchers do not report the replicas' quotas.
+      - alert: MetastoreOddHost
+        expr: |
+          max by (metastore_cluster, host, reason) (metastore_cluster_odd_hosts)
+          or max by (metastore_cluster, host, reason) (label_replace(label_replace(
+            metastore_quota_bytes < on (metastore_cluster) group_left max by (metastore_cluster) (metastore_quota_bytes),
+            "host", "$1", "instance", "(.*)"),
+            "reason", "replica $1 has a smaller quota than another: set the same on every replica", "instance", "(.*)"))
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $labels.reason }}"
+          runbook: docs/operate/alerts.md#metastoreoddhost
+
       - alert: MetastoreConnectionsRejected
         expr: rate(metastore_connections_dropped_total{reason="rejected"}[5m]) > 0
         for: 10m

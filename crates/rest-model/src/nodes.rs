@@ -66,6 +66,10 @@ pub struct NodeRow {
     pub capabilities: Capabilities,
     /// The Java installation that the node found.
     pub java: Option<String>,
+    /// What the process has found wrong with itself, by kind: `java`, `flink-LINE`, `flink-client`, `plugin-LINE` or
+    /// `nodes-unreachable`. Each value has the cause and the remedy.
+    #[serde(default)]
+    pub faults: BTreeMap<String, String>,
     /// A dispatcher's `jobmanager.jobmaster.single.enable`.
     pub single_enable: Option<bool>,
     /// The start time of the process, in milliseconds since the Unix epoch.
@@ -88,6 +92,7 @@ impl NodeRow {
             incarnation: of.incarnation,
             rest_url: node.rest_url(),
             capabilities: node.capabilities(),
+            faults: node.faults(),
             roles: node.roles,
             rest_address: node.rest_address,
             node_address: node.node_address,

@@ -14,6 +14,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use records::deployments::Status;
 use records::frozen::refuse_if_frozen;
+use records::health::{Observed, Reason, odd_hosts};
 use records::keys::{
     CopyKey, DeploymentKey, FrozenKey, JobCancelKey, JobOwnerKey, NodeKey, ScheduleKey, UnitKey,
 };
@@ -45,6 +46,10 @@ const STRANDED: Gauge =
     ("metastore_cluster_stranded_jobs", "Jobs of lost nodes that wait for node.outage-timeout");
 const STRANDED_WAIT: Gauge =
     ("metastore_cluster_stranded_remaining_seconds", "Time until the last stranded job moves");
+const ODD_HOSTS: Gauge = (
+    "metastore_cluster_odd_hosts",
+    "1 for each fault that a process reports, and each setting in which it differs",
+);
 const GAUGES: [Gauge; 11] = [
     STRANDED,
     STRANDED_WAIT,
@@ -62,10 +67,18 @@ const GAUGES: [Gauge; 11] = [
 /// A gauge, its label `state` if it has one, and the value.
 type Sample = (Gauge, Option<&'static str>, i64);
 
+/// The values of one read.
+#[derive(Debug, Default)]
+struct Samples {
+    counts: Vec<Sample>,
+    /// Their number is bounded, and so is the length of their texts.
+    odd_hosts: Vec<Reason>,
+}
+
 /// The result of the latest read. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct ClusterGauges {
-    samples: Arc<parking_lot::Mutex<Vec<Sample>>>,
+    samples: Arc<parking_lot::Mutex<Samples>>,
     /// It is locked during a read.
     last_read: Arc<tokio::sync::Mutex<LastRead>>,
 }
@@ -97,14 +110,14 @@ impl ClusterGauges {
         };
         *self.samples.lock() = samples.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the cluster-wide metrics; omitting them");
-            Vec::new()
+            Samples::default()
         });
         *read_at = Some(Instant::now());
     }
 
     /// True if the latest read has succeeded.
     pub(crate) fn is_current(&self) -> bool {
-        !self.samples.lock().is_empty()
+        !self.samples.lock().counts.is_empty()
     }
 }
 
@@ -113,12 +126,17 @@ impl Collector for ClusterGauges {
         let samples = self.samples.lock();
         for (name, help) in GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (_, state, value) in samples.iter().filter(|(gauge, ..)| gauge.0 == name) {
+            for (_, state, value) in samples.counts.iter().filter(|(gauge, ..)| gauge.0 == name) {
                 match state {
                     Some(state) => family.encode_family(&[("state", *state)])?.encode_gauge(value)?,
                     None => family.encode_gauge(value)?,
                 }
             }
+        }
+        let mut family = encoder.encode_descriptor(ODD_HOSTS.0, ODD_HOSTS.1, None, MetricType::Gauge)?;
+        for Reason { subject, text, .. } in &samples.odd_hosts {
+            let labels = [("host", subject.as_deref().unwrap_or_default()), ("reason", text)];
+            family.encode_family(&labels)?.encode_gauge(&1)?;
         }
         Ok(())
     }
@@ -128,7 +146,7 @@ async fn read(
     app: &AppState,
     packages: &mut PackageCounts,
     owners: &mut Parsed<JobOwnerKey>,
-) -> Result<Vec<Sample>, ApiError> {
+) -> Result<Samples, ApiError> {
     // The watch cache lacks these records. Their revision also shows whether the cache is current.
     let members = app.fresh(nodes::departures_scope().and_all::<FrozenKey>()).await?;
     let work = match app.mirror.view_at(members.revision()).await {
@@ -148,7 +166,7 @@ async fn read(
     let stranded =
         owners.iter().filter_map(|(key, owner)| Some((&key.job, owner.fence()?.moves_at_ms?))).collect();
     samples.extend(of_jobs(&*app.last_jobs.at(work).await, &stranded, now_ms())?);
-    Ok(samples)
+    Ok(Samples { counts: samples, odd_hosts: odd_hosts(&Observed::default(), &members)? })
 }
 
 fn of_nodes(view: &View) -> Result<Vec<Sample>, Rejection> {

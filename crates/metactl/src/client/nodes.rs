@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 use meta_client::Stored;
 use records::{
     JobId, Rejection, Scope, View,
+    health::{Observed, Reason, odd_hosts},
     jobs::count_load,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey, encode_segment},
     nodes,
@@ -63,6 +64,8 @@ pub enum Presence {
         labels: BTreeMap<String, String>,
         enforcement: Enforcement,
         java: Option<String>,
+        /// What the process has found wrong with itself, by kind.
+        faults: BTreeMap<String, String>,
         single_enable: Option<bool>,
         capabilities: Capabilities,
     },
@@ -86,6 +89,14 @@ struct ReportedNode {
 impl Client<'_> {
     /// Returns the registered nodes and then, on request, those that have left.
     pub async fn nodes(self, with_departed: bool) -> Result<Vec<NodeSummary>, Failure> {
+        Ok(self.nodes_and_odd_hosts(with_departed).await?.0)
+    }
+
+    /// Like [`Self::nodes`], with what is wrong with those that are registered.
+    pub async fn nodes_and_odd_hosts(
+        self,
+        with_departed: bool,
+    ) -> Result<(Vec<NodeSummary>, Vec<Reason>), Failure> {
         let view = self.load_live(Scope::default()).await?.view;
         warn_unreadable(&view);
         let mut all = registered(&view, &self.reported_use().await)?;
@@ -95,7 +106,7 @@ impl Client<'_> {
             all.retain(|row| departed.iter().all(|left| left.node != row.node));
             all.append(&mut departed);
         }
-        Ok(all)
+        Ok((all, odd_hosts(&Observed::default(), &view)?))
     }
 
     /// Returns each node's use as a dispatcher counts it, which includes the jobs of teams that this user cannot read.
@@ -238,6 +249,7 @@ fn registered(view: &View, reported: &BTreeMap<String, Resources>) -> Result<Vec
             labels: node.labels(),
             enforcement: node.offer().enforcement,
             capabilities: node.capabilities(),
+            faults: node.faults(),
             java: node.java,
             single_enable: node.single_enable,
         };

@@ -31,6 +31,9 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
                     div.title { h1 { (name) } (badge(node.state())) }
                     div.actions { (node_parts::drain_button(&context, node)) }
                 }
+                @for fault in node.record.faults().values() {
+                    (callout(Tone::of("degraded"), "The process reports a fault", html! { p { (name) " " (fault) } }))
+                }
                 (card("registration", "Process", html! {}, registration(node)))
                 @if node.record.is_server() {
                     div #work .columns {

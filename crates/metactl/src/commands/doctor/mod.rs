@@ -17,7 +17,7 @@ use records::keys::FlinkApplicationKey;
 use records::{
     Scope, UnitId, View, Violation,
     deployments::Status,
-    health::Replica,
+    health::{Observed, Replica, odd_hosts},
     invariants,
     keys::{DeploymentKey, JobKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
     kinds,
@@ -45,8 +45,9 @@ const EXAMPLES: &str = "Examples:
   metactl doctor --production --backups s3://backups/metastore
 
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
-A package that lacks only some copies, or whose nodes are down, is a warning. So are a wrong clock, a reconciler that
-keeps failing, unrepaired damage on a replica's disk, a process that has not loaded the current certificates or revocations,
+A package that lacks only some copies, or whose nodes are down, is a warning. So are a wrong clock, a node that
+cannot start Java or Flink, an old plugin, a cluster-wide setting that differs, a reconciler that keeps failing,
+unrepaired damage on a replica's disk, a process that has not loaded the current certificates or revocations,
 a secret whose key a dispatcher lacks, a deployment that is unhealthy or cannot grow, a node that cannot reach a
 dispatcher, a Flink cluster that has jobs and no leader, a team that is missing, a private team that is exposed, a role
 or rule that matches no one or too many, and a person who cannot sign in.
@@ -102,6 +103,7 @@ impl Doctor {
         }
         let mut survival = None;
         let census = Census::take(globals).await;
+        warnings.extend(check_hosts(census.as_ref().ok(), &view)?);
         if let Ok(census) = census.map_err(|failure| warnings.extend(or_unchecked("replicas", Err(failure))))
         {
             survival = layout::survival(&census, &view)?;
@@ -156,6 +158,13 @@ async fn check_clocks(globals: &Globals) -> Result<Vec<String>, Failure> {
     let clocks = globals.client().clocks().await?;
     let wrong = records::health::of_clocks(&clocks.agreement);
     Ok(wrong.iter().map(|reason| show::one_line(&reason.text)).chain(clocks.own_warning()).collect())
+}
+
+/// Returns a warning for each host that reports a fault, or has another value of a cluster-wide setting.
+fn check_hosts(census: Option<&Census>, view: &View) -> Result<Vec<String>, Failure> {
+    let mut observed = Observed::default();
+    observed.replicas = census.map(|census| census.replicas(true)).unwrap_or_default();
+    Ok(odd_hosts(&observed, view)?.iter().map(|reason| show::one_line(&reason.text)).collect())
 }
 
 /// Returns a warning for each reconciler that keeps failing.

@@ -61,16 +61,21 @@ impl List {
 
     async fn frame(&self, globals: &Globals) -> Result<Frame, Failure> {
         let has_left = |state: &NodeState| matches!(state, NodeState::Stopped | NodeState::Lost);
-        let mut rows = globals.client().nodes(self.all || self.state.iter().any(has_left)).await?;
+        let with_departed = self.all || self.state.iter().any(has_left);
+        let (mut rows, mut odd) = globals.client().nodes_and_odd_hosts(with_departed).await?;
         rows.retain(|row| self.selects(row));
         let omitted = self.limit.map_or(0, |limit| rows.len().saturating_sub(limit.get()));
         rows.truncate(rows.len() - omitted);
         if globals.json() {
             return Ok(Frame::Json(show::json(&rows)));
         }
+        odd.retain(|reason| {
+            reason.subject.as_ref().is_none_or(|name| rows.iter().any(|row| row.node == *name))
+        });
         let capabilities: Vec<_> = rows.iter().map(|row| describe_capabilities(row, &rows)).collect();
         let rows = rows.into_iter().zip(capabilities).map(|(row, capabilities)| cells(row, capabilities));
         let table = Table::new(&COLUMNS, rows.collect()).optional(&OPTIONAL);
+        let table = odd.iter().fold(table, |table, reason| table.note(format!("warning: {}", reason.text)));
         Ok(Frame::Table(match omitted {
             0 => table,
             _ => table.note(format!("{omitted} more not shown: raise --limit")),
