@@ -1,5 +1,6 @@
 #!/bin/sh
 # Stands in for java in tests: called as `fake-java.sh -cp CLASS_PATH CLASS ARG...`; the class says what to do.
+[ "$1" != -version ] || exit 0
 while [ $# -gt 0 ] && [ "$1" != -cp ]; do
   echo "option=$1"
   shift

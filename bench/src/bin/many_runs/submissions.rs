@@ -80,7 +80,7 @@ async fn measure_build(bin: &Path) -> Result<Round> {
 
 /// Starts a new cluster whose jobs sleep, and returns its rate of status queries.
 async fn query_running(bin: &Path) -> Result<f64> {
-    let options = ClusterOptions::new(3, 2, 2).java("#!/bin/sh\nexec sleep 600\n");
+    let options = ClusterOptions::new(3, 2, 2).java("#!/bin/sh\n[ $1 = -version ] || exec sleep 600\n");
     let options = options.set("node.slots", QUERIED_RUNS.to_string());
     let target = Target::on(Cluster::start_from(bin, &options)).await?;
     for number in 0..QUERIED_RUNS {

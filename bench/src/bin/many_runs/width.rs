@@ -29,7 +29,7 @@ type Running = BTreeMap<String, (String, String)>;
 
 pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     // Three replicas and two dispatchers. The script replaces `java`.
-    let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\nexec sleep 86400\n");
+    let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\n[ $1 = -version ] || exec sleep 86400\n");
     // A quarter more slots than jobs, so that the jobs of the killed nodes fit on the others.
     let options = options.set("node.slots", (JOBS * 5 / 4).div_ceil(nodes).to_string());
     let mut target = Target::on(Cluster::start_from(bin, &options)).await?;

@@ -26,6 +26,7 @@ SERVICES = [f"service-{number}" for number in range(4)]
 MAX_SENDS = 3
 # Stands in for java. Its last argument is a file, to which it appends the time of each start.
 PROGRAM = """#!/bin/sh
+[ "$1" != -version ] || exit 0
 for file; do :; done
 date +%s.%N >> "$file"
 case $file in */service-*) exec sleep infinity ;; esac

@@ -11,7 +11,8 @@ use crate::tools;
 
 /// Makes alerts easy to trigger: every job fails at once, the store's quota fills quickly, and a lease expires soon.
 const SETTINGS: [&str; 5] = [
-    "engine.process.java=/bin/false",
+    // It passes the node's test, `-version`, and rejects the arguments of a job.
+    "engine.process.java=/usr/bin/test",
     "quota=1MiB",
     "node.lease=4s",
     "node.keep-alive=500ms",

@@ -125,7 +125,7 @@ impl Host {
     pub async fn new() -> Self {
         let cluster = Cluster::new().await;
         let host = Self { top: cluster.dir.path().canonicalize().unwrap(), cluster };
-        host.write("java", "#!/bin/sh\nwhile [ \"$1\" != -cp ]; do shift; done\neval \"$4\"\n", 0o755);
+        host.write("java", "#!/bin/sh\n[ \"$1\" != -version ] || exit 0\nwhile [ \"$1\" != -cp ]; do shift; done\neval \"$4\"\n", 0o755);
         fs::create_dir(host.top.join("shared")).unwrap();
         set_mode(&host.top.join("shared"), 0o777);
         set_mode(&host.top, 0o755);

@@ -199,7 +199,7 @@ async fn flinks_client_runs_in_the_sandbox() {
         return;
     }
     let (host, (_flink, address)) = (Host::new().await, FakeFlink::start().await);
-    let client = "#!/bin/sh\ncd \"$(dirname \"$0\")/..\" && : > \"$FLINK_LOG_DIR/client.log\" &&
+    let client = "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\ncd \"$(dirname \"$0\")/..\" && : > \"$FLINK_LOG_DIR/client.log\" &&
         echo $(ls -d */* \"$FLINK_CONF_DIR\"/* | sed 's,^/.*/,copy/,' | sort) $JVM_ARGS $NODE_SECRET \
         $(cat \"$HOME/../jvm-options\" \"$FLINK_CONF_DIR/config.yaml\") >&2; exit 1\n";
     host.write("flink/bin/flink", client, 0o755);

@@ -56,6 +56,24 @@ fn a_generation_that_fails_or_keeps_crashing_is_rolled_back() {
 }
 
 #[test]
+fn a_rollback_prefers_another_node_than_the_failed_generation_had() {
+    let mut model = Model::running();
+    for version in ["broken", "crash"] {
+        model.apply(version);
+        model.settle(Status::RollingBack);
+        model.settle(Status::Running);
+        assert_eq!(
+            model.job().unwrap().1.extra["failed_on"],
+            serde_json::json!([model.node.me]),
+            "{version}"
+        );
+    }
+    model.apply("v2");
+    model.until(|model| model.record().stable == Some(4));
+    assert!(!model.job().unwrap().1.extra.contains_key("failed_on"));
+}
+
+#[test]
 fn a_job_whose_savepoint_fails_keeps_running() {
     let mut model = Model::running();
     model.flink.savepoints_fail = true;

@@ -23,7 +23,7 @@ pub fn with_nodes(lines: &[&str]) -> Site {
 }
 
 /// Submits an application whose TaskManagers take 2 GiB each, beside the 1600 MiB of its JobManager.
-fn submit(site: &mut Site, parallelism: u32) -> JobId {
+pub fn submit(site: &mut Site, parallelism: u32) -> JobId {
     let id = site.submit("u", parallelism, json!({ "mode": "application", "memory": "2GiB" }));
     assert_eq!(reconcile(site), [Due::Prepare]);
     id

@@ -1,5 +1,5 @@
 //! Checks on random clusters that no node or quota is overcommitted, and that every job that fits starts, although small
-//! jobs keep arriving, a node restarts, and one of two dispatchers plans on stale views.
+//! jobs keep arriving, a node restarts, one of two dispatchers plans on stale views, and a node fails every job.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use records::JobId;
-use records::record::Resources;
+use records::record::{Resources, RestartStrategy};
 use serde_json::json;
 
 use super::site::{GIB, Site};
 
 const ZONES: [&str; 2] = ["x", "y"];
+const ODD: &str = "odd";
 const USERS: [&str; 2] = ["capped", "free"];
 /// The quota of the user `capped`.
 const CAP_CPUS: u64 = 4;
@@ -37,6 +38,8 @@ struct Case {
     /// When the first node restarts, and how many ticks the second dispatcher's view lags.
     restart_at: u64,
     lag: usize,
+    /// True if a further node, which has the most slots, fails every job at once and reports no fault.
+    has_odd_node: bool,
 }
 
 fn resources(least: u64) -> impl Strategy<Value = Resources> {
@@ -57,19 +60,22 @@ fn cases() -> impl Strategy<Value = Case> {
             lasts,
         },
     );
-    (vec((resources(2), 0..2_usize), 1..4), vec(job, 1..10), 0..20_u64, 0..3_usize)
-        .prop_map(|(nodes, jobs, restart_at, lag)| Case { nodes, jobs, restart_at, lag })
+    (vec((resources(2), 0..2_usize), 1..4), vec(job, 1..10), 0..20_u64, 0..3_usize, any::<bool>()).prop_map(
+        |(nodes, jobs, restart_at, lag, has_odd_node)| Case { nodes, jobs, restart_at, lag, has_odd_node },
+    )
 }
 
 impl Wanted {
+    /// A time limit would count from the start on the odd node, and end the job before its turn.
     fn submit(&self, site: &mut Site) -> JobId {
+        let has_limit = self.has_limit && !site.servers.contains_key(ODD);
         let Resources { slots, memory_bytes, cpu_millis, .. } = self.demand;
         let options = json!({
             "memory": (memory_bytes > 0).then_some(memory_bytes),
             "cpus": (cpu_millis > 0).then_some(cpu_millis / 1000),
             "require": BTreeMap::from_iter(self.zone.map(|zone| ("zone", ZONES[zone]))),
             "priority": self.is_urgent.then_some(70),
-            "timeLimit": self.has_limit.then(|| format!("{}s", self.lasts + 1)),
+            "timeLimit": has_limit.then(|| format!("{}s", self.lasts + 1)),
         });
         site.submit(USERS[self.user], u32::try_from(slots).unwrap(), options)
     }
@@ -102,16 +108,26 @@ fn run(case: &Case) {
         site.start(&node.to_string(), case.nodes[node].0, ZONES[case.nodes[node].1])
     };
     (0..case.nodes.len()).for_each(|node| start(&mut site, node));
+    site.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
+    if case.has_odd_node {
+        site.start(ODD, Resources::new(8, 4 * GIB, 4000), ZONES[0]);
+    }
     let (mut all, mut running, mut views) = (BTreeMap::new(), BTreeMap::<JobId, u64>::new(), Vec::new());
     let (mut pending, mut small) = (Vec::new(), Vec::new());
     for tick in 0..MAX_TICKS {
         for job in case.jobs.iter().filter(|job| job.arrives == tick) {
+            let fits = case.nodes.iter().any(|node| job.fits(node));
+            // It would restart on the odd node for ever, and keep its user's quota.
+            if !fits && case.has_odd_node {
+                continue;
+            }
             let id = job.submit(&mut site);
-            pending.extend(case.nodes.iter().any(|node| job.fits(node)).then(|| id.clone()));
+            pending.extend(fits.then(|| id.clone()));
             all.insert(id, job.clone());
         }
         // Small jobs are always waiting, and their ends are staggered, so a node never drains by chance.
-        while small.len() < 2 {
+        // A job returns to the odd node instead of reserving a busy one, so beside that node they end.
+        while small.len() < 2 && !(case.has_odd_node && tick > 20) {
             let (demand, user, lasts) = (Resources::new(1, 0, 0), all.len() % 2, 2 + all.len() as u64 % 3);
             let job = Wanted {
                 demand,
@@ -136,6 +152,10 @@ fn run(case: &Case) {
         site.place(0, &views[views.len() - 1]);
         site.place(1, &views[(views.len() - 1).saturating_sub(case.lag)]);
         for id in site.claim() {
+            if site.owner(&id).unwrap() == ODD {
+                site.fail(&id, 0);
+                continue;
+            }
             [&mut pending, &mut small].into_iter().for_each(|list| list.retain(|other| *other != id));
             running.insert(id.clone(), tick + all[&id].lasts);
         }

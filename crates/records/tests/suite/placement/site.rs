@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use records::jobs::{self, Ending, Round, Scheduler};
+use records::jobs::{self, Ending, MainFailed, Round, Scheduler};
 use records::keys::{JobKey, JobOwnerKey};
 use records::ownership::Actor;
 use records::quotas::{self, Fences};
 use records::record::{
-    Capability, Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, Role, RunOptions,
+    Capability, Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, RestartStrategy, Role,
+    RunOptions,
 };
 use records::secrets::Cipher;
 use records::time::Now;
@@ -39,6 +40,7 @@ pub struct Site {
     pub skew_ms: i64,
     /// The configuration of the next runs.
     pub configuration: BTreeMap<String, String>,
+    pub restart: RestartStrategy,
     pub servers: BTreeMap<String, Proc>,
     dispatchers: Vec<(Proc, Scheduler)>,
     /// Holds the package, and has no slots.
@@ -58,6 +60,7 @@ impl Site {
             now_ms: 1 << 40,
             skew_ms: 0,
             configuration: BTreeMap::new(),
+            restart: RestartStrategy::default(),
             servers: BTreeMap::new(),
             dispatchers,
             program,
@@ -113,6 +116,7 @@ impl Site {
             request.spec.engine = records::record::Engine::Flink;
         }
         request.spec.configuration.clone_from(&self.configuration);
+        request.spec.restart = self.restart;
         self.world.admit(&request);
         job(self.admitted)
     }
@@ -189,6 +193,16 @@ impl Site {
         let end =
             Ending { state: JobState::Finished, exit, created: true, retention: 0, now_ms: self.now_ms };
         self.world.must(|view| jobs::ended(view, id, epoch, &end));
+    }
+
+    /// Reports that the main() of a job that has an owner has failed after this time.
+    pub fn fail(&self, id: &JobId, ran_ms: u64) {
+        let epoch = self.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
+        let exit = Exit { code: Some(1), ..Exit::default() };
+        let ending =
+            Ending { state: JobState::Failed, exit, created: true, retention: 0, now_ms: self.now_ms };
+        let failure = MainFailed { ending, ran_ms, dice: 0 };
+        self.world.must(|view| jobs::main_failed(view, id, epoch, &failure));
     }
 
     pub fn record(&self, id: &JobId) -> Job {

@@ -15,6 +15,7 @@ ADDRESSES = {name: f"10.77.0.{number}" for number, name in enumerate(NAMES, 11)}
 JAR = ROOT / "examples/hello.jar"
 # Stands in for java. It appends its attempt to the file in its last argument, which is not on the node's disk.
 PROGRAM = """#!/bin/sh
+[ "$1" != -version ] || exit 0
 for file; do :; done
 until [ -e "$file.end" ]; do echo "$JOB_ATTEMPT" >> "$file"; sleep 0.2; done
 echo 0 >> "$file.ended"

@@ -51,7 +51,7 @@ impl Processes {
             "#!/bin/bash\nexec 3<> {device}\necho \"$FLINK_CONF_DIR $*\" >&3\nread -r code <&3\nexit \"$code\"\n"
         );
         for (name, text) in [
-            ("bin/flink", ""),
+            ("bin/flink", "#!/bin/sh\n"),
             ("bin/standalone-job.sh", &script),
             ("bin/taskmanager.sh", &script),
             ("conf/config.yaml", ""),
