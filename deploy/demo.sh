@@ -6,7 +6,7 @@
 #
 # --flink instead runs a stateful Flink application, kills its JobManager and upgrades it; FLINK_HOME may name a Flink.
 # --keep leaves the cluster running, --no-install never installs Java, --release runs optimized binaries.
-# Needs Rust (in a checkout) and Java 11 or newer. The script finds or installs Java before it builds anything.
+# Needs Rust (in a checkout) and Java 11 or newer, or 11 to 21 for Flink. The script finds or installs Java before it builds anything.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 forget_other_clusters
@@ -86,6 +86,7 @@ clean_up() {
 
 # In a checkout, Flink's plugin is compiled.
 [ -z "$flink" ] || ! in_checkout || needs_jdk=yes
+needs_flink=$flink
 java=$(find_java "$([ "$install" = yes ] || echo no-install)") || exit $?
 dir=$(mktemp -d "${TMPDIR:-/tmp}/metastore-demo.XXXXXX")
 trap clean_up EXIT

@@ -89,7 +89,10 @@ fn conda_forge_comes_after_apt_and_before_the_wheel_and_is_found_again() {
         let first = checkout.find_java("", installers, "");
         assert_eq!(first.java, Some(checkout.path(CONDA_JAVA)));
         assert_eq!(first.installers(), ["apt-get", used]);
-        assert!(first.calls[1].contains(" --override-channels --channel conda-forge openjdk"), "{first:?}");
+        assert!(
+            first.calls[1].contains(" --override-channels --channel conda-forge openjdk>=11,<22"),
+            "{first:?}"
+        );
         for argument in ["", "no-install"] {
             let later = checkout.find_java(argument, installers, "");
             assert_eq!((&later.java, later.calls.len()), (&first.java, 0));
