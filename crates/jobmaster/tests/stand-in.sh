@@ -6,4 +6,5 @@ program=$(sed 's/.*"program":"\([^"]*\)".*/\1/' "$json")
 args=$(sed 's/.*"args":\[\([^]]*\)\].*/\1/; s/","/ /g; s/"//g' "$json")
 cd "$1/cwd" || exit 1
 "$program" $args < /dev/null &
+: > "$1/guard.json"
 wait

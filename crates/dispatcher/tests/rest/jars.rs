@@ -1,9 +1,12 @@
 //! `/jars` and what is around it: which node takes an upload, what is left behind, what is turned off.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use records::keys::UnitKey;
-use records::{Scope, UnitId};
+use records::keys::{NodeKey, UnitKey};
+use records::nodes::{Register, register};
+use records::record::{Fault, Node, Role};
+use records::{Scope, UnitId, View, carry_out};
 use serde_json::json;
 
 use crate::support::http::Part;
@@ -55,6 +58,47 @@ async fn an_upload_to_a_frozen_node_ends_with_its_registration() {
     let (answer, ()) = tokio::join!(upload, death);
     assert_eq!(answer.status, 502);
     assert!(answer.error().contains("its registration has expired"), "{}", answer.text);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_dispatcher_that_reaches_no_node_is_named_and_yields_only_to_another() {
+    let mut cluster = Cluster::start(0).await;
+    let kv = cluster.kv.clone();
+    cluster.add_dispatcher_with(Arc::new(kv.clone()), |options| options.lease = Duration::from_secs(2)).await;
+    let record = || View::from(kv.snapshot()).get(&NodeKey { node: "d1".into() }).unwrap().map(|it| it.value);
+    let template = record().unwrap();
+    let add = async |name: &str, role| {
+        let node_address = Some(testkit::closed_port().to_string());
+        let node = Node { roles: vec![role], node_address, boot: name.into(), ..template.clone() };
+        let request = Register { name: name.into(), node, lease: kv.grant(Duration::from_secs(600)).id };
+        carry_out(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
+    };
+    let cluster_ref = &cluster;
+    let until = async |has_fault: bool, readyz: u16| {
+        let holds = || async {
+            let found = record()?.fault(&Fault::NODES_UNREACHABLE).is_some();
+            (found == has_fault && cluster_ref.get(0, "/readyz").await.status == readyz).then_some(())
+        };
+        cluster_ref.until(holds).await;
+    };
+    let jar = hello_jar();
+    let parts = [Part::text("triggerId", "t"), Part::file("f", "x.jar", &jar)];
+    let rejects = async |text: &str| {
+        let answer = cluster_ref.post_multipart(0, "/run-async", &parts).await;
+        assert!(answer.status == 503 && answer.error().contains(text), "{}: {}", answer.status, answer.text);
+    };
+
+    add("n1", Role::Jobmaster).await;
+    until(true, 200).await;
+    rejects("dispatcher d1 failed to connect").await;
+    add("d2", Role::Dispatcher).await;
+    until(true, 503).await;
+    rejects("dispatcher d1 reaches no node").await;
+    // One unreachable node among others is no fault of the dispatcher.
+    cluster.node("n2", 1).await;
+    until(false, 200).await;
+    cluster.upload().await;
     cluster.stop().await;
 }
 

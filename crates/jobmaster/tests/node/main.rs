@@ -27,5 +27,6 @@ mod sandbox;
 mod self_tests;
 mod stopping;
 mod store_cost;
+mod stuck_process;
 mod uploads;
 mod watching;

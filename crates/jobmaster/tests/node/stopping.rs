@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use cluster_member::session::until_free;
 use futures_util::StreamExt;
 use jobmaster::NodeOptions;
 use jobmaster::RELEASE_PAUSE;
@@ -13,9 +14,9 @@ use jobmaster::guard::spec::{AttemptDir, Cause, ExitRecord};
 use meta_client::record::from_bytes;
 use meta_client::{Kv, TypedKey, WatchRequest};
 use meta_types::KeyRange;
-use records::JobId;
-use records::keys::JobKey;
+use records::keys::{JobKey, NodeKey};
 use records::record::{Job, JobState, RestartStrategy};
+use records::{JobId, Scope};
 
 use crate::common::flaky::FlakyKv;
 use crate::common::{BOUND, Cluster, TestNode, deploy, spec, until_guard_is_gone};
@@ -339,4 +340,28 @@ async fn a_node_that_comes_back_leaves_the_job_where_it_is() {
     assert!(output.contains("terminated"), "{output}");
     a.stop().await;
     b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_does_not_hand_the_name_to_another_work_directory() {
+    let cluster = Cluster::new().await;
+    let mut node = cluster.node("a").await;
+    let program = deploy(&cluster, &node, "app", "").await;
+    for has_job in [false, true] {
+        if has_job {
+            cluster.until_running(&cluster.admit(spec(&program, "forever", &[])).await).await;
+        }
+        let mut stranger =
+            cluster.view(Scope::nodes()).await.get(&NodeKey::new(&node.name)).unwrap().unwrap().value;
+        (stranger.boot, stranger.work_dir) = ("other".into(), Some("other".into()));
+        node.shutdown.begin_restart();
+        node.stop().await;
+        let (reasons, mut reason) = tokio::sync::mpsc::unbounded_channel();
+        tokio::select! {
+            _ = until_free(&*cluster.kv, "a", &stranger, |why| drop(reasons.send(why.to_owned()))) => panic!("the name is free"),
+            why = reason.recv() => assert!(why.unwrap().contains("reserved for a restarting node")),
+        }
+        node = cluster.node("a").await;
+    }
+    node.stop().await;
 }

@@ -21,7 +21,7 @@ async fn until(site: &Site, node: &str, name: &str, is: impl Fn(&Value) -> bool)
 }
 
 /// A node that is registered and never answers.
-async fn silent_node(site: &Site) -> std::net::TcpListener {
+async fn silent_node(site: &Site, name: &str) -> std::net::TcpListener {
     let silent = std::net::TcpListener::bind(testkit::own_port()).unwrap();
     let lease = site.kv.lease_grant(0, Duration::from_secs(600)).await.unwrap().id;
     let node = NodeRecord {
@@ -40,7 +40,7 @@ async fn silent_node(site: &Site) -> std::net::TcpListener {
         stopping: false,
         extra: Default::default(),
     };
-    let request = Register { name: "silent".into(), node, lease };
+    let request = Register { name: name.into(), node, lease };
     carry_out(&*site.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
     silent
 }
@@ -94,12 +94,16 @@ async fn a_process_that_gives_no_answer_is_named_and_the_page_stands() {
     let site = Site::start().await;
     let without_nodes = site.json("cluster status").await;
     assert_eq!(without_nodes["reconcilers"].as_array().unwrap().len(), 13, "{without_nodes}");
-    let _silent = silent_node(&site).await;
+    let _silent = silent_node(&site, "silent").await;
     let page = site.json("cluster status").await;
     let warnings: Vec<&str> = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     let named = "server silent: failed to get its reconciler status: ";
     assert!(warnings.iter().any(|text| text.starts_with(named)), "{page}");
     assert_eq!(page["reconcilers"].as_array().unwrap().len(), 13, "the others are there: {page}");
+
+    let _second = silent_node(&site, "second").await;
+    let warnings = site.json("cluster status").await["warnings"].to_string();
+    assert!(warnings.contains("reaches no node: dispatcher d1 ") && !warnings.contains(named), "{warnings}");
     end(site, Vec::new()).await;
 }
 

@@ -125,6 +125,21 @@ fn only_a_process_on_the_same_work_directory_takes_an_attempt_over() {
 }
 
 #[test]
+fn a_reserved_name_goes_to_another_work_directory_only_after_that_lease() {
+    let (s, first, _) = running();
+    let name = first.me.node.as_str();
+    s.world.must(|view| nodes::reserve_name(view, &first.me, first.lease));
+    s.world.must(|view| nodes::end_registration(view, &first.me));
+    let is_admitted = |boot: &str, ended| {
+        let request = Register { name: name.into(), node: node(&[Role::Jobmaster], 4, boot), lease: 0 };
+        nodes::register_unless_reserved(&s.world.view(), &request, ended).is_ok()
+    };
+    assert!(is_admitted(&format!("{name}-next"), None));
+    assert!(!is_admitted("elsewhere-1", None) && !is_admitted("elsewhere-1", Some(first.lease + 1)));
+    assert!(is_admitted("elsewhere-1", Some(first.lease)));
+}
+
+#[test]
 fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
     let s = setup(|_| {});
     assert!(!s.world.must(|view| nodes::end_registration(view, &s.d.me)));

@@ -1,0 +1,136 @@
+//! Restarts nodes and jobs beside a process whose command line and environment cannot be read, as when its memory map is locked.
+//! FIFOs that are mounted over those files stand in for the lock.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use job_guard::spec::AttemptDir;
+use job_guard::tree::descendants;
+use records::JobId;
+use records::record::{JobState, PackageRef, RestartStrategy};
+use rustix::process::Pid;
+
+use crate::common::{Cluster, deploy, spec};
+
+/// Runs the named test again in its own mount namespace. True in that process, which runs the body of the test.
+fn in_own_mounts(test: &str) -> bool {
+    let namespaces = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
+    let unshare = ["unshare", namespaces, "--mount"];
+    !testkit::lacks_namespaces(&unshare)
+        && testkit::in_own_process(&format!("stuck_process::{test}"), &unshare)
+}
+
+/// Blocks the reads of a process's files until it is dropped.
+struct Stuck(Vec<(PathBuf, String)>);
+
+impl Stuck {
+    fn new(pid: Pid, dir: &Path) -> Self {
+        let files = ["cmdline", "environ"].map(|file| {
+            let (fifo, target) = (dir.join(format!("{pid}-{file}")), format!("/proc/{pid}/{file}"));
+            assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+            assert!(Command::new("mount").arg("--bind").arg(&fifo).arg(&target).status().unwrap().success());
+            (fifo, target)
+        });
+        Self(files.into())
+    }
+}
+
+impl Drop for Stuck {
+    fn drop(&mut self) {
+        for (fifo, target) in &self.0 {
+            let _ = Command::new("umount").args(["-l", target]).status();
+            let _ = fs::File::options().read(true).write(true).open(fifo);
+        }
+    }
+}
+
+/// A process without a job guard.
+struct Sleeper(Child);
+
+impl Sleeper {
+    fn with_oom_score(score: &str) -> Self {
+        let child = Command::new("sleep").arg("600").spawn().unwrap();
+        fs::write(format!("/proc/{}/oom_score_adj", child.id()), score).unwrap();
+        Self(child)
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.0)
+    }
+}
+
+impl Drop for Sleeper {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Admits a job whose first attempt fails, and whose second finishes.
+async fn fails_once(cluster: &Cluster, program: &PackageRef, name: &str) -> JobId {
+    let mut spec = spec(program, "once", &[&cluster.dir.path().join(name).to_string_lossy()]);
+    spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
+    cluster.admit(spec).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_program_or_job_that_is_stuck_delays_no_restart() {
+    if !in_own_mounts("another_program_or_job_that_is_stuck_delays_no_restart") {
+        return;
+    }
+    let cluster = Cluster::new().await;
+    let node = cluster.node("a").await;
+    let program = deploy(&cluster, &node, "app", "").await;
+    let running = cluster.admit(spec(&program, "forever", &[])).await;
+    cluster.until_running(&running).await;
+    let attempt = AttemptDir::at(node.work_dir.canonicalize().unwrap().join(format!("jobs/{running}/1")));
+    let guard = attempt.running_guard().unwrap();
+    let is_main = |pid: &Pid| {
+        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.contains("fake-java"))
+    };
+    let main = descendants(guard).into_iter().filter(is_main).min_by_key(|pid| pid.as_raw_pid()).unwrap();
+    let other = Sleeper::with_oom_score("999");
+    let _stuck = [other.pid(), main, guard].map(|pid| Stuck::new(pid, cluster.dir.path()));
+
+    node.shutdown.begin_restart();
+    node.stop().await;
+    drop(node);
+    let node = cluster.node("a").await;
+    let (state, _, restarted) = cluster.until_over(&fails_once(&cluster, &program, "mark").await).await;
+    assert_eq!((state, restarted.attempt), (JobState::Finished, 2));
+    assert_eq!((cluster.job(&running).await.attempt, attempt.read_exit()), (1, Ok(None)));
+    cluster.cancel(&running).await;
+    assert_eq!(cluster.until_over(&running).await.0, JobState::Canceled);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_waits_for_a_stuck_process_that_may_be_a_leftover() {
+    if !in_own_mounts("a_restart_waits_for_a_stuck_process_that_may_be_a_leftover") {
+        return;
+    }
+    let cluster = Cluster::new().await;
+    let node = cluster.node("a").await;
+    let program = deploy(&cluster, &node, "app", "").await;
+    let mut orphan = Sleeper::with_oom_score("1000");
+    let stuck = Stuck::new(orphan.pid(), cluster.dir.path());
+    let (cancelled, patient) =
+        (fails_once(&cluster, &program, "1").await, fails_once(&cluster, &program, "2").await);
+    let cause = format!("on node a, process {} is stuck", orphan.pid());
+    for id in [&cancelled, &patient] {
+        let is_explained =
+            |job: &records::record::Job| job.waiting.as_ref().is_some_and(|it| it.starts_with(&cause));
+        let job = cluster.until_job(id, "the wait reason", is_explained).await;
+        assert_eq!((job.state, job.attempt), (JobState::Restarting, 2));
+    }
+    cluster.cancel(&cancelled).await;
+    assert_eq!(cluster.until_over(&cancelled).await.0, JobState::Canceled);
+    assert_eq!(cluster.job(&patient).await.state, JobState::Restarting);
+
+    drop(stuck);
+    let (state, _, job) = cluster.until_over(&patient).await;
+    assert_eq!((state, job.attempt, job.waiting), (JobState::Finished, 2, None));
+    assert!(orphan.0.try_wait().unwrap().is_none(), "it had no marker");
+    node.stop().await;
+}
