@@ -37,7 +37,7 @@ use super::control::{Boottime, now_ms};
 use super::init::{InitReport, code_and_signal};
 use super::remove::remove_tree;
 use super::sandbox::Plan;
-use super::tree::guarded_by;
+use super::tree::is_guard_of;
 
 /// Version of the files' format.
 pub const ATTEMPT_VERSION: u32 = 1;
@@ -356,7 +356,7 @@ impl AttemptDir {
     /// Returns the PID of the guard that holds the lock. It is trusted only if that process guards this directory.
     #[doc(hidden)]
     pub fn running_guard(&self) -> Option<Pid> {
-        Pid::from_raw(self.holder()?).filter(|pid| guarded_by(&[*pid]).contains(self))
+        Pid::from_raw(self.holder()?).filter(|pid| is_guard_of(*pid, self))
     }
 
     /// Reads the spec.

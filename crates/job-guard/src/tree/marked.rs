@@ -25,9 +25,11 @@ use crate::sys::with_file_ids;
 
 /// Pause between two rounds of killing.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The time that every scan gets. One that takes longer reports what it waits for, and slows down.
+/// The time that a scan usually needs at most. One that takes longer reports what it waits for, and slows down.
 const USUAL_SCAN: Duration = Duration::from_secs(1);
 const SLOW_PAUSE: Duration = Duration::from_millis(200);
+/// Ends a round on a host that starts processes all the time.
+const MAX_LISTINGS: usize = 8;
 
 /// A process that keeps a scan from succeeding.
 #[doc(hidden)]
@@ -40,11 +42,11 @@ pub struct Obstacle {
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let remedy = if self.is_killed { "it was killed, but has not exited" } else { "kill it" };
+        let (state, remedy) =
+            if self.is_killed { ("was killed but has not exited", "") } else { ("is stuck", ", or kill it") };
         write!(
             f,
-            "process {} is stuck, and may belong to an earlier attempt; {remedy}: check the host's disks and network file \
-             systems",
+            "process {} {state}, and may belong to an earlier attempt: check the host's disks and network file systems{remedy}",
             self.pid.as_raw_nonzero()
         )
     }
@@ -65,6 +67,8 @@ enum Mark {
     /// The environment is empty: the process was started without one, or is in the middle of `exec`, which discards the
     /// old environment before the new one is readable.
     Hidden,
+    /// The process has no memory: it is a kernel thread or a zombie, or is exiting, and may still hold its locks and ports.
+    Exiting,
     /// The process is stuck, and nothing rules it out.
     Unknown,
 }
@@ -79,10 +83,23 @@ impl Selector {
         marker.starts_with(self.prefix.as_bytes()) && !self.spared.contains(marker)
     }
 
+    /// Examines every other process, and then those that have started meanwhile, whose parents may have exited unseen.
+    fn examine_host(self: &Arc<Self>) -> Vec<(Pid, Mark)> {
+        let (mut seen, mut marks) = (HashSet::from([getpid()]), Vec::new());
+        for _ in 0..MAX_LISTINGS {
+            let pids = Vec::from_iter(all_pids().filter(|pid| seen.insert(*pid)));
+            if pids.is_empty() {
+                break;
+            }
+            marks.extend(pids.iter().copied().zip(self.examine(&pids)));
+        }
+        marks
+    }
+
     fn examine(self: &Arc<Self>, pids: &[Pid]) -> Vec<Mark> {
         let selector = self.clone();
         let marks = read_each(pids, "environ", move |pid| selector.mark_of(pid));
-        pids.iter().zip(marks).map(|(pid, mark)| mark.unwrap_or_else(|| self.mark_of_stuck(*pid))).collect()
+        pids.iter().zip(marks).map(|(pid, mark)| mark.unwrap_or_else(|| self.mark_by_origin(*pid))).collect()
     }
 
     fn mark_of(&self, pid: Pid) -> Mark {
@@ -96,19 +113,24 @@ impl Selector {
 
     fn read_mark(&self, process: &str) -> Mark {
         // A process that may not be read is not one of ours.
-        let Ok(environ) = fs::read(format!("{process}/environ")) else { return Mark::None };
+        let environ = match fs::read(format!("{process}/environ")) {
+            Ok(environ) => environ,
+            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Mark::Exiting,
+            Err(_) => return Mark::None,
+        };
         let entries = environ.split(|byte| *byte == 0);
         let mut markers =
             entries.filter_map(|it| it.strip_prefix(self.variable.as_bytes())?.strip_prefix(b"="));
         if markers.any(|marker| self.selects(marker)) {
             return Mark::Found;
         }
-        // Zombies and kernel threads have no executable.
-        let is_hidden = environ.is_empty() && fs::read_link(format!("{process}/exe")).is_ok();
-        if is_hidden { Mark::Hidden } else { Mark::None }
+        if !environ.is_empty() {
+            return Mark::None;
+        }
+        if fs::read_link(format!("{process}/exe")).is_ok() { Mark::Hidden } else { Mark::Exiting }
     }
 
-    fn mark_of_stuck(&self, pid: Pid) -> Mark {
+    fn mark_by_origin(&self, pid: Pid) -> Mark {
         let has_other_score = fs::read_to_string(format!("/proc/{}/oom_score_adj", pid.as_raw_nonzero()))
             .is_ok_and(|score| score.trim() != OOM_SCORE);
         if has_other_score {
@@ -134,9 +156,9 @@ impl Selector {
 }
 
 /// Repeatedly kills every process whose marker starts with `mark`, until none is left or `within` has passed. Returns
-/// true if none is left.
+/// true if none is left. It tries for at least a second.
 pub fn kill_marked(mark: &str, within: Duration) -> bool {
-    kill_marked_except(mark, &[], within).is_ok()
+    kill_marked_except(mark, &[], within.max(USUAL_SCAN)).is_ok()
 }
 
 /// Like [`kill_marked`], but spares the processes whose marker is one of `spared`. The error is a killed process only if
@@ -148,7 +170,7 @@ pub fn kill_marked_except(mark: &str, spared: &[String], within: Duration) -> Re
 
 /// Like [`kill_marked`], for the processes of all attempts of one job on this host.
 pub fn kill_of_job(mark: &str, within: Duration) -> bool {
-    kill_of_job_reporting(mark, within, |_| ()).is_ok()
+    kill_of_job_reporting(mark, within.max(USUAL_SCAN), |_| ()).is_ok()
 }
 
 /// Like [`kill_of_job`], and calls `waiting` after each round of a scan that takes long.
@@ -160,7 +182,7 @@ pub(crate) fn kill_of_job_reporting(
     kill_all(&Selector::new(JOB_MARK, mark, &[]), within, waiting)
 }
 
-/// Like [`kill_of_job`], but spares the processes whose marker is `spared`.
+/// Like [`kill_of_job`], but spares the processes whose marker is `spared`, and kills nothing after `within`.
 #[doc(hidden)]
 pub fn kill_of_job_except(mark: &str, spared: &str, within: Duration) -> bool {
     kill_all(&Selector::new(JOB_MARK, mark, &[spared.to_owned()]), within, |_| ()).is_ok()
@@ -172,21 +194,32 @@ fn kill_all(
     mut waiting: impl FnMut(Obstacle),
 ) -> Result<(), Obstacle> {
     let started = Boottime::now();
-    let (slow_after, deadline) = (started.plus(USUAL_SCAN), started.plus(within.max(USUAL_SCAN)));
-    let mut has_rescanned = false;
+    let (slow_after, deadline) = (started.plus(USUAL_SCAN), started.plus(within));
+    let (mut has_rescanned, mut killed) = (false, HashSet::new());
     loop {
-        let pids = Vec::from_iter(all_pids().filter(|pid| *pid != getpid()));
-        let (mut left, mut hidden) = (Vec::new(), false);
-        for (pid, mark) in pids.iter().copied().zip(selector.examine(&pids)) {
+        let (mut left, mut hidden, mut is_settling) = (Vec::new(), false, false);
+        for (pid, mark) in selector.examine_host() {
             match mark {
-                Mark::Found if kill_if_marked(pid, selector, deadline) => left.push(pid),
+                Mark::Found if kill_if_marked(pid, selector, deadline) => {
+                    killed.insert(pid);
+                    left.push(pid);
+                }
+                Mark::Exiting if killed.contains(&pid) && !has_exited(pid) => left.push(pid),
                 Mark::Unknown => left.push(pid),
+                // This passes within moments, and delays the scan for a limited time if it does not.
+                Mark::Hidden | Mark::Exiting
+                    if !slow_after.left().is_zero()
+                        && selector.mark_by_origin(pid) != Mark::None
+                        && !has_exited(pid) =>
+                {
+                    is_settling = true;
+                }
                 // It has exited or called `exec` in the meantime.
                 Mark::Found | Mark::Hidden => hidden = true,
-                Mark::None => {}
+                Mark::None | Mark::Exiting => {}
             }
         }
-        if left.is_empty() && (!hidden || has_rescanned) {
+        if left.is_empty() && !is_settling && (!hidden || has_rescanned) {
             return Ok(());
         }
         has_rescanned = left.is_empty();
@@ -214,8 +247,13 @@ fn kill_if_marked(pid: Pid, selector: &Arc<Selector>, deadline: Boottime) -> boo
             true
         }
         Mark::Found | Mark::Unknown => true,
-        Mark::None | Mark::Hidden => false,
+        Mark::None | Mark::Hidden | Mark::Exiting => false,
     }
+}
+
+fn has_exited(pid: Pid) -> bool {
+    status_field(pid, "State:").is_none_or(|state| state.starts_with('Z'))
+        && status_field(pid, "Threads:").is_none_or(|threads| threads == "1")
 }
 
 fn is_killed(pid: Pid) -> bool {

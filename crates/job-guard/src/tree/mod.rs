@@ -5,7 +5,7 @@ mod bounded;
 mod marked;
 
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
@@ -72,28 +72,40 @@ fn jobs_dir_of(attempt: &AttemptDir) -> Option<&Path> {
     attempt.path().parent()?.parent()
 }
 
-/// Returns the directory of each process that looks like a guard: by its command line or, if it is stuck, by its open lock.
-pub(super) fn guarded_by(pids: &[Pid]) -> Vec<AttemptDir> {
-    let by_lock = |pid: Pid| read_each(&[pid], "fd", locked_attempt).pop().flatten().flatten();
-    let named = pids.iter().zip(read_each(pids, "cmdline", named_attempt));
-    named.filter_map(|(pid, attempt)| attempt.unwrap_or_else(|| by_lock(*pid))).collect()
+/// True if the process has `dir` on its command line or, if it is stuck, has that directory's lock open.
+pub(super) fn is_guard_of(pid: Pid, dir: &AttemptDir) -> bool {
+    match read_each(&[pid], "cmdline", arguments).remove(0) {
+        Some(arguments) => arguments.iter().any(|argument| argument == dir.path()),
+        None => locked_attempt(pid).as_ref() == Some(dir),
+    }
 }
 
-fn named_attempt(pid: Pid) -> Option<AttemptDir> {
-    let command = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
-    // The directory is followed by the deadline, and each argument ends with NUL.
-    let mut arguments = command.rsplit(|byte| *byte == 0).skip(1);
-    let has_deadline = arguments.next()?.iter().all(u8::is_ascii_digit);
-    let path = OsStr::from_bytes(arguments.next()?);
-    has_deadline.then(|| AttemptDir::at(path))
+/// Returns the directory of each process that looks like a guard: by its command line or, if it is stuck, by its open lock.
+fn guarded_by(pids: &[Pid]) -> Vec<AttemptDir> {
+    let attempt_of = |(pid, arguments): (&Pid, Option<Vec<OsString>>)| match arguments.as_deref() {
+        Some([.., dir, deadline]) if deadline.as_bytes().iter().all(u8::is_ascii_digit) => {
+            Some(AttemptDir::at(dir))
+        }
+        Some(_) => None,
+        None => locked_attempt(*pid),
+    };
+    pids.iter().zip(read_each(pids, "cmdline", arguments)).filter_map(attempt_of).collect()
+}
+
+/// Blocks if the process is stuck.
+fn arguments(pid: Pid) -> Vec<OsString> {
+    let command = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
+    let arguments = command.strip_suffix(&[0]).unwrap_or(&command).split(|byte| *byte == 0);
+    arguments.map(|argument| OsStr::from_bytes(argument).to_owned()).collect()
 }
 
 /// A guard opens the lock first, so it is among the lowest descriptors.
 fn locked_attempt(pid: Pid) -> Option<AttemptDir> {
-    let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).ok()?.flatten().take(16);
-    let lock =
-        descriptors.filter_map(|fd| fs::read_link(fd.path()).ok()).find(|file| file.ends_with("lock"))?;
-    Some(AttemptDir::at(lock.parent()?))
+    let read = |pid: Pid| {
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).ok()?.flatten().take(16);
+        descriptors.filter_map(|fd| fs::read_link(fd.path()).ok()).find(|file| file.ends_with("lock"))
+    };
+    Some(AttemptDir::at(read_each(&[pid], "fd", read).remove(0)??.parent()?))
 }
 
 /// The children of a process.

@@ -465,6 +465,24 @@ fn what_an_earlier_attempt_left_on_this_host_is_dead_before_the_next_one_starts(
     }
 }
 
+/// A killed process loses its environment first, and its files only after the kernel has freed its memory.
+#[test]
+fn the_next_attempt_waits_until_a_killed_leftover_has_released_its_locks() {
+    let attempt = attempt("flock -n lock true", Isolation::Subreaper);
+    let mut spec = attempt.dir.read_spec().unwrap();
+    spec.attempt = 2;
+    spec.env.insert(JOB_MARK.into(), "job/large/".into());
+    attempt.dir.prepare(&spec).unwrap();
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", "exec 9> lock; flock 9; exec tail"]).env(JOB_MARK, "job/large/");
+    let mut left =
+        Stray(command.current_dir(attempt.dir.current_dir()).stdin(Stdio::piped()).spawn().unwrap());
+    let megabyte = vec![0; 1 << 20];
+    (0..300).for_each(|_| left.0.stdin.as_mut().unwrap().write_all(&megabyte).unwrap());
+    let exit = ended(&mut start(&attempt, BOUND), &attempt);
+    assert!(exit.is_success(), "{exit:?}");
+}
+
 /// The right to run may end while it looks for what was left: then nothing starts, and the program is not to blame.
 #[test]
 fn a_second_attempt_that_comes_too_late_does_not_start() {
