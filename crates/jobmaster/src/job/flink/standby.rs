@@ -102,7 +102,8 @@ pub(super) async fn take_over(owner: &Owner, job: &Job, number: u32) -> Option<(
     if let Some(WaitingProcess { mut attempt, spec, inputs }) = owner.host.standbys.take(&owner.id).await {
         if inputs == inputs_of(owner, (&owner.id, job), number) {
             let (dir, spec) = (attempt.dir().clone(), Spec { epoch: owner.epoch, ..spec });
-            match blocking(move || promote(&dir, &spec).map(|()| spec)).await {
+            let deadline = owner.host.pipes.deadline();
+            match blocking(move || promote(&dir, &spec, deadline).map(|()| spec)).await {
                 Ok(spec) => {
                     tracing::info!(attempt = number, "the standby JobManager takes over");
                     attempt.list(&owner.id, job, number);

@@ -240,7 +240,7 @@ async fn a_directory_that_becomes_a_link_after_the_nodes_check_is_not_mounted() 
     host.write("shared/script", "", 0o644);
     // It stands in for the job that owns the directory.
     let swap = format!(
-        "case $1 in *sandbox-probe*) ;; *) rm -r {savepoint}; ln -s {} {savepoint};; esac; exec \"$0\" \"$@\"",
+        "case $1 in *sandbox-probe* | *self-test*) ;; *) rm -r {savepoint}; ln -s {} {savepoint};; esac; exec \"$0\" \"$@\"",
         host.path("keys")
     );
     options.guard.splice(..0, ["/bin/sh".into(), "-c".into(), swap.into()]);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, io};
 
 use job_guard::TAKE_OVER_WITHIN;
+use job_guard::control::Boottime;
 use job_guard::extras::Secrets;
 use job_guard::spec::{AttemptDir, Spec};
 use job_guard::tree::{JOB_MARK, kill_of_job_except};
@@ -82,9 +83,11 @@ pub(crate) fn is_ready(dir: &AttemptDir) -> bool {
 }
 
 /// Lets the standby lead. `spec` has the epoch of its new owner, by which the node's next process knows the attempt.
-pub(crate) fn promote(dir: &AttemptDir, spec: &Spec) -> io::Result<()> {
+/// After the `deadline` of the node's lease, a process of the job could be a successor's, so none is killed then.
+pub(crate) fn promote(dir: &AttemptDir, spec: &Spec, deadline: Boottime) -> io::Result<()> {
+    let within = deadline.left().min(TAKE_OVER_WITHIN);
     if let Some(own) = spec.env.get(JOB_MARK)
-        && !kill_of_job_except(own.trim_end_matches(&marker_suffix(spec)), own, TAKE_OVER_WITHIN)
+        && !kill_of_job_except(own.trim_end_matches(&marker_suffix(spec)), own, within)
     {
         return Err(io::Error::other("failed to kill a process of an earlier attempt on this host"));
     }
