@@ -1,1 +1,1 @@
-"""Checks that acknowledged runs survive lost hosts, restarts behind a load balancer, and an upgrade."""
+"""Checks that acknowledged runs survive lost and odd hosts, restarts behind a load balancer, and an upgrade."""

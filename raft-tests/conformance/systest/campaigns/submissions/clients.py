@@ -49,16 +49,16 @@ def submit_words(cluster: ZonedCluster, name: str, waits: bool) -> Command:
 class Clients:
     """Each command is run once: only metactl itself may repeat a request."""
 
-    def __init__(self, cluster: ZonedCluster, metactl: Command) -> None:
-        self.cluster, self.metactl = cluster, metactl
+    def __init__(self, cluster: ZonedCluster, metactl: Command, gated: bool = True) -> None:
+        self.cluster, self.metactl, self.gated = cluster, metactl, gated
         self.submissions: list[Submission] = []
         self._numbers = itertools.count()
 
     def submit(self) -> None:
-        """Every other run waits."""
+        """With `gated`, every other run waits."""
         number, began = next(self._numbers), time.monotonic()
         name = f"run-{number}"
-        done = attempt([*self.metactl, *submit_words(self.cluster, name, waits=number % 2 == 0)])
+        done = attempt([*self.metactl, *submit_words(self.cluster, name, waits=self.gated and number % 2 == 0)])
         self.submissions.append(Submission(name, time.monotonic() - began, done.stderr.strip() if done.returncode else None))
 
     @contextmanager

@@ -13,6 +13,7 @@ from systest.harness.processes import Command
 REST_NAME = "metastore.example.com"
 # Stands in for java. Its last argument is the job's name, which must also be the content of the job's file.
 PROGRAM = """#!/bin/sh
+[ "$1" != -version ] || exit 0
 for name; do :; done
 [ "$(head -n 1 name.txt)" = "$name" ] || exit 7
 echo "$JOB_ID" >> "{shared}/$name"
@@ -44,22 +45,31 @@ class ZonedCluster(NamespaceCluster):
         addresses = {name: f"10.77.0.{number}" for number, name in enumerate(names, 11)}
         super().__init__(binaries / "metastored", scratch, addresses, ["--rest-names", REST_NAME])
         self.machines, self.shared, self.ca = machines, scratch / "shared", self.dir / "ca.crt"
+        # Further settings, and another metastored, by the name of the process.
+        self.settings: dict[str, dict[str, object]] = {}
+        self.programs: dict[str, Path] = {}
+
+    def java(self, node: str) -> Path:
+        return self.scratch / f"jdk-{node}/bin/java"
 
     def start(self) -> None:
         self.shared.mkdir()
         self.shared.chmod(0o777)
-        java = self.scratch / "jdk/bin/java"
-        java.parent.mkdir(parents=True)
-        java.write_text(PROGRAM.format(shared=self.shared))
-        java.chmod(0o755)
         for machine in self.machines:
             for name in machine.processes:
                 if name.startswith("jobmaster"):
+                    java = self.java(name)
+                    java.parent.mkdir(parents=True)
+                    java.write_text(PROGRAM.format(shared=self.shared))
+                    java.chmod(0o755)
                     self.configure(name, {
                         "node.labels": [f"zone={machine.zone}"], "node.slots": 4,
                         "engine.process.java": str(java), "job.sandbox.write-paths": [str(self.shared)],
+                        **self.settings.get(name, {}),
                     })
-                self.boot(name).start()
+                host = self.boot(name)
+                host.command[0] = self.programs.get(name, self.metastored)
+                host.start()
         self.await_processes()
 
     def await_processes(self) -> None:

@@ -36,6 +36,8 @@ class Setting:
     chance: random.Random
     # The binaries of the release to upgrade from.
     earlier: Path | None
+    # An installation of Flink.
+    flink: Path | None
 
     def start(self, machines: list[Machine], binaries: Path | None = None) -> ZonedCluster:
         cluster = ZonedCluster(binaries or self.binaries, self.scratch, machines)
