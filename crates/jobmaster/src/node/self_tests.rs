@@ -95,7 +95,7 @@ async fn check_plugins(host: &Host) -> Infallible {
     let homes = config.flink_other_homes.iter().map(PathBuf::from).chain([config.flink_home.clone()]);
     let homes = Vec::from_iter(homes.filter(|home| !home.as_os_str().is_empty()));
     while !homes.is_empty() {
-        for home in homes.iter().cloned() {
+        for home in homes.clone() {
             let found = blocking(move || Some((line_of(&home).ok()?, old_plugin(&home)))).await;
             let Some((line, text)) = found else { continue };
             let fault = Fault::old_plugin(&line);
