@@ -80,8 +80,10 @@ tests:
       - { series: 'metastore_quota_bytes{metastore_cluster="bad", instance="r2"}', values: '2000x20' }
       - { series: 'metastore_quota_bytes{metastore_cluster="good", instance="r1"}', values: '1000x20' }
       - { series: 'metastore_quota_bytes{metastore_cluster="good", instance="r2"}', values: '1000x20' }
+    promql_expr_test:
+      - { eval_time: 14m, exp_samples: [], expr: &MetastoreOddHost 'count by (metastore_cluster) (ALERTS{alertname="MetastoreOddHost", alertstate="firing"})' }
+      - { eval_time: 15m, exp_samples: [{ labels: '{metastore_cluster="bad"}', value: 2 }], expr: *MetastoreOddHost }
     alert_rule_test:
-      - { eval_time: 14m, alertname: MetastoreOddHost, exp_alerts: [] }
       - eval_time: 15m
         alertname: MetastoreOddHost
         exp_alerts:
