@@ -21,7 +21,8 @@ const ALSO_SENSITIVE: [&str; 5] = ["passwd", "passphrase", "credential", "privat
 const SENSITIVE_ENDINGS: [&str; 4] = ["-pass", ".pass", "-pwd", ".pwd"];
 
 /// The text that replaces a secret.
-pub(crate) const HIDDEN: &str = "******";
+#[doc(hidden)]
+pub const HIDDEN: &str = "******";
 
 /// Returns true if the key's name marks its value as secret.
 pub fn is_secret(key: &str) -> bool {

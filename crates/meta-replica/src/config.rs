@@ -92,7 +92,7 @@ process_kit::config! {
         "cluster.max-learners" => max_learners: usize = 1,
         /// Maximum size of the current keys and values. Above it, puts and lease
         /// grants are rejected until deletes bring the size down to 90% of the quota.
-        #[cluster_wide(Largest)]
+        #[cluster_wide(OfMajority)]
         "quota" => quota: ByteSize = ByteSize(2 << 30),
         /// Let `alarm disarm` succeed while the quota is exceeded, as in etcd. It clears the NOSPACE alarm of the replica
         /// that serves it, until that replica rejects another write. Without it, the command fails and names the remedy.

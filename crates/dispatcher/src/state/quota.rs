@@ -5,7 +5,7 @@ use std::time::Duration;
 use flink_rest::RestError;
 use http::StatusCode;
 use meta_client::{Kv, Usage};
-use records::budget::with_largest_quota;
+use records::budget::with_majority_quota;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -47,7 +47,7 @@ impl Quota {
             timeout(READ_DEADLINE, kv.usage()).await.ok().and_then(Result::ok).flatten().map(|it| it.value);
         // The replica that has responded may have a smaller quota than the others, which still take the writes.
         if let Some(own) = usage.filter(|usage| usage.used > limit(*usage)) {
-            usage = with_largest_quota(kv, own).await.or(usage);
+            usage = with_majority_quota(kv, own).await.or(usage);
         }
         let time_to_fill = |usage| Duration::from_millis(limit(usage).saturating_sub(usage.used) / FILL_RATE);
         *last = Some((Instant::now() + usage.map_or(MAX_AGE, time_to_fill).min(MAX_AGE), usage));

@@ -37,7 +37,7 @@ const MAX_LISTINGS: usize = 8;
 pub struct Obstacle {
     pid: Pid,
     /// True if it has a pending SIGKILL, and so never returns from the kernel to its program.
-    pub is_killed: bool,
+    is_killed: bool,
 }
 
 impl fmt::Display for Obstacle {

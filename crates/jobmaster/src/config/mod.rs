@@ -43,6 +43,9 @@ process_kit::config! {
         "advertise.node" => advertise_node: String = String::new(),
         /// The Java executable that runs jobs. "java" is taken from JAVA_HOME if that is set, and otherwise from PATH.
         "engine.process.java" => java: String = "java".to_owned(),
+        /// Test Java and each Flink when the node starts and after a job has failed quickly, and take no jobs for one that
+        /// fails. Turn it off only if a test fails although jobs work.
+        "node.self-test" => self_test: bool = true,
         /// When a job counts as created: "started" (its process has run for 1 s, or exited with 0) or "signal" (the
         /// program has created the file JOB_CREATED_FILE). A run can override this key.
         #[cluster_wide(Same)]

@@ -7,6 +7,7 @@ use job_guard::spec::{AttemptDir, ExitRecord};
 use records::record::Job;
 
 use crate::blocking::blocking;
+use crate::config::limits::MAX_FALSE_STARTS;
 use crate::engine::flink::application::log::was_killed;
 use crate::job::owner::Owner;
 use crate::job::stop_reason::StopReason;
@@ -20,18 +21,21 @@ pub(super) enum Main {
     MayHaveStarted,
 }
 
-/// Tests the node, and returns the release of a job whose attempt was a false start. It needs no limit on such starts,
-/// because the node takes no such job until its test passes.
+/// Tests the node, and returns the release of a job whose attempt was a false start. The node then takes no such job until
+/// its test passes, so only a job with its own Java, which may return here, needs a limit on such starts.
 pub(super) async fn release_if_node_is_broken(
     owner: &Owner,
     job: &Job,
     (dir, exit): (&AttemptDir, &ExitRecord),
     main: Main,
 ) -> Option<StopReason> {
+    if job.has_own_java() && job.false_starts() + 1 >= MAX_FALSE_STARTS {
+        return None;
+    }
     let test = owner.host.self_tests.of(job).filter(|_| !was_killed(exit))?;
     let failure = owner.stop.run_until_cancelled(test.failure_now()).await??;
     let reason = format!("node {} {}", owner.host.options.name, failure.text);
-    let (dir, exit) = (dir.clone(), exit.clone());
-    let is_false_start = main == Main::NotStarted || blocking(move || failure.explains(&dir, &exit)).await;
+    let dir = dir.clone();
+    let is_false_start = main == Main::NotStarted || blocking(move || failure.explains(&dir)).await;
     is_false_start.then_some(StopReason::Released(reason))
 }

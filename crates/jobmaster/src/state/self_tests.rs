@@ -64,12 +64,18 @@ impl SelfTests {
         };
         let java = find_program(&config.java);
         let findings = Findings {
-            faults: [(Fault::JAVA, java.as_ref().err().map(|cause| Subject::Java.failure(cause).text))]
-                .into(),
+            faults: [(
+                Fault::JAVA,
+                java.as_ref()
+                    .err()
+                    .filter(|_| config.self_test)
+                    .map(|cause| Subject::Java.failure(cause).text),
+            )]
+            .into(),
             java: java.ok().map(|path| path.display().to_string()),
         };
         Self {
-            tests: subjects.map(test).collect(),
+            tests: if config.self_test { subjects.map(test).collect() } else { Vec::new() },
             default_line: installations.map(|it| it.default.clone()),
             findings: watch::Sender::new(findings),
         }

@@ -152,14 +152,10 @@ impl WorkDir {
 
     /// Kills the processes of an earlier run, except those of the attempts whose marker is in `spared`.
     pub(crate) fn kill_all_but(&self, spared: &[String]) -> Result<(), NodeError> {
-        match kill_attempts(&self.path, Vec::new(), spared)? {
-            Ok(()) => {}
+        if let Err(obstacle) = kill_attempts(&self.path, Vec::new(), spared)? {
             // A failed start would end the reattached jobs, and fence nothing: the lease expires either way. Before this
             // host releases or restarts the process's own job, it waits for that process again.
-            Err(obstacle) if obstacle.is_killed => {
-                tracing::warn!(%obstacle, "starting beside a killed process")
-            }
-            Err(obstacle) => return Err(not_killed(&self.jobs(), obstacle)),
+            tracing::warn!(%obstacle, "starting beside a process that could not be ended");
         }
         remove_stale_pipes(&self.path);
         Ok(())

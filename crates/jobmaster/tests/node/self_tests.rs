@@ -20,7 +20,7 @@ impl Java {
         let java = Self(cluster.dir.path().join("jdk"));
         fs::create_dir(&java.0).unwrap();
         let script = format!(
-            "#!/bin/sh\nhome=${{0%/*}}\n[ \"$1\" != -version ] || echo >> \"$home/tests\"\n\
+            "#!/bin/sh\n: \"${{JOB_ID:?}}\"\nhome=${{0%/*}}\n[ \"$1\" != -version ] || echo >> \"$home/tests\"\n\
              case $* in *breaks*) echo 'step 1'; : > \"$home/broken\" ;; esac\n\
              [ -e \"$home/broken\" ] || exec {} \"$@\"\necho \"Error: missing JVM in process $$\" >&2\nexit 4\n",
             fake_java()

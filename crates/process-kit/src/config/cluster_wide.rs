@@ -56,6 +56,14 @@ impl Rule<String> for SameIfSet {
     }
 }
 
+/// Each process enforces its own value, and that of the majority decides what is deleted.
+pub struct OfMajority;
+
+impl<T: ConfigValue> Rule<T> for OfMajority {
+    const TEXT: &'static str = "Cluster-wide: `metactl cluster status` names a process with another value, and that of the \
+                                majority decides what is deleted.";
+}
+
 /// The largest value applies.
 pub struct Largest;
 

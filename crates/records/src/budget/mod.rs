@@ -18,7 +18,7 @@ use self::expire::{Candidate, expire, trim_tokens};
 pub use self::expire::{Expired, TOKEN_TEXT_BYTES};
 use self::oldest::Oldest;
 #[doc(hidden)]
-pub use self::quota::with_largest_quota;
+pub use self::quota::with_majority_quota;
 use crate::keys::{FrozenKey, JobKey, RunKey, RunTokenKey};
 use crate::plan::{Failure, carry_out};
 use crate::scan::count;
@@ -72,13 +72,15 @@ impl Measured {
 #[derive(Debug, Default)]
 pub struct Budget {
     measured: Option<Measured>,
+    /// The quota of the majority of the replicas, when the history was last measured.
+    majority_quota: Option<u64>,
     /// The tokens that were written before this revision have no run and no long text.
     tokens_from: Revision,
 }
 
 impl Budget {
     /// Expires history if it exceeds `max_bytes` or half of the store's quota, or if the store is nearly full.
-    /// A `max_bytes` of 0 leaves only the quota's limits, which follow the replica with the largest quota. It changes
+    /// A `max_bytes` of 0 leaves only the quota's limits, which follow the majority of the replicas. It changes
     /// nothing in a frozen cluster.
     pub async fn enforce(&mut self, kv: &dyn Kv, max_bytes: u64) -> Result<Enforced, Failure> {
         let counted =
@@ -94,12 +96,19 @@ impl Budget {
                 }
             };
         self.measured = Some(measured);
+        // The replica that has responded may have a larger quota than the majority. That matters only as the store grows.
+        if let Some(own) = usage.filter(|_| measured.age == 0) {
+            self.majority_quota = with_majority_quota(kv, own).await.map(|agreed| agreed.quota);
+        }
+        let smaller =
+            |own: Usage| Usage::new(own.used, own.quota.min(self.majority_quota.unwrap_or(u64::MAX)));
+        let usage = usage.map(smaller);
         let estimate = usage.map_or(measured.bytes, |usage| measured.bytes.min(usage.used));
         let to_free = |usage| excess(estimate, limit(max_bytes, usage), usage);
         let (usage, is_quota_in_doubt) = match usage {
             Some(own) if to_free(usage) > to_free(None) => {
-                let largest = with_largest_quota(kv, own).await;
-                (largest, largest.is_none())
+                let agreed = with_majority_quota(kv, own).await;
+                (agreed, agreed.is_none())
             }
             _ => (usage, false),
         };

@@ -85,7 +85,6 @@ impl Replica {
     pub fn with_settings(self, mut settings: Settings, quota: u64) -> Self {
         if quota > 0 {
             settings.values.insert("quota".to_owned(), size::format(quota));
-            settings.caution.insert("quota".to_owned(), quota);
         }
         Self { settings, ..self }
     }

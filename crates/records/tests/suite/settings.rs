@@ -77,7 +77,7 @@ fn earlier_releases_are_compared_by_their_quota_and_their_mode() {
         register(&world, name, Node { single_enable: Some(value), ..node(&[Role::Dispatcher], 0, name) });
     }
     let mode = "d1: dispatcher d1 has jobmanager.jobmaster.single.enable = false, but d2 has true, and each uses its own value";
-    let quota = "r1: replica r1 has quota = 4MiB, but r2 has 2GiB, and 2GiB decides what is deleted";
+    let quota = "r2: replica r2 has quota = 2GiB, but r1 has 4MiB, and each uses its own value";
     assert_eq!(named(&world, &observed), [mode, quota]);
 }
 

@@ -182,7 +182,7 @@ impl Fleet {
     }
 
     /// Chooses the allowed node with the most free slots. One of `last_resort` is chosen only if no other fits, and
-    /// so is one on which a standby JobManager would have to end.
+    /// so is one whose test has failed, or on which a standby JobManager would have to end.
     pub fn choose(
         &mut self,
         shape: &Shape,
@@ -208,10 +208,12 @@ impl Fleet {
                     }
                 }
             };
-            let is_first_choice = |server: &Server| !last_resort.contains(&server.id);
+            let has_passed = |server: &Server| server.failed_test_of(shape).is_none();
+            let is_first_choice = |server: &Server| !last_resort.contains(&server.id) && has_passed(server);
             best(&|server| is_first_choice(server) && server.fits_beside_standbys(shape))
                 .or_else(|| best(&is_first_choice))
-                .or_else(|| best(&|server| server.fits_beside_standbys(shape)))
+                .or_else(|| best(&|server| has_passed(server) && server.fits_beside_standbys(shape)))
+                .or_else(|| best(&has_passed))
                 .or_else(|| best(&|_| true))
         })
     }

@@ -14,6 +14,8 @@ pub(crate) struct Shape {
     pub capabilities: Capabilities,
     pub needs_flink: bool,
     pub runtime: Option<Runtime>,
+    /// True if a node whose test of that runtime has failed is a last resort, instead of unsuitable.
+    pub has_own_java: bool,
 }
 
 impl Shape {
@@ -25,6 +27,7 @@ impl Shape {
             capabilities: job.requirements(),
             needs_flink,
             runtime: job.runtime(),
+            has_own_java: job.has_own_java(),
         }
     }
 
@@ -133,6 +136,11 @@ impl Server {
 
     /// Returns the fault for which the node cannot start a job of this shape, as a sentence.
     pub fn fault_for(&self, shape: &Shape) -> Option<String> {
+        self.failed_test_of(shape).filter(|_| !shape.has_own_java)
+    }
+
+    /// Like [`Self::fault_for`], also for a job with its own Java.
+    pub fn failed_test_of(&self, shape: &Shape) -> Option<String> {
         if self.failed_tests.is_empty() {
             return None;
         }

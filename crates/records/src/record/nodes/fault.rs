@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::node::Node;
-use crate::record::{Job, JobRole, LaunchKey};
+use crate::record::{Engine, Job, JobRole, LaunchKey};
 
 /// A key of [`Node::faults`]. Later releases may write others, which are shown and have no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,16 +71,19 @@ impl Runtime {
 }
 
 impl Job {
+    /// True if Flink's scripts start the job with the run's `JAVA_HOME`, which may work where the node's test fails.
+    #[doc(hidden)]
+    pub fn has_own_java(&self) -> bool {
+        let is_java_home =
+            |key: &String| LaunchKey::of(key, Engine::Process) == Some(LaunchKey::Variable("JAVA_HOME"));
+        self.spec.configuration.keys().any(is_java_home) && self.role() != JobRole::Process
+    }
+
     /// Returns what the job's next attempt starts with, or `None` if the node's tests say nothing about that attempt.
     #[doc(hidden)]
     pub fn runtime(&self) -> Option<Runtime> {
-        let is_java_home = |key: &String| {
-            LaunchKey::of(key, crate::record::Engine::Process) == Some(LaunchKey::Variable("JAVA_HOME"))
-        };
         match self.role() {
             JobRole::Process => Some(Runtime::Java),
-            // Flink's scripts then use the run's own Java.
-            _ if self.spec.configuration.keys().any(is_java_home) => None,
             // The next owner only follows a job that the cluster has.
             JobRole::SessionJob => (!self.is_created()).then_some(Runtime::FlinkClient),
             _ => {

@@ -7,7 +7,7 @@ use records::record::{Fault, Resources, RestartStrategy};
 use records::{Class, JobId, jobs, nodes};
 use serde_json::{Value, json};
 
-use super::applications::{submit, task_managers, with_nodes};
+use super::applications::{reconcile, submit, task_managers, with_nodes};
 use super::site::{GIB, Site};
 
 fn report(site: &Site, node: &str, fault: &Fault, text: Option<&str>) {
@@ -90,12 +90,22 @@ fn a_failed_test_closes_a_node_only_to_the_jobs_that_need_it() {
 }
 
 #[test]
-fn an_application_with_its_own_java_is_not_held_back_by_the_nodes() {
+fn an_application_with_its_own_java_uses_a_node_with_a_failed_test_last() {
     let mut site = with_nodes(&["2.3"]);
     report(&site, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
     site.configuration.insert("containerized.master.env.JAVA_HOME".into(), "/opt/java".into());
     let id = submit(&mut site, 1);
-    assert_eq!(site.tick().len(), 2, "{:?}", site.record(&id).waiting);
+    let started = site.tick();
+    assert_eq!(started.len(), 2, "{:?}", site.record(&id).waiting);
+    started.iter().for_each(|job| site.finish(job));
+
+    site.start("small", Resources::new(1, 4 * GIB, 4000), "2.3");
+    let id = site.submit("u", 1, json!({ "mode": "application", "memory": "2GiB" }));
+    reconcile(&site);
+    site.tick();
+    for job in task_managers(&site, &id).iter().chain([&id]) {
+        assert_eq!(site.owner(job).unwrap(), "small");
+    }
 }
 
 /// A dispatcher of 0.5.0 places jobs without regard to faults.

@@ -14,11 +14,12 @@ use crate::engine::flink::submission::refused;
 const SEARCHED_LINES: usize = 5000;
 /// The messages that Flink logs before the stack trace of a failure of main().
 const MAIN_FAILED: [&str; 2] = ["Application failed unexpectedly", "Application FAILED"];
+const NO_ENTRYPOINT: &str = "Could not start cluster entrypoint";
 /// The messages before the stack trace of any other fatal error.
 const FATAL: [&str; 8] = [
     "Could not create application program",
     "Could not apply application configuration",
-    "Could not start cluster entrypoint",
+    NO_ENTRYPOINT,
     "Fatal error occurred in the cluster entrypoint",
     "Could not load the configuration",
     "Fatal error occurred while executing the TaskManager",
@@ -33,7 +34,7 @@ const BAD_SETTING: [&str; 2] = ["IllegalConfigurationException", "Could not pars
 /// The last line that Flink's script prints before it starts the JVM.
 const SCRIPT_STARTED: &str = " as a console application on host ";
 /// The lines with which a JVM says only that it has failed to start.
-const JVM_FAILED: [&str; 3] = [
+pub(in crate::engine) const JVM_FAILED: [&str; 3] = [
     "Error occurred during initialization of",
     "Error: Could not create the Java Virtual Machine",
     "Error: A fatal exception has occurred",
@@ -83,12 +84,14 @@ pub(crate) fn has_settled_stop(dir: &AttemptDir) -> bool {
     logs::last_lines(dir.path(), "stdout", SEARCHED_LINES).contains(STOP_SETTLED)
 }
 
-/// True if Flink's script has given up, or the JVM has failed to start.
-pub(crate) fn has_had_no_jvm(dir: &AttemptDir) -> bool {
+/// True if Flink's script has given up, or the JVM or the JobManager's services have failed to start. main() comes after these.
+pub(crate) fn has_failed_before_main(dir: &AttemptDir) -> bool {
     let [stdout, stderr] =
         ["stdout", "stderr"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
     let is_sign = |line: &str| NO_JVM.iter().any(|sign| line.starts_with(sign));
-    jvm_failure(&stdout, &stderr).is_some() || stdout.lines().chain(stderr.lines()).any(is_sign)
+    jvm_failure(&stdout, &stderr).is_some()
+        || stdout.contains(NO_ENTRYPOINT)
+        || stdout.lines().chain(stderr.lines()).any(is_sign)
 }
 
 /// Explains the exit of a JobManager.

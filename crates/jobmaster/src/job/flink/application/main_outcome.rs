@@ -176,11 +176,11 @@ impl JobManager<'_> {
 
     /// Returns the release of a job whose JobManager has exited without a report, if the node is the cause.
     async fn release_if_false_start(&self, exit: &ExitRecord) -> Option<StopReason> {
-        if self.is_listed {
+        if self.is_listed || self.script_status().await.is_some() {
             return None;
         }
         let dir = self.dir.clone();
-        let has_not_started = self.reports_main || blocking(move || log::has_had_no_jvm(&dir)).await;
+        let has_not_started = self.reports_main || blocking(move || log::has_failed_before_main(&dir)).await;
         let main = if has_not_started { Main::NotStarted } else { Main::MayHaveStarted };
         release_if_node_is_broken(self.owner, self.job, (&self.dir, exit), main).await
     }

@@ -32,7 +32,7 @@ use super::task_managers::until_no_task_manager_starts;
 use super::watchdog::Watchdog;
 use crate::engine::failure;
 use crate::engine::flink::application::{client, main_report, remedy, store_ca};
-use crate::engine::flink::script::Status;
+use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::launch::{blocked, launch, not_started};
 use crate::job::outcome::{Outcome, Stage};
@@ -161,7 +161,7 @@ async fn supervise(
         is_created: job.is_created(),
         is_listed: false,
         has_finished: false,
-        reports_main: main_report::is_expected(spec),
+        reports_main: main_report::is_expected(spec) || script::is_sql(job),
     };
     let host = &owner.host;
     host.metrics.running.inc();
