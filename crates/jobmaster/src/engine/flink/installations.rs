@@ -19,7 +19,7 @@ pub(super) const STANDBY_CLASS: &str = "metastore.flink.Standby";
 /// The class that reports on the graph of a job.
 const GRAPH_CLASS: &str = "metastore.flink.GraphReport";
 /// A class that only the current plugin has. A release that changes what the plugin does names one of its new classes here.
-const NEWEST_CLASS: &str = "metastore.flink.Program";
+const NEWEST_CLASS: &str = "metastore.flink.Endpoints";
 
 /// The validated settings of a node that runs Flink applications.
 #[derive(Debug)]
@@ -110,7 +110,7 @@ pub(crate) fn old_plugin(home: &Path) -> Option<String> {
     let shown = home.display();
     (!plugin_has_class(home, NEWEST_CLASS)).then(|| {
         format!(
-            "has the plugin of an earlier release in {shown}, with which a failed main() can count as FINISHED: run \
+            "has the plugin of an earlier release in {shown}, which lacks later corrections: run \
              integrations/flink-ha/install.sh {shown} there, and restart the node"
         )
     })

@@ -1,20 +1,20 @@
 """Makes one host of three odd in each way in turn, while runs are submitted and a Flink deployment loses its JobManager."""
 import json
 import os
+import shutil
 import signal
 import subprocess
 import time
-import zipfile
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from systest.campaigns.submissions.clients import Clients, submit_words
-from systest.campaigns.submissions.cluster import Machine, ZonedCluster, attempt, read_json
+from systest.campaigns.submissions.cluster import Machine, ZonedCluster, attempt, read_json, succeed
 from systest.campaigns.submissions.rounds import Setting, is_ready
 from systest.harness.checks import check, until
 from systest.harness.flink import build_job, with_plugin
-from systest.harness.paths import JOB_SOURCES
+from systest.harness.paths import JOB_SOURCES, ROOT
 from systest.harness.processes import Command, Settings, jvms, set_flags
 from systest.harness.tally import Tally
 
@@ -22,6 +22,8 @@ MACHINES = [Machine(zone, (f"replica-{number}", f"dispatcher-{number}", f"jobmas
 REPLICA, DISPATCHER, NODE = MACHINES[0].processes
 # Four of the nine processes are of the earlier release in a mixed cluster.
 EARLIER = ["replica-2", "dispatcher-2", "jobmaster-2", "jobmaster-3"]
+PLUGIN = "lib/metastore-flink-ha-*.jar"
+OLD_PLUGIN = "6ab235f"
 RUNS_PER_FAULT = 20
 MIN_FINISHED = 0.95
 FAILOVER_SECONDS = 60
@@ -72,10 +74,10 @@ class OddCluster:
         self.restart(name)
 
     def small_quota(self) -> AbstractContextManager[None]:
-        """The store holds twice that quota."""
+        """The store holds twice that quota, unless a dispatcher of the earlier release would delete the history by it."""
         for number in range(20):
             self.tally.ok("put", f"ballast/{number}", "x" * 100_000)
-        return self.setting(REPLICA, {"quota": "1MiB"})
+        return self.setting(REPLICA, {"quota": "64MiB" if self.cluster.programs else "1MiB"})
 
     def broken_java(self) -> AbstractContextManager[None]:
         return replaced(self.cluster.java(NODE), b"#!/bin/sh\necho 'Error: missing server JVM' >&2\nexit 4\n")
@@ -88,13 +90,14 @@ class OddCluster:
             yield
 
     def old_plugin(self) -> AbstractContextManager[None]:
-        plugin = next(self.homes[NODE].glob("lib/metastore-flink-ha-*.jar"))
-        older = self.cluster.scratch / "older.jar"
-        with zipfile.ZipFile(plugin) as current, zipfile.ZipFile(older, "w") as archive:
-            for entry in current.namelist():
-                if not entry.startswith("metastore/flink/Program"):
-                    archive.writestr(entry, current.read(entry))
-        return replaced(plugin, older.read_bytes())
+        """Compiles the plugin of 0.4.0."""
+        source, home = self.cluster.scratch / "old-plugin", self.cluster.scratch / "old-plugin/flink"
+        shutil.copytree(self.homes[NODE] / "lib", home / "lib", copy_function=os.link)
+        next(home.glob(PLUGIN)).unlink()
+        succeed(["git", "-C", ROOT, "archive", "--output", source / "source.tar", OLD_PLUGIN, "integrations/flink-ha"])
+        shutil.unpack_archive(source / "source.tar", source)
+        succeed(["bash", source / "integrations/flink-ha/install.sh", home])
+        return replaced(next(self.homes[NODE].glob(PLUGIN)), next(home.glob(PLUGIN)).read_bytes())
 
     @contextmanager
     def unreachable_nodes(self) -> Iterator[None]:

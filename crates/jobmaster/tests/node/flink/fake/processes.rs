@@ -59,7 +59,7 @@ impl Processes {
             (
                 "lib/metastore-flink-ha-2.3.jar",
                 "metastore/flink/Hold.class metastore/flink/GraphReport.class metastore/flink/Standby.class \
-                 metastore/flink/Program.class",
+                 metastore/flink/Program.class metastore/flink/Endpoints.class",
             ),
         ] {
             let path = home.join(name);

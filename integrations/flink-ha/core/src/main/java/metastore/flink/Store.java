@@ -11,9 +11,6 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.time.Duration;
-import java.util.ArrayList;
-import java.util.Collections;
-import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.TreeMap;
@@ -21,12 +18,11 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicInteger;
 import metastore.flink.StoreException.Outcome;
 import org.apache.flink.configuration.IllegalConfigurationException;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
-/** Calls the store's JSON gateway. It keeps to one replica until a request to it fails, and then uses the next. */
+/** Calls the store's JSON gateway. */
 final class Store {
     private static final int MIN_PAUSE_MS = 25;
     private static final int MAX_PAUSE_MS = 150;
@@ -36,9 +32,7 @@ final class Store {
     private final Connections connections;
     private final Resolver resolver;
     private final RequestTimeout requestTimeout;
-    /** In an order of this client's own. With a common order, a rolling restart would gather all clients on one replica. */
-    private final List<URI> endpoints;
-    private final AtomicInteger current = new AtomicInteger();
+    private final Endpoints endpoints;
     /** The token of the store user; empty before a login. */
     private volatile String token = "";
     /** The token of an application, which needs no login. */
@@ -51,8 +45,7 @@ final class Store {
         connections = new Connections(settings);
         resolver = new Resolver(settings.endpoints, dns);
         requestTimeout = new RequestTimeout(settings);
-        endpoints = new ArrayList<>(settings.endpoints);
-        Collections.shuffle(endpoints);
+        endpoints = new Endpoints(settings.endpoints);
     }
 
     /** Fails with one message if the store cannot be reached, or does not let this cluster read its keys. */
@@ -89,19 +82,12 @@ final class Store {
         return requestTimeout.get();
     }
 
-    /** Sends a request once. Of a stream, it returns the first message. */
+    /** Sends a request, and does not repeat one that may have been applied. Of a stream, it returns the first message. */
     JsonNode call(String route, JsonNode request, Duration timeout) throws StoreException {
-        int index = current.get();
-        URI endpoint = endpoints.get(index);
-        try {
+        return endpoints.call(endpoint -> {
             logIn(endpoint);
             return send(endpoint, route, request, timeout);
-        } catch (StoreException e) {
-            if (e.outcome != Outcome.REJECTED) {
-                current.compareAndSet(index, (index + 1) % endpoints.size());
-            }
-            throw e;
-        }
+        });
     }
 
     /** Opens a stream of the changes after a revision. Without a leader, the replica ends it. */
@@ -116,7 +102,7 @@ final class Store {
 
     /** The replica that gets the next request. */
     URI endpoint() {
-        return endpoints.get(current.get());
+        return endpoints.current();
     }
 
     /** Waits before a retry. Returns false if the thread is interrupted. */

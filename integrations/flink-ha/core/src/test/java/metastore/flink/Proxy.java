@@ -1,5 +1,7 @@
 package metastore.flink;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpServer;
 import java.io.IOException;
@@ -18,7 +20,7 @@ import java.util.concurrent.Executors;
 
 /** Stands between the plugin and a replica, and loses or delays messages. */
 final class Proxy implements AutoCloseable {
-    enum Fault { NONE, LOSE_RESPONSE, DELAY_REQUEST, STAY_SILENT }
+    enum Fault { NONE, LOSE_RESPONSE, DELAY_REQUEST, STAY_SILENT, LACK_SPACE }
 
     interface Rule {
         Fault of(String route) throws Exception;
@@ -76,6 +78,10 @@ final class Proxy implements AutoCloseable {
                 delayed.add(request);
             } else if (fault == Fault.LOSE_RESPONSE) {
                 client.send(request, BodyHandlers.discarding());
+            } else if (fault == Fault.LACK_SPACE) {
+                byte[] error = "{\"code\":8,\"message\":\"etcdserver: mvcc: database space exceeded\"}".getBytes(UTF_8);
+                exchange.sendResponseHeaders(429, error.length);
+                exchange.getResponseBody().write(error);
             } else {
                 relay(client.send(request, BodyHandlers.ofInputStream()), exchange);
             }

@@ -80,6 +80,21 @@ class StoreTest {
         }
     }
 
+    @Test
+    void aWriteThatOneReplicaRejectsForSpaceGoesToAnother() throws Exception {
+        String replica = Replica.shared().endpoint;
+        try (Proxy first = new Proxy(replica); Proxy second = new Proxy(replica)) {
+            Store store = Store.connect(settings(first.endpoint + "," + second.endpoint, "8 s"));
+            Proxy small = store.endpoint().getAuthority().equals(first.endpoint) ? first : second;
+            small.rule = route -> Proxy.Fault.LACK_SPACE;
+            assertThat(store.call("lease/grant", Json.object().put("TTL", 8)).has("ID")).isTrue();
+
+            first.rule = small.rule;
+            second.rule = small.rule;
+            assertThatThrownBy(() -> store.call("lease/grant", Json.object().put("TTL", 8))).hasMessageContaining("space");
+        }
+    }
+
     private static Settings settings(String endpoints, String lease) throws Exception {
         Configuration configuration = Replica.shared().configuration();
         configuration.setString(Settings.ENDPOINTS.key(), endpoints);
