@@ -32,7 +32,9 @@ pub(super) struct OutputQuery {
 /// Converts a date to this host's clock, by which job guards index their output. A clock that is ahead may have been right
 /// when the lines were written, and a response may start too early but not too late.
 fn in_index(since_ms: u64, host_offset_ms: i64) -> u64 {
-    since_ms.saturating_add_signed(host_offset_ms.min(0))
+    // A right clock is measured to be a few milliseconds off, which would select the whole second before.
+    let is_behind = host_offset_ms <= -1000;
+    if is_behind { since_ms.saturating_add_signed(host_offset_ms) } else { since_ms }
 }
 
 pub(super) async fn output(
@@ -86,6 +88,6 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_hides_no_recent_output() {
-        assert_eq!([-600, 0, 600].map(|offset_ms| in_index(1000, offset_ms)), [400, 1000, 1000]);
+        assert_eq!([-1600, -3, 1600].map(|offset_ms| in_index(2000, offset_ms)), [400, 2000, 2000]);
     }
 }
