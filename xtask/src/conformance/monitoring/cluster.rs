@@ -91,6 +91,14 @@ impl Cluster {
         tools::output(&mut self.script(&["kill", name])).map(drop)
     }
 
+    /// Kills a process, and starts it with a further `KEY=VALUE`.
+    pub fn restart_with(&self, name: &str, setting: &str) -> anyhow::Result<()> {
+        self.kill(name)?;
+        let file = self.dir.join(format!("{name}.args"));
+        fs::write(&file, format!("{}--set\n{setting}\n", fs::read_to_string(&file)?))?;
+        tools::output(&mut self.script(&["start", name])).map(drop)
+    }
+
     /// Fails if a log shows a denied request or a failed control loop, unless a regex in `expected_errors` matches it.
     pub fn check_logs(&self, expected_errors: &[&str]) -> anyhow::Result<()> {
         let mut check = tools::program("python3", &["raft-tests/conformance/flink/own_faults.py"]);

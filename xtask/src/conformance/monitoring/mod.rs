@@ -127,10 +127,13 @@ fn check_queries(prometheus: &Prometheus) -> anyhow::Result<()> {
     has_data("count(up == 1) == count(up)")?; // Every target is up.
     let rules = prometheus.rules()?;
     ensure!(!rules.is_empty(), "no rule is loaded");
-    // Each selector in a rule must match a series, except those about deployments and schedules, of which none exist yet.
+    // Each selector in a rule must match a series, except those about deployments and schedules, of which none exist yet,
+    // and that of odd hosts, which a later fault creates.
     for rule in &rules {
         let selectors = files::selectors(rule["query"].as_str().unwrap_or_default());
-        selectors.into_iter().filter(|selector| !named::selects_by_name(selector)).try_for_each(has_data)?;
+        let exists_yet =
+            |selector: &&str| !named::selects_by_name(selector) && *selector != "metastore_cluster_odd_hosts";
+        selectors.into_iter().filter(exists_yet).try_for_each(has_data)?;
     }
     for query in files::dashboard_queries(files::CLUSTER_DASHBOARD)? {
         let query = query.replace("$cluster", SECURED_CLUSTER).replace("$__rate_interval", "1m");
@@ -167,6 +170,10 @@ fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Resul
     cluster.run("cluster cert renew dispatcher-1 --valid-for 2d")?;
     // Checks the alerts that name a failing deployment or schedule. Their failed jobs also fire RunsFailing, expected below.
     named::check(cluster, prometheus)?;
+    cluster.restart_with("jobmaster-1", "job.retention=7m")?;
+    let odd_host =
+        r#"ALERTS{alertname="MetastoreOddHost", host="jobmaster-1", reason=~".*job.retention = 7m.*"}"#;
+    wait_until("a node with another setting is named", || has_data(prometheus, odd_host))?;
     cluster.run("run submit --parallelism 9999 examples/hello.jar")?; // Waits: no node has enough slots.
     cluster.kill("jobmaster-1")?;
     cluster.kill("replica-3")?;
