@@ -267,11 +267,11 @@ mod tests {
 
     #[test]
     fn a_stuck_process_below_a_guard_is_judged_by_the_attempts_path() {
-        let attempt = AttemptDir::at("/work/jobs/a/2");
+        let attempt = AttemptDir::at("/node/jobs/a/2");
         for (variable, prefix, spared, expected) in [
-            (MARK, "/work/jobs/", "", Mark::Found),
-            (MARK, "/work/jobs/", "/work/jobs/a/2/", Mark::None),
-            (MARK, "/work/jobs/a/1/", "", Mark::None),
+            (MARK, "/node/jobs/", "", Mark::Found),
+            (MARK, "/node/jobs/", "/node/jobs/a/2/", Mark::None),
+            (MARK, "/node/jobs/a/1/", "", Mark::None),
             (JOB_MARK, "a/op/", "", Mark::Unknown),
             (JOB_MARK, "ab/op/", "", Mark::None),
         ] {

@@ -17,7 +17,7 @@ use crate::job::stop_reason::StopReason;
 pub(super) enum Main {
     /// It has no main(), or is known not to have called it.
     NotStarted,
-    /// Only its exit status and its output can show that.
+    /// Only a comparison of its end with that of the failed test can show that main() has not started.
     MayHaveStarted,
 }
 

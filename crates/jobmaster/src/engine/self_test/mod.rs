@@ -1,8 +1,7 @@
 //! Tests whether the node can start Java or Flink, with nothing of any job.
 //!
 //! A test runs in the sandbox of a job. It starts a JVM as a job would, but has no JAR, option or variable of a run, so
-//! no run can make it fail. A test that cannot run, or does not end in time, has no
-//! result: a busy host is not a broken one.
+//! no run can make it fail. A test that cannot run, or does not end in time, has no result, because the host may only be busy.
 
 mod end;
 mod installation;
