@@ -173,8 +173,8 @@
           <sourceDirectories>
             <directory>${project.basedir}</directory>
             <directory>${project.basedir}/../../crates</directory>
-            <directory>${project.basedir}/../../raft-tests/conformance/flink</directory>
-            <directory>${project.basedir}/../../raft-tests/conformance/systest</directory>
+            <directory>${project.basedir}/../../system-tests/flink</directory>
+            <directory>${project.basedir}/../../system-tests/systest</directory>
           </sourceDirectories>
           <includeResources>false</includeResources>
           <includeTestResources>false</includeTestResources>

@@ -48,7 +48,7 @@ check_wheel() {
     sed -n 's/^dispatchers=//p')
   (cd "$outside" && env -i METACTL_CONTEXT="$admin" METACTL_DISPATCHER="$dispatchers" venv/bin/python installed.py hello.jar)
   "$root/deploy/local-cluster.sh" stop --dir "$outside/cluster"
-  python3 "$root/raft-tests/conformance/flink/own_faults.py" "$outside/cluster"
+  python3 "$root/system-tests/systest/harness/own_faults.py" "$outside/cluster"
   echo "the wheel ran a job outside the checkout"
 }
 

@@ -1,5 +1,5 @@
 //! Implements `cargo xtask bench SUBJECT`, which runs a benchmark on real Flink clusters. The benchmarks are Python
-//! modules in `raft-tests/conformance/systest/benchmarks`.
+//! modules in `system-tests/systest/benchmarks`.
 
 use clap::ValueEnum;
 

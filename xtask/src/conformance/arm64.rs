@@ -1,10 +1,10 @@
-//! Cross-builds for arm64, and runs the demo and a sandboxed job in a virtual machine (`raft-tests/conformance/arm64`).
+//! Cross-builds for arm64, and runs the demo and a sandboxed job in a virtual machine (`system-tests/arm64`).
 
 use std::process::Stdio;
 
 use anyhow::Context as _;
 
-use super::{Outcome, on_path, output_dir, scripts};
+use super::{Outcome, on_path, output_dir, system_tests};
 use crate::tools;
 
 pub(super) fn run() -> anyhow::Result<Outcome> {
@@ -14,10 +14,10 @@ pub(super) fn run() -> anyhow::Result<Outcome> {
     }
     let directory = output_dir().join("arm64");
     let mut build = tools::program("bash", &[]);
-    build.arg(scripts().join("arm64/build.sh")).arg(&directory).stderr(Stdio::inherit());
+    build.arg(system_tests().join("arm64/build.sh")).arg(&directory).stderr(Stdio::inherit());
     let binaries = tools::output(&mut build).context("failed to build for arm64")?;
 
     let mut run_vm = tools::program("bash", &[]);
-    tools::run(run_vm.arg(scripts().join("arm64/boot.sh")).arg(binaries.trim()).arg(directory))?;
+    tools::run(run_vm.arg(system_tests().join("arm64/boot.sh")).arg(binaries.trim()).arg(directory))?;
     Ok(Outcome::Passed)
 }

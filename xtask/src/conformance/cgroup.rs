@@ -1,10 +1,10 @@
-//! Boots a VM with cgroup v2 and systemd, and checks jobs' resource limits there (`raft-tests/conformance/cgroup`).
+//! Boots a VM with cgroup v2 and systemd, and checks jobs' resource limits there (`system-tests/cgroup`).
 
 use std::path::Path;
 
 use anyhow::bail;
 
-use super::{EXIT_SKIPPED, Outcome, on_path, output_dir, scripts};
+use super::{EXIT_SKIPPED, Outcome, on_path, output_dir, system_tests};
 use crate::{shipped, tools};
 
 pub fn run() -> anyhow::Result<Outcome> {
@@ -15,7 +15,7 @@ pub fn run() -> anyhow::Result<Outcome> {
     }
     let binaries = shipped::prebuilt_or_debug()?;
     let mut run_vm = tools::program("bash", &[]);
-    run_vm.arg(scripts().join("cgroup/boot.sh")).arg(binaries).arg(output_dir().join("cgroup"));
+    run_vm.arg(system_tests().join("cgroup/boot.sh")).arg(binaries).arg(output_dir().join("cgroup"));
     match run_vm.status()?.code() {
         Some(0) => Ok(Outcome::Passed),
         Some(code) if code == i32::from(EXIT_SKIPPED) => {

@@ -1,5 +1,5 @@
 //! Injects the same faults into etcd and into our replicas, and compares what clients and monitoring see
-//! (`raft-tests/conformance/systest/campaigns/faults`).
+//! (`system-tests/systest/campaigns/faults`).
 
 use super::{Conformance, Outcome, on_path, output_dir, python_module};
 use crate::{shipped::prebuilt_or_debug, tools};

@@ -1,5 +1,5 @@
 //! Checks that two attempts of a job never overlap, on faulty, cloned and reconfigured hosts. This file only launches
-//! the Python test in `raft-tests/conformance/systest/campaigns/fencing`.
+//! the Python test in `system-tests/systest/campaigns/fencing`.
 
 use super::earlier::EarlierFlags;
 use super::{Outcome, on_path, python_module};

@@ -1,5 +1,5 @@
 //! Runs the campaigns (end-to-end test scripts) that need real Flink clusters. Most are in
-//! `raft-tests/conformance/systest/campaigns/flink`, and each describes its checks and arguments. A "tour" uses each feature
+//! `system-tests/systest/campaigns/flink`, and each describes its checks and arguments. A "tour" uses each feature
 //! once. A "line" is a minor version of Flink. A "deployment" keeps a Flink job running through failures and upgrades.
 //!
 //! Each `pub(super)` function is one suite of `cargo xtask conformance`, and its "short form" is what `--short` runs.
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Conformance, Outcome, clean_up, on_path, output_dir, python_module, scripts};
+use super::{Conformance, Outcome, clean_up, on_path, output_dir, python_module, system_tests};
 use crate::shipped::prebuilt_or_debug as binaries;
 use crate::{flink_plugin, tools};
 
@@ -281,7 +281,7 @@ pub fn script(name: &str, home: &Path, binaries: &Path, args: &[&str]) -> anyhow
     let short_name =
         name.trim_end_matches(".py").trim_start_matches("campaigns.").trim_start_matches("flink.");
     let scratch = output_dir().join(format!("{short_name}-on-{flink}"));
-    let file = scripts().join("flink").join(name);
+    let file = system_tests().join("flink").join(name);
     let mut program = if file.is_file() {
         tools::program("python3", &[&*file.to_string_lossy()])
     } else {

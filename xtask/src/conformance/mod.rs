@@ -253,14 +253,20 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     })
 }
 
+/// Returns the directory of the programs that test the store with etcd's clients and validators.
 fn scripts() -> PathBuf {
     tools::root().join("raft-tests/conformance")
+}
+
+/// Returns the directory of the campaigns on Flink, installation and sign-on.
+fn system_tests() -> PathBuf {
+    tools::root().join("system-tests")
 }
 
 /// Runs a module of the Python package `systest`, such as `campaigns.sso`.
 fn python_module(name: &str) -> Command {
     let mut command = tools::program("python3", &["-m"]);
-    command.arg(format!("systest.{name}")).env("PYTHONPATH", scripts());
+    command.arg(format!("systest.{name}")).env("PYTHONPATH", system_tests());
     command
 }
 

@@ -1,7 +1,7 @@
-//! Launches `raft-tests/conformance/openapi/run.sh`, which generates REST clients from the OpenAPI document. Each client
+//! Launches `system-tests/openapi/run.sh`, which generates REST clients from the OpenAPI document. Each client
 //! must upload a JAR, submit it and cancel its job, on a cluster with TLS and authentication.
 
-use super::{Outcome, clean_up, on_path, output_dir, scripts};
+use super::{Outcome, clean_up, on_path, output_dir, system_tests};
 use crate::{shipped::prebuilt_or_debug, tools};
 
 pub(super) fn run() -> anyhow::Result<Outcome> {
@@ -13,7 +13,7 @@ pub(super) fn run() -> anyhow::Result<Outcome> {
     let mut script = tools::program("bash", &[]);
     tools::run(
         script
-            .arg(scripts().join("openapi/run.sh"))
+            .arg(system_tests().join("openapi/run.sh"))
             .arg(&directory)
             .env("METASTORE_BIN", prebuilt_or_debug()?),
     )?;

@@ -1,6 +1,6 @@
 //! Runs the campaigns (end-to-end test scripts) that install, change, upgrade and recover clusters with `metactl cluster`,
 //! on containers with systemd and sshd. This module builds the archives and the `.deb` or `.rpm` packages that they
-//! install. The checks are in `raft-tests/conformance/systest/campaigns/operations`.
+//! install. The checks are in `system-tests/systest/campaigns/operations`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -100,7 +100,7 @@ fn skip_reason(programs: &[&str]) -> anyhow::Result<Option<String>> {
     if let Some(program) = programs.find(|program| !on_path(program) && !Path::new(program).exists()) {
         return Ok(Some(format!("no {program}")));
     }
-    let missing = tools::output(&mut tools::program("raft-tests/hosts/hosts.sh", &["lacking"]))?;
+    let missing = tools::output(&mut tools::program("system-tests/hosts/hosts.sh", &["lacking"]))?;
     Ok((!missing.trim().is_empty()).then(|| format!("no {}", missing.trim())))
 }
 

@@ -1,5 +1,5 @@
 //! Counts the writes that etcd's clients lose to a rolling restart of etcd and of our replicas
-//! (`raft-tests/conformance/systest/campaigns/rolling_restart`).
+//! (`system-tests/systest/campaigns/rolling_restart`).
 
 use super::{Outcome, on_path, output_dir, python_module};
 use crate::{shipped::prebuilt_or_debug, tools};

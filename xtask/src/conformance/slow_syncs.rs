@@ -1,5 +1,5 @@
 //! Slows every fsync of a cluster and kills its leader. No job may restart, and every run must finish exactly once.
-//! The test is `raft-tests/conformance/systest/campaigns/slow_syncs.py`.
+//! The test is `system-tests/systest/campaigns/slow_syncs.py`.
 
 use super::{Outcome, on_path, python_module};
 use crate::{shipped::prebuilt_or_debug, tools};

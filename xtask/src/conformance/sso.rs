@@ -1,11 +1,11 @@
 //! Tests single sign-on to a secured cluster through Dex, a real OpenID Connect provider. The checks are in
-//! `raft-tests/conformance/systest/campaigns/sso`.
+//! `system-tests/systest/campaigns/sso`.
 
 use std::path::Path;
 
 use anyhow::Context as _;
 
-use super::{Outcome, on_path, output_dir, python_module, scripts};
+use super::{Outcome, on_path, output_dir, python_module, system_tests};
 use crate::{shipped::prebuilt_or_debug, tools};
 
 /// Builds Dex on the first run. If that build fails, the test fails instead of being skipped.
@@ -14,7 +14,7 @@ pub(super) fn run() -> anyhow::Result<Outcome> {
         return Ok(Outcome::Skipped(format!("no {program}")));
     }
     let mut build_dex = tools::program("bash", &[]);
-    build_dex.arg(scripts().join("get-dex.sh")).arg(output_dir());
+    build_dex.arg(system_tests().join("get-dex.sh")).arg(output_dir());
     let directory = tools::output(&mut build_dex).context("failed to build Dex")?;
 
     let mut script = python_module("campaigns.sso");

@@ -1,5 +1,5 @@
 //! Submits jobs through a load balancer while hosts fail, are odd, restart and upgrade. No acknowledged submission may be lost.
-//! The test is in `raft-tests/conformance/systest/campaigns/submissions`.
+//! The test is in `system-tests/systest/campaigns/submissions`.
 
 use super::earlier::EarlierFlags;
 use super::{Outcome, flink, on_path, python_module};

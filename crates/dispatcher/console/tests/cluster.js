@@ -38,7 +38,7 @@ export async function startCluster(moreSettings = []) {
     start: (name) => script("start", name),
     async stop() {
       await script("stop");
-      await run("python3", join(ROOT, "raft-tests/conformance/flink/own_faults.py"), join(directory, "cluster"));
+      await run("python3", join(ROOT, "system-tests/systest/harness/own_faults.py"), join(directory, "cluster"));
       // Packages are read-only.
       await run("chmod", "-R", "u+w", directory);
       await rm(directory, { recursive: true });

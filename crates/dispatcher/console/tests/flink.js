@@ -1,5 +1,5 @@
 // Stands in for a Flink session cluster. It serves the fields of Flink's REST API that a node reads, for jobs whose
-// counters grow at known rates. The campaigns of raft-tests/conformance/flink check those fields against a real Flink.
+// counters grow at known rates. The campaigns of system-tests/flink check those fields against a real Flink.
 
 import { once } from "node:events";
 import http from "node:http";

@@ -84,4 +84,4 @@ def started(directory, *flags, dispatchers=2, jobmasters=2):
     finally:
         if (directory / "cluster").exists():
             cluster.script("stop")
-    run(sys.executable, ROOT / "raft-tests/conformance/flink/own_faults.py", directory)
+    run(sys.executable, ROOT / "system-tests/systest/harness/own_faults.py", directory)

@@ -14,7 +14,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use anyhow::{Context as _, bail};
 
 use super::{Outcome, eventually, skip_without};
-use crate::conformance::scripts;
+use crate::conformance::system_tests;
 use crate::tools;
 
 /// The first three bytes of every address. The bridge is host 1.
@@ -149,7 +149,7 @@ impl Network {
         ))?;
         namespace.shell(&format!("ip address add {SUBNET}.{host}/24 dev eth0; ip link set eth0 up"))?;
         let mut command = namespace.command(&["unshare", "--mount", "--pid", "--kill-child", "bash"]);
-        command.arg(scripts().join("container.sh")).arg(&self.image).arg(self.dir.join("staging"));
+        command.arg(system_tests().join("container.sh")).arg(&self.image).arg(self.dir.join("staging"));
         // The kernel denies user namespaces inside a chroot.
         command.arg(if spec.allows_user_namespaces { "pivot_root" } else { "chroot" });
         command.arg("ro").arg(self.dir.join("hosts")).arg("/etc/hosts");

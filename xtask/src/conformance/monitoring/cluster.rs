@@ -101,7 +101,7 @@ impl Cluster {
 
     /// Fails if a log shows a denied request or a failed control loop, unless a regex in `expected_errors` matches it.
     pub fn check_logs(&self, expected_errors: &[&str]) -> anyhow::Result<()> {
-        let mut check = tools::program("python3", &["raft-tests/conformance/flink/own_faults.py"]);
+        let mut check = tools::program("python3", &["system-tests/systest/harness/own_faults.py"]);
         tools::run(check.arg(&self.dir).args(expected_errors))
     }
 

@@ -1,6 +1,6 @@
 //! Replays what a node has read of real jobs on Flink 2.3, and compares the model with that.
 //!
-//! `raft-tests/conformance/systest/benchmarks/autoscaling_recordings.py` writes the recordings.
+//! `system-tests/systest/benchmarks/autoscaling_recordings.py` writes the recordings.
 //! Each job can process 40 records a second.
 
 use std::collections::{BTreeMap, BTreeSet};

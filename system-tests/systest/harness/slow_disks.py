@@ -1,4 +1,4 @@
-"""Slows the disks of a cluster's processes with raft-tests/slow-disk.c."""
+"""Slows the disks of a cluster's processes with system-tests/slow-disk.c."""
 import os
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,7 +17,7 @@ class SlowDisks:
         directory.mkdir(parents=True, exist_ok=True)
         library = directory / "slow-disk.so"
         self._sync_ms, self._write_rate = directory / "sync-ms", directory / "write-rate"
-        run_quietly("cc", "-shared", "-fPIC", "-O2", "-o", library, ROOT / "raft-tests/slow-disk.c")
+        run_quietly("cc", "-shared", "-fPIC", "-O2", "-o", library, ROOT / "system-tests/slow-disk.c")
         os.environ.update(LD_PRELOAD=str(library), SLOW_SYNC_FILE=str(self._sync_ms), SLOW_WRITE_FILE=str(self._write_rate))
 
     def delay_syncs(self, stack: ExitStack, milliseconds: int) -> None:

@@ -1,8 +1,10 @@
 """Finds in the logs of Metastore's processes the faults that a campaign's own checks can miss.
 
 Those are requests that one of our processes was denied, and failures of a reconciler.
+Tests in other languages run this file as a command: `own_faults.py DIRECTORY [INJECTED]...`.
 """
 import re
+import sys
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -28,3 +30,7 @@ def check_logs(logs: Iterable[Path], injected: Iterable[str] = ()) -> None:
     faults = [f"{log}: {line}" for log, text in texts.items() for line in own_faults(text, patterns)]
     if faults:
         raise SystemExit("\n".join([f"FAILED: {len(faults)} denied requests or failures of reconcilers", *faults[:10]]))
+
+
+if __name__ == "__main__":
+    check_logs(Path(sys.argv[1]).glob("*.log"), sys.argv[2:])

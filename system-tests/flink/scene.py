@@ -7,6 +7,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
@@ -14,7 +15,8 @@ import zipfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from own_faults import check_logs
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from systest.harness.own_faults import check_logs
 
 HERE = Path(__file__).resolve().parent
 WITHIN = 90
@@ -304,7 +306,7 @@ class Ours:
         if not unsecured:
             sandbox = {"mode": "confined", "write-paths": self.shared, "pass-env": "AWS_EC2_METADATA_DISABLED"}
             flags = ["--secure", *(f"--set=job.sandbox.{key}={value}" for key, value in sandbox.items()), *flags]
-        for file in [*(HERE.parents[2] / "deploy").glob("*.sh"), program, program.parent / "metactl"]:
+        for file in [*(HERE.parents[1] / "deploy").glob("*.sh"), program, program.parent / "metactl"]:
             shutil.copy(file, self.bin)
         settings = {
             "engine": "flink", "engine.flink.rest": ",".join(flink.urls), "engine.flink.home": flink.home,

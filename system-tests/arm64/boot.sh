@@ -23,8 +23,8 @@ trap 'rm -rf root initrd initrd.cpio disk.img' EXIT
 cp -al debian root
 rm -rf root/{boot,lib/modules}
 mkdir -p root/opt/metastore/bin
-cp "$here/guest.sh" "$here"/../../../deploy/*.sh root/opt/metastore/bin/
-cp -R "$here/../../../examples" root/opt/metastore/
+cp "$here/guest.sh" "$here"/../../deploy/*.sh root/opt/metastore/bin/
+cp -R "$here/../../examples" root/opt/metastore/
 for program in metastored metactl; do aarch64-linux-gnu-strip -o "root/opt/metastore/bin/$program" "$bin/$program"; done
 mke2fs -q -t ext4 -d root disk.img 8G
 

@@ -64,7 +64,7 @@ def deaths(ours, flink, jars):
 
 def example(flink, jar):
     """What people read first."""
-    script = HERE.parents[2] / "deploy/flink/example.sh"
+    script = HERE.parents[1] / "deploy/flink/example.sh"
     command = [script, flink.home, jar, flink.url.removeprefix("http://")]
     done = subprocess.run(command, env=flink.environment, capture_output=True, text=True, timeout=4 * WITHIN)
     check("deploy/flink/example.sh", done.returncode == 0 and "FINISHED" in done.stdout, done.stdout + done.stderr)
@@ -75,7 +75,7 @@ def recipe(flink, jar):
     command = ["cargo", "test", "--test", "operations", "--", "--exact", "recipes::flink"]
     about = {"FLINK_HOME": str(flink.home), "FLINK_REST": flink.url.removeprefix("http://"), "FLINK_JAR": str(jar)}
     environment = flink.environment | about | {"METASTORE_TEST_TIMEOUT": "720"}
-    done = subprocess.run(command, cwd=HERE.parents[2], env=environment, stdout=subprocess.PIPE, text=True)
+    done = subprocess.run(command, cwd=HERE.parents[1], env=environment, stdout=subprocess.PIPE, text=True)
     check("docs/jobs/flink.md", done.returncode == 0 and "1 passed" in done.stdout, done.stdout)
 
 

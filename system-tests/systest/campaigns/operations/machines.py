@@ -1,4 +1,4 @@
-"""Provides hosts with a real systemd, sshd and sudo (`raft-tests/hosts/hosts.sh`)."""
+"""Provides hosts with a real systemd, sshd and sudo (`system-tests/hosts/hosts.sh`)."""
 import re
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
@@ -10,7 +10,7 @@ from systest.harness.checks import T, until
 from systest.harness.own_faults import check_logs, own_faults
 from systest.harness.paths import ROOT
 
-HOSTS = ROOT / "raft-tests/hosts/hosts.sh"
+HOSTS = ROOT / "system-tests/hosts/hosts.sh"
 ADDRESSES = [f"10.0.0.{number}" for number in range(1, 7)]
 FIRST = ADDRESSES[:3]
 DISPATCHERS = [f"https://{address}:8081" for address in FIRST]

@@ -12,7 +12,7 @@ import zipfile
 
 from scene import HERE, Metastore, ask, check_quietly, stage, until, upload
 
-RECORDED = HERE.parents[2] / "crates/flink-rest/testdata"
+RECORDED = HERE.parents[1] / "crates/flink-rest/testdata"
 SAVEPOINTS = "/var/lib/flink/savepoints"
 PATIENCE = 15
 STATES = {"ForeverJob": "RUNNING", "FailTask": "FAILED"}

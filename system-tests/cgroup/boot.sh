@@ -23,7 +23,7 @@ fi
 rm -rf initrd
 mkdir -p initrd/{bin,host,upper,root,files}
 cp "$(command -v busybox)" initrd/bin/
-cp "$here/guest.sh" "$here"/../../../deploy/systemd/*.service "$here/../../../examples/hello.jar" initrd/files/
+cp "$here/guest.sh" "$here"/../../deploy/systemd/*.service "$here/../../examples/hello.jar" initrd/files/
 for program in metastored metactl; do strip -o "initrd/files/$program" "$bin/$program"; done
 for module in "${modules[@]}"; do
   # A module that is missing is built into the kernel. Newer ones are compressed.

@@ -3,9 +3,9 @@ import shutil
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[4]
-JOB_SOURCES = ROOT / "raft-tests/conformance/flink/jobs"
-SQL_SCRIPTS = ROOT / "raft-tests/conformance/flink/sql"
+ROOT = Path(__file__).resolve().parents[3]
+JOB_SOURCES = ROOT / "system-tests/flink/jobs"
+SQL_SCRIPTS = ROOT / "system-tests/flink/sql"
 
 
 def path_arguments() -> tuple[Path, Path, Path]:

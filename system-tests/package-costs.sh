@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What a package costs, against the least that a disk can do, in one run on this machine.
 #
-#   raft-tests/package-costs.sh [--rounds 3] [--mib 256] [--nodes 5] [--debug]
+#   system-tests/package-costs.sh [--rounds 3] [--mib 256] [--nodes 5] [--debug]
 #
 # Each round: copies MIB mebibytes of ten files NODES times with cp and syncs them; creates them as a package on NODES
 # nodes; then a second version in which one of the ten changed. Prints the times, their ratio, what nodes sent to each

@@ -7,7 +7,7 @@ set -euo pipefail
 
 readonly generator_version=7.27.0 python_client_version=0.29.1
 here=$(dirname "$(realpath "$0")")
-root=$(realpath "$here/../../..")
+root=$(realpath "$here/../..")
 mkdir -p "$1"
 cd "$1"
 
@@ -59,5 +59,5 @@ npx --yes --package typescript@5 tsc --noEmit --target es2020 --module commonjs 
 # Each tour has submitted twice, and the first has also attached a JAR.
 jobs=$(metactl job list | tail -n +2 | wc -l)
 [ "$jobs" = 4 ] || { metactl job list && echo "expected 4 jobs" && exit 1; }
-python3 "$here/../flink/own_faults.py" cluster
+python3 "$here/../systest/harness/own_faults.py" cluster
 echo "all generated clients passed"

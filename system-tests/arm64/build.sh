@@ -7,7 +7,7 @@ set -euo pipefail
 readonly target=aarch64-unknown-linux-gnu
 mkdir -p "$1"
 dir=$(realpath "$1")
-cd "$(dirname "$0")/../../.."
+cd "$(dirname "$0")/../.."
 
 if [ ! -d "$(rustc --print target-libdir --target $target)" ]; then
   version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
