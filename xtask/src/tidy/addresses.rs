@@ -6,7 +6,8 @@ use super::links;
 use crate::tools;
 
 /// The folders of the manual. Other paths with `docs/` belong to other projects.
-const MANUAL_DIRS: [&str; 4] = ["docs/learn/", "docs/jobs/", "docs/operate/", "docs/reference/"];
+const MANUAL_DIRS: [&str; 6] =
+    ["docs/learn/", "docs/store/", "docs/jobs/", "docs/operate/", "docs/reference/", "docs/design/"];
 /// The tests in this folder name pages that do not exist.
 const EXEMPT: &str = "xtask/src/tidy/";
 

@@ -1,6 +1,7 @@
 //! Stores checkpoints of the replicated state and transfers them between replicas.
 //!
-//! `maintenance::checkpoints` decides when one is built. `DECISIONS.md` explains the design.
+//! `maintenance::checkpoints` decides when one is built.
+//! docs/design/decisions/storage.md#incremental-checkpoints explains the design.
 //!
 //! | part | content | read |
 //! |---|---|---|

@@ -153,8 +153,6 @@ fn every_documented_command_line_parses() {
         "README.md",
         "ARCHITECTURE.md",
         "CONTRIBUTING.md",
-        "DESIGN.md",
-        "DECISIONS.md",
         "TESTING.md",
         "SECURITY.md",
         "docs",

@@ -2,7 +2,8 @@
 //!
 //! The supervisor must outlive the server. It is a [`sibling`] process, so that the started process remains the server
 //! for signals, exit codes and `/proc`. Only as PID 1, whose death kills the whole container, is it the [`parent`].
-//! Under systemd, `ExecStopPost` does the same, in case it was killed too. `DECISIONS.md` gives the reasons.
+//! Under systemd, `ExecStopPost` does the same, in case it was killed too.
+//! docs/design/decisions/jobs.md#a-supervisor-releases-leases gives the reasons.
 
 pub mod parent;
 pub mod sibling;

@@ -16,7 +16,7 @@
 //! | 8. An eviction or a change fails if the owner key has changed since it was read. | [`evict`], [`set_fence`] |
 //!
 //! The job guard adds rule 9: it ignores a deadline that arrives after the previous one has passed.
-//! DESIGN.md explains why these suffice.
+//! docs/design/fencing.md explains why these suffice.
 
 mod permit;
 mod plans;

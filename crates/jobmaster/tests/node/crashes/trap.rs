@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 /// gRPC's code for "no such lease".
 const NOT_FOUND: i32 = 5;
 
-/// The steps of DESIGN section 6, by the transaction that each of them is.
+/// The steps of a package's life (docs/design/packages.md), each identified by its transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// T1: absent -> CREATING.

@@ -1,6 +1,6 @@
 //! Streams a point-in-time snapshot while writes continue, in the format that the client can read.
 //!
-//! `DECISIONS.md` explains how the format is selected.
+//! docs/design/decisions/storage.md#snapshot-formats explains how the format is selected.
 
 mod etcd;
 pub(crate) mod native;
