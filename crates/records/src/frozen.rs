@@ -8,7 +8,7 @@ use meta_client::Stored;
 use crate::jobs::{self, Cancel, CancelResponse, Ending, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
 pub use crate::nodes::freeze::refuse_if_frozen;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{ExitClass, Frozen, Job, JobState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -26,8 +26,8 @@ pub fn unfreeze(view: &View) -> Result<Plan<()>, Rejection> {
         return refuse_if_frozen(view).map(|()| Plan::already(()));
     }
     let gone =
-        |steps: Steps, (key, read): &(FrozenKey, Stored<Frozen>)| steps.unchanged(key, read).delete(key);
-    Ok(markers.iter().fold(Steps::new(), gone).answer(()))
+        |txn: TxnBuilder, (key, read): &(FrozenKey, Stored<Frozen>)| txn.if_unchanged(key, read).delete(key);
+    Ok(markers.iter().fold(TxnBuilder::new(), gone).returning(()))
 }
 
 /// True for a restored job that must fail instead of being resumed. It may start only once, and the snapshot cannot show
@@ -64,5 +64,5 @@ pub fn give_up(view: &View, request: &Cancel) -> Result<Plan<JobState>, Rejectio
         return Ok(jobs::cancel_by_force(view, request)?.map(canceled));
     }
     let end = Ending::failed(ExitClass::Restored, request.reason.clone(), request.retention, request.now_ms);
-    Ok(terminate(Steps::new().absent(&owner), &request.job, &found, end).answer(JobState::Failed))
+    Ok(terminate(TxnBuilder::new().if_absent(&owner), &request.job, &found, end).returning(JobState::Failed))
 }

@@ -6,9 +6,9 @@
 //! uses no clock or randomness: times, ids and leases are part of the request. The line `Scope:` in its documentation
 //! names the records that the view must contain.
 //!
-//! [`carry_out`] loads a view, plans and commits, and plans again if a precondition fails. Planners are idempotent:
+//! [`commit`] loads a view, plans and commits, and plans again if a precondition fails. Planners are idempotent:
 //! they recognize their own effect, so planning again recovers the result after a lost response.
-//! [`carry_out_from`] saves the read if the caller can guess the view.
+//! [`commit_from_guess`] saves the read if the caller can guess the view.
 //!
 //! The modules form layers. A module imports only from its own row and the rows below it, and never in a cycle.
 //!
@@ -83,11 +83,14 @@ pub mod view;
 pub use invariants::{Violation, invariants, step_violations};
 pub use names::{JobId, TriggerId, UnitId};
 pub use parsed::{Changes, Parsed, mod_revision};
-pub use plan::{Executed, Failure, Plan, Steps, carry_out, carry_out_from, commit_guess};
+pub use plan::{Committed, Failure, Plan, TxnBuilder, commit, commit_from_guess, try_commit_on_guess};
 pub use reader::Reader;
 pub use record_kinds as kinds;
 pub use refusal::{Class, Rejection};
 pub use view::{Scope, View};
 
 #[doc(hidden)]
-pub use crate::compat::{Carried, Refusal};
+pub use crate::compat::Refusal;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::plan::{Carried, Executed, Steps, carry_out, carry_out_from, commit_guess};

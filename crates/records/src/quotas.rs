@@ -9,7 +9,7 @@ use meta_types::Revision;
 
 use crate::keys::QuotaKey;
 use crate::ownership::describe_owner;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Caps, Job, Quota, Resources};
 use crate::refusal::Rejection;
 use crate::tokens::check_owner_name;
@@ -58,14 +58,14 @@ pub fn set(view: &View, user: &str, caps: Caps) -> Result<Plan<()>, Rejection> {
         return Ok(Plan::already(()));
     }
     let extra = stored.map(|stored| stored.value.extra).unwrap_or_default();
-    Ok(Steps::new().as_in(view, &key).put(&key, &Quota { caps, extra }).answer(()))
+    Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &Quota { caps, extra }).returning(()))
 }
 
 /// Deletes a user's quota, if there is one. Scope: [`scope`].
 pub fn delete(view: &View, user: &str) -> Result<Plan<()>, Rejection> {
     let key = QuotaKey { user: user.into() };
     let exists = view.created_at(&key)?.is_some();
-    Ok(Steps::new().when(exists, |steps| steps.as_in(view, &key).delete(&key)).answer(()))
+    Ok(TxnBuilder::new().when(exists, |txn| txn.if_unchanged_since(view, &key).delete(&key)).returning(()))
 }
 
 /// Rejects a job that could never start under these caps, or that would evade the one on memory.
@@ -99,13 +99,13 @@ pub struct Fences {
 
 impl Fences {
     /// Returns what a transaction must contain, once, to place jobs under the quota `key`. Scope: the key.
-    pub fn steps(&self, view: &View, key: &QuotaKey) -> Steps {
-        let Ok(Some(mut quota)) = view.readable(key) else { return Steps::new() };
+    pub fn txn(&self, view: &View, key: &QuotaKey) -> TxnBuilder {
+        let Ok(Some(mut quota)) = view.readable(key) else { return TxnBuilder::new() };
         quota.mod_revision = self.rewritten.get(key).copied().unwrap_or(quota.mod_revision);
-        Steps::new().unchanged(key, &quota).put(key, &quota.value)
+        TxnBuilder::new().if_unchanged(key, &quota).put(key, &quota.value)
     }
 
-    /// Notes that a transaction with the [`Self::steps`] of `key` has committed.
+    /// Notes that a transaction with the [`Self::txn`] of `key` has committed.
     pub fn committed(&mut self, key: &QuotaKey, revision: Revision) {
         self.rewritten.insert(key.clone(), revision);
     }

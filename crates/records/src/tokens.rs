@@ -9,7 +9,7 @@ use meta_client::TypedKey;
 
 use crate::keys::{SessionKey, TokenKey};
 use crate::ownership::TEAM_PREFIX;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Token, UserRole};
 use crate::refusal::{Class, Rejection};
 use crate::users::{self, Credential};
@@ -185,9 +185,9 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
         expires_at_ms: request.expires_at_ms,
         extra: Default::default(),
     };
-    let steps = users::check_no_person(view, name, Credential::Token)?;
-    let steps = steps.absent(&key).none_written_since(TokenKey::PREFIX, view.revision());
-    Ok(expired.iter().fold(steps, |steps, (key, _)| steps.delete(key)).put(&key, &token).answer(()))
+    let txn = users::check_no_person(view, name, Credential::Token)?;
+    let txn = txn.if_absent(&key).if_none_modified_since(TokenKey::PREFIX, view.revision());
+    Ok(expired.iter().fold(txn, |txn, (key, _)| txn.delete(key)).put(&key, &token).returning(()))
 }
 
 /// Deletes the token with the id `id`, or all tokens and sessions of the user, and returns their ids. The list is empty if there
@@ -195,16 +195,16 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
 pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<String>>, Rejection> {
     let mut tokens = of_user(view, name)?;
     tokens.retain(|(key, _)| id.is_none_or(|id| id == key.id));
-    let steps = if tokens.is_empty() { Steps::new() } else { users::reserve(view, name, Credential::Token)? };
-    let steps = steps.none_written_since(TokenKey::PREFIX, view.revision());
-    let steps = tokens.iter().fold(steps, |steps, (key, token)| steps.unchanged(key, token).delete(key));
+    let txn =
+        if tokens.is_empty() { TxnBuilder::new() } else { users::reserve(view, name, Credential::Token)? };
+    let txn = txn.if_none_modified_since(TokenKey::PREFIX, view.revision());
+    let txn = tokens.iter().fold(txn, |txn, (key, token)| txn.if_unchanged(key, token).delete(key));
     // A caller may have loaded only the tokens.
     let mut sessions = view.all::<SessionKey>().unwrap_or_default();
     sessions.retain(|(key, session)| session.name == name && id.is_none_or(|id| id == key.id));
-    let steps =
-        sessions.iter().fold(steps, |steps, (key, session)| steps.unchanged(key, session).delete(key));
+    let txn = sessions.iter().fold(txn, |txn, (key, session)| txn.if_unchanged(key, session).delete(key));
     let ids = tokens.into_iter().map(|(key, _)| key.id).chain(sessions.into_iter().map(|(key, _)| key.id));
-    Ok(steps.answer(ids.collect()))
+    Ok(txn.returning(ids.collect()))
 }
 
 fn of_user(view: &View, name: &str) -> Result<Found<TokenKey>, Rejection> {

@@ -5,7 +5,7 @@
 //! objects stay too.
 
 use crate::keys::LoginUserKey;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::LoginUser;
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -53,10 +53,14 @@ impl LoginUser {
 }
 
 /// Returns the precondition of a new credential. Fails if a person would get its rights.
-pub(crate) fn check_no_person(view: &View, name: &str, credential: Credential) -> Result<Steps, Rejection> {
+pub(crate) fn check_no_person(
+    view: &View,
+    name: &str,
+    credential: Credential,
+) -> Result<TxnBuilder, Rejection> {
     // A program may have loaded only the scope that an earlier release needed.
     if !view.knows(&key(name)) {
-        return Ok(Steps::new());
+        return Ok(TxnBuilder::new());
     }
     if view.readable(&key(name))?.is_some_and(|user| user.person.is_some() && !user.linked) {
         return Err(Rejection::wrong_state(format!(
@@ -65,16 +69,16 @@ pub(crate) fn check_no_person(view: &View, name: &str, credential: Credential) -
             credential.as_str()
         )));
     }
-    Ok(Steps::new().as_in(view, &key(name)))
+    Ok(TxnBuilder::new().if_unchanged_since(view, &key(name)))
 }
 
 /// Records that a credential has the name. No person signs in under a name whose record is unreadable, so that stays.
-pub fn reserve(view: &View, name: &str, credential: Credential) -> Result<Steps, Rejection> {
+pub fn reserve(view: &View, name: &str, credential: Credential) -> Result<TxnBuilder, Rejection> {
     let key = key(name);
     if name == FIRST_ADMIN || !view.knows(&key) || view.read_error(&key)?.is_some() {
-        return Ok(Steps::new());
+        return Ok(TxnBuilder::new());
     }
     let mut user = view.get(&key)?.map(|stored| stored.value).unwrap_or_default();
     let is_new = user.credentials.insert(credential.as_str().to_owned());
-    Ok(Steps::new().when(is_new, |steps| steps.as_in(view, &key).put(&key, &user)))
+    Ok(TxnBuilder::new().when(is_new, |txn| txn.if_unchanged_since(view, &key).put(&key, &user)))
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use meta_types::codec::encode_body;
 use meta_types::{Command, LeaseId, Op, Rejection, Response};
 
-use super::replay::{Executed, Replay};
+use super::replay::{Committed, Replay};
 use super::{Finding, Findings};
 use crate::history::{Failure, History, Input, Operation, Outcome, Reply};
 
@@ -184,7 +184,7 @@ impl Matcher<'_> {
     }
 
     fn report_phantom(&mut self, command_index: usize) {
-        let Executed { index, command, committed_at, .. } = &self.replay.executed[command_index];
+        let Committed { index, command, committed_at, .. } = &self.replay.executed[command_index];
         if self.recorded == Recorded::All && !matches!(command, Command::Compact(_)) {
             let text = format!("phantom: entry {index} executed {command:?}: no client sent it");
             self.findings.add_as("phantom", *committed_at, text);
@@ -245,7 +245,7 @@ impl Matcher<'_> {
 }
 
 /// True if the command's result is the response that the operation received.
-fn response_matches(operation: &Operation, executed: &Executed) -> bool {
+fn response_matches(operation: &Operation, executed: &Committed) -> bool {
     match (&operation.outcome, &executed.outcome.result) {
         (Outcome::Ok { revision, reply }, Ok(response)) => {
             revision.is_none_or(|revision| revision == executed.outcome.revision)

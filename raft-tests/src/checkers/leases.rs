@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use meta_types::{Command, LeaseId, Response};
 
-use super::replay::{Executed, LogEntry, Replay};
+use super::replay::{Committed, LogEntry, Replay};
 use super::{Finding, Findings};
 use crate::history::{History, Input, Operation, Outcome, Reply};
 
@@ -88,7 +88,7 @@ fn derive_lifetimes(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseI
     let mut deadlines: BTreeMap<LeaseId, u64> = BTreeMap::new();
     for executed in &replay.executed {
         let Ok(response) = &executed.outcome.result else { continue };
-        let Executed { committed_at, lease_time_ms, .. } = *executed;
+        let Committed { committed_at, lease_time_ms, .. } = *executed;
         match (&executed.command, response) {
             (Command::LeaseGrant { id, .. }, Response::LeaseGrant { ttl, .. }) => {
                 let ttl = Duration::from_secs(ttl.unsigned_abs());
@@ -133,7 +133,7 @@ fn record_end(lifetimes: &mut BTreeMap<LeaseId, Vec<Lifetime>>, id: LeaseId, end
 }
 
 /// Checks that an expiry deleted only keys of `expired_ids`: leases that were due, and named by the current leader.
-fn check_expiry(executed: &Executed, expired_ids: &[LeaseId], findings: &mut Findings) {
+fn check_expiry(executed: &Committed, expired_ids: &[LeaseId], findings: &mut Findings) {
     for event in executed.events.iter().flat_map(|events| events.events.iter()) {
         let lease_id = event.prev.as_ref().map_or(0, |prev| prev.lease);
         if !expired_ids.contains(&lease_id) {

@@ -26,7 +26,7 @@ pub use self::final_state::{FinalState, final_state};
 pub use self::leases::{LeaseRules, leases};
 pub use self::linearizability::{Limits, linearizability};
 pub use self::operators::operators;
-pub use self::replay::{Executed, LogEntry, Replay};
+pub use self::replay::{Committed, LogEntry, Replay};
 pub use self::runs::runs;
 pub use self::watches::{WatchRules, watches};
 pub use self::witness::witness;

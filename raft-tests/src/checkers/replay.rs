@@ -28,7 +28,7 @@ pub struct LogEntry {
 
 /// A command that the state machine executed or rejected. Deduplicated retries are not included.
 #[derive(Debug, Clone)]
-pub struct Executed {
+pub struct Committed {
     /// The index of its entry.
     pub index: u64,
     /// Its entry's term.
@@ -54,7 +54,7 @@ pub struct Replay {
     /// The index of the last entry.
     pub last_index: u64,
     /// Every executed or rejected command, in log order.
-    pub executed: Vec<Executed>,
+    pub executed: Vec<Committed>,
     /// The reference model's final state, which retains every version.
     pub model: Model,
     /// The final state of the real state machine.
@@ -161,7 +161,7 @@ impl Replay {
             for events in &result.events {
                 self.written.push((self.executed.len(), events.clone()));
             }
-            self.executed.push(Executed {
+            self.executed.push(Committed {
                 index: entry.index,
                 term: entry.term,
                 committed_at: entry.committed_at,

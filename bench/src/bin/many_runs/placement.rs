@@ -15,7 +15,7 @@ use records::jobs::{Driven, Round, Scheduler};
 use records::keys::{JobKey, JobOwnerKey, NodeKey};
 use records::record::{Capability, Encrypted, Job, JobOwner, Node, NodeRef, Offer};
 use records::secrets::Cipher;
-use records::{JobId, Steps, View};
+use records::{JobId, TxnBuilder, View};
 use serde_json::{from_value, json};
 
 use crate::report;
@@ -66,7 +66,7 @@ fn micros_per_run(nodes: usize, waiting: usize) -> Result<f64> {
     cluster.planning_time = Duration::ZERO;
     for _ in 0..REPETITIONS {
         let oldest = cluster.running.pop_front().context("no job runs")?;
-        cluster.apply(Steps::new().delete(&JobKey::new(&oldest)).delete(&JobOwnerKey::new(&oldest)))?;
+        cluster.apply(TxnBuilder::new().delete(&JobKey::new(&oldest)).delete(&JobOwnerKey::new(&oldest)))?;
         cluster.submit()?;
         cluster.schedule_after(10)?;
         ensure!(cluster.running.len() == nodes * SLOTS, "the free slot was not filled");
@@ -76,9 +76,9 @@ fn micros_per_run(nodes: usize, waiting: usize) -> Result<f64> {
 
 impl Simulation {
     /// Applies the writes of a transaction (`steps`) to the records. There is no other writer, so compares are skipped.
-    fn apply(&mut self, steps: Steps) -> Result<()> {
+    fn apply(&mut self, txn: TxnBuilder) -> Result<()> {
         let (revision, mut events) = (self.records.revision() + 1, Vec::new());
-        for op in &steps.answer(()).txn().success {
+        for op in &txn.returning(()).txn().success {
             let (kind, key, value) = match op {
                 Op::Put(put) => (EventKind::Put, put.key.clone(), put.value.clone()),
                 Op::DeleteRange(delete) => (EventKind::Delete, delete.range.key.clone(), Default::default()),
@@ -98,7 +98,7 @@ impl Simulation {
         (offer.memory_bytes, offer.cpu_millis) = (16 << 30, 8_000);
         node.set_offer(&offer);
         node.advertise(Capability::RESOURCES);
-        self.apply(Steps::new().put(&NodeKey { node: format!("node-{number}") }, &node))
+        self.apply(TxnBuilder::new().put(&NodeKey { node: format!("node-{number}") }, &node))
     }
 
     fn submit(&mut self) -> Result<()> {
@@ -110,7 +110,7 @@ impl Simulation {
             "spec": spec, "trigger": format!("run-{number}"), "state": "INITIALIZING", "admitted_at_ms": self.now_ms,
             "created_by": format!("user-{}", number % USERS), "memory": MEMORY[number % 3], "cpus": 1,
         }))?;
-        self.apply(Steps::new().put(&JobKey::new(&JobId::from_random(number as u128)), &job))
+        self.apply(TxnBuilder::new().put(&JobKey::new(&JobId::from_random(number as u128)), &job))
     }
 
     /// Advances the clock, and runs rounds until one has nothing to write. A node claims a placed job at once.
@@ -130,7 +130,7 @@ impl Simulation {
                 if let Driven::Placed(NodeRef { node, incarnation }) = planned.step.driven {
                     let owner: JobOwner =
                         from_value(json!({ "node": node, "incarnation": incarnation, "slots": 1 }))?;
-                    self.apply(Steps::new().put(&JobOwnerKey::new(&planned.id), &owner))?;
+                    self.apply(TxnBuilder::new().put(&JobOwnerKey::new(&planned.id), &owner))?;
                     self.running.push_back(planned.id);
                 }
             }

@@ -10,7 +10,7 @@ use process_kit::seams::now_ms;
 use records::health::{FLINK_PROBE, WITNESS_PROBE};
 use records::keys::NodeKey;
 use records::nodes::failing;
-use records::{Scope, carry_out};
+use records::{Scope, commit};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -45,7 +45,7 @@ pub async fn report_failures(kv: Arc<dyn Kv>, rounds: Rounds, session: watch::Re
         }
         let scope = Scope::default().and_key(&NodeKey::new(&me.node));
         let has_failing = reconcilers.iter().any(|(_, since_ms)| since_ms.is_some());
-        match carry_out(&*kv, &scope, |view| failing::report(view, &me, &reconcilers)).await {
+        match commit(&*kv, &scope, |view| failing::report(view, &me, &reconcilers)).await {
             Ok(_) => may_be_listed = has_failing,
             // Every reconciler fails during an outage of the store, which the verdict shows by itself.
             Err(error) => {

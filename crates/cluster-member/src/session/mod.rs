@@ -21,7 +21,7 @@ use process_kit::seams::now_ms;
 use records::keys::{NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
 use records::record::NodeRef;
-use records::{Scope, carry_out};
+use records::{Scope, commit};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -52,8 +52,7 @@ impl Session {
         let name = &self.me.node;
         let scope = Scope::default().and_key(&NodeKey::new(name)).and_key(&NodeSeenKey::new(name));
         let now = now_ms();
-        let marked =
-            timeout(within / 2, carry_out(kv, &scope, |view| mark_stopped(view, &self.me, now))).await;
+        let marked = timeout(within / 2, commit(kv, &scope, |view| mark_stopped(view, &self.me, now))).await;
         if !matches!(marked, Ok(Ok(_))) {
             tracing::warn!(node = name, "failed to record the clean stop; the node may be reported as lost");
         }

@@ -8,7 +8,7 @@ use meta_types::LeaseId;
 use records::keys::{NodeKey, NodeSeenKey};
 use records::nodes::{Register, register_unless_reserved, reserving_lease};
 use records::record::Node;
-use records::{Failure, Scope, View, carry_out};
+use records::{Failure, Scope, View, commit};
 use retry_policy::Policy;
 
 use super::{LEASE_NOT_FOUND, Session};
@@ -102,8 +102,8 @@ impl<'a> Registration<'a> {
         };
         let request = Register { name: self.name.to_owned(), node: self.node.clone(), lease };
         let planner = |view: &View| register_unless_reserved(view, &request, ended);
-        let failure = match carry_out(self.kv, &scope_of(self.name), planner).await {
-            Ok(done) => return Ok(Registered { session: Session { me: done.answer, lease }, ttl, sent_at }),
+        let failure = match commit(self.kv, &scope_of(self.name), planner).await {
+            Ok(done) => return Ok(Registered { session: Session { me: done.result, lease }, ttl, sent_at }),
             Err(failure) => failure,
         };
         match self.unused_lease {

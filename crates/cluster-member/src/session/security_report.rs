@@ -8,7 +8,7 @@ use process_kit::config::ConfigValue as _;
 use process_kit::security::Security;
 use records::keys::NodeKey;
 use records::record::{NodeRef, SecurityStatus};
-use records::{Plan, Rejection, Scope, View, carry_out, nodes};
+use records::{Plan, Rejection, Scope, View, commit, nodes};
 use tls_kit::{RELOAD_INTERVAL, Tls};
 use tokio::sync::watch;
 
@@ -41,7 +41,7 @@ pub async fn report_security(kv: Arc<dyn Kv>, security: Security, session: watch
         let current = me.map(|me| (me, security_status(&security)));
         if let Some((me, status)) = current.filter(|current| Some(current) != reported.as_ref()) {
             let scope = Scope::default().and_key(&NodeKey::new(&me.node));
-            match carry_out(&*kv, &scope, |view| record(view, &me, &status)).await {
+            match commit(&*kv, &scope, |view| record(view, &me, &status)).await {
                 Ok(_) => reported = Some((me, status)),
                 Err(error) => tracing::debug!(%error, "failed to record the loaded TLS files; retrying"),
             }

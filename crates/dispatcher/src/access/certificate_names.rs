@@ -31,8 +31,9 @@ impl CertificateNames {
             return;
         }
         let scope = users::scope(name);
-        let write =
-            app.carry(&scope, |view| Ok(users::reserve(view, name, Credential::Certificate)?.answer(())));
+        let write = app.commit_plan(&scope, |view| {
+            Ok(users::reserve(view, name, Credential::Certificate)?.returning(()))
+        });
         if !matches!(timeout(DEADLINE, write).await, Ok(Ok(_))) {
             tracing::warn!(
                 user = name,

@@ -393,12 +393,12 @@ async fn commit_admission(
         intent.requires = needs.capabilities.clone();
         intent.readable_state = needs.readable_state.clone();
         (intent.actor, intent.options) = (origin.actor.clone(), origin.options.clone());
-        match app.carry_from_cache(&scope, |view| runs::admit_run(view, &intent)).await {
+        match app.commit_from_cache(&scope, |view| runs::admit_run(view, &intent)).await {
             // After a lost response, replanning finds the run already stored. If it has this request's random job id,
             // this request created it.
             Ok(done) => {
-                let is_ours = stated.job_id.is_none() && done.answer.job == job;
-                return Ok(Admitted { new: done.answer.new || is_ours, ..done.answer });
+                let is_ours = stated.job_id.is_none() && done.result.job == job;
+                return Ok(Admitted { new: done.result.new || is_ours, ..done.result });
             }
             Err(failure) if tries < SESSION_TRIES && is_session_lost(&failure) => {
                 app.session_changed(&session).await;
@@ -447,7 +447,8 @@ async fn remove_unused_upload(app: &AppState, package: &PackageRef, admitted: &R
     if is_needed {
         return;
     }
-    let dropped = app.carry(&Scope::version(&package.unit), |view| sweep_private(view, &package.unit)).await;
+    let dropped =
+        app.commit_plan(&Scope::version(&package.unit), |view| sweep_private(view, &package.unit)).await;
     if let Err(failure) = dropped {
         tracing::warn!(package = %package.unit, %failure, "failed to remove an unused upload; the package reconciler will remove it");
     }

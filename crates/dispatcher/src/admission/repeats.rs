@@ -6,7 +6,7 @@ use cluster_member::now_ms;
 use records::history::{self, RepeatedRequest, record_repeat};
 use records::ownership::Actor;
 use records::record::Repeat;
-use records::{Failure, JobId, TriggerId, carry_out};
+use records::{Failure, JobId, TriggerId, commit};
 use tokio::time::timeout;
 
 use crate::limits::STORE_DEADLINE;
@@ -27,7 +27,7 @@ async fn write(app: AppState, trigger: TriggerId, job: JobId, repeat: Repeat) {
     let write = async {
         let retention = app.retentions.job.lease(&*app.kv).await?;
         let request = RepeatedRequest::new(trigger.clone(), job.clone(), repeat, retention);
-        carry_out(&*app.kv, &history::scope(&job), |view| record_repeat(view, &request)).await?;
+        commit(&*app.kv, &history::scope(&job), |view| record_repeat(view, &request)).await?;
         Ok::<_, Failure>(())
     };
     match timeout(STORE_DEADLINE, write).await {

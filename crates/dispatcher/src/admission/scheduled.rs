@@ -10,7 +10,7 @@ use records::owner_rights::OwnerRights;
 use records::plan::unless_stale;
 use records::record::{Capability, Schedule};
 use records::schedules::{Advance, Advanced, advance, advance_scope};
-use records::{Executed, Failure, JobId, Scope, View, quotas};
+use records::{Committed, Failure, JobId, Scope, View, quotas};
 
 use super::sharing::{Submitter, user_of};
 use crate::error::ApiError;
@@ -39,7 +39,7 @@ pub(crate) async fn step(
     key: &ScheduleKey,
     record: &Schedule,
     capacity: &Capacity,
-) -> Result<Option<Executed<Advanced>>, ApiError> {
+) -> Result<Option<Committed<Advanced>>, ApiError> {
     let (session, actor) = (app.session()?, record.actor());
     let mut request =
         Advance::new(Tick::new(session.me, session.lease, now_ms()), JobId::from_random(rand::random()));
@@ -72,22 +72,22 @@ pub(crate) async fn step(
     let is_cached = record.active_jobs().next().is_none()
         && OwnerRights::of_schedule(record).missing_package(&app.mirror.views().borrow()).is_ok();
     let done = if is_cached {
-        app.carry_from_cache(&scope, planner).await
+        app.commit_from_cache(&scope, planner).await
     } else {
-        app.carry(&scope, planner).await
+        app.commit_plan(&scope, planner).await
     };
     match done {
-        Ok(Executed { answer: Some(answer), revision, wrote }) => {
-            report(app, &key.name, &answer);
+        Ok(Committed { result: Some(result), revision, wrote }) => {
+            report(app, &key.name, &result);
             if wrote && is_ahead && request.may_rewind {
                 tracing::warn!(
                     schedule = key.name,
                     "the schedule was ahead of the cluster's time; returned it to the present"
                 );
             }
-            Ok(Some(Executed { answer, revision, wrote }))
+            Ok(Some(Committed { result, revision, wrote }))
         }
-        Ok(Executed { answer: None, .. }) | Err(Failure::Contended) => Ok(None),
+        Ok(Committed { result: None, .. }) | Err(Failure::Contended) => Ok(None),
         Err(Failure::Refused(rejection)) => Err(rejection.into()),
         Err(Failure::Store(error)) => Err(error.into()),
     }

@@ -34,8 +34,10 @@ async fn commit(
     app: &AppState,
     planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync,
 ) -> Result<Response, ApiError> {
-    let done =
-        app.carry(&teams::scope(), planner).await.map_err(|failure| of_failure(failure, "GET /teams"))?;
+    let done = app
+        .commit_plan(&teams::scope(), planner)
+        .await
+        .map_err(|failure| of_failure(failure, "GET /teams"))?;
     app.mirror.view_at(done.revision).await;
     Ok(respond::empty(StatusCode::OK))
 }

@@ -21,7 +21,7 @@ use process_kit::{Metrics, Readiness, Shutdown};
 use records::ownership::Actor;
 use records::packages::PackageStatus;
 use records::record::{Phase, Run, RunOptions};
-use records::{Scope, UnitId};
+use records::{Committed, Failure, Plan, Rejection, Scope, UnitId, View};
 use serde_json::Value;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
@@ -133,6 +133,17 @@ impl AppState {
     pub fn room_for_a_run(&self) -> Result<OwnedSemaphorePermit, RestError> {
         let permit = self.submits.clone().try_acquire_owned();
         permit.map_err(|_| overloaded("run.submit.concurrent is reached"))
+    }
+
+    #[deprecated(note = "internal to the dispatcher")]
+    #[allow(deprecated)]
+    pub async fn carry<T: Send>(
+        &self,
+        scope: &Scope,
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<records::Executed<T>, Failure> {
+        let Committed { result, revision, wrote } = self.commit_plan(scope, planner).await?;
+        Ok(records::Executed { answer: result, revision, wrote })
     }
 
     /// Reads all jobs and the live nodes from the store. Its cost grows with the history, so no route uses it.

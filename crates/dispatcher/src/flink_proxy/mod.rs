@@ -141,7 +141,7 @@ async fn serve(
     {
         let raw = raw_path(&request).0;
         return operation
-            .carry_out(app, flink, request)
+            .execute(app, flink, request)
             .await
             .unwrap_or_else(|error| unavailable(&raw, &error));
     }

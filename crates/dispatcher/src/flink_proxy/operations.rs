@@ -54,7 +54,7 @@ impl Operation {
     }
 
     /// Forwards the request to the cluster and updates the journal.
-    pub async fn carry_out(
+    pub async fn execute(
         self,
         app: &AppState,
         flink: &Cluster,

@@ -13,7 +13,7 @@ use http::StatusCode;
 use records::keys::FlinkJobKey;
 use records::ownership::{Actor, is_job_recorded, job_scope};
 use records::record::FlinkJob;
-use records::{JobId, Plan, Scope, Steps, View};
+use records::{JobId, Plan, Scope, TxnBuilder, View};
 
 use crate::error::{ApiError, not_owner, unavailable};
 use crate::state::AppState;
@@ -27,8 +27,9 @@ pub(super) async fn record(app: &AppState, actor: &Actor, job: &JobId) {
         return;
     }
     let (key, record) = (FlinkJobKey::new(job), FlinkJob::new(now_ms(), actor.stamp()));
-    let planner = |view: &View| Ok(Steps::new().as_in(view, &key).put(&key, &record).answer(()));
-    if let Err(error) = app.carry(&Scope::default().and_key(&key), planner).await {
+    let planner =
+        |view: &View| Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record).returning(()));
+    if let Err(error) = app.commit_plan(&Scope::default().and_key(&key), planner).await {
         tracing::warn!(%job, %error, "failed to record the owner of a Flink job; only an admin can change it");
     }
 }
@@ -87,7 +88,10 @@ async fn sweep(app: &AppState, flink: &Cluster) -> Result<(), ApiError> {
             if records::mod_revision(view, &key) != record.mod_revision {
                 return Ok(Plan::already(()));
             }
-            Ok(Steps::new().unchanged(&key, &record).put_leased(&key, &record.value, lease).answer(()))
+            Ok(TxnBuilder::new()
+                .if_unchanged(&key, &record)
+                .put_leased(&key, &record.value, lease)
+                .returning(()))
         };
         app.commit(&Scope::default().and_key(&key), "GET /jobs", planner).await?;
     }

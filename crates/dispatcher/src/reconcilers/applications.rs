@@ -54,10 +54,10 @@ impl ApplicationReconciler {
             Due::Prepare => {
                 let credential = self.is_secured.then(|| self.credential(id)).transpose()?;
                 let inputs = Preparation::new(rand::random(), credential, now_ms);
-                app.carry(&prepare_scope(id), |view| prepare(view, id, &inputs)).await?.wrote
+                app.commit_plan(&prepare_scope(id), |view| prepare(view, id, &inputs)).await?.wrote
             }
             Due::Resize(numbers) => {
-                app.carry(&resize_scope(id, numbers), |view| resize(view, id, now_ms)).await?.wrote
+                app.commit_plan(&resize_scope(id, numbers), |view| resize(view, id, now_ms)).await?.wrote
             }
             Due::Cancel => {
                 let (retention, reason) = (
@@ -65,11 +65,13 @@ impl ApplicationReconciler {
                     "its application no longer needs it".to_owned(),
                 );
                 let request = Cancel { job: id.clone(), reason, retention, now_ms };
-                app.carry(&Scope::default().and_job(id).and_nodes(), |view| request_cancel(view, &request))
-                    .await?
-                    .wrote
+                app.commit_plan(&Scope::default().and_job(id).and_nodes(), |view| {
+                    request_cancel(view, &request)
+                })
+                .await?
+                .wrote
             }
-            Due::CleanUp => app.carry(&clean_up_scope(id), |view| clean_up(view, id)).await?.wrote,
+            Due::CleanUp => app.commit_plan(&clean_up_scope(id), |view| clean_up(view, id)).await?.wrote,
         })
     }
 }
@@ -85,7 +87,7 @@ impl Reconciler for ApplicationReconciler {
     async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         for id in self.tracker.releasable(view)? {
             let scope = Scope::default().and_key(&JobKey::new(&id));
-            let done = self.app.carry(&scope, |view| release(view, &id)).await;
+            let done = self.app.commit_plan(&scope, |view| release(view, &id)).await;
             note(report, &id, done.map(|done| done.wrote))?;
         }
         for (id, due) in self.tracker.due(view)? {
@@ -93,14 +95,15 @@ impl Reconciler for ApplicationReconciler {
         }
         for (id, due) in self.tracker.replacements(view)? {
             let scope = Scope::default().and_key(&JobKey::new(&id));
-            let done = self.app.carry(&scope, |view| replace(view, &id, &due, now_ms())).await;
+            let done = self.app.commit_plan(&scope, |view| replace(view, &id, &due, now_ms())).await;
             note(report, &id, done.map(|done| done.wrote))?;
         }
         self.checked_at.retain(|_, at| at.elapsed() < RECONCILE_EVERY);
         for id in self.tracker.lacking_slots() {
             if !self.checked_at.contains_key(id) {
                 let scope = Scope::default().and_key(&JobKey::new(id));
-                let done = self.app.carry(&scope, |read| grant_graph_slots(read, id, view, now_ms())).await;
+                let done =
+                    self.app.commit_plan(&scope, |read| grant_graph_slots(read, id, view, now_ms())).await;
                 note(report, id, done.map(|done| done.wrote))?;
                 self.checked_at.insert(id.clone(), Instant::now());
             }

@@ -53,5 +53,5 @@ async fn settle(app: &AppState, retention: &Retention) -> Result<bool, Failure> 
         return Ok(false);
     }
     let (lease, now) = (retention.lease(&*app.kv).await?, now_ms());
-    Ok(app.carry(&scope, |view| settle_departures(view, lease, now)).await?.answer)
+    Ok(app.commit_plan(&scope, |view| settle_departures(view, lease, now)).await?.result)
 }

@@ -46,7 +46,7 @@ impl DeploymentReconciler {
         if let Ok(plan) = step(view, key, &tick, Some(view))
             && plan.is_empty()
         {
-            let stepped = plan.answer(view.revision());
+            let stepped = plan.into_result(view.revision());
             if let Some(subject) = stepped.waits_for {
                 tracing::debug!(deployment = key.name, "waiting for {subject}");
             }
@@ -55,11 +55,11 @@ impl DeploymentReconciler {
         // After an outage of the store, this process's own count of steady time is ahead, and would end a timeout early.
         let tick = Tick::new(session.me, session.lease, self.app.clock.refresh().await?);
         let planner = |read: &View| unless_stale(read, (key, record), || step(read, key, &tick, Some(view)));
-        match self.app.carry(&reconcile_scope(key, record)?, planner).await {
+        match self.app.commit_plan(&reconcile_scope(key, record)?, planner).await {
             Ok(done) => {
                 report.add("steps", u64::from(done.wrote));
                 // Without a result, another dispatcher has taken the step, and the record now needs another scope.
-                let Some(stepped) = done.answer else {
+                let Some(stepped) = done.result else {
                     return Ok(Some(Instant::now() + Duration::from_secs(1)));
                 };
                 for event in stepped.events {

@@ -152,6 +152,6 @@ impl Reconciler for Evictor {
 
 async fn commit<'a>(app: &AppState, candidate: &'a Candidate) -> (&'a Candidate, Result<bool, Failure>) {
     let scope = Scope::default().and_job(&candidate.job);
-    let done = app.carry(&scope, |view| evict(view, &candidate.job, &candidate.owner)).await;
-    (candidate, done.map(|done| done.answer))
+    let done = app.commit_plan(&scope, |view| evict(view, &candidate.job, &candidate.owner)).await;
+    (candidate, done.map(|done| done.result))
 }

@@ -75,7 +75,7 @@ async fn withdraw(app: &AppState) -> bool {
         true => Ok(records::Plan::already(false)),
         false => index::withdraw(view),
     };
-    app.carry(&Scope::index_status(), planner).await.is_ok()
+    app.commit_plan(&Scope::index_status(), planner).await.is_ok()
 }
 
 fn interval(checked: &Checked, has_older: bool) -> Duration {

@@ -79,7 +79,7 @@ async fn report(app: &AppState, error: Option<String>) {
         )
     });
     let scope = Scope::default().and_key(&key);
-    match (app.carry(&scope, |view| faults::report(view, &me, &fault, text.as_deref())).await, error) {
+    match (app.commit_plan(&scope, |view| faults::report(view, &me, &fault, text.as_deref())).await, error) {
         (Ok(_), Some(error)) => tracing::error!(error, "this dispatcher reaches no node"),
         (Ok(_), None) => tracing::info!("this dispatcher reaches the nodes again"),
         (Err(error), _) => tracing::debug!(%error, "failed to record whether nodes are reachable; retrying"),

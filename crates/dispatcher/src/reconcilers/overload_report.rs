@@ -22,7 +22,7 @@ pub(crate) async fn run(app: AppState) {
         }
         let Some(me) = app.session.borrow().as_ref().map(|session| session.me.clone()) else { continue };
         let scope = Scope::default().and_key(&NodeKey::new(&me.node));
-        let reported = app.carry(&scope, |view| report_overload(view, &me, work.as_deref())).await;
+        let reported = app.commit_plan(&scope, |view| report_overload(view, &me, work.as_deref())).await;
         may_be_reported = work.is_some() || reported.is_err();
         if let Err(error) = reported {
             tracing::debug!(%error, "failed to record whether this dispatcher is overloaded; retrying");

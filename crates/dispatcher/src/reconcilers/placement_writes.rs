@@ -10,7 +10,7 @@ use records::jobs::{Driven, Planned};
 use records::keys::{JobKey, JobOwnerKey, QuotaKey};
 use records::quotas::Fences;
 use records::record::JobRole;
-use records::{JobId, Steps, View, mod_revision};
+use records::{JobId, TxnBuilder, View, mod_revision};
 
 use crate::error::ApiError;
 use crate::reconcilers::runner::skip_record;
@@ -19,7 +19,7 @@ use crate::state::AppState;
 /// The steps of one transaction.
 #[derive(Default)]
 struct Batch {
-    writes: Steps,
+    writes: TxnBuilder,
     /// The quotas whose fences it contains.
     quotas: BTreeSet<QuotaKey>,
 }
@@ -29,7 +29,7 @@ impl Batch {
     fn add(&mut self, view: &View, fences: &Fences, planned: &Planned) -> bool {
         let quota = planned.quota.as_ref().filter(|key| !self.quotas.contains(key));
         let writes =
-            planned.step.writes.clone().and(quota.map(|key| fences.steps(view, key)).unwrap_or_default());
+            planned.step.writes.clone().and(quota.map(|key| fences.txn(view, key)).unwrap_or_default());
         let fits = self.writes.is_empty() || self.writes.has_room_for(&writes);
         if fits {
             self.writes = std::mem::take(&mut self.writes).and(writes);
@@ -39,7 +39,7 @@ impl Batch {
     }
 
     async fn commit(self, app: &AppState, view: &View, fences: &mut Fences) -> Result<Commit, ApiError> {
-        let outcome = commit(&*app.kv, self.writes.answer(()).txn(), view.revision()).await?;
+        let outcome = commit(&*app.kv, self.writes.returning(()).txn(), view.revision()).await?;
         if let Commit::Done(revision) = outcome {
             self.quotas.iter().for_each(|key| fences.committed(key, revision));
         }
@@ -94,15 +94,15 @@ pub(super) async fn commit_all(
 
 /// Drops the steps whose job has changed since `view`, and returns true if there were any. On a slow store, another
 /// dispatcher steps in and writes whole batches first, and each conflict takes as long as a write.
-fn drop_outdated(app: &AppState, view: &View, steps: &mut VecDeque<Planned>) -> bool {
-    let (newest, count) = (app.mirror.views().borrow().clone(), steps.len());
+fn drop_outdated(app: &AppState, view: &View, txn: &mut VecDeque<Planned>) -> bool {
+    let (newest, count) = (app.mirror.views().borrow().clone(), txn.len());
     if newest.revision() > view.revision() {
         let revisions = |view: &View, id: &JobId| {
             (mod_revision(view, &JobKey::new(id)), mod_revision(view, &JobOwnerKey::new(id)))
         };
-        steps.retain(|planned| revisions(&newest, &planned.id) == revisions(view, &planned.id));
+        txn.retain(|planned| revisions(&newest, &planned.id) == revisions(view, &planned.id));
     }
-    steps.len() < count
+    txn.len() < count
 }
 
 /// Logs and counts a committed step.

@@ -104,7 +104,7 @@ fn is_in_progress(view: &View, trigger: &TriggerId) -> bool {
 async fn update(app: &AppState, trigger: &TriggerId, live_job: Option<JobId>) -> Result<bool, ApiError> {
     let scope = |job| Scope::run(trigger).and_key(&JobKey::new(job));
     let done = if let Some(job) = &live_job {
-        app.carry(&scope(job), |view| hold(view, job, now_ms())).await
+        app.commit_plan(&scope(job), |view| hold(view, job, now_ms())).await
     } else {
         let key = RunTokenKey::new(trigger);
         let Some(token) = app.fresh(Scope::default().and_key(&key)).await?.get(&key)? else {
@@ -112,7 +112,7 @@ async fn update(app: &AppState, trigger: &TriggerId, live_job: Option<JobId>) ->
         };
         let (kv, retentions) = (&*app.kv, &app.retentions);
         let (run_lease, token_lease) = (retentions.run.lease(kv).await?, retentions.token.lease(kv).await?);
-        app.carry(&scope(&token.job), |view| release(view, trigger, run_lease, token_lease)).await
+        app.commit_plan(&scope(&token.job), |view| release(view, trigger, run_lease, token_lease)).await
     };
-    Ok(done.map_err(|failure| of_failure(failure, "GET /run-async"))?.answer)
+    Ok(done.map_err(|failure| of_failure(failure, "GET /run-async"))?.result)
 }

@@ -225,7 +225,7 @@ impl Reconciler for ScheduleReconciler {
                 let done = outcome.map_err(|error| errors.push((key, error))).ok().flatten();
                 report.add("steps", u64::from(done.as_ref().is_some_and(|done| done.wrote)));
                 // A write comes back as a change of the record, which sets the time again.
-                self.wake(&key.name, done.map_or(Some(now_ms() + RETRY_MS), |done| done.answer.due_ms), true);
+                self.wake(&key.name, done.map_or(Some(now_ms() + RETRY_MS), |done| done.result.due_ms), true);
             }
             errors.into_iter().try_for_each(|(key, error)| skip_record(report, key, error))?;
         }

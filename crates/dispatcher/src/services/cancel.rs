@@ -48,7 +48,8 @@ pub(super) async fn cancel_because(
         tracing::warn!(job = %id, "replaced the damaged records of a job in order to cancel it");
     }
     let planner = if force { cancel_by_force } else { request_cancel };
-    match app.carry(&scope, |view| actor.check(view, &key).and_then(|()| planner(view, &intent))).await {
+    match app.commit_plan(&scope, |view| actor.check(view, &key).and_then(|()| planner(view, &intent))).await
+    {
         Ok(_) => Ok(()),
         Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
             Err(RestError::handler(StatusCode::NOT_FOUND, "Job could not be found.").into())

@@ -12,7 +12,7 @@ use records::logins::{self, Account, Identity, MAX_PEOPLE, NewSession, provider_
 use records::record::{LoginUser, ProviderSettings, TimeLimit};
 use records::secrets::Cipher as _;
 use records::tokens::{Secret, check_user_name};
-use records::{Rejection, Scope, Steps, users};
+use records::{Rejection, Scope, TxnBuilder, users};
 use rest_model::{People, PersonRow, SessionToken};
 
 use crate::error::{ApiError, unavailable};
@@ -178,11 +178,11 @@ pub(crate) async fn end_each(app: &AppState, keys: &[&SessionKey]) -> Result<(),
     }
     let scope = keys.iter().copied().fold(Scope::default(), Scope::and_key);
     app.commit(&scope, "GET /whoami", |view| {
-        let mut steps = Steps::new();
+        let mut txn = TxnBuilder::new();
         for key in keys {
-            steps = steps.when(view.created_at(*key)?.is_some(), |steps| steps.delete(*key));
+            txn = txn.when(view.created_at(*key)?.is_some(), |txn| txn.delete(*key));
         }
-        Ok(steps.answer(()))
+        Ok(txn.returning(()))
     })
     .await
 }

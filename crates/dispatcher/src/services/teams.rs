@@ -307,7 +307,7 @@ impl<'a> Run<'a> {
         for batch in keys.chunks(BATCH) {
             let scope = batch.iter().fold(Scope::default(), select);
             loop {
-                let done = self.app.carry(&scope, |view| planner(view, batch)).await;
+                let done = self.app.commit_plan(&scope, |view| planner(view, batch)).await;
                 let done = done.map_err(|failure| of_failure(failure, "by repeating the request"))?;
                 if !done.wrote {
                     break;

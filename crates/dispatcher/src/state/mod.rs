@@ -39,7 +39,7 @@ use records::frozen::refuse_if_frozen;
 use records::keys::FrozenKey;
 use records::nodes::{is_draining, live_servers};
 use records::record::{Capability, Node};
-use records::{Executed, Failure, Plan, Rejection, Scope, View, carry_out, carry_out_from};
+use records::{Committed, Failure, Plan, Rejection, Scope, View, commit, commit_from_guess};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -190,12 +190,12 @@ impl AppState {
     }
 
     /// Plans and commits a transaction. After [`WRITE_DEADLINE`] it fails with an unknown outcome.
-    pub async fn carry<T: Send>(
+    pub(crate) async fn commit_plan<T: Send>(
         &self,
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
-    ) -> Result<Executed<T>, Failure> {
-        with_write_deadline(carry_out(&*self.kv, scope, planner)).await
+    ) -> Result<Committed<T>, Failure> {
+        with_write_deadline(commit(&*self.kv, scope, planner)).await
     }
 
     /// Commits a plan for a request. If the outcome is unknown, the error tells the client to check `status_route`.
@@ -205,8 +205,8 @@ impl AppState {
         status_route: &str,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, ApiError> {
-        let done = self.carry(scope, planner).await;
-        Ok(done.map_err(|failure| error::of_failure(failure, status_route))?.answer)
+        let done = self.commit_plan(scope, planner).await;
+        Ok(done.map_err(|failure| error::of_failure(failure, status_route))?.result)
     }
 
     /// Like [`Self::commit`], for the only effect of a request: see [`error::of_only_write`].
@@ -216,19 +216,19 @@ impl AppState {
         status_route: &str,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, ApiError> {
-        let done = self.carry(scope, planner).await;
-        Ok(done.map_err(|failure| error::of_only_write(failure, status_route))?.answer)
+        let done = self.commit_plan(scope, planner).await;
+        Ok(done.map_err(|failure| error::of_only_write(failure, status_route))?.result)
     }
 
-    /// Like [`Self::carry`], but plans on the watch cache first, and guesses that the keys it lacks are absent.
-    pub(crate) async fn carry_from_cache<T: Send>(
+    /// Like [`Self::commit_plan`], but plans on the watch cache first, and guesses that the keys it lacks are absent.
+    pub(crate) async fn commit_from_cache<T: Send>(
         &self,
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
-    ) -> Result<Executed<T>, Failure> {
+    ) -> Result<Committed<T>, Failure> {
         let guess = View::guess(scope, &[&self.mirror.views().borrow()]);
         let (done, _) =
-            with_write_deadline(carry_out_from(&*self.batched, Some(&guess), scope, planner)).await?;
+            with_write_deadline(commit_from_guess(&*self.batched, Some(&guess), scope, planner)).await?;
         if done.wrote {
             self.mirror.note_write(done.revision);
         }

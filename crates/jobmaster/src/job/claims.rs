@@ -13,7 +13,7 @@ use records::fencing::WitnessChoice;
 use records::jobs::claim_within;
 use records::keys::{JobKey, NodeKey};
 use records::nodes::say_stopping;
-use records::{Failure, JobId, Parsed, Scope, View, carry_out_from, mod_revision};
+use records::{Failure, JobId, Parsed, Scope, View, commit_from_guess, mod_revision};
 use retry_policy::Policy;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -201,9 +201,9 @@ impl<'a> Claims<'a> {
             let used = used.minus(self.host.standbys.demand(&job));
             let claim = |view: &View| claim_within(view, &job, me, lease, used);
             let guess = View::guess(&scope, &[view]);
-            let claimed = carry_out_from(&*self.host.kv, Some(&guess), &scope, claim).await;
+            let claimed = commit_from_guess(&*self.host.kv, Some(&guess), &scope, claim).await;
             match claimed {
-                Ok((done, after)) => self.start(job, done.answer, None, Some(after)),
+                Ok((done, after)) => self.start(job, done.result, None, Some(after)),
                 Err(Failure::Refused(rejection)) => {
                     tracing::debug!(%job, %rejection, "job claim rejected");
                     self.local.rejected.insert(job);

@@ -10,7 +10,7 @@ use meta_types::LeaseId;
 use records::history::with_output;
 use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended_using, main_failed_using, release_job};
 use records::record::{Exit, ExitClass, JobState, Usage};
-use records::{Class, Executed, Failure, Plan, Rejection, View, carry_out_from};
+use records::{Class, Committed, Failure, Plan, Rejection, View, commit_from_guess};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
@@ -153,7 +153,7 @@ impl Finisher<'_> {
                     if !done.wrote {
                         self.uses.end().await;
                     }
-                    return Ok(done.answer);
+                    return Ok(done.result);
                 }
                 Err(Failure::Refused(rejection)) if rejection.class == Class::Unreadable => {
                     if !std::mem::replace(&mut is_logged, true) {
@@ -182,10 +182,10 @@ impl Finisher<'_> {
         &self,
         guess: Option<&View>,
         planner: &(impl Fn(&View, LeaseId) -> Result<Plan<T>, Rejection> + Send + Sync),
-    ) -> Result<Executed<T>, Failure> {
+    ) -> Result<Committed<T>, Failure> {
         let kv = &*self.owner.host.kv;
         let lease = self.retention.lease(kv).await?;
-        let done = carry_out_from(kv, guess, &self.owner.scope(), |view| planner(view, lease)).await;
+        let done = commit_from_guess(kv, guess, &self.owner.scope(), |view| planner(view, lease)).await;
         if matches!(done, Err(Failure::Store(KvError::Rejected { code: LEASE_NOT_FOUND, .. }))) {
             self.retention.forget(lease).await;
         }

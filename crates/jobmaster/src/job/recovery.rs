@@ -17,7 +17,7 @@ use records::jobs::{
 };
 use records::keys::JobOwnerKey;
 use records::record::JobState;
-use records::{Failure, JobId, Plan, Scope, View, carry_out};
+use records::{Failure, JobId, Plan, Scope, View, commit};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
@@ -189,13 +189,13 @@ async fn report_end(
                     let plan = main_failed_using(view, job, epoch, &params, usage)?;
                     Ok(with_output(view, job, epoch, plan, output.as_ref(), retention))
                 };
-                let after = carry_out(reporter.kv, &scope, planner).await?.answer;
+                let after = commit(reporter.kv, &scope, planner).await?.result;
                 if matches!(after, AfterFailure::Restarts { .. }) && output.is_none() && retention != 0 {
                     // No record is attached to the lease. If this fails, it expires by itself.
                     let _ = reporter.kv.lease_revoke(retention).await;
                 }
             } else {
-                carry_out(reporter.kv, &scope, |view| ended_using(view, job, epoch, &ending, usage)).await?;
+                commit(reporter.kv, &scope, |view| ended_using(view, job, epoch, &ending, usage)).await?;
             }
             tracing::info!(
                 %job,

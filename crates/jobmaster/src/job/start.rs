@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use records::jobs::{start_attempt, start_with_uses};
 use records::keys::{JobKey, JobOwnerKey};
 use records::record::{Job, PackageRef};
-use records::{Plan, Rejection, Scope, View, commit_guess};
+use records::{Plan, Rejection, Scope, View, try_commit_on_guess};
 use tokio::time::sleep;
 
 use crate::config::limits::{RENEWAL_POLL, SUCCESSOR_PAUSE};
@@ -99,9 +99,9 @@ impl<'a> Starter<'a> {
                 self.owner.host.clock.now(),
             )
         };
-        let (done, after) = commit_guess(&*self.owner.host.kv, &guess, planner).await.ok()??;
+        let (done, after) = try_commit_on_guess(&*self.owner.host.kv, &guess, planner).await.ok()??;
         self.known = Some(after);
-        Some(done.answer)
+        Some(done.result)
     }
 
     /// True if the package is on disk and passes the quick check. It locks as [`crate::packages::copy::ensure`] does.

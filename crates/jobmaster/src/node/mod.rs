@@ -41,7 +41,7 @@ use records::frozen::refuse_if_frozen;
 use records::keys::{FrozenKey, NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
 use records::record::{Node as NodeRecord, Offer, Role, UnitState};
-use records::{Class, Failure, Scope, View, carry_out};
+use records::{Class, Failure, Scope, View, commit};
 use retry_policy::Policy;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -384,7 +384,7 @@ impl Runner {
         let writes = async {
             let scope =
                 Scope::default().and_key(&NodeKey::new(&me.node)).and_key(&NodeSeenKey::new(&me.node));
-            carry_out(kv, &scope, |view| mark_stopped(view, me, now_ms())).await?;
+            commit(kv, &scope, |view| mark_stopped(view, me, now_ms())).await?;
             reattach::deregister(kv, &me.node, |held| held.lease == session.lease).await?;
             let sent_at = Boottime::now();
             if kv.lease_keep_alive(session.lease).await?.is_some() {

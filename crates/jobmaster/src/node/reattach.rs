@@ -16,7 +16,7 @@ use meta_types::LeaseId;
 use records::keys::{NodeKey, NodeSeenKey, RunOwnerKey};
 use records::nodes::{end_registration, reserve_name};
 use records::record::{Node, NodeRef};
-use records::{Failure, JobId, Scope, View, carry_out};
+use records::{Failure, JobId, Scope, View, commit};
 use retry_policy::Policy;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -105,7 +105,7 @@ pub(super) async fn deregister(
     let scope = if held.is_dispatcher() { scope.and_all::<RunOwnerKey>() } else { scope };
     let ended = NodeRef { node: key.node, incarnation: held.create_revision };
     reserve(kv, &ended, held.lease).await?;
-    while carry_out(kv, &scope, |view| end_registration(view, &ended)).await?.answer {}
+    while commit(kv, &scope, |view| end_registration(view, &ended)).await?.result {}
     Ok(())
 }
 
@@ -119,5 +119,5 @@ pub(super) async fn reserve_briefly(kv: &dyn Kv, me: &NodeRef, ttl: Duration) {
 
 async fn reserve(kv: &dyn Kv, me: &NodeRef, lease: LeaseId) -> Result<(), Failure> {
     let scope = Scope::default().and_key(&NodeKey::new(&me.node)).and_key(&NodeSeenKey::new(&me.node));
-    carry_out(kv, &scope, |view| reserve_name(view, me, lease)).await.map(drop)
+    commit(kv, &scope, |view| reserve_name(view, me, lease)).await.map(drop)
 }

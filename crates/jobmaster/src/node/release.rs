@@ -24,7 +24,7 @@ use records::fencing::evict;
 use records::jobs::is_kept;
 use records::keys::{JobKey, JobOwnerKey, NodeKey};
 use records::record::{Job, JobOwner, JobRole};
-use records::{Failure, JobId, Rejection, Scope, View, carry_out};
+use records::{Failure, JobId, Rejection, Scope, View, commit};
 use retry_policy::Policy;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
@@ -244,7 +244,7 @@ async fn try_release(
         {
             submitting = Some(job);
         } else if Some(owner.lease) != lease {
-            carry_out(kv, &scope, |view| evict(view, &job, &owner)).await?;
+            commit(kv, &scope, |view| evict(view, &job, &owner)).await?;
         }
     }
     if let Some(job) = submitting {

@@ -8,7 +8,7 @@ use meta_client::TypedKey;
 use records::keys::{CopyKey, UnitKey, below};
 use records::packages::{PackageStatus, Progress, abort, finish, package_status, progress, ready, stand_in};
 use records::record::PackageRef;
-use records::{Class, Failure, Plan, Rejection, Scope, UnitId, View, carry_out};
+use records::{Class, Failure, Plan, Rejection, Scope, UnitId, View, commit};
 use retry_policy::Policy;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -112,8 +112,8 @@ impl Operation {
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             let in_time = Instant::now() < self.deadline;
-            match carry_out(&*self.host.kv, scope, &planner).await {
-                Ok(done) => return Ok(done.answer),
+            match commit(&*self.host.kv, scope, &planner).await {
+                Ok(done) => return Ok(done.result),
                 Err(Failure::Refused(rejection)) if !(retry_transient && rejection.transient && in_time) => {
                     return Err(rejection.into());
                 }
@@ -223,8 +223,8 @@ impl Operation {
     ) -> Result<T, Rejection> {
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
-            match carry_out(&*self.host.kv, &self.scope(), &planner).await {
-                Ok(done) => return Ok(done.answer),
+            match commit(&*self.host.kv, &self.scope(), &planner).await {
+                Ok(done) => return Ok(done.result),
                 Err(Failure::Refused(rejection)) => return Err(rejection),
                 Err(_) => sleep(backoff.next_delay()).await,
             }
@@ -242,7 +242,7 @@ impl Operation {
                     Some(digest) => Scope::package(unit).and_manifest(digest),
                     None => Scope::package(unit),
                 };
-                match carry_out(&*self.host.kv, &scope, |view| finish(view, unit, op)).await {
+                match commit(&*self.host.kv, &scope, |view| finish(view, unit, op)).await {
                     Ok(_) => return,
                     Err(Failure::Refused(rejection)) if rejection.class != Class::NotYet => return,
                     Err(_) => {}

@@ -23,7 +23,7 @@ use cluster_member::settings::CautiousSettings;
 use icp_store::{Fetcher, PackageStore};
 use meta_client::Kv;
 use process_kit::{Rounds, Shutdown};
-use records::{Failure, Plan, Rejection, Scope, UnitId, View, carry_out};
+use records::{Failure, Plan, Rejection, Scope, UnitId, View, commit};
 use retry_policy::Policy;
 use tls_kit::secrets::Recipient;
 use tokio::sync::{Notify, watch};
@@ -141,8 +141,8 @@ impl Host {
     ) -> Result<T, Rejection> {
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
-            match carry_out(&*self.kv, scope, &planner).await {
-                Ok(done) => return Ok(done.answer),
+            match commit(&*self.kv, scope, &planner).await {
+                Ok(done) => return Ok(done.result),
                 Err(Failure::Refused(rejection)) => return Err(rejection),
                 Err(error) => tracing::warn!(%error, "failed to write to the store; retrying"),
             }

@@ -28,7 +28,7 @@ mod tokens;
 use std::time::Duration;
 
 use meta_client::{EtcdKv, EtcdOptions};
-use records::{Plan, Rejection, Scope, View, carry_out};
+use records::{Plan, Rejection, Scope, View, commit};
 use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
 
@@ -79,8 +79,8 @@ impl Client<'_> {
         check_command: &str,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, Failure> {
-        let committed = carry_out(&self.kv()?, scope, planner).await;
-        Ok(committed.map_err(|failure| Failure::of_plan(failure, check_command))?.answer)
+        let committed = commit(&self.kv()?, scope, planner).await;
+        Ok(committed.map_err(|failure| Failure::of_plan(failure, check_command))?.result)
     }
 
     /// Sends a request without a body to a dispatcher.

@@ -40,8 +40,9 @@ impl Client<'_> {
     pub async fn reserve_certificate_names(self, names: &[String]) -> Result<(), Failure> {
         let kv = self.kv()?;
         for name in names.iter().filter(|name| *name != FIRST_ADMIN) {
-            let reserve = |view: &View| Ok(users::reserve(view, name, Credential::Certificate)?.answer(()));
-            let written = records::carry_out(&kv, &users::scope(name), reserve).await;
+            let reserve =
+                |view: &View| Ok(users::reserve(view, name, Credential::Certificate)?.returning(()));
+            let written = records::commit(&kv, &users::scope(name), reserve).await;
             written.map_err(|failure| Failure::of_plan(failure, "doctor"))?;
         }
         Ok(())
@@ -68,7 +69,7 @@ impl Client<'_> {
         let planner = |view: &View| tokens::revoke(view, name, id);
         // Decided before the write: after a lost response, the planner finds the tokens already deleted.
         let before = self.load(tokens::scope()).await?;
-        let ids = planner(&before)?.answer(before.revision());
+        let ids = planner(&before)?.into_result(before.revision());
         if ids.is_empty() {
             let which = if id.is_some() { " with this id" } else { "" };
             return Err(Failure::not_found(format!(

@@ -8,7 +8,7 @@ use crate::jobs::task_manager::MAX_TASK_MANAGERS;
 use crate::jobs::task_manager_capacity;
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Application, Job, JobRole, display_wait_reason};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -68,6 +68,6 @@ pub fn grant_graph_slots(view: &View, id: &JobId, cache: &View, now_ms: u64) -> 
     };
     let mut job = found.value.clone();
     job.set_application(Some(application));
-    let steps = Steps::new().unchanged(&JobKey::new(id), &found).put_job(id, Some(&found.value), &job);
-    Ok(steps.wake_node(id, &found).answer(()))
+    let txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found).put_job(id, Some(&found.value), &job);
+    Ok(txn.wake_node(id, &found).returning(()))
 }

@@ -29,7 +29,7 @@ use crate::jobs::task_manager::{
 use crate::keys::{DeadTaskManagerKey, JobKey};
 use crate::names::JobId;
 use crate::nodes;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Application, Capability, IndexEntry, Job, JobState, Leaving, TaskManager};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -176,14 +176,14 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
             }));
             create_task_manager(&member, &job)
         };
-    let mut steps = Steps::new().unchanged(&JobKey::new(id), &found);
+    let mut txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found);
     match &due.change {
         Replace::AddStandby => {
             application.last_number += 1;
             application.standby_job_manager = Some(application.last_number);
             let standby =
                 new_standby_job_manager((id, &found), &application, application.last_number, now_ms)?;
-            steps = steps.and(create(standby, Location::of(&found).epoch, None));
+            txn = txn.and(create(standby, Location::of(&found).epoch, None));
         }
         Replace::RemoveStandby => application.standby_job_manager = None,
         Replace::Begin(pairs) => {
@@ -192,7 +192,7 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
                 application.task_managers.push(leaving.replacement);
                 application.leaving.push(leaving.clone());
                 let new = new_task_manager((id, &found), &application, leaving.replacement, now_ms)?;
-                steps = steps.and(create(new, leaving.epoch, *series_number));
+                txn = txn.and(create(new, leaving.epoch, *series_number));
             }
         }
         Replace::Settle(surplus) => {
@@ -205,14 +205,14 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
                 .take(task_managers_per_transaction(&found))
             {
                 let key = DeadTaskManagerKey { application: id.clone(), number: left.number };
-                steps = steps.put(&key, &IndexEntry::default());
+                txn = txn.put(&key, &IndexEntry::default());
             }
             application.retain_task_managers(|number| !surplus.contains(&number));
         }
     }
     let mut job = found.value.clone();
     job.set_application(Some(application));
-    Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
+    Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
 
 /// How far the replacements for a drain have come. The greatest of their values is that of all, so a node keeps

@@ -10,7 +10,7 @@ use crate::keys::{
 };
 use crate::kinds;
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Application, Encrypted, FlinkApplication, Hold, IndexEntry, Job, JobStart, JobState, Secret, SecretGrant,
     TaskManager,
@@ -69,7 +69,7 @@ pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>
         FlinkApplicationKey::new(id),
         FlinkApplication { ui_key: inputs.ui_key.clone(), extra: Default::default() },
     );
-    let mut steps = Steps::new().unchanged(&JobKey::new(id), &found).put(&key, &record);
+    let mut txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found).put(&key, &record);
     if let Some(Credential { secret, token_hash }) = &inputs.credential {
         let (name, grant_key) = (FlinkApplication::secret_name(id), SecretGrantKey::new(id));
         let none = SecretGrant { names: Default::default(), restricted_to: None, extra: Default::default() };
@@ -82,13 +82,13 @@ pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>
             updated_at_ms: inputs.now_ms,
             extra: Default::default(),
         };
-        steps = steps.put(&grant_key, &grant).put(&SecretKey::new(&name), &secret);
-        steps = steps.put(&FlinkTokenKey::new(id, token_hash), &IndexEntry::default());
+        txn = txn.put(&grant_key, &grant).put(&SecretKey::new(&name), &secret);
+        txn = txn.put(&FlinkTokenKey::new(id, token_hash), &IndexEntry::default());
         application.credential = Some(name);
     }
     let mut job = found.value.clone();
     job.set_application(Some(Application { prepared: true, ..application }));
-    Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
+    Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
 
 /// Lets a JobManager start the job that it holds back. Scope: the job's key.
@@ -100,8 +100,8 @@ pub fn release(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
     let mut job = found.value.clone();
     job.set_hold(None);
     let start = JobStart { path: job.spec.savepoint_path.clone() };
-    let steps = Steps::new().unchanged(&JobKey::new(id), &found).put(&JobStartKey(id.clone()), &start);
-    Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
+    let txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found).put(&JobStartKey(id.clone()), &start);
+    Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
 
 /// Selects the records that [`resize`] reads, if the application still has these TaskManagers.
@@ -118,7 +118,7 @@ pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejectio
     else {
         return Ok(Plan::already(()));
     };
-    let mut steps = Steps::new().unchanged(&JobKey::new(id), &found);
+    let mut txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found);
     let mut kept = Vec::new();
     for (number, job) in found.task_manager_jobs(id) {
         let key = JobKey { job };
@@ -142,14 +142,14 @@ pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejectio
         application.last_number += 1;
         application.task_managers.push(application.last_number);
         let (new_id, job) = new_task_manager((id, &found), &application, application.last_number, now_ms)?;
-        steps = steps.and(create_task_manager(&new_id, &job));
+        txn = txn.and(create_task_manager(&new_id, &job));
     }
     if found.application().as_ref() == Some(&application) {
         return Ok(Plan::already(()));
     }
     let mut job = found.value.clone();
     job.set_application(Some(application));
-    Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
+    Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
 
 fn abandon(
@@ -160,7 +160,7 @@ fn abandon(
     now_ms: u64,
 ) -> Result<Plan<()>, Rejection> {
     let reason = format!("{} failed: {}", failed.spec.name, failed.exit.clone().unwrap_or_default().text);
-    Ok(store_cancel_request(view, id, found, reason, now_ms)?.answer(()))
+    Ok(store_cancel_request(view, id, found, reason, now_ms)?.returning(()))
 }
 
 /// Records what the owner of an application's job has observed. Scope: the job ([`Scope::and_job`]).
@@ -203,13 +203,16 @@ pub fn clean_up(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
     if live(view, id)?.is_some() || view.created_at(&key)?.is_none() {
         return Ok(Plan::already(()));
     }
-    let steps = Steps::new().as_in(view, &JobKey::new(id)).as_in(view, &key).delete(&key);
-    let steps = steps.delete(&SecretKey { name: FlinkApplication::secret_name(id) });
-    let steps = steps.delete_prefix(&format!("{}{id}/", FlinkTokenKey::PREFIX));
+    let txn = TxnBuilder::new()
+        .if_unchanged_since(view, &JobKey::new(id))
+        .if_unchanged_since(view, &key)
+        .delete(&key);
+    let txn = txn.delete(&SecretKey { name: FlinkApplication::secret_name(id) });
+    let txn = txn.delete_prefix(&format!("{}{id}/", FlinkTokenKey::PREFIX));
     // The lease of a JobManager that was killed would keep its address for as long as `node.outage-timeout`. An absent
     // key is left out, because a replica of an earlier release denies a dispatcher this write.
     let leader = FlinkLeaderKey { cluster: id.to_string() };
     let has_leader = view.knows(&leader) && view.created_at(&leader)?.is_some();
-    let steps = steps.when(has_leader, |steps| steps.delete(&leader));
-    Ok(steps.delete_prefix(&format!("{}{id}/", kinds::FLINK_HA)).answer(()))
+    let txn = txn.when(has_leader, |txn| txn.delete(&leader));
+    Ok(txn.delete_prefix(&format!("{}{id}/", kinds::FLINK_HA)).returning(()))
 }

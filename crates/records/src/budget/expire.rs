@@ -13,7 +13,7 @@ use crate::index::{Entries, RawKey, job_entries, run_entries};
 use crate::keys::{JobKey, JobOutputKey, JobRepeatKey, RunKey, RunTokenKey};
 use crate::names::JobId;
 use crate::parsed::mod_revision;
-use crate::plan::{Plan, Steps, put_kept};
+use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::record::{IndexEntry, Phase, Run, RunResult, RunToken, TokenEnd};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -108,7 +108,7 @@ pub(super) fn expire(
     candidates: &[Candidate],
     wanted: u64,
 ) -> Result<Plan<Progress>, Rejection> {
-    let (mut steps, mut progress) = (Steps::new(), Progress::default());
+    let (mut txn, mut progress) = (TxnBuilder::new(), Progress::default());
     let (mut deleted_runs, mut text_bytes) = (BTreeSet::new(), 0);
     for candidate in candidates {
         let removal = match &candidate.target {
@@ -120,10 +120,10 @@ pub(super) fn expire(
             }
             Target::Job(_) | Target::Token(_) => Removal::default(),
         };
-        if progress.visited > 0 && !steps.has_room_for(&removal.steps) {
+        if progress.visited > 0 && !txn.has_room_for(&removal.txn) {
             break;
         }
-        steps = steps.and(removal.steps);
+        txn = txn.and(removal.txn);
         deleted_runs.extend(removal.run);
         progress.visited += 1;
         progress.expired += removal.expired;
@@ -135,13 +135,13 @@ pub(super) fn expire(
             break;
         }
     }
-    Ok(steps.answer(progress))
+    Ok(txn.returning(progress))
 }
 
 /// The part of a plan that concerns one candidate.
 #[derive(Default)]
 struct Removal {
-    steps: Steps,
+    txn: TxnBuilder,
     expired: Expired,
     /// The run that it deletes.
     run: Option<RunKey>,
@@ -152,7 +152,8 @@ struct Removal {
 impl Removal {
     /// Deletes a record and its entries.
     fn delete(mut self, view: &View, key: &impl TypedKey, entries: &Entries) -> Self {
-        self.steps = entries.keys().fold(self.steps.as_in(view, key).delete(key), Steps::delete);
+        self.txn =
+            entries.keys().fold(self.txn.if_unchanged_since(view, key).delete(key), TxnBuilder::delete);
         self.expired.bytes += bytes_of(view, key) + entry_bytes(entries);
         self
     }
@@ -188,7 +189,7 @@ fn remove_job(view: &View, key: &JobKey, deleted_runs: &BTreeSet<RunKey>) -> Res
         view.snapshot().scan(outputs.as_bytes()).map(|kv| (kv.key.len() + kv.value.len()) as u64);
     removal.expired.bytes += bytes_of(view, &repeats) + output_bytes.sum::<u64>();
     removal.expired.jobs += 1;
-    removal.steps = removal.steps.delete(&repeats).delete_prefix(&outputs);
+    removal.txn = removal.txn.delete(&repeats).delete_prefix(&outputs);
     Ok(removal)
 }
 
@@ -219,17 +220,17 @@ pub(super) fn token_scope(tokens: &[RunTokenKey]) -> Scope {
 
 /// Shortens the failure texts of as many tokens without a run as fit into a transaction. Each keeps its lease.
 pub(super) fn trim_tokens(view: &View, tokens: &[RunTokenKey]) -> Result<Plan<Expired>, Rejection> {
-    let (mut steps, mut expired) = (Steps::new(), Expired::default());
+    let (mut txn, mut expired) = (TxnBuilder::new(), Expired::default());
     for key in tokens {
         let (run, Some(token)) = (RunKey::new(&key.trigger), view.readable(key)?) else { continue };
         let Some(short) = shortened(&token) else { continue };
-        let trim = put_kept(Steps::new().unchanged(key, &token).absent(&run), key, &token, &short);
-        if view.created_at(&run)?.is_none() && (steps.is_empty() || steps.has_room_for(&trim)) {
-            steps = steps.and(trim);
+        let trim = put_kept(TxnBuilder::new().if_unchanged(key, &token).if_absent(&run), key, &token, &short);
+        if view.created_at(&run)?.is_none() && (txn.is_empty() || txn.has_room_for(&trim)) {
+            txn = txn.and(trim);
             expired += Expired { texts: 1, bytes: excess_text_bytes(&token), ..Expired::default() };
         }
     }
-    Ok(steps.answer(expired))
+    Ok(txn.returning(expired))
 }
 
 /// Returns the token with at most [`TOKEN_TEXT_BYTES`] of its failure text, or `None` if it has no more than that.

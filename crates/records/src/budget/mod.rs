@@ -20,7 +20,7 @@ use self::oldest::Oldest;
 #[doc(hidden)]
 pub use self::quota::with_majority_quota;
 use crate::keys::{FrozenKey, JobKey, RunKey, RunTokenKey};
-use crate::plan::{Failure, carry_out};
+use crate::plan::{Failure, commit};
 use crate::scan::count;
 
 /// The share of the quota, in percent, that the history may take.
@@ -142,7 +142,7 @@ impl Budget {
                 break;
             }
             let (scope, wanted) = (expire::scope(kv, &batch).await?, bytes - expired.bytes);
-            let done = carry_out(kv, &scope, |view| expire(view, &batch, wanted)).await?.answer;
+            let done = commit(kv, &scope, |view| expire(view, &batch, wanted)).await?.result;
             expired += done.expired;
             if can_trim && !done.long_tokens.is_empty() {
                 match trim(kv, &done.long_tokens, &mut expired).await {
@@ -163,8 +163,8 @@ impl Budget {
 async fn trim(kv: &dyn Kv, tokens: &[RunTokenKey], expired: &mut Expired) -> Result<(), Failure> {
     let scope = expire::token_scope(tokens);
     loop {
-        let done = carry_out(kv, &scope, |view| trim_tokens(view, tokens)).await?;
-        *expired += done.answer;
+        let done = commit(kv, &scope, |view| trim_tokens(view, tokens)).await?;
+        *expired += done.result;
         if !done.wrote {
             return Ok(());
         }

@@ -6,6 +6,7 @@ pub(crate) mod deployments;
 pub(crate) mod health;
 pub(crate) mod jobs;
 pub(crate) mod packages;
+pub(crate) mod plan;
 pub(crate) mod runs;
 
 #[deprecated(note = "renamed to `Rejection`")]
@@ -13,9 +14,6 @@ pub use crate::refusal::Rejection as Refusal;
 
 #[deprecated(note = "renamed to `CancelResponse`")]
 pub use crate::jobs::CancelResponse as CancelAnswer;
-
-#[deprecated(note = "renamed to `Executed`")]
-pub use crate::plan::Executed as Carried;
 
 #[deprecated(note = "renamed to `Availability`")]
 pub use crate::packages::Availability as Standing;

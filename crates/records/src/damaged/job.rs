@@ -6,7 +6,7 @@ use super::{UNKNOWN, discard_in};
 use crate::jobs::{Cancel, is_kept};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, RunKey};
 use crate::names::{JobId, UnitId};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Attempt, Engine, Job, JobOwner, JobSpec, JobState, NodeRef, OnLostStore, PackageRef, Placed,
     RestartStrategy, RunResult,
@@ -30,32 +30,39 @@ pub fn job_scope(job: &JobId) -> Scope {
 pub fn salvage_job(view: &View, cancel: &Cancel) -> Result<Plan<()>, Rejection> {
     let id = &cancel.job;
     let (key, owner_key, cancel_key) = (JobKey::new(id), JobOwnerKey::new(id), JobCancelKey::new(id));
-    let steps = Steps::new().as_in(view, &key).as_in(view, &owner_key).as_in(view, &cancel_key);
+    let txn = TxnBuilder::new()
+        .if_unchanged_since(view, &key)
+        .if_unchanged_since(view, &owner_key)
+        .if_unchanged_since(view, &cancel_key);
     let intent = cancel.intent(false);
     if view.is_damaged(&key)? {
         // Written together: the cancel request keeps every node from starting the placeholder.
-        let steps = steps.put_job(id, None, &placeholder(view, cancel)?);
-        return Ok(steps.put(&cancel_key, &intent).answer(()));
+        let txn = txn.put_job(id, None, &placeholder(view, cancel)?);
+        return Ok(txn.put(&cancel_key, &intent).returning(()));
     }
     let Some(job) = view.get(&key)?.filter(|job| !job.state.is_terminal()) else {
-        return Ok(discard_in(view, discard_in(view, steps, &owner_key)?, &cancel_key)?.answer(()));
+        return Ok(discard_in(view, discard_in(view, txn, &owner_key)?, &cancel_key)?.returning(()));
     };
-    let steps = steps.when(view.is_damaged(&cancel_key)?, |steps| steps.put(&cancel_key, &intent));
-    let steps =
-        if view.is_damaged(&owner_key)? { restore_owner(view, steps, &owner_key, &job)? } else { steps };
-    let has_repaired = !steps.is_empty();
-    Ok(steps.when(has_repaired, |steps| steps.wake_node(id, &job)).answer(()))
+    let txn = txn.when(view.is_damaged(&cancel_key)?, |txn| txn.put(&cancel_key, &intent));
+    let txn = if view.is_damaged(&owner_key)? { restore_owner(view, txn, &owner_key, &job)? } else { txn };
+    let has_repaired = !txn.is_empty();
+    Ok(txn.when(has_repaired, |txn| txn.wake_node(id, &job)).returning(()))
 }
 
 /// Rewrites the owner key from the job's record. A put keeps the create revision, which is the epoch.
-fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Result<Steps, Rejection> {
+fn restore_owner(
+    view: &View,
+    txn: TxnBuilder,
+    key: &JobOwnerKey,
+    job: &Job,
+) -> Result<TxnBuilder, Rejection> {
     let epoch = view.created_at(key)?;
     let started = job.attempts.last().filter(|attempt| Some(attempt.epoch) == epoch);
     let placed = job.placed.as_ref().map(|at| NodeRef { node: at.node.clone(), incarnation: at.incarnation });
     let Some(NodeRef { node, mut incarnation }) = started.map(|attempt| attempt.owner.clone()).or(placed)
     else {
         // A job without a placement cannot have been claimed.
-        return Ok(steps.delete(key));
+        return Ok(txn.delete(key));
     };
     let node_key = NodeKey::new(&node);
     let registration = view.get(&node_key)?;
@@ -78,11 +85,11 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
             return Err(Rejection::new(Class::Unreadable, text));
         }
         // The key would have expired with that incarnation's lease.
-        _ => return Ok(steps.gone(&node_key, incarnation).delete(key)),
+        _ => return Ok(txn.if_not_created_at(&node_key, incarnation).delete(key)),
     };
     let work_dir = registration.and_then(|registration| registration.value.work_dir);
     let owner = JobOwner::new(node, incarnation, work_dir, job);
-    Ok(steps.as_in(view, &node_key).put_leased(key, &owner, lease))
+    Ok(txn.if_unchanged_since(view, &node_key).put_leased(key, &owner, lease))
 }
 
 /// A CANCELLING job that lists the pinned packages, so that its end releases their pins and uses.

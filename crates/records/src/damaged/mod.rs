@@ -13,7 +13,7 @@ use meta_client::TypedKey;
 pub use self::job::{is_job_damaged, job_scope, salvage_job};
 pub use self::package::salvage_package;
 pub use self::run::{is_run_damaged, run_scope, salvage_run};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -22,9 +22,9 @@ const UNKNOWN: &str = "unknown";
 
 /// Deletes the record if it is damaged. Scope: the key.
 pub fn discard<K: TypedKey>(view: &View, key: &K) -> Result<Plan<()>, Rejection> {
-    Ok(discard_in(view, Steps::new(), key)?.answer(()))
+    Ok(discard_in(view, TxnBuilder::new(), key)?.returning(()))
 }
 
-fn discard_in<K: TypedKey>(view: &View, steps: Steps, key: &K) -> Result<Steps, Rejection> {
-    Ok(steps.when(view.is_damaged(key)?, |steps| steps.as_in(view, key).delete(key)))
+fn discard_in<K: TypedKey>(view: &View, txn: TxnBuilder, key: &K) -> Result<TxnBuilder, Rejection> {
+    Ok(txn.when(view.is_damaged(key)?, |txn| txn.if_unchanged_since(view, key).delete(key)))
 }

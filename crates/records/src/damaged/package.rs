@@ -5,7 +5,7 @@ use meta_client::TypedKey;
 use super::{UNKNOWN, discard_in};
 use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below};
 use crate::names::UnitId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{NodeRef, Policy, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -15,9 +15,9 @@ use crate::view::View;
 /// Damaged copy records are deleted too, because the removal would wait for them forever.
 pub fn salvage_package(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
-    let mut steps = Steps::new().as_in(view, &key);
+    let mut txn = TxnBuilder::new().if_unchanged_since(view, &key);
     if view.is_damaged(&key)? {
-        steps = steps.put_unit(view, &key, &placeholder(view, unit)?);
+        txn = txn.put_unit(view, &key, &placeholder(view, unit)?);
     } else {
         // Rejects a record of a newer version.
         view.get(&key)?;
@@ -25,10 +25,10 @@ pub fn salvage_package(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection
     let copies = below(CopyKey::PREFIX, unit);
     for kv in view.snapshot().scan(copies.as_bytes()) {
         if let Some(copy) = std::str::from_utf8(&kv.key).ok().and_then(CopyKey::decode) {
-            steps = discard_in(view, steps, &copy)?;
+            txn = discard_in(view, txn, &copy)?;
         }
     }
-    Ok(steps.answer(()))
+    Ok(txn.returning(()))
 }
 
 /// Keeps the operation id of the pins, uses and copies: with another one, the nodes would stop the package's jobs.

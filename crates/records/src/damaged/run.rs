@@ -3,7 +3,7 @@
 use crate::jobs::{Cancel, cancel_live};
 use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{RunToken, TokenEnd};
 use crate::refusal::Rejection;
 use crate::runs::Delete;
@@ -49,16 +49,16 @@ pub fn salvage_run(view: &View, delete: &Delete) -> Result<Plan<()>, Rejection> 
         accepted_by: String::new(),
         extra: Default::default(),
     };
-    let mut steps = Steps::new()
-        .as_in(view, &run_key)
-        .as_in(view, &token_key)
+    let mut txn = TxnBuilder::new()
+        .if_unchanged_since(view, &run_key)
+        .if_unchanged_since(view, &token_key)
         .put_leased(&token_key, &tombstone, delete.token_retention)
         .delete_run(trigger, run.as_deref())
         .delete(&RunOwnerKey::new(trigger));
     if let Some((key, job)) = job.filter(|(_, job)| !job.is_created() && !job.state.is_terminal()) {
         let reason = "its run was deleted".into();
         let cancel = Cancel { job: key.job, reason, retention: delete.job_retention, now_ms: delete.now_ms };
-        (steps, _) = cancel_live(view, steps, &job, &cancel, false)?;
+        (txn, _) = cancel_live(view, txn, &job, &cancel, false)?;
     }
-    Ok(steps.answer(()))
+    Ok(txn.returning(()))
 }

@@ -15,7 +15,7 @@ use crate::keys::{DeploymentKey, JobKey, PinKey};
 use crate::names::TriggerId;
 use crate::owner_rights::OwnerRights;
 use crate::ownership::{Actor, Owned as _};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Deployment, DeploymentPolicy, Generation, GenerationVerdict, Goal, JobPhase, Pin, RunTemplate,
     SavedState, StartFrom,
@@ -196,24 +196,26 @@ pub fn change(view: &View, request: &ChangeRequest) -> Result<Plan<Changed>, Rej
         };
         let pins = view.all::<PinKey>()?.into_iter().filter(is_own).take(MAX_PINS);
         return Ok(pins
-            .fold(Steps::new().as_in(view, &key).delete(&key), |steps, (pin, _)| steps.delete(&pin))
-            .answer(Changed::default()));
+            .fold(TxnBuilder::new().if_unchanged_since(view, &key).delete(&key), |txn, (pin, _)| {
+                txn.delete(&pin)
+            })
+            .returning(Changed::default()));
     }
     let (stored, (record, changed)) = (view.get(&key)?, decide(view, request)?);
     if stored.as_ref().is_some_and(|stored| stored.value == record) {
         return Ok(Plan::already(changed));
     }
-    let (mut steps, holder) =
-        (Steps::new().as_read(&key, stored.as_ref()).put(&key, &record), record.pin_holder());
+    let (mut txn, holder) =
+        (TxnBuilder::new().if_unchanged(&key, stored.as_ref()).put(&key, &record), record.pin_holder());
     if let (Change::Apply(..) | Change::Restart, true, Some(desired)) =
         (&request.change, changed.is_new, record.generation(record.desired))
     {
-        steps = desired.run.pin(view, steps, &holder, &request.name)?;
+        txn = desired.run.pin(view, txn, &holder, &request.name)?;
     }
     for unit in stored.map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned()) {
-        steps = steps.delete(&PinKey::new(unit, &holder));
+        txn = txn.delete(&PinKey::new(unit, &holder));
     }
-    Ok(steps.answer(changed))
+    Ok(txn.returning(changed))
 }
 
 fn new_record(request: &ChangeRequest) -> Deployment {

@@ -10,7 +10,7 @@ use crate::jobs::Orphan;
 use crate::keys::{DeploymentKey, JobKey, NewestStateKey, NodeSeenKey, PinKey, SecretKey};
 use crate::nodes;
 use crate::owner_rights::OwnerRights;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{CurrentJob, Deployment, DeploymentEvent, Generation, Job};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -59,7 +59,7 @@ pub fn step(
     let job = record.job().map(|job| view.get(&JobKey::new(job))).transpose()?.flatten();
     let timers = Timers::of(&record, job.as_deref(), tick);
     let mut draft = Draft { view, live, name: &key.name, tick, timers, record, due: None, waits_for: None };
-    let (mut steps, mut live_job) = (Steps::new(), None);
+    let (mut txn, mut live_job) = (TxnBuilder::new(), None);
     draft.observe_next()?;
     if let Some(mut current) = draft.record.current.take() {
         match job {
@@ -68,7 +68,7 @@ pub fn step(
                 draft.observe(&mut current, stranded.as_ref().unwrap_or(&job));
                 // The scope has the packages of the generation that was desired, so a rollback takes a step of its own.
                 if draft.record.desired == stored.desired {
-                    steps = steer(&mut draft, &mut current, &job)?;
+                    txn = steer(&mut draft, &mut current, &job)?;
                 }
                 draft.record.current = Some(current);
                 live_job = Some(stranded.unwrap_or(job.value));
@@ -81,18 +81,16 @@ pub fn step(
     if is_deleted {
         draft.info("deleted");
         let holder = stored.pin_holder();
-        steps = stored
-            .pinned()
-            .iter()
-            .fold(steps.delete(key), |steps, unit| steps.delete(&PinKey::new(unit, &holder)));
+        txn =
+            stored.pinned().iter().fold(txn.delete(key), |txn, unit| txn.delete(&PinKey::new(unit, &holder)));
     } else if draft.record.current.is_none() && draft.record.desired == stored.desired {
-        steps = start(&mut draft)?;
+        txn = start(&mut draft)?;
     }
     // The view does not have a next job that this step has admitted.
     if draft.record.next_job() == stored.next_job()
         && let Some(reason) = draft.situation().why_cancel_next()?
     {
-        steps = steps.and(draft.cancel_next(reason)?);
+        txn = txn.and(draft.cancel_next(reason)?);
     }
     match draft.record.obstacle.clone() {
         None => draft.record.obstacle_since_ms = 0,
@@ -109,9 +107,8 @@ pub fn step(
     }
     let known = stored.events.last().map_or(0, |last| last.number);
     let events = draft.record.events.iter().filter(|event| event.number > known).cloned().collect();
-    let steps =
-        steps.when(!is_deleted && draft.record != stored.value, |steps| steps.put(key, &draft.record));
-    Ok(steps.unchanged(key, &stored).answer(Stepped {
+    let txn = txn.when(!is_deleted && draft.record != stored.value, |txn| txn.put(key, &draft.record));
+    Ok(txn.if_unchanged(key, &stored).returning(Stepped {
         due_ms: draft.due.map(|due| tick.now_ms.saturating_add(due.ms_since(draft.timers.now))),
         events,
         waits_for: draft.waits_for,
@@ -140,23 +137,27 @@ fn keep_wording(record: &mut Deployment, stored: &Deployment) {
 }
 
 /// Returns the writes for a deployment that has a live job.
-fn steer(draft: &mut Draft<'_>, current: &mut CurrentJob, job: &Stored<Job>) -> Result<Steps, Rejection> {
+fn steer(
+    draft: &mut Draft<'_>,
+    current: &mut CurrentJob,
+    job: &Stored<Job>,
+) -> Result<TxnBuilder, Rejection> {
     for _ in 0..MAX_DECISIONS {
         match draft.situation().decide_on_job(current, job)? {
             JobDecision::Prepare(preparation) => draft.prepare(preparation),
             decision => return draft.act_on_job(decision, current, job),
         }
     }
-    Ok(Steps::new())
+    Ok(TxnBuilder::new())
 }
 
 /// Returns the writes for a deployment that has no job.
-fn start(draft: &mut Draft<'_>) -> Result<Steps, Rejection> {
+fn start(draft: &mut Draft<'_>) -> Result<TxnBuilder, Rejection> {
     for _ in 0..MAX_DECISIONS {
         match draft.situation().decide_on_start()? {
             StartDecision::Prepare(preparation) => draft.prepare(preparation),
             decision => return draft.act_on_start(decision),
         }
     }
-    Ok(Steps::new())
+    Ok(TxnBuilder::new())
 }

@@ -2,7 +2,7 @@
 
 use crate::jobs::NEWEST_STATE;
 use crate::keys::DeploymentKey;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attempt, Deployment, Generation, JobPhase, RESTORED, SavedState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -23,7 +23,7 @@ pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Pl
         Some(current) => current.phase = JobPhase::Confirming { was_healthy: current.phase.is_healthy() },
         None => record.distrust_state(stored.stable),
     }
-    Ok(Steps::new().unchanged(key, &stored).put(key, &record).answer(()))
+    Ok(TxnBuilder::new().if_unchanged(key, &stored).put(key, &record).returning(()))
 }
 
 impl Deployment {

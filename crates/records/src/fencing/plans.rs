@@ -9,7 +9,7 @@ use crate::jobs::{is_kept, owned};
 use crate::keys::{JobKey, JobOwnerKey, NodeKey, UseKey};
 use crate::names::JobId;
 use crate::nodes;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Fence, JobOwner, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -38,17 +38,17 @@ pub fn set_fence(
     owned.started()?;
     let read = owned.owner.clone();
     owned.owner.value.incarnation = me.incarnation;
-    let steps = match read.incarnation == me.incarnation {
-        true => Steps::new(),
+    let txn = match read.incarnation == me.incarnation {
+        true => TxnBuilder::new(),
         false => owned.packages_in_use(view, job)?,
     };
     let is_leased = fence.witnesses.is_empty();
     owned.owner.value.set_fence((!is_leased).then(|| fence.clone()));
-    Ok(steps
-        .unchanged(&owned.owner_key, &read)
-        .stands(&NodeKey::new(&me.node), me.incarnation)
+    Ok(txn
+        .if_unchanged(&owned.owner_key, &read)
+        .if_created_at(&NodeKey::new(&me.node), me.incarnation)
         .put_leased(&owned.owner_key, &owned.owner.value, if is_leased { fence.lease } else { 0 })
-        .answer(()))
+        .returning(()))
 }
 
 /// Ends the epoch of an attempt that is known to be dead, as the expiry of a lease does. Returns false if the owner key
@@ -76,7 +76,7 @@ pub fn note_stranded(view: &View, job: &JobId, read: &Stored<JobOwner>, moves_at
     }
     let mut owner = read.value.clone();
     owner.set_fence(read.fence().map(|fence| Fence { moves_at_ms: Some(moves_at_ms), ..fence }));
-    Steps::new().unchanged(&key, read).put(&key, &owner).answer(())
+    TxnBuilder::new().if_unchanged(&key, read).put(&key, &owner).returning(())
 }
 
 fn end_epoch(view: &View, job: &JobId, read: &Stored<JobOwner>) -> Result<Plan<bool>, Rejection> {
@@ -90,5 +90,9 @@ fn end_epoch(view: &View, job: &JobId, read: &Stored<JobOwner>) -> Result<Plan<b
             job_record.packages().map(|package| UseKey::new(&package.unit, &read.node, &job.to_string())),
         );
     }
-    Ok(uses.iter().fold(Steps::new().unchanged(&key, read), Steps::delete).delete(&key).answer(true))
+    Ok(uses
+        .iter()
+        .fold(TxnBuilder::new().if_unchanged(&key, read), TxnBuilder::delete)
+        .delete(&key)
+        .returning(true))
 }

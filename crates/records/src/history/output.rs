@@ -6,7 +6,7 @@ use meta_types::{LeaseId, Revision};
 
 use crate::keys::{JobKey, JobOutputKey};
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attempt, OutputTail};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -32,7 +32,7 @@ pub fn with_output<T>(
     let Some(output) = output.filter(|output| output.epoch == epoch && !plan.is_empty()) else { return plan };
     let found = view.readable(&JobKey::new(job)).ok().flatten();
     match found.as_ref().and_then(|found| found.attempts.last()).filter(|last| last.epoch == epoch) {
-        Some(last) => plan.and(Steps::new().put_leased(&key_of(job, last.number), output, retention)),
+        Some(last) => plan.and(TxnBuilder::new().put_leased(&key_of(job, last.number), output, retention)),
         None => plan,
     }
 }

@@ -5,7 +5,7 @@ use meta_types::LeaseId;
 
 use crate::keys::{JobKey, JobRepeatKey};
 use crate::names::{JobId, TriggerId};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, Repeat, Repeats};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -45,8 +45,8 @@ pub fn record_repeat(view: &View, request: &RepeatedRequest) -> Result<Plan<()>,
         return Ok(Plan::already(()));
     }
     record.requests.push(request.repeat.clone());
-    let steps = Steps::new().stands(&job_key, job.create_revision).as_in(view, &key);
-    Ok(steps.put_leased(&key, &record, request.retention).answer(()))
+    let txn = TxnBuilder::new().if_created_at(&job_key, job.create_revision).if_unchanged_since(view, &key);
+    Ok(txn.put_leased(&key, &record, request.retention).returning(()))
 }
 
 /// Returns `found`, unless an earlier job with the same id left it behind.

@@ -21,7 +21,7 @@ use super::{Facet, all_maintain_indexes, publish, repair, withdraw};
 use crate::keys::{
     IndexStatusKey, JobAssignedKey, JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey,
 };
-use crate::plan::{Failure, MAX_REPLANS, carry_out};
+use crate::plan::{Failure, MAX_REPLANS, commit};
 use crate::refusal::Class;
 use crate::scan::{KeyScan, count};
 use crate::view::{Scope, View};
@@ -98,15 +98,15 @@ impl Indexer {
         let is_due = !self.checked.is_trusted || stored.is_none() || self.unstored >= STORE_EVERY;
         if is_upgraded && is_due && self.checked.repaired == 0 {
             let verified = self.verified;
-            let published = carry_out(kv, &Scope::index_status(), |view| publish(view, verified)).await?;
-            (self.checked.is_trusted, self.unstored) = (published.answer, 0);
+            let published = commit(kv, &Scope::index_status(), |view| publish(view, verified)).await?;
+            (self.checked.is_trusted, self.unstored) = (published.result, 0);
         }
         Ok(self.checked)
     }
 
     async fn withdraw(&mut self, kv: &dyn Kv) -> Result<(), Failure> {
         if self.checked.is_trusted {
-            carry_out(kv, &Scope::index_status(), withdraw).await?;
+            commit(kv, &Scope::index_status(), withdraw).await?;
             self.checked.is_trusted = false;
         }
         Ok(())
@@ -170,8 +170,8 @@ impl Indexer {
         for _ in 0..MAX_REPLANS {
             for batch in batches(kv, &std::mem::take(&mut keys)).await? {
                 let scope = batch.read.iter().fold(Scope::default(), Scope::and_key);
-                match carry_out(kv, &scope, |view| repair(view, &batch.keys)).await {
-                    Ok(done) => self.checked.repaired += done.answer,
+                match commit(kv, &scope, |view| repair(view, &batch.keys)).await {
+                    Ok(done) => self.checked.repaired += done.result,
                     // A record has changed, and now calls for an entry outside the scope. If reading the
                     // records again has led to the same scope, that was not the cause.
                     Err(Failure::Refused(rejection))

@@ -8,7 +8,7 @@ use meta_types::Revision;
 use super::entries::{RawKey, Subject};
 use super::{IndexStatus, all_maintain_indexes};
 use crate::keys::{IndexStatusKey, NodeKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::IndexEntry;
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -19,27 +19,28 @@ use crate::view::View;
 /// another lease. It deletes the live entry and the entries among `keys` unless the record calls for them. An unreadable
 /// record keeps its entries. Scope: those records and entries, at most 128 keys.
 pub fn repair(view: &View, keys: &[String]) -> Result<Plan<u64>, Rejection> {
-    let (mut steps, mut repaired) = (Steps::new(), 0);
+    let (mut txn, mut repaired) = (TxnBuilder::new(), 0);
     for (subject, suspects) in by_subject(keys) {
         let Some(entries) = subject.entries(view)? else { continue };
-        let mut changes = Steps::new();
+        let mut changes = TxnBuilder::new();
         for (key, lease) in &entries {
             let is_present = view.created_at(key)?.is_some();
             if !is_present || view.snapshot().get(key.0.as_bytes()).is_some_and(|kv| kv.lease != *lease) {
-                changes = changes.as_in(view, key).put_leased(key, &IndexEntry::default(), *lease);
+                changes =
+                    changes.if_unchanged_since(view, key).put_leased(key, &IndexEntry::default(), *lease);
             }
         }
         for key in suspects.iter().filter(|key| !entries.contains_key(key)) {
             if view.created_at(key)?.is_some() {
-                changes = changes.as_in(view, key).delete(key);
+                changes = changes.if_unchanged_since(view, key).delete(key);
             }
         }
         if !changes.is_empty() {
-            steps = steps.as_in(view, &subject.record_key()).and(changes);
+            txn = txn.if_unchanged_since(view, &subject.record_key()).and(changes);
             repaired += 1;
         }
     }
-    Ok(steps.answer(repaired))
+    Ok(txn.returning(repaired))
 }
 
 /// Groups keys by their record, with the entries that may be stale: those among `keys`, and the live entry.
@@ -68,8 +69,10 @@ pub fn publish(view: &View, verified: Revision) -> Result<Plan<bool>, Rejection>
         return Ok(Plan::already(true));
     }
     let status = IndexStatus { verified, extra: stored.map(|stored| stored.value.extra).unwrap_or_default() };
-    let steps = Steps::new().as_in(view, &key).none_written_since(NodeKey::PREFIX, view.revision());
-    Ok(steps.put(&key, &status).answer(true))
+    let txn = TxnBuilder::new()
+        .if_unchanged_since(view, &key)
+        .if_none_modified_since(NodeKey::PREFIX, view.revision());
+    Ok(txn.put(&key, &status).returning(true))
 }
 
 /// Deletes the status, so that readers stop trusting the indexes until they are rebuilt. Returns true if it existed.
@@ -79,5 +82,5 @@ pub fn withdraw(view: &View) -> Result<Plan<bool>, Rejection> {
     if view.created_at(&key)?.is_none() {
         return Ok(Plan::already(false));
     }
-    Ok(Steps::new().as_in(view, &key).delete(&key).answer(true))
+    Ok(TxnBuilder::new().if_unchanged_since(view, &key).delete(&key).returning(true))
 }

@@ -11,7 +11,7 @@ use crate::keys::{
 };
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{IndexEntry, Job, JobRole, Phase, Run};
 
 /// Returns the facets under which a job is listed.
@@ -29,24 +29,24 @@ pub fn facets(job: &Job) -> BTreeSet<Facet> {
     facets
 }
 
-impl Steps {
+impl TxnBuilder {
     /// Effect: put a job that has not ended. `before` is its stored record, if it has a readable one.
     pub(crate) fn put_job(self, id: &JobId, before: Option<&Job>, job: &Job) -> Self {
         let (was, is) = (before.and_then(|before| before.placed.as_ref()), job.placed.as_ref());
-        let mut steps = self.put(&JobKey::new(id), job);
+        let mut txn = self.put(&JobKey::new(id), job);
         if before.is_none() {
-            steps = steps.put(&JobLiveKey::new(id), &IndexEntry::default());
+            txn = txn.put(&JobLiveKey::new(id), &IndexEntry::default());
         }
         if let Some(was) = was.filter(|was| is.is_none_or(|is| is.node != was.node)) {
-            steps = steps.delete(&JobAssignedKey::new(&was.node, id));
+            txn = txn.delete(&JobAssignedKey::new(&was.node, id));
         }
         if was.is_some() && is.is_none() && !job.secret_names().is_empty() {
-            steps = steps.delete(&SealedSecretsKey::new(id));
+            txn = txn.delete(&SealedSecretsKey::new(id));
         }
         if let Some(is) = is.filter(|is| was != Some(*is)) {
-            steps = steps.put(&JobAssignedKey::new(&is.node, id), &IndexEntry::default());
+            txn = txn.put(&JobAssignedKey::new(&is.node, id), &IndexEntry::default());
         }
-        steps
+        txn
     }
 
     /// Effect: rewrite the job's `/job-assigned/` entry, which makes its node read the job, its owner and its cancel
@@ -60,18 +60,18 @@ impl Steps {
 
     /// Effect: put a job that has just ended. Its entries share its lease, so they expire with it.
     pub(crate) fn put_ended_job(self, id: &JobId, job: &Job, lease: LeaseId) -> Self {
-        let mut steps = self.put_leased(&JobKey::new(id), job, lease).delete(&JobLiveKey::new(id));
+        let mut txn = self.put_leased(&JobKey::new(id), job, lease).delete(&JobLiveKey::new(id));
         if let Some(placed) = &job.placed {
-            steps = steps.delete(&JobAssignedKey::new(&placed.node, id));
+            txn = txn.delete(&JobAssignedKey::new(&placed.node, id));
         }
         if !job.secret_names().is_empty() {
-            steps = steps.delete(&SealedSecretsKey::new(id)).delete(&SecretGrantKey::new(id));
+            txn = txn.delete(&SealedSecretsKey::new(id)).delete(&SecretGrantKey::new(id));
         }
         let time = NewestFirst::of(job.admitted_at_ms);
-        let entry = |steps: Self, facet| {
-            steps.put_leased(&JobIndexKey::new(facet, &time, id), &IndexEntry::default(), lease)
+        let entry = |txn: Self, facet| {
+            txn.put_leased(&JobIndexKey::new(facet, &time, id), &IndexEntry::default(), lease)
         };
-        facets(job).iter().fold(steps, entry)
+        facets(job).iter().fold(txn, entry)
     }
 
     /// Effect: put a new run.
@@ -82,16 +82,16 @@ impl Steps {
     /// Effect: put a run that has just completed.
     pub(crate) fn put_completed_run(self, trigger: &TriggerId, run: &Run, lease: LeaseId) -> Self {
         let entry = RunIndexKey::new(&NewestFirst::of(run.accepted_at_ms), trigger);
-        let steps = self.put_leased(&RunKey::new(trigger), run, lease).delete(&RunLiveKey::new(trigger));
-        steps.put_leased(&entry, &IndexEntry::default(), lease)
+        let txn = self.put_leased(&RunKey::new(trigger), run, lease).delete(&RunLiveKey::new(trigger));
+        txn.put_leased(&entry, &IndexEntry::default(), lease)
     }
 
     /// Effect: delete a run. Without a readable record, its `/run-index/` entry stays until its lease expires.
     pub(crate) fn delete_run(self, trigger: &TriggerId, run: Option<&Run>) -> Self {
-        let steps = self.delete(&RunKey::new(trigger));
+        let txn = self.delete(&RunKey::new(trigger));
         match run.filter(|run| run.phase == Phase::Completed) {
-            Some(run) => steps.delete(&RunIndexKey::new(&NewestFirst::of(run.accepted_at_ms), trigger)),
-            None => steps.delete(&RunLiveKey::new(trigger)),
+            Some(run) => txn.delete(&RunIndexKey::new(&NewestFirst::of(run.accepted_at_ms), trigger)),
+            None => txn.delete(&RunLiveKey::new(trigger)),
         }
     }
 }

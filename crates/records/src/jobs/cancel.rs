@@ -9,7 +9,7 @@ use meta_types::LeaseId;
 use super::{Ending, terminate};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{CancelIntent, Job, JobState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -71,13 +71,13 @@ pub(super) fn plan_cancel(
             match view.get(&key)?.filter(|_| is_owned) {
                 Some(intent) if force && !intent.force => {
                     let stronger = CancelIntent { force, ..intent.value.clone() };
-                    let steps = Steps::new().unchanged(&key, &intent).put(&key, &stronger);
-                    Ok(steps.answer(CancelResponse::Asked))
+                    let txn = TxnBuilder::new().if_unchanged(&key, &intent).put(&key, &stronger);
+                    Ok(txn.returning(CancelResponse::Asked))
                 }
                 Some(_) => Ok(Plan::already(CancelResponse::Asked)),
                 None => {
-                    let (steps, outcome) = cancel_live(view, Steps::new(), &found, request, force)?;
-                    Ok(steps.answer(outcome))
+                    let (txn, outcome) = cancel_live(view, TxnBuilder::new(), &found, request, force)?;
+                    Ok(txn.returning(outcome))
                 }
             }
         }
@@ -91,37 +91,44 @@ pub(crate) fn store_cancel_request(
     job: &Stored<Job>,
     reason: String,
     now_ms: u64,
-) -> Result<Steps, Rejection> {
+) -> Result<TxnBuilder, Rejection> {
     let key = JobCancelKey::new(id);
     if view.created_at(&key)?.is_some() {
-        return Ok(Steps::new());
+        return Ok(TxnBuilder::new());
     }
     let intent = CancelIntent { reason, at_ms: now_ms, force: false, extra: Default::default() };
-    Ok(Steps::new().unchanged(&JobKey::new(id), job).absent(&key).put(&key, &intent).wake_node(id, job))
+    Ok(TxnBuilder::new()
+        .if_unchanged(&JobKey::new(id), job)
+        .if_absent(&key)
+        .put(&key, &intent)
+        .wake_node(id, job))
 }
 
-/// Adds the cancellation of an active job to `steps`.
+/// Adds the cancellation of an active job to `txn`.
 pub(crate) fn cancel_live(
     view: &View,
-    steps: Steps,
+    txn: TxnBuilder,
     found: &Stored<Job>,
     request: &Cancel,
     force: bool,
-) -> Result<(Steps, CancelResponse), Rejection> {
+) -> Result<(TxnBuilder, CancelResponse), Rejection> {
     let owner_key = JobOwnerKey::new(&request.job);
     let Some(owner) = view.get(&owner_key)? else {
         let end = Ending::canceled(&request.reason, request.retention, request.now_ms);
-        return Ok((terminate(steps.absent(&owner_key), &request.job, found, end), CancelResponse::Canceled));
+        return Ok((
+            terminate(txn.if_absent(&owner_key), &request.job, found, end),
+            CancelResponse::Canceled,
+        ));
     };
     let key = JobCancelKey::new(&request.job);
     if view.get(&key)?.is_some() {
-        return Ok((steps, CancelResponse::Asked));
+        return Ok((txn, CancelResponse::Asked));
     }
-    let steps = steps
-        .stands(&owner_key, owner.create_revision)
-        .unchanged(&JobKey::new(&request.job), found)
-        .absent(&key)
+    let txn = txn
+        .if_created_at(&owner_key, owner.create_revision)
+        .if_unchanged(&JobKey::new(&request.job), found)
+        .if_absent(&key)
         .put(&key, &request.intent(force))
         .wake_node(&request.job, found);
-    Ok((steps, CancelResponse::Asked))
+    Ok((txn, CancelResponse::Asked))
 }

@@ -8,7 +8,7 @@ use super::placement::{Server, Shape};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
 use crate::names::JobId;
 use crate::nodes;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, JobOwner, NodeRef, Resources};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
@@ -92,14 +92,14 @@ pub fn claim_within(
         )));
     }
     let record = JobOwner::new(me.node.clone(), me.incarnation, node.value.work_dir, &found);
-    Ok(Steps::new()
-        .absent(&owner_key)
-        .absent(&cancel)
-        .absent(&drain)
-        .unchanged(&key, &found)
-        .stands(&NodeKey::new(&me.node), me.incarnation)
+    Ok(TxnBuilder::new()
+        .if_absent(&owner_key)
+        .if_absent(&cancel)
+        .if_absent(&drain)
+        .if_unchanged(&key, &found)
+        .if_created_at(&NodeKey::new(&me.node), me.incarnation)
         .put_leased(&owner_key, &record, lease)
-        .answer_at(|epoch| epoch))
+        .returning_with_revision(|epoch| epoch))
 }
 
 /// Returns what a node's jobs take, including those of an earlier incarnation. Scope: the owner keys.

@@ -12,7 +12,7 @@ use super::{Ending, terminate, time_limit_exit};
 use crate::history;
 use crate::keys::{DeadTaskManagerKey, JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{ExitClass, IndexEntry, Job, JobRole, JobState, NodeRef, Placed};
 use crate::refusal::Rejection;
 use crate::time::Now;
@@ -54,12 +54,12 @@ pub struct Step {
     /// The result once `writes` are committed.
     pub driven: Driven,
     /// The required writes. Empty if the records are already up to date.
-    pub writes: Steps,
+    pub writes: TxnBuilder,
 }
 
 impl Step {
     fn already(driven: Driven) -> Self {
-        Self { driven, writes: Steps::new() }
+        Self { driven, writes: TxnBuilder::new() }
     }
 }
 
@@ -82,7 +82,7 @@ pub fn drive(view: &View, request: &Drive) -> Result<Plan<Driven>, Rejection> {
     let others = jobs.iter().filter(|(key, _)| key.job != request.job);
     let mut fleet = Fleet::of(view, others.map(|(key, job)| (&key.job, &job.value)))?;
     let Step { driven, writes } = drive_on(view, &mut fleet, request, request.now_ms.into())?;
-    Ok(writes.answer(driven))
+    Ok(writes.returning(driven))
 }
 
 /// Like [`drive()`], on a fleet that does not count the job itself.
@@ -93,18 +93,18 @@ pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive, now: Now
     if found.state.is_terminal() || view.get(&owner)?.is_some() {
         return Ok(Step::already(Driven::Settled));
     }
-    let steps = Steps::new().absent(&owner);
+    let txn = TxnBuilder::new().if_absent(&owner);
     let cancel_key = JobCancelKey::new(&request.job);
     if let Some(intent) = view.get(&cancel_key)? {
         let end = Ending::canceled(&intent.reason, request.retention, request.now_ms);
-        let writes = terminate(steps, &request.job, &found, end);
+        let writes = terminate(txn, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Canceled), writes });
     }
     let is_late = is_out_of_time(&found, now);
     if is_late || !found.may_start() {
         let lost = owner_lost(&found, request);
         let end = if is_late { Ending { exit: time_limit_exit(&found), ..lost } } else { lost };
-        let writes = terminate(steps, &request.job, &found, end);
+        let writes = terminate(txn, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Failed), writes });
     }
     if found.pause_ms.is_some_and(|pause_ms| request.waited_ms < pause_ms) {
@@ -156,14 +156,15 @@ pub(super) fn place_step(id: &JobId, found: &Stored<Job>, node: NodeRef, now_ms:
     if record.unfit.contains(&node) {
         record.unfit.clear();
     }
-    let writes = rewrite(id, found, record, now_ms).stands(&NodeKey::new(&node.node), node.incarnation);
+    let writes =
+        rewrite(id, found, record, now_ms).if_created_at(&NodeKey::new(&node.node), node.incarnation);
     Step { driven: Driven::Placed(node), writes }
 }
 
 /// Takes a job off its node, if it is placed, and records why it waits.
 pub(crate) fn wait_step(id: &JobId, found: &Stored<Job>, reason: String, now_ms: u64) -> Step {
     let record = Job { placed: None, waiting: Some(reason.clone()), ..between_attempts(found) };
-    let writes = if record == found.value { Steps::new() } else { rewrite(id, found, record, now_ms) };
+    let writes = if record == found.value { TxnBuilder::new() } else { rewrite(id, found, record, now_ms) };
     Step { driven: Driven::Waiting(reason), writes }
 }
 
@@ -173,16 +174,16 @@ fn between_attempts(found: &Job) -> Job {
     Job { pause_ms: None, state, ..found.clone() }
 }
 
-fn rewrite(id: &JobId, found: &Stored<Job>, mut record: Job, now_ms: u64) -> Steps {
+fn rewrite(id: &JobId, found: &Stored<Job>, mut record: Job, now_ms: u64) -> TxnBuilder {
     history::record(&found.value, &mut record, now_ms);
-    let mut steps = Steps::new().absent(&JobOwnerKey::new(id)).absent(&JobCancelKey::new(id));
+    let mut txn = TxnBuilder::new().if_absent(&JobOwnerKey::new(id)).if_absent(&JobCancelKey::new(id));
     // A job without an owner has no process (P5), so its JobManager need not wait for missed heartbeats.
     if found.role() == JobRole::TaskManager
         && found.attempt > 0
         && let Some(own) = found.task_manager()
     {
         let key = DeadTaskManagerKey { application: own.application, number: own.number };
-        steps = steps.put(&key, &IndexEntry::default());
+        txn = txn.put(&key, &IndexEntry::default());
     }
-    steps.unchanged(&JobKey::new(id), found).put_job(id, Some(&found.value), &record)
+    txn.if_unchanged(&JobKey::new(id), found).put_job(id, Some(&found.value), &record)
 }

@@ -15,7 +15,7 @@ use super::{Cancel, CancelResponse, Ending, JobView, terminate};
 use crate::keys::NodeKey;
 use crate::names::JobId;
 use crate::nodes;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{JobOwner, NodeRef, OnLostStore};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -59,9 +59,9 @@ pub fn resume(view: &View, job: &JobId, epoch: i64, me: &NodeRef) -> Result<Plan
     owned.started()?;
     let read = owned.owner.clone();
     owned.owner.value.incarnation = me.incarnation;
-    let steps = owned.packages_in_use(view, job)?.unchanged(&owned.owner_key, &read);
-    let steps = steps.stands(&NodeKey::new(&me.node), me.incarnation);
-    Ok(steps.put(&owned.owner_key, &owned.owner.value).answer(()))
+    let txn = owned.packages_in_use(view, job)?.if_unchanged(&owned.owner_key, &read);
+    let txn = txn.if_created_at(&NodeKey::new(&me.node), me.incarnation);
+    Ok(txn.put(&owned.owner_key, &owned.owner.value).returning(()))
 }
 
 /// Returns the wait reason of a kept job whose node is unreachable, and `None` for any other job. Scope: the nodes.
@@ -98,7 +98,7 @@ pub fn cancel_by_force(view: &View, request: &Cancel) -> Result<Plan<CancelRespo
     );
     let end = Ending::canceled(&reason, request.retention, request.now_ms);
     // A concurrent `resume` rewrites the owner key, and so fails this precondition.
-    let steps = terminate(Steps::new(), &request.job, &owned.found, end);
-    let steps = owned.end_uses(steps.unchanged(&owned.owner_key, &owned.owner), &request.job);
-    Ok(steps.delete(&owned.owner_key).answer(CancelResponse::Canceled))
+    let txn = terminate(TxnBuilder::new(), &request.job, &owned.found, end);
+    let txn = owned.end_uses(txn.if_unchanged(&owned.owner_key, &owned.owner), &request.job);
+    Ok(txn.delete(&owned.owner_key).returning(CancelResponse::Canceled))
 }

@@ -10,7 +10,7 @@ use super::terminal::terminate_as_owner;
 use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attempt, FailedOn, Job, JobOwner, JobRole, JobState, NodeRef, OnLostStore, Usage};
 use crate::refusal::{Class, Rejection};
 use crate::time::Now;
@@ -80,7 +80,7 @@ fn begin(
     if record.role() == JobRole::SessionJob && !attempt.not_started {
         record.set_main_pending(true);
     }
-    let steps = if attempt.not_started { owned.steps() } else { owned.packages_in_use(view, job)? };
+    let txn = if attempt.not_started { owned.txn() } else { owned.packages_in_use(view, job)? };
     record.start_time_limit(now);
     record.attempts.push(attempt);
     let surplus = record.attempts.len().saturating_sub(Job::MAX_ATTEMPTS_KEPT);
@@ -90,8 +90,8 @@ fn begin(
     // Detach a kept job's owner key from the lease, so that only a node that knows the attempt's outcome deletes it.
     // This needs a work directory id, without which a returning node cannot be recognized.
     let is_kept = record.spec.on_lost_store == OnLostStore::Keep && owned.owner.work_dir.is_some();
-    let steps = steps.when(is_kept, |steps| steps.put(&owned.owner_key, &owned.owner.value));
-    Ok(steps.absent(&cancel).put_job(job, Some(&owned.found.value), &record).answer(number))
+    let txn = txn.when(is_kept, |txn| txn.put(&owned.owner_key, &owned.owner.value));
+    Ok(txn.if_absent(&cancel).put_job(job, Some(&owned.found.value), &record).returning(number))
 }
 
 /// Records that main() has created the job: it becomes RUNNING, and its run succeeds. Fails while a cancel request is
@@ -110,7 +110,7 @@ pub fn created(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result
     let mut record = owned.found.value.clone();
     record.state = JobState::Running;
     record.created_at_ms = record.created_at_ms.or(Some(now_ms));
-    Ok(owned.steps().absent(&cancel).put_job(job, Some(&owned.found.value), &record).answer(()))
+    Ok(owned.txn().if_absent(&cancel).put_job(job, Some(&owned.found.value), &record).returning(()))
 }
 
 /// Records what the owner is waiting for. `None` clears the reason. Scope: the job ([`crate::Scope::and_job`]).
@@ -139,7 +139,7 @@ pub(crate) fn update(
         return Ok(Plan::already(()));
     }
     history::record(&owned.found.value, &mut record, now_ms);
-    Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
+    Ok(owned.txn().put_job(job, Some(&owned.found.value), &record).returning(()))
 }
 
 /// Records that the owner is stopping the job after a cancel request. Scope: the job ([`crate::Scope::and_job`]).
@@ -150,7 +150,7 @@ pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>,
     }
     let mut record = owned.found.value.clone();
     record.state = JobState::Cancelling;
-    Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
+    Ok(owned.txn().put_job(job, Some(&owned.found.value), &record).returning(()))
 }
 
 /// Ends a job that has no process left. One transaction writes its state and exit, and deletes its pins, uses, owner
@@ -192,9 +192,10 @@ pub fn ended_using(
         return Err(Rejection::bad_request("a job that was not created cannot have FINISHED"));
     }
     let end = Ending { state, created, ..ending.clone() };
-    let steps = Steps::new().stands(&owned.owner_key, epoch).as_read(&cancel_key, cancel.as_ref());
-    let steps = owned.end_uses(steps, job);
-    Ok(terminate_as_owner(steps, job, &owned.found, end).delete(&owned.owner_key).answer(state))
+    let txn =
+        TxnBuilder::new().if_created_at(&owned.owner_key, epoch).if_unchanged(&cancel_key, cancel.as_ref());
+    let txn = owned.end_uses(txn, job);
+    Ok(terminate_as_owner(txn, job, &owned.found, end).delete(&owned.owner_key).returning(state))
 }
 
 /// An owner's request to release its job.
@@ -259,7 +260,7 @@ pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Reject
         // The attempt has not failed, which ends the series.
         record.set_failed_on(FailedOn::default());
     }
-    Ok(owned.release_steps(job, record, now_ms).answer(()))
+    Ok(owned.release_txn(job, record, now_ms).returning(()))
 }
 
 pub(crate) struct Owned {
@@ -272,15 +273,15 @@ pub(crate) struct Owned {
 
 impl Owned {
     /// Returns the preconditions of every write by the owner.
-    pub(super) fn steps(&self) -> Steps {
-        Steps::new().stands(&self.owner_key, self.epoch).unchanged(&self.key, &self.found)
+    pub(super) fn txn(&self) -> TxnBuilder {
+        TxnBuilder::new().if_created_at(&self.owner_key, self.epoch).if_unchanged(&self.key, &self.found)
     }
 
     /// Returns the owner's preconditions, plus one for the job's use of each package on the owner's node.
-    pub(crate) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<Steps, Rejection> {
+    pub(crate) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<TxnBuilder, Rejection> {
         let packages: BTreeMap<_, _> =
             self.found.packages().map(|package| (package.unit.clone(), package)).collect();
-        let mut steps = self.steps();
+        let mut txn = self.txn();
         for package in packages.into_values() {
             let key = UseKey::new(&package.unit, &self.owner.node, &job.to_string());
             let held = view.get(&key)?;
@@ -295,9 +296,9 @@ impl Owned {
                     ),
                 ));
             };
-            steps = steps.stands(&key, held.create_revision);
+            txn = txn.if_created_at(&key, held.create_revision);
         }
-        Ok(steps)
+        Ok(txn)
     }
 
     /// Returns the job's record as it is after a release.
@@ -306,22 +307,20 @@ impl Owned {
     }
 
     /// Writes the released record, and deletes the uses and the owner key.
-    pub(super) fn release_steps(&self, job: &JobId, mut record: Job, now_ms: u64) -> Steps {
+    pub(super) fn release_txn(&self, job: &JobId, mut record: Job, now_ms: u64) -> TxnBuilder {
         history::record(&self.found.value, &mut record, now_ms);
-        self.end_uses(self.steps(), job)
-            .put_job(job, Some(&self.found.value), &record)
-            .delete(&self.owner_key)
+        self.end_uses(self.txn(), job).put_job(job, Some(&self.found.value), &record).delete(&self.owner_key)
     }
 
     /// Deletes the job's uses on the owner's node.
-    pub(super) fn end_uses(&self, steps: Steps, job: &JobId) -> Steps {
+    pub(super) fn end_uses(&self, txn: TxnBuilder, job: &JobId) -> TxnBuilder {
         let holder = job.to_string();
         let uses: BTreeSet<UseKey> = self
             .found
             .packages()
             .map(|package| UseKey::new(&package.unit, &self.owner.node, &holder))
             .collect();
-        uses.iter().fold(steps, |steps, used| steps.delete(used))
+        uses.iter().fold(txn, |txn, used| txn.delete(used))
     }
 
     pub(crate) fn started(&self) -> Result<(), Rejection> {

@@ -96,8 +96,8 @@ pub fn main_failed_using(
     record.pause_ms = Some(restart.pause_ms);
     record.waiting = Some(waiting(&record, &request.ending.exit, restart.pause_ms));
     record.last_failure = Some(request.ending.exit.clone());
-    let steps = owned.release_steps(job, record, request.ending.now_ms).absent(&cancel);
-    Ok(steps.answer(AfterFailure::Restarts { pause_ms: restart.pause_ms }))
+    let txn = owned.release_txn(job, record, request.ending.now_ms).if_absent(&cancel);
+    Ok(txn.returning(AfterFailure::Restarts { pause_ms: restart.pause_ms }))
 }
 
 /// True if the next attempt is to prefer another node. A TaskManager that had registered, or was killed, returns to its

@@ -6,7 +6,7 @@ use meta_client::Stored;
 
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, SnapshotAction};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
@@ -84,7 +84,7 @@ pub fn request_savepoint(view: &View, request: &TakeSavepoint) -> Result<Plan<()
     } else if snapshots.interval_ms.is_none() {
         "is not running yet, or its node is of an earlier release".to_owned()
     } else {
-        return Ok(send(id, &job, action, Some(&request.id), dir.as_deref(), *now_ms).answer(()));
+        return Ok(send(id, &job, action, Some(&request.id), dir.as_deref(), *now_ms).returning(()));
     };
     Err(Rejection::wrong_state(format!("job {id} {reason}")))
 }
@@ -97,9 +97,12 @@ pub(crate) fn send(
     key: Option<&str>,
     target: Option<&str>,
     now_ms: u64,
-) -> Steps {
+) -> TxnBuilder {
     let (mut record, mut snapshots) = (job.value.clone(), job.snapshots());
     snapshots.request(action, key, target, now_ms);
     record.set_snapshots(snapshots);
-    Steps::new().unchanged(&JobKey::new(id), job).put_job(id, Some(&job.value), &record).wake_node(id, job)
+    TxnBuilder::new()
+        .if_unchanged(&JobKey::new(id), job)
+        .put_job(id, Some(&job.value), &record)
+        .wake_node(id, job)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::keys::{JobKey, PinKey};
 use crate::names::JobId;
 use crate::ownership::inherit;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{
     Application, Backoff, Cpus, Engine, Job, JobSpec, Memory, Pin, Resources, RestartStrategy, RunOptions,
     TaskManager,
@@ -94,11 +94,11 @@ pub(crate) fn task_managers_per_transaction(application: &Job) -> usize {
 }
 
 /// Returns the writes that create a TaskManager. Its packages need no check, because its application pins them too.
-pub(crate) fn create_task_manager(id: &JobId, job: &Job) -> Steps {
-    let steps = Steps::new().absent(&JobKey::new(id)).put_job(id, None, job);
-    BTreeSet::from_iter(job.packages()).into_iter().fold(steps, |steps, package| {
+pub(crate) fn create_task_manager(id: &JobId, job: &Job) -> TxnBuilder {
+    let txn = TxnBuilder::new().if_absent(&JobKey::new(id)).put_job(id, None, job);
+    BTreeSet::from_iter(job.packages()).into_iter().fold(txn, |txn, package| {
         let pin = Pin { op: package.op.clone(), trigger: job.trigger.clone(), extra: Default::default() };
-        steps.put(&PinKey::new(&package.unit, id), &pin)
+        txn.put(&PinKey::new(&package.unit, id), &pin)
     })
 }
 

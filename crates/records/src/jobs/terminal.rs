@@ -8,7 +8,7 @@ use meta_types::LeaseId;
 use crate::history;
 use crate::keys::{JobCancelKey, JobKey, PinKey};
 use crate::names::JobId;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{Exit, ExitClass, Job, JobState};
 
 /// How a job ends.
@@ -42,24 +42,29 @@ impl Ending {
     }
 }
 
-/// Adds the end of a job whose owner is absent or unreachable to `steps`. The caller adds the precondition that
+/// Adds the end of a job whose owner is absent or unreachable to `txn`. The caller adds the precondition that
 /// entitles it to write.
-pub(crate) fn terminate(steps: Steps, job: &JobId, found: &Stored<Job>, end: Ending) -> Steps {
-    write_end(steps, job, found, end, history::record_ownerless_end)
+pub(crate) fn terminate(txn: TxnBuilder, job: &JobId, found: &Stored<Job>, end: Ending) -> TxnBuilder {
+    write_end(txn, job, found, end, history::record_ownerless_end)
 }
 
 /// Like [`terminate`], for the job's owner: the exit is also that of its attempt.
-pub(super) fn terminate_as_owner(steps: Steps, job: &JobId, found: &Stored<Job>, end: Ending) -> Steps {
-    write_end(steps, job, found, end, history::record)
+pub(super) fn terminate_as_owner(
+    txn: TxnBuilder,
+    job: &JobId,
+    found: &Stored<Job>,
+    end: Ending,
+) -> TxnBuilder {
+    write_end(txn, job, found, end, history::record)
 }
 
 fn write_end(
-    steps: Steps,
+    txn: TxnBuilder,
     job: &JobId,
     found: &Stored<Job>,
     end: Ending,
     record_history: fn(&Job, &mut Job, u64),
-) -> Steps {
+) -> TxnBuilder {
     let key = JobKey::new(job);
     let mut record = found.value.clone();
     record.state = end.state;
@@ -72,9 +77,9 @@ fn write_end(
     }
     record_history(&found.value, &mut record, end.now_ms);
     let pins: BTreeSet<PinKey> = found.packages().map(|package| PinKey::new(&package.unit, job)).collect();
-    let steps = steps.unchanged(&key, found).put_ended_job(job, &record, end.retention);
-    let steps = pins.iter().fold(steps, |steps, pin| steps.delete(pin));
-    steps.delete(&JobCancelKey::new(job))
+    let txn = txn.if_unchanged(&key, found).put_ended_job(job, &record, end.retention);
+    let txn = pins.iter().fold(txn, |txn, pin| txn.delete(pin));
+    txn.delete(&JobCancelKey::new(job))
 }
 
 /// The class of the exit of a job that has exceeded its time limit.

@@ -9,7 +9,7 @@ use crate::keys::{
     DeploymentKey, JarKey, JobKey, LoginRuleKey, QuotaKey, ScheduleKey, SecretKey, TokenKey, UnitKey,
 };
 use crate::ownership::{Owned as _, OwnedKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attested, LoginUser, Person, ProviderSettings, UserRole};
 use crate::refusal::Rejection;
 use crate::teams::{self, Teams};
@@ -85,11 +85,11 @@ pub fn record_login(
         extra: before.person.as_ref().map(|person| person.extra.clone()).unwrap_or_default(),
     };
     let user = LoginUser { person: Some(person), ..before.clone() };
-    let write = |steps: Steps| {
-        let steps = steps.as_in(view, &key).as_in(view, &LoginRuleKey::new(name));
-        steps.none_written_since(TokenKey::PREFIX, view.revision()).put(&key, &user)
+    let write = |txn: TxnBuilder| {
+        let txn = txn.if_unchanged_since(view, &key).if_unchanged_since(view, &LoginRuleKey::new(name));
+        txn.if_none_modified_since(TokenKey::PREFIX, view.revision()).put(&key, &user)
     };
-    Ok(Steps::new().when(user != before, write).answer(outcome))
+    Ok(TxnBuilder::new().when(user != before, write).returning(outcome))
 }
 
 fn identity(settings: &ProviderSettings, account: &Account, role: UserRole, teams: &Teams) -> Identity {
@@ -177,7 +177,7 @@ pub fn link(view: &View, name: &str, subject: Option<&str>) -> Result<Plan<()>, 
             user.person = Some(Person { name, issuer, subject: subject.to_owned(), ..Person::default() });
         }
     }
-    Ok(Steps::new().as_in(view, &key).put(&key, &user).answer(()))
+    Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &user).returning(()))
 }
 
 /// Unties a name from its account and ends its link, so that the next account that signs in under it gets it.
@@ -185,7 +185,7 @@ pub fn link(view: &View, name: &str, subject: Option<&str>) -> Result<Plan<()>, 
 pub fn forget(view: &View, name: &str) -> Result<Plan<()>, Rejection> {
     let key = users::key(name);
     let Some(stored) = view.get(&key)? else { return Ok(Plan::already(())) };
-    let steps = Steps::new().unchanged(&key, &stored);
+    let txn = TxnBuilder::new().if_unchanged(&key, &stored);
     let user = LoginUser { person: None, linked: false, ..stored.value };
-    Ok(if user == LoginUser::default() { steps.delete(&key) } else { steps.put(&key, &user) }.answer(()))
+    Ok(if user == LoginUser::default() { txn.delete(&key) } else { txn.put(&key, &user) }.returning(()))
 }

@@ -5,7 +5,7 @@ use meta_types::LeaseId;
 
 use super::settings::provider_key;
 use crate::keys::{LoginRuleKey, SessionKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attested, LoginUser, RuleSettings, TimeLimit, Token, UserRole};
 use crate::refusal::{Class, Rejection};
 use crate::tokens::Secret;
@@ -88,8 +88,8 @@ pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rej
     token.set_session(true);
     token.set_groups(groups.clone());
     token.set_attested(Some(attested.clone()));
-    let steps = own[..excess].iter().fold(Steps::new().absent(&key), |steps, old| steps.delete(*old));
-    Ok(steps.put_leased(&key, &token, request.lease).answer(()))
+    let txn = own[..excess].iter().fold(TxnBuilder::new().if_absent(&key), |txn, old| txn.delete(*old));
+    Ok(txn.put_leased(&key, &token, request.lease).returning(()))
 }
 
 /// Deletes sessions of a user. Plan again until nothing is left. Scope: [`sessions_scope`].
@@ -97,8 +97,8 @@ pub fn end_sessions(view: &View, user: &str) -> Result<Plan<()>, Rejection> {
     let own =
         sessions(view)?.into_iter().filter(|(_, session)| session.name == user).take(MAX_SESSIONS_PER_USER);
     Ok(own
-        .fold(Steps::new(), |steps, (key, session)| steps.unchanged(&key, &session).delete(&key))
-        .answer(()))
+        .fold(TxnBuilder::new(), |txn, (key, session)| txn.if_unchanged(&key, &session).delete(&key))
+        .returning(()))
 }
 
 /// What the current settings allow a session.

@@ -2,7 +2,7 @@
 
 use super::spelling::{provider_mistake, rule_mistake};
 use crate::keys::{LoginProviderKey, LoginRuleKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{LoginProvider, LoginRule, ProviderSettings, RuleSettings, TimeLimit};
 use crate::refusal::Rejection;
 use crate::teams::check_group;
@@ -88,7 +88,7 @@ pub fn set_provider(view: &View, settings: &ProviderSettings) -> Result<Plan<()>
     let before = if view.is_damaged(&key)? { None } else { view.get(&key)? };
     let record =
         LoginProvider { settings: settings.clone(), ..before.map(|it| it.value).unwrap_or_default() };
-    Ok(Steps::new().as_in(view, &key).put(&key, &record).answer(()))
+    Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record).returning(()))
 }
 
 /// Creates or replaces a user's rule. Scope: [`scope`] and [`users::scope`].
@@ -102,13 +102,13 @@ pub fn set_rule(view: &View, user: &str, settings: &RuleSettings) -> Result<Plan
     let before = if view.is_damaged(&key)? { None } else { view.get(&key)? };
     let record = LoginRule { settings: settings.clone(), ..before.map(|it| it.value).unwrap_or_default() };
     Ok(users::check_no_person(view, user, Credential::Pipeline)?
-        .as_in(view, &key)
+        .if_unchanged_since(view, &key)
         .put(&key, &record)
-        .answer(()))
+        .returning(()))
 }
 
 /// Deletes a user's rule, and keeps people from taking the name. Scope: the rule and [`users::scope`].
 pub fn delete_rule(view: &View, user: &str) -> Result<Plan<()>, Rejection> {
     let key = LoginRuleKey { user: user.into() };
-    Ok(users::reserve(view, user, Credential::Pipeline)?.delete(&key).answer(()))
+    Ok(users::reserve(view, user, Credential::Pipeline)?.delete(&key).returning(()))
 }

@@ -7,7 +7,7 @@ use meta_client::Stored;
 use meta_types::LeaseId;
 
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{NodeRef, NodeSeen};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -48,8 +48,9 @@ pub fn mark_stopped(view: &View, me: &NodeRef, now_ms: u64) -> Result<Plan<()>, 
         return Ok(Plan::already(()));
     };
     let stopped = NodeSeen { stopped: true, left_at_ms: Some(now_ms), ..seen.value.clone() };
-    let steps = Steps::new().stands(&NodeKey::new(&me.node), me.incarnation).unchanged(&key, &seen);
-    Ok(steps.put(&key, &stopped).answer(()))
+    let txn =
+        TxnBuilder::new().if_created_at(&NodeKey::new(&me.node), me.incarnation).if_unchanged(&key, &seen);
+    Ok(txn.put(&key, &stopped).returning(()))
 }
 
 /// Dates the new departures and attaches them to `retention`, a lease of [`DEPARTED_RETENTION`]. Deletes those beyond
@@ -59,29 +60,29 @@ pub fn settle_departures(view: &View, retention: LeaseId, now_ms: u64) -> Result
     let mut changes = Vec::new();
     for (key, seen) in view.all::<NodeSeenKey>()? {
         if view.readable(&NodeKey::new(&key.node))?.is_some_and(|node| node.boot != seen.boot) {
-            changes.push(Steps::new().unchanged(&key, &seen).delete(&key));
+            changes.push(TxnBuilder::new().if_unchanged(&key, &seen).delete(&key));
         }
     }
     let mut departed = departed(view)?;
     departed.sort_by_key(|(_, seen)| (seen.stopped, Reverse(seen.left_at_ms.unwrap_or(now_ms))));
     for (rank, (node, seen)) in departed.iter().enumerate() {
         let key = NodeSeenKey::new(node);
-        let steps = Steps::new().absent(&NodeKey::new(node)).unchanged(&key, seen);
+        let txn = TxnBuilder::new().if_absent(&NodeKey::new(node)).if_unchanged(&key, seen);
         if rank >= MAX_DEPARTED {
-            changes.push(steps.delete(&key));
+            changes.push(txn.delete(&key));
         } else if seen.lease == 0 {
             let dated = NodeSeen { left_at_ms: seen.left_at_ms.or(Some(now_ms)), ..seen.value.clone() };
-            changes.push(steps.put_leased(&key, &dated, retention));
+            changes.push(txn.put_leased(&key, &dated, retention));
         }
     }
-    let mut batch = Steps::new();
+    let mut batch = TxnBuilder::new();
     for change in changes {
         if !batch.is_empty() && !batch.has_room_for(&change) {
-            return Ok(batch.answer(true));
+            return Ok(batch.returning(true));
         }
         batch = batch.and(change);
     }
-    Ok(batch.answer(false))
+    Ok(batch.returning(false))
 }
 
 /// Deletes the record of a departed node, and its drain or cordon. Returns false if there is neither.
@@ -97,5 +98,10 @@ pub fn forget(view: &View, node: &str) -> Result<Plan<bool>, Rejection> {
     if view.created_at(&key)?.is_none() && view.created_at(&drain)?.is_none() {
         return Ok(Plan::already(false));
     }
-    Ok(Steps::new().absent(&registration).as_in(view, &key).delete(&key).delete(&drain).answer(true))
+    Ok(TxnBuilder::new()
+        .if_absent(&registration)
+        .if_unchanged_since(view, &key)
+        .delete(&key)
+        .delete(&drain)
+        .returning(true))
 }

@@ -2,7 +2,7 @@
 
 use super::servers_line;
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Capability, Job, JobRole, NodeDrain, Role};
 use crate::refusal::Rejection;
 use crate::time::{Deadline, Now};
@@ -74,7 +74,7 @@ fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejecti
         }
         Some(_) => {}
     }
-    Ok(Steps::new().as_in(view, &key).put(&key, &record).answer(()))
+    Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record).returning(()))
 }
 
 fn was_server(view: &View, node: &str) -> Result<bool, Rejection> {
@@ -86,10 +86,10 @@ fn was_server(view: &View, node: &str) -> Result<bool, Rejection> {
 pub fn cancel_drain(view: &View, node: &str) -> Result<Plan<()>, Rejection> {
     let key = NodeDrainKey { node: node.into() };
     if view.is_damaged(&key)? {
-        return Ok(Steps::new().as_in(view, &key).delete(&key).answer(()));
+        return Ok(TxnBuilder::new().if_unchanged_since(view, &key).delete(&key).returning(()));
     }
     let Some(held) = view.get(&key)? else { return Ok(Plan::already(())) };
-    Ok(Steps::new().unchanged(&key, &held).delete(&key).answer(()))
+    Ok(TxnBuilder::new().if_unchanged(&key, &held).delete(&key).returning(()))
 }
 
 /// True if an operator has closed the node to new jobs, by a cordon or a drain.

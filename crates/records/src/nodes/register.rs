@@ -13,7 +13,7 @@ use super::freeze::refuse_if_frozen;
 use super::registration;
 use crate::keys::{FrozenKey, NodeKey, NodeSeenKey, RunOwnerKey};
 use crate::names::check_node;
-use crate::plan::{Plan, Steps, put_kept};
+use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::record::{Node, NodeRef, NodeSeen};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
@@ -47,12 +47,12 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
                  needs a unique node.name"
             ),
         )),
-        None => Ok(Steps::new()
-            .absent(&key)
-            .empty(FrozenKey::PREFIX)
+        None => Ok(TxnBuilder::new()
+            .if_absent(&key)
+            .if_prefix_empty(FrozenKey::PREFIX)
             .put_leased(&key, &request.node, request.lease)
             .put(&NodeSeenKey::new(&request.name), &NodeSeen::of(&request.node))
-            .answer_at(move |incarnation| NodeRef { node: name, incarnation })),
+            .returning_with_revision(move |incarnation| NodeRef { node: name, incarnation })),
     }
 }
 
@@ -73,7 +73,7 @@ pub fn register_unless_reserved(
              process needs a unique node.name"
         )));
     }
-    Steps::new().as_in(view, &NodeSeenKey::new(name)).answer(()).then(view, |_| Ok(plan))
+    TxnBuilder::new().if_unchanged_since(view, &NodeSeenKey::new(name)).returning(()).then(view, |_| Ok(plan))
 }
 
 /// Returns the lease that reserves the requested name for another work directory. It may have ended.
@@ -92,8 +92,9 @@ pub fn reserve_name(view: &View, me: &NodeRef, lease: LeaseId) -> Result<Plan<()
     if seen.reservation.as_ref().is_some_and(|it| it.lease == lease) {
         return Ok(Plan::already(()));
     }
-    let steps = Steps::new().stands(&NodeKey::new(&me.node), me.incarnation).unchanged(&key, &seen);
-    Ok(steps.put(&key, &seen.reserved(work_dir, lease)).answer(()))
+    let txn =
+        TxnBuilder::new().if_created_at(&NodeKey::new(&me.node), me.incarnation).if_unchanged(&key, &seen);
+    Ok(txn.put(&key, &seen.reserved(work_dir, lease)).returning(()))
 }
 
 /// Replaces a node's own record, keeping its lease and incarnation. Scope: [`crate::Scope::nodes`].
@@ -103,7 +104,7 @@ pub fn update(view: &View, me: &NodeRef, node: &Node) -> Result<Plan<()>, Reject
     if held.value == *node {
         return Ok(Plan::already(()));
     }
-    Ok(put_kept(Steps::new().unchanged(&key, &held), &key, &held, node).answer(()))
+    Ok(put_kept(TxnBuilder::new().if_unchanged(&key, &held), &key, &held, node).returning(()))
 }
 
 /// Marks the node as stopping, so that the jobs that it releases are not placed on it again.
@@ -126,14 +127,14 @@ pub fn report_overload(view: &View, me: &NodeRef, work: Option<&str>) -> Result<
 pub fn end_registration(view: &View, me: &NodeRef) -> Result<Plan<bool>, Rejection> {
     let Ok(held) = registration(view, me) else { return Ok(Plan::already(false)) };
     let key = NodeKey::new(&me.node);
-    let mut steps = Steps::new().stands(&key, me.incarnation);
+    let mut txn = TxnBuilder::new().if_created_at(&key, me.incarnation);
     let runs = if held.is_dispatcher() { view.all::<RunOwnerKey>()? } else { Vec::new() };
     for (run, owner) in runs.into_iter().filter(|(_, owner)| owner.lease == held.lease) {
-        let release = Steps::new().unchanged(&run, &owner).delete(&run);
-        if !steps.has_room_for(&release.clone().delete(&key)) {
-            return Ok(steps.answer(true));
+        let release = TxnBuilder::new().if_unchanged(&run, &owner).delete(&run);
+        if !txn.has_room_for(&release.clone().delete(&key)) {
+            return Ok(txn.returning(true));
         }
-        steps = steps.and(release);
+        txn = txn.and(release);
     }
-    Ok(steps.delete(&key).answer(false))
+    Ok(txn.delete(&key).returning(false))
 }

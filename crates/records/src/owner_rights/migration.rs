@@ -17,7 +17,7 @@ use super::OwnerRights;
 use crate::keys::{SecretGrantKey, SecretKey, UnitKey};
 use crate::names::JobId;
 use crate::ownership::Owned;
-use crate::plan::{Plan, Steps, put_kept};
+use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::record::{Deployment, FlinkApplication, PackageRef, Schedule};
 use crate::refusal::Rejection;
 use crate::secrets::{check_use, original_name, retired_key};
@@ -107,12 +107,12 @@ pub fn migrate<K: TypedKey<Value: Migrated>>(
     let owner = record.runs().iter().find_map(|(rights, _)| rights.owner);
     if record.is_migrated() {
         let Some(owner) = owner else { return Ok(Plan::already(None)) };
-        return Ok(limit_a_grant(view, record, owner)?.unchanged(key, &stored).answer(None));
+        return Ok(limit_a_grant(view, record, owner)?.if_unchanged(key, &stored).returning(None));
     }
     if let Some(owner) = owner
-        && let Some((steps, name)) = allow(view, secrets_from_admin(view, record)?, owner)?
+        && let Some((txn, name)) = allow(view, secrets_from_admin(view, record)?, owner)?
     {
-        return Ok(steps.unchanged(key, &stored).answer(Some(name)));
+        return Ok(txn.if_unchanged(key, &stored).returning(Some(name)));
     }
     let mut kept = BTreeSet::new();
     for (rights, is_from_admin) in record.runs() {
@@ -122,7 +122,7 @@ pub fn migrate<K: TypedKey<Value: Migrated>>(
     }
     let mut migrated = record.clone();
     migrated.keep(kept);
-    Ok(Steps::new().unchanged(key, &stored).put(key, &migrated).answer(None))
+    Ok(TxnBuilder::new().if_unchanged(key, &stored).put(key, &migrated).returning(None))
 }
 
 fn secrets_from_admin(view: &View, record: &impl Migrated) -> Result<BTreeSet<String>, Rejection> {
@@ -140,7 +140,7 @@ fn secrets_from_admin(view: &View, record: &impl Migrated) -> Result<BTreeSet<St
     Ok(names)
 }
 
-fn limit_a_grant(view: &View, record: &impl Migrated, owner: &str) -> Result<Steps, Rejection> {
+fn limit_a_grant(view: &View, record: &impl Migrated, owner: &str) -> Result<TxnBuilder, Rejection> {
     for job in record.jobs() {
         let key = SecretGrantKey::new(job);
         let Some(stored) = view.readable(&key)?.filter(|grant| grant.restricted_to.is_none()) else {
@@ -153,8 +153,8 @@ fn limit_a_grant(view: &View, record: &impl Migrated, owner: &str) -> Result<Ste
                 names.insert(name);
             }
         }
-        if let Some((steps, _)) = allow(view, names, owner)? {
-            return Ok(steps);
+        if let Some((txn, _)) = allow(view, names, owner)? {
+            return Ok(txn);
         }
         // The job may already have a value that its owner may not use. As a retired value, that stays masked.
         for name in &stored.names {
@@ -163,18 +163,22 @@ fn limit_a_grant(view: &View, record: &impl Migrated, owner: &str) -> Result<Ste
                 && check_use(name, &secret, Some(owner)).is_err()
                 && view.created_at(&retired)?.is_none()
             {
-                return Ok(Steps::new().absent(&retired).put(&retired, &secret.value));
+                return Ok(TxnBuilder::new().if_absent(&retired).put(&retired, &secret.value));
             }
         }
         let mut grant = stored.value.clone();
         grant.restricted_to = Some(owner.to_owned());
-        return Ok(Steps::new().unchanged(&key, &stored).put(&key, &grant));
+        return Ok(TxnBuilder::new().if_unchanged(&key, &stored).put(&key, &grant));
     }
-    Ok(Steps::new())
+    Ok(TxnBuilder::new())
 }
 
 /// Allows the owner the first of these secrets that it may not use, and also returns its name.
-fn allow(view: &View, names: BTreeSet<String>, owner: &str) -> Result<Option<(Steps, String)>, Rejection> {
+fn allow(
+    view: &View,
+    names: BTreeSet<String>,
+    owner: &str,
+) -> Result<Option<(TxnBuilder, String)>, Rejection> {
     for name in names {
         let key = SecretKey { name };
         if let Some(stored) = view.readable(&key)?
@@ -183,7 +187,7 @@ fn allow(view: &View, names: BTreeSet<String>, owner: &str) -> Result<Option<(St
             let mut secret = stored.value.clone();
             secret.allowed.insert(owner.to_owned());
             return Ok(Some((
-                put_kept(Steps::new().unchanged(&key, &stored), &key, &stored, &secret),
+                put_kept(TxnBuilder::new().if_unchanged(&key, &stored), &key, &stored, &secret),
                 key.name,
             )));
         }

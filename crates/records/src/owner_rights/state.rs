@@ -8,7 +8,7 @@ use meta_client::TypedKey;
 
 use crate::keys::{DeploymentKey, JobKey};
 use crate::ownership::Owned;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Deployment, Schedule};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -76,7 +76,7 @@ pub fn withdraw<K: TypedKey<Value: ReadsState>>(
         {
             let mut record = stored.value.clone();
             record.withdraw(directory);
-            Ok(Steps::new().unchanged(key, &stored).put(key, &record).answer(()))
+            Ok(TxnBuilder::new().if_unchanged(key, &stored).put(key, &record).returning(()))
         }
         _ => Ok(Plan::already(())),
     }

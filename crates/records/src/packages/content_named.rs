@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use crate::keys::UnitKey;
 use crate::names::UnitId;
 use crate::ownership::Actor;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Manifest, ManifestFile, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -65,7 +65,7 @@ pub fn renew_file(view: &View, unit: &UnitId, now_ms: u64, min_age_ms: u64) -> R
     let Some(found) = found else { return Ok(Plan::already(())) };
     let mut record = Unit { created_at_ms: now_ms, ..found.value.clone() };
     record.set_reused(true);
-    Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(()))
+    Ok(TxnBuilder::new().if_unchanged(&key, &found).put(&key, &record).returning(()))
 }
 
 /// Returns the names that an owner may use in place of a shared name. There are several, because a package keeps its name

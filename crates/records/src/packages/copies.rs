@@ -7,7 +7,7 @@ use super::{not_ready, unit_of_op};
 use crate::keys::{CopyKey, NodeKey, PinKey, UnitKey, below, uses_on};
 use crate::names::{JobId, UnitId};
 use crate::nodes;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Copy, CopyState, NodeRef, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -71,9 +71,9 @@ impl CopyUpdate<'_> {
 }
 
 pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) -> Result<Plan<()>, Rejection> {
-    let (steps, row) = begin(view, report)?;
+    let (txn, row) = begin(view, report)?;
     let (unit_key, unit) = unit_of_op(view, &report.unit, &report.op)?;
-    let steps = may_hold(view, steps, report, &unit_key, &unit)?;
+    let txn = may_hold(view, txn, report, &unit_key, &unit)?;
     let record = Copy {
         op: report.op.clone(),
         state: update.state,
@@ -89,11 +89,11 @@ pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) ->
         return Ok(Plan::already(()));
     }
     let key = CopyKey::new(&report.unit, &report.me.node);
-    Ok(steps.as_read(&key, row.as_ref()).put(&key, &record).answer(()))
+    Ok(txn.if_unchanged(&key, row.as_ref()).put(&key, &record).returning(()))
 }
 
 /// Checks what every report requires: the node is still registered, and any copy record has the same operation id.
-fn begin(view: &View, report: &CopyReport) -> Result<(Steps, Option<Stored<Copy>>), Rejection> {
+fn begin(view: &View, report: &CopyReport) -> Result<(TxnBuilder, Option<Stored<Copy>>), Rejection> {
     nodes::check_alive(view, &report.me)?;
     let row = view.get(&CopyKey::new(&report.unit, &report.me.node))?;
     if let Some(row) = &row
@@ -104,25 +104,25 @@ fn begin(view: &View, report: &CopyReport) -> Result<(Steps, Option<Stored<Copy>
             report.unit, row.op
         )));
     }
-    Ok((Steps::new().stands(&NodeKey::new(&report.me.node), report.me.incarnation), row))
+    Ok((TxnBuilder::new().if_created_at(&NodeKey::new(&report.me.node), report.me.incarnation), row))
 }
 
 /// Checks that the package's state allows the node to hold a copy, and adds that state as a precondition.
 fn may_hold(
     view: &View,
-    steps: Steps,
+    txn: TxnBuilder,
     report: &CopyReport,
     key: &UnitKey,
     unit: &Stored<Unit>,
-) -> Result<Steps, Rejection> {
-    let steps = steps.unchanged(key, unit);
+) -> Result<TxnBuilder, Rejection> {
+    let txn = txn.if_unchanged(key, unit);
     match unit.state {
         UnitState::Creating if unit.uploading => {
             Err(Rejection::not_yet(format!("{} is still being uploaded", report.unit)))
         }
-        UnitState::Creating if unit.targets.contains(&report.me.node) => Ok(steps),
+        UnitState::Creating if unit.targets.contains(&report.me.node) => Ok(txn),
         UnitState::Creating => Err(not_ready(&report.unit, "is being created on other nodes")),
-        UnitState::Ready => Ok(steps),
+        UnitState::Ready => Ok(txn),
         UnitState::Removing => {
             let pin = report.for_job.as_ref().map(|job| PinKey::new(&report.unit, job));
             let held = match &pin {
@@ -130,7 +130,7 @@ fn may_hold(
                 None => None,
             };
             match (&pin, &held) {
-                (Some(pin), Some(held)) => Ok(steps.unchanged(pin, held)),
+                (Some(pin), Some(held)) => Ok(txn.if_unchanged(pin, held)),
                 _ => Err(not_ready(&report.unit, "is being removed")),
             }
         }
@@ -142,7 +142,7 @@ fn may_hold(
 /// drains: one that is FETCHING (for a pinned job), FAILED or CORRUPT keeps its state.
 /// Scope: [`crate::Scope::package`].
 pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>, Rejection> {
-    let (steps, row) = begin(view, report)?;
+    let (txn, row) = begin(view, report)?;
     let (unit_key, unit) = unit_of_op(view, &report.unit, &report.op)?;
     if unit.state < UnitState::Removing {
         return Err(Rejection::wrong_state(format!("{} is not being removed", report.unit)));
@@ -156,7 +156,7 @@ pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>,
         return Ok(Plan::already(()));
     }
     let key = CopyKey::new(&report.unit, &report.me.node);
-    Ok(steps.unchanged(&unit_key, &unit).unchanged(&key, &row).put(&key, &record).answer(()))
+    Ok(txn.if_unchanged(&unit_key, &unit).if_unchanged(&key, &row).put(&key, &record).returning(()))
 }
 
 /// True if a copy in this state is usable, so that jobs may be starting on it.
@@ -171,7 +171,7 @@ pub const fn drains(state: CopyState) -> bool {
 /// REMOVING it requires that no job pins the package and nothing runs on the copy, even if there is no record: a node
 /// that was down loses its record but keeps its files. Scope: [`crate::Scope::package`].
 pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
-    let (steps, row) = begin(view, report)?;
+    let (txn, row) = begin(view, report)?;
     let (unit_key, unit) = match (unit_of_op(view, &report.unit, &report.op), &row) {
         (Ok(found), _) => found,
         // The removal has already finished.
@@ -179,19 +179,19 @@ pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> 
         (Err(rejection), Some(_)) => return Err(rejection),
     };
     let key = CopyKey::new(&report.unit, &report.me.node);
-    let steps = steps.unchanged(&unit_key, &unit);
-    let gone = |steps: Steps| match &row {
-        Some(row) => Ok(steps.unchanged(&key, row).delete(&key).answer(())),
+    let txn = txn.if_unchanged(&unit_key, &unit);
+    let gone = |txn: TxnBuilder| match &row {
+        Some(row) => Ok(txn.if_unchanged(&key, row).delete(&key).returning(())),
         None => Ok(Plan::already(())),
     };
     match unit.state {
-        UnitState::Purging => gone(steps),
+        UnitState::Purging => gone(txn),
         UnitState::Removing => {
             let (pins, uses) = (below(PinKey::PREFIX, &report.unit), uses_on(&report.unit, &report.me.node));
             if view.count(&pins)? + view.count(&uses)? > 0 {
                 return Err(Rejection::not_yet(format!("{} is still in use", report.unit)));
             }
-            gone(steps.empty(&pins).empty(&uses))
+            gone(txn.if_prefix_empty(&pins).if_prefix_empty(&uses))
         }
         UnitState::Creating | UnitState::Ready => {
             Err(Rejection::wrong_state(format!("{} is not being removed", report.unit)))

@@ -6,7 +6,7 @@ use meta_client::TypedKey;
 use super::{release_manifest, unit_of_op};
 use crate::keys::{CopyKey, NameKey, PinKey, UseKey, below, versions};
 use crate::names::UnitId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::UnitState;
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -19,32 +19,32 @@ pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Rejectio
     if found.state < UnitState::Removing {
         return Err(Rejection::wrong_state(format!("{unit} is not being removed")));
     }
-    let mut steps = Steps::new().unchanged(&key, &found);
+    let mut txn = TxnBuilder::new().if_unchanged(&key, &found);
     for (prefix, what) in [(CopyKey::PREFIX, "copies"), (PinKey::PREFIX, "pins"), (UseKey::PREFIX, "uses")] {
         let prefix = below(prefix, unit);
         let left = view.count(&prefix)?;
         if left > 0 {
             return Err(Rejection::not_yet(format!("{unit} still has {left} {what}")));
         }
-        steps = steps.empty(&prefix);
+        txn = txn.if_prefix_empty(&prefix);
     }
-    let steps = steps.delete(&key).notify_all(view, &key, &found);
-    let steps = release_name(view, steps, unit, &key.encode())?;
-    let steps = match &found.manifest {
-        Some(digest) => release_manifest(view, steps, unit, digest)?,
-        None => steps,
+    let txn = txn.delete(&key).notify_all(view, &key, &found);
+    let txn = release_name(view, txn, unit, &key.encode())?;
+    let txn = match &found.manifest {
+        Some(digest) => release_manifest(view, txn, unit, digest)?,
+        None => txn,
     };
-    Ok(steps.answer(()))
+    Ok(txn.returning(()))
 }
 
 /// Frees the name along with its last version. Freeing requires that no other version exists, and keeping requires that
 /// the observed version still does, so concurrent removals cannot leak the name.
-fn release_name(view: &View, steps: Steps, unit: &UnitId, this: &str) -> Result<Steps, Rejection> {
+fn release_name(view: &View, txn: TxnBuilder, unit: &UnitId, this: &str) -> Result<TxnBuilder, Rejection> {
     let prefix = versions(&unit.name);
     let name = NameKey::of(&unit.name);
     let others: Vec<_> = view.under::<crate::keys::UnitKey>(&prefix)?;
     match others.iter().find(|(key, _)| key.encode() != this) {
-        Some((other, found)) => Ok(steps.stands(other, found.create_revision)),
-        None => Ok(steps.empty_except(&prefix, this).delete(&name)),
+        Some((other, found)) => Ok(txn.if_created_at(other, found.create_revision)),
+        None => Ok(txn.if_prefix_empty_except(&prefix, this).delete(&name)),
     }
 }

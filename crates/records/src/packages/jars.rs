@@ -5,7 +5,7 @@ use meta_client::Stored;
 use super::resolve::guard_ready;
 use super::start_removal;
 use crate::keys::{JarKey, UnitKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Jar, PackageRef, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -29,8 +29,8 @@ pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Rejection> {
         return Err(Rejection::bad_request(format!("JAR id {} is already in use", request.id)));
     }
     let package = PackageRef { unit: request.jar.unit.clone(), op: request.jar.op.clone() };
-    let steps = guard_ready(view, Steps::new().absent(&key), &package)?;
-    Ok(steps.put(&key, &request.jar).answer(()))
+    let txn = guard_ready(view, TxnBuilder::new().if_absent(&key), &package)?;
+    Ok(txn.put(&key, &request.jar).returning(()))
 }
 
 /// Deletes a JAR id and starts the safe removal of its package. Jobs that use the package keep running. Scope: the
@@ -40,15 +40,15 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Rejection> {
     let Some(jar) = view.get(&key)? else {
         return Err(Rejection::not_found(format!("File {id} does not exist.")));
     };
-    let steps = Steps::new().unchanged(&key, &jar).delete(&key);
+    let txn = TxnBuilder::new().if_unchanged(&key, &jar).delete(&key);
     let unit_key = UnitKey::new(&jar.unit);
-    let steps = match view.get(&unit_key)? {
+    let txn = match view.get(&unit_key)? {
         Some(unit) if unit.op == jar.op && unit.state == UnitState::Ready => {
-            start_removal(view, steps, &unit_key, &unit, "its JAR was deleted")
+            start_removal(view, txn, &unit_key, &unit, "its JAR was deleted")
         }
-        _ => steps,
+        _ => txn,
     };
-    Ok(steps.answer(()))
+    Ok(txn.returning(()))
 }
 
 /// Returns every uploaded JAR, newest first. Scope: all JARs.

@@ -9,7 +9,7 @@ use super::{start_removal, unit_of_op};
 use crate::keys::{CopyKey, NodeKey, PinKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::nodes;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{CopyState, NodeRef, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -22,8 +22,8 @@ pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>
     }
     check_lost(view, unit, &found)?;
     let coordinator = NodeKey::new(&found.coordinator.node);
-    let steps = Steps::new().gone(&coordinator, found.coordinator.incarnation);
-    purge(view, &key, &found, steps, &format!("coordinator {} was lost", found.coordinator.node))
+    let txn = TxnBuilder::new().if_not_created_at(&coordinator, found.coordinator.incarnation);
+    purge(view, &key, &found, txn, &format!("coordinator {} was lost", found.coordinator.node))
 }
 
 /// Returns the package, operation id and epoch of each create operation that names `me` as its coordinator but is not
@@ -94,19 +94,19 @@ pub(super) fn replace_coordinator(
     record: Unit,
     me: &NodeRef,
 ) -> Result<Plan<u64>, Rejection> {
-    let mut steps = Steps::new()
-        .unchanged(key, found)
-        .gone(&NodeKey::new(&found.coordinator.node), found.coordinator.incarnation)
-        .stands(&NodeKey::new(&me.node), me.incarnation);
+    let mut txn = TxnBuilder::new()
+        .if_unchanged(key, found)
+        .if_not_created_at(&NodeKey::new(&found.coordinator.node), found.coordinator.incarnation)
+        .if_created_at(&NodeKey::new(&me.node), me.incarnation);
     if found.origin != UnitOrigin::Register {
         let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &key.unit))?;
         let failed = rows.iter().filter(|(_, copy)| copy.state == CopyState::Failed);
         for (row, copy) in failed.take(MAX_GUARDED_COPIES) {
-            steps = steps.unchanged(row, copy).delete(row);
+            txn = txn.if_unchanged(row, copy).delete(row);
         }
     }
     let epoch = found.epoch + 1;
-    Ok(steps.put_unit(view, key, &Unit { epoch, coordinator: me.clone(), ..record }).answer(epoch))
+    Ok(txn.put_unit(view, key, &Unit { epoch, coordinator: me.clone(), ..record }).returning(epoch))
 }
 
 /// N4: deletes the copy record of a node that is not registered. A node that has returned updates its own record.
@@ -117,7 +117,11 @@ pub fn dead_copy(view: &View, unit: &UnitId, node: &str) -> Result<Plan<()>, Rej
     if nodes::current(view, node)?.is_some() {
         return Err(Rejection::not_yet(format!("node {node} is alive and updates its own copy record")));
     }
-    Ok(Steps::new().absent(&NodeKey::new(&node.to_owned())).unchanged(&key, &row).delete(&key).answer(()))
+    Ok(TxnBuilder::new()
+        .if_absent(&NodeKey::new(&node.to_owned()))
+        .if_unchanged(&key, &row)
+        .delete(&key)
+        .returning(()))
 }
 
 /// Starts the removal of a READY private package that no job pins: its run lost the admission race, or its job has
@@ -135,5 +139,7 @@ pub fn sweep_private(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> 
     if view.count(&pins)? > 0 {
         return Err(Rejection::not_yet(format!("a job still needs {unit}")));
     }
-    Ok(start_removal(view, Steps::new(), &key, &found, "its job has ended").empty(&pins).answer(()))
+    Ok(start_removal(view, TxnBuilder::new(), &key, &found, "its job has ended")
+        .if_prefix_empty(&pins)
+        .returning(()))
 }

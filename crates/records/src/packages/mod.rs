@@ -77,7 +77,7 @@ use meta_client::Stored;
 
 use crate::keys::{ManifestKey, UnitKey};
 use crate::names::UnitId;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{Manifest, Unit, UnitState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
@@ -100,42 +100,53 @@ fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<U
 /// Adds the package to its manifest's holders.
 fn hold_manifest(
     view: &View,
-    steps: Steps,
+    txn: TxnBuilder,
     unit: &UnitId,
     digest: &str,
     manifest: &Manifest,
-) -> Result<Steps, Rejection> {
+) -> Result<TxnBuilder, Rejection> {
     let key = ManifestKey { digest: digest.into() };
     let found = view.get(&key)?;
     let mut record = found.as_ref().map_or_else(|| manifest.clone(), |found| found.value.clone());
     let holder = unit.to_string();
-    let steps = steps.as_read(&key, found.as_ref());
+    let txn = txn.if_unchanged(&key, found.as_ref());
     if record.holders.contains(&holder) {
         // An earlier package of this name left the entry. The precondition keeps it from being collected meanwhile.
-        return Ok(steps);
+        return Ok(txn);
     }
     record.holders.push(holder);
-    Ok(steps.put(&key, &record))
+    Ok(txn.put(&key, &record))
 }
 
 /// Removes the package from its manifest's holders, and deletes the manifest if none is left.
-fn release_manifest(view: &View, steps: Steps, unit: &UnitId, digest: &str) -> Result<Steps, Rejection> {
+fn release_manifest(
+    view: &View,
+    txn: TxnBuilder,
+    unit: &UnitId,
+    digest: &str,
+) -> Result<TxnBuilder, Rejection> {
     let key = ManifestKey { digest: digest.into() };
     if view.is_damaged(&key)? {
         // No package can use it, and it would block the removal forever.
-        return Ok(steps.as_in(view, &key).delete(&key));
+        return Ok(txn.if_unchanged_since(view, &key).delete(&key));
     }
-    let Some(found) = view.get(&key)? else { return Ok(steps) };
+    let Some(found) = view.get(&key)? else { return Ok(txn) };
     let mut record = found.value.clone();
     record.holders.retain(|holder| *holder != unit.to_string());
-    let steps = steps.unchanged(&key, &found);
-    Ok(if record.holders.is_empty() { steps.delete(&key) } else { steps.put(&key, &record) })
+    let txn = txn.if_unchanged(&key, &found);
+    Ok(if record.holders.is_empty() { txn.delete(&key) } else { txn.put(&key, &record) })
 }
 
 /// Adds the write that starts the safe removal of a package.
-fn start_removal(view: &View, steps: Steps, key: &UnitKey, found: &Stored<Unit>, reason: &str) -> Steps {
+fn start_removal(
+    view: &View,
+    txn: TxnBuilder,
+    key: &UnitKey,
+    found: &Stored<Unit>,
+    reason: &str,
+) -> TxnBuilder {
     let record = Unit { state: UnitState::Removing, error: Some(reason.into()), ..found.value.clone() };
-    steps.unchanged(key, found).put_unit(view, key, &record)
+    txn.if_unchanged(key, found).put_unit(view, key, &record)
 }
 
 /// Returns the record of a package that a user has named.

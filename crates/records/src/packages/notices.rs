@@ -14,7 +14,7 @@ use meta_types::KeyValue;
 
 use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below, decode_segment};
 use crate::names::UnitId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Req, ReqOutcome, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -53,11 +53,11 @@ pub fn drop_notices(view: &View) -> Result<Plan<()>, Rejection> {
             departed.push(registration);
         }
     }
-    let drop = |steps: Steps, key: &NodeKey| steps.absent(key).delete(&notice_key(&key.node));
-    Ok(departed.iter().take(MAX_ADDRESSED).fold(Steps::new(), drop).answer(()))
+    let drop = |txn: TxnBuilder, key: &NodeKey| txn.if_absent(key).delete(&notice_key(&key.node));
+    Ok(departed.iter().take(MAX_ADDRESSED).fold(TxnBuilder::new(), drop).returning(()))
 }
 
-impl Steps {
+impl TxnBuilder {
     /// Effect: put a package's record, and notify its nodes. Scope: [`crate::Scope::package`].
     pub(crate) fn put_unit(self, view: &View, key: &UnitKey, record: &Unit) -> Self {
         self.put(key, record).notify_all(view, key, record)
@@ -75,10 +75,10 @@ impl Steps {
             return self.put(&shared_notice_key(), &notice(&key.unit, &record.op));
         }
         // Any node may fetch a READY package, and must not miss a removal that was planned just before.
-        let steps = self.when(record.state >= UnitState::Removing, |steps| {
-            steps.none_created_since(&copies, view.revision())
+        let txn = self.when(record.state >= UnitState::Removing, |txn| {
+            txn.if_none_created_since(&copies, view.revision())
         });
-        nodes.iter().fold(steps, |steps, node| steps.notify(node, &key.unit, &record.op))
+        nodes.iter().fold(txn, |txn, node| txn.notify(node, &key.unit, &record.op))
     }
 
     /// Effect: notify one node.

@@ -6,7 +6,7 @@ use meta_client::TypedKey;
 use super::start_removal;
 use crate::keys::{JarKey, UnitKey};
 use crate::names::UnitId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -31,5 +31,7 @@ pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejectio
     if view.count(&ids)? > 0 {
         return Err(Rejection::not_yet(format!("a JAR id still refers to {unit}")));
     }
-    Ok(start_removal(view, Steps::new(), &key, &found, "no JAR id refers to it").empty(&ids).answer(()))
+    Ok(start_removal(view, TxnBuilder::new(), &key, &found, "no JAR id refers to it")
+        .if_prefix_empty(&ids)
+        .returning(()))
 }

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use crate::keys::{ManifestKey, UnitKey};
 use crate::names::UnitId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
 
@@ -35,7 +35,7 @@ pub fn collect_manifest(view: &View, digest: &str) -> Result<Plan<()>, Rejection
     let key = ManifestKey { digest: digest.into() };
     let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
     let mut record = found.value.clone();
-    let mut steps = Steps::new().unchanged(&key, &found);
+    let mut txn = TxnBuilder::new().if_unchanged(&key, &found);
     let mut holders = std::mem::take(&mut record.holders);
     let mut kept = holders.split_off(holders.len().min(HOLDERS_PER_TXN));
     for holder in holders {
@@ -43,17 +43,17 @@ pub fn collect_manifest(view: &View, digest: &str) -> Result<Plan<()>, Rejection
         let Ok(unit) = holder.parse() else { continue };
         let unit_key = UnitKey { unit };
         let unit = view.get(&unit_key)?;
-        steps = steps.as_read(&unit_key, unit.as_ref());
+        txn = txn.if_unchanged(&unit_key, unit.as_ref());
         if unit.is_some_and(|unit| unit.manifest.as_deref() == Some(digest)) {
             kept.push(holder);
         }
     }
     if kept.is_empty() {
-        return Ok(steps.delete(&key).answer(()));
+        return Ok(txn.delete(&key).returning(()));
     }
     if kept.len() == found.holders.len() {
         return Ok(Plan::already(()));
     }
     record.holders = kept;
-    Ok(steps.put(&key, &record).answer(()))
+    Ok(txn.put(&key, &record).returning(()))
 }

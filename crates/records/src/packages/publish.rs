@@ -13,7 +13,7 @@ use super::{hold_manifest, unit_of_op};
 use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::nodes;
-use crate::plan::{Plan, Steps, put_kept};
+use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::record::{Capability, Copy, CopyState, Manifest, Policy, ReqOutcome, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -37,7 +37,10 @@ pub fn announce(
         Some(known) if known == digest && found.uploading => {
             let mut record = found.value.clone();
             record.uploading = false;
-            return Ok(Steps::new().unchanged(&key, &found).put_unit(view, &key, &record).answer(()));
+            return Ok(TxnBuilder::new()
+                .if_unchanged(&key, &found)
+                .put_unit(view, &key, &record)
+                .returning(()));
         }
         Some(known) if known == digest => return Ok(Plan::already(())),
         Some(_) => return Err(Rejection::fenced(format!("{unit} was announced with other content"))),
@@ -50,8 +53,8 @@ pub fn announce(
     if manifest.has_modes() {
         record.require(Capability::FILE_MODES);
     }
-    let steps = hold_manifest(view, Steps::new().unchanged(&key, &found), unit, digest, manifest)?;
-    Ok(steps.put_unit(view, &key, &record).answer(()))
+    let txn = hold_manifest(view, TxnBuilder::new().if_unchanged(&key, &found), unit, digest, manifest)?;
+    Ok(txn.put_unit(view, &key, &record).returning(()))
 }
 
 /// The progress of a create operation.
@@ -135,18 +138,18 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
     let mut record = found.value.clone();
     record.state = UnitState::Ready;
     record.error = None;
-    let mut steps = Steps::new();
+    let mut txn = TxnBuilder::new();
     // The injected bug omits the preconditions, and so overwrites concurrent changes with READY.
     if !active(Control::ReadyWithoutGuard) {
-        steps = steps.unchanged(&key, &found);
+        txn = txn.if_unchanged(&key, &found);
         for (key, copy) in states.present.iter().take(MAX_GUARDED_COPIES) {
             // A node that has died since the view was read must not count.
             let node = NodeKey { node: key.node.clone() };
-            steps = steps.unchanged(key, copy).stands(&node, copy.incarnation);
+            txn = txn.if_unchanged(key, copy).if_created_at(&node, copy.incarnation);
         }
     }
-    let steps = settle_request(view, steps, &found, ReqOutcome::Ok)?;
-    Ok(steps.put_unit(view, &key, &record).answer(()))
+    let txn = settle_request(view, txn, &found, ReqOutcome::Ok)?;
+    Ok(txn.put_unit(view, &key, &record).returning(()))
 }
 
 /// T4: aborts a create operation, so that the nodes delete their copies. Scope: [`crate::Scope::package`] and the
@@ -160,7 +163,7 @@ pub fn abort(view: &View, unit: &UnitId, op: &str, epoch: u64, reason: &str) -> 
         Some(_) => {}
     }
     let (key, found) = creating(view, unit, op, epoch)?;
-    purge(view, &key, &found, Steps::new(), reason)
+    purge(view, &key, &found, TxnBuilder::new(), reason)
 }
 
 /// Moves the package from CREATING to PURGING, and records the reason as the request's outcome.
@@ -168,31 +171,31 @@ pub(super) fn purge(
     view: &View,
     key: &UnitKey,
     found: &Stored<Unit>,
-    steps: Steps,
+    txn: TxnBuilder,
     reason: &str,
 ) -> Result<Plan<()>, Rejection> {
     let mut record = found.value.clone();
     record.state = UnitState::Purging;
     record.aborted = true;
     record.error = Some(reason.into());
-    let steps = settle_request(view, steps.unchanged(key, found), found, ReqOutcome::Failed(reason.into()))?;
-    Ok(steps.put_unit(view, key, &record).answer(()))
+    let txn = settle_request(view, txn.if_unchanged(key, found), found, ReqOutcome::Failed(reason.into()))?;
+    Ok(txn.put_unit(view, key, &record).returning(()))
 }
 
 /// Records the outcome for retries of the client's request, if the request has an id and is in the view.
 pub(super) fn settle_request(
     view: &View,
-    steps: Steps,
+    txn: TxnBuilder,
     found: &Unit,
     outcome: ReqOutcome,
-) -> Result<Steps, Rejection> {
-    let Some(id) = &found.request else { return Ok(steps) };
+) -> Result<TxnBuilder, Rejection> {
+    let Some(id) = &found.request else { return Ok(txn) };
     let key = ReqKey { request: id.clone() };
     // A reconciler does not load requests. The client then learns the outcome by finding the package gone.
-    let Ok(Some(req)) = view.get(&key) else { return Ok(steps) };
+    let Ok(Some(req)) = view.get(&key) else { return Ok(txn) };
     let mut record = req.value.clone();
     record.outcome = outcome;
-    Ok(put_kept(steps.unchanged(&key, &req), &key, &req, &record))
+    Ok(put_kept(txn.if_unchanged(&key, &req), &key, &req, &record))
 }
 
 pub(super) fn creating(

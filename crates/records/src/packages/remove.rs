@@ -11,7 +11,7 @@ use super::{existing, start_removal};
 use crate::keys::{PinKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::ownership::Actor;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{ReqOutcome, Unit, UnitState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
@@ -80,8 +80,8 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection>
             ),
         )),
         UnitState::Ready => {
-            let steps = start_removal(view, Steps::new(), &key, &found, &request.reason);
-            Ok(steps.answer(removal(UnitState::Removing)?))
+            let txn = start_removal(view, TxnBuilder::new(), &key, &found, &request.reason);
+            Ok(txn.returning(removal(UnitState::Removing)?))
         }
     }
 }
@@ -118,12 +118,13 @@ pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<P
     record.aborted = found.state == UnitState::Creating;
     record.state = UnitState::Purging;
     record.error = Some(request.reason.clone());
-    let mut steps =
-        Steps::new().unchanged(&key, &found).when(actor.is_restricted(), |steps| steps.empty(&pins));
+    let mut txn = TxnBuilder::new()
+        .if_unchanged(&key, &found)
+        .when(actor.is_restricted(), |txn| txn.if_prefix_empty(&pins));
     if found.state == UnitState::Creating {
-        steps = settle_request(view, steps, &found, ReqOutcome::Failed(request.reason.clone()))?;
+        txn = settle_request(view, txn, &found, ReqOutcome::Failed(request.reason.clone()))?;
     }
-    Ok(steps.put_unit(view, &key, &record).delete_prefix(&pins).answer(outcome))
+    Ok(txn.put_unit(view, &key, &record).delete_prefix(&pins).returning(outcome))
 }
 
 /// Fails if the package has been READY. Followed by [`force_remove_as`] on the same view, it aborts a create operation
@@ -144,7 +145,7 @@ pub fn check_abortable(view: &View, request: &Remove) -> Result<(), Rejection> {
 pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, Rejection> {
     let plan =
         if forced { force_remove_as(view, request, &Actor::ANONYMOUS)? } else { remove(view, request)? };
-    let Removal { op, state, .. } = plan.answer(view.revision());
+    let Removal { op, state, .. } = plan.into_result(view.revision());
     let refs = refs(view, &request.unit)?;
     let running = refs.uses.iter().map(|hold| format!("{} on {}", hold.holder, hold.node)).collect();
     let waits = state == UnitState::Removing;

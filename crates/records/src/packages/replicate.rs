@@ -10,7 +10,7 @@ use super::publish::{Progress, creating, progress, target_states};
 use super::spread::{Goal, Sites};
 use crate::keys::{CopyKey, UnitKey, below};
 use crate::names::UnitId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Copy, CopyState, Policy, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -83,12 +83,13 @@ pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result
         disk_full: false,
         extra: Default::default(),
     };
-    let mut steps = Steps::new().unchanged(&key, &found).none_created_since(&copies, view.revision());
+    let mut txn =
+        TxnBuilder::new().if_unchanged(&key, &found).if_none_created_since(&copies, view.revision());
     for node in nodes.iter().take(MAX_ADDRESSED) {
         let row = CopyKey::new(unit, node);
-        steps = steps.as_in(view, &row).put(&row, &record).notify(node, unit, &found.op);
+        txn = txn.if_unchanged_since(view, &row).put(&row, &record).notify(node, unit, &found.op);
     }
-    Ok(steps.answer(()))
+    Ok(txn.returning(()))
 }
 
 /// Returns the nodes that must join `holders` before a further submission may rely on a package, which then needs `copies`.
@@ -124,7 +125,7 @@ pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan
     };
     let mut record = found.value.clone();
     record.targets.push(next.to_owned());
-    Ok(Steps::new().unchanged(&key, &found).put_unit(view, &key, &record).answer(true))
+    Ok(TxnBuilder::new().if_unchanged(&key, &found).put_unit(view, &key, &record).returning(true))
 }
 
 /// True if the copy exists or is being fetched.

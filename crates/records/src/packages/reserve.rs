@@ -12,7 +12,7 @@ use crate::keys::{NameKey, NodeKey, ReqKey, UnitKey};
 use crate::names::UnitId;
 use crate::nodes;
 use crate::ownership::Actor;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Capability, Manifest, NameHolder, NodeRef, Policy, Req, ReqOutcome, Unit, UnitOrigin, UnitState,
 };
@@ -149,19 +149,19 @@ pub fn reserve_package<'a>(
     let targets = choose_targets(view, request, &unit)?;
     unit.targets.clone_from(&targets);
     unit.set_for_all_nodes(request.targets == Targets::Live);
-    let steps = Steps::new()
-        .absent(&key)
-        .stands(&NodeKey::new(&request.coordinator.node), request.coordinator.incarnation);
-    let steps = take_name(view, steps, &request.unit, actor)?;
-    let steps = match &request.manifest {
-        Some((digest, manifest)) => hold_manifest(view, steps, &request.unit, digest, manifest)?,
-        None => steps,
+    let txn = TxnBuilder::new()
+        .if_absent(&key)
+        .if_created_at(&NodeKey::new(&request.coordinator.node), request.coordinator.incarnation);
+    let txn = take_name(view, txn, &request.unit, actor)?;
+    let txn = match &request.manifest {
+        Some((digest, manifest)) => hold_manifest(view, txn, &request.unit, digest, manifest)?,
+        None => txn,
     };
-    let steps = remember_request(view, steps, request)?;
+    let txn = remember_request(view, txn, request)?;
     if records_modes && !supporting_modes(view, targets.clone())?.is_empty() {
         unit.set_records_modes(true);
     }
-    Ok(steps.put_unit(view, &key, &unit).answer(Reserved::Started { targets }))
+    Ok(txn.put_unit(view, &key, &unit).returning(Reserved::Started { targets }))
 }
 
 fn needs_modes(request: &Reserve) -> bool {
@@ -270,23 +270,23 @@ fn occupied(view: &View, request: &Reserve, found: &Stored<Unit>) -> Result<Rese
 }
 
 /// Reserves the lower-case name. If another version has already done so, requires that its record is unchanged.
-fn take_name(view: &View, steps: Steps, unit: &UnitId, actor: &Actor) -> Result<Steps, Rejection> {
+fn take_name(view: &View, txn: TxnBuilder, unit: &UnitId, actor: &Actor) -> Result<TxnBuilder, Rejection> {
     let key = NameKey::of(&unit.name);
     match view.get(&key)? {
-        Some(held) if held.name == unit.name => Ok(steps.unchanged(&key, &held)),
+        Some(held) if held.name == unit.name => Ok(txn.if_unchanged(&key, &held)),
         Some(held) => Err(Rejection::new(
             Class::NameCase,
             format!("package {} exists: {} differs from it only in letter case", held.name, unit.name),
         )),
         None => {
             let record = NameHolder { name: unit.name.clone(), extra: actor.stamp() };
-            Ok(steps.absent(&key).put(&key, &record))
+            Ok(txn.if_absent(&key).put(&key, &record))
         }
     }
 }
 
-fn remember_request(view: &View, steps: Steps, request: &Reserve) -> Result<Steps, Rejection> {
-    let Some((id, lease)) = &request.request else { return Ok(steps) };
+fn remember_request(view: &View, txn: TxnBuilder, request: &Reserve) -> Result<TxnBuilder, Rejection> {
+    let Some((id, lease)) = &request.request else { return Ok(txn) };
     let key = ReqKey { request: id.clone() };
     debug_assert!(view.get(&key)?.is_none(), "a known request id is handled before the reservation");
     let kind = if request.origin == UnitOrigin::Register { "register" } else { "create" };
@@ -297,7 +297,7 @@ fn remember_request(view: &View, steps: Steps, request: &Reserve) -> Result<Step
         outcome: ReqOutcome::Running,
         extra: Default::default(),
     };
-    Ok(steps.absent(&key).put_leased(&key, &record, *lease))
+    Ok(txn.if_absent(&key).put_leased(&key, &record, *lease))
 }
 
 fn choose_targets(view: &View, request: &Reserve, unit: &Unit) -> Result<Vec<String>, Rejection> {

@@ -6,7 +6,7 @@ use super::{existing, not_ready};
 use crate::audience::Audience;
 use crate::keys::{UnitKey, versions};
 use crate::names::{LATEST, UnitId, check_name};
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{PackageRef, UnitState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
@@ -44,7 +44,11 @@ pub fn ready_package(view: &View, unit: &UnitId) -> Result<PackageRef, Rejection
 }
 
 /// Checks that the package is READY with the expected operation id, and adds the precondition that it is unchanged.
-pub(crate) fn guard_ready(view: &View, steps: Steps, package: &PackageRef) -> Result<Steps, Rejection> {
+pub(crate) fn guard_ready(
+    view: &View,
+    txn: TxnBuilder,
+    package: &PackageRef,
+) -> Result<TxnBuilder, Rejection> {
     let key = UnitKey::new(&package.unit);
     let ready = ready_package(view, &package.unit)?;
     if ready.op != package.op {
@@ -54,5 +58,5 @@ pub(crate) fn guard_ready(view: &View, steps: Steps, package: &PackageRef) -> Re
         ));
     }
     let found = view.get(&key)?;
-    Ok(steps.as_read(&key, found.as_ref()))
+    Ok(txn.if_unchanged(&key, found.as_ref()))
 }

@@ -9,7 +9,7 @@ use super::{not_ready, unit_of_op};
 use crate::keys::{CopyKey, JobOwnerKey, NodeKey, PinKey, UseKey};
 use crate::names::{JobId, UnitId};
 use crate::nodes;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{CopyState, NodeRef, UnitState, Use};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -90,20 +90,20 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection>
     if found.as_ref().is_some_and(|found| found.value == record) {
         return Ok(Plan::already(()));
     }
-    let steps = Steps::new()
-        .stands(&NodeKey::new(&request.me.node), request.me.incarnation)
-        .unchanged(&unit_key, &unit)
-        .unchanged(&copy_key, &copy)
-        .as_read(&key, found.as_ref());
-    let steps = match (&pin_key, &pin) {
-        (Some(key), Some(pin)) => steps.unchanged(key, pin),
-        _ => steps,
+    let txn = TxnBuilder::new()
+        .if_created_at(&NodeKey::new(&request.me.node), request.me.incarnation)
+        .if_unchanged(&unit_key, &unit)
+        .if_unchanged(&copy_key, &copy)
+        .if_unchanged(&key, found.as_ref());
+    let txn = match (&pin_key, &pin) {
+        (Some(key), Some(pin)) => txn.if_unchanged(key, pin),
+        _ => txn,
     };
-    let steps = match &owner {
-        Some((key, epoch)) => steps.stands(key, *epoch),
-        None => steps,
+    let txn = match &owner {
+        Some((key, epoch)) => txn.if_created_at(key, *epoch),
+        None => txn,
     };
-    Ok(steps.put_leased(&key, &record, request.lease).answer(()))
+    Ok(txn.put_leased(&key, &record, request.lease).returning(()))
 }
 
 /// Ends a use by this incarnation of the node, once its processes are gone. This is for holders other than jobs, whose
@@ -112,7 +112,7 @@ pub fn end_use(view: &View, unit: &UnitId, me: &NodeRef, holder: &str) -> Result
     let key = UseKey::new(unit, &me.node, &holder.to_owned());
     match view.get(&key)? {
         Some(found) if found.incarnation == me.incarnation => {
-            Ok(Steps::new().unchanged(&key, &found).delete(&key).answer(()))
+            Ok(TxnBuilder::new().if_unchanged(&key, &found).delete(&key).returning(()))
         }
         _ => Ok(Plan::already(())),
     }

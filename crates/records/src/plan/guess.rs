@@ -10,7 +10,7 @@ use meta_client::commit::commit_noting_unknown;
 use meta_client::{Commit, Kv, KvError, Snapshot};
 use meta_types::{Event, EventKind, KeyRange, KeyValue, Op, Revision, Txn};
 
-use super::{Executed, Failure, MAX_REPLANS, Plan};
+use super::{Committed, Failure, MAX_REPLANS, Plan};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
@@ -67,11 +67,11 @@ impl View {
 
 /// Plans on a guess and commits. Returns the result and a guess for the caller's next plan, or `None` if the planner
 /// rejected the request, had nothing to write, or was misled. Plan again on a loaded view then.
-pub async fn commit_guess<T: Send>(
+pub async fn try_commit_on_guess<T: Send>(
     kv: &dyn Kv,
     guess: &View,
     planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection> + Send,
-) -> Result<Option<(Executed<T>, View)>, KvError> {
+) -> Result<Option<(Committed<T>, View)>, KvError> {
     try_guess(kv, guess, planner, &mut false).await
 }
 
@@ -80,20 +80,20 @@ async fn try_guess<T: Send>(
     guess: &View,
     planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection> + Send,
     had_unknown_outcome: &mut bool,
-) -> Result<Option<(Executed<T>, View)>, KvError> {
+) -> Result<Option<(Committed<T>, View)>, KvError> {
     match planner(guess) {
         Ok(plan) if !plan.is_empty() => Ok(commit_plan(kv, guess, plan, had_unknown_outcome).await?.ok()),
         Ok(_) | Err(_) => Ok(None),
     }
 }
 
-/// Like [`crate::carry_out`], but tries `guess` before it loads the scope. Also returns a guess for the next plan.
-pub async fn carry_out_from<T: Send>(
+/// Like [`crate::commit`], but tries `guess` before it loads the scope. Also returns a guess for the next plan.
+pub async fn commit_from_guess<T: Send>(
     kv: &dyn Kv,
     guess: Option<&View>,
     scope: &Scope,
     planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
-) -> Result<(Executed<T>, View), Failure> {
+) -> Result<(Committed<T>, View), Failure> {
     let mut had_unknown_outcome = false;
     match plan_until_committed(kv, guess, scope, planner, &mut had_unknown_outcome).await {
         // The last request was not applied, but an earlier one may have been.
@@ -115,7 +115,7 @@ async fn plan_until_committed<T: Send>(
     scope: &Scope,
     planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     had_unknown_outcome: &mut bool,
-) -> Result<(Executed<T>, View), Failure> {
+) -> Result<(Committed<T>, View), Failure> {
     if let Some(guess) = guess
         && let Some(done) = try_guess(kv, guess, &planner, had_unknown_outcome).await?
     {
@@ -130,13 +130,13 @@ async fn plan_until_committed<T: Send>(
                 if rejection.class == Class::NotFound && has_deleted(sent.txn(), &view) =>
             {
                 let revision = view.revision();
-                return Ok((Executed { answer: sent.answer(revision), revision, wrote: true }, view));
+                return Ok((Committed { result: sent.into_result(revision), revision, wrote: true }, view));
             }
             (plan, _) => plan?,
         };
         if plan.is_empty() {
             let revision = view.revision();
-            return Ok((Executed { answer: plan.answer(revision), revision, wrote: false }, view));
+            return Ok((Committed { result: plan.into_result(revision), revision, wrote: false }, view));
         }
         match commit_plan(kv, &view, plan, had_unknown_outcome).await? {
             Ok(done) => return Ok(done),
@@ -160,9 +160,9 @@ async fn commit_plan<T: Send>(
     view: &View,
     plan: Plan<T>,
     had_unknown_outcome: &mut bool,
-) -> Result<Result<(Executed<T>, View), Plan<T>>, KvError> {
+) -> Result<Result<(Committed<T>, View), Plan<T>>, KvError> {
     let outcome = commit_noting_unknown(kv, plan.txn(), view.revision(), had_unknown_outcome).await?;
     let Commit::Done(revision) = outcome else { return Ok(Err(plan)) };
     let after = view.after(plan.txn(), revision);
-    Ok(Ok((Executed { answer: plan.answer(revision), revision, wrote: true }, after)))
+    Ok(Ok((Committed { result: plan.into_result(revision), revision, wrote: true }, after)))
 }

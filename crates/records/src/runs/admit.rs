@@ -15,7 +15,7 @@ use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, Uni
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Actor;
 use crate::packages::{are_same_packages, guard_ready};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Application, Capabilities, FailedOn, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef,
     Phase, Pin, Run, RunOptions, RunOwner, StateCheck, StatePolicy, StatedRequest, TokenEnd,
@@ -265,14 +265,14 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     let (run_key, owner_key) = (RunKey::new(&request.trigger), RunOwnerKey::new(&request.trigger));
     // The injected bug relies on the lookup above, and omits the precondition that the trigger id is new.
     let checks_trigger = !active(Control::TriggerOutsideTxn);
-    let steps = Steps::new()
-        .when(checks_trigger, |steps| steps.absent(&run_key).absent(&RunTokenKey::new(&request.trigger)))
-        .absent(&job_key)
-        .stands(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
-    let steps = pin_packages(view, steps, request)?;
+    let txn = TxnBuilder::new()
+        .when(checks_trigger, |txn| txn.if_absent(&run_key).if_absent(&RunTokenKey::new(&request.trigger)))
+        .if_absent(&job_key)
+        .if_created_at(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
+    let txn = pin_packages(view, txn, request)?;
     let secret_names = options.secret_names(&request.spec.configuration);
     let rights_of = request.rights_of.as_deref().or(secrets::restriction(&request.actor));
-    let steps = secrets::grant(steps, &request.job, secret_names, rights_of);
+    let txn = secrets::grant(txn, &request.job, secret_names, rights_of);
     let mut extra = request.actor.stamp();
     extra.extend(options.stated());
     let job = new_job(view, request)?;
@@ -283,11 +283,11 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     };
     let outcome =
         Admitted { job: request.job.clone(), program: Some(request.spec.program.clone()), new: true };
-    Ok(steps
+    Ok(txn
         .put_new_run(&request.trigger, &Run { extra, ..new_run(request) })
         .put_job(&request.job, None, &job)
         .put_leased(&owner_key, &owner, request.lease)
-        .answer(outcome))
+        .returning(outcome))
 }
 
 /// Returns the job that [`admit_run`] creates. Scope: the key of every package of the spec.
@@ -330,7 +330,7 @@ fn leaves_parallelism_to_flink(Admission { stated, spec, options, .. }: &Admissi
 }
 
 /// Requires that every package is READY, and pins it for the job.
-fn pin_packages(view: &View, mut steps: Steps, request: &Admission) -> Result<Steps, Rejection> {
+fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result<TxnBuilder, Rejection> {
     let packages: BTreeMap<_, _> = std::iter::once(&request.spec.program)
         .chain(&request.spec.class_path)
         .map(|package| (package.unit.clone(), package))
@@ -338,14 +338,14 @@ fn pin_packages(view: &View, mut steps: Steps, request: &Admission) -> Result<St
     check_package_count(packages.len() - 1)?;
     for package in packages.into_values() {
         let pin = Pin { op: package.op.clone(), trigger: request.trigger.clone(), extra: Default::default() };
-        steps = match &request.pin_holder {
+        txn = match &request.pin_holder {
             // That pin holds the package, also if its safe removal has begun.
-            Some(holder) => steps.as_in(view, &PinKey::new(&package.unit, holder)),
-            None => guard_ready(view, steps, package)?,
+            Some(holder) => txn.if_unchanged_since(view, &PinKey::new(&package.unit, holder)),
+            None => guard_ready(view, txn, package)?,
         };
-        steps = steps.put(&PinKey::new(&package.unit, &request.job), &pin);
+        txn = txn.put(&PinKey::new(&package.unit, &request.job), &pin);
     }
-    Ok(steps)
+    Ok(txn)
 }
 
 fn package_requirements(view: &View, job: &Job) -> Result<Capabilities, Rejection> {

@@ -6,7 +6,7 @@ use meta_types::{LeaseId, Revision};
 
 use crate::keys::{NodeKey, RunKey, RunOwnerKey};
 use crate::names::TriggerId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{NodeRef, Phase, Run, RunOwner};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -55,12 +55,12 @@ pub fn adopt(
         None => {
             let record =
                 RunOwner { node: me.node.clone(), incarnation: me.incarnation, extra: Default::default() };
-            Ok(Steps::new()
-                .absent(&owner_key)
-                .unchanged(&run_key, &run)
-                .stands(&NodeKey::new(&me.node), me.incarnation)
+            Ok(TxnBuilder::new()
+                .if_absent(&owner_key)
+                .if_unchanged(&run_key, &run)
+                .if_created_at(&NodeKey::new(&me.node), me.incarnation)
                 .put_leased(&owner_key, &record, lease)
-                .answer_at(|epoch| epoch))
+                .returning_with_revision(|epoch| epoch))
         }
     }
 }

@@ -6,7 +6,7 @@ use meta_types::{LeaseId, Revision};
 use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::TriggerId;
 use crate::ownership::inherit;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Exit, ExitClass, FailureCause, Job, JobState, Phase, Run, RunResult, RunToken, TokenEnd,
 };
@@ -58,9 +58,9 @@ pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Rejecti
         )));
     }
     let job = view.get(&JobKey::new(&run.job))?;
-    let steps = Steps::new().stands(&owner_key, request.epoch).unchanged(&run_key, &run);
+    let txn = TxnBuilder::new().if_created_at(&owner_key, request.epoch).if_unchanged(&run_key, &run);
     if let Some(result) = result(job.as_ref(), &run) {
-        return complete(view, request, steps, &run, job.as_ref(), result);
+        return complete(view, request, txn, &run, job.as_ref(), result);
     }
     let Some(job) = job else { return Err(Rejection::not_yet("the run's job is not in the loaded view")) };
     let mut record = run.value.clone();
@@ -71,7 +71,7 @@ pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Rejecti
     if record == run.value {
         return Ok(Plan::already(outcome));
     }
-    Ok(steps.put(&run_key, &record).answer(outcome))
+    Ok(txn.put(&run_key, &record).returning(outcome))
 }
 
 /// Returns the phase to show. The run's record lags behind its job, because its owner skips the phases that pass
@@ -129,7 +129,7 @@ fn cause(job: &Job, exit: Option<&Exit>) -> FailureCause {
 fn complete(
     view: &View,
     request: &Advance,
-    steps: Steps,
+    txn: TxnBuilder,
     run: &Stored<Run>,
     job: Option<&Stored<Job>>,
     result: RunResult,
@@ -157,11 +157,11 @@ fn complete(
     remembered.set_held(is_held);
     let lease = |retention| if is_held { 0 } else { retention };
     // The result is final, so the job's record may change concurrently. Only its absence needs a precondition.
-    let steps = if job.is_none() { steps.absent(&job_key) } else { steps };
-    Ok(steps
-        .as_read(&token_key, token.as_ref())
+    let txn = if job.is_none() { txn.if_absent(&job_key) } else { txn };
+    Ok(txn
+        .if_unchanged(&token_key, token.as_ref())
         .put_completed_run(&request.trigger, &record, lease(request.run_retention))
         .put_leased(&token_key, &remembered, lease(request.token_retention))
         .delete(&RunOwnerKey::new(&request.trigger))
-        .answer(Advanced::Completed(result)))
+        .returning(Advanced::Completed(result)))
 }

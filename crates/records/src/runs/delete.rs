@@ -9,7 +9,7 @@ use crate::jobs::{Cancel, CancelResponse, cancel_live};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::inherit;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Phase, Run, RunToken, TokenEnd};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -51,14 +51,14 @@ pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Rejection>
         accepted_by: run.accepted_by.clone(),
         extra: inherit(&run.value, token.as_ref().map(|token| token.extra.clone()).unwrap_or_default()),
     };
-    let steps = Steps::new()
-        .unchanged(&run_key, &run)
-        .as_read(&token_key, token.as_ref())
+    let txn = TxnBuilder::new()
+        .if_unchanged(&run_key, &run)
+        .if_unchanged(&token_key, token.as_ref())
         .put_leased(&token_key, &tombstone, lease_of(&tombstone, request))
         .delete_run(&request.trigger, Some(&run.value))
         .delete(&RunOwnerKey::new(&request.trigger));
-    let (steps, settled) = stop_job(view, request, steps, &run)?;
-    Ok(steps.answer(Deleted { job: run.job.clone(), settled }))
+    let (txn, settled) = stop_job(view, request, txn, &run)?;
+    Ok(txn.returning(Deleted { job: run.job.clone(), settled }))
 }
 
 /// A tombstone stays held like the token that it replaces, because the job keeps running.
@@ -84,29 +84,29 @@ fn delete_token(
     let mut record = token.value.clone();
     record.end = TokenEnd::Deleted;
     record.ended_at_ms = request.now_ms;
-    let steps = Steps::new().unchanged(key, &token).absent(&RunKey::new(&request.trigger));
-    Ok(steps.put_leased(key, &record, lease_of(&record, request)).answer(Deleted { job, settled: true }))
+    let txn = TxnBuilder::new().if_unchanged(key, &token).if_absent(&RunKey::new(&request.trigger));
+    Ok(txn.put_leased(key, &record, lease_of(&record, request)).returning(Deleted { job, settled: true }))
 }
 
 fn stop_job(
     view: &View,
     request: &Delete,
-    steps: Steps,
+    txn: TxnBuilder,
     run: &Stored<Run>,
-) -> Result<(Steps, bool), Rejection> {
+) -> Result<(TxnBuilder, bool), Rejection> {
     if run.phase == Phase::Completed {
-        return Ok((steps, true));
+        return Ok((txn, true));
     }
     let job = view.get(&JobKey::new(&run.job))?.filter(|job| !job.state.is_terminal());
-    let Some(job) = job else { return Ok((steps, true)) };
+    let Some(job) = job else { return Ok((txn, true)) };
     let cancel = Cancel {
         job: run.job.clone(),
         reason: "its run was deleted".into(),
         retention: request.job_retention,
         now_ms: request.now_ms,
     };
-    let (steps, outcome) = cancel_live(view, steps, &job, &cancel, false)?;
-    Ok((steps, outcome == CancelResponse::Canceled))
+    let (txn, outcome) = cancel_live(view, txn, &job, &cancel, false)?;
+    Ok((txn, outcome == CancelResponse::Canceled))
 }
 
 /// True if there is nothing left to wait for after a delete. That is the case if the job has ended, if it has no cancel

@@ -10,7 +10,7 @@ use meta_types::{LeaseId, Revision};
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::inherit;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, Phase, Run, RunResult, RunToken, StatedRequest, TokenEnd};
 use crate::refusal::Rejection;
 use crate::scan::KeyScan;
@@ -28,11 +28,12 @@ pub fn hold(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<bool>, Rejectio
     let (run, token) = (view.get(&run_key)?, view.get(&token_key)?);
     Ok(match (run, token) {
         (_, Some(token)) if token.lease == 0 && token.is_held() => Plan::already(true),
-        (run, Some(token)) => rewrite(&job.trigger, run.as_ref(), &token, None).answer(true),
+        (run, Some(token)) => rewrite(&job.trigger, run.as_ref(), &token, None).returning(true),
         (Some(_), None) => Plan::already(false),
         (None, None) => {
-            let steps = Steps::new().absent(&run_key).absent(&token_key).unchanged(&job_key, &job);
-            steps.put(&token_key, &rebuilt_token(id, &job, now_ms)).answer(true)
+            let txn =
+                TxnBuilder::new().if_absent(&run_key).if_absent(&token_key).if_unchanged(&job_key, &job);
+            txn.put(&token_key, &rebuilt_token(id, &job, now_ms)).returning(true)
         }
     })
 }
@@ -53,7 +54,7 @@ pub fn release(
         return Ok(Plan::already(true));
     }
     let run = view.get(&RunKey::new(trigger))?;
-    Ok(rewrite(trigger, run.as_ref(), &token, Some((run_retention, token_retention))).answer(false))
+    Ok(rewrite(trigger, run.as_ref(), &token, Some((run_retention, token_retention))).returning(false))
 }
 
 /// Puts both records with these leases, or as held without any.
@@ -62,16 +63,16 @@ fn rewrite(
     run: Option<&Stored<Run>>,
     token: &Stored<RunToken>,
     leases: Option<(LeaseId, LeaseId)>,
-) -> Steps {
+) -> TxnBuilder {
     let ((run_lease, token_lease), key) = (leases.unwrap_or_default(), RunTokenKey::new(trigger));
     let mut record = token.value.clone();
     record.set_held(leases.is_none());
-    let steps = Steps::new().unchanged(&key, token).as_read(&RunKey::new(trigger), run);
-    let steps = steps.put_leased(&key, &record, token_lease);
-    let Some(run) = run.filter(|run| run.phase == Phase::Completed) else { return steps };
+    let txn = TxnBuilder::new().if_unchanged(&key, token).if_unchanged(&RunKey::new(trigger), run);
+    let txn = txn.put_leased(&key, &record, token_lease);
+    let Some(run) = run.filter(|run| run.phase == Phase::Completed) else { return txn };
     let mut record = run.value.clone();
     record.set_held(leases.is_none());
-    steps.put_completed_run(trigger, &record, run_lease)
+    txn.put_completed_run(trigger, &record, run_lease)
 }
 
 fn rebuilt_token(id: &JobId, job: &Job, now_ms: u64) -> RunToken {

@@ -7,7 +7,7 @@ use super::proposal::Proposal;
 use crate::jobs::{Restart, update};
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Capability, Job, JobScaling, JobState, RescaleRequest, ScalingDecision, keep_last};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -47,8 +47,8 @@ pub fn request_rescale(view: &View, id: &JobId, request: &RescaleRequest) -> Res
     job.application().iter().try_for_each(|it| applications::check_count(it, request.parallelism))?;
     let mut record = job.value.clone();
     record.set_scaling(JobScaling { request: Some(request.clone()), ..job.scaling() });
-    let steps = Steps::new().unchanged(&JobKey::new(id), &job).put_job(id, Some(&job.value), &record);
-    Ok(steps.wake_node(id, &job).answer(()))
+    let txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &job).put_job(id, Some(&job.value), &record);
+    Ok(txn.wake_node(id, &job).returning(()))
 }
 
 /// Records what the job's owner has observed.

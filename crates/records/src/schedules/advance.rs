@@ -7,7 +7,7 @@ use crate::keys::{JobCancelKey, JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKe
 use crate::names::{JobId, TriggerId};
 use crate::owner_rights::OwnerRights;
 use crate::ownership::Owned as _;
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
 use crate::refusal::{Class, Rejection};
 use crate::runs::admit_run;
@@ -139,7 +139,7 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
     }
     step.limit_catch_up(&stored);
     // After a catch-up the first due time is another, which the scope lacks.
-    let steps = if step.entries.is_empty() { step.start()? } else { Steps::new() };
+    let txn = if step.entries.is_empty() { step.start()? } else { TxnBuilder::new() };
     let Step { record, table, entries, .. } = step;
     let now_ms = request.tick.now_ms;
     let due_ms = match record.next_due() {
@@ -148,8 +148,8 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
         Some(next_ms) if next_ms <= now_ms => table.after(now_ms),
         next_ms => next_ms,
     };
-    let steps = steps.when(record != stored.value, |steps| steps.put(key, &record));
-    Ok(steps.unchanged(key, &stored).answer(Advanced { entries, due_ms }))
+    let txn = txn.when(record != stored.value, |txn| txn.put(key, &record));
+    Ok(txn.if_unchanged(key, &stored).returning(Advanced { entries, due_ms }))
 }
 
 /// A step that is being planned.
@@ -192,7 +192,7 @@ impl Step<'_> {
     }
 
     /// Returns the writes that admit the first run that is asked for, or that make room for it.
-    fn start(&mut self) -> Result<Steps, Rejection> {
+    fn start(&mut self) -> Result<TxnBuilder, Rejection> {
         for wanted in self.record.wanted(self.name, self.request.tick.now_ms)? {
             if self.record.has_capacity(wanted.origin) {
                 return self.admit(wanted);
@@ -212,10 +212,10 @@ impl Step<'_> {
                 _ => {}
             }
         }
-        Ok(Steps::new())
+        Ok(TxnBuilder::new())
     }
 
-    fn admit(&mut self, wanted: Wanted) -> Result<Steps, Rejection> {
+    fn admit(&mut self, wanted: Wanted) -> Result<TxnBuilder, Rejection> {
         let (view, holder) = (self.view, pin_holder(self.name));
         if let Some((reason, note)) = self.conflict(&wanted.trigger)? {
             return Ok(self.skip(&wanted, reason, note));
@@ -228,7 +228,7 @@ impl Step<'_> {
         let missing = OwnerRights::of_schedule(&self.record).missing_package(view)?;
         self.record.obstacle = missing.or_else(|| self.request.obstacle.clone());
         if self.record.obstacle.is_some() {
-            return Ok(Steps::new());
+            return Ok(TxnBuilder::new());
         }
         let Advance { tick, job, .. } = self.request;
         let admitted = run::at(self.name, &self.record.run, &self.table, wanted.due_ms).and_then(|run| {
@@ -243,7 +243,7 @@ impl Step<'_> {
                 let entry =
                     ScheduleEntry::new(wanted.due_ms, wanted.origin, ScheduleOutcome::Active, tick.now_ms);
                 self.add(ScheduleEntry { trigger_id: Some(wanted.trigger), job: Some(job.clone()), ..entry });
-                Ok(plan.into_steps())
+                Ok(plan.into_builder())
             }
             Err(error) if error.class == Class::BadRequest => {
                 Ok(self.skip(&wanted, SkipReason::Rejected, error.text))
@@ -271,9 +271,9 @@ impl Step<'_> {
         }))
     }
 
-    fn skip(&mut self, wanted: &Wanted, reason: SkipReason, note: String) -> Steps {
+    fn skip(&mut self, wanted: &Wanted, reason: SkipReason, note: String) -> TxnBuilder {
         self.add(ScheduleEntry::skip(wanted.due_ms, wanted.origin, (reason, note), self.request.tick.now_ms));
-        Steps::new()
+        TxnBuilder::new()
     }
 
     fn add(&mut self, entry: ScheduleEntry) {
@@ -282,17 +282,17 @@ impl Step<'_> {
     }
 
     /// Stores a request to cancel one active run. If its job has no owner, the scheduler ends it.
-    fn cancel(&mut self) -> Result<Steps, Rejection> {
+    fn cancel(&mut self) -> Result<TxnBuilder, Rejection> {
         let Some(entry) = self.record.replaceable().map(|at| &mut self.record.history[at]) else {
-            return Ok(Steps::new());
+            return Ok(TxnBuilder::new());
         };
-        let Some(id) = entry.job.clone() else { return Ok(Steps::new()) };
+        let Some(id) = entry.job.clone() else { return Ok(TxnBuilder::new()) };
         let (key, job_key) = (JobCancelKey::new(&id), JobKey::new(&id));
         // The scope lacks the key if the run that was to be cancelled has just ended.
         if !self.view.knows(&key) {
-            return Ok(Steps::new());
+            return Ok(TxnBuilder::new());
         }
-        let Some(job) = self.view.get(&job_key)? else { return Ok(Steps::new()) };
+        let Some(job) = self.view.get(&job_key)? else { return Ok(TxnBuilder::new()) };
         entry.outcome = ScheduleOutcome::Stopping;
         let reason = format!("replaced by a later run of schedule {}", self.name);
         store_cancel_request(self.view, &id, &job, reason, self.request.tick.now_ms)

@@ -15,7 +15,7 @@ use crate::jobs::check_request_id;
 use crate::keys::{JobKey, PinKey, ScheduleKey};
 use crate::names::TriggerId;
 use crate::ownership::{Actor, Owned as _};
-use crate::plan::{Failure, Plan, Steps, carry_out};
+use crate::plan::{Failure, Plan, TxnBuilder, commit};
 use crate::record::{
     Backfill, ManualRun, Overlap, RunTemplate, Schedule, SchedulePolicy, SkipReason, TimeLimit,
 };
@@ -160,18 +160,18 @@ pub fn change(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleCha
         return delete(view, request);
     }
     let (stored, (record, changed)) = (view.get(&key)?, decide(view, request)?);
-    let mut steps = Steps::new();
+    let mut txn = TxnBuilder::new();
     if changed.differences.iter().any(|difference| difference.field.starts_with("run.")) {
-        steps = record.run.pin(view, steps, &holder, &request.name)?;
+        txn = record.run.pin(view, txn, &holder, &request.name)?;
     }
-    if steps.is_empty() && stored.as_ref().is_some_and(|stored| stored.value == record) {
+    if txn.is_empty() && stored.as_ref().is_some_and(|stored| stored.value == record) {
         return Ok(Plan::already(changed));
     }
     for unit in stored.as_ref().map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned())
     {
-        steps = steps.delete(&PinKey::new(unit, &holder));
+        txn = txn.delete(&PinKey::new(unit, &holder));
     }
-    Ok(steps.as_read(&key, stored.as_ref()).put(&key, &record).answer(changed))
+    Ok(txn.if_unchanged(&key, stored.as_ref()).put(&key, &record).returning(changed))
 }
 
 fn delete(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleChanged>, Rejection> {
@@ -186,8 +186,8 @@ fn delete(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleChanged
     };
     Ok(pins
         .iter()
-        .fold(Steps::new().as_in(view, &key).delete(&key), Steps::delete)
-        .answer(ScheduleChanged::default()))
+        .fold(TxnBuilder::new().if_unchanged_since(view, &key).delete(&key), TxnBuilder::delete)
+        .returning(ScheduleChanged::default()))
 }
 
 /// Returns the record after the request.
@@ -397,9 +397,9 @@ fn mark_restored(view: &View, key: &ScheduleKey, now_ms: u64) -> Result<Plan<()>
     let why =
         (SkipReason::Restored, "the store was restored, and it may have run since the snapshot".to_owned());
     record.skip_until(&table, now_ms, why, now_ms);
-    Ok(Steps::new()
-        .when(record != stored.value, |steps| steps.unchanged(key, &stored).put(key, &record))
-        .answer(()))
+    Ok(TxnBuilder::new()
+        .when(record != stored.value, |txn| txn.if_unchanged(key, &stored).put(key, &record))
+        .returning(()))
 }
 
 /// Prepares every schedule of a restored store, before dispatchers can register.
@@ -407,7 +407,7 @@ pub async fn mark_all_restored(kv: &dyn Kv, now_ms: u64) -> Result<(), Failure> 
     let mut scan = KeyScan::written_after(ScheduleKey::PREFIX, 0);
     while let Some(keys) = scan.next(kv).await? {
         for key in keys.iter().filter_map(|key| ScheduleKey::decode(key)) {
-            carry_out(kv, &Scope::default().and_key(&key), |view| mark_restored(view, &key, now_ms)).await?;
+            commit(kv, &Scope::default().and_key(&key), |view| mark_restored(view, &key, now_ms)).await?;
         }
     }
     Ok(())

@@ -23,7 +23,7 @@ use crate::keys::{NodeKey, SealedSecretsKey, SecretGrantKey, SecretKey};
 use crate::launch::LaunchSettings;
 use crate::names::JobId;
 use crate::ownership::{Actor, Owned as _, describe_owner};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Encrypted, Engine, Job, RunOptions, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, StatedRequest,
     secret_reference,
@@ -175,9 +175,14 @@ pub fn authorize(view: &View, names: &BTreeSet<String>, actor: &Actor) -> Result
 }
 
 /// Adds the grant of a new job to its admission, if it refers to secrets.
-pub(crate) fn grant(steps: Steps, job: &JobId, names: BTreeSet<String>, owner: Option<&str>) -> Steps {
+pub(crate) fn grant(
+    txn: TxnBuilder,
+    job: &JobId,
+    names: BTreeSet<String>,
+    owner: Option<&str>,
+) -> TxnBuilder {
     let grant = SecretGrant { names, restricted_to: owner.map(Into::into), extra: Default::default() };
-    steps.when(!grant.names.is_empty(), |steps| steps.put(&SecretGrantKey::new(job), &grant))
+    txn.when(!grant.names.is_empty(), |txn| txn.put(&SecretGrantKey::new(job), &grant))
 }
 
 /// True if the job's next owner needs its secrets.
@@ -273,7 +278,7 @@ pub(crate) fn seal(
     job: &Job,
     node: &str,
     cipher: &dyn Cipher,
-) -> Result<Steps, Rejection> {
+) -> Result<TxnBuilder, Rejection> {
     let registration = view.get(&NodeKey { node: node.into() })?;
     let recipient = registration.as_ref().and_then(|found| Some((found.sealing_key()?, found.lease)));
     let (key, lease) =
@@ -302,7 +307,7 @@ pub(crate) fn seal(
         values.insert(name, sealed);
     }
     let record = SealedSecrets { values, extra: Default::default() };
-    Ok(Steps::new().put_leased(&SealedSecretsKey::new(id), &record, lease))
+    Ok(TxnBuilder::new().put_leased(&SealedSecretsKey::new(id), &record, lease))
 }
 
 /// A request to create or replace a secret.
@@ -363,7 +368,8 @@ pub fn put(view: &View, request: &PutSecret) -> Result<Plan<()>, Rejection> {
         stored.map_or_else(|| (BTreeSet::new(), request.actor.stamp()), |it| (it.allowed, it.extra));
     let allowed = request.allowed.clone().unwrap_or(allowed);
     let record = Secret { value: request.value.clone(), allowed, updated_at_ms: request.now_ms, extra };
-    Ok(retired::retire(Steps::new().as_in(view, &key).put(&key, &record), view, &key)?.answer(()))
+    Ok(retired::retire(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record), view, &key)?
+        .returning(()))
 }
 
 /// Replaces the ciphertext `old` with `new`, which has the same value. A secret that has changed since stays as it is.
@@ -378,13 +384,13 @@ pub fn reencrypt(
         return Ok(Plan::already(()));
     };
     let record = Secret { value: new.clone(), ..stored.value.clone() };
-    Ok(Steps::new().unchanged(key, &stored).put(key, &record).answer(()))
+    Ok(TxnBuilder::new().if_unchanged(key, &stored).put(key, &record).returning(()))
 }
 
 /// Deletes a secret, if it exists. Running attempts keep their values. Scope: [`scope`].
 pub fn delete(view: &View, key: &SecretKey, actor: &Actor) -> Result<Plan<()>, Rejection> {
     actor.check(view, key)?;
     let exists = view.created_at(key)?.is_some();
-    let steps = Steps::new().when(exists, |steps| steps.as_in(view, key).delete(key));
-    Ok(retired::retire(steps, view, key)?.answer(()))
+    let txn = TxnBuilder::new().when(exists, |txn| txn.if_unchanged_since(view, key).delete(key));
+    Ok(retired::retire(txn, view, key)?.returning(()))
 }

@@ -9,7 +9,7 @@ use meta_client::{Stored, TypedKey as _};
 
 use super::check_use;
 use crate::keys::{SecretGrantKey, SecretKey};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Secret, SecretGrant};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -26,9 +26,9 @@ pub fn original_name(name: &str) -> &str {
 }
 
 /// Adds to the transaction that replaces or deletes a secret.
-pub(crate) fn retire(steps: Steps, view: &View, key: &SecretKey) -> Result<Steps, Rejection> {
-    let Some(old) = view.readable(key)? else { return Ok(steps) };
-    Ok(steps.put(&retired_key(&key.name, old.mod_revision), &old.value))
+pub(crate) fn retire(txn: TxnBuilder, view: &View, key: &SecretKey) -> Result<TxnBuilder, Rejection> {
+    let Some(old) = view.readable(key)? else { return Ok(txn) };
+    Ok(txn.put(&retired_key(&key.name, old.mod_revision), &old.value))
 }
 
 /// The digits make the order of the keys that of the revisions.
@@ -74,5 +74,5 @@ pub fn unused_values(view: &View) -> Result<Vec<SecretKey>, Rejection> {
 
 /// Deletes the [`unused_values`].
 pub fn sweep(unused: &[SecretKey]) -> Plan<()> {
-    unused.iter().fold(Steps::new(), Steps::delete).answer(())
+    unused.iter().fold(TxnBuilder::new(), TxnBuilder::delete).returning(())
 }

@@ -11,7 +11,7 @@ pub use self::transfer::{Transfer, disallow, find};
 use crate::audience::Audience;
 use crate::keys::{QuotaKey, TeamKey};
 use crate::ownership::{TeamRights, team_owner};
-use crate::plan::{Plan, Steps};
+use crate::plan::{Plan, TxnBuilder};
 use crate::record::{GROUP_PREFIX, Team, UserRole};
 use crate::refusal::Rejection;
 use crate::tokens::check_user_name;
@@ -82,9 +82,9 @@ pub fn put(view: &View, name: &str, private: Option<bool>) -> Result<Plan<()>, R
     }
     let mut team = before.clone().unwrap_or(Team { private: is_damaged, ..Team::default() });
     team.private = private.unwrap_or(team.private);
-    Ok(Steps::new()
-        .when(before.as_ref() != Some(&team), |steps| steps.as_in(view, &key).put(&key, &team))
-        .answer(()))
+    Ok(TxnBuilder::new()
+        .when(before.as_ref() != Some(&team), |txn| txn.if_unchanged_since(view, &key).put(&key, &team))
+        .returning(()))
 }
 
 /// Gives a user or a `group:NAME` a role in a team, or without one removes that member.
@@ -112,16 +112,18 @@ pub fn set_member(
         let text = format!("team {name} has its limit of {MAX_MEMBERS} members: add a group in their place");
         return Err(Rejection::wrong_state(text));
     }
-    Ok(Steps::new()
-        .when(team != stored.value, |steps| steps.unchanged(&key, &stored).put(&key, &team))
-        .answer(()))
+    Ok(TxnBuilder::new()
+        .when(team != stored.value, |txn| txn.if_unchanged(&key, &stored).put(&key, &team))
+        .returning(()))
 }
 
 /// Deletes a team and its quota. The caller has checked that it owns nothing.
 pub fn delete(view: &View, name: &str) -> Result<Plan<()>, Rejection> {
     let (key, quota) = (TeamKey { name: name.into() }, QuotaKey { user: team_owner(name) });
     let exists = view.created_at(&key)?.is_some();
-    Ok(Steps::new().when(exists, |steps| steps.as_in(view, &key).delete(&key).delete(&quota)).answer(()))
+    Ok(TxnBuilder::new()
+        .when(exists, |txn| txn.if_unchanged_since(view, &key).delete(&key).delete(&quota))
+        .returning(()))
 }
 
 /// All teams as of one view. One whose record is unreadable is private, and has no members.

@@ -20,7 +20,7 @@ use crate::ownership::{
     Actor, DELETED_TEAM_PREFIX, Owned, OwnedKey as _, TEAM_PREFIX, Transferable, team_owner,
 };
 use crate::packages::is_named_for;
-use crate::plan::{Plan, Steps, put_kept};
+use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::reader::{Reader, scan};
 use crate::record::{Job, PackageRef, RunTemplate, Secret, SecretGrant, Unit, UnitOrigin};
 use crate::refusal::Rejection;
@@ -225,9 +225,9 @@ impl Transfer {
 
     /// Allows the team to use these secrets. Scope: the keys.
     pub fn share(&self, view: &View, keys: &[SecretKey]) -> Result<Plan<()>, Rejection> {
-        rewrite(view, keys, |steps, key, secret| {
+        rewrite(view, keys, |txn, key, secret| {
             let is_shared = self.shares(key, secret) && secret.allowed.insert(self.to.clone());
-            Ok(is_shared.then_some(steps))
+            Ok(is_shared.then_some(txn))
         })
     }
 
@@ -238,16 +238,16 @@ impl Transfer {
         keys: &[K],
         takes: impl Fn(&K, &K::Value) -> bool,
     ) -> Result<Plan<()>, Rejection> {
-        rewrite(view, keys, |steps, key, record| {
+        rewrite(view, keys, |txn, key, record| {
             let is_taken = record.owned_by() != Some(&self.to) && takes(key, record);
             record.set_owner(&self.to);
-            Ok(is_taken.then_some(steps))
+            Ok(is_taken.then_some(txn))
         })
     }
 
     /// Moves jobs, which from then on use secrets with the team's rights. Scope: the keys, and each job's grant.
     pub fn hand_over_jobs(&self, view: &View, keys: &[JobKey]) -> Result<Plan<()>, Rejection> {
-        rewrite(view, keys, |steps, key, job| {
+        rewrite(view, keys, |txn, key, job| {
             if !self.takes_job(job) {
                 return Ok(None);
             }
@@ -256,11 +256,12 @@ impl Transfer {
             let is_of_owner = |grant: &Stored<SecretGrant>| owner.is_some() && grant.restricted_to == owner;
             job.set_owner(&self.to);
             let grant_key = SecretGrantKey::new(&key.job);
-            let steps = steps.as_in(view, &grant_key);
+            let txn = txn.if_unchanged_since(view, &grant_key);
             Ok(Some(match view.readable(&grant_key)?.filter(is_of_owner) {
-                Some(grant) => steps
-                    .put(&grant_key, &SecretGrant { restricted_to: Some(self.to.clone()), ..grant.value }),
-                None => steps,
+                Some(grant) => {
+                    txn.put(&grant_key, &SecretGrant { restricted_to: Some(self.to.clone()), ..grant.value })
+                }
+                None => txn,
             }))
         })
     }
@@ -272,47 +273,49 @@ impl Transfer {
 
     /// Lets the jobs that a team has adopted from the source keep their secrets, which are about to move. Scope: the keys.
     pub fn hand_over_grants(&self, view: &View, keys: &[SecretGrantKey]) -> Result<Plan<()>, Rejection> {
-        rewrite(view, keys, |steps, _, grant| {
+        rewrite(view, keys, |txn, _, grant| {
             let is_taken = self.takes_grant(grant);
             grant.restricted_to = Some(self.to.clone());
-            Ok(is_taken.then_some(steps))
+            Ok(is_taken.then_some(txn))
         })
     }
 
     /// Moves secrets. Each is retired as by a put, so it stays masked for a job that the source has submitted meanwhile.
     /// Scope: the keys.
     pub fn hand_over_secrets(&self, view: &View, keys: &[SecretKey]) -> Result<Plan<()>, Rejection> {
-        rewrite(view, keys, |steps, key, secret| {
+        rewrite(view, keys, |txn, key, secret| {
             let is_taken = self.takes_secret(key, secret);
             secret.set_owner(&self.to);
             secret.allowed.remove(&self.to);
-            is_taken.then(|| retire(steps, view, key)).transpose()
+            is_taken.then(|| retire(txn, view, key)).transpose()
         })
     }
 }
 
 /// Takes a team off the lists of those who may use these secrets. Scope: the keys.
 pub fn disallow(view: &View, keys: &[SecretKey], team: &str) -> Result<Plan<()>, Rejection> {
-    rewrite(view, keys, |steps, _, secret| Ok(secret.allowed.remove(&team_owner(team)).then_some(steps)))
+    rewrite(view, keys, |txn, _, secret| Ok(secret.allowed.remove(&team_owner(team)).then_some(txn)))
 }
 
-/// Writes each record for which `change` returns steps, together with those. A record keeps its lease.
+/// Writes each record for which `change` returns a transaction, as part of that transaction. A record keeps its lease.
 fn rewrite<K: TypedKey<Value: Clone>>(
     view: &View,
     keys: &[K],
-    change: impl Fn(Steps, &K, &mut K::Value) -> Result<Option<Steps>, Rejection>,
+    change: impl Fn(TxnBuilder, &K, &mut K::Value) -> Result<Option<TxnBuilder>, Rejection>,
 ) -> Result<Plan<()>, Rejection> {
-    let mut all = Steps::new();
+    let mut all = TxnBuilder::new();
     for key in keys {
         let Some(stored) = view.readable(key)? else { continue };
         let mut record = stored.value.clone();
-        let Some(steps) = change(Steps::new().unchanged(key, &stored), key, &mut record)? else { continue };
-        let steps = put_kept(steps, key, &stored, &record);
+        let Some(txn) = change(TxnBuilder::new().if_unchanged(key, &stored), key, &mut record)? else {
+            continue;
+        };
+        let txn = put_kept(txn, key, &stored, &record);
         // The caller plans again until nothing is left.
-        if !all.is_empty() && !all.has_room_for(&steps) {
+        if !all.is_empty() && !all.has_room_for(&txn) {
             break;
         }
-        all = all.and(steps);
+        all = all.and(txn);
     }
-    Ok(all.answer(()))
+    Ok(all.returning(()))
 }

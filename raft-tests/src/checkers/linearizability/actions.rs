@@ -13,7 +13,7 @@ use meta_types::{
 };
 
 use crate::checkers::exactly_once::Matching;
-use crate::checkers::replay::{Executed, Replay};
+use crate::checkers::replay::{Committed, Replay};
 use crate::history::{History, Input, Operation, Outcome, Reply};
 
 /// A step that took effect atomically at some point between `invoked_at` and `returned_at`.
@@ -232,7 +232,7 @@ impl Splitter {
         }
     }
 
-    fn add_lease_end(&mut self, executed: &Executed, span: Span) {
+    fn add_lease_end(&mut self, executed: &Committed, span: Span) {
         let events = executed.events.iter().flat_map(|events| events.events.iter());
         for event in events {
             let Some(prev) = &event.prev else { continue };

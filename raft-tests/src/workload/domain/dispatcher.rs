@@ -17,9 +17,7 @@ use records::record::{
     UnitState,
 };
 use records::runs::{self, Admission, Advance, Delete};
-use records::{
-    Class, Failure, JobId, Rejection, Scope, TriggerId, UnitId, View, carry_out as plan_and_commit,
-};
+use records::{Class, Failure, JobId, Rejection, Scope, TriggerId, UnitId, View, commit as plan_and_commit};
 use tokio::time::Instant;
 
 use super::process::Session;
@@ -211,7 +209,7 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
     match plan_and_commit(&*session.kv, &scope, |view| runs::admit_run(view, &admit)).await {
         Ok(committed) => {
             session.crash_one_in(rng, 12).await;
-            let counter = if committed.answer.new { "run admitted" } else { "run admitted before" };
+            let counter = if committed.result.new { "run admitted" } else { "run admitted before" };
             session.env.counters.count(counter);
             Ok(RunResponse::Accepted)
         }
@@ -281,7 +279,7 @@ async fn try_delete(session: &Session, trigger: &TriggerId) -> RunApiResult {
     let request = Delete { trigger: trigger.clone(), token_retention: 0, job_retention: 0, now_ms: 0 };
     let scope = Scope::run(trigger).and_job(&job);
     let deleted = match plan_and_commit(&*session.kv, &scope, |view| runs::delete(view, &request)).await {
-        Ok(committed) => committed.answer,
+        Ok(committed) => committed.result,
         Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
             return Ok(RunResponse::NotFound);
         }

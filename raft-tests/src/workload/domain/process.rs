@@ -14,7 +14,7 @@ use meta_client::{Commit, Kv, commit};
 use meta_types::{LeaseId, Revision, Txn};
 use records::nodes::{Register, register};
 use records::record::{Capability, Node, NodeRef, Role};
-use records::{Failure, Plan, Rejection, Scope, View, carry_out as plan_and_commit};
+use records::{Failure, Plan, Rejection, Scope, View, commit as plan_and_commit};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -110,7 +110,7 @@ impl Process {
             {
                 Ok(committed) => {
                     client.count("process registered");
-                    return (Session::new(client, committed.answer, lease.id), sent_at + lease.ttl);
+                    return (Session::new(client, committed.result, lease.id), sent_at + lease.ttl);
                 }
                 Err(Failure::Refused(_)) => client.count("process waits for its predecessor"),
                 Err(_) => {}
@@ -247,7 +247,7 @@ impl Session {
     ) -> Option<T> {
         let plan = plan.ok()?;
         if plan.is_empty() {
-            return Some(plan.answer(view.revision()));
+            return Some(plan.into_result(view.revision()));
         }
         if let Some(duration) = self.freeze_duration(counter) {
             self.freeze(duration, plan.txn(), view.revision()).await;
@@ -255,7 +255,7 @@ impl Session {
         match commit(&*self.kv, plan.txn(), view.revision()).await {
             Ok(Commit::Done(revision)) => {
                 self.env.counters.count(counter);
-                Some(plan.answer(revision))
+                Some(plan.into_result(revision))
             }
             Ok(Commit::Conflict) => {
                 self.env.counters.count("plan met a conflict");
@@ -285,7 +285,7 @@ impl Session {
                     if committed.wrote {
                         self.env.counters.count(counter);
                     }
-                    return Ok(committed.answer);
+                    return Ok(committed.result);
                 }
                 Err(Failure::Refused(rejection)) => return Err(rejection),
                 Err(Failure::Store(_) | Failure::Contended) => tokio::time::sleep(BACKOFF).await,

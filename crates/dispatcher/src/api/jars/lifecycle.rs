@@ -163,7 +163,7 @@ pub async fn delete(
         .into());
     };
     let scope = Scope::version(&jar.unit).and_key(&key);
-    match app.carry(&scope, |view| actor.check(view, &key).and_then(|()| delete_jar(view, &id))).await {
+    match app.commit_plan(&scope, |view| actor.check(view, &key).and_then(|()| delete_jar(view, &id))).await {
         Ok(_) => {
             flink_proxy::jars::delete_copies(&app, &id);
             Ok(respond::empty(StatusCode::OK))

@@ -81,7 +81,9 @@ pub async fn create(
         let min_age_ms =
             u64::try_from((file_grace(app.options.icp_grace) / 6).as_millis()).unwrap_or(u64::MAX);
         let scope = Scope::default().and_key(&UnitKey::new(&unit));
-        if let Err(failure) = app.carry(&scope, |view| renew_file(view, &unit, now_ms(), min_age_ms)).await {
+        if let Err(failure) =
+            app.commit_plan(&scope, |view| renew_file(view, &unit, now_ms(), min_age_ms)).await
+        {
             tracing::warn!(package = %unit, %failure, "failed to restart the grace period of a local file");
         }
     }

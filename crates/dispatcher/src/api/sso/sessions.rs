@@ -23,7 +23,7 @@ const SESSIONS_PER_READ: usize = 60;
 /// Ends all sessions of a user.
 pub(super) async fn end_all(app: &AppState, user: &str) -> Result<(), ApiError> {
     loop {
-        let done = app.carry(&logins::sessions_scope(), |view| logins::end_sessions(view, user)).await;
+        let done = app.commit_plan(&logins::sessions_scope(), |view| logins::end_sessions(view, user)).await;
         if !done.map_err(|failure| of_failure(failure, "GET /sso/sessions"))?.wrote {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use meta_client::TypedKey;
 use records::keys::LoginRuleKey;
 use records::logins::{self, provider_key};
 use records::record::{Capability, ProviderSettings, RuleSettings};
-use records::{Rejection, Scope, Steps, rights, users};
+use records::{Rejection, Scope, TxnBuilder, rights, users};
 use rest_model::{ErrorResponse, SsoSettings};
 
 use super::MAX_BODY_BYTES;
@@ -96,7 +96,8 @@ pub(crate) async fn delete_provider(
 ) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
     check_exists(&app, &provider_key(), "the cluster has no identity provider".to_owned()).await?;
-    app.commit(&logins::scope(), "GET /sso", |_| Ok(Steps::new().delete(&provider_key()).answer(()))).await?;
+    app.commit(&logins::scope(), "GET /sso", |_| Ok(TxnBuilder::new().delete(&provider_key()).returning(())))
+        .await?;
     Ok(respond::empty(StatusCode::OK))
 }
 

@@ -193,16 +193,17 @@ impl PackageReconciler {
         let wrote = match cleanup {
             Cleanup::Create { unit, op, .. } => {
                 let scope = self.with_request(unit).await?;
-                self.carry(&scope, |view| coordinator_lost(view, unit, op)).await?
+                self.commit_plan(&scope, |view| coordinator_lost(view, unit, op)).await?
             }
             Cleanup::Row { unit, node, .. } => {
-                self.carry(&Scope::copy_on(unit, node, None), |view| dead_copy(view, unit, node)).await?
+                self.commit_plan(&Scope::copy_on(unit, node, None), |view| dead_copy(view, unit, node))
+                    .await?
             }
             Cleanup::Unreferenced { unit, created_at_ms, .. } => {
                 let is_jar = unit.name.starts_with(JAR_UNIT_PREFIX);
                 let scope =
                     if is_jar { Scope::version(unit).and_all::<JarKey>() } else { Scope::version(unit) };
-                self.carry(&scope, |view| match view.get(&UnitKey::new(unit))? {
+                self.commit_plan(&scope, |view| match view.get(&UnitKey::new(unit))? {
                     Some(found) if found.created_at_ms != *created_at_ms => Ok(Plan::already(())),
                     Some(found) if found.origin == UnitOrigin::Private => sweep_private(view, unit),
                     _ => sweep_orphan_jar(view, unit),
@@ -211,7 +212,8 @@ impl PackageReconciler {
             }
             Cleanup::Manifest { digest } => {
                 let view = self.app.fresh(Scope::default().and_manifest(digest)).await?;
-                self.carry(&manifest_scope(&view, digest)?, |view| collect_manifest(view, digest)).await?
+                self.commit_plan(&manifest_scope(&view, digest)?, |view| collect_manifest(view, digest))
+                    .await?
             }
         };
         if wrote {
@@ -233,12 +235,12 @@ impl PackageReconciler {
 
     /// Commits a plan and returns whether it wrote anything. A rejection means that the state has changed, and is
     /// ignored unless a record is unreadable or the error is internal.
-    async fn carry(
+    async fn commit_plan(
         &self,
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync,
     ) -> Result<bool, ApiError> {
-        match self.app.carry(scope, planner).await {
+        match self.app.commit_plan(scope, planner).await {
             Ok(done) => Ok(done.wrote),
             Err(Failure::Refused(rejection))
                 if matches!(rejection.class, Class::Unreadable | Class::Internal) =>
@@ -255,7 +257,9 @@ impl PackageReconciler {
 
     async fn replace_copies(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         for (unit, has_new_source) in self.replacements.due(view, &self.units, &self.copies)? {
-            match self.carry(&Scope::version(&unit), |view| assign_copies(view, &unit, has_new_source)).await
+            match self
+                .commit_plan(&Scope::version(&unit), |view| assign_copies(view, &unit, has_new_source))
+                .await
             {
                 Ok(wrote) => report.add("copies-assigned", u64::from(wrote)),
                 Err(error) => skip_record(report, &UnitKey::new(&unit), error)?,
@@ -275,7 +279,7 @@ impl PackageReconciler {
                 Some(digest) => scope.and_manifest(digest),
                 None => scope,
             };
-            match self.carry(&scope, |view| finish(view, &key.unit, &found.op)).await {
+            match self.commit_plan(&scope, |view| finish(view, &key.unit, &found.op)).await {
                 Ok(wrote) => report.add("removals-finished", u64::from(wrote)),
                 Err(error) => skip_record(report, key, error)?,
             }
@@ -329,7 +333,7 @@ impl Reconciler for PackageReconciler {
         }
         self.replace_copies(view, report).await?;
         while self.has_departures {
-            self.has_departures = self.carry(&notices_scope(), drop_notices).await?;
+            self.has_departures = self.commit_plan(&notices_scope(), drop_notices).await?;
         }
         self.scanned_at = Some(Instant::now());
         Ok(())

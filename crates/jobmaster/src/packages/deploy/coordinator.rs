@@ -14,7 +14,7 @@ use records::packages::{
     take_over,
 };
 use records::record::{NodeRef, PackageRef, Unit, UnitState};
-use records::{Failure, Rejection, Scope, View, carry_out};
+use records::{Failure, Rejection, Scope, View, commit};
 use retry_policy::Policy;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -200,7 +200,7 @@ impl Coordinator {
                 Some((digest, _)) => Some(self.operation.lock_manifest(digest).await?),
                 None => None,
             };
-            let reserved = carry_out(&*self.operation.host.kv, &scope, planner).await;
+            let reserved = commit(&*self.operation.host.kv, &scope, planner).await;
             drop(lock);
             match reserved {
                 Err(Failure::Refused(rejection))
@@ -208,14 +208,14 @@ impl Coordinator {
                 {
                     sleep(backoff.next_delay()).await;
                 }
-                Ok(done) if matches!(done.answer, Reserved::Started { .. }) => return Ok(done.answer),
+                Ok(done) if matches!(done.result, Reserved::Started { .. }) => return Ok(done.result),
                 // The outcome is unknown: the request's record may be attached to the lease, so do not revoke it.
                 Err(failure @ (Failure::Store(_) | Failure::Contended)) => return Err(failure.into()),
                 other => {
                     if let Some(lease) = lease {
                         let _ = self.operation.host.kv.lease_revoke(lease).await;
                     }
-                    return Ok(other?.answer);
+                    return Ok(other?.result);
                 }
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use meta_client::Kv as _;
 use records::{
-    Scope, View, carry_out,
+    Scope, View, commit,
     deployments::mark_restored,
     frozen,
     jobs::{Cancel, job as job_view},
@@ -108,7 +108,7 @@ impl Unfreeze {
         self.fail(&kv, &view, &reason).await?;
         let marked = records::schedules::mark_all_restored(&kv, show::now_ms()).await;
         marked.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
-        let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
+        let written = commit(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         done(globals, &found, &rights, "the cluster is unfrozen: dispatchers and nodes can register")
     }
@@ -135,7 +135,7 @@ impl Unfreeze {
             let reason = if frozen::is_replaced(&record) { REPLACED } else { reason };
             let scope = Scope::default().and_job(&job).and_nodes();
             let request = Cancel { job, reason: reason.to_owned(), retention, now_ms };
-            let ended = carry_out(kv, &scope, |view| frozen::give_up(view, &request)).await;
+            let ended = commit(kv, &scope, |view| frozen::give_up(view, &request)).await;
             ended.map_err(|failure| Failure::of_plan(failure, check_command))?;
         }
         Ok(())
@@ -152,7 +152,7 @@ fn has_stopped_all_nodes(globals: &Globals, marker: &FrozenKey) -> bool {
 async fn mark_deployments(kv: &meta_client::EtcdKv) -> Result<(), records::Failure> {
     let (view, now_ms) = (View::load(kv, Scope::default().and_all::<DeploymentKey>()).await?, show::now_ms());
     for key in view.keys::<DeploymentKey>()? {
-        carry_out(kv, &Scope::default().and_key(&key), |view| mark_restored(view, &key, now_ms)).await?;
+        commit(kv, &Scope::default().and_key(&key), |view| mark_restored(view, &key, now_ms)).await?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::deployments::decision::{JobDecision, KillReason, Maintenance};
 use crate::deployments::draft::Draft;
 use crate::jobs::{send, store_cancel_request};
 use crate::nodes;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{Application, Capability, CurrentJob, Goal, Job, JobPhase, NextJob, SnapshotAction};
 use crate::refusal::Rejection;
 use crate::runs::{Admission, admit_run};
@@ -18,8 +18,8 @@ impl Draft<'_> {
         decision: JobDecision,
         current: &mut CurrentJob,
         job: &Stored<Job>,
-    ) -> Result<Steps, Rejection> {
-        let mut writes = Steps::new();
+    ) -> Result<TxnBuilder, Rejection> {
+        let mut writes = TxnBuilder::new();
         let fallback = Some(current.generation);
         match decision {
             JobDecision::Prepare(preparation) => self.prepare(preparation),
@@ -56,14 +56,14 @@ impl Draft<'_> {
         Ok(writes)
     }
 
-    fn keep(&mut self, maintenance: Maintenance, current: &mut CurrentJob, job: &Stored<Job>) -> Steps {
+    fn keep(&mut self, maintenance: Maintenance, current: &mut CurrentJob, job: &Stored<Job>) -> TxnBuilder {
         current.failed_stops = 0;
         let (action, target) = match maintenance {
             Maintenance::Nothing { until } => {
                 if let Some(until) = until {
                     self.wake_at(until);
                 }
-                return Steps::new();
+                return TxnBuilder::new();
             }
             Maintenance::RestartStalled { after, cause } => {
                 self.warn(&format!(
@@ -82,7 +82,7 @@ impl Draft<'_> {
         send(&current.job, job, action, None, target.as_deref(), self.tick.now_ms)
     }
 
-    fn request_end(&self, action: SnapshotAction, current: &mut CurrentJob, job: &Stored<Job>) -> Steps {
+    fn request_end(&self, action: SnapshotAction, current: &mut CurrentJob, job: &Stored<Job>) -> TxnBuilder {
         current.phase = current.phase.stopping();
         send(&current.job, job, action, None, self.record.policy.savepoint_dir.as_deref(), self.tick.now_ms)
     }
@@ -92,7 +92,7 @@ impl Draft<'_> {
         reason: KillReason,
         current: &mut CurrentJob,
         job: &Stored<Job>,
-    ) -> Result<Steps, Rejection> {
+    ) -> Result<TxnBuilder, Rejection> {
         if !current.phase.is_confirming() {
             current.phase = current.phase.stopping();
         }
@@ -104,7 +104,7 @@ impl Draft<'_> {
         Ok(writes)
     }
 
-    fn start_early(&mut self, request: &Admission) -> Result<Steps, Rejection> {
+    fn start_early(&mut self, request: &Admission) -> Result<TxnBuilder, Rejection> {
         let (job, generation) = (request.job.clone(), self.record.desired);
         self.record.sequence += 1;
         self.update_generation(generation, |generation| generation.job = Some(job.clone()));
@@ -118,11 +118,11 @@ impl Draft<'_> {
             extra: Default::default(),
         });
         self.record.last_early_start = generation;
-        Ok(admit_run(self.view, request)?.into_steps())
+        Ok(admit_run(self.view, request)?.into_builder())
     }
 
     /// The job's owner and the reconciler of applications then act on the job's record.
-    fn rescale(&mut self, current: &mut CurrentJob, job: &Stored<Job>) -> Result<Steps, Rejection> {
+    fn rescale(&mut self, current: &mut CurrentJob, job: &Stored<Job>) -> Result<TxnBuilder, Rejection> {
         let (number, parallelism) = (self.record.desired, self.situation().desired()?.run.spec.parallelism);
         current.generation = number;
         current.phase = JobPhase::Starting;

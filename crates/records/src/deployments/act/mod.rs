@@ -10,7 +10,7 @@ use super::draft::Draft;
 use crate::jobs::store_cancel_request;
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::Job;
 use crate::refusal::Rejection;
 
@@ -35,8 +35,8 @@ impl Draft<'_> {
     }
 
     /// Forgets the job that was started early, and returns the writes that end it.
-    pub fn cancel_next(&mut self, reason: NextJobEnd) -> Result<Steps, Rejection> {
-        let Some((next, job)) = self.situation().next_job()? else { return Ok(Steps::new()) };
+    pub fn cancel_next(&mut self, reason: NextJobEnd) -> Result<TxnBuilder, Rejection> {
+        let Some((next, job)) = self.situation().next_job()? else { return Ok(TxnBuilder::new()) };
         self.record.next = None;
         if matches!(reason, NextJobEnd::NotPlaced) {
             // A check may still fit.
@@ -66,6 +66,9 @@ impl Draft<'_> {
 }
 
 /// Returns the write of a job's changed record, which its owner then reads.
-fn rewrite(id: &JobId, job: &Stored<Job>, record: &Job) -> Steps {
-    Steps::new().unchanged(&JobKey::new(id), job).put_job(id, Some(&job.value), record).wake_node(id, job)
+fn rewrite(id: &JobId, job: &Stored<Job>, record: &Job) -> TxnBuilder {
+    TxnBuilder::new()
+        .if_unchanged(&JobKey::new(id), job)
+        .put_job(id, Some(&job.value), record)
+        .wake_node(id, job)
 }

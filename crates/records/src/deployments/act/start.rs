@@ -8,14 +8,14 @@ use crate::deployments::draft::Draft;
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::ownership::{Owned as _, Transferable as _, team_owner};
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{Activity, CurrentJob, Hold, Job, JobPhase, RestoreMode, SavedState, Tracking};
 use crate::refusal::Rejection;
 use crate::runs::admit_run;
 
 impl Draft<'_> {
-    pub fn act_on_start(&mut self, decision: StartDecision) -> Result<Steps, Rejection> {
-        let mut writes = Steps::new();
+    pub fn act_on_start(&mut self, decision: StartDecision) -> Result<TxnBuilder, Rejection> {
+        let mut writes = TxnBuilder::new();
         match decision {
             StartDecision::Prepare(preparation) => self.prepare(preparation),
             StartDecision::Wait(wait) => self.wait(wait),
@@ -24,7 +24,7 @@ impl Draft<'_> {
             StartDecision::SkipIds => self.record.sequence += 1,
             StartDecision::Admit(request) => {
                 self.record.sequence += 1;
-                writes = admit_run(self.view, &request)?.into_steps();
+                writes = admit_run(self.view, &request)?.into_builder();
                 self.note_start(request.job, self.record.next_state());
             }
             StartDecision::Adopt(id, adoption) => writes = self.adopt(id, adoption)?,
@@ -32,7 +32,7 @@ impl Draft<'_> {
         Ok(writes)
     }
 
-    fn promote(&mut self, id: JobId, held: &Stored<Job>, from: SavedState) -> Steps {
+    fn promote(&mut self, id: JobId, held: &Stored<Job>, from: SavedState) -> TxnBuilder {
         let mut job = held.value.clone();
         job.spec.savepoint_path = if let SavedState::At(path) = &from { Some(path.clone()) } else { None };
         job.spec.restore_mode = job.spec.savepoint_path.is_some().then_some(RestoreMode::NoClaim);
@@ -44,7 +44,7 @@ impl Draft<'_> {
         writes
     }
 
-    fn adopt(&mut self, id: JobId, adoption: Adoption) -> Result<Steps, Rejection> {
+    fn adopt(&mut self, id: JobId, adoption: Adoption) -> Result<TxnBuilder, Rejection> {
         let from = self.record.next_state();
         self.record.sequence += 1;
         self.record.start = None;
@@ -54,11 +54,11 @@ impl Draft<'_> {
         let writes = match adoption {
             Adoption::Impossible(failure) => {
                 self.fail(self.record.desired, &failure.to_string(), self.record.stable);
-                return Ok(Steps::new());
+                return Ok(TxnBuilder::new());
             }
             Adoption::WithNewRun(mut request) => {
                 request.membership = membership;
-                admit_run(self.view, &request)?.into_steps()
+                admit_run(self.view, &request)?.into_builder()
             }
             Adoption::OfRun(job) => {
                 let mut record = job.value.clone();
@@ -69,7 +69,11 @@ impl Draft<'_> {
                 record.set_scaling(self.record.next_scaling(&self.situation().desired()?.run));
                 // Its owner reads more of the settings for the job of a deployment.
                 record.set_tracking(Tracking { backend: None, ..job.tracking() });
-                Steps::new().unchanged(&JobKey::new(&id), &job).put_job(&id, Some(&job.value), &record)
+                TxnBuilder::new().if_unchanged(&JobKey::new(&id), &*job).put_job(
+                    &id,
+                    Some(&job.value),
+                    &record,
+                )
             }
         };
         self.info(&format!("generation {}: adopting job {id}", self.record.desired));

@@ -8,7 +8,7 @@ use crate::jobs::drive::{Step, place_step};
 use crate::jobs::task_manager::{create_task_manager, new_task_manager, task_managers_per_transaction};
 use crate::keys::NodeKey;
 use crate::names::JobId;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{Job, NodeRef, Placed, Resources};
 use crate::refusal::Rejection;
 
@@ -73,11 +73,11 @@ impl Members {
         (id, found): (&JobId, &Stored<Job>),
         node: NodeRef,
         now_ms: u64,
-        seal: impl Fn(&JobId, &Job, &NodeRef) -> Result<Steps, Rejection>,
+        seal: impl Fn(&JobId, &Job, &NodeRef) -> Result<TxnBuilder, Rejection>,
     ) -> Result<Step, Rejection> {
         let mut application = found.application().unwrap_or_default();
         application.version = Some(self.version.clone());
-        let mut writes = Steps::new();
+        let mut writes = TxnBuilder::new();
         for node in self.nodes.iter().take(task_managers_per_transaction(found)).map(|node| &fleet[*node].id)
         {
             application.last_number += 1;
@@ -86,7 +86,7 @@ impl Members {
                 new_task_manager((id, found), &application, application.last_number, now_ms)?;
             job.placed =
                 Some(Placed { node: node.node.clone(), incarnation: node.incarnation, at_ms: now_ms });
-            writes = writes.stands(&NodeKey::new(&node.node), node.incarnation);
+            writes = writes.if_created_at(&NodeKey::new(&node.node), node.incarnation);
             writes = writes.and(create_task_manager(&member, &job)).and(seal(&member, &job, node)?);
         }
         let mut changed = found.clone();

@@ -11,7 +11,7 @@ use super::Admission;
 use crate::keys::{PinKey, UnitKey};
 use crate::names::{JobId, TriggerId};
 use crate::packages::guard_ready;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{NodeRef, PackageRef, Pin, PinnedRuns, RunTemplate};
 use crate::refusal::Rejection;
 use crate::time::Now;
@@ -126,19 +126,19 @@ impl RunTemplate {
     pub(crate) fn pin(
         &self,
         view: &View,
-        mut steps: Steps,
+        mut txn: TxnBuilder,
         holder: &JobId,
         name: &str,
-    ) -> Result<Steps, Rejection> {
+    ) -> Result<TxnBuilder, Rejection> {
         for package in self.packages() {
             let key = PinKey::new(&package.unit, holder);
             // The scope cannot have the pin of a version that was resolved from the same view.
             if !view.knows(&key) || !is_pinned(view, holder, package)? {
                 let pin = Pin { op: package.op.clone(), trigger: name.parse()?, extra: Default::default() };
-                steps = guard_ready(view, steps, package)?.put(&key, &pin);
+                txn = guard_ready(view, txn, package)?.put(&key, &pin);
             }
         }
-        Ok(steps)
+        Ok(txn)
     }
 
     /// Returns the request that admits the run, while `holder` pins its packages.

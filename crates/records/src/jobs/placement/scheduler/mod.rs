@@ -27,7 +27,7 @@ use crate::keys::{
 };
 use crate::names::JobId;
 use crate::parsed::{Changes, Parsed, mod_revision};
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{Caps, Job, JobRole, NodeRef, Resources, TimeLimit};
 use crate::refusal::Rejection;
 use crate::secrets::{self, Cipher};
@@ -520,14 +520,20 @@ impl Scheduler {
 }
 
 /// Returns the writes that pass a job's secrets to its node.
-fn sealed(view: &View, id: &JobId, job: &Job, node: &NodeRef, round: Round<'_>) -> Result<Steps, Rejection> {
+fn sealed(
+    view: &View,
+    id: &JobId,
+    job: &Job,
+    node: &NodeRef,
+    round: Round<'_>,
+) -> Result<TxnBuilder, Rejection> {
     if secrets::are_needed(job) {
         secrets::seal(view, id, job, &node.node, round.cipher)
     } else if job.secret_settings().next().is_some() {
         // The owner of a job that Flink already has needs them only to hide them, which must not keep it waiting.
-        Ok(secrets::seal(view, id, job, &node.node, round.cipher).unwrap_or_else(|_| Steps::new()))
+        Ok(secrets::seal(view, id, job, &node.node, round.cipher).unwrap_or_else(|_| TxnBuilder::new()))
     } else {
-        Ok(Steps::new())
+        Ok(TxnBuilder::new())
     }
 }
 

@@ -18,7 +18,7 @@ use crate::jobs::store_cancel_request;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::parsed::mod_revision;
-use crate::plan::Steps;
+use crate::plan::TxnBuilder;
 use crate::record::{Caps, Resources};
 use crate::time::Now;
 use crate::{View, nodes, quotas};
@@ -161,14 +161,15 @@ impl Scheduler {
     }
 
     /// The view may be stale. If the JobManager has died since, or its node was lost, the cancellation must not commit.
-    fn preconditions(&self, application: &JobId, status: &Status) -> Steps {
+    fn preconditions(&self, application: &JobId, status: &Status) -> TxnBuilder {
         let Status::Spare { node, epoch } = *status else {
-            return Steps::new().unchanged(&JobKey::new(application), &self.tracked[application].record);
+            return TxnBuilder::new()
+                .if_unchanged(&JobKey::new(application), &*self.tracked[application].record);
         };
         let node = &self.fleet[node].id;
-        Steps::new()
-            .stands(&JobOwnerKey::new(application), epoch)
-            .stands(&NodeKey::new(&node.node), node.incarnation)
+        TxnBuilder::new()
+            .if_created_at(&JobOwnerKey::new(application), epoch)
+            .if_created_at(&NodeKey::new(&node.node), node.incarnation)
     }
 
     /// Without this, a job that is ahead in the queue would get the standby's capacity during the restart delay.
