@@ -1,4 +1,5 @@
-//! Authentication over the wire: who gets in where, tokens on every replica, watches, curl.
+//! Tests etcd's user authentication over gRPC and HTTP: which methods need a login or the root role, how tokens behave
+//! across replicas, and how our client logs in.
 
 use meta_api::pb::authpb::{Permission, UserAddOptions, permission::Type};
 use meta_api::pb::etcdserverpb as pb;
@@ -17,17 +18,19 @@ use tonic::transport::Channel;
 
 use crate::http::http_with;
 use crate::protocol::{call, methods};
-use crate::rig::{Lone, PATIENCE, Three, channel, on, range, refused, within};
+use crate::rig::{
+    SingleReplica, TIMEOUT, ThreeReplicas, assert_rejected, channel, range, watch_create, within,
+};
 
-/// A password's hash takes milliseconds.
-const CHEAP: u32 = 4;
+/// The lowest bcrypt cost, at which a hash takes milliseconds.
+const MIN_BCRYPT_COST: u32 = 4;
 
 fn login(user: &str) -> Login {
     Login { user: user.into(), password: format!("{user}'s") }
 }
 
-/// `root`, and `u` that may do everything from `p` to `q`.
-async fn enable(channel: Channel) {
+/// Adds `root`, and a user `u` who may read and write the keys in `[p, q)`, and enables authentication.
+async fn enable_auth(channel: Channel) {
     let mut auth = AuthClient::new(channel);
     for Login { user: name, password } in [login("root"), login("u")] {
         let user = pb::AuthUserAddRequest { name, password, ..Default::default() };
@@ -44,29 +47,30 @@ async fn enable(channel: Channel) {
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 }
 
+/// Logs in as `user` and returns a channel that sends the token with every call.
 async fn logged_in(channel: Channel, user: &str) -> Line {
     let token = Token::default();
-    within("a token", token.renew(&login(user), channel.clone(), PATIENCE)).await.unwrap();
+    within("a token", token.renew(&login(user), channel.clone(), TIMEOUT)).await.unwrap();
     token.on(channel)
 }
 
-async fn enabled() -> Lone {
-    let lone = Lone::start_with(|options| options.bcrypt_cost = CHEAP).await;
-    enable(lone.channel().await).await;
-    lone
+async fn start_with_auth() -> SingleReplica {
+    let single = SingleReplica::start_with(|options| options.bcrypt_cost = MIN_BCRYPT_COST).await;
+    enable_auth(single.channel().await).await;
+    single
 }
 
-/// Every method of the protocol but those that a stranger needs to come in, with an empty message each.
+/// Calls every unary method with an empty message, except those that need no login. Then tries the streaming methods.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_gets_nothing_from_any_method() {
-    let lone = enabled().await;
-    let channel = lone.channel().await;
-    let open =
+async fn an_unauthenticated_client_is_rejected_by_every_method() {
+    let single = start_with_auth().await;
+    let channel = single.channel().await;
+    let skipped =
         ["Authenticate", "AuthStatus", "RangeStream", "Watch", "LeaseKeepAlive", "Snapshot", "Observe"];
     let methods = methods();
     assert!(methods.len() > 40, "{methods:?}");
     for (method, path) in methods {
-        if open.contains(&method) || path.starts_with("/grpc.health") {
+        if skipped.contains(&method) || path.starts_with("/grpc.health") {
             continue;
         }
         let status = call(Grpc::new(channel.clone()), &path, (), &[]).await.expect_err(&path);
@@ -74,20 +78,24 @@ async fn a_stranger_gets_nothing_from_any_method() {
         let errors = ["user name is empty", "key is not provided", "\"leader\" field must be provided"];
         assert!(errors.iter().any(|text| status.message().ends_with(text)), "{path}: {status:?}");
     }
-    // The streams, and what they carry.
+    // The streaming methods reject either the call or its first request.
     let mut lease = LeaseClient::new(channel.clone());
     let renew = tokio_stream::once(pb::LeaseKeepAliveRequest { id: 1 });
-    let mut answers = lease.lease_keep_alive(renew).await.unwrap().into_inner();
-    refused(answers.message().await, Code::InvalidArgument, "etcdserver: user name is empty");
+    let mut responses = lease.lease_keep_alive(renew).await.unwrap().into_inner();
+    assert_rejected(responses.message().await, Code::InvalidArgument, "etcdserver: user name is empty");
     let mut kv = KvClient::new(channel.clone());
-    refused(kv.range_stream(range("a", "")).await, Code::InvalidArgument, "etcdserver: user name is empty");
+    assert_rejected(
+        kv.range_stream(range("a", "")).await,
+        Code::InvalidArgument,
+        "etcdserver: user name is empty",
+    );
     let mut maintenance = MaintenanceClient::new(channel.clone());
     let snapshot = maintenance.snapshot(pb::SnapshotRequest {}).await;
-    refused(snapshot, Code::InvalidArgument, "etcdserver: user name is empty");
-    let mut watching = crate::rig::Watching::open(channel).await;
-    watching.create(on("pa", "", 0));
-    let answer = watching.next().await;
-    assert!(answer.canceled && answer.cancel_reason.ends_with("user name is empty"), "{answer:?}");
+    assert_rejected(snapshot, Code::InvalidArgument, "etcdserver: user name is empty");
+    let mut watch_stream = crate::rig::WatchStream::open(channel).await;
+    watch_stream.create(watch_create("pa", "", 0));
+    let response = watch_stream.next().await;
+    assert!(response.canceled && response.cancel_reason.ends_with("user name is empty"), "{response:?}");
 }
 
 async fn token(channel: Channel, user: &str) -> String {
@@ -104,8 +112,8 @@ const ROOT_ONLY: &str = "Compact MemberAdd MemberRemove MemberUpdate MemberPromo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_method_requires_root_only_where_etcd_does() {
-    let lone = enabled().await;
-    let channel = lone.channel().await;
+    let single = start_with_auth().await;
+    let channel = single.channel().await;
     let token = token(channel.clone(), "u").await;
     let (grpc, headers) = (Grpc::new(channel), [("token", token.as_str())]);
     for (method, path) in methods() {
@@ -121,16 +129,16 @@ async fn each_method_requires_root_only_where_etcd_does() {
         let alarm = pb::AlarmType::Nospace.into();
         let change = pb::AlarmRequest { action: action.into(), member_id: 1, alarm };
         let result = call(grpc.clone(), "/etcdserverpb.Maintenance/Alarm", change, &headers).await;
-        refused(result, Code::PermissionDenied, "etcdserver: permission denied");
+        assert_rejected(result, Code::PermissionDenied, "etcdserver: permission denied");
     }
     let result = call(grpc, "/etcdserverpb.Auth/AuthStatus", (), &[("token", "expired.1")]).await;
-    refused(result, Code::Unauthenticated, "etcdserver: invalid auth token");
+    assert_rejected(result, Code::Unauthenticated, "etcdserver: invalid auth token");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_is_accepted_with_and_without_the_bearer_scheme() {
-    let lone = enabled().await;
-    let channel = lone.channel().await;
+    let single = start_with_auth().await;
+    let channel = single.channel().await;
     let token = token(channel.clone(), "u").await;
     let (grpc, path) = (Grpc::new(channel), "/etcdserverpb.KV/Range");
     for scheme in ["", "Bearer ", "bearer "] {
@@ -139,16 +147,16 @@ async fn a_token_is_accepted_with_and_without_the_bearer_scheme() {
             call(grpc.clone(), path, range("pa", ""), &[(name, &value)]).await.unwrap();
         }
         let header = format!("Authorization: {value}\r\n");
-        assert_eq!(http_with(lone.replica.client_addr(), "/kv/pa", &header).await.0, 404);
+        assert_eq!(http_with(single.replica.client_addr(), "/kv/pa", &header).await.0, 404);
     }
     let result = call(grpc, path, range("pa", ""), &[("authorization", "Bearer expired.1")]).await;
-    refused(result, Code::Unauthenticated, "etcdserver: invalid auth token");
+    assert_rejected(result, Code::Unauthenticated, "etcdserver: invalid auth token");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_permission_must_cover_at_least_one_key() {
-    let lone = Lone::start().await;
-    let mut auth = AuthClient::new(lone.channel().await);
+    let single = SingleReplica::start().await;
+    let mut auth = AuthClient::new(single.channel().await);
     auth.role_add(pb::AuthRoleAddRequest { name: "r".into() }).await.unwrap();
     let grant = |key: &'static str, end: &'static str| {
         let perm = Permission { perm_type: Type::Read.into(), key: key.into(), range_end: end.into() };
@@ -156,7 +164,7 @@ async fn a_permission_must_cover_at_least_one_key() {
     };
     for (key, end) in [("b", "a"), ("a", "a"), ("", ""), ("", "a"), ("", "\0")] {
         let result = auth.role_grant_permission(grant(key, end)).await;
-        refused(result, Code::InvalidArgument, "etcdserver: invalid auth management");
+        assert_rejected(result, Code::InvalidArgument, "etcdserver: invalid auth management");
     }
     for (key, end) in [("a", ""), ("a", "b"), ("a", "\0"), ("\0", "\0")] {
         auth.role_grant_permission(grant(key, end)).await.unwrap();
@@ -164,77 +172,77 @@ async fn a_permission_must_cover_at_least_one_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_does_what_its_role_allows() {
-    let lone = enabled().await;
-    let line = logged_in(lone.channel().await, "u").await;
-    let mut kv = KvClient::new(line.clone());
+async fn a_user_can_do_only_what_its_role_allows() {
+    let single = start_with_auth().await;
+    let as_user = logged_in(single.channel().await, "u").await;
+    let mut kv = KvClient::new(as_user.clone());
     let put = |key: &str| pb::PutRequest { key: key.to_owned().into(), ..Default::default() };
     within("a put", kv.put(put("pa"))).await.unwrap();
     assert_eq!(kv.range(range("p", "q")).await.unwrap().into_inner().count, 1);
     let denied = "etcdserver: permission denied";
-    refused(kv.put(put("a")).await, Code::PermissionDenied, denied);
-    refused(kv.range(range("p", "r")).await, Code::PermissionDenied, denied);
-    refused(kv.compact(pb::CompactionRequest::default()).await, Code::PermissionDenied, denied);
-    let mut cluster = ClusterClient::new(line.clone());
-    refused(cluster.member_remove(pb::MemberRemoveRequest { id: 1 }).await, Code::PermissionDenied, denied);
+    assert_rejected(kv.put(put("a")).await, Code::PermissionDenied, denied);
+    assert_rejected(kv.range(range("p", "r")).await, Code::PermissionDenied, denied);
+    assert_rejected(kv.compact(pb::CompactionRequest::default()).await, Code::PermissionDenied, denied);
+    let mut cluster = ClusterClient::new(as_user.clone());
+    assert_rejected(
+        cluster.member_remove(pb::MemberRemoveRequest { id: 1 }).await,
+        Code::PermissionDenied,
+        denied,
+    );
     assert_eq!(
         cluster.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner().members.len(),
         1
     );
-    let mut auth = AuthClient::new(line);
+    let mut auth = AuthClient::new(as_user);
     let get = |name: &str| pb::AuthUserGetRequest { name: name.into() };
     assert_eq!(auth.user_get(get("u")).await.unwrap().into_inner().roles, ["r"]);
-    refused(auth.user_get(get("root")).await, Code::PermissionDenied, denied);
+    assert_rejected(auth.user_get(get("root")).await, Code::PermissionDenied, denied);
     let no_login = UserAddOptions { no_password: true };
     let add = pb::AuthUserAddRequest { name: "v".into(), options: Some(no_login), ..Default::default() };
-    refused(auth.user_add(add).await, Code::PermissionDenied, denied);
+    assert_rejected(auth.user_add(add).await, Code::PermissionDenied, denied);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_token_is_good_on_every_replica_until_the_password_changes() {
-    let three = Three::start().await;
-    let at = |i: usize| channel(three.alive(i).client_addr());
-    enable(at(0).await).await;
+async fn a_token_is_valid_on_every_replica_until_the_password_changes() {
+    let three = ThreeReplicas::start().await;
+    let channel_to = |i: usize| channel(three.replica(i).client_addr());
+    enable_auth(channel_to(0).await).await;
     let token = Token::default();
-    within("a token", token.renew(&login("u"), at(1).await, PATIENCE)).await.unwrap();
+    within("a token", token.renew(&login("u"), channel_to(1).await, TIMEOUT)).await.unwrap();
     for i in 0..3 {
-        let mut kv = KvClient::new(token.on(at(i).await));
+        let mut kv = KvClient::new(token.on(channel_to(i).await));
         within("a read", kv.range(range("pa", ""))).await.unwrap();
     }
-    let mut root = AuthClient::new(logged_in(at(2).await, "root").await);
+    let mut root = AuthClient::new(logged_in(channel_to(2).await, "root").await);
     let change =
         pb::AuthUserChangePasswordRequest { name: "u".into(), password: "new".into(), ..Default::default() };
     within("a new password", root.user_change_password(change)).await.unwrap();
     for i in 0..3 {
-        let mut kv = KvClient::new(token.on(at(i).await));
+        let mut kv = KvClient::new(token.on(channel_to(i).await));
         let put = pb::PutRequest { key: "pa".into(), ..Default::default() };
-        refused(kv.put(put).await, Code::Unauthenticated, "etcdserver: invalid auth token");
+        assert_rejected(kv.put(put).await, Code::Unauthenticated, "etcdserver: invalid auth token");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_that_takes_longer_than_one_try_succeeds() {
+async fn a_login_that_takes_longer_than_the_try_timeout_succeeds() {
     // A hash takes about 100 ms.
-    let lone = Lone::start_with(|options| options.bcrypt_cost = 11).await;
-    enable(lone.channel().await).await;
+    let single = SingleReplica::start_with(|options| options.bcrypt_cost = 11).await;
+    enable_auth(single.channel().await).await;
     let try_timeout = std::time::Duration::from_millis(20);
-    let options = EtcdOptions {
-        login: Some(login("u")),
-        call_timeout: PATIENCE,
-        try_timeout,
-        ..EtcdOptions::default()
-    };
-    let kv = EtcdKv::connect([lone.replica.client_addr().to_string()], options).unwrap();
+    let options =
+        EtcdOptions { login: Some(login("u")), call_timeout: TIMEOUT, try_timeout, ..EtcdOptions::default() };
+    let kv = EtcdKv::connect([single.replica.client_addr().to_string()], options).unwrap();
     let read = || kv.range(RangeRequest::get("pa"));
     tokio::try_join!(read(), read(), read()).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn our_client_logs_in_by_itself_and_again_when_it_must() {
-    let lone = enabled().await;
-    let address = lone.replica.client_addr().to_string();
+async fn the_client_logs_in_automatically_and_again_after_a_password_change() {
+    let single = start_with_auth().await;
+    let address = single.replica.client_addr().to_string();
     let client = |login| {
-        let options = EtcdOptions { login, call_timeout: PATIENCE, ..EtcdOptions::default() };
+        let options = EtcdOptions { login, call_timeout: TIMEOUT, ..EtcdOptions::default() };
         EtcdKv::connect([&address], options).unwrap()
     };
     let kv = client(Some(login("u")));
@@ -243,8 +251,8 @@ async fn our_client_logs_in_by_itself_and_again_when_it_must() {
     assert!(matches!(kv.put(put("a")).await, Err(KvError::Rejected { .. })));
     let watch = |range| meta_client::WatchRequest { range, start_revision: 1, prev_kv: false };
     client(Some(login("u"))).watch(watch(KeyRange::prefix("p"))).await.unwrap();
-    let refused = kv.watch(watch(KeyRange::prefix("a"))).await;
-    assert!(matches!(refused, Err(KvError::Rejected { .. })), "{:?}", refused.err());
+    let denied = kv.watch(watch(KeyRange::prefix("a"))).await;
+    assert!(matches!(denied, Err(KvError::Rejected { .. })), "{:?}", denied.err());
     assert!(matches!(client(None).range(RangeRequest::get("pa")).await, Err(KvError::Rejected { .. })));
     let wrong = Login { password: "wrong".into(), ..login("u") };
     assert!(matches!(
@@ -252,8 +260,8 @@ async fn our_client_logs_in_by_itself_and_again_when_it_must() {
         Err(KvError::Rejected { .. })
     ));
 
-    // The token is of a password that was: the same one, set anew.
-    let mut root = AuthClient::new(logged_in(lone.channel().await, "root").await);
+    // Setting the same password again invalidates the token, so the client must log in again.
+    let mut root = AuthClient::new(logged_in(single.channel().await, "root").await);
     let Login { user: name, password } = login("u");
     let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
     root.user_change_password(change).await.unwrap();
@@ -261,34 +269,35 @@ async fn our_client_logs_in_by_itself_and_again_when_it_must() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn curl_says_who_it_is() {
-    let lone = enabled().await;
-    let addr = lone.replica.client_addr();
-    // As `curl --user u:u's` sends it.
-    let known = "Authorization: Basic dTp1J3M=\r\n";
+async fn the_http_api_accepts_basic_authentication() {
+    let single = start_with_auth().await;
+    let addr = single.replica.client_addr();
+    // The header that `curl --user u:u's` sends.
+    let correct = "Authorization: Basic dTp1J3M=\r\n";
     let wrong = "Authorization: Basic dTpuby1vbmU=\r\n";
     for (path, headers, code) in
-        [("/kv/pa", "", 401), ("/kv/pa", wrong, 401), ("/kv/pa", known, 404), ("/kv/a", known, 403)]
+        [("/kv/pa", "", 401), ("/kv/pa", wrong, 401), ("/kv/pa", correct, 404), ("/kv/a", correct, 403)]
     {
         assert_eq!(http_with(addr, path, headers).await.0, code, "{path} {headers}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_missed_auth_enable_gives_no_snapshot_while_it_catches_up() {
-    let mut three = Three::start().await;
+async fn a_replica_that_missed_auth_enable_serves_no_snapshot_while_it_catches_up() {
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
     let (stale, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    // One replica is down while authentication is enabled.
     three.replicas[stale].take().unwrap().abandon().await;
-    enable(channel(three.alive(leader).client_addr()).await).await;
+    enable_auth(channel(three.replica(leader).client_addr()).await).await;
     for i in [leader, other] {
         three.replicas[i].take().unwrap().abandon().await;
     }
+    // It restarts alone, and gets a snapshot request without a token while a second replica restores the quorum.
     let shutdown = process_kit::Shutdown::new();
     let replica = meta_replica::Replica::start(three.options[stale].clone(), &shutdown).await.unwrap();
     let mut maintenance = MaintenanceClient::new(channel(replica.client_addr()).await);
     let quorum = [other];
-    let (snapshot, ()) =
-        tokio::join!(maintenance.snapshot(pb::SnapshotRequest {}), three.open_again(&quorum));
+    let (snapshot, ()) = tokio::join!(maintenance.snapshot(pb::SnapshotRequest {}), three.reopen(&quorum));
     assert!(snapshot.is_err());
 }

@@ -26,7 +26,7 @@ fn put(key: &str, value: &str) -> PutRequest {
 
 #[tokio::test]
 #[allow(deprecated)]
-async fn calls_go_round_dead_and_leaderless_endpoints() {
+async fn calls_skip_dead_endpoints_and_are_safe_to_resend_without_a_leader() {
     let kv = MemKv::new();
     let (mut a, b) = (TestServer::start(kv.clone()), TestServer::start(kv.clone()));
     let client = client(&[&a, &b]);
@@ -35,9 +35,10 @@ async fn calls_go_round_dead_and_leaderless_endpoints() {
         client.put(put("/a", &number.to_string())).await.unwrap();
     }
     assert_eq!(kv.revision(), 5, "each write was applied once");
+    // Now one endpoint is dead and the other has no leader, so the write cannot have been applied.
     b.switches.no_leader.store(true, Ordering::SeqCst);
-    let hurried = EtcdOptions { call_timeout: Duration::from_secs(2), ..options() };
-    let client = EtcdKv::connect([a.address.to_string(), b.address.to_string()], hurried).unwrap();
+    let short_timeout = EtcdOptions { call_timeout: Duration::from_secs(2), ..options() };
+    let client = EtcdKv::connect([a.address.to_string(), b.address.to_string()], short_timeout).unwrap();
     let error = client.put(put("/a", "x")).await.unwrap_err();
     assert!(matches!(error, KvError::NotSent(_)), "{error:?}");
     assert!(error.is_safe_to_resend());
@@ -55,12 +56,12 @@ async fn slow_relay(server: std::net::SocketAddr, limit: usize) -> String {
                 tokio::net::TcpStream::connect(server).await.unwrap().into_split();
             tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
             tokio::spawn(async move {
-                let (mut chunk, mut carried) = (vec![0; 16 << 10], 0);
-                while carried < limit
+                let (mut chunk, mut relayed) = (vec![0; 16 << 10], 0);
+                while relayed < limit
                     && let Ok(read @ 1..) = responses.read(&mut chunk).await
                     && to_client.write_all(&chunk[..read]).await.is_ok()
                 {
-                    carried += read;
+                    relayed += read;
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 std::future::pending::<()>().await;
@@ -71,13 +72,14 @@ async fn slow_relay(server: std::net::SocketAddr, limit: usize) -> String {
 }
 
 #[tokio::test]
-async fn a_large_range_outlives_the_deadline_unless_it_stalls() {
+async fn a_large_range_may_exceed_the_deadline_while_it_makes_progress() {
     let kv = MemKv::new();
     kv.put(put("/large", &"x".repeat(1_200_000))).await.unwrap();
     let server = TestServer::start(kv);
-    let hurried = EtcdOptions { call_timeout: Duration::from_secs(1), ..options() };
-    let slow = EtcdKv::connect([slow_relay(server.address, usize::MAX).await], hurried.clone()).unwrap();
-    let stalling = EtcdKv::connect([slow_relay(server.address, 100_000).await], hurried).unwrap();
+    let short_timeout = EtcdOptions { call_timeout: Duration::from_secs(1), ..options() };
+    let slow =
+        EtcdKv::connect([slow_relay(server.address, usize::MAX).await], short_timeout.clone()).unwrap();
+    let stalling = EtcdKv::connect([slow_relay(server.address, 100_000).await], short_timeout).unwrap();
     let reads = async {
         tokio::join!(slow.range(RangeRequest::get("/large")), stalling.range(RangeRequest::get("/large")))
     };

@@ -1,4 +1,5 @@
-//! Three replicas: reads from any of them, a leader's death, status and members.
+//! Tests cluster behavior through etcd's API: linearizable reads, leader failure and transfer, status, alarms,
+//! membership changes and snapshots.
 
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::cluster_client::ClusterClient;
@@ -7,11 +8,13 @@ use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use meta_api::snapshot::Reader;
 use tonic::Code;
 
-use crate::rig::{Lone, Three, Watching, channel, get, put, range, refused, within};
+use crate::rig::{
+    SingleReplica, ThreeReplicas, WatchStream, assert_rejected, channel, get, put, range, within,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_replica_acknowledged_every_other_shows_at_once() {
-    let three = Three::start().await;
+async fn an_acknowledged_write_is_immediately_readable_on_another_replica() {
+    let three = ThreeReplicas::start().await;
     let mut clients = [three.kv(0).await, three.kv(1).await, three.kv(2).await];
     for i in 0..1_000usize {
         let value = i.to_string();
@@ -23,12 +26,12 @@ async fn what_one_replica_acknowledged_every_other_shows_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_survives_the_leaders_death_without_a_gap() {
-    let mut three = Three::start().await;
+async fn a_watch_misses_no_event_when_the_leader_crashes() {
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
     let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
-    let mut watching = Watching::open(channel(three.alive(a).client_addr()).await).await;
-    watching.watch("k", "", 0).await;
+    let mut watch_stream = WatchStream::open(channel(three.replica(a).client_addr()).await).await;
+    watch_stream.watch("k", "", 0).await;
     let mut writer = three.kv(b).await;
     for i in 0..20 {
         put(&mut writer, "k", &i.to_string()).await;
@@ -39,35 +42,35 @@ async fn a_watch_survives_the_leaders_death_without_a_gap() {
     }
     let mut values = Vec::new();
     while values.len() < 40 {
-        let events = watching.next().await.events;
+        let events = watch_stream.next().await.events;
         values.extend(events.into_iter().map(|event| event.kv.unwrap().value));
     }
     let expected: Vec<_> = (0..40).map(|i| bytes::Bytes::from(i.to_string())).collect();
-    assert_eq!(values, expected, "every write once and in order");
+    assert_eq!(values, expected, "every write must arrive once and in order");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_leader_hands_over_and_no_write_elsewhere_fails() {
-    let mut three = Three::start().await;
+async fn a_leader_transfers_leadership_on_shutdown_and_writes_on_a_follower_succeed() {
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
     let other = (leader + 1) % 3;
-    let term = three.alive(other).status().borrow().term;
+    let term = three.replica(other).status().borrow().term;
     let mut writer = three.kv(other).await;
     let stopping = tokio::spawn(three.replicas[leader].take().unwrap().shutdown());
     for i in 0..200 {
         put(&mut writer, "k", &i.to_string()).await;
     }
-    within("the stop", stopping).await.unwrap();
-    let status = three.alive(other).status().borrow().clone();
-    assert_eq!(status.term, term + 1, "one election");
+    within("the shutdown", stopping).await.unwrap();
+    let status = three.replica(other).status().borrow().clone();
+    assert_eq!(status.term, term + 1, "the transfer must take exactly one election");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_and_status_are_the_same_from_every_replica() {
-    let three = Three::start().await;
+    let three = ThreeReplicas::start().await;
     let mut leaders = Vec::new();
     for i in 0..3 {
-        let channel = channel(three.alive(i).client_addr()).await;
+        let channel = channel(three.replica(i).client_addr()).await;
         let request = pb::MemberListRequest { linearizable: true };
         let list = ClusterClient::new(channel.clone()).member_list(request).await.unwrap().into_inner();
         assert_eq!(list.members.len(), 3);
@@ -86,110 +89,126 @@ async fn members_and_status_are_the_same_from_every_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_where_it_is_asked_to() {
-    let three = Three::start().await;
+async fn move_leader_transfers_leadership_to_the_given_member() {
+    let three = ThreeReplicas::start().await;
     let leader = three.leader();
     let other = (leader + 1) % 3;
-    let ids: Vec<u64> = (0..3).map(|i| three.alive(i).status().borrow().member_id).collect();
-    let mut maintenance = MaintenanceClient::new(channel(three.alive(leader).client_addr()).await);
-    let to = |target_id| pb::MoveLeaderRequest { target_id };
-    refused(
-        maintenance.move_leader(to(9)).await,
+    let ids: Vec<u64> = (0..3).map(|i| three.replica(i).status().borrow().member_id).collect();
+    let mut maintenance = MaintenanceClient::new(channel(three.replica(leader).client_addr()).await);
+    let move_to = |target_id| pb::MoveLeaderRequest { target_id };
+    assert_rejected(
+        maintenance.move_leader(move_to(9)).await,
         Code::FailedPrecondition,
         "etcdserver: bad leader transferee",
     );
-    within("a move", maintenance.move_leader(to(ids[other]))).await.unwrap();
-    assert!(three.alive(other).status().borrow().leader == Some(ids[other]) || three.leader() == other);
-    refused(
-        maintenance.move_leader(to(ids[other])).await,
+    within("the leadership transfer", maintenance.move_leader(move_to(ids[other]))).await.unwrap();
+    assert!(three.replica(other).status().borrow().leader == Some(ids[other]) || three.leader() == other);
+    assert_rejected(
+        maintenance.move_leader(move_to(ids[other])).await,
         Code::FailedPrecondition,
         "etcdserver: not leader",
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_told_to_hand_over_to_itself_goes_on() {
-    let mut one = Lone::start().await;
-    let mut maintenance = MaintenanceClient::new(one.channel().await);
+async fn a_leadership_transfer_to_the_leader_itself_succeeds_and_writes_continue() {
+    let mut single = SingleReplica::start().await;
+    let mut maintenance = MaintenanceClient::new(single.channel().await);
     let target_id = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().leader;
-    within("a move", maintenance.move_leader(pb::MoveLeaderRequest { target_id })).await.unwrap();
-    assert_eq!(within("a put", one.put("a", "1")).await, 2);
+    within("the leadership transfer", maintenance.move_leader(pb::MoveLeaderRequest { target_id }))
+        .await
+        .unwrap();
+    assert_eq!(within("a put", single.put("a", "1")).await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_alarm_is_heeded_by_all_until_it_is_lifted() {
+async fn an_alarm_applies_to_every_replica_until_it_is_disarmed() {
     use pb::alarm_request::AlarmAction;
-    let three = Three::start().await;
-    let member_id = three.alive(0).status().borrow().member_id;
+    let three = ThreeReplicas::start().await;
+    let member_id = three.replica(0).status().borrow().member_id;
     let alarm = |action: AlarmAction, member_id, kind: pb::AlarmType| pb::AlarmRequest {
         action: action.into(),
         member_id,
         alarm: kind.into(),
     };
-    let mut maintenance = MaintenanceClient::new(channel(three.alive(1).client_addr()).await);
+    let mut maintenance = MaintenanceClient::new(channel(three.replica(1).client_addr()).await);
     let mut kv = three.kv(2).await;
     put(&mut kv, "k", "v").await;
+    // NOSPACE rejects writes but not reads. Disarming it with the wrong member id fails and names the right one.
     maintenance.alarm(alarm(AlarmAction::Activate, member_id, pb::AlarmType::Nospace)).await.unwrap();
     get(&mut kv, "k").await;
-    let more = pb::PutRequest { key: "k".into(), ..Default::default() };
-    refused(kv.put(more.clone()).await, Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
-    let wrong =
+    let write = pb::PutRequest { key: "k".into(), ..Default::default() };
+    assert_rejected(
+        kv.put(write.clone()).await,
+        Code::ResourceExhausted,
+        "etcdserver: mvcc: database space exceeded",
+    );
+    let wrong_member =
         maintenance.alarm(alarm(AlarmAction::Deactivate, 7, pb::AlarmType::Nospace)).await.unwrap_err();
-    assert!(wrong.message().contains(&format!("memberID:{member_id} alarm:NOSPACE")), "{wrong:?}");
+    assert!(
+        wrong_member.message().contains(&format!("memberID:{member_id} alarm:NOSPACE")),
+        "{wrong_member:?}"
+    );
     maintenance.alarm(alarm(AlarmAction::Deactivate, member_id, pb::AlarmType::Nospace)).await.unwrap();
     get(&mut kv, "k").await;
-    kv.put(more).await.unwrap();
+    kv.put(write).await.unwrap();
 
+    // CORRUPT rejects reads too.
     maintenance.alarm(alarm(AlarmAction::Activate, member_id, pb::AlarmType::Corrupt)).await.unwrap();
     let mut other = three.kv(0).await;
     let read = other.range(range("k", "")).await;
-    refused(read, Code::DataLoss, "etcdserver: corrupt cluster");
+    assert_rejected(read, Code::DataLoss, "etcdserver: corrupt cluster");
     maintenance.alarm(alarm(AlarmAction::Deactivate, member_id, pb::AlarmType::Corrupt)).await.unwrap();
     get(&mut other, "k").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_come_and_go_through_the_api() {
-    let three = Three::start().await;
-    let mut cluster = ClusterClient::new(channel(three.alive(0).client_addr()).await);
+async fn members_can_be_added_updated_and_removed() {
+    let three = ThreeReplicas::start().await;
+    let mut cluster = ClusterClient::new(channel(three.replica(0).client_addr()).await);
     let urls = vec!["http://127.0.0.1:1".to_owned()];
     let add = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
-    let added = within("an add", cluster.member_add(add.clone())).await.unwrap().into_inner();
+    let added = within("MemberAdd", cluster.member_add(add.clone())).await.unwrap().into_inner();
     let member = added.member.unwrap();
     assert_eq!((member.name.as_str(), &member.peer_ur_ls, member.is_learner), ("", &urls, true));
     assert_eq!(added.members.len(), 4);
-    refused(cluster.member_add(add).await, Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
+    assert_rejected(
+        cluster.member_add(add).await,
+        Code::FailedPrecondition,
+        "etcdserver: Peer URLs already exists",
+    );
+    // The learner never starts, so it cannot be promoted.
     let promote = pb::MemberPromoteRequest { id: member.id };
     let text = "etcdserver: can only promote a learner member which is in sync with leader";
-    refused(cluster.member_promote(promote).await, Code::FailedPrecondition, text);
-    let moved = vec!["http://127.0.0.1:2".to_owned()];
-    let update = pb::MemberUpdateRequest { id: member.id, peer_ur_ls: moved.clone() };
+    assert_rejected(cluster.member_promote(promote).await, Code::FailedPrecondition, text);
+    let new_urls = vec!["http://127.0.0.1:2".to_owned()];
+    let update = pb::MemberUpdateRequest { id: member.id, peer_ur_ls: new_urls.clone() };
     let updated = cluster.member_update(update).await.unwrap().into_inner();
-    let seen = updated.members.iter().find(|other| other.id == member.id).unwrap();
-    assert_eq!((&seen.peer_ur_ls, seen.is_learner), (&moved, true));
+    let learner = updated.members.iter().find(|other| other.id == member.id).unwrap();
+    assert_eq!((&learner.peer_ur_ls, learner.is_learner), (&new_urls, true));
     let bad = pb::MemberAddRequest { peer_ur_ls: vec!["http://nowhere".into()], is_learner: false };
-    refused(
+    assert_rejected(
         cluster.member_add(bad).await,
         Code::InvalidArgument,
         "etcdserver: given member URLs are invalid",
     );
     let remove = pb::MemberRemoveRequest { id: member.id };
-    let left = cluster.member_remove(remove).await.unwrap().into_inner();
-    assert_eq!(left.members.len(), 3);
-    refused(cluster.member_remove(remove).await, Code::NotFound, "etcdserver: member not found");
+    let removed = cluster.member_remove(remove).await.unwrap().into_inner();
+    assert_eq!(removed.members.len(), 3);
+    assert_rejected(cluster.member_remove(remove).await, Code::NotFound, "etcdserver: member not found");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_is_one_moment_whole_and_says_how_much_is_to_come() {
-    let mut lone = Lone::start().await;
+async fn a_snapshot_is_a_point_in_time_copy_and_reports_its_remaining_bytes() {
+    let mut single = SingleReplica::start().await;
     for i in 0..50 {
-        lone.put(&format!("k{i}"), &"v".repeat(20_000)).await;
+        single.put(&format!("k{i}"), &"v".repeat(20_000)).await;
     }
-    let mut maintenance = MaintenanceClient::new(lone.channel().await);
+    let mut maintenance = MaintenanceClient::new(single.channel().await);
     let mut stream = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
-    // What is written after the first message is in a later snapshot.
+    // A key that is written after the first message must not be in this snapshot.
     let mut file = stream.message().await.unwrap().unwrap().blob.to_vec();
-    lone.put("later", "v").await;
+    single.put("later", "v").await;
     let mut messages = 1;
     let mut remaining = u64::MAX;
     while let Some(message) = within("a message", stream.message()).await.unwrap() {

@@ -1,4 +1,4 @@
-//! The stream limit and the keep-alive keys, as an HTTP/2 client sees them, and `listen.reuseport`.
+//! Tests the HTTP/2 stream limit and the keep-alive options with a raw HTTP/2 client, and tests `listen.reuseport`.
 
 use std::time::Duration;
 
@@ -6,22 +6,24 @@ use meta_replica::ConnectionOptions;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::rig::{Lone, within};
+use crate::rig::{SingleReplica, within};
 
+// HTTP/2 frame types.
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 
-/// An HTTP/2 client that acknowledges nothing.
+/// A raw HTTP/2 client that never acknowledges the server's settings or pings.
 struct Client {
     stream: TcpStream,
-    _server: Lone,
+    _server: SingleReplica,
 }
 
 impl Client {
     async fn connect(options: ConnectionOptions) -> Self {
-        let server = Lone::start_with(|all| all.connections = options).await;
+        let server = SingleReplica::start_with(|all| all.connections = options).await;
         let mut stream = TcpStream::connect(server.replica.client_addr()).await.unwrap();
+        // The HTTP/2 connection preface, followed by an empty SETTINGS frame.
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
         Self { stream, _server: server }
     }
@@ -46,6 +48,7 @@ impl Client {
         self.stream.write_all(b"\0\0\x08\x06\0\0\0\0\0its data").await.unwrap();
     }
 
+    /// Returns the low byte of the server's SETTINGS_MAX_CONCURRENT_STREAMS (id 3), if the server sends that setting.
     async fn stream_limit(&mut self) -> Option<u8> {
         let settings = self.next(SETTINGS).await.unwrap();
         settings.chunks(6).find(|setting| setting[..2] == [0, 3]).map(|setting| setting[5])
@@ -83,18 +86,19 @@ async fn the_stream_limit_is_announced_and_the_third_early_ping_closes_the_conne
 
 #[tokio::test]
 async fn a_client_that_does_not_acknowledge_a_ping_is_disconnected() {
-    let (keepalive_interval, keepalive_timeout) = (Duration::from_secs(1), Duration::from_millis(100));
+    let keepalive_interval = Duration::from_secs(1);
+    let keepalive_timeout = Duration::from_millis(100);
     let options = ConnectionOptions { keepalive_interval, keepalive_timeout, ..ConnectionOptions::default() };
     let mut client = Client::connect(options).await;
-    // On a busy machine the timeout may pass before the ping is written, so only the end is certain.
+    // On a busy machine the timeout may pass before the ping is written, so the test only waits for the disconnect.
     while client.next(PING).await.is_some() {}
 }
 
 #[tokio::test]
 async fn another_socket_can_share_the_ports_only_with_reuse_port() {
     for reuse_port in [false, true] {
-        let lone = Lone::start_with(|options| options.connections.reuse_port = reuse_port).await;
-        for address in [lone.replica.client_addr(), lone.replica.peer_addr()] {
+        let single = SingleReplica::start_with(|options| options.connections.reuse_port = reuse_port).await;
+        for address in [single.replica.client_addr(), single.replica.peer_addr()] {
             let socket = TcpSocket::new_v4().unwrap();
             socket.set_reuseport(true).unwrap();
             assert_eq!(socket.bind(address).is_ok(), reuse_port);

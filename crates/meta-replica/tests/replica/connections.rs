@@ -1,24 +1,25 @@
-//! Silent connections to the peer port.
+//! Checks that idle connections to the peer port cannot keep a real peer from connecting.
 
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 
-use crate::rig::{Three, get, put};
+use crate::rig::{ThreeReplicas, get, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_connections_to_the_peer_port_do_not_lock_out_a_restarted_follower() {
-    let mut three = Three::start().await;
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
     let follower = (leader + 1) % 3;
     three.replicas[follower].take().unwrap().abandon().await;
     put(&mut three.kv(leader).await, "k", "v").await;
-    let (mut silent, flooded) = (Vec::new(), Instant::now());
+    let flooded_at = Instant::now();
+    let mut silent = Vec::new();
     for _ in 0..260 {
-        silent.push(TcpStream::connect(three.alive(leader).peer_addr()).await.unwrap());
+        silent.push(TcpStream::connect(three.replica(leader).peer_addr()).await.unwrap());
     }
-    three.open_again(&[follower]).await;
+    three.reopen(&[follower]).await;
     // A linearizable read needs a connection from the follower to the leader.
     assert_eq!(get(&mut three.kv(follower).await, "k").await.count, 1);
-    assert!(flooded.elapsed() < Duration::from_secs(10), "it had to wait for the handshake deadline");
+    assert!(flooded_at.elapsed() < Duration::from_secs(10), "the follower waited for the handshake deadline");
 }

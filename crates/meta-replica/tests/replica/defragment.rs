@@ -1,4 +1,4 @@
-//! Tests that `Defragment` removes compacted values from disk, and what becomes of reads that still need them.
+//! Tests that `Defragment` removes compacted values from disk, and what happens to reads that still need them.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use process_kit::ByteSize;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use crate::rig::{Lone, Three, Watching, channel, get, on, put, range, within};
+use crate::rig::{SingleReplica, ThreeReplicas, WatchStream, channel, get, put, range, watch_create, within};
 
 const SECRET: &str = "a-secret-value.";
 
@@ -38,7 +38,7 @@ async fn delete_and_compact(kv: &mut KvClient<Channel>) {
     kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
 }
 
-/// Writes a small and a large secret, among far more data that stays.
+/// Writes a small and a large secret, and a much larger value that is never deleted.
 async fn put_secrets(kv: &mut KvClient<Channel>, name: &str) {
     put(kv, &format!("s/small/{name}"), SECRET).await;
     put(kv, &format!("s/large/{name}"), &SECRET.repeat(200)).await;
@@ -46,82 +46,84 @@ async fn put_secrets(kv: &mut KvClient<Channel>, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compacted_values_leave_the_tables_and_the_log() {
-    let mut lone = Lone::start().await;
-    put_secrets(&mut lone.kv, "in-tables").await;
-    defragment(&lone.replica).await;
-    assert_eq!(files_with_secret(lone.dir.path()).len(), 2, "live values are in a table of each kind");
-    put_secrets(&mut lone.kv, "in-the-log").await;
-    delete_and_compact(&mut lone.kv).await;
-    let (before, after) = defragment(&lone.replica).await;
+async fn defragment_removes_compacted_values_from_the_tables_and_the_log() {
+    let mut single = SingleReplica::start().await;
+    put_secrets(&mut single.kv, "in-tables").await;
+    defragment(&single.replica).await;
+    assert_eq!(files_with_secret(single.dir.path()).len(), 2, "live values are in a table of each kind");
+    put_secrets(&mut single.kv, "in-the-log").await;
+    delete_and_compact(&mut single.kv).await;
+    let (before, after) = defragment(&single.replica).await;
     assert!(after < before, "{before} to {after}");
-    assert_eq!(files_with_secret(lone.dir.path()), [] as [PathBuf; 0]);
+    assert_eq!(files_with_secret(single.dir.path()), [] as [PathBuf; 0]);
 
-    let mut lone = lone.restart().await;
-    assert_eq!(lone.kv.range(range("a", "z")).await.unwrap().into_inner().count, 2);
-    assert_eq!(get(&mut lone.kv, "kept/in-tables").await.kvs[0].value.len(), 200_000);
-    lone.replica.shutdown().await;
+    let mut single = single.restart().await;
+    assert_eq!(single.kv.range(range("a", "z")).await.unwrap().into_inner().count, 2);
+    assert_eq!(get(&mut single.kv, "kept/in-tables").await.kvs[0].value.len(), 200_000);
+    single.replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_member_defragments_under_writes_and_while_another_is_down() {
-    let mut three = Three::start().await;
-    let (leader, follower, away) = [0, 1, 2].map(|next| (three.leader() + next) % 3).into();
+    let mut three = ThreeReplicas::start().await;
+    let (leader, follower, stopped) = [0, 1, 2].map(|next| (three.leader() + next) % 3).into();
     let mut kv = three.kv(leader).await;
     put_secrets(&mut kv, "1").await;
-    three.replicas[away].take().unwrap().shutdown().await;
-    let mut writing = kv.clone();
+    three.replicas[stopped].take().unwrap().shutdown().await;
+    let mut writer_kv = kv.clone();
     let writer = tokio::spawn(async move {
         for round in 0..1_000_000 {
-            put(&mut writing, "busy", &round.to_string()).await;
+            put(&mut writer_kv, "busy", &round.to_string()).await;
         }
     });
     delete_and_compact(&mut kv).await;
-    for member in [follower, leader, away] {
-        if member == away {
-            three.open_again(&[away]).await;
+    for member in [follower, leader, stopped] {
+        if member == stopped {
+            three.reopen(&[stopped]).await;
         }
-        defragment(three.alive(member)).await;
+        defragment(three.replica(member)).await;
         assert_eq!(files_with_secret(&three.options[member].data_dir), [] as [PathBuf; 0]);
     }
     assert!(!writer.is_finished(), "a put failed");
     writer.abort();
-    assert_eq!(get(&mut three.kv(away).await, "kept/1").await.kvs[0].value.len(), 200_000);
+    assert_eq!(get(&mut three.kv(stopped).await, "kept/1").await.kvs[0].value.len(), 200_000);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_read_fails_only_if_it_needs_a_removed_value() {
     const KEYS: usize = 60;
-    let mut lone = Lone::start_with(|options| options.values_cache = ByteSize(0)).await;
+    let mut single = SingleReplica::start_with(|options| options.values_cache = ByteSize(0)).await;
     for key in 0..KEYS {
-        lone.put(&format!("s{key}"), &SECRET.repeat(10_000)).await;
-        lone.put(&format!("k{key}"), &"k".repeat(150_000)).await;
+        single.put(&format!("s{key}"), &SECRET.repeat(10_000)).await;
+        single.put(&format!("k{key}"), &"k".repeat(150_000)).await;
     }
-    defragment(&lone.replica).await;
+    defragment(&single.replica).await;
 
-    // Each has a connection of its own, whose window is smaller than the response.
+    // Open streams and leave them unread. Each has its own connection, whose flow-control window is smaller than the
+    // response.
     let stall = async |key, end| {
-        KvClient::new(lone.channel().await).range_stream(range(key, end)).await.unwrap().into_inner()
+        KvClient::new(single.channel().await).range_stream(range(key, end)).await.unwrap().into_inner()
     };
-    let (of_live, of_deleted) = (stall("k", "l").await, stall("s", "t").await);
+    let (live_range, deleted_range) = (stall("k", "l").await, stall("s", "t").await);
     let mut snapshots = Vec::new();
     for format in ["native", "etcd"] {
         let mut request = Request::new(pb::SnapshotRequest {});
         request.metadata_mut().insert(FORMAT_HEADER, format.parse().unwrap());
-        snapshots.push(MaintenanceClient::new(lone.channel().await).snapshot(request).await.unwrap());
+        snapshots.push(MaintenanceClient::new(single.channel().await).snapshot(request).await.unwrap());
     }
-    let mut watching = Watching::open(lone.channel().await).await;
-    watching.create(on("s", "t", 1));
-    assert!(watching.next().await.created);
+    let mut watch_stream = WatchStream::open(single.channel().await).await;
+    watch_stream.create(watch_create("s", "t", 1));
+    assert!(watch_stream.next().await.created);
 
-    delete_and_compact(&mut lone.kv).await;
-    defragment(&lone.replica).await;
-    assert_eq!(files_with_secret(lone.dir.path()), [] as [PathBuf; 0]);
+    delete_and_compact(&mut single.kv).await;
+    defragment(&single.replica).await;
+    assert_eq!(files_with_secret(single.dir.path()), [] as [PathBuf; 0]);
 
-    let parts: Vec<_> = of_live.try_collect().await.unwrap();
+    // The read of live keys completes. The read of deleted keys and both snapshots fail.
+    let parts: Vec<_> = live_range.try_collect().await.unwrap();
     let values = parts.iter().flat_map(|part| &part.range_response).flat_map(|part| &part.kvs);
     assert_eq!(values.map(|kv| kv.value.len()).sum::<usize>(), KEYS * 150_000);
-    let mut errors = vec![of_deleted.try_collect::<Vec<_>>().await.map(drop).unwrap_err()];
+    let mut errors = vec![deleted_range.try_collect::<Vec<_>>().await.map(drop).unwrap_err()];
     for snapshot in snapshots {
         errors.push(snapshot.into_inner().try_collect::<Vec<_>>().await.map(drop).unwrap_err());
     }
@@ -131,10 +133,10 @@ async fn a_stalled_read_fails_only_if_it_needs_a_removed_value() {
     // The watch gets either all puts and deletes, or the compact revision.
     let mut events = 0;
     while events < 2 * KEYS {
-        let response = watching.next().await;
+        let response = watch_stream.next().await;
         let mut puts = response.events.iter().flat_map(|event| &event.kv).filter(|kv| kv.version > 0);
         assert!(puts.all(|kv| kv.value.len() == SECRET.len() * 10_000));
         events += if response.compact_revision > 0 { 2 * KEYS } else { response.events.len() };
     }
-    lone.replica.shutdown().await;
+    single.replica.shutdown().await;
 }

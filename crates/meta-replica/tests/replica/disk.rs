@@ -1,4 +1,5 @@
-//! A disk that fills up.
+//! Tests a replica whose disk fills up: it rejects puts, still serves reads, deletes and compactions, and accepts puts
+//! again once there is space. The disks are in-memory `MemDisk`s with a capacity limit.
 
 use std::io;
 use std::path::Path;
@@ -20,22 +21,23 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::http::http;
-use crate::rig::{PATIENCE, channel, get, options, put, range, within};
+use crate::rig::{TIMEOUT, channel, get, options, put, range, within};
 
-const SEGMENT: u64 = 128 << 10;
+const SEGMENT_BYTES: u64 = 128 << 10;
 /// Holds five log segments, as a disk of 330 MiB does with the default segment size.
-const SMALL_DISK: u64 = SEGMENT * 330 / 64;
+const SMALL_DISK_BYTES: u64 = SEGMENT_BYTES * 330 / 64;
 const NOSPACE: &str = r#"metastore_alarms{kind="nospace"}"#;
 
 async fn bind() -> Box<dyn Listener> {
     TcpNet.bind("127.0.0.1:0").await.unwrap()
 }
 
-/// A replica alone on a disk of its own.
+/// Starts a single-member cluster on `disk`.
 async fn start(disk: &MemDisk) -> (Replica, KvClient<Channel>) {
     start_member(disk, options(&TempDir::new().unwrap()), bind().await).await
 }
 
+/// Starts a replica, waits until it is ready, and connects to it.
 async fn start_member(
     disk: &(impl Disk + Clone),
     options: ReplicaOptions,
@@ -54,8 +56,8 @@ async fn launch(disk: &(impl Disk + Clone), options: ReplicaOptions, peer: Box<d
     let mut raft = options.raft(address(&*ports.client), address(&*ports.peer)).unwrap();
     raft.data_dir = "/data".into();
     raft.checkpoints.kind = CheckpointKind::Disk;
-    raft.checkpoints.min_log_bytes = SEGMENT;
-    raft.wal = WalOptions { segment_bytes: SEGMENT, prewrite_bytes: 0, ..WalOptions::default() };
+    raft.checkpoints.min_log_bytes = SEGMENT_BYTES;
+    raft.wal = WalOptions { segment_bytes: SEGMENT_BYTES, prewrite_bytes: 0, ..WalOptions::default() };
     let seams = Seams {
         clock: Arc::new(SystemClock::new()),
         rng: Arc::new(SystemRng),
@@ -65,19 +67,27 @@ async fn launch(disk: &(impl Disk + Clone), options: ReplicaOptions, peer: Box<d
     };
     let shutdown = Shutdown::new();
     let starting = Replica::start_with(options, raft, seams, ports, &shutdown, |_| ());
-    within("a start", starting).await.unwrap()
+    within("the replica to start", starting).await.unwrap()
 }
 
-/// Puts until it is refused, or until it is not refused any more.
-async fn put_until(kv: &mut KvClient<Channel>, refused: bool) {
+#[derive(Clone, Copy, PartialEq)]
+enum Outcome {
+    Accepted,
+    Rejected,
+}
+
+/// Writes new `fill*` keys until a put has the `wanted` outcome. Only `ResourceExhausted` counts as a rejection.
+async fn put_until(kv: &mut KvClient<Channel>, wanted: Outcome) {
     let value = bytes::Bytes::from(vec![b'v'; 4096]);
     let done = async {
         for i in 0u64.. {
             let key = format!("fill{i}").into();
             match kv.put(pb::PutRequest { key, value: value.clone(), ..Default::default() }).await {
-                Ok(_) if refused => {}
+                Ok(_) if wanted == Outcome::Rejected => {}
                 Ok(_) => return,
-                Err(status) if status.code() == Code::ResourceExhausted && refused => return,
+                Err(status) if status.code() == Code::ResourceExhausted && wanted == Outcome::Rejected => {
+                    return;
+                }
                 Err(status) if status.code() == Code::ResourceExhausted => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
@@ -85,24 +95,25 @@ async fn put_until(kv: &mut KvClient<Channel>, refused: bool) {
             }
         }
     };
-    within("an answer that changes", done).await;
+    within("a put with the wanted outcome", done).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_growth_and_nothing_else() {
+async fn a_full_disk_rejects_puts_but_allows_restarts_reads_deletes_and_compaction() {
     let disk = MemDisk::new();
-    // Before the start: a replica notices within a second that its disk has shrunk, and the fill takes less.
-    limit(&disk, 2 << 20);
+    // Set the capacity before the start. A running replica needs up to a second to notice a smaller disk, and the test
+    // fills the disk faster than that.
+    set_capacity(&disk, 2 << 20);
     let (replica, mut kv) = start(&disk).await;
     put(&mut kv, "kept", "v").await;
     assert_eq!(gauge(&replica, NOSPACE).await, 0);
     assert!(gauge(&replica, "metastore_disk_free_bytes").await > 1 << 20);
-    assert!(gauge(&replica, "metastore_disk_needed_bytes").await >= SEGMENT);
-    put_until(&mut kv, true).await;
+    assert!(gauge(&replica, "metastore_disk_needed_bytes").await >= SEGMENT_BYTES);
+    put_until(&mut kv, Outcome::Rejected).await;
     let full = MemDiskFaults { capacity_bytes: Some(disk.used_bytes()), ..MemDiskFaults::default() };
     disk.set_faults(full);
 
-    // It starts, reads, deletes, compacts.
+    // With no free byte, the replica still restarts, reads, deletes and compacts.
     replica.abandon().await;
     let (replica, mut kv) = start(&disk).await;
     assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);
@@ -113,31 +124,32 @@ async fn a_full_disk_refuses_growth_and_nothing_else() {
     within("a compaction", kv.compact(pb::CompactionRequest { revision, physical: true })).await.unwrap();
     assert_eq!(kv.range(range("fill", "film")).await.unwrap().into_inner().count, 0);
 
-    // With room on the disk it goes on by itself.
+    // Once there is space again, the replica accepts puts without an operator's help.
     disk.set_faults(MemDiskFaults::default());
-    put_until(&mut kv, false).await;
+    put_until(&mut kv, Outcome::Accepted).await;
     replica.shutdown().await;
 }
 
+/// Returns the value of one series from the replica's `/metrics`.
 pub async fn gauge(replica: &Replica, series: &str) -> u64 {
     let (_, text) = http(replica.client_addr(), "/metrics").await;
     let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {series} in {text}")).parse().unwrap()
 }
 
-async fn until_set(replica: &Replica, series: &'static str) {
+async fn wait_until_nonzero(replica: &Replica, series: &'static str) {
     let is_set = || async { if gauge(replica, series).await > 0 { Ok(()) } else { Err("0".to_owned()) } };
-    testkit::eventually_async(PATIENCE, series, is_set).await;
+    testkit::eventually_async(TIMEOUT, series, is_set).await;
 }
 
-fn limit(disk: &MemDisk, bytes: u64) {
+fn set_capacity(disk: &MemDisk, bytes: u64) {
     disk.set_faults(MemDiskFaults { capacity_bytes: Some(bytes), ..MemDiskFaults::default() });
 }
 
 /// Writes until the disk is full and every replica has a checkpoint of the large state.
 async fn fill(replicas: &[&Replica], kv: &mut KvClient<Channel>) {
-    put(kv, "kept", &"v".repeat(SEGMENT as usize / 8)).await;
-    put_until(kv, true).await;
+    put(kv, "kept", &"v".repeat(SEGMENT_BYTES as usize / 8)).await;
+    put_until(kv, Outcome::Rejected).await;
     for replica in replicas {
         within("a checkpoint", replica.status().wait_for(|status| status.checkpoint.is_some()))
             .await
@@ -154,25 +166,25 @@ async fn delete_and_compact(kv: &mut KvClient<Channel>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_disk_accepts_puts_again_after_deletes() {
-    for (restart, no_byte_free) in [(false, false), (true, false), (false, true)] {
+    for (restart, shrink_to_usage) in [(false, false), (true, false), (false, true)] {
         let disk = MemDisk::new();
-        // A disk that shrinks to its usage must still hold an empty store, which needs more than three segments. On the
-        // small disk, usage falls below that if the log is purged first.
-        limit(&disk, if no_byte_free { 2 * SMALL_DISK } else { SMALL_DISK });
+        // The case that shrinks the disk to its current usage starts with a larger disk. An empty store needs more than
+        // three segments, and on the small disk the usage can be below that if the log was just purged.
+        set_capacity(&disk, if shrink_to_usage { 2 * SMALL_DISK_BYTES } else { SMALL_DISK_BYTES });
         let (mut replica, mut kv) = start(&disk).await;
         fill(&[&replica], &mut kv).await;
-        if no_byte_free {
-            limit(&disk, disk.used_bytes());
+        if shrink_to_usage {
+            set_capacity(&disk, disk.used_bytes());
         }
         delete_and_compact(&mut kv).await;
         if restart {
             replica.abandon().await;
             (replica, kv) = start(&disk).await;
         }
-        put_until(&mut kv, false).await;
+        put_until(&mut kv, Outcome::Accepted).await;
         replica.abandon().await;
 
-        // What is left on the disk is enough to recover.
+        // The data that survives a power loss is enough to recover.
         let (replica, mut kv) = start(&disk.crash(1)).await;
         assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);
         replica.shutdown().await;
@@ -188,7 +200,7 @@ async fn three_small_disks_accept_puts_again_after_deletes() {
         let options =
             ReplicaOptions { node_name: format!("r{i}"), initial: initial.clone(), ..options(&dir) };
         let disk = MemDisk::new();
-        limit(&disk, SMALL_DISK);
+        set_capacity(&disk, SMALL_DISK_BYTES);
         async move { start_member(&disk, options, peer).await }
     });
     let (replicas, mut kvs): (Vec<_>, Vec<_>) =
@@ -196,7 +208,7 @@ async fn three_small_disks_accept_puts_again_after_deletes() {
     fill(&replicas.iter().collect::<Vec<_>>(), &mut kvs[0]).await;
     delete_and_compact(&mut kvs[1]).await;
     for kv in &mut kvs {
-        put_until(kv, false).await;
+        put_until(kv, Outcome::Accepted).await;
     }
     for replica in replicas {
         replica.abandon().await;
@@ -207,7 +219,7 @@ async fn three_small_disks_accept_puts_again_after_deletes() {
 async fn a_disk_that_filled_up_during_a_restart_rejects_the_first_put() {
     let disk = MemDisk::new();
     start(&disk).await.0.shutdown().await;
-    limit(&disk, disk.used_bytes());
+    set_capacity(&disk, disk.used_bytes());
     let (replica, mut kv) = start(&disk).await;
     let rejected = kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
     assert_eq!(rejected.code(), Code::ResourceExhausted);
@@ -217,60 +229,65 @@ async fn a_disk_that_filled_up_during_a_restart_rejects_the_first_put() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_alarm_ends_on_a_disk_with_barely_enough_space() {
+async fn the_nospace_alarm_clears_on_a_disk_with_barely_enough_space() {
     let disk = MemDisk::new();
     let (replica, mut kv) = start(&disk).await;
-    limit(&disk, disk.used_bytes());
-    until_set(&replica, NOSPACE).await;
-    limit(&disk, disk.used_bytes() + SEGMENT + SEGMENT / 20);
-    put_until(&mut kv, false).await;
+    set_capacity(&disk, disk.used_bytes());
+    wait_until_nonzero(&replica, NOSPACE).await;
+    set_capacity(&disk, disk.used_bytes() + SEGMENT_BYTES + SEGMENT_BYTES / 20);
+    put_until(&mut kv, Outcome::Accepted).await;
     replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_reader_does_not_keep_the_disk_full() {
     let disk = MemDisk::new();
-    limit(&disk, 2 * SMALL_DISK);
+    set_capacity(&disk, 2 * SMALL_DISK_BYTES);
     let options = ReplicaOptions { values_cache: ByteSize(0), ..options(&TempDir::new().unwrap()) };
     let (replica, mut kv) = start_member(&disk, options, bind().await).await;
     fill(&[&replica], &mut kv).await;
     // Moves all values to tables, and leaves no log that could be freed instead.
     disk.set_faults(MemDiskFaults::default());
     within("a defragmentation", replica.raft().defragment()).await.unwrap();
-    put_until(&mut kv, false).await;
-    limit(&disk, disk.used_bytes());
-    until_set(&replica, NOSPACE).await;
+    put_until(&mut kv, Outcome::Accepted).await;
+    set_capacity(&disk, disk.used_bytes());
+    wait_until_nonzero(&replica, NOSPACE).await;
+    // A lookup that has not loaded its values yet stands in for a stalled reader.
     let lookup = |prefix| replica.raft().core().read().lookup(&RangeRequest::prefix(prefix)).unwrap();
-    let (of_deleted, of_live) = (lookup("fill"), lookup("kept"));
+    let (deleted_range, live_range) = (lookup("fill"), lookup("kept"));
     delete_and_compact(&mut kv).await;
-    put_until(&mut kv, false).await;
-    assert_eq!(of_deleted.load().err(), Some(LoadError::Removed));
-    assert_eq!(of_live.load().unwrap().key_values().next().unwrap().value.len() as u64, SEGMENT / 8);
+    put_until(&mut kv, Outcome::Accepted).await;
+    assert_eq!(deleted_range.load().err(), Some(LoadError::Removed));
+    assert_eq!(live_range.load().unwrap().key_values().next().unwrap().value.len() as u64, SEGMENT_BYTES / 8);
     replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_space_for_a_checkpoint_says_so_and_catches_up_later() {
+async fn a_member_without_space_for_a_checkpoint_reports_it_and_catches_up_later() {
     let address = format!("{}:0", testkit::own_address());
     let peers = futures_util::future::try_join_all([(); 3].map(|()| TcpNet.bind(&address))).await.unwrap();
     let addresses: Vec<_> = peers.iter().map(|peer| peer.local_addr().unwrap().to_string()).collect();
     let initial: Vec<_> = (0..3).map(|i| format!("r{i}={}", addresses[i])).collect();
-    let (dir, disks) = (TempDir::new().unwrap(), [(); 3].map(|()| MemDisk::new()));
-    let of = |i| ReplicaOptions { node_name: format!("r{i}"), initial: initial.clone(), ..options(&dir) };
-    let starts = peers.into_iter().enumerate().map(|(i, peer)| start_member(&disks[i], of(i), peer));
+    let dir = TempDir::new().unwrap();
+    let disks = [(); 3].map(|()| MemDisk::new());
+    let options_of =
+        |i| ReplicaOptions { node_name: format!("r{i}"), initial: initial.clone(), ..options(&dir) };
+    let starts = peers.into_iter().enumerate().map(|(i, peer)| start_member(&disks[i], options_of(i), peer));
     let mut members = futures_util::future::join_all(starts).await;
+    // Stop the third member, write, and purge the log, so that the member needs a checkpoint to catch up.
     members.pop().unwrap().0.shutdown().await;
     for key in 0..40 {
-        put(&mut members[0].1, &format!("k{key}"), &"v".repeat(SEGMENT as usize / 4)).await;
+        put(&mut members[0].1, &format!("k{key}"), &"v".repeat(SEGMENT_BYTES as usize / 4)).await;
     }
     for (replica, _) in &members {
         within("a purge", replica.raft().defragment()).await.unwrap();
     }
 
-    limit(&disks[2], disks[2].used_bytes() + 3 * SEGMENT);
-    let late = launch(&disks[2], of(2), TcpNet.bind(&addresses[2]).await.unwrap()).await;
-    until_set(&late, "metastore_catch_up_blocked").await;
-    let mut maintenance = MaintenanceClient::new(channel(late.client_addr()).await);
+    // The checkpoint does not fit on its disk. The member reports that, and backs off between attempts.
+    set_capacity(&disks[2], disks[2].used_bytes() + 3 * SEGMENT_BYTES);
+    let lagging = launch(&disks[2], options_of(2), TcpNet.bind(&addresses[2]).await.unwrap()).await;
+    wait_until_nonzero(&lagging, "metastore_catch_up_blocked").await;
+    let mut maintenance = MaintenanceClient::new(channel(lagging.client_addr()).await);
     let errors = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().errors;
     let problem = meta_api::status::member_problem(&errors, true).unwrap();
     assert!(problem.starts_with("cannot catch up") && problem.contains("/data/"), "{problem}");
@@ -278,20 +295,21 @@ async fn a_member_without_space_for_a_checkpoint_says_so_and_catches_up_later() 
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(disks[2].refusals() - before < 8, "{} attempts in 2 s", disks[2].refusals() - before);
 
+    // With enough space it catches up.
     disks[2].set_faults(MemDiskFaults::default());
-    within("the catch-up", late.ready()).await;
-    assert_eq!(gauge(&late, "metastore_catch_up_blocked").await, 0);
-    for replica in members.into_iter().map(|(replica, _)| replica).chain([late]) {
+    within("the catch-up", lagging.ready()).await;
+    assert_eq!(gauge(&lagging, "metastore_catch_up_blocked").await, 0);
+    for replica in members.into_iter().map(|(replica, _)| replica).chain([lagging]) {
         replica.abandon().await;
     }
 }
 
-/// One disk for the data directory, and another at `/wal`.
+/// Two disks: index 0 holds the data directory, and index 1 holds `/wal`.
 #[derive(Clone, Default)]
 struct TwoDisks([MemDisk; 2]);
 
 impl TwoDisks {
-    fn of(&self, path: &Path) -> &MemDisk {
+    fn disk_for(&self, path: &Path) -> &MemDisk {
         &self.0[usize::from(path.starts_with("/wal"))]
     }
 
@@ -303,43 +321,43 @@ impl TwoDisks {
 
 impl Disk for TwoDisks {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        self.of(path).open(path, mode)
+        self.disk_for(path).open(path, mode)
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.of(dir).list(dir)
+        self.disk_for(dir).list(dir)
     }
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.of(dir).create_dir_all(dir)
+        self.disk_for(dir).create_dir_all(dir)
     }
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.of(path).remove_file(path)
+        self.disk_for(path).remove_file(path)
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.of(from).rename(from, to)
+        self.disk_for(from).rename(from, to)
     }
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.of(dir).sync_dir(dir)
+        self.disk_for(dir).sync_dir(dir)
     }
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        self.of(dir).free_bytes(dir)
+        self.disk_for(dir).free_bytes(dir)
     }
     fn device(&self, dir: &Path) -> io::Result<u64> {
         Ok(dir.starts_with("/wal").into())
     }
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        self.of(path).lock(path)
+        self.disk_for(path).lock(path)
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_wal_disk_is_purged_and_holds_a_larger_state() {
+async fn a_small_wal_disk_is_purged_so_that_the_state_can_outgrow_it() {
     let disks = TwoDisks::default();
-    limit(&disks.0[1], SMALL_DISK);
+    set_capacity(&disks.0[1], SMALL_DISK_BYTES);
     let (replica, mut kv) = disks.start().await;
-    let value = bytes::Bytes::from(vec![b'v'; SEGMENT as usize / 8]);
+    let value = bytes::Bytes::from(vec![b'v'; SEGMENT_BYTES as usize / 8]);
     let mut written = 0;
     let writes = async {
-        while written * SEGMENT / 8 < 2 * SMALL_DISK {
+        while written * SEGMENT_BYTES / 8 < 2 * SMALL_DISK_BYTES {
             let key = format!("fill{written}").into();
             match kv.put(pb::PutRequest { key, value: value.clone(), ..Default::default() }).await {
                 Ok(_) => written += 1,
@@ -351,7 +369,10 @@ async fn a_small_wal_disk_is_purged_and_holds_a_larger_state() {
         }
     };
     within("the writes", writes).await;
-    assert!(gauge(&replica, "metastore_disk_free_bytes").await < SMALL_DISK, "the fuller disk is reported");
+    assert!(
+        gauge(&replica, "metastore_disk_free_bytes").await < SMALL_DISK_BYTES,
+        "the fuller disk is reported"
+    );
     replica.abandon().await;
     let (replica, mut kv) = TwoDisks(disks.0.each_ref().map(|disk| disk.crash(1))).start().await;
     assert_eq!(kv.range(range("fill", "film")).await.unwrap().into_inner().count as u64, written);
@@ -359,18 +380,18 @@ async fn a_small_wal_disk_is_purged_and_holds_a_larger_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_data_disk_beside_a_wal_disk_accepts_puts_again_after_deletes() {
+async fn a_full_data_disk_with_a_separate_wal_disk_accepts_puts_again_after_deletes() {
     let disks = TwoDisks::default();
-    limit(&disks.0[0], SMALL_DISK);
+    set_capacity(&disks.0[0], SMALL_DISK_BYTES);
     let (replica, mut kv) = disks.start().await;
     fill(&[&replica], &mut kv).await;
-    assert_eq!(disks.0[0].contents(Path::new("/data/reserve")).unwrap().len() as u64, SEGMENT);
-    limit(&disks.0[0], disks.0[0].used_bytes());
+    assert_eq!(disks.0[0].contents(Path::new("/data/reserve")).unwrap().len() as u64, SEGMENT_BYTES);
+    set_capacity(&disks.0[0], disks.0[0].used_bytes());
     let full_at = replica.raft().inspect().committed;
     delete_and_compact(&mut kv).await;
     within("a checkpoint", replica.status().wait_for(|status| status.checkpoint > full_at)).await.unwrap();
-    limit(&disks.0[0], SMALL_DISK);
-    put_until(&mut kv, false).await;
+    set_capacity(&disks.0[0], SMALL_DISK_BYTES);
+    put_until(&mut kv, Outcome::Accepted).await;
     assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);
     replica.shutdown().await;
 }

@@ -8,7 +8,7 @@ use meta_replica::Replica;
 use tonic::Code;
 
 use crate::http::http;
-use crate::rig::{Lone, Three, Watching, channel, put, within};
+use crate::rig::{SingleReplica, ThreeReplicas, WatchStream, channel, put, within};
 
 const VALUE_BYTES: usize = 100_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -46,8 +46,8 @@ impl Scrape {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_metrics_follow_traffic_a_failure_and_a_removal() {
-    let mut three = Three::start().await;
-    let id = three.alive(2).status().borrow().member_id;
+    let mut three = ThreeReplicas::start().await;
+    let id = three.replica(2).status().borrow().member_id;
     let series = |name: &str| format!("etcd_network_peer_{name}{{To=\"{id:x}\"}}");
     let (probes, failures) = (series("round_trip_time_seconds_count"), series("sent_failures_total"));
 
@@ -56,12 +56,14 @@ async fn peer_metrics_follow_traffic_a_failure_and_a_removal() {
     let (sent, received) = ("sent_bytes_total{To=", "received_bytes_total{From=");
     for (member, name) in [(0, received), (1, received), (2, sent)] {
         let is_counted = |scrape: &Scrape| scrape.value(&format!("etcd_network_peer_{name}")) > VALUE_BYTES;
-        Scrape::until(three.alive(member), name, is_counted).await;
+        Scrape::until(three.replica(member), name, is_counted).await;
     }
 
+    // Stopping the third member increases the send failures of the other two.
     let mut failed_before = Vec::new();
     for member in [0, 1] {
-        let scrape = Scrape::until(three.alive(member), "a probe", |it| it.value(&probes) > 0).await;
+        let scrape =
+            Scrape::until(three.replica(member), "a probe", |scrape| scrape.value(&probes) > 0).await;
         let bounds = scrape.bounds("etcd_network_peer_round_trip_time_seconds", &format!("\"{id:x}\""));
         assert_eq!(
             (bounds.len(), bounds[0], &bounds[14..]),
@@ -72,16 +74,17 @@ async fn peer_metrics_follow_traffic_a_failure_and_a_removal() {
     }
     three.replicas[2].take().unwrap().abandon().await;
     for (member, before) in failed_before.into_iter().enumerate() {
-        Scrape::until(three.alive(member), "a failure", |it| it.value(&failures) > before).await;
+        Scrape::until(three.replica(member), "a failure", |scrape| scrape.value(&failures) > before).await;
     }
 
-    let mut cluster = ClusterClient::new(channel(three.alive(0).client_addr()).await);
+    // Removing the third member drops its series.
+    let mut cluster = ClusterClient::new(channel(three.replica(0).client_addr()).await);
     let remove = async {
         // An election fails the request or leaves its outcome unknown.
         while cluster
             .member_remove(pb::MemberRemoveRequest { id })
             .await
-            .is_err_and(|it| it.code() != Code::NotFound)
+            .is_err_and(|status| status.code() != Code::NotFound)
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -89,19 +92,21 @@ async fn peer_metrics_follow_traffic_a_failure_and_a_removal() {
     within("the removal", remove).await;
     for member in [0, 1] {
         let is_gone = |scrape: &Scrape| !scrape.0.contains(&format!("\"{id:x}\""));
-        let scrape = Scrape::until(three.alive(member), "the removed member is dropped", is_gone).await;
+        let scrape = Scrape::until(three.replica(member), "the member's series to disappear", is_gone).await;
         assert_eq!(scrape.0.matches("\netcd_network_peer_sent_failures_total{").count(), 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_database_size_is_what_counts_towards_the_quota() {
+    // With a history limit only the current version of the key counts. Without one (0), all three versions count.
     for (history_limit, versions) in [(1 << 20, 1), (0, 3)] {
-        let mut lone = Lone::start_with(|options| options.history_max_bytes.0 = history_limit).await;
+        let mut single =
+            SingleReplica::start_with(|options| options.history_max_bytes.0 = history_limit).await;
         for _ in 0..3 {
-            lone.put("key", &"v".repeat(VALUE_BYTES)).await;
+            single.put("key", &"v".repeat(VALUE_BYTES)).await;
         }
-        let scrape = Scrape::until(&lone.replica, "a scrape", |_| true).await;
+        let scrape = Scrape::until(&single.replica, "a scrape", |_| true).await;
         for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
             assert_eq!(scrape.value(name) / VALUE_BYTES, versions, "{name}, history limit {history_limit}");
         }
@@ -109,28 +114,31 @@ async fn the_database_size_is_what_counts_towards_the_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_checkpoint_is_a_backend_commit() {
+async fn a_checkpoint_is_reported_as_a_backend_commit() {
     let name = "etcd_disk_backend_commit_duration_seconds";
     let commits = |scrape: &Scrape| scrape.value(&format!("{name}_count"));
-    let mut lone = Lone::start_with(|options| options.checkpoint_min_log.0 = VALUE_BYTES as u64).await;
-    lone.put("small", "v").await;
-    let scrape = Scrape::until(&lone.replica, "a scrape", |_| true).await;
+    let mut single =
+        SingleReplica::start_with(|options| options.checkpoint_min_log.0 = VALUE_BYTES as u64).await;
+    single.put("small", "v").await;
+    let scrape = Scrape::until(&single.replica, "a scrape", |_| true).await;
     assert_eq!(commits(&scrape), 0);
     let bounds = scrape.bounds(name, "");
     assert_eq!((bounds.len(), bounds[0], &bounds[13..]), (15, "0.001", &["8.192", "+Inf"][..]));
 
-    lone.put("large", &"v".repeat(VALUE_BYTES)).await;
-    Scrape::until(&lone.replica, "the checkpoint is committed", |scrape| commits(scrape) == 1).await;
+    single.put("large", &"v".repeat(VALUE_BYTES)).await;
+    Scrape::until(&single.replica, "the checkpoint", |scrape| commits(scrape) == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_closed_watch_is_not_a_failure_and_latencies_have_a_bucket_at_the_alerts_threshold() {
-    let lone = Lone::start().await;
-    let mut stream = Watching::open(lone.channel().await).await;
+    let single = SingleReplica::start().await;
+    let mut stream = WatchStream::open(single.channel().await).await;
     stream.watch("key", "", 0).await;
     drop(stream);
     let ended = |code| format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_type=\"bidi_stream\"");
-    let scrape = Scrape::until(&lone.replica, "the watch ends", |it| it.value(&ended("Canceled")) == 1).await;
+    let scrape =
+        Scrape::until(&single.replica, "the watch to end", |scrape| scrape.value(&ended("Canceled")) == 1)
+            .await;
     assert!(scrape.0.contains(&ended("Unavailable")) && scrape.value(&ended("Unavailable")) == 0);
     assert!(scrape.bounds("grpc_server_handling_seconds", "\"Put\"").contains(&"0.15"));
 }

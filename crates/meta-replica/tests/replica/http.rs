@@ -1,4 +1,4 @@
-//! HTTP/1 on the gRPC port.
+//! Tests the HTTP/1 endpoints on the client port: health probes, `/version`, `/metrics` and `/kv`.
 
 use std::net::SocketAddr;
 
@@ -7,30 +7,31 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::rig::{Lone, within};
+use crate::rig::{SingleReplica, within};
 
+/// Sends `GET path` and returns the status code and the body.
 pub async fn http(addr: SocketAddr, path: &str) -> (u16, String) {
     http_with(addr, path, "").await
 }
 
-/// The same with more headers, a line each.
+/// Like [`http`], with extra headers. Each line in `headers` must end with CRLF.
 pub async fn http_with(addr: SocketAddr, path: &str, headers: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: application/openmetrics-text\r\nConnection: close\r\n{headers}\r\n"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    within("an HTTP answer", stream.read_to_string(&mut answer)).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    within("an HTTP response", stream.read_to_string(&mut response)).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let code = head.split_whitespace().nth(1).unwrap().parse().unwrap();
     (code, body.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probes_version_and_metrics() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+async fn health_probes_version_and_metrics_are_served() {
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
     assert_eq!(http(addr, "/livez").await, (200, "ok\n".to_owned()));
     assert_eq!(http(addr, "/readyz").await, (200, "ok\n".to_owned()));
     assert_eq!(http(addr, "/health").await, (200, r#"{"health":"true","reason":""}"#.to_owned()));
@@ -46,12 +47,12 @@ async fn probes_version_and_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kv_for_curl() {
-    let mut lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
-    lone.put("/node/a b", "text").await;
+async fn kv_returns_keys_and_prefixes_as_json() {
+    let mut single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
+    single.put("/node/a b", "text").await;
     let binary = pb::PutRequest { key: "/node/c".into(), value: vec![0xff, 0].into(), ..Default::default() };
-    lone.kv.put(binary).await.unwrap();
+    single.kv.put(binary).await.unwrap();
     let (code, one) = http(addr, "/kv//node/a%20b").await;
     let one: Value = serde_json::from_str(&one).unwrap();
     assert_eq!((code, &one["key"], &one["value"]), (200, &"/node/a b".into(), &"text".into()));
@@ -67,10 +68,10 @@ async fn kv_for_curl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kv_serves_no_read_during_a_corrupt_alarm() {
     use pb::alarm_request::AlarmAction::{Activate, Deactivate};
-    let mut lone = Lone::start().await;
-    lone.put("k", "v").await;
-    let (addr, member_id) = (lone.replica.client_addr(), lone.replica.status().borrow().member_id);
-    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(lone.channel().await);
+    let mut single = SingleReplica::start().await;
+    single.put("k", "v").await;
+    let (addr, member_id) = (single.replica.client_addr(), single.replica.status().borrow().member_id);
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(single.channel().await);
     for (action, expected, text) in [(Activate, 503, "corrupt cluster"), (Deactivate, 200, "\"value\":\"v\"")]
     {
         let alarm =
@@ -88,18 +89,18 @@ async fn kv_serves_no_read_during_a_corrupt_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_page_of_metrics_lists_what_is_exported() {
+async fn the_metrics_reference_lists_exactly_the_exported_metrics() {
     let page = include_str!("../../../../docs/reference/metrics.md");
     let rows = page.split("## Replica").nth(1).unwrap().split("\n## ").next().unwrap();
-    let names =
+    let name_in_row =
         |line: &str| line.strip_prefix("| `").and_then(|rest| Some(rest.split_once('`')?.0.to_owned()));
-    let mut listed: Vec<_> = rows.lines().filter_map(names).collect();
-    let lone = Lone::start().await;
-    let (_, text) = http(lone.replica.client_addr(), "/metrics").await;
-    let typed =
+    let mut documented: Vec<_> = rows.lines().filter_map(name_in_row).collect();
+    let single = SingleReplica::start().await;
+    let (_, text) = http(single.replica.client_addr(), "/metrics").await;
+    let name_in_type_line =
         |line: &str| line.strip_prefix("# TYPE ").and_then(|rest| Some(rest.split_once(' ')?.0.to_owned()));
     let mut exported: Vec<_> =
-        text.lines().filter_map(typed).filter(|name| name.starts_with("metastore_")).collect();
+        text.lines().filter_map(name_in_type_line).filter(|name| name.starts_with("metastore_")).collect();
     // Every process exports these.
     let common = [
         "metastore_build",
@@ -109,7 +110,7 @@ async fn the_page_of_metrics_lists_what_is_exported() {
         "metastore_tls_",
     ];
     exported.retain(|name| !common.iter().any(|prefix| name.starts_with(prefix)));
-    listed.sort();
+    documented.sort();
     exported.sort();
-    assert_eq!(listed, exported);
+    assert_eq!(documented, exported);
 }

@@ -1,4 +1,4 @@
-//! KV: the fixed answers of a real etcd, limits, restarts.
+//! Tests the KV service: errors and edge cases that must match etcd, size limits, the quota, and restarts.
 
 use bytes::Bytes;
 use meta_api::pb::etcdserverpb as pb;
@@ -11,7 +11,7 @@ use meta_api::status::{ErrorClass, classify};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::rig::{Lone, get, range, refused, within};
+use crate::rig::{SingleReplica, assert_rejected, get, range, within};
 
 fn put(key: &str) -> pb::PutRequest {
     pb::PutRequest { key: Bytes::copy_from_slice(key.as_bytes()), value: "v".into(), ..Default::default() }
@@ -37,46 +37,63 @@ fn compare(key: &str, target: CompareTarget, result: CompareResult, given: Targe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_are_etcds() {
-    let mut lone = Lone::start().await;
-    let kv = &mut lone.kv;
+async fn invalid_requests_fail_with_etcds_errors() {
+    let mut single = SingleReplica::start().await;
+    let kv = &mut single.kv;
     let invalid = Code::InvalidArgument;
-    refused(kv.put(put("")).await, invalid, "etcdserver: key is not provided");
-    refused(kv.range(range("", "")).await, invalid, "etcdserver: key is not provided");
-    refused(kv.delete_range(delete("", "")).await, invalid, "etcdserver: key is not provided");
+    assert_rejected(kv.put(put("")).await, invalid, "etcdserver: key is not provided");
+    assert_rejected(kv.range(range("", "")).await, invalid, "etcdserver: key is not provided");
+    assert_rejected(kv.delete_range(delete("", "")).await, invalid, "etcdserver: key is not provided");
     let missing = pb::PutRequest { value: Bytes::new(), ignore_value: true, ..put("missing") };
-    refused(kv.put(missing).await, invalid, "etcdserver: key not found");
+    assert_rejected(kv.put(missing).await, invalid, "etcdserver: key not found");
     let both = pb::PutRequest { ignore_value: true, ..put("k") };
-    refused(kv.put(both).await, invalid, "etcdserver: value is provided");
+    assert_rejected(kv.put(both).await, invalid, "etcdserver: value is provided");
     let both = pb::PutRequest { ignore_lease: true, lease: 7, ..put("k") };
-    refused(kv.put(both).await, invalid, "etcdserver: lease is provided");
+    assert_rejected(kv.put(both).await, invalid, "etcdserver: lease is provided");
     let unknown = pb::PutRequest { lease: 7, ..put("k") };
-    refused(kv.put(unknown).await, Code::NotFound, "etcdserver: requested lease not found");
-    let many = txn((0..129).map(|i| Request::RequestPut(put(&format!("k{i}")))));
-    refused(kv.txn(many).await, invalid, "etcdserver: too many operations in txn request");
-    let twice = txn([Request::RequestPut(put("q")), Request::RequestPut(put("q"))]);
-    refused(kv.txn(twice).await, invalid, "etcdserver: duplicate key given in txn request");
-    let covered = txn([Request::RequestDeleteRange(delete("a", "\0")), Request::RequestPut(put("b"))]);
-    refused(kv.txn(covered).await, invalid, "etcdserver: duplicate key given in txn request");
-    let odd = pb::RangeRequest { sort_target: 99, ..range("a", "z") };
-    refused(kv.range(odd).await, invalid, "etcdserver: invalid sort option");
+    assert_rejected(kv.put(unknown).await, Code::NotFound, "etcdserver: requested lease not found");
+    let too_many = txn((0..129).map(|i| Request::RequestPut(put(&format!("k{i}")))));
+    assert_rejected(kv.txn(too_many).await, invalid, "etcdserver: too many operations in txn request");
+    let put_twice = txn([Request::RequestPut(put("q")), Request::RequestPut(put("q"))]);
+    assert_rejected(kv.txn(put_twice).await, invalid, "etcdserver: duplicate key given in txn request");
+    let put_in_deleted_range =
+        txn([Request::RequestDeleteRange(delete("a", "\0")), Request::RequestPut(put("b"))]);
+    assert_rejected(
+        kv.txn(put_in_deleted_range).await,
+        invalid,
+        "etcdserver: duplicate key given in txn request",
+    );
+    let bad_sort = pb::RangeRequest { sort_target: 99, ..range("a", "z") };
+    assert_rejected(kv.range(bad_sort).await, invalid, "etcdserver: invalid sort option");
     let future = "etcdserver: mvcc: required revision is a future revision";
     let ahead = pb::RangeRequest { revision: 1_000_000_000, ..range("a", "") };
-    refused(kv.range(ahead).await, Code::OutOfRange, future);
+    assert_rejected(kv.range(ahead).await, Code::OutOfRange, future);
     let ahead = pb::CompactionRequest { revision: 1_000_000_000, physical: false };
-    refused(kv.compact(ahead).await, Code::OutOfRange, future);
-    let above =
+    assert_rejected(kv.compact(ahead).await, Code::OutOfRange, future);
+    let put_twice_nested =
         txn([Request::RequestPut(put("q")), Request::RequestTxn(txn([Request::RequestPut(put("q"))]))]);
-    refused(kv.txn(above).await, invalid, "etcdserver: duplicate key given in txn request");
-    assert_eq!(get(kv, "k").await.header.unwrap().revision, 1, "a refused call changes nothing");
+    assert_rejected(
+        kv.txn(put_twice_nested).await,
+        invalid,
+        "etcdserver: duplicate key given in txn request",
+    );
+    assert_eq!(
+        get(kv, "k").await.header.unwrap().revision,
+        1,
+        "a rejected request must not change the revision"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sizes_are_limited_as_etcd_limits_them() {
-    let mut lone = Lone::start().await;
+async fn request_size_limits_match_etcd() {
+    let mut single = SingleReplica::start().await;
     let big = |bytes| pb::PutRequest { value: vec![b'x'; bytes].into(), ..put("big") };
-    let kv = &mut lone.kv;
-    refused(kv.put(big(1536 * 1024)).await, Code::InvalidArgument, "etcdserver: request is too large");
+    let kv = &mut single.kv;
+    assert_rejected(
+        kv.put(big(1536 * 1024)).await,
+        Code::InvalidArgument,
+        "etcdserver: request is too large",
+    );
     within("a put of 1.4 MiB", kv.put(big(1400 * 1024))).await.unwrap();
     let status = kv.put(big(3 << 20)).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
@@ -85,20 +102,20 @@ async fn sizes_are_limited_as_etcd_limits_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compaction_has_etcds_bounds_and_names_its_revision() {
-    let mut lone = Lone::start().await;
+async fn compaction_has_etcds_bounds_and_a_compacted_read_reports_the_compact_revision() {
+    let mut single = SingleReplica::start().await;
     for i in 0..5 {
-        lone.put("k", &i.to_string()).await;
+        single.put("k", &i.to_string()).await;
     }
-    let kv = &mut lone.kv;
+    let kv = &mut single.kv;
     let compact = |revision| pb::CompactionRequest { revision, physical: true };
     kv.compact(compact(4)).await.unwrap();
-    let gone = "etcdserver: mvcc: required revision has been compacted";
+    let compacted = "etcdserver: mvcc: required revision has been compacted";
     for revision in [4, 3, 0, -1] {
-        refused(kv.compact(compact(revision)).await, Code::OutOfRange, gone);
+        assert_rejected(kv.compact(compact(revision)).await, Code::OutOfRange, compacted);
     }
     let status = kv.range(pb::RangeRequest { revision: 3, ..range("k", "") }).await.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::OutOfRange, gone));
+    assert_eq!((status.code(), status.message()), (Code::OutOfRange, compacted));
     assert_eq!(classify(&status), ErrorClass::Compacted { compact_revision: 4 });
     let at = kv.range(pb::RangeRequest { revision: 4, ..range("k", "") }).await.unwrap().into_inner();
     assert_eq!((at.kvs[0].value.as_ref(), at.header.unwrap().revision), (&b"2"[..], 6));
@@ -106,22 +123,22 @@ async fn compaction_has_etcds_bounds_and_names_its_revision() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_and_empty_writes_do_not_move_the_revision() {
-    let mut lone = Lone::start().await;
-    assert_eq!(lone.put("a", "1").await, 2);
-    let kv = &mut lone.kv;
+    let mut single = SingleReplica::start().await;
+    assert_eq!(single.put("a", "1").await, 2);
+    let kv = &mut single.kv;
     let none = kv.delete_range(delete("none", "")).await.unwrap().into_inner();
     assert_eq!((none.deleted, none.header.unwrap().revision), (0, 2));
     let read = kv.txn(txn([Request::RequestRange(range("a", ""))])).await.unwrap().into_inner();
     assert_eq!(read.header.unwrap().revision, 2);
     let empty = kv.txn(pb::TxnRequest::default()).await.unwrap().into_inner();
     assert!(empty.succeeded && empty.header.unwrap().revision == 2);
-    let put_none = txn([Request::RequestDeleteRange(delete("none", ""))]);
-    assert_eq!(kv.txn(put_none).await.unwrap().into_inner().header.unwrap().revision, 2);
+    let delete_nothing = txn([Request::RequestDeleteRange(delete("none", ""))]);
+    assert_eq!(kv.txn(delete_nothing).await.unwrap().into_inner().header.unwrap().revision, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compares_on_a_missing_key() {
-    let mut lone = Lone::start().await;
+async fn compares_on_a_missing_key_match_etcd() {
+    let mut single = SingleReplica::start().await;
     use CompareTarget as T;
     let equal = CompareResult::Equal;
     let cases = [
@@ -135,73 +152,76 @@ async fn compares_on_a_missing_key() {
     for (target, result, given, holds) in cases {
         let compare = vec![compare("zz", target, result, given)];
         let request = pb::TxnRequest { compare, ..Default::default() };
-        let answer = lone.kv.txn(request).await.unwrap().into_inner();
-        assert_eq!(answer.succeeded, holds, "{target:?} {result:?}");
+        let response = single.kv.txn(request).await.unwrap().into_inner();
+        assert_eq!(response.succeeded, holds, "{target:?} {result:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_txn_sees_its_own_writes_and_says_at_which_revision() {
-    let mut lone = Lone::start().await;
-    lone.put("t", "3").await;
+async fn a_txn_reads_its_own_writes_and_each_response_has_its_revision() {
+    let mut single = SingleReplica::start().await;
+    single.put("t", "3").await;
     let request = txn([
         Request::RequestRange(range("t", "")),
         Request::RequestPut(pb::PutRequest { prev_kv: true, value: "4".into(), ..put("t") }),
         Request::RequestRange(range("t", "")),
     ]);
-    let answer = lone.kv.txn(request).await.unwrap().into_inner();
-    assert_eq!(answer.header.unwrap().revision, 3);
-    let [before, put, after] = &answer.responses[..] else { panic!("three answers") };
+    let response = single.kv.txn(request).await.unwrap().into_inner();
+    assert_eq!(response.header.unwrap().revision, 3);
+    let [before, put, after] = &response.responses[..] else { panic!("expected three responses") };
     let seen = |op: &pb::ResponseOp| match op.response.clone().unwrap() {
         Response::ResponseRange(r) => (r.header.unwrap().revision, r.kvs[0].value.clone()),
         other => panic!("{other:?}"),
     };
     assert_eq!(seen(before), (2, "3".into()));
     assert_eq!(seen(after), (3, "4".into()));
-    let Response::ResponsePut(put) = put.response.clone().unwrap() else { panic!("a put") };
+    let Response::ResponsePut(put) = put.response.clone().unwrap() else { panic!("expected a put response") };
     assert_eq!((put.header.unwrap().revision, put.prev_kv.unwrap().value), (3, "3".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn range_options() {
-    let mut lone = Lone::start().await;
+async fn range_supports_limits_filters_and_sorting() {
+    let mut single = SingleReplica::start().await;
     for (key, value) in [("key1", "5"), ("key2", "4"), ("key3", "3"), ("key4", "2"), ("key5", "1")] {
-        lone.put(key, value).await;
+        single.put(key, value).await;
     }
-    let kv = &mut lone.kv;
-    let mut ask = async |request: pb::RangeRequest| kv.range(request).await.unwrap().into_inner();
-    let cut = ask(pb::RangeRequest { limit: 2, ..range("key1", "key5") }).await;
-    assert_eq!((cut.count, cut.more, cut.kvs.len()), (4, true, 2));
-    let filtered = ask(pb::RangeRequest { min_mod_revision: 6, ..range("key", "kez") }).await;
+    let kv = &mut single.kv;
+    let mut read = async |request: pb::RangeRequest| kv.range(request).await.unwrap().into_inner();
+    let limited = read(pb::RangeRequest { limit: 2, ..range("key1", "key5") }).await;
+    assert_eq!((limited.count, limited.more, limited.kvs.len()), (4, true, 2));
+    let filtered = read(pb::RangeRequest { min_mod_revision: 6, ..range("key", "kez") }).await;
     assert_eq!((filtered.count, filtered.more, filtered.kvs.len()), (5, false, 1));
-    let counted = ask(pb::RangeRequest { count_only: true, limit: 1, ..range("key", "kez") }).await;
+    let counted = read(pb::RangeRequest { count_only: true, limit: 1, ..range("key", "kez") }).await;
     assert_eq!((counted.count, counted.more, counted.kvs.len()), (5, false, 0));
-    let names = ask(pb::RangeRequest { keys_only: true, ..range("key", "kez") }).await;
-    assert!(names.kvs.iter().all(|kv| kv.value.is_empty() && kv.mod_revision > 1));
+    let keys_only = read(pb::RangeRequest { keys_only: true, ..range("key", "kez") }).await;
+    assert!(keys_only.kvs.iter().all(|kv| kv.value.is_empty() && kv.mod_revision > 1));
+    // Sort order 1 is ASCEND, and sort target 4 is VALUE.
     let sorted =
-        ask(pb::RangeRequest { sort_order: 1, sort_target: 4, limit: 2, ..range("key", "kez") }).await;
+        read(pb::RangeRequest { sort_order: 1, sort_target: 4, limit: 2, ..range("key", "kez") }).await;
     let keys: Vec<_> = sorted.kvs.iter().map(|kv| kv.key.clone()).collect();
     assert_eq!(keys, ["key5", "key4"]);
-    let reversed = ask(range("key5", "key1")).await;
+    let reversed = read(range("key5", "key1")).await;
     assert_eq!((reversed.count, reversed.kvs.len()), (0, 0));
-    let local = ask(pb::RangeRequest { serializable: true, ..range("key1", "") }).await;
-    assert_eq!(local.kvs.len(), 1);
+    let serializable = read(pb::RangeRequest { serializable: true, ..range("key1", "") }).await;
+    assert_eq!(serializable.kvs.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_range_and_the_stream_of_it_agree() {
-    let mut lone = Lone::start().await;
+async fn range_stream_returns_the_same_keys_as_range() {
+    let mut single = SingleReplica::start().await;
     for chunk in 0..40 {
         let puts = (0..100).map(|i| {
             let value = vec![b'v'; 400].into();
             Request::RequestPut(pb::PutRequest { value, ..put(&format!("k{:05}", chunk * 100 + i)) })
         });
-        within("a txn", lone.kv.txn(txn(puts))).await.unwrap();
+        within("a txn", single.kv.txn(txn(puts))).await.unwrap();
     }
-    let whole = lone.kv.range(range("k", "l")).await.unwrap().into_inner();
+    let whole = single.kv.range(range("k", "l")).await.unwrap().into_inner();
     assert_eq!((whole.count, whole.kvs.len()), (4000, 4000));
-    let mut chunks = lone.kv.range_stream(range("k", "l")).await.unwrap().into_inner();
-    let (mut kvs, mut parts, mut last) = (Vec::new(), 0, None);
+    let mut chunks = single.kv.range_stream(range("k", "l")).await.unwrap().into_inner();
+    let mut kvs = Vec::new();
+    let mut parts = 0;
+    let mut last = None;
     while let Some(chunk) = within("a chunk", chunks.message()).await.unwrap() {
         let chunk = chunk.range_response.unwrap();
         assert!(last.is_none(), "the header is in the last chunk only");
@@ -213,92 +233,93 @@ async fn a_long_range_and_the_stream_of_it_agree() {
     assert_eq!(last, Some((whole.header.unwrap().revision, 4000, false)));
     assert_eq!(kvs, whole.kvs);
     let sorted = pb::RangeRequest { sort_order: 2, ..range("k", "l") };
-    assert_eq!(lone.kv.range_stream(sorted).await.unwrap_err().code(), Code::Unimplemented);
+    assert_eq!(single.kv.range_stream(sorted).await.unwrap_err().code(), Code::Unimplemented);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_keeps_what_was_acknowledged_and_the_revision() {
-    let mut lone = Lone::start().await;
+async fn a_restart_keeps_acknowledged_writes_and_the_revision() {
+    let mut single = SingleReplica::start().await;
     for i in 0..50 {
-        lone.put(&format!("k{i}"), "v").await;
+        single.put(&format!("k{i}"), "v").await;
     }
-    lone.kv.delete_range(delete("k49", "")).await.unwrap();
-    lone.kv.compact(pb::CompactionRequest { revision: 52, physical: true }).await.unwrap();
-    let mut lone = lone.restart().await;
-    let all = lone.kv.range(range("k", "l")).await.unwrap().into_inner();
+    single.kv.delete_range(delete("k49", "")).await.unwrap();
+    single.kv.compact(pb::CompactionRequest { revision: 52, physical: true }).await.unwrap();
+    let mut single = single.restart().await;
+    let all = single.kv.range(range("k", "l")).await.unwrap().into_inner();
     assert_eq!((all.count, all.header.unwrap().revision), (49, 52));
-    assert_eq!(lone.put("k49", "again").await, 53);
+    assert_eq!(single.put("k49", "again").await, 53);
 }
 
-/// To lift by hand what lifts itself is no success that changes nothing.
-async fn the_alarm_says_what_lifts_it(maintenance: &mut MaintenanceClient<Channel>) {
-    let ask = |action: AlarmAction, member_id| pb::AlarmRequest {
+/// Asserts that disarming the quota's NOSPACE alarm fails with an explanation, rather than succeeding without effect.
+/// The alarm clears by itself when keys are deleted.
+async fn assert_disarm_is_rejected_with_advice(maintenance: &mut MaintenanceClient<Channel>) {
+    let request = |action: AlarmAction, member_id| pb::AlarmRequest {
         action: action.into(),
         member_id,
         alarm: pb::AlarmType::Nospace.into(),
     };
-    let raised = maintenance.alarm(ask(AlarmAction::Get, 0)).await.unwrap().into_inner().alarms;
-    let [alarm] = &raised[..] else { panic!("one alarm, not {raised:?}") };
-    for (member_id, says) in [(alarm.member_id, "delete keys"), (7, "alarm:NOSPACE")] {
-        let kept = maintenance.alarm(ask(AlarmAction::Deactivate, member_id)).await.unwrap_err();
-        assert!(kept.message().contains(says), "{kept:?}");
+    let raised = maintenance.alarm(request(AlarmAction::Get, 0)).await.unwrap().into_inner().alarms;
+    let [alarm] = &raised[..] else { panic!("expected one alarm, got {raised:?}") };
+    for (member_id, expected) in [(alarm.member_id, "delete keys"), (7, "alarm:NOSPACE")] {
+        let error = maintenance.alarm(request(AlarmAction::Deactivate, member_id)).await.unwrap_err();
+        assert!(error.message().contains(expected), "{error:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_the_quota_puts_are_refused_until_keys_are_deleted() {
-    let mut lone = Lone::start_with(|options| options.quota.0 = 100_000).await;
+async fn over_the_quota_puts_are_rejected_until_keys_are_deleted() {
+    let mut single = SingleReplica::start_with(|options| options.quota.0 = 100_000).await;
     let kilobyte = "x".repeat(1000);
     let full = async {
         for i in 0.. {
             let request = pb::PutRequest { value: kilobyte.clone().into(), ..put(&format!("k{i:05}")) };
-            if let Err(status) = lone.kv.put(request).await {
+            if let Err(status) = single.kv.put(request).await {
                 return status;
             }
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         unreachable!()
     };
-    let status = within("the quota", full).await;
+    let status = within("the quota to be exceeded", full).await;
     let text = "etcdserver: mvcc: database space exceeded";
     assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, text));
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 1 };
-    refused(lone.lease.lease_grant(grant).await, Code::ResourceExhausted, text);
+    assert_rejected(single.lease.lease_grant(grant).await, Code::ResourceExhausted, text);
     let more = txn([Request::RequestPut(put("k"))]);
-    refused(lone.kv.txn(more).await, Code::ResourceExhausted, text);
-    // What makes no more of it goes on.
-    let read = get(&mut lone.kv, "k00000").await;
+    assert_rejected(single.kv.txn(more).await, Code::ResourceExhausted, text);
+    // Requests that add no data still succeed.
+    let read = get(&mut single.kv, "k00000").await;
     assert!(!read.kvs.is_empty());
-    lone.kv.txn(txn([Request::RequestRange(range("k", "l"))])).await.unwrap();
+    single.kv.txn(txn([Request::RequestRange(range("k", "l"))])).await.unwrap();
     let revision = read.header.unwrap().revision;
-    lone.kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
-    let mut maintenance = MaintenanceClient::new(lone.channel().await);
+    single.kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+    let mut maintenance = MaintenanceClient::new(single.channel().await);
     maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
-    the_alarm_says_what_lifts_it(&mut maintenance).await;
-    lone.kv.delete_range(delete("k", "l")).await.unwrap();
+    assert_disarm_is_rejected_with_advice(&mut maintenance).await;
+    single.kv.delete_range(delete("k", "l")).await.unwrap();
     let again = async {
-        while lone.kv.put(put("k")).await.is_err() {
+        while single.kv.put(put("k")).await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    within("puts to go on by themselves", again).await;
+    within("puts to be accepted again", again).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_over_its_bound_is_compacted_without_being_asked() {
-    let mut lone = Lone::start_with(|options| options.history_max_bytes.0 = 100_000).await;
+async fn history_over_its_size_limit_is_compacted_automatically() {
+    let mut single = SingleReplica::start_with(|options| options.history_max_bytes.0 = 100_000).await;
     let value = "x".repeat(4_000);
     let mut last = 0;
     for _ in 0..100 {
-        last = lone.put("k", &value).await;
+        last = single.put("k", &value).await;
     }
-    // A slow machine compacts between two puts too, and then once more for those after it.
+    // On a slow machine an early compaction may run between two puts, so wait for one that covers most of them.
     let bounded = async {
         loop {
             let oldest = pb::RangeRequest { revision: 2, ..range("k", "") };
-            if let Err(status) = lone.kv.range(oldest).await {
+            if let Err(status) = single.kv.range(oldest).await {
                 let ErrorClass::Compacted { compact_revision } = classify(&status) else {
-                    panic!("another refusal: {status}");
+                    panic!("unexpected error: {status}");
                 };
                 if compact_revision > 50 {
                     return compact_revision;
@@ -309,5 +330,5 @@ async fn history_over_its_bound_is_compacted_without_being_asked() {
     };
     let compact_revision = within("the compaction", bounded).await;
     assert!(compact_revision <= last, "{compact_revision} of {last}");
-    assert_eq!(get(&mut lone.kv, "k").await.kvs[0].version, 100, "what is current stays");
+    assert_eq!(get(&mut single.kv, "k").await.kvs[0].version, 100, "the current value must survive");
 }

@@ -1,4 +1,5 @@
-//! Responses above 1 MiB: every route delivers them intact and charges them to the response budget.
+//! Tests responses above 1 MiB: every route delivers them intact and charges them to the response budget, which limits
+//! the memory held by unsent responses.
 
 use std::time::Duration;
 
@@ -12,16 +13,17 @@ use tokio::net::{TcpSocket, TcpStream};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use crate::rig::{Lone, PATIENCE, get, range, within};
+use crate::rig::{SingleReplica, TIMEOUT, get, range, within};
 
-/// A replica with `count` values of 1 MiB under `v/`. Each large response takes its whole budget.
-async fn filled(count: usize) -> (Lone, KvClient<Channel>) {
-    let mut lone = Lone::start_with(|options| options.answer_bytes = ByteSize(1 << 20)).await;
+/// Starts a replica with `count` values of 1 MiB under `v/`. Its budget is so small that one large response uses all of
+/// it.
+async fn start_with_large_values(count: usize) -> (SingleReplica, KvClient<Channel>) {
+    let mut single = SingleReplica::start_with(|options| options.answer_bytes = ByteSize(1 << 20)).await;
     for key in 0..count {
-        lone.put(&format!("v/{key}"), &"x".repeat(1 << 20)).await;
+        single.put(&format!("v/{key}"), &"x".repeat(1 << 20)).await;
     }
-    let kv = KvClient::new(lone.channel().await).max_decoding_message_size(64 << 20);
-    (lone, kv)
+    let kv = KvClient::new(single.channel().await).max_decoding_message_size(64 << 20);
+    (single, kv)
 }
 
 fn txn(ops: impl IntoIterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
@@ -35,9 +37,9 @@ fn delete(key: &'static str, end: &str) -> pb::DeleteRangeRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_arrive_intact_whether_the_request_is_one_frame_or_many() {
-    let (_lone, mut kv) = filled(4).await;
+    let (_single, mut kv) = start_with_large_values(4).await;
     let all = kv.range(range("v/", "v0")).await.unwrap().into_inner().kvs;
-    // A request of 40 KB spans several HTTP/2 frames, so tonic decodes it.
+    // A request of 40 KB spans several HTTP/2 frames, so it bypasses the single-frame fast path and tonic decodes it.
     let padding = "0".repeat(40_000);
     for end in ["v0".to_owned(), format!("v0{padding}")] {
         assert!(kv.range(range("v/", &end)).await.unwrap().into_inner().kvs == all);
@@ -51,13 +53,15 @@ async fn large_responses_arrive_intact_whether_the_request_is_one_frame_or_many(
     let nested = txn([RequestTxn(txn([RequestDeleteRange(delete("v/", "v0"))]))]);
     let response = kv.txn(nested).await.unwrap().into_inner();
     let Some(ResponseTxn(inner)) = &response.responses[0].response else { panic!("not a transaction") };
-    assert!(matches!(&inner.responses[0].response, Some(ResponseDeleteRange(it)) if it.prev_kvs == all[2..]));
+    assert!(
+        matches!(&inner.responses[0].response, Some(ResponseDeleteRange(deleted)) if deleted.prev_kvs == all[2..])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_streamed_range_does_not_add_a_large_key_to_a_chunk() {
-    let (mut lone, mut kv) = filled(1).await;
-    lone.put("v/", "small").await;
+async fn a_streamed_range_sends_a_large_value_in_its_own_chunk() {
+    let (mut single, mut kv) = start_with_large_values(1).await;
+    single.put("v/", "small").await;
     let mut chunks = kv.range_stream(range("v/", "v0")).await.unwrap().into_inner();
     let mut keys = Vec::new();
     while let Some(chunk) = chunks.message().await.unwrap() {
@@ -77,10 +81,11 @@ async fn assert_budget_is_held(kv: &mut KvClient<Channel>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unread_http_page_or_delete_response_holds_the_budget() {
-    let (mut lone, mut kv) = filled(8).await;
-    lone.put("held", &"x".repeat(1 << 20)).await;
-    let address = lone.replica.client_addr();
+    let (mut single, mut kv) = start_with_large_values(8).await;
+    single.put("held", &"x".repeat(1 << 20)).await;
+    let address = single.replica.client_addr();
 
+    // An HTTP client with a small receive buffer reads only the first byte of its response.
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(64 << 10).unwrap();
     let mut page: TcpStream = socket.connect(address).await.unwrap();
@@ -95,13 +100,14 @@ async fn an_unread_http_page_or_delete_response_holds_the_budget() {
         (&8.into(), &false.into(), &"v/7".into())
     );
 
-    // With a window of one byte the response stays in the replica.
-    let narrow = Channel::from_shared(format!("http://{address}")).unwrap().initial_stream_window_size(1);
-    let narrow = KvClient::new(narrow.connect().await.unwrap());
-    let mut narrow = narrow.max_decoding_message_size(64 << 20);
-    let unread = tokio::spawn(async move { narrow.delete_range(delete("v/", "v0")).await.map(drop) });
+    // A gRPC client has a flow-control window of one byte, so its response stays in the replica's memory.
+    let small_window =
+        Channel::from_shared(format!("http://{address}")).unwrap().initial_stream_window_size(1);
+    let small_window = KvClient::new(small_window.connect().await.unwrap());
+    let mut small_window = small_window.max_decoding_message_size(64 << 20);
+    let unread = tokio::spawn(async move { small_window.delete_range(delete("v/", "v0")).await.map(drop) });
     let handled = "metastore_rpc_seconds_count{method=\"DeleteRange\"} 1";
-    testkit::eventually_true(PATIENCE, "the delete", || lone.replica.metrics().text().contains(handled))
+    testkit::eventually_true(TIMEOUT, "the delete", || single.replica.metrics().text().contains(handled))
         .await;
     assert_budget_is_held(&mut kv).await;
     unread.abort();

@@ -1,9 +1,9 @@
-//! A replica, and three of them, in this process, driven through the generated client over real ports.
+//! Integration tests of `meta-replica`. Each test runs one or three replicas in this process and calls them over real
+//! ports, mostly through the generated gRPC clients.
 
 mod access;
-mod apart;
 mod auth;
-mod cases;
+mod blocked_runtime;
 mod client_deadlines;
 mod cluster;
 mod connection_options;
@@ -16,22 +16,23 @@ mod faults;
 mod gateway;
 mod http;
 mod kv;
+mod kv_conformance;
 mod large_responses;
 mod lease;
-mod lines;
+mod locks_and_elections;
 mod maintenance;
 mod out_of_range;
 mod passwords;
 mod protocol;
 mod quota;
+mod regressions;
 mod request_fields;
 mod rig;
-mod sick;
 mod snapshots;
 mod sockets;
 mod status;
 mod stored_values;
-mod suite;
 mod tls;
 mod transport;
+mod unhealthy;
 mod watch;

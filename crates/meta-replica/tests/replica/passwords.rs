@@ -14,19 +14,21 @@ use meta_api::status::{OVERLOADED_HEADER, TOO_MANY_REQUESTS};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::rig::{Lone, within};
+use crate::rig::{SingleReplica, within};
 
+/// The passwords that [`Users::accepted`] tries.
 const CANDIDATES: [&str; 4] = ["", "old", "plain", "hashed"];
 
+/// A replica, with helpers that manage its users.
 struct Users {
     auth: AuthClient<Channel>,
-    _lone: Lone,
+    _single: SingleReplica,
 }
 
 impl Users {
     async fn start() -> Self {
-        let lone = Lone::start_with(|options| options.bcrypt_cost = 4).await;
-        Self { auth: AuthClient::new(lone.channel().await), _lone: lone }
+        let single = SingleReplica::start_with(|options| options.bcrypt_cost = 4).await;
+        Self { auth: AuthClient::new(single.channel().await), _single: single }
     }
 
     async fn add(&mut self, name: &str, password: &str, hash: &str, no_password: bool) -> Result<(), Status> {
@@ -45,6 +47,7 @@ impl Users {
         self.auth.user_change_password(request).await.map(drop)
     }
 
+    /// Adds `root` and enables authentication.
     async fn enable(&mut self) {
         self.add("root", "secret", "", false).await.unwrap();
         let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
@@ -126,10 +129,10 @@ async fn a_malformed_hash_is_rejected_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_storm_is_rejected_without_failed_logins_and_shows_in_the_status() {
-    let lone = Lone::start_with(|options| options.bcrypt_cost = 10).await;
-    let channel = lone.channel().await;
-    let mut users = Users { auth: AuthClient::new(channel.clone()), _lone: lone };
+async fn a_login_storm_is_rejected_as_overload_and_shows_in_the_status() {
+    let single = SingleReplica::start_with(|options| options.bcrypt_cost = 10).await;
+    let channel = single.channel().await;
+    let mut users = Users { auth: AuthClient::new(channel.clone()), _single: single };
     users.enable().await;
     let log_in = async |timeout| {
         let credentials = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
@@ -143,18 +146,24 @@ async fn a_login_storm_is_rejected_without_failed_logins_and_shows_in_the_status
         loop {
             for outcome in join_all((0..500).map(|_| log_in(Duration::from_millis(500)))).await {
                 let status = outcome.err().filter(|status| status.code() == Code::ResourceExhausted);
-                assert!(status.as_ref().is_none_or(|it| it.message() == TOO_MANY_REQUESTS), "{status:?}");
+                assert!(
+                    status.as_ref().is_none_or(|error| error.message() == TOO_MANY_REQUESTS),
+                    "{status:?}"
+                );
                 rejections += usize::from(status.is_some());
             }
             let mut request = tonic::Request::new(pb::StatusRequest {});
             request.metadata_mut().insert("token", token.parse().unwrap());
             let status = MaintenanceClient::new(channel.clone()).status(request).await.unwrap();
-            if let Some(work) = status.metadata().get(OVERLOADED_HEADER) {
-                break (work.clone(), status.into_inner().errors);
+            if let Some(overloaded_work) = status.metadata().get(OVERLOADED_HEADER) {
+                break (overloaded_work.clone(), status.into_inner().errors);
             }
         }
     };
-    let (work, errors) = within("the replica reports its overload", overloaded).await;
-    assert!(work == "logins" && errors.is_empty() && rejections > 0, "{work:?} {errors:?}");
+    let (overloaded_work, errors) = within("the replica to report its overload", overloaded).await;
+    assert!(
+        overloaded_work == "logins" && errors.is_empty() && rejections > 0,
+        "{overloaded_work:?} {errors:?}"
+    );
     log_in(Duration::from_secs(60)).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The quota holds from the first request after a start, and under concurrent writes.
+//! Checks that the storage quota is enforced under concurrent writes, and from the first request after a restart.
 
 use futures_util::future::join_all;
 use meta_api::pb::etcdserverpb as pb;
@@ -12,13 +12,13 @@ use process_kit::Shutdown;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::rig::{Lone, Three, channel, options, within};
+use crate::rig::{SingleReplica, ThreeReplicas, channel, options, within};
 
 const QUOTA: u64 = 100_000;
-const VALUE: usize = 20_000;
+const VALUE_BYTES: usize = 20_000;
 
 fn put(key: String) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: vec![b'v'; VALUE].into(), ..Default::default() }
+    pb::PutRequest { key: key.into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() }
 }
 
 /// Sends 64 puts at once and returns how many succeeded.
@@ -35,20 +35,20 @@ async fn burst(kv: &KvClient<Channel>, key: impl Fn(usize) -> String) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_exceeds_the_quota_by_at_most_one_request() {
-    let lone = Lone::start_with(|options| options.quota.0 = QUOTA).await;
-    assert_eq!(burst(&lone.kv, |_| "0".to_owned()).await, 64, "overwrites do not grow the store");
-    assert_eq!(burst(&lone.kv, |i| format!("k{i}")).await, QUOTA as usize / VALUE - 1);
+    let single = SingleReplica::start_with(|options| options.quota.0 = QUOTA).await;
+    assert_eq!(burst(&single.kv, |_| "0".to_owned()).await, 64, "overwrites do not grow the store");
+    assert_eq!(burst(&single.kv, |i| format!("k{i}")).await, QUOTA as usize / VALUE_BYTES - 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_quota_holds_from_the_first_request_after_a_restart() {
-    let Lone { replica, dir, kv, .. } = Lone::start().await;
+async fn the_quota_is_enforced_from_the_first_request_after_a_restart() {
+    let SingleReplica { replica, dir, kv, .. } = SingleReplica::start().await;
     burst(&kv, |i| format!("k{}", i % 8)).await;
     replica.abandon().await;
 
     let mut options: ReplicaOptions = options(&dir);
     options.quota.0 = QUOTA;
-    let replica = within("a start", Replica::start(options, &Shutdown::new())).await.unwrap();
+    let replica = within("the replica to start", Replica::start(options, &Shutdown::new())).await.unwrap();
     let channel = channel(replica.client_addr()).await;
     let (mut puts, mut txns) = (KvClient::new(channel.clone()), KvClient::new(channel.clone()));
     let mut leases = LeaseClient::new(channel);
@@ -63,12 +63,13 @@ async fn the_quota_holds_from_the_first_request_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_leaves_the_one_replica_whose_smaller_quota_is_exceeded() {
+async fn a_client_fails_over_from_the_only_replica_whose_quota_is_exceeded() {
     let three =
-        Three::start_with(|index, options| options.quota.0 = if index == 0 { 1 } else { QUOTA }).await;
+        ThreeReplicas::start_with(|index, options| options.quota.0 = if index == 0 { 1 } else { QUOTA })
+            .await;
     // Each client starts at a random endpoint.
     let write = async |key: &'static str, bytes: usize| {
-        let endpoints = (0..3).map(|index| three.alive(index).client_addr().to_string());
+        let endpoints = (0..3).map(|index| three.replica(index).client_addr().to_string());
         let request =
             PutRequest { key: key.into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() };
         EtcdKv::connect(endpoints, Default::default()).unwrap().put(request).await
@@ -77,6 +78,7 @@ async fn a_client_leaves_the_one_replica_whose_smaller_quota_is_exceeded() {
         write("small", 10).await.unwrap();
     }
     write("large", 2 * QUOTA as usize).await.unwrap();
+    // Once every replica has applied the large value, all three quotas are exceeded. Code 8 is ResourceExhausted.
     for index in 0..3 {
         crate::rig::get(&mut three.kv(index).await, "small").await;
     }

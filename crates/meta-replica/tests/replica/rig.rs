@@ -1,4 +1,4 @@
-//! Replicas in temporary directories on free ports, and clients of them.
+//! Shared helpers that start replicas in temporary directories on free ports and connect clients to them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,25 +15,26 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-/// Longer than anything takes on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The limit on every wait. It is generous, so that a busy machine does not fail a test.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Awaits `work`, and panics after [`TIMEOUT`]. `what` names the awaited result in the panic message.
 pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, work).await {
+    match tokio::time::timeout(TIMEOUT, work).await {
         Ok(done) => done,
-        Err(_) => panic!("{what}: not within {PATIENCE:?}"),
+        Err(_) => panic!("timed out after {TIMEOUT:?} waiting for {what}"),
     }
 }
 
-/// A cluster of one.
-pub struct Lone {
+/// A single-member cluster, with clients that are connected to it.
+pub struct SingleReplica {
     pub replica: Replica,
     pub dir: TempDir,
     pub kv: KvClient<Channel>,
     pub lease: LeaseClient<Channel>,
 }
 
-impl Lone {
+impl SingleReplica {
     pub async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
@@ -45,14 +46,17 @@ impl Lone {
         Self::open(options, dir).await
     }
 
-    /// Ends it as a kill would and starts it again on its directory.
+    /// Stops the replica without a graceful shutdown, as a kill would, and restarts it on its data directory with the
+    /// default options.
     pub async fn restart(self) -> Self {
         self.replica.abandon().await;
         Self::open(options(&self.dir), self.dir).await
     }
 
+    /// Starts a replica and waits until it is ready.
     pub async fn open(options: ReplicaOptions, dir: TempDir) -> Self {
-        let replica = within("a start", Replica::start(options, &Shutdown::new())).await.unwrap();
+        let replica =
+            within("the replica to start", Replica::start(options, &Shutdown::new())).await.unwrap();
         within("a leader", replica.ready()).await;
         let channel = channel(replica.client_addr()).await;
         Self { replica, dir, kv: KvClient::new(channel.clone()), lease: LeaseClient::new(channel) }
@@ -67,6 +71,7 @@ impl Lone {
     }
 }
 
+/// Returns the default options, with free ports and a data directory inside `dir`.
 pub fn options(dir: &TempDir) -> ReplicaOptions {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     ReplicaOptions {
@@ -82,6 +87,7 @@ pub async fn channel(addr: SocketAddr) -> Channel {
     within("a connection", endpoint.connect()).await.unwrap()
 }
 
+/// Writes a key and returns the revision of the write.
 pub async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> i64 {
     let request =
         pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
@@ -96,26 +102,26 @@ pub fn range(key: &str, end: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() }
 }
 
-/// The code and text of a refusal.
+/// Asserts that a call failed with this gRPC code and message.
 #[track_caller]
-pub fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
-    let status = answer.unwrap_err();
+pub fn assert_rejected<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
+    let status = result.unwrap_err();
     assert_eq!((status.code(), status.message()), (code, text));
 }
 
 /// Three replicas of one cluster.
-pub struct Three {
+pub struct ThreeReplicas {
     pub replicas: Vec<Option<Replica>>,
     pub options: Vec<ReplicaOptions>,
     _dirs: Vec<TempDir>,
 }
 
-impl Three {
+impl ThreeReplicas {
     pub async fn start() -> Self {
         Self::start_with(|_, _| ()).await
     }
 
-    /// `change` gets each replica's index and options.
+    /// Calls `change` with each replica's index and options before it starts the cluster.
     pub async fn start_with(change: impl Fn(usize, &mut ReplicaOptions)) -> Self {
         let dirs: Vec<_> = (0..3).map(|_| TempDir::new().unwrap()).collect();
         let ports = testkit::closed_ports(6);
@@ -135,34 +141,35 @@ impl Three {
         three
     }
 
-    /// Starts all three on their directories.
+    /// Starts all three replicas on their data directories.
     pub async fn open(&mut self) {
         self.replicas = vec![None, None, None];
-        self.open_again(&[0, 1, 2]).await;
+        self.reopen(&[0, 1, 2]).await;
     }
 
-    /// Starts some on their directories.
-    pub async fn open_again(&mut self, which: &[usize]) {
-        let starts = which.iter().map(|i| {
+    /// Starts the replicas with these indexes on their data directories, and waits until they are ready.
+    pub async fn reopen(&mut self, indexes: &[usize]) {
+        let starts = indexes.iter().map(|i| {
             let options = self.options[*i].clone();
             async move { Replica::start(options, &Shutdown::new()).await.unwrap() }
         });
-        let replicas = within("replicas", futures_util::future::join_all(starts)).await;
-        for (i, replica) in which.iter().zip(replicas) {
+        let replicas = within("the replicas to start", futures_util::future::join_all(starts)).await;
+        for (i, replica) in indexes.iter().zip(replicas) {
             within("a leader", replica.ready()).await;
             self.replicas[*i] = Some(replica);
         }
     }
 
-    pub fn alive(&self, i: usize) -> &Replica {
+    /// Returns replica `i`, which must be running.
+    pub fn replica(&self, i: usize) -> &Replica {
         self.replicas[i].as_ref().unwrap()
     }
 
     pub async fn kv(&self, i: usize) -> KvClient<Channel> {
-        KvClient::new(channel(self.alive(i).client_addr()).await)
+        KvClient::new(channel(self.replica(i).client_addr()).await)
     }
 
-    /// Which one leads.
+    /// Returns the index of the leader.
     pub fn leader(&self) -> usize {
         let leads =
             |replica: &Option<Replica>| replica.as_ref().is_some_and(|r| r.status().borrow().is_leader());
@@ -170,17 +177,18 @@ impl Three {
     }
 }
 
-/// A watch stream.
-pub struct Watching {
+/// A bidirectional `Watch` stream, which can carry several watches.
+pub struct WatchStream {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
     pub responses: Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
+impl WatchStream {
     pub async fn open(channel: Channel) -> Self {
-        let (requests, rest) = mpsc::unbounded_channel();
+        let (requests, receiver) = mpsc::unbounded_channel();
         let mut client = WatchClient::new(channel).max_decoding_message_size(64 << 20);
-        let responses = within("a stream", client.watch(UnboundedReceiverStream::new(rest))).await.unwrap();
+        let responses =
+            within("a stream", client.watch(UnboundedReceiverStream::new(receiver))).await.unwrap();
         Self { requests, responses: responses.into_inner() }
     }
 
@@ -193,16 +201,17 @@ impl Watching {
         within("a watch response", self.responses.message()).await.unwrap().expect("an open stream")
     }
 
-    /// Creates a watch and waits for the answer; gives the header's revision.
+    /// Creates a watch, waits for the confirmation, and returns the revision in its header.
     pub async fn watch(&mut self, key: &str, end: &str, start_revision: i64) -> i64 {
-        self.create(on(key, end, start_revision));
+        self.create(watch_create(key, end, start_revision));
         let created = self.next().await;
         assert!(created.created && !created.canceled, "{created:?}");
         created.header.unwrap().revision
     }
 }
 
-pub fn on(key: &str, end: &str, start_revision: i64) -> pb::WatchCreateRequest {
+/// Returns a request for a watch on the range from `key` to `end`. A `start_revision` of 0 means "from now on".
+pub fn watch_create(key: &str, end: &str, start_revision: i64) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: key.to_owned().into(),
         range_end: end.to_owned().into(),

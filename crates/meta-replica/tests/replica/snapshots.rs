@@ -1,4 +1,4 @@
-//! Snapshots in etcd's format, and the choice between the formats.
+//! Tests snapshots in etcd's format, and how the replica chooses between that format and the native one.
 
 use etcd_snapshot::{Checksum, Item, Reader};
 use meta_api::pb::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
@@ -6,25 +6,27 @@ use meta_api::snapshot::FORMAT_HEADER;
 use meta_replica::SnapshotFormat;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::rig::{Lone, within};
+use crate::rig::{SingleReplica, within};
 
-/// Without headers, this client sends the same request as the released metactl.
+/// Requests a snapshot. With no `headers`, the request is the same as the one that the released metactl sends.
 async fn snapshot(
-    lone: &Lone,
+    single: &SingleReplica,
     headers: &[(&'static str, &str)],
 ) -> Result<Streaming<pb::SnapshotResponse>, Status> {
     let mut request = Request::new(pb::SnapshotRequest {});
     for (name, value) in headers {
         request.metadata_mut().insert(*name, value.parse().unwrap());
     }
-    Ok(MaintenanceClient::new(lone.channel().await).snapshot(request).await?.into_inner())
+    Ok(MaintenanceClient::new(single.channel().await).snapshot(request).await?.into_inner())
 }
 
+/// The format header has the highest priority. Without it, the released metactl gets the native format, and every other
+/// client gets the configured default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_header_then_the_released_metactl_then_the_config_select_the_format() {
+async fn the_format_depends_on_the_header_the_client_and_the_config() {
     use SnapshotFormat::{Etcd, Native};
     for default in [Native, Etcd] {
-        let lone = Lone::start_with(|options| options.snapshot_format = default).await;
+        let single = SingleReplica::start_with(|options| options.snapshot_format = default).await;
         let other_client = ("user-agent", "grpc-go/1.80.0");
         for (headers, expected) in [
             (&[][..], Native),
@@ -34,12 +36,12 @@ async fn the_header_then_the_released_metactl_then_the_config_select_the_format(
             (&[(FORMAT_HEADER, "etcd")], Etcd),
             (&[(FORMAT_HEADER, "native"), other_client], Native),
         ] {
-            let first = snapshot(&lone, headers).await.unwrap().message().await.unwrap().unwrap().blob;
+            let first = snapshot(&single, headers).await.unwrap().message().await.unwrap().unwrap().blob;
             let is_bbolt = first[16..20] == 0xED0C_DAED_u32.to_le_bytes();
             let found = (first.starts_with(b"metastore snapshot 1\n"), is_bbolt);
             assert_eq!(found, (expected == Native, expected == Etcd), "{headers:?} with {default:?}");
         }
-        let error = snapshot(&lone, &[(FORMAT_HEADER, "bolt")]).await.unwrap_err();
+        let error = snapshot(&single, &[(FORMAT_HEADER, "bolt")]).await.unwrap_err();
         assert_eq!(error.code(), Code::InvalidArgument);
         assert!(error.message().ends_with(r#"must be "native" or "etcd", not "bolt""#), "{error}");
     }
@@ -47,30 +49,31 @@ async fn the_header_then_the_released_metactl_then_the_config_select_the_format(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etcd_snapshot_holds_one_revision_while_writes_and_compactions_continue() {
-    let mut lone = Lone::start().await;
-    lone.lease.lease_grant(pb::LeaseGrantRequest { id: -7, ttl: 600 }).await.unwrap();
-    // More than HTTP/2's windows hold, so that the replica is still encoding during the later writes.
+    let mut single = SingleReplica::start().await;
+    single.lease.lease_grant(pb::LeaseGrantRequest { id: -7, ttl: 600 }).await.unwrap();
+    // Write more than HTTP/2's flow-control windows hold, so that the replica is still encoding during the later writes.
     for n in 0..6 {
-        lone.put(&format!("k{}", n % 4), &"v".repeat(1_000_000)).await;
+        single.put(&format!("k{}", n % 4), &"v".repeat(1_000_000)).await;
     }
-    lone.kv.compact(pb::CompactionRequest { revision: 6, physical: false }).await.unwrap();
-    let mut stream = snapshot(&lone, &[(FORMAT_HEADER, "etcd")]).await.unwrap();
+    single.kv.compact(pb::CompactionRequest { revision: 6, physical: false }).await.unwrap();
+    let mut stream = snapshot(&single, &[(FORMAT_HEADER, "etcd")]).await.unwrap();
     let first = stream.message().await.unwrap().unwrap();
-    let revision = lone.put("k3", "later").await;
-    lone.kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+    let revision = single.put("k3", "later").await;
+    single.kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 
     let (mut file, mut remaining) = (first.blob.to_vec(), first.remaining_bytes);
     while let Some(message) = within("a message", stream.message()).await.unwrap() {
-        // As in etcd, the checksum is not counted.
+        // As in etcd, `remaining_bytes` does not count the final 32-byte checksum.
         let expected = if remaining == 0 { 32 } else { remaining };
         assert_eq!((message.remaining_bytes + message.blob.len() as u64, message.header), (expected, None));
         remaining = message.remaining_bytes;
         file.extend_from_slice(&message.blob);
     }
     assert_eq!(remaining, 0);
-    let path = lone.dir.path().join("etcd.db");
+    let path = single.dir.path().join("etcd.db");
     std::fs::write(&path, file).unwrap();
-    let (mut reader, mut found) = (Reader::open(&path, Checksum::Required).unwrap(), Vec::new());
+    let mut reader = Reader::open(&path, Checksum::Required).unwrap();
+    let mut found = Vec::new();
     while let Some(item) = reader.next_item().unwrap() {
         found.push(match item {
             Item::Lease(lease) => format!("lease {} {} {}", lease.id, lease.ttl_s, lease.remaining_s),

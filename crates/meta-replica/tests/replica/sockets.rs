@@ -1,4 +1,5 @@
-//! Unix sockets: who may replace or remove the file, what is served, and what the member list shows.
+//! Tests listening on Unix sockets: when the replica replaces or removes a socket file, what it serves there, and what
+//! the member list shows.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -16,17 +17,17 @@ use tls_kit::Connector;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::rig::{Lone, PATIENCE, Three, get, options, put, within};
+use crate::rig::{SingleReplica, TIMEOUT, ThreeReplicas, get, options, put, within};
 
 fn url(path: &Path) -> String {
     format!("unix://{}", path.display())
 }
 
 fn client_options() -> EtcdOptions {
-    EtcdOptions { connect_timeout: PATIENCE, probe_interval: PATIENCE, ..EtcdOptions::default() }
+    EtcdOptions { connect_timeout: TIMEOUT, probe_interval: TIMEOUT, ..EtcdOptions::default() }
 }
 
-/// Returns the status code of a GET with a made-up host name.
+/// Sends a GET with an arbitrary host name to the socket, and returns the status code.
 async fn status_of(socket: &Path, path: &str, headers: &str) -> String {
     let (mut stream, mut response) = (UnixStream::connect(socket).await.unwrap(), String::new());
     let request = format!("GET {path} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n{headers}\r\n");
@@ -36,35 +37,38 @@ async fn status_of(socket: &Path, path: &str, headers: &str) -> String {
 }
 
 #[tokio::test]
-async fn sockets_serve_beside_a_port_and_only_their_own_files_are_removed_at_shutdown() {
+async fn sockets_are_served_alongside_tcp_and_shutdown_removes_only_its_own_socket_files() {
     let dir = TempDir::new().unwrap();
     let [client, metrics] = ["client", "metrics"].map(|name| dir.path().join(name));
-    // Leaves a stale file. It never listens, because another test's child process could briefly inherit a listener.
+    // Leave a stale socket file. The socket never listens, because another test's child process could briefly inherit a
+    // listener.
     tokio::net::UnixSocket::new_stream().unwrap().bind(&client).unwrap();
-    let mut lone = Lone::start_with(|options| {
+    let mut single = SingleReplica::start_with(|options| {
         options.connections.client_sockets = vec![url(&client)];
         options.connections.metrics_sockets = vec![url(&metrics)];
     })
     .await;
     let channel = meta_client::etcd::channel(&url(&client), &client_options(), &Connector::system());
     put(&mut KvClient::new(channel.unwrap()), "k", "v").await;
-    assert_eq!(get(&mut lone.kv, "k").await.count, 1);
+    assert_eq!(get(&mut single.kv, "k").await.count, 1);
     assert_eq!(status_of(&client, "/kv/k", "").await, "200");
     assert_eq!(status_of(&client, "/kv/k", "origin: http://other.example\r\n").await, "403");
     assert_eq!(status_of(&metrics, "/metrics", "").await, "200");
     assert_eq!(status_of(&metrics, "/kv/k", "").await, "404");
 
+    // Another listener takes over the metrics path. The shutdown must leave that file alone.
     fs::remove_file(&metrics).unwrap();
     let _successor = UnixListener::bind(&metrics).unwrap();
-    lone.replica.shutdown().await;
+    single.replica.shutdown().await;
     assert_eq!((client.exists(), metrics.exists()), (false, true));
 }
 
 #[tokio::test]
 async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
     let dirs = [(); 2].map(|()| TempDir::new().unwrap());
-    let (socket, peers, shutdown) =
-        (dirs[0].path().join("socket"), testkit::closed_ports(2), Shutdown::new());
+    let socket = dirs[0].path().join("socket");
+    let peers = testkit::closed_ports(2);
+    let shutdown = Shutdown::new();
     let [mut first, second] = [0, 1].map(|i| ReplicaOptions {
         listen_peer: peers[i],
         node_name: format!("r{i}"),
@@ -78,12 +82,12 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
         }
         let channel = meta_client::etcd::channel(&url(&socket), &client_options(), &Connector::system());
         let mut kv = KvClient::new(channel.unwrap());
-        let late_founder = async {
-            // Longer than a call waits on TCP.
+        let start_second = async {
+            // Delay the cluster's formation for longer than a call over TCP would wait for it.
             tokio::time::sleep(Duration::from_millis(300)).await;
             Replica::start(second, &shutdown).await
         };
-        tokio::join!(put(&mut kv, "k", "v"), late_founder).1
+        tokio::join!(put(&mut kv, "k", "v"), start_second).1
     };
     let both = Box::pin(async { tokio::join!(Replica::start(first, &shutdown), client) });
     let (first, second) = within("the cluster", both).await;
@@ -95,13 +99,15 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
 async fn a_percent_encoded_path_is_accepted_as_the_authority() {
     let dir = TempDir::new().unwrap();
     let socket = dir.path().join("socket");
-    let _lone = Lone::start_with(|options| options.connections.client_sockets = vec![url(&socket)]).await;
+    let _single =
+        SingleReplica::start_with(|options| options.connections.client_sockets = vec![url(&socket)]).await;
     let mut stream = UnixStream::connect(&socket).await.unwrap();
     // `GET /livez`, with the headers encoded as by gRPC's C library.
     let block = b"@\x05:path\x06/livez@\x0a:authority\x07run%2Fa\x82\x86";
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let request = [&preface[..], &[0, 0, block.len() as u8, 1, 5, 0, 0, 0, 1], block].concat();
     stream.write_all(&request).await.unwrap();
+    // Skip frames until one belongs to stream 1. In a frame header, byte 3 is the type and byte 8 ends the stream id.
     let mut header = [0; 9];
     while header[8] != 1 {
         within("a frame", stream.read_exact(&mut header)).await.unwrap();
@@ -137,16 +143,27 @@ async fn a_start_fails_rather_than_remove_a_live_socket_or_another_file() {
 }
 
 #[test]
-fn settings_that_cannot_be_served_are_rejected() {
+fn invalid_socket_settings_are_rejected() {
     let error = |change: fn(&mut ReplicaOptions)| {
         let mut options = ReplicaOptions::default();
         change(&mut options);
         options.check().unwrap_err().to_string()
     };
-    assert!(error(|it| it.connections.client_tcp = false).contains("listen.client-sockets is empty"));
-    assert!(error(|it| it.connections.client_sockets = vec!["/a".into()]).contains("expected unix://PATH"));
-    assert!(error(|it| it.connections.metrics_sockets = vec!["unixs://a".into()]).contains("tls.cert-file"));
-    assert!(error(|it| it.advertise_peer = "unix://a:1".into()).contains("peers cannot use Unix sockets"));
+    assert!(
+        error(|options| options.connections.client_tcp = false).contains("listen.client-sockets is empty")
+    );
+    assert!(
+        error(|options| options.connections.client_sockets = vec!["/a".into()])
+            .contains("expected unix://PATH")
+    );
+    assert!(
+        error(|options| options.connections.metrics_sockets = vec!["unixs://a".into()])
+            .contains("tls.cert-file")
+    );
+    assert!(
+        error(|options| options.advertise_peer = "unix://a:1".into())
+            .contains("peers cannot use Unix sockets")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,18 +171,18 @@ async fn a_client_does_not_mistake_its_hosts_socket_for_that_of_another_member()
     let dir = TempDir::new().unwrap();
     let socket = url(&dir.path().join("socket"));
     // All advertise one path, as members on different hosts would. Only r1 listens on it, and r3 also advertises TCP.
-    let three = Three::start_with(|index, options| {
+    let three = ThreeReplicas::start_with(|index, options| {
         options.connections.client_sockets.extend((index == 0).then(|| socket.clone()));
         options.advertise_client =
             if index == 2 { format!("{socket},{}", options.listen_client) } else { socket.clone() };
     })
     .await;
-    let mut status = three.alive(0).status();
+    let mut status = three.replica(0).status();
     let is_complete = |status: &meta_raft::RaftStatus| {
-        status.members.iter().filter(|it| it.member.client_addr.starts_with(&socket)).count() == 3
+        status.members.iter().filter(|entry| entry.member.client_addr.starts_with(&socket)).count() == 3
     };
     within("the member list", status.wait_for(is_complete)).await.map(drop).unwrap();
-    let mut members = EtcdKv::connect([&socket], client_options()).unwrap().members(PATIENCE).await.unwrap();
+    let mut members = EtcdKv::connect([&socket], client_options()).unwrap().members(TIMEOUT).await.unwrap();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     assert_eq!(members[0].url.as_ref(), Some(&socket));
     assert!(members[0].status.is_ok() && members[2].status.is_ok(), "{members:?}");

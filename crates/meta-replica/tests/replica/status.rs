@@ -1,4 +1,4 @@
-//! Status asked while everything that it tells changes.
+//! Tests the `Status` call: it does not deadlock under concurrent writes, and it never reports a size of zero.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -6,28 +6,29 @@ use std::time::Duration;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::rig::{Lone, put};
+use crate::rig::{SingleReplica, put};
 
-/// Longest wait for all of it; it takes a few seconds.
-const WITHIN: Duration = Duration::from_secs(60);
+/// The limit on the whole workload, which normally takes a few seconds.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whoever looks at a value that others wait to change, and looks a second time before it is done with the first, waits
-/// for them and they for it. A thread that waits so never comes back, so the test's own runtime is watched from outside.
+/// A handler that borrows a `watch` value twice deadlocks if a sender starts to wait between the two borrows. Such a
+/// deadlock blocks the runtime's threads, so the workload runs on its own thread and the timeout is enforced from
+/// outside.
 #[test]
-fn a_replica_that_is_asked_while_it_works_goes_on() {
-    let (done, ended) = mpsc::channel();
+fn status_calls_do_not_deadlock_with_concurrent_writes() {
+    let (done_sender, done_receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build();
-        runtime.expect("a runtime").block_on(ask_and_write());
-        done.send(()).expect("the test waits");
+        runtime.expect("a runtime").block_on(poll_status_while_writing());
+        done_sender.send(()).expect("the test thread is receiving");
     });
-    ended.recv_timeout(WITHIN).expect("every status and every put is answered");
+    done_receiver.recv_timeout(TIMEOUT).expect("all Status and Put calls must complete");
 }
 
-async fn ask_and_write() {
-    let one = Lone::start().await;
-    let channel = one.channel().await;
-    let askers = (0..8).map(|_| {
+async fn poll_status_while_writing() {
+    let single = SingleReplica::start().await;
+    let channel = single.channel().await;
+    let pollers = (0..8).map(|_| {
         let mut client = MaintenanceClient::new(channel.clone());
         tokio::spawn(async move {
             for _ in 0..1_000 {
@@ -35,9 +36,9 @@ async fn ask_and_write() {
             }
         })
     });
-    let mut tasks: Vec<_> = askers.collect();
+    let mut tasks: Vec<_> = pollers.collect();
     for writer in 0..8 {
-        let mut client = one.kv.clone();
+        let mut client = single.kv.clone();
         tasks.push(tokio::spawn(async move {
             for i in 0..300 {
                 put(&mut client, &format!("k{writer}"), &i.to_string()).await;
@@ -45,13 +46,13 @@ async fn ask_and_write() {
         }));
     }
     for task in tasks {
-        task.await.expect("it ends");
+        task.await.expect("the task must not panic");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_store_reports_a_size_that_etcdctl_can_divide_by() {
-    let lone = Lone::start().await;
-    let status = MaintenanceClient::new(lone.channel().await).status(pb::StatusRequest {}).await.unwrap();
+    let single = SingleReplica::start().await;
+    let status = MaintenanceClient::new(single.channel().await).status(pb::StatusRequest {}).await.unwrap();
     assert!(status.get_ref().db_size > 0, "{status:?}");
 }

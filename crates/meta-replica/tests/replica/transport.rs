@@ -15,18 +15,20 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::protocol::{call, methods};
-use crate::rig::{Lone, Three, channel, get, on, put, range, refused, within};
+use crate::rig::{
+    SingleReplica, ThreeReplicas, assert_rejected, channel, get, put, range, watch_create, within,
+};
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
 fn watch(key: &str) -> pb::WatchRequest {
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(on(key, "", 0))) }
+    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch_create(key, "", 0))) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gzip_requests_are_served_on_unary_calls_and_streams() {
-    let lone = Lone::start().await;
-    let channel = lone.channel().await;
+    let single = SingleReplica::start().await;
+    let channel = single.channel().await;
     let mut watcher = WatchClient::new(channel.clone()).send_compressed(Gzip).accept_compressed(Gzip);
     let mut events = watcher.watch(stream::iter([watch("k")])).await.unwrap().into_inner();
     assert!(within("the watch", events.message()).await.unwrap().unwrap().created);
@@ -47,8 +49,8 @@ async fn gzip_requests_are_served_on_unary_calls_and_streams() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_method_limits_the_decompressed_size() {
-    let lone = Lone::start().await;
-    let plain = Grpc::new(lone.channel().await);
+    let single = SingleReplica::start().await;
+    let plain = Grpc::new(single.channel().await);
     let gzip = plain.clone().send_compressed(Gzip);
     let large = pb::PutRequest { value: vec![0; 2 << 20].into(), ..Default::default() };
     for (_, path) in methods() {
@@ -58,7 +60,7 @@ async fn every_method_limits_the_decompressed_size() {
     }
     for path in ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
         let result = call(plain.clone(), path, large.clone(), &[]).await;
-        refused(
+        assert_rejected(
             result,
             Code::ResourceExhausted,
             "grpc: received message larger than max (2097157 vs. 2097152)",
@@ -68,8 +70,8 @@ async fn every_method_limits_the_decompressed_size() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fast_path_checks_the_encoding_of_an_uncompressed_message() {
-    let lone = Lone::start().await;
-    let grpc = Grpc::new(lone.channel().await);
+    let single = SingleReplica::start().await;
+    let grpc = Grpc::new(single.channel().await);
     for (encoding, error) in [("identity", None), ("gzip", None), ("snappy", Some(Code::Unimplemented))] {
         let headers = [("grpc-encoding", encoding)];
         let result = call(grpc.clone(), "/etcdserverpb.KV/Range", range("k", ""), &headers).await;
@@ -84,18 +86,19 @@ fn require_leader<T>(message: T) -> Request<T> {
 }
 
 /// Reads a stream to its end and returns its error.
-async fn ending<T>(what: &str, mut responses: Streaming<T>) -> Result<(), Status> {
+async fn read_to_end<T>(what: &str, mut responses: Streaming<T>) -> Result<(), Status> {
     while within(what, responses.message()).await?.is_some() {}
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hasleader_ends_open_streams_and_rejects_every_method_without_a_leader() {
-    let mut three = Three::start().await;
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
-    let channel = channel(three.alive((leader + 1) % 3).client_addr()).await;
+    let channel = channel(three.replica((leader + 1) % 3).client_addr()).await;
     put(&mut KvClient::new(channel.clone()), "k", "v").await;
 
+    // Open one stream of each kind with `hasleader`, and a keep-alive stream without it.
     let mut lease = LeaseClient::new(channel.clone());
     let idle = stream::pending::<pb::LeaseKeepAliveRequest>;
     let renewals = lease.lease_keep_alive(require_leader(idle())).await.unwrap().into_inner();
@@ -109,13 +112,14 @@ async fn hasleader_ends_open_streams_and_rejects_every_method_without_a_leader()
     let mut health = HealthClient::new(channel.clone());
     let statuses = health.watch(require_leader(HealthCheckRequest::default())).await.unwrap().into_inner();
 
+    // Without a quorum, the streams with `hasleader` end and new calls with it fail. The other stream stays open.
     for i in [leader, (leader + 2) % 3] {
         three.replicas[i].take().unwrap().abandon().await;
     }
-    refused(ending("LeaseKeepAlive", renewals).await, Code::Unavailable, NO_LEADER);
-    refused(ending("Watch", events).await, Code::Unavailable, NO_LEADER);
-    refused(ending("Observe", leaders.into_inner()).await, Code::Unavailable, NO_LEADER);
-    refused(ending("Health.Watch", statuses).await, Code::Unavailable, NO_LEADER);
+    assert_rejected(read_to_end("LeaseKeepAlive", renewals).await, Code::Unavailable, NO_LEADER);
+    assert_rejected(read_to_end("Watch", events).await, Code::Unavailable, NO_LEADER);
+    assert_rejected(read_to_end("Observe", leaders.into_inner()).await, Code::Unavailable, NO_LEADER);
+    assert_rejected(read_to_end("Health.Watch", statuses).await, Code::Unavailable, NO_LEADER);
     for (method, path) in methods() {
         // These reject an empty message first.
         if ["RangeStream", "Proclaim", "Resign", "RoleGrantPermission"].contains(&method) {

@@ -1,24 +1,25 @@
-//! Watch over the wire: what the hub's own tests cannot show.
+//! Tests the Watch service over gRPC, with real writes, compactions and restarts. The unit tests in `src/watch` cover
+//! the watch logic itself.
 
 use meta_api::pb::etcdserverpb as pb;
 
-use crate::rig::{Lone, Watching, on, range, within};
+use crate::rig::{SingleReplica, WatchStream, range, watch_create, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn created_then_events_with_what_was_before() {
-    let mut lone = Lone::start().await;
-    let mut watching = Watching::open(lone.channel().await).await;
-    watching.create(pb::WatchCreateRequest { prev_kv: true, ..on("w", "", 0) });
-    assert_eq!(watching.next().await.header.unwrap().revision, 1);
-    lone.put("w", "1").await;
-    lone.put("w", "2").await;
+async fn a_watch_is_confirmed_and_then_delivers_events_with_previous_values() {
+    let mut single = SingleReplica::start().await;
+    let mut watch_stream = WatchStream::open(single.channel().await).await;
+    watch_stream.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("w", "", 0) });
+    assert_eq!(watch_stream.next().await.header.unwrap().revision, 1);
+    single.put("w", "1").await;
+    single.put("w", "2").await;
     let delete = pb::DeleteRangeRequest { key: "w".into(), ..Default::default() };
-    lone.kv.delete_range(delete).await.unwrap();
+    single.kv.delete_range(delete).await.unwrap();
     let mut events = Vec::new();
     while events.len() < 3 {
-        events.extend(watching.next().await.events);
+        events.extend(watch_stream.next().await.events);
     }
-    let shown: Vec<_> = events
+    let summary: Vec<_> = events
         .iter()
         .map(|event| {
             let kv = event.kv.as_ref().unwrap();
@@ -27,84 +28,93 @@ async fn created_then_events_with_what_was_before() {
         })
         .collect();
     let text = |text: &'static str| Some(text.into());
-    assert_eq!(shown, [(0, 2, 2, 1, None), (0, 3, 2, 2, text("1")), (1, 4, 0, 0, text("2"))]);
+    // Event type 0 is PUT, and 1 is DELETE.
+    assert_eq!(summary, [(0, 2, 2, 1, None), (0, 3, 2, 2, text("1")), (1, 4, 0, 0, text("2"))]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_at_the_compacted_revision_is_delivered_also_after_a_restart() {
-    let mut lone = Lone::start().await;
+    let mut single = SingleReplica::start().await;
     for value in ["2", "3", "4"] {
-        lone.put("k1", value).await;
+        single.put("k1", value).await;
     }
     let delete = pb::DeleteRangeRequest { key: "k1".into(), ..Default::default() };
-    lone.kv.delete_range(delete).await.unwrap();
-    lone.put("k1", "6").await;
-    lone.kv.compact(pb::CompactionRequest { revision: 5, physical: true }).await.unwrap();
+    single.kv.delete_range(delete).await.unwrap();
+    single.put("k1", "6").await;
+    single.kv.compact(pb::CompactionRequest { revision: 5, physical: true }).await.unwrap();
+    // The second round runs after a restart.
     for _ in 0..2 {
-        let mut watching = Watching::open(lone.channel().await).await;
-        watching.watch("k1", "", 5).await;
+        let mut watch_stream = WatchStream::open(single.channel().await).await;
+        watch_stream.watch("k1", "", 5).await;
         let mut events = Vec::new();
         while events.len() < 2 {
-            events.extend(watching.next().await.events);
+            events.extend(watch_stream.next().await.events);
         }
-        let shown: Vec<_> = events.iter().map(|e| (e.r#type, e.kv.as_ref().unwrap().mod_revision)).collect();
-        assert_eq!(shown, [(1, 5), (0, 6)]);
-        watching.watch("k1", "", 4).await;
-        let end = watching.next().await;
+        let summary: Vec<_> =
+            events.iter().map(|e| (e.r#type, e.kv.as_ref().unwrap().mod_revision)).collect();
+        // The DELETE (type 1) at revision 5, and the PUT (type 0) at revision 6.
+        assert_eq!(summary, [(1, 5), (0, 6)]);
+        watch_stream.watch("k1", "", 4).await;
+        let end = watch_stream.next().await;
         assert_eq!((end.canceled, end.compact_revision, end.header.unwrap().revision), (true, 5, 0));
-        lone = lone.restart().await;
+        single = single.restart().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_events_are_cut_into_fragments_only_for_those_who_asked() {
-    let mut lone = Lone::start().await;
+async fn large_responses_are_fragmented_only_if_the_watch_requests_it() {
+    let mut single = SingleReplica::start().await;
     let large = "y".repeat(900 * 1024);
     for key in ["fr0", "fr1", "fr2"] {
-        lone.put(key, &large).await;
+        single.put(key, &large).await;
     }
-    let mut watching = Watching::open(lone.channel().await).await;
-    watching.create(pb::WatchCreateRequest { fragment: true, ..on("fr", "fs", 2) });
-    assert!(watching.next().await.created);
-    let first = watching.next().await;
-    let second = watching.next().await;
+    let mut watch_stream = WatchStream::open(single.channel().await).await;
+    watch_stream.create(pb::WatchCreateRequest { fragment: true, ..watch_create("fr", "fs", 2) });
+    assert!(watch_stream.next().await.created);
+    let first = watch_stream.next().await;
+    let second = watch_stream.next().await;
     assert_eq!((first.events.len(), first.fragment), (2, true));
     assert_eq!((second.events.len(), second.fragment), (1, false));
-    watching.watch("fr", "fs", 2).await;
-    let whole = watching.next().await;
+    watch_stream.watch("fr", "fs", 2).await;
+    let whole = watch_stream.next().await;
     assert_eq!((whole.events.len(), whole.fragment), (3, false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_ends_the_stream_with_a_code_that_means_elsewhere() {
-    let lone = Lone::start().await;
-    let mut watching = Watching::open(lone.channel().await).await;
-    watching.watch("k", "", 0).await;
-    let stopping = tokio::spawn(lone.replica.shutdown());
-    let end = within("the end", watching.responses.message()).await;
+async fn a_shutdown_ends_the_watch_stream_with_unavailable() {
+    let single = SingleReplica::start().await;
+    let mut watch_stream = WatchStream::open(single.channel().await).await;
+    watch_stream.watch("k", "", 0).await;
+    let stopping = tokio::spawn(single.replica.shutdown());
+    let end = within("the stream to end", watch_stream.responses.message()).await;
     assert_eq!(end.unwrap_err().code(), tonic::Code::Unavailable);
-    within("the stop", stopping).await.unwrap();
+    within("the shutdown", stopping).await.unwrap();
 }
 
-/// Follows one key range until `end` is seen; a compacted watch is opened again where its history begins, as
-/// clients do. Gives the number of events, after checking that nothing is missing or comes twice.
-async fn follow(mut watching: Watching, end: i64) -> usize {
-    let (mut next, mut seen, mut skipped) = (2, 0, 0);
-    watching.create(pb::WatchCreateRequest { prev_kv: true, ..on("r/", "r0", next) });
+/// Watches the prefix `r/` up to revision `end`, and checks that no event is missing or duplicated. If the watch is
+/// canceled by a compaction, it resumes at the compact revision, as clients do. Returns the number of events.
+async fn follow(mut watch_stream: WatchStream, end: i64) -> usize {
+    let mut next = 2;
+    let mut seen = 0;
+    let mut skipped = 0;
+    watch_stream.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("r/", "r0", next) });
     while next <= end {
-        let response = watching.next().await;
+        let response = watch_stream.next().await;
         for event in &response.events {
-            let at = event.kv.as_ref().unwrap().mod_revision;
-            // One event each revision: a gap or a repeat shows in the numbers.
-            assert_eq!(at, next, "after {seen} events");
+            let revision = event.kv.as_ref().unwrap().mod_revision;
+            // Each revision has exactly one event, so a gap or a duplicate shows in the revision numbers.
+            assert_eq!(revision, next, "after {seen} events");
             next += 1;
             seen += 1;
         }
         if response.canceled {
-            assert!(response.compact_revision > next, "canceled without need: {response:?} at {next}");
+            assert!(
+                response.compact_revision > next,
+                "canceled although not compacted: {response:?} at {next}"
+            );
             skipped += response.compact_revision - next;
             next = response.compact_revision;
-            watching.create(pb::WatchCreateRequest { prev_kv: true, ..on("r/", "r0", next) });
+            watch_stream.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("r/", "r0", next) });
         }
     }
     assert_eq!(seen as i64 + skipped, end - 1);
@@ -112,27 +122,27 @@ async fn follow(mut watching: Watching, end: i64) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_watches_under_compaction_see_everything_or_are_told() {
+async fn watches_under_compaction_get_every_event_or_a_compaction_error() {
     const WRITES: i64 = 600;
-    let mut lone = Lone::start().await;
-    let channel = lone.channel().await;
-    let mut following = Vec::new();
+    let mut single = SingleReplica::start().await;
+    let channel = single.channel().await;
+    let mut followers = Vec::new();
     for i in 0..WRITES {
-        let revision = lone.put(&format!("r/{}", i % 50), "some value").await;
+        let revision = single.put(&format!("r/{}", i % 50), "some value").await;
         if i % 10 == 0 {
-            let watching = Watching::open(channel.clone()).await;
-            following.push(tokio::spawn(follow(watching, WRITES + 1)));
+            let watch_stream = WatchStream::open(channel.clone()).await;
+            followers.push(tokio::spawn(follow(watch_stream, WRITES + 1)));
         }
         if i % 100 == 99 {
             let request = pb::CompactionRequest { revision: revision - 50, physical: false };
-            lone.kv.compact(request).await.unwrap();
+            single.kv.compact(request).await.unwrap();
         }
     }
-    let count = following.len();
-    let mut all = 0;
-    for one in following {
-        all += within("a watch to end", one).await.unwrap();
+    let count = followers.len();
+    let mut events = 0;
+    for follower in followers {
+        events += within("a watch to end", follower).await.unwrap();
     }
-    assert!(all >= count * 100, "{all} events for {count} watches");
-    assert_eq!(lone.kv.range(range("r/", "r0")).await.unwrap().into_inner().count, 50);
+    assert!(events >= count * 100, "{events} events for {count} watches");
+    assert_eq!(single.kv.range(range("r/", "r0")).await.unwrap().into_inner().count, 50);
 }

@@ -1,4 +1,4 @@
-//! Tokens and client certificates on the JSON gateway.
+//! Tests authentication with tokens and client certificates on the JSON gateway.
 
 use serde_json::Value;
 use testkit::pki::TestCert;
@@ -6,12 +6,13 @@ use tls_kit::Role;
 
 use super::{Store, enable_auth};
 
-/// Writes `/job/a`.
+/// The body of a put to `/job/a`.
 const PUT: &str = r#"{"key":"L2pvYi9h"}"#;
-/// Writes `k`, which only an administrator may.
+/// The body of a put to `k`, a key that only an administrator may write.
 const PUT_ELSEWHERE: &str = r#"{"key":"aw=="}"#;
 
 impl Store {
+    /// Posts `body` to `/v3/{route}` and returns the HTTP status and the response body.
     async fn post(
         &self,
         cert: Option<&TestCert>,
@@ -28,7 +29,7 @@ impl Store {
 }
 
 #[tokio::test]
-async fn a_secured_cluster_gives_a_certificate_the_permissions_that_it_has_with_grpc() {
+async fn a_certificate_has_the_same_permissions_on_the_gateway_as_over_grpc() {
     let store = Store::secured().await;
     let [admin, node, viewer] =
         [Role::Admin, Role::Node, Role::Viewer].map(|role| store.pki.issue(role.name(), Some(role)));

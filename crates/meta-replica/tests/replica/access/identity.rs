@@ -13,7 +13,7 @@ use tokio::net::TcpSocket;
 use tonic::Code;
 
 use super::{Store, add_user, client_options, enable_auth, log_in, read, write};
-use crate::rig::{Lone, within};
+use crate::rig::{SingleReplica, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_common_name_is_the_user_unless_there_is_a_token() {
@@ -24,7 +24,7 @@ async fn the_common_name_is_the_user_unless_there_is_a_token() {
     enable_auth(store.channel(Some(&unknown))).await;
     let token = log_in(store.channel(Some(&root)), "alice", "alice").await.unwrap();
     let denied = Code::PermissionDenied;
-    for (cert, headers, own, other) in [
+    for (cert, headers, on_permitted_key, on_other_key) in [
         (&root, vec![], Code::Ok, Code::Ok),
         (&alice, vec![], Code::Ok, denied),
         (&unknown, vec![], denied, denied),
@@ -32,13 +32,13 @@ async fn the_common_name_is_the_user_unless_there_is_a_token() {
         (&root, vec![("token", "invalid")], Code::Unauthenticated, Code::Unauthenticated),
     ] {
         let channel = store.channel(Some(cert));
-        for (key, expected) in [("/job/a", own), ("other", other)] {
+        for (key, expected) in [("/job/a", on_permitted_key), ("other", on_other_key)] {
             let codes = (read(&channel, key, &headers).await, write(&channel, key, &headers).await);
             assert_eq!(codes, (expected, expected), "{cert:?} {key}");
         }
     }
-    assert_eq!(store.http(Some(&alice), "/kv//job/a", &[]).await, 200);
-    assert_eq!(store.http(Some(&alice), "/kv/other", &[]).await, 403);
+    assert_eq!(store.http_status(Some(&alice), "/kv//job/a", &[]).await, 200);
+    assert_eq!(store.http_status(Some(&alice), "/kv/other", &[]).await, 403);
 
     // Our client logs in although its certificate alone would be accepted.
     let options = EtcdOptions { login: Login::parse("alice:alice"), ..client_options() };
@@ -48,7 +48,7 @@ async fn the_common_name_is_the_user_unless_there_is_a_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_common_name_is_no_user_without_client_cert_auth() {
+async fn the_common_name_is_ignored_without_client_cert_auth() {
     let store = Store::start(|_| ()).await;
     let root = store.channel(Some(&store.pki.issue("root", Some(Role::Admin))));
     enable_auth(root.clone()).await;
@@ -74,9 +74,9 @@ async fn a_restricted_certificate_never_gains_the_root_role_by_its_name() {
     }
 }
 
-/// CVE-2018-16886.
+/// Guards against CVE-2018-16886, where etcd ran a proxied request as the user named in the gateway's certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_certificate_of_a_gateway_is_no_credential() {
+async fn a_certificate_does_not_authenticate_a_request_proxied_by_a_gateway() {
     let store = Store::secured().await;
     enable_auth(store.as_role(Role::Admin)).await;
     let gateway = [("grpcgateway-accept", "*/*")];
@@ -84,7 +84,7 @@ async fn the_certificate_of_a_gateway_is_no_credential() {
         let channel = store.channel(Some(&cert));
         assert_eq!(write(&channel, "k", &[]).await, Code::Ok);
         assert_eq!(write(&channel, "k", &gateway).await, Code::InvalidArgument);
-        assert_eq!(store.http(Some(&cert), "/kv/k", &gateway).await, 401);
+        assert_eq!(store.http_status(Some(&cert), "/kv/k", &gateway).await, 401);
     }
 }
 
@@ -102,19 +102,24 @@ async fn get_from(source: [u8; 4], replica: SocketAddr, basic: &str, forwarded_f
     response.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
-/// Also CVE-2024-51504: `X-Forwarded-For` does not select the bucket.
+/// Also guards against CVE-2024-51504: the limit is keyed by the peer's address, never by `X-Forwarded-For`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_logins_block_only_the_address_that_they_came_from() {
-    let lone = Lone::start_with(|options| (options.bcrypt_cost, options.auth.failed_logins) = (4, 1)).await;
-    enable_auth(lone.channel().await).await;
-    // root:root and root:wrong.
-    let (right, wrong, replica) = ("cm9vdDpyb290", "cm9vdDp3cm9uZw==", lone.replica.client_addr());
+    let single = SingleReplica::start_with(|options| {
+        options.bcrypt_cost = 4;
+        options.auth.failed_logins = 1;
+    })
+    .await;
+    enable_auth(single.channel().await).await;
+    // Base64 of root:root and root:wrong.
+    let (right, wrong) = ("cm9vdDpyb290", "cm9vdDp3cm9uZw==");
+    let replica = single.replica.client_addr();
     assert_eq!(get_from([127, 0, 0, 2], replica, wrong, 1).await, 401);
     assert_eq!(get_from([127, 0, 0, 2], replica, right, 2).await, 429);
     assert_eq!(get_from([127, 0, 0, 3], replica, right, 1).await, 404);
 
-    // Only the guesses that are already being hashed can pass the limit.
-    let channel = lone.channel().await;
+    // Of concurrent wrong logins, only those whose password is already being hashed can exceed the limit.
+    let channel = single.channel().await;
     let guesses =
         futures_util::future::join_all((0..20).map(|_| log_in(channel.clone(), "alice", "wrong"))).await;
     let checked =

@@ -1,4 +1,5 @@
-//! Checks that no request reaches a key outside the caller's permissions indirectly.
+//! Checks that a caller cannot reach a key outside its permissions, either directly or through transactions, leases and
+//! watches.
 
 use futures_util::StreamExt as _;
 use meta_api::convert::txn_to_wire;
@@ -13,7 +14,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{Store, add_user, code, enable_auth, put, read, write};
-use crate::rig::{Watching, on, refused, within};
+use crate::rig::{WatchStream, assert_rejected, watch_create, within};
 
 const SECRET: &str = "/token/a";
 
@@ -25,11 +26,12 @@ fn otherwise(op: Op) -> Txn {
     Txn { failure: vec![op], ..Txn::default() }
 }
 
+/// Sends the transaction and returns its status code.
 async fn txn(channel: &Channel, txn: Txn) -> Code {
     code(within("a transaction", KvClient::new(channel.clone()).txn(txn_to_wire(txn))).await)
 }
 
-/// A node, and a store user, that may both access `/job/` but not [`SECRET`].
+/// Enables authentication and connects as a node and as a store user. Both may access `/job/` but not [`SECRET`].
 async fn restricted_callers(store: &Store) -> [Channel; 2] {
     enable_auth(store.as_role(Role::Admin)).await;
     [store.as_role(Role::Node), store.channel(Some(&store.pki.issue("alice", None)))]
@@ -39,6 +41,7 @@ async fn restricted_callers(store: &Store) -> [Channel; 2] {
 async fn each_role_reaches_only_its_prefixes() {
     let store = Store::secured().await;
     let (node, dispatcher) = (store.as_role(Role::Node), store.as_role(Role::Dispatcher));
+    // The expected access of the node and of the dispatcher: r is read, w is write.
     for (key, expected) in [
         ("/job/a", ["rw", "rw"]),
         ("/icp/unit/a/1", ["rw", "rw"]),
@@ -63,7 +66,7 @@ async fn each_role_reaches_only_its_prefixes() {
     }
 }
 
-/// CVE-2026-33343.
+/// Guards against CVE-2026-33343.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_branch_and_compare_of_a_nested_transaction_is_checked() {
     let store = Store::secured().await;
@@ -90,7 +93,7 @@ async fn every_branch_and_compare_of_a_nested_transaction_is_checked() {
     }
 }
 
-/// CVE-2026-44283.
+/// Guards against CVE-2026-44283.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prev_kv_needs_read_permission() {
     let store = Store::secured().await;
@@ -106,17 +109,18 @@ async fn prev_kv_needs_read_permission() {
     }
 }
 
-/// CVE-2026-44283 and CVE-2023-32082.
+/// Guards against CVE-2026-44283 and CVE-2023-32082.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_gives_no_access_to_the_keys_of_others() {
     let store = Store::secured().await;
     let admin = store.as_role(Role::Admin);
+    // Lease 7 holds the secret key. Lease 8, below, belongs to the restricted caller.
     LeaseClient::new(admin.clone()).lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
     KvClient::new(admin.clone()).put(put(SECRET, 7)).await.unwrap();
-    let dispatcher = LeaseClient::new(store.as_role(Role::Dispatcher))
+    let revoked_by_dispatcher = LeaseClient::new(store.as_role(Role::Dispatcher))
         .lease_revoke(pb::LeaseRevokeRequest { id: 7 })
         .await;
-    assert_eq!(code(dispatcher), Code::PermissionDenied);
+    assert_eq!(code(revoked_by_dispatcher), Code::PermissionDenied);
     for channel in restricted_callers(&store).await {
         let mut lease = LeaseClient::new(channel.clone());
         lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 8 }).await.unwrap();
@@ -133,25 +137,25 @@ async fn a_lease_gives_no_access_to_the_keys_of_others() {
     assert_eq!(crate::rig::get(&mut KvClient::new(admin), SECRET).await.count, 1);
 }
 
-/// CVE-2026-73499.
+/// Guards against CVE-2026-73499.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_beyond_the_permitted_keys_is_canceled() {
     let store = Store::secured().await;
     add_user(store.as_role(Role::Admin), "one-key", &[(Type::Read, "/job/a", "")]).await;
     let [node, _] = restricted_callers(&store).await;
     for channel in [node, store.channel(Some(&store.pki.issue("one-key", None)))] {
-        let mut watching = Watching::open(channel).await;
+        let mut watch_stream = WatchStream::open(channel).await;
         for (key, end) in
             [("/job/a", "\0"), ("", ""), ("", "\0"), ("/", "0"), ("/job/a", "/token0"), (SECRET, "")]
         {
-            watching.create(on(key, end, 1));
-            let response = watching.next().await;
+            watch_stream.create(watch_create(key, end, 1));
+            let response = watch_stream.next().await;
             assert!(
                 response.canceled && response.cancel_reason.ends_with("permission denied"),
                 "{response:?}"
             );
         }
-        watching.watch("/job/a", "", 0).await;
+        watch_stream.watch("/job/a", "", 0).await;
     }
 }
 
@@ -164,17 +168,18 @@ async fn a_watch_across_prefixes_hides_the_keys_between_them() {
         assert_eq!(txn(&admin, Txn { success, ..Txn::default() }).await, Code::Ok);
     };
     write_both().await;
-    // Watches of one range share their encoded responses, so an unfiltered one is served first.
+    // Watches of one range share their encoded responses. The admin's unfiltered watch comes first, so that its
+    // response would leak to the others if they reused it.
     let mut watches = Vec::new();
     for (role, visible) in [(Role::Admin, 3), (Role::Dispatcher, 2), (Role::Node, 1)] {
-        let mut watching = Watching::open(store.as_role(role)).await;
-        watching.watch("/icp/", "/node0", 1).await;
-        assert_eq!(watching.next().await.events.len(), visible, "history of {role}");
-        watches.push((watching, visible));
+        let mut watch_stream = WatchStream::open(store.as_role(role)).await;
+        watch_stream.watch("/icp/", "/node0", 1).await;
+        assert_eq!(watch_stream.next().await.events.len(), visible, "history of {role}");
+        watches.push((watch_stream, visible));
     }
     write_both().await;
-    for (watching, visible) in &mut watches {
-        let events = within("events", watching.responses.next()).await.unwrap().unwrap().events;
+    for (watch_stream, visible) in &mut watches {
+        let events = within("events", watch_stream.responses.next()).await.unwrap().unwrap().events;
         assert_eq!(events.len(), *visible);
         assert_eq!(events.last().unwrap().kv.as_ref().unwrap().key, "/job/a");
     }
@@ -202,17 +207,25 @@ async fn a_role_keeps_writing_while_authentication_and_the_root_password_change(
     tokio::select! { () = changes => {}, () = writes => {} }
 }
 
-/// etcd #22140: the cost of a transaction ignored nested operations.
+/// etcd has had a bug where the cost of a transaction ignored its nested operations.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nested_operations_count_against_the_limits() {
-    let store = Store::start(|options| (options.txn_ops, options.quota.0) = (8, 4_096)).await;
+    let store = Store::start(|options| {
+        options.txn_ops = 8;
+        options.quota.0 = 4_096;
+    })
+    .await;
     let mut kv = KvClient::new(store.channel(None));
     let reads = Txn { success: vec![Op::get("k"); 8], ..Txn::default() };
     kv.txn(txn_to_wire(reads.clone())).await.unwrap();
     let nested = kv.txn(txn_to_wire(then(Op::Txn(reads)))).await;
-    refused(nested, Code::InvalidArgument, "etcdserver: too many operations in txn request");
+    assert_rejected(nested, Code::InvalidArgument, "etcdserver: too many operations in txn request");
     let large = |key| txn_to_wire(then(Op::Txn(then(Op::put_leased(key, vec![0; 8_192], 0)))));
     // The quota may admit the write that crosses it.
     let _ = kv.txn(large("a")).await;
-    refused(kv.txn(large("b")).await, Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+    assert_rejected(
+        kv.txn(large("b")).await,
+        Code::ResourceExhausted,
+        "etcdserver: mvcc: database space exceeded",
+    );
 }

@@ -1,4 +1,5 @@
-//! Access control on the client port: certificate roles, store users, tokens and login limits.
+//! Tests access control on the client port: certificate roles, store users, tokens and login limits. This file holds
+//! the shared helpers.
 
 mod gateway;
 mod identity;
@@ -22,7 +23,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::protocol::call;
-use crate::rig::{PATIENCE, options, range, within};
+use crate::rig::{TIMEOUT, options, range, within};
 
 /// A replica with TLS, and its CA.
 struct Store {
@@ -32,6 +33,7 @@ struct Store {
 }
 
 impl Store {
+    /// Starts a replica with `security.enable`, which enforces the roles in client certificates.
     async fn secured() -> Self {
         Self::start(|options| options.security.enable = true).await
     }
@@ -41,9 +43,12 @@ impl Store {
         let TestCert { cert, key } = pki.issue("r1", Some(Role::Replica));
         let mut options = ReplicaOptions { bcrypt_cost: 4, ..options(&dir) };
         let security = &mut options.security;
-        (security.cert_file, security.key_file, security.ca_file) = (cert, key, pki.ca_file());
+        security.cert_file = cert;
+        security.key_file = key;
+        security.ca_file = pki.ca_file();
         change(&mut options);
-        let replica = within("a start", Replica::start(options, &Shutdown::new())).await.unwrap();
+        let replica =
+            within("the replica to start", Replica::start(options, &Shutdown::new())).await.unwrap();
         within("a leader", replica.ready()).await;
         Self { replica, pki, _dir: dir }
     }
@@ -62,7 +67,12 @@ impl Store {
     }
 
     /// Returns the status of `GET path`.
-    async fn http(&self, cert: Option<&TestCert>, path: &str, headers: &[(&'static str, &str)]) -> u16 {
+    async fn http_status(
+        &self,
+        cert: Option<&TestCert>,
+        path: &str,
+        headers: &[(&'static str, &str)],
+    ) -> u16 {
         let request = self.pki.http_client(cert).get(self.url() + path);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         request.send().await.unwrap().status().as_u16()
@@ -71,9 +81,9 @@ impl Store {
 
 fn client_options() -> EtcdOptions {
     EtcdOptions {
-        call_timeout: PATIENCE,
-        connect_timeout: PATIENCE,
-        probe_interval: PATIENCE,
+        call_timeout: TIMEOUT,
+        connect_timeout: TIMEOUT,
+        probe_interval: TIMEOUT,
         ..EtcdOptions::default()
     }
 }

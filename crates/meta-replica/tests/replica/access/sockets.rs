@@ -1,4 +1,4 @@
-//! In a secured cluster, access to a Unix socket is no credential.
+//! Checks that in a secured cluster a client on a Unix socket needs TLS and a certificate, like any other client.
 
 use tempfile::TempDir;
 use tls_kit::Role;
@@ -14,7 +14,8 @@ async fn a_secured_socket_requires_tls_and_a_role() {
     let mut secured = None;
     let store = Store::start(|options| {
         options.security.enable = true;
-        (options.connections.client_sockets, options.connections.client_tcp) = (vec![tls.clone()], false);
+        options.connections.client_sockets = vec![tls.clone()];
+        options.connections.client_tcp = false;
         secured = Some(options.clone());
     })
     .await;
@@ -29,6 +30,7 @@ async fn a_secured_socket_requires_tls_and_a_role() {
     assert_eq!(put(&tls, None).await, Code::Unauthenticated);
     assert_ne!(put(&plain, None).await, Code::Ok);
 
+    // The config check rejects a plaintext socket, and a socket whose name the server certificate does not cover.
     let mut options = secured.unwrap();
     for (sockets, expected) in [
         (vec![tls.clone(), plain], "security.enable forbids"),

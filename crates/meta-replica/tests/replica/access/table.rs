@@ -9,9 +9,10 @@ use tonic::{Code, Status};
 
 use super::{Store, enable_auth, log_in};
 use crate::protocol::{call, methods};
-use crate::rig::{on, range};
+use crate::rig::{range, watch_create};
 
-const EVERYONE: &str = "stranger roleless viewer submitter replica node dispatcher alice admin";
+// Groups of callers. `anonymous` has no certificate, and `roleless` has a certificate without a role.
+const EVERYONE: &str = "anonymous roleless viewer submitter replica node dispatcher alice admin";
 const ANY_ROLE: &str = "viewer submitter replica node dispatcher alice admin";
 const CLIENTS: &str = "node dispatcher alice admin";
 const USERS: &str = "alice admin";
@@ -33,7 +34,7 @@ const METHODS: &[(&str, &str)] = &[
     ("Auth/RoleGrantPermission Auth/RoleRevokePermission", ADMIN),
 ];
 
-/// Each route as the router spells it, a path of it, and the callers that may use it.
+/// Each entry holds the router's pattern for a route, a path that matches it, and the callers that may use it.
 const ROUTES: &[(&str, &str, &str)] = &[
     ("/health", "/health", EVERYONE),
     ("/livez", "/livez", EVERYONE),
@@ -64,7 +65,7 @@ impl Client {
 
 fn clients(store: &Store) -> Vec<Client> {
     let with = |name, role| Client { name, cert: Some(store.pki.issue(name, role)), token: None };
-    let mut clients = vec![Client { name: "stranger", cert: None, token: None }, with("roleless", None)];
+    let mut clients = vec![Client { name: "anonymous", cert: None, token: None }, with("roleless", None)];
     clients.extend(Role::ALL.map(|role| with(role.name(), Some(role))));
     clients
 }
@@ -78,7 +79,7 @@ async fn invoke(channel: Channel, path: &str, client: &Client) -> Result<(), Sta
     let keyed =
         ["Range", "Put", "DeleteRange", "User", "Role", "Lock", "Unlock", "Campaign", "Leader", "Observe"];
     if path == "/etcdserverpb.Watch/Watch" {
-        let create = pb::watch_request::RequestUnion::CreateRequest(on(&key, "", 0));
+        let create = pb::watch_request::RequestUnion::CreateRequest(watch_create(&key, "", 0));
         call(grpc, path, pb::WatchRequest { request_union: Some(create) }, &headers).await
     } else if keyed.iter().any(|prefix| method.starts_with(prefix)) {
         // The key or name is field 1 in all of these messages.
@@ -93,13 +94,16 @@ fn is_denial(status: &Status) -> bool {
         || ["permission denied", "user name is empty"].iter().any(|text| status.message().ends_with(text))
 }
 
+/// Checks every client against [`METHODS`] and [`ROUTES`]. Clients that may call the method `skipped` do not call it,
+/// because it would change the results of later calls.
 async fn check_table(store: &Store, clients: &[Client], skipped: &str) {
     for client in clients {
         let channel = store.channel(client.cert.as_ref());
         for (_, path) in methods() {
             let short = path.rsplit('.').next().unwrap();
             let entry = METHODS.iter().find(|(names, _)| names.split(' ').any(|name| name == short));
-            let (_, allowed) = entry.unwrap_or_else(|| panic!("add {short} to METHODS, and to the gate"));
+            let (_, allowed) =
+                entry.unwrap_or_else(|| panic!("add {short} to METHODS and to the replica's access rules"));
             if client.is_among(allowed) && short == skipped {
                 continue;
             }
@@ -108,8 +112,8 @@ async fn check_table(store: &Store, clients: &[Client], skipped: &str) {
             assert_eq!(is_allowed, client.is_among(allowed), "{} calls {path}: {result:?}", client.name);
         }
         for (_, path, allowed) in ROUTES {
-            let status = store.http(client.cert.as_ref(), path, &client.headers()).await;
-            let denied = if client.name == "stranger" { 401 } else { 403 };
+            let status = store.http_status(client.cert.as_ref(), path, &client.headers()).await;
+            let denied = if client.name == "anonymous" { 401 } else { 403 };
             let expected = if client.is_among(allowed) { [200, 404] } else { [denied; 2] };
             assert!(expected.contains(&status), "{} gets {path}: {status}", client.name);
         }
@@ -141,7 +145,7 @@ fn every_http_route_is_in_the_table() {
             let route = rest.split('"').next().unwrap();
             assert!(
                 ROUTES.iter().any(|(known, ..)| *known == route),
-                "add {route} to ROUTES, and to the gate"
+                "add {route} to ROUTES and to the replica's access rules"
             );
             found += 1;
         }

@@ -19,11 +19,12 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
 use super::{client_options, enable_auth, log_in, read, write};
-use crate::rig::{Lone, PATIENCE, within};
+use crate::rig::{SingleReplica, TIMEOUT, within};
 
 /// Long enough that a token survives from its login to its first use on a busy machine.
 const TTL: Duration = Duration::from_secs(3);
 
+/// Returns the path of a JWT key file. An empty name gives an empty path, which leaves the option unset.
 fn testdata(name: &str) -> PathBuf {
     if name.is_empty() {
         PathBuf::new()
@@ -34,24 +35,26 @@ fn testdata(name: &str) -> PathBuf {
 
 fn use_jwt(options: &mut ReplicaOptions, method: &str, private: &str, public: &str) {
     let auth = &mut options.auth;
-    (auth.jwt_method, auth.jwt_private_key, auth.jwt_public_key) =
-        (method.into(), testdata(private), testdata(public));
+    auth.jwt_method = method.into();
+    auth.jwt_private_key = testdata(private);
+    auth.jwt_public_key = testdata(public);
 }
 
-async fn start(change: impl FnOnce(&mut ReplicaOptions)) -> Lone {
-    let lone = Lone::start_with(|options| {
+/// Starts a replica with authentication enabled.
+async fn start(change: impl FnOnce(&mut ReplicaOptions)) -> SingleReplica {
+    let single = SingleReplica::start_with(|options| {
         options.bcrypt_cost = 4;
         change(options);
     })
     .await;
-    enable_auth(lone.channel().await).await;
-    lone
+    enable_auth(single.channel().await).await;
+    single
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_simple_token_expires_and_a_busy_one_does_not() {
-    let lone = start(|options| options.auth.token_ttl = TTL).await;
-    let channel = lone.channel().await;
+    let single = start(|options| options.auth.token_ttl = TTL).await;
+    let channel = single.channel().await;
     let idle = log_in(channel.clone(), "root", "root").await.unwrap();
     let busy = log_in(channel.clone(), "alice", "alice").await.unwrap();
     // Polling the idle token would keep it alive.
@@ -67,61 +70,65 @@ async fn an_idle_simple_token_expires_and_a_busy_one_does_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_and_their_streams_outlive_a_jwt() {
-    let lone = start(|options| {
+    let single = start(|options| {
         use_jwt(options, "ES256", "ec.key", "ec.pub");
         options.auth.token_ttl = TTL;
     })
     .await;
-    let (channel, login) = (lone.channel().await, Login::parse("alice:alice"));
+    let channel = single.channel().await;
+    let login = Login::parse("alice:alice");
     let client = || {
         let options = EtcdOptions { login: login.clone(), ..client_options() };
-        EtcdKv::connect([lone.replica.client_addr().to_string()], options).unwrap()
+        EtcdKv::connect([single.replica.client_addr().to_string()], options).unwrap()
     };
-    let [writer, watcher, keeper] = [client(), client(), client()];
+    let [writer, watcher, lease_holder] = [client(), client(), client()];
     let request = WatchRequest { range: KeyRange::one("/job/a"), ..WatchRequest::default() };
-    let mut early = watcher.watch(request.clone()).await.unwrap();
-    let lease = keeper.lease_grant(0, Duration::from_secs(600)).await.unwrap().id;
+    let mut opened_before_expiry = watcher.watch(request.clone()).await.unwrap();
+    let lease = lease_holder.lease_grant(0, Duration::from_secs(600)).await.unwrap().id;
     let lock = |lease| LockRequest { name: "/job/lock".into(), lease };
-    let line = async || {
+    let fresh_login = async || {
         let token = Token::default();
-        token.renew(login.as_ref().unwrap(), channel.clone(), PATIENCE).await.unwrap();
+        token.renew(login.as_ref().unwrap(), channel.clone(), TIMEOUT).await.unwrap();
         token.on(channel.clone())
     };
 
-    // A client that logs in only once: a keep-alive stream, and a wait for a lock.
-    let once = line().await;
-    let held = LockClient::new(once.clone()).lock(lock(lease)).await.unwrap().into_inner().key;
+    // A client that never renews its token opens a keep-alive stream and waits for a lock.
+    let logged_in_once = fresh_login().await;
+    let held = LockClient::new(logged_in_once.clone()).lock(lock(lease)).await.unwrap().into_inner().key;
     let (renew, requests) = tokio::sync::mpsc::unbounded_channel();
-    let renewals =
-        LeaseClient::new(once.clone()).lease_keep_alive(UnboundedReceiverStream::new(requests)).await;
-    let waiter = tokio::spawn(async move { LockClient::new(once).lock(lock(0)).await });
+    let renewals = LeaseClient::new(logged_in_once.clone())
+        .lease_keep_alive(UnboundedReceiverStream::new(requests))
+        .await;
+    let waiter = tokio::spawn(async move { LockClient::new(logged_in_once).lock(lock(0)).await });
     writer.range(RangeRequest::get("/job/a")).await.unwrap();
 
-    let last = log_in(channel.clone(), "alice", "alice").await.unwrap();
+    // Wait until the newest token expires. By then all earlier tokens have expired too.
+    let newest_token = log_in(channel.clone(), "alice", "alice").await.unwrap();
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
     within("the expiry of a token in use", async {
-        while read(&channel, "/job/a", &[("token", &last)]).await != Code::Unauthenticated {
+        while read(&channel, "/job/a", &[("token", &newest_token)]).await != Code::Unauthenticated {
             ticks.tick().await;
         }
     })
     .await;
 
-    let mut late = watcher.watch(request).await.unwrap();
+    // New calls succeed, and the streams and the lock request from before the expiry still work.
+    let mut opened_after_expiry = watcher.watch(request).await.unwrap();
     writer.put(PutRequest { key: "/job/a".into(), ..PutRequest::default() }).await.unwrap();
-    for watch in [&mut early, &mut late] {
+    for watch in [&mut opened_before_expiry, &mut opened_after_expiry] {
         assert_eq!(within("an event", watch.batches.next()).await.unwrap().unwrap().events.len(), 1);
     }
-    assert!(keeper.lease_keep_alive(lease).await.unwrap().is_some());
+    assert!(lease_holder.lease_keep_alive(lease).await.unwrap().is_some());
     renew.send(pb::LeaseKeepAliveRequest { id: lease }).unwrap();
     assert_eq!(renewals.unwrap().into_inner().message().await.unwrap().unwrap().ttl, 600);
-    LockClient::new(line().await).unlock(UnlockRequest { key: held }).await.unwrap();
+    LockClient::new(fresh_login().await).unlock(UnlockRequest { key: held }).await.unwrap();
     within("the lock", waiter).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_jwt_needs_the_configured_method_and_the_current_password() {
-    let lone = start(|options| use_jwt(options, "RS256", "rsa.key", "rsa.pub")).await;
-    let channel = lone.channel().await;
+    let single = start(|options| use_jwt(options, "RS256", "rsa.key", "rsa.pub")).await;
+    let channel = single.channel().await;
     let issued = log_in(channel.clone(), "alice", "alice").await.unwrap();
     let claims: Value = jsonwebtoken::dangerous::insecure_decode(&issued).unwrap().claims;
     assert_eq!(claims["username"], "alice");
@@ -132,9 +139,11 @@ async fn a_jwt_needs_the_configured_method_and_the_current_password() {
         claims[field] = value;
         jsonwebtoken::encode(&Header::new(algorithm), &claims, key).unwrap()
     };
+    // A token from another issuer is valid if it is signed with the configured key.
     let external = sign(Algorithm::RS256, &rsa, "iss", json!("another issuer"));
     assert_eq!(write(&channel, "/job/a", &[("token", &external)]).await, Code::Ok);
     assert_eq!(write(&channel, "other", &[("token", &issued)]).await, Code::PermissionDenied);
+    // A token with the wrong algorithm, an unknown user or no valid expiry is rejected.
     let public_as_secret = EncodingKey::from_secret(&file("rsa.pub")).unwrap();
     for invalid in [
         sign(Algorithm::HS256, &public_as_secret, "username", json!("root")),
@@ -151,8 +160,9 @@ async fn a_jwt_needs_the_configured_method_and_the_current_password() {
             "{invalid}"
         );
     }
+    // A password change invalidates the tokens that were issued before it.
     let root = Token::default();
-    root.renew(&Login::parse("root:root").unwrap(), channel.clone(), PATIENCE).await.unwrap();
+    root.renew(&Login::parse("root:root").unwrap(), channel.clone(), TIMEOUT).await.unwrap();
     let change = pb::AuthUserChangePasswordRequest { name: "alice".into(), ..Default::default() };
     AuthClient::new(root.on(channel.clone())).user_change_password(change).await.unwrap();
     assert_eq!(write(&channel, "/job/a", &[("token", &issued)]).await, Code::Unauthenticated);
@@ -160,8 +170,8 @@ async fn a_jwt_needs_the_configured_method_and_the_current_password() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_with_only_the_public_key_issues_no_jwt() {
-    let lone = start(|options| use_jwt(options, "EdDSA", "", "ed.pub")).await;
-    let status = log_in(lone.channel().await, "root", "root").await.unwrap_err();
+    let single = start(|options| use_jwt(options, "EdDSA", "", "ed.pub")).await;
+    let status = log_in(single.channel().await, "root", "root").await.unwrap_err();
     assert_eq!(status.message(), "auth: token signing attempted with verify-only key");
 }
 

@@ -16,7 +16,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// `headers` are whole lines.
+    /// Connects and sends the request head. Each line in `headers` must end with CRLF.
     pub async fn open(addr: SocketAddr, method_and_path: &str, headers: &str) -> Self {
         let host = if headers.contains("host:") { "" } else { "host: localhost\r\n" };
         let head = format!("{method_and_path} HTTP/1.1\r\n{host}transfer-encoding: chunked\r\n{headers}\r\n");
@@ -35,15 +35,17 @@ impl Exchange {
         exchange
     }
 
+    /// Sends one chunk of the request body.
     pub async fn send(&mut self, text: &str) {
         self.stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).await.unwrap();
     }
 
+    /// Ends the request body.
     pub async fn finish(&mut self) {
         self.send("").await;
     }
 
-    /// Waits for the response's head.
+    /// Waits for the response's head and returns the status code.
     pub async fn status(&mut self) -> u16 {
         while !self.head.ends_with("\r\n\r\n") {
             let line = self.line().await;

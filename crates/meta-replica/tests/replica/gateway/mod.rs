@@ -1,4 +1,4 @@
-//! The JSON gateway's unary calls, errors and browser protections. `access::gateway` has its access control.
+//! Tests the JSON gateway's unary calls, errors and browser protections. `access::gateway` tests its access control.
 
 mod client;
 mod streams;
@@ -16,8 +16,9 @@ use tokio::net::TcpStream;
 
 use self::client::{Exchange, post};
 use crate::http::http;
-use crate::rig::{Lone, get, options, within};
+use crate::rig::{SingleReplica, get, options, within};
 
+/// The body of a put of `k` = `v`, in base64.
 const PUT: &str = r#"{"key":"aw==","value":"dg=="}"#;
 
 /// Waits until `/metrics` has a line with all of `parts`.
@@ -33,14 +34,15 @@ async fn await_metric(addr: SocketAddr, parts: &[&str]) {
 
 #[tokio::test]
 async fn unary_calls_have_etcds_json_and_count_as_grpc_calls() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
     let form = "content-type: application/x-www-form-urlencoded\r\n";
     assert_eq!(Exchange::post(addr, "kv/put", form, PUT).await.json().await.1["header"]["revision"], "2");
     let (_, range) = Exchange::post(addr, "kv/range", "", r#"{"key":"aw=="}"#).await.text().await;
     let kv = r#"{"key":"aw==","create_revision":"2","mod_revision":"2","version":"1","value":"dg=="}"#;
     assert!(range.ends_with(&format!(r#"}},"kvs":[{kv}],"count":"1"}}"#)), "{range}");
-    // Both spellings of a name, enums by name and number, integers with and without quotes, and unknown fields.
+    // The gateway accepts snake_case and camelCase names, enums by name and by number, integers with and without
+    // quotes, and unknown fields.
     let txn = r#"{"compare":[{"key":"aw","target":"MOD","result":0,"modRevision":2}],"unknown":[{}],"failure":null,
         "success":[{"request_range":{"key":"aw==","limit":"1","count_only":true}}]} ignored"#;
     let (_, txn) = post(addr, "kv/txn", txn).await;
@@ -57,10 +59,11 @@ async fn unary_calls_have_etcds_json_and_count_as_grpc_calls() {
 
 #[tokio::test]
 async fn errors_have_etcds_status_and_body_and_name_the_cause() {
-    let lone = Lone::start_with(|options| options.request_bytes.0 = 1024).await;
-    let addr = lone.replica.client_addr();
+    let single = SingleReplica::start_with(|options| options.request_bytes.0 = 1024).await;
+    let addr = single.replica.client_addr();
     let put_of = |base64_bytes| format!(r#"{{"key":"aw==","value":"{}"}}"#, "A".repeat(base64_bytes));
     let nested = r#"{"success":[{"request_txn":"#.repeat(5000) + "{}" + &"}]}".repeat(5000);
+    // Each case: the route, the request body, and the expected HTTP status, gRPC code and part of the message.
     for (route, body, status, code, text) in [
         ("kv/put", "", 400, 3, "etcdserver: key is not provided"),
         ("kv/range", r#"{"key":"aw==","revision":9}"#, 400, 11, "is a future revision"),
@@ -100,8 +103,8 @@ async fn errors_have_etcds_status_and_body_and_name_the_cause() {
 
 #[tokio::test]
 async fn numbers_base64_paths_and_deadlines_are_read_as_in_etcd() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
     let (_, lease) = post(addr, "lease/grant", r#"{"TTL":"3.0e1","ID":9007199254740993.0}"#).await;
     assert_eq!((&lease["TTL"], &lease["ID"]), (&json!("30"), &json!("9007199254740993")));
     assert_eq!(post(addr, "kv/put", r#"{"key":"Ly9r","value":"dnZ2\r\ndg==\n"}"#).await.0, 200);
@@ -122,21 +125,21 @@ async fn numbers_base64_paths_and_deadlines_are_read_as_in_etcd() {
 
 #[tokio::test]
 async fn maintenance_responses_have_etcds_fields() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
     assert_eq!(post(addr, "maintenance/defragment", "{}").await, (200, json!({})));
     assert_eq!(post(addr, "maintenance/hashkv", "{}").await.1["compact_revision"], "-1");
 }
 
 #[tokio::test]
-async fn a_large_response_is_converted_as_it_is_sent() {
-    let mut lone = Lone::start().await;
+async fn a_large_response_is_streamed_as_chunked_json() {
+    let mut single = SingleReplica::start().await;
     let value = "v".repeat(400_000);
     for key in ["a", "b", "c"] {
-        lone.put(key, &value).await;
+        single.put(key, &value).await;
     }
     let txn = r#"{"success":[{"request_range":{"key":"AA==","range_end":"AA=="}}]}"#;
-    let mut exchange = Exchange::post(lone.replica.client_addr(), "kv/txn", "", txn).await;
+    let mut exchange = Exchange::post(single.replica.client_addr(), "kv/txn", "", txn).await;
     assert_eq!(exchange.status().await, 200);
     assert!(exchange.head.contains("transfer-encoding: chunked"));
     let (_, txn) = exchange.json().await;
@@ -145,14 +148,14 @@ async fn a_large_response_is_converted_as_it_is_sent() {
 }
 
 #[tokio::test]
-async fn only_a_page_of_a_listed_origin_can_read_or_write() {
-    let mut lone = Lone::start_with(|options| {
+async fn a_browser_can_use_the_gateway_only_from_an_allowed_origin() {
+    let mut single = SingleReplica::start_with(|options| {
         options.security.allowed_origins = vec!["https://ops.example".into()];
-        // Like an address that is not loopback, this name passes the `Host` check.
+        // This name passes the `Host` check, as it would after DNS rebinding on a listener that is not on loopback.
         options.security.allowed_hosts = vec!["rebound.example".into()];
     })
     .await;
-    let addr = lone.replica.client_addr();
+    let addr = single.replica.client_addr();
     for headers in [
         "origin: https://other.example\r\ncontent-type: text/plain\r\n",
         "origin: null\r\n",
@@ -166,7 +169,7 @@ async fn only_a_page_of_a_listed_origin_can_read_or_write() {
         assert_eq!(exchange.status().await, 403, "{headers}");
         assert!(!exchange.head.contains("access-control-allow-origin"));
     }
-    assert_eq!(get(&mut lone.kv, "k").await.count, 0);
+    assert_eq!(get(&mut single.kv, "k").await.count, 0);
     let mut listed = Exchange::post(addr, "kv/put", "origin: https://ops.example\r\n", PUT).await;
     assert_eq!(listed.status().await, 200);
     assert!(listed.head.contains("access-control-allow-origin: https://ops.example"));
@@ -174,14 +177,16 @@ async fn only_a_page_of_a_listed_origin_can_read_or_write() {
 
 #[tokio::test]
 async fn the_gateway_can_be_disabled() {
-    let lone = Lone::start_with(|options| options.json_gateway = false).await;
-    let exchange = Exchange::open(lone.replica.client_addr(), "POST /v3/maintenance/status", "").await;
+    let single = SingleReplica::start_with(|options| options.json_gateway = false).await;
+    let exchange = Exchange::open(single.replica.client_addr(), "POST /v3/maintenance/status", "").await;
     assert_eq!(exchange.text().await, (404, "404 page not found\n".to_owned()));
 }
 
 #[tokio::test]
 async fn a_replica_that_has_not_joined_is_unavailable() {
-    let (dir, ports, shutdown) = (TempDir::new().unwrap(), testkit::closed_ports(3), Shutdown::new());
+    let dir = TempDir::new().unwrap();
+    let ports = testkit::closed_ports(3);
+    let shutdown = Shutdown::new();
     let initial = vec![format!("r1={}", ports[1]), format!("r2={}", ports[2])];
     let options = ReplicaOptions { listen_client: ports[0], listen_peer: ports[1], initial, ..options(&dir) };
     let call = async {

@@ -1,36 +1,37 @@
-//! The JSON gateway's streams and long waits.
+//! Tests the JSON gateway's streaming and long-running calls: watches, keep-alives, elections and locks.
 
 use serde_json::json;
 
 use super::await_metric;
 use super::client::{Exchange, post};
-use crate::rig::Lone;
+use crate::rig::SingleReplica;
 
+/// Creates a watch on the key `k`.
 const WATCH: &str = r#"{"create_request":{"key":"aw=="}}"#;
 
 #[tokio::test]
 async fn a_watch_streams_both_ways_and_outlives_its_request_body() {
-    let mut lone = Lone::start().await;
-    let mut watch = Exchange::open(lone.replica.client_addr(), "POST /v3/watch", "").await;
+    let mut single = SingleReplica::start().await;
+    let mut watch = Exchange::open(single.replica.client_addr(), "POST /v3/watch", "").await;
     watch.send(WATCH).await;
     assert_eq!(watch.message().await["result"]["created"], true);
     watch.send(&format!("{WATCH}\n{}", r#"{"cancel_request":{}}"#)).await;
     watch.finish().await;
     assert_eq!(watch.message().await["result"]["watch_id"], "1");
     assert_eq!(watch.message().await["result"]["canceled"], true);
-    // Larger than the frames into which the port splits other responses.
-    lone.put("k", &"v".repeat(300_000)).await;
+    // The event is larger than the frames into which the server splits other responses, and must still be one chunk.
+    single.put("k", &"v".repeat(300_000)).await;
     let event = watch.message().await;
     assert_eq!(event["result"]["events"][0]["kv"]["value"].as_str().unwrap().len(), 400_000);
-    post(lone.replica.client_addr(), "kv/deleterange", r#"{"key":"aw=="}"#).await;
+    post(single.replica.client_addr(), "kv/deleterange", r#"{"key":"aw=="}"#).await;
     let events = json!([{"type": "DELETE", "kv": {"key": "aw==", "mod_revision": "3"}}]);
     assert_eq!(watch.message().await["result"]["events"], events);
 }
 
 #[tokio::test]
 async fn a_disconnect_ends_a_watch_whether_or_not_its_request_body_has_ended() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
     for has_ended in [true, false] {
         let mut watch = Exchange::open(addr, "POST /v3/watch", "").await;
         watch.send(WATCH).await;
@@ -45,15 +46,16 @@ async fn a_disconnect_ends_a_watch_whether_or_not_its_request_body_has_ended() {
 }
 
 #[tokio::test]
-async fn a_watch_that_is_not_read_loses_its_connection_to_one_that_needs_the_budget() {
-    let mut lone = Lone::start_with(|options| options.answer_bytes = process_kit::ByteSize(1 << 20)).await;
-    // More than the sockets' buffers hold.
+async fn an_unread_watch_is_disconnected_when_another_needs_the_response_budget() {
+    let mut single =
+        SingleReplica::start_with(|options| options.answer_bytes = process_kit::ByteSize(1 << 20)).await;
+    // Write more history than the socket buffers can hold.
     let mut last = 0;
     for _ in 0..24 {
-        last = lone.put("k", &"v".repeat(1 << 20)).await;
+        last = single.put("k", &"v".repeat(1 << 20)).await;
     }
-    let (addr, replay) =
-        (lone.replica.client_addr(), r#"{"create_request":{"key":"aw==","start_revision":2}}"#);
+    let addr = single.replica.client_addr();
+    let replay = r#"{"create_request":{"key":"aw==","start_revision":2}}"#;
     let _stalled = Exchange::post(addr, "watch", "", replay).await;
     await_metric(addr, &["etcd_debugging_mvcc_watcher_total 1"]).await;
     let mut reader = Exchange::post(addr, "watch", "", replay).await;
@@ -65,13 +67,14 @@ async fn a_watch_that_is_not_read_loses_its_connection_to_one_that_needs_the_bud
             assert_eq!(event["kv"]["mod_revision"], revision.to_string());
         }
     }
+    // Only the reader's watch is left.
     await_metric(addr, &["etcd_debugging_mvcc_watcher_total 1"]).await;
 }
 
 #[tokio::test]
-async fn a_keep_alive_stream_responds_to_each_request_and_ends_with_them() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+async fn a_keep_alive_stream_responds_to_each_request_and_ends_with_the_request_body() {
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
     post(addr, "lease/grant", r#"{"ID":1,"TTL":600}"#).await;
     let mut renewals = Exchange::post(addr, "lease/keepalive", "", r#"{"ID":"1"}{"ID":2}"#).await;
     assert_eq!(renewals.message().await["result"]["TTL"], "600");
@@ -82,15 +85,17 @@ async fn a_keep_alive_stream_responds_to_each_request_and_ends_with_them() {
 }
 
 #[tokio::test]
-async fn an_error_sets_the_status_before_the_first_line_and_is_the_last_line_after_it() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+async fn a_stream_error_sets_the_http_status_or_follows_the_messages_already_sent() {
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
+    // An error before the first message sets the HTTP status.
     let (status, invalid) = post(addr, "watch", "{x}").await;
     assert_eq!((status, &invalid["error"]["code"]), (400, &json!(3)));
     let observe =
         Exchange::post(addr, "election/observe", "grpc-timeout: 50m\r\n", r#"{"name":"ZQ=="}"#).await;
     let expired = json!({"error": {"code": 4, "message": "context deadline exceeded"}});
     assert_eq!(observe.json().await, (504, expired));
+    // A later error is the last message of the stream.
     let mut watch = Exchange::open(addr, "POST /v3/watch", "").await;
     watch.send(WATCH).await;
     watch.message().await;
@@ -100,9 +105,9 @@ async fn an_error_sets_the_status_before_the_first_line_and_is_the_last_line_aft
 }
 
 #[tokio::test]
-async fn a_lock_waits_for_its_holder_and_a_disconnect_leaves_the_queue() {
-    let lone = Lone::start().await;
-    let addr = lone.replica.client_addr();
+async fn a_lock_request_waits_for_the_holder_and_leaves_the_queue_on_disconnect() {
+    let single = SingleReplica::start().await;
+    let addr = single.replica.client_addr();
     let lock = r#"{"name":"bA=="}"#;
     let (_, held) = post(addr, "lock/lock", lock).await;
     let leaving = Exchange::post(addr, "lock/lock", "", lock).await;

@@ -1,23 +1,24 @@
-//! Range, RangeStream, Put, DeleteRange and Compact.
+//! Out-of-range cases for Range, RangeStream, Put, DeleteRange and Compact.
 
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::Answers;
+use super::Transcript;
 
-/// More than a request may hold, less than the codec lets through.
-const LONG: usize = 1_700_000;
+/// Larger than the request size limit, but smaller than the gRPC message limit.
+const OVERSIZED_BYTES: usize = 1_700_000;
 
+/// A case: its name in the recording, and the change that it makes to a valid request.
 type Change<T> = (&'static str, fn(&mut T));
 
-/// Each on its own, on top of a range over five keys at revision 6 of which 3 is compacted.
+/// Each case changes a range request over five keys. The store is at revision 6 and is compacted at revision 3.
 const RANGES: &[Change<pb::RangeRequest>] = &[
     ("as it is", |_| ()),
     ("key empty", |r| r.key = "".into()),
     ("key and end empty", |r| (r.key, r.range_end) = ("".into(), "".into())),
-    ("key too long", |r| r.key = vec![b'k'; LONG].into()),
+    ("key too long", |r| r.key = vec![b'k'; OVERSIZED_BYTES].into()),
     ("end before key", |r| r.range_end = "K".into()),
     ("end = key", |r| r.range_end = "k".into()),
     ("end 0 byte", |r| r.range_end = vec![0].into()),
@@ -53,8 +54,8 @@ const RANGES: &[Change<pb::RangeRequest>] = &[
 
 const PUTS: &[Change<pb::PutRequest>] = &[
     ("key empty", |p| p.key = "".into()),
-    ("key too long", |p| p.key = vec![b'k'; LONG].into()),
-    ("value too long", |p| p.value = vec![b'v'; LONG].into()),
+    ("key too long", |p| p.key = vec![b'k'; OVERSIZED_BYTES].into()),
+    ("value too long", |p| p.value = vec![b'v'; OVERSIZED_BYTES].into()),
     ("lease -1", |p| p.lease = -1),
     ("lease min", |p| p.lease = i64::MIN),
     ("lease max", |p| p.lease = i64::MAX),
@@ -69,19 +70,19 @@ const PUTS: &[Change<pb::PutRequest>] = &[
 const DELETES: &[Change<pb::DeleteRangeRequest>] = &[
     ("key empty", |d| d.key = "".into()),
     ("key empty, end 0 byte", |d| (d.key, d.range_end) = ("".into(), vec![0].into())),
-    ("key too long", |d| d.key = vec![b'k'; LONG].into()),
-    ("end too long", |d| d.range_end = vec![b'a'; LONG].into()),
+    ("key too long", |d| d.key = vec![b'k'; OVERSIZED_BYTES].into()),
+    ("end too long", |d| d.range_end = vec![b'a'; OVERSIZED_BYTES].into()),
     ("end before key", |d| d.range_end = "K".into()),
     ("end = key", |d| d.range_end = "k".into()),
 ];
 
 const COMPACTIONS: &[i64] = &[i64::MIN, -1, 0, 1, 3, 7, i64::MAX];
 
-fn show(answer: pb::RangeResponse) -> String {
-    format!("count {} keys {} more {}", answer.count, answer.kvs.len(), answer.more)
+fn show(response: pb::RangeResponse) -> String {
+    format!("count {} keys {} more {}", response.count, response.kvs.len(), response.more)
 }
 
-/// All chunks as one answer.
+/// Calls `RangeStream` and merges all chunks into one response.
 async fn stream(
     kv: &mut KvClient<Channel>,
     request: pb::RangeRequest,
@@ -96,8 +97,8 @@ async fn stream(
     Ok(Response::new(all))
 }
 
-pub async fn ask(answers: &mut Answers) {
-    let mut kv = KvClient::new(answers.channel.clone());
+pub async fn run_cases(transcript: &mut Transcript) {
+    let mut kv = KvClient::new(transcript.channel.clone());
     for key in ["k1", "k2", "k3", "k4", "k5"] {
         kv.put(pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }).await.unwrap();
     }
@@ -105,32 +106,34 @@ pub async fn ask(answers: &mut Answers) {
     for (case, change) in RANGES {
         let mut request = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         change(&mut request);
-        answers.note(format!("Range: {case}"), kv.range(request.clone()), show).await;
-        answers.note(format!("RangeStream: {case}"), stream(&mut kv, request), show).await;
+        transcript.record(format!("Range: {case}"), kv.range(request.clone()), show).await;
+        transcript.record(format!("RangeStream: {case}"), stream(&mut kv, request), show).await;
     }
     for (case, change) in PUTS {
         let mut request = pb::PutRequest { key: "p".into(), value: "v".into(), ..Default::default() };
         change(&mut request);
-        answers.note(format!("Put: {case}"), kv.put(request), |_| String::new()).await;
+        transcript.record(format!("Put: {case}"), kv.put(request), |_| String::new()).await;
     }
     for (case, change) in DELETES {
         let mut request = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
         change(&mut request);
-        answers
-            .note(format!("DeleteRange: {case}"), kv.delete_range(request), |d| {
+        transcript
+            .record(format!("DeleteRange: {case}"), kv.delete_range(request), |d| {
                 format!("deleted {}", d.deleted)
             })
             .await;
     }
     for revision in COMPACTIONS {
         let request = pb::CompactionRequest { revision: *revision, physical: true };
-        answers.note(format!("Compact: revision {revision}"), kv.compact(request), |_| String::new()).await;
+        transcript
+            .record(format!("Compact: revision {revision}"), kv.compact(request), |_| String::new())
+            .await;
     }
 }
 
-/// The same range at the end.
-pub async fn ask_again(answers: &mut Answers) {
-    let mut kv = KvClient::new(answers.channel.clone());
+/// Repeats the valid range request, to show that the server still works after all other cases.
+pub async fn run_final_read(transcript: &mut Transcript) {
+    let mut kv = KvClient::new(transcript.channel.clone());
     let request = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
-    answers.note("Range: at the end".to_owned(), kv.range(request), show).await;
+    transcript.record("Range: at the end".to_owned(), kv.range(request), show).await;
 }

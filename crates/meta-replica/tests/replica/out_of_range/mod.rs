@@ -1,5 +1,5 @@
-//! Every field of every request with values that nobody should send: the answers are those that a real etcd gave, and
-//! each comes. `testdata/etcd-3.7.3/record.sh` recorded them, with these same calls.
+//! Sends out-of-range values in every field of every request, and checks that each request gets the same response as
+//! from a real etcd. `testdata/etcd-3.7.3/record.sh` recorded etcd's responses by running these same cases.
 
 mod keys;
 mod others;
@@ -12,14 +12,14 @@ use std::net::SocketAddr;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::rig::{Lone, PATIENCE, channel};
+use crate::rig::{SingleReplica, TIMEOUT, channel};
 
-/// Names the etcd whose answers are recorded instead of compared, HOST:PORT.
+/// If this environment variable is set to the HOST:PORT of an etcd, the test records that etcd's responses instead.
 const RECORD_FROM: &str = "RECORD_OUT_OF_RANGE_FROM";
 const RECORDED: &str = include_str!("../../../testdata/etcd-3.7.3/out-of-range.txt");
 
-/// Where we answer otherwise on purpose, as docs/reference/etcd-compat.md says: the case, and our answer.
-const INTENDED: &[(&str, &str)] = &[
+/// The cases in which we differ from etcd on purpose, with our response. See docs/reference/etcd-compat.md.
+const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     ("Txn: nested: 1000 deep", "Internal: too deep"),
     ("Txn: compare: result -1", "InvalidArgument: metastore: unknown compare result -1"),
     ("Txn: compare: result 4", "InvalidArgument: metastore: unknown compare result 4"),
@@ -31,55 +31,56 @@ const INTENDED: &[(&str, &str)] = &[
     ("MemberAdd: http://127.0.0.1:65536", BAD_URL),
     ("Alarm: action -1", "InvalidArgument: metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE"),
     ("Alarm: action 3", "InvalidArgument: metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE"),
-    ("Alarm: raise none", NO_ALARM),
-    ("Alarm: raise 3", NO_ALARM),
-    ("Alarm: lift none", NO_ALARM),
-    ("Alarm: lift 3", NO_ALARM),
+    ("Alarm: raise none", BAD_ALARM_TYPE),
+    ("Alarm: raise 3", BAD_ALARM_TYPE),
+    ("Alarm: lift none", BAD_ALARM_TYPE),
+    ("Alarm: lift 3", BAD_ALARM_TYPE),
 ];
 const BAD_URL: &str = "InvalidArgument: etcdserver: given member URLs are invalid";
-const NO_ALARM: &str = "InvalidArgument: metastore: invalid alarm type: use NOSPACE or CORRUPT";
+const BAD_ALARM_TYPE: &str = "InvalidArgument: metastore: invalid alarm type: use NOSPACE or CORRUPT";
 
-/// What was answered, case by case.
-pub struct Answers {
+/// A connection to the server under test, and the name and response of each case so far.
+pub struct Transcript {
     channel: Channel,
     lines: Vec<(String, String)>,
 }
 
-impl Answers {
-    /// Asks, and notes code and text, or what `show` makes of the answer.
-    pub async fn note<T>(
+impl Transcript {
+    /// Awaits `call` and records its outcome under `case`: the error's code and message, or `show(response)`.
+    pub async fn record<T>(
         &mut self,
         case: String,
         call: impl Future<Output = Result<Response<T>, Status>>,
         show: impl FnOnce(T) -> String,
     ) {
-        let line = match tokio::time::timeout(PATIENCE, call).await {
-            Ok(Ok(answer)) => format!("ok {}", show(answer.into_inner())),
+        let line = match tokio::time::timeout(TIMEOUT, call).await {
+            Ok(Ok(response)) => format!("ok {}", show(response.into_inner())),
             Ok(Err(status)) => format!("{:?}: {}", status.code(), status.message()),
-            Err(_) => "no answer".to_owned(),
+            Err(_) => "no response".to_owned(),
         };
         self.lines.push((case, line.trim_end().to_owned()));
     }
 }
 
-async fn ask_all(channel: Channel, ours: bool) -> Vec<(String, String)> {
-    let mut answers = Answers { channel, lines: Vec::new() };
-    keys::ask(&mut answers).await;
-    txns::ask(&mut answers).await;
-    watches::ask(&mut answers).await;
-    others::ask(&mut answers).await;
-    if ours {
-        txns::ask_only_here(&mut answers).await;
-        others::ask_only_here(&mut answers).await;
+/// Runs the cases and returns each one's name and response. `is_replica` adds those that must not be sent to etcd.
+async fn run_all_cases(channel: Channel, is_replica: bool) -> Vec<(String, String)> {
+    let mut transcript = Transcript { channel, lines: Vec::new() };
+    keys::run_cases(&mut transcript).await;
+    txns::run_cases(&mut transcript).await;
+    watches::run_cases(&mut transcript).await;
+    others::run_cases(&mut transcript).await;
+    if is_replica {
+        txns::run_replica_only_cases(&mut transcript).await;
+        others::run_replica_only_cases(&mut transcript).await;
     }
-    // Whoever broke a thread or a lock on the way is found out here.
-    keys::ask_again(&mut answers).await;
-    answers.lines
+    // This read fails if an earlier case has killed a thread or poisoned a lock.
+    keys::run_final_read(&mut transcript).await;
+    transcript.lines
 }
 
-async fn record(from: SocketAddr) {
-    let lines = ask_all(channel(from).await, false).await;
-    let text: String = lines.iter().map(|(case, answer)| format!("{case}\t{answer}\n")).collect();
+async fn record_from_etcd(from: SocketAddr) {
+    let lines = run_all_cases(channel(from).await, false).await;
+    let text: String = lines.iter().map(|(case, response)| format!("{case}\t{response}\n")).collect();
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/etcd-3.7.3/out-of-range.txt");
     std::fs::write(file, text).unwrap();
 }
@@ -87,19 +88,19 @@ async fn record(from: SocketAddr) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_out_of_range_is_answered_as_etcd_does() {
     if let Ok(from) = std::env::var(RECORD_FROM) {
-        return record(from.parse().unwrap()).await;
+        return record_from_etcd(from.parse().unwrap()).await;
     }
-    let lone = Lone::start().await;
-    let ours = ask_all(lone.channel().await, true).await;
+    let single = SingleReplica::start().await;
+    let ours = run_all_cases(single.channel().await, true).await;
     let recorded: BTreeMap<_, _> = RECORDED.lines().filter_map(|line| line.split_once('\t')).collect();
     assert!(recorded.len() > 150, "run testdata/etcd-3.7.3/record.sh");
-    let intended: BTreeMap<_, _> = INTENDED.iter().copied().collect();
-    let wanted =
+    let intended: BTreeMap<_, _> = INTENDED_DIFFERENCES.iter().copied().collect();
+    let expected =
         |case: &str| intended.get(case).or(recorded.get(case)).copied().unwrap_or("nothing is recorded");
-    let wrong: Vec<_> = ours
+    let differences: Vec<_> = ours
         .iter()
-        .filter(|(case, answer)| wanted(case) != answer)
-        .map(|(case, answer)| format!("{case}\n  wanted: {}\n  ours:   {answer}", wanted(case)))
+        .filter(|(case, response)| expected(case) != response)
+        .map(|(case, response)| format!("{case}\n  expected: {}\n  actual:   {response}", expected(case)))
         .collect();
-    assert!(wrong.is_empty(), "{} answers differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(differences.is_empty(), "{} responses differ:\n{}", differences.len(), differences.join("\n"));
 }

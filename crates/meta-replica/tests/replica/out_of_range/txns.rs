@@ -1,4 +1,4 @@
-//! Txn: each field of its comparisons and operations. None of the transactions changes anything.
+//! Out-of-range cases for each field of a Txn's compares and operations. None of the transactions changes any key.
 
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::compare::TargetUnion;
@@ -6,9 +6,9 @@ use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_api::pb::etcdserverpb::request_op::Request;
 use tonic::Status;
 
-use super::Answers;
+use super::Transcript;
 
-/// Of key `k1`, which has version 1 and revision 2.
+/// Returns a transaction with one compare on the key `k1`, which has version 1 and revision 2.
 fn compare(change: impl FnOnce(&mut pb::Compare)) -> pb::TxnRequest {
     let mut compare = pb::Compare {
         key: "k1".into(),
@@ -23,14 +23,14 @@ fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-fn run(ops: Vec<pb::RequestOp>) -> pb::TxnRequest {
+fn txn_of(ops: Vec<pb::RequestOp>) -> pb::TxnRequest {
     pb::TxnRequest { success: ops, ..Default::default() }
 }
 
 fn range(change: impl FnOnce(&mut pb::RangeRequest)) -> pb::TxnRequest {
     let mut range = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     change(&mut range);
-    run(vec![op(Request::RequestRange(range))])
+    txn_of(vec![op(Request::RequestRange(range))])
 }
 
 fn put(change: impl FnOnce(&mut pb::PutRequest)) -> pb::RequestOp {
@@ -49,7 +49,7 @@ fn nested(txn: pb::TxnRequest) -> pb::RequestOp {
 }
 
 fn deep(levels: usize) -> pb::TxnRequest {
-    (0..levels).fold(pb::TxnRequest::default(), |txn, _| run(vec![nested(txn)]))
+    (0..levels).fold(pb::TxnRequest::default(), |txn, _| txn_of(vec![nested(txn)]))
 }
 
 fn comparisons() -> Vec<(&'static str, pb::TxnRequest)> {
@@ -82,7 +82,7 @@ fn comparisons() -> Vec<(&'static str, pb::TxnRequest)> {
 
 fn operations() -> Vec<(&'static str, pb::TxnRequest)> {
     vec![
-        ("op: none", run(vec![pb::RequestOp::default()])),
+        ("op: none", txn_of(vec![pb::RequestOp::default()])),
         ("range: key empty", range(|r| r.key = "".into())),
         ("range: limit -1", range(|r| r.limit = -1)),
         ("range: revision -1", range(|r| r.revision = -1)),
@@ -90,22 +90,22 @@ fn operations() -> Vec<(&'static str, pb::TxnRequest)> {
         ("range: revision compacted", range(|r| r.revision = 1)),
         ("range: sort order 3", range(|r| r.sort_order = 3)),
         ("range: sort target 5", range(|r| r.sort_target = 5)),
-        ("put: key empty", run(vec![put(|p| p.key = "".into())])),
-        ("put: lease -1", run(vec![put(|p| p.lease = -1)])),
-        ("put: ignore_value with a value", run(vec![put(|p| p.ignore_value = true)])),
-        ("put: ignore_lease with a lease", run(vec![put(|p| (p.ignore_lease, p.lease) = (true, 1))])),
-        ("put: ignore_lease without a key", run(vec![put(|p| p.ignore_lease = true)])),
-        ("put: twice the same key", run(vec![put(|_| ()), put(|_| ())])),
+        ("put: key empty", txn_of(vec![put(|p| p.key = "".into())])),
+        ("put: lease -1", txn_of(vec![put(|p| p.lease = -1)])),
+        ("put: ignore_value with a value", txn_of(vec![put(|p| p.ignore_value = true)])),
+        ("put: ignore_lease with a lease", txn_of(vec![put(|p| (p.ignore_lease, p.lease) = (true, 1))])),
+        ("put: ignore_lease without a key", txn_of(vec![put(|p| p.ignore_lease = true)])),
+        ("put: twice the same key", txn_of(vec![put(|_| ()), put(|_| ())])),
         ("put: after a range at a future revision", {
             let mut txn = range(|r| r.revision = i64::MAX);
             txn.success.insert(0, put(|_| ()));
             txn
         }),
-        ("delete: key empty", run(vec![delete("", "")])),
-        ("delete: end before key", run(vec![delete("k", "K")])),
-        ("nested: key empty", run(vec![nested(run(vec![delete("", "")]))])),
-        ("nested: compare target 5", run(vec![nested(compare(|c| c.target = 5))])),
-        ("nested: nothing", run(vec![nested(pb::TxnRequest::default())])),
+        ("delete: key empty", txn_of(vec![delete("", "")])),
+        ("delete: end before key", txn_of(vec![delete("k", "K")])),
+        ("nested: key empty", txn_of(vec![nested(txn_of(vec![delete("", "")]))])),
+        ("nested: compare target 5", txn_of(vec![nested(compare(|c| c.target = 5))])),
+        ("nested: nothing", txn_of(vec![nested(pb::TxnRequest::default())])),
         ("nested: 40 deep", deep(40)),
         (
             "in the branch not taken: key empty",
@@ -123,22 +123,22 @@ fn operations() -> Vec<(&'static str, pb::TxnRequest)> {
             "129 comparisons",
             pb::TxnRequest { compare: vec![compare(|_| ()).compare.remove(0); 129], ..Default::default() },
         ),
-        ("too long", run(vec![put(|p| p.value = vec![b'v'; 1_700_000].into())])),
+        ("too long", txn_of(vec![put(|p| p.value = vec![b'v'; 1_700_000].into())])),
     ]
 }
 
-pub async fn ask(answers: &mut Answers) {
-    let mut kv = KvClient::new(answers.channel.clone());
+pub async fn run_cases(transcript: &mut Transcript) {
+    let mut kv = KvClient::new(transcript.channel.clone());
     for (case, txn) in comparisons().into_iter().chain(operations()) {
         let show =
             |txn: pb::TxnResponse| format!("succeeded {} answers {}", txn.succeeded, txn.responses.len());
-        answers.note(format!("Txn: {case}"), kv.txn(txn), show).await;
+        transcript.record(format!("Txn: {case}"), kv.txn(txn), show).await;
     }
 }
 
-/// The text names every level.
-pub async fn ask_only_here(answers: &mut Answers) {
-    let mut kv = KvClient::new(answers.channel.clone());
+/// Runs a case that is not sent to etcd. The error message names every nesting level, so a short one is recorded instead.
+pub async fn run_replica_only_cases(transcript: &mut Transcript) {
+    let mut kv = KvClient::new(transcript.channel.clone());
     let call = async { kv.txn(deep(1000)).await.map_err(|status| Status::new(status.code(), "too deep")) };
-    answers.note("Txn: nested: 1000 deep".to_owned(), call, |_| String::new()).await;
+    transcript.record("Txn: nested: 1000 deep".to_owned(), call, |_| String::new()).await;
 }

@@ -1,4 +1,5 @@
-//! Watch: the first answer to each request; to what gets none, that of a watch created after it.
+//! Out-of-range cases for Watch. Each case records the first response on a new stream. A valid watch with id 7 follows
+//! each request, so a request that the server ignores records the response to that watch.
 
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::watch_client::WatchClient;
@@ -6,7 +7,7 @@ use meta_api::pb::etcdserverpb::watch_request::RequestUnion;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::Answers;
+use super::Transcript;
 
 type Change = (&'static str, fn(&mut pb::WatchCreateRequest));
 
@@ -38,35 +39,35 @@ fn cancel(watch_id: i64) -> RequestUnion {
     RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })
 }
 
-pub async fn ask(answers: &mut Answers) {
+pub async fn run_cases(transcript: &mut Transcript) {
     let mut cases: Vec<_> =
         CREATES.iter().map(|(case, change)| (format!("create: {case}"), Some(create(*change)))).collect();
     let cancels = [0, -1, 99, i64::MIN, i64::MAX].map(|id| (format!("cancel: id {id}"), Some(cancel(id))));
     cases.extend(cancels);
     cases.push(("nothing asked".to_owned(), None));
     for (case, request) in cases {
-        let first = first_answer(answers.channel.clone(), request);
-        let show = |answer: pb::WatchResponse| {
+        let first = first_response(transcript.channel.clone(), request);
+        let show = |response: pb::WatchResponse| {
             let pb::WatchResponse { watch_id, created, canceled, cancel_reason, compact_revision, .. } =
-                answer;
+                response;
             format!(
                 "id {watch_id} created {created} canceled {canceled} {cancel_reason:?} compacted {compact_revision}"
             )
         };
-        answers.note(format!("Watch: {case}"), first, show).await;
+        transcript.record(format!("Watch: {case}"), first, show).await;
     }
 }
 
-async fn first_answer(
+async fn first_response(
     channel: Channel,
     request: Option<RequestUnion>,
 ) -> Result<Response<pb::WatchResponse>, Status> {
     let requests = [request, Some(create(|w| w.watch_id = 7))];
     let requests = requests.map(|request_union| pb::WatchRequest { request_union });
-    // The stream of requests stays open: its end would end the answers.
+    // Keep the request stream open, because closing it would end the response stream.
     let requests = futures_util::StreamExt::chain(tokio_stream::iter(requests), tokio_stream::pending());
     let mut watch = WatchClient::new(channel);
     let mut stream = watch.watch(requests).await?.into_inner();
-    let answer = stream.message().await?;
-    answer.map(Response::new).ok_or_else(|| Status::unknown("the stream ended"))
+    let response = stream.message().await?;
+    response.map(Response::new).ok_or_else(|| Status::unknown("the stream ended"))
 }

@@ -1,12 +1,12 @@
-//! The browser protections of the client and metrics ports.
+//! Tests the `Origin` and `Host` checks that protect the client and metrics ports from requests by foreign web pages.
 
 use super::http;
-use crate::rig::Lone;
+use crate::rig::SingleReplica;
 
 #[tokio::test]
 async fn foreign_origins_and_hosts_are_rejected_unless_allowed() {
     let metrics = testkit::closed_ports(1);
-    let lone = Lone::start_with(|options| {
+    let single = SingleReplica::start_with(|options| {
         options.listen_metrics = metrics.clone();
         options.advertise_client = "store.example".into();
         options.security.allowed_origins = vec!["https://ops.example".into()];
@@ -14,7 +14,7 @@ async fn foreign_origins_and_hosts_are_rejected_unless_allowed() {
     })
     .await;
     let cors = "access-control-allow-origin: https://ops.example";
-    for addr in [lone.replica.client_addr(), metrics[0]] {
+    for addr in [single.replica.client_addr(), metrics[0]] {
         for (method, headers, status, text) in [
             ("GET", "host: localhost:2379", "200", ""),
             ("GET", "host: store.example", "200", ""),

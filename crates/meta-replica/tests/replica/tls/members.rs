@@ -1,4 +1,5 @@
-//! Replicas of a secured cluster that form, join, catch up and leave.
+//! Tests how the replicas of a secured cluster authenticate each other as they form a cluster, join, catch up and
+//! leave, and when a replica stops because a disaster recovery has replaced its cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,16 +21,16 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
 use super::{CALLS, CHECKPOINT, FETCH_CHECKPOINT, hello, start, use_files};
-use crate::rig::{PATIENCE, options, within};
+use crate::rig::{TIMEOUT, options, within};
 
-/// The settings of up to four replicas.
-struct Site {
+/// The CA, directory and peer addresses for up to four replicas.
+struct Fixture {
     pki: TestPki,
     dir: TempDir,
     peers: Vec<SocketAddr>,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         Self { pki: TestPki::new(), dir: TempDir::new().unwrap(), peers: testkit::closed_ports(4) }
     }
@@ -40,7 +41,7 @@ impl Site {
         self.pki.issue_request(&request)
     }
 
-    /// Replica `r{index}`, whose `cluster.initial` has the first `initial` replicas.
+    /// Returns the options of replica `r{index}`. Its `cluster.initial` lists the first `initial` replicas.
     fn options(&self, index: usize, initial: usize) -> ReplicaOptions {
         let mut options = options(&self.dir);
         options.node_name = format!("r{index}");
@@ -62,61 +63,71 @@ fn id(replica: &Replica) -> u64 {
 async fn put(replica: &Replica) {
     let put =
         Command::Put(PutRequest { key: "k".into(), value: vec![0; 100_000].into(), ..PutRequest::default() });
-    replica.raft().propose(&put, PATIENCE).await.unwrap();
+    replica.raft().propose(&put, TIMEOUT).await.unwrap();
 }
 
+/// Retries a membership change until it succeeds.
 async fn change(replica: &Replica, change: MemberChange) {
-    eventually_async(PATIENCE, "a membership change", || async {
-        replica.raft().change_members(change.clone(), PATIENCE).await.map_err(|error| error.to_string())
+    eventually_async(TIMEOUT, "a membership change", || async {
+        replica.raft().change_members(change.clone(), TIMEOUT).await.map_err(|error| error.to_string())
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_certificate_must_name_the_member_that_the_caller_claims_to_be() {
-    let site = Site::new();
-    let mut options = site.options(0, 1);
+    let fixture = Fixture::new();
+    let mut options = fixture.options(0, 1);
     options.tls.trusted_peers = vec!["trusted".into()];
     let replica = start(&options).await;
-    change(&replica, MemberChange::Add { id: 7, peer_addr: site.peers[1].to_string(), learner: true }).await;
-    let (member, vacant, unknown) = (id(&replica), 7, 8);
-    for (name, claims, is_accepted) in [
+    change(&replica, MemberChange::Add { id: 7, peer_addr: fixture.peers[1].to_string(), learner: true })
+        .await;
+    let member = id(&replica);
+    // Member 7 has been added but never started. There is no member 8.
+    let (not_started, unknown) = (7, 8);
+    for (name, claimed_id, is_accepted) in [
         ("r0", member, true),
         ("r0", unknown, false),
         ("r1", member, false),
-        ("r1", vacant, false),
+        ("r1", not_started, false),
         ("r1", unknown, false),
         ("trusted", member, false),
         ("trusted", unknown, true),
     ] {
-        let connector = site.pki.connector(Some(&site.issue(name, Role::Replica)));
+        let connector = fixture.pki.connector(Some(&fixture.issue(name, Role::Replica)));
         for purpose in [CALLS, CHECKPOINT, FETCH_CHECKPOINT] {
-            let accepted = hello(&replica, Some(&connector), purpose, claims).await;
-            assert_eq!(accepted.is_some(), is_accepted, "{name} as {claims:x} for purpose {purpose}");
+            let accepted = hello(&replica, Some(&connector), purpose, claimed_id).await;
+            assert_eq!(accepted.is_some(), is_accepted, "{name} as {claimed_id:x} for purpose {purpose}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_follower_accepts_a_new_leader_and_a_removed_member_is_cut_off() {
-    let site = Site::new();
-    let options = [0, 1, 2].map(|index| ReplicaOptions { form_by_majority: true, ..site.options(index, 3) });
+    let fixture = Fixture::new();
+    let options =
+        [0, 1, 2].map(|index| ReplicaOptions { form_by_majority: true, ..fixture.options(index, 3) });
     let mut replicas = join_all(options.iter().map(start)).await;
     put(&replicas[1]).await;
+    // Stop a follower, and write until the others have purged the log entries that it lacks.
     let last_log = replicas[2].status().borrow().last_log;
     replicas.pop().unwrap().shutdown().await;
-    eventually_async(PATIENCE, "catching up needs a checkpoint", || async {
+    eventually_async(TIMEOUT, "the log is purged", || async {
         put(&replicas[0]).await;
         let is_purged = |replica: &Replica| replica.status().borrow().purged > Some(last_log + 2);
         replicas.iter().all(is_purged).then_some(()).ok_or_else(String::new)
     })
     .await;
-    change(&replicas[0], MemberChange::Add { id: 7, peer_addr: site.peers[3].to_string(), learner: false })
-        .await;
-    // A long timeout keeps it the leader while the follower returns.
+    // Add a member that the stopped follower has never heard of, and make it the leader.
+    change(
+        &replicas[0],
+        MemberChange::Add { id: 7, peer_addr: fixture.peers[3].to_string(), learner: false },
+    )
+    .await;
+    // A long election timeout keeps the new member the leader while the follower restarts.
     let (election_min, election_max) = (Duration::from_secs(4), Duration::from_secs(5));
-    let added = start(&ReplicaOptions { election_min, election_max, ..site.options(3, 4) }).await;
-    eventually_async(PATIENCE, "the new member leads", || async {
+    let added = start(&ReplicaOptions { election_min, election_max, ..fixture.options(3, 4) }).await;
+    eventually_async(TIMEOUT, "the new member leads", || async {
         for replica in &replicas {
             if replica.status().borrow().is_leader() {
                 replica.raft().transfer_leader(7).await;
@@ -128,36 +139,40 @@ async fn a_lagging_follower_accepts_a_new_leader_and_a_removed_member_is_cut_off
     let lagging = start(&options[2]).await;
     put(&lagging).await;
 
-    let (removed, connector) = (id(&replicas[0]), site.pki.connector(Some(&site.issue("r0", Role::Replica))));
+    // Removing a member closes its open connection, and its new connections are rejected.
+    let removed = id(&replicas[0]);
+    let connector = fixture.pki.connector(Some(&fixture.issue("r0", Role::Replica)));
     let mut open = hello(&added, Some(&connector), CALLS, removed).await.expect("a member is accepted");
     change(&added, MemberChange::Remove { id: removed }).await;
-    assert!(within("the end of its connection", open.read_u8()).await.is_err());
+    assert!(within("the connection to close", open.read_u8()).await.is_err());
     assert!(hello(&added, Some(&connector), FETCH_CHECKPOINT, removed).await.is_none());
 }
 
 #[tokio::test]
 async fn a_replica_connects_only_to_a_replica_certificate_for_the_peers_host() {
-    let site = Site::new();
-    let (mut options, shutdown) = (site.options(0, 2), Shutdown::new());
-    let for_calls = site.pki.issue_request(&Request::new("r0", Some(Role::Replica), 100 * PATIENCE));
-    // The next certificate of that name replaces these files.
-    for (from, to) in [(&for_calls.cert, "calls.crt"), (&for_calls.key, "calls.key")] {
-        std::fs::copy(from, site.dir.path().join(to)).unwrap();
+    let fixture = Fixture::new();
+    let mut options = fixture.options(0, 2);
+    let shutdown = Shutdown::new();
+    let client_cert = fixture.pki.issue_request(&Request::new("r0", Some(Role::Replica), 100 * TIMEOUT));
+    // Copy the client certificate, because issuing the next certificate for "r0" overwrites its files.
+    for (from, to) in [(&client_cert.cert, "calls.crt"), (&client_cert.key, "calls.key")] {
+        std::fs::copy(from, fixture.dir.path().join(to)).unwrap();
     }
-    site.issue("r0", Role::Replica);
-    options.tls.peer_client_cert_file = site.dir.path().join("calls.crt");
-    options.tls.peer_client_key_file = site.dir.path().join("calls.key");
-    let listener = TcpListener::bind(site.peers[1]).await.unwrap();
+    fixture.issue("r0", Role::Replica);
+    options.tls.peer_client_cert_file = fixture.dir.path().join("calls.crt");
+    options.tls.peer_client_key_file = fixture.dir.path().join("calls.key");
+    // A mock peer presents each certificate in turn. The handshake completes only if the replica accepts it.
+    let listener = TcpListener::bind(fixture.peers[1]).await.unwrap();
     let policy = AcceptPolicy::new("mock", ClientAuth::Required).with_rule(|caller| {
-        caller.hosts().is_empty().then_some(()).ok_or("not the certificate for calls".to_owned())
+        caller.hosts().is_empty().then_some(()).ok_or("not the peer client certificate".to_owned())
     });
     let check = async {
         for (cert, is_accepted) in [
-            (site.issue("dispatcher", Role::Dispatcher), false),
-            (site.pki.issue("elsewhere", Some(Role::Replica)), false),
-            (site.issue("r1", Role::Replica), true),
+            (fixture.issue("dispatcher", Role::Dispatcher), false),
+            (fixture.pki.issue("elsewhere", Some(Role::Replica)), false),
+            (fixture.issue("r1", Role::Replica), true),
         ] {
-            let tls = Tls::load(site.pki.options(Some(&cert))).unwrap();
+            let tls = Tls::load(fixture.pki.options(Some(&cert))).unwrap();
             let acceptor = tls.acceptor(policy.clone()).unwrap();
             // An attempt may time out on a busy machine.
             let mut accepted = false;
@@ -169,7 +184,7 @@ async fn a_replica_connects_only_to_a_replica_certificate_for_the_peers_host() {
         }
     };
     tokio::select! {
-        _ = Replica::start(options, &shutdown) => panic!("it started without its peer"),
+        _ = Replica::start(options, &shutdown) => panic!("the replica started without its peer"),
         () = within("connections", check) => {}
     }
 }
@@ -182,8 +197,8 @@ async fn replicas_in_adjacent_tls_modes_work_together() {
         [TlsMode::Prefer, TlsMode::Require].map(Some),
     ];
     let cluster = async |modes: [Option<TlsMode>; 2]| {
-        let site = Site::new();
-        let mut options = [site.options(0, 2), site.options(1, 2)];
+        let fixture = Fixture::new();
+        let mut options = [fixture.options(0, 2), fixture.options(1, 2)];
         for (options, mode) in options.iter_mut().zip(modes) {
             match mode {
                 Some(mode) => (options.security.enable, options.security.mode) = (false, mode),
@@ -197,7 +212,7 @@ async fn replicas_in_adjacent_tls_modes_work_together() {
     join_all(pairs.map(cluster)).await;
 }
 
-/// Stops `replica`, and starts it as a new cluster of one, whose revision is higher by `bump`.
+/// Stops `replica`, and restores its data as a new single-member cluster whose revision is higher by `bump`.
 async fn restore_alone(replica: Replica, options: &mut ReplicaOptions, bump: i64) -> Replica {
     replica.shutdown().await;
     let snapshot = options.data_dir.with_extension(format!("{bump}.snap"));
@@ -208,58 +223,63 @@ async fn restore_alone(replica: Replica, options: &mut ReplicaOptions, bump: i64
     start(options).await
 }
 
-/// Restarts the replicas, which then probe their peers, and checks that they commit.
-async fn assert_undisturbed(replicas: Vec<Replica>, options: &[ReplicaOptions]) -> Vec<Replica> {
+/// Restarts the replicas, which makes them probe their peers, and checks that they can still commit.
+async fn assert_restart_and_commit(replicas: Vec<Replica>, options: &[ReplicaOptions]) -> Vec<Replica> {
     join_all(replicas.into_iter().map(Replica::shutdown)).await;
     let replicas = join_all(options.iter().map(start)).await;
     put(&replicas[0]).await;
     replicas
 }
 
+/// The other cluster is newer and has revoked this replica's certificate, but it is not at the address of a current member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_cluster_at_a_stale_initial_address_does_not_stop_a_replica() {
-    let site = Site::new();
-    let (mut own, mut stranger) = (site.options(0, 1), site.options(1, 2));
-    stranger.initial.remove(0);
-    stranger.security.crl_file = site.dir.path().join("stranger.crl");
-    let revoked = site.pki.revocation_list(&[own.security.cert_file.clone()]);
-    std::fs::write(&stranger.security.crl_file, revoked).unwrap();
-    let (replica, other) = tokio::join!(start(&own), start(&stranger));
-    let _other = restore_alone(other, &mut stranger, 1_000_000_000).await;
-    own.initial.extend(stranger.initial);
-    assert_undisturbed(vec![replica], &[own]).await;
+    let fixture = Fixture::new();
+    let (mut own, mut foreign) = (fixture.options(0, 1), fixture.options(1, 2));
+    foreign.initial.remove(0);
+    foreign.security.crl_file = fixture.dir.path().join("stranger.crl");
+    let revoked = fixture.pki.revocation_list(&[own.security.cert_file.clone()]);
+    std::fs::write(&foreign.security.crl_file, revoked).unwrap();
+    let (replica, other) = tokio::join!(start(&own), start(&foreign));
+    let _other = restore_alone(other, &mut foreign, 1_000_000_000).await;
+    own.initial.extend(foreign.initial);
+    assert_restart_and_commit(vec![replica], &[own]).await;
 }
 
+/// One member of three is restored as a new cluster. The other two must stop only if that cluster is newer, has revoked
+/// their certificates, and has a quorum. The first four phases each lack one of these conditions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_newer_cluster_that_has_revoked_their_certificates_stops_a_majority() {
-    let site = Site::new();
-    let [mut own, others @ ..] = [0, 1, 2].map(|index| site.options(index, 3));
+async fn a_majority_stops_only_for_a_newer_cluster_that_has_revoked_its_certificates() {
+    let fixture = Fixture::new();
+    let [mut own, others @ ..] = [0, 1, 2].map(|index| fixture.options(index, 3));
     let certificates = others.each_ref().map(|options| options.security.cert_file.clone());
-    own.security.crl_file = site.dir.path().join("own.crl");
+    own.security.crl_file = fixture.dir.path().join("own.crl");
     let crl = own.security.crl_file.clone();
-    let revoke = |certificates: &[_]| std::fs::write(&crl, site.pki.revocation_list(certificates)).unwrap();
+    let revoke =
+        |certificates: &[_]| std::fs::write(&crl, fixture.pki.revocation_list(certificates)).unwrap();
     revoke(&[]);
     let (single, majority) = tokio::join!(start(&own), join_all(others.iter().map(start)));
     put(&single).await;
 
-    // A wrong CRL.
+    // The certificates are revoked by mistake, without a restore.
     single.shutdown().await;
     revoke(&certificates);
     let single = Replica::start(own.clone(), &Shutdown::new()).await.unwrap();
-    let majority = assert_undisturbed(majority, &others).await;
-    // A cluster that is not newer.
+    let majority = assert_restart_and_commit(majority, &others).await;
+    // The certificates are revoked, but the restored cluster's revision is not high enough to count as newer.
     let single = restore_alone(single, &mut own, 1).await;
-    let majority = assert_undisturbed(majority, &others).await;
-    // A mistaken restore.
+    let majority = assert_restart_and_commit(majority, &others).await;
+    // The restored cluster is newer, but has not revoked the certificates, as after a restore by mistake.
     revoke(&[]);
     let single = restore_alone(single, &mut own, 1_000_000_000).await;
-    let majority = assert_undisturbed(majority, &others).await;
-    // A host that is left over from a newer cluster, and has no quorum.
-    change(&single, MemberChange::Add { id: 7, peer_addr: site.peers[3].to_string(), learner: false }).await;
-    let mut second_options = site.options(3, 4);
+    let majority = assert_restart_and_commit(majority, &others).await;
+    // The restored cluster is newer and has revoked the certificates, but only one of its two members is running.
+    change(&single, MemberChange::Add { id: 7, peer_addr: fixture.peers[3].to_string(), learner: false })
+        .await;
+    let mut second_options = fixture.options(3, 4);
     second_options.initial.drain(1..3);
     let second = start(&second_options).await;
-    eventually_async(PATIENCE, "the new member votes", || async {
+    eventually_async(TIMEOUT, "the new member votes", || async {
         single
             .status()
             .borrow()
@@ -274,21 +294,22 @@ async fn only_a_newer_cluster_that_has_revoked_their_certificates_stops_a_majori
     tokio::join!(single.shutdown(), second.shutdown());
     revoke(&certificates);
     let single = Replica::start(own.clone(), &Shutdown::new()).await.unwrap();
-    let mut majority = assert_undisturbed(majority, &others).await;
+    let mut majority = assert_restart_and_commit(majority, &others).await;
 
-    // One replica finds out while it runs, and the other when it starts.
+    // Now the newer cluster gets its quorum. One old replica notices that while it runs, and the other when it starts.
     majority.pop().unwrap().shutdown().await;
     let _second = start(&second_options).await;
-    let reason = within("the replica stops", majority[0].failed()).await;
+    let reason = within("the replica to stop", majority[0].failed()).await;
     assert!(reason.contains("r1 was replaced in a recovery"), "{reason}");
     majority.pop().unwrap().shutdown().await;
-    let refusal = async |options: &ReplicaOptions| {
-        let started = within("a start", Replica::start(options.clone(), &Shutdown::new())).await;
+    let start_error = async |options: &ReplicaOptions| {
+        let started = within("the start to fail", Replica::start(options.clone(), &Shutdown::new())).await;
         started.err().expect("a replaced replica has started").to_string()
     };
-    assert!(refusal(&others[1]).await.contains("belongs to a newer cluster"));
+    assert!(start_error(&others[1]).await.contains("belongs to a newer cluster"));
+    // A marker file keeps both from starting, even when they cannot reach the newer cluster.
     single.shutdown().await;
     for options in &others {
-        assert!(refusal(options).await.contains("the file `replaced`"));
+        assert!(start_error(options).await.contains("the file `replaced`"));
     }
 }

@@ -1,4 +1,4 @@
-//! TLS and browser protections on a replica's ports.
+//! Tests TLS and browser protections on a replica's ports. This file holds the shared helpers.
 
 mod browser;
 mod config;
@@ -26,14 +26,18 @@ const DISCOVERY: u32 = 3;
 
 type Stream = Box<dyn meta_raft::Connection>;
 
+/// Configures the replica with `cert`, and with the CA and the revocation list of `pki`.
 fn use_files(options: &mut ReplicaOptions, pki: &TestPki, cert: &TestCert) {
     let security = &mut options.security;
-    (security.cert_file, security.key_file) = (cert.cert.clone(), cert.key.clone());
-    (security.ca_file, security.crl_file) = (pki.ca_file(), pki.crl_file());
+    security.cert_file = cert.cert.clone();
+    security.key_file = cert.key.clone();
+    security.ca_file = pki.ca_file();
+    security.crl_file = pki.crl_file();
 }
 
 async fn start(options: &ReplicaOptions) -> Replica {
-    let replica = within("a start", Replica::start(options.clone(), &Shutdown::new())).await.unwrap();
+    let replica =
+        within("the replica to start", Replica::start(options.clone(), &Shutdown::new())).await.unwrap();
     within("a leader", replica.ready()).await;
     replica
 }
@@ -67,6 +71,7 @@ async fn serves_http(addr: SocketAddr, connector: Option<&Connector>) -> bool {
 /// Sends a peer hello as member `from`. Returns the connection if the replica accepts it.
 async fn hello(replica: &Replica, connector: Option<&Connector>, purpose: u32, from: u64) -> Option<Stream> {
     let RaftStatus { cluster_id, member_id, .. } = replica.status().borrow().clone();
+    // The magic number, protocol version and purpose, the cluster's id and name (9 bytes), and the two member ids.
     let mut head = [0x4d53_5052, 1, purpose].map(u32::to_le_bytes).concat();
     head.extend([cluster_id, 9].map(u64::to_le_bytes).concat());
     head.extend(b"metastore");
@@ -78,7 +83,7 @@ async fn hello(replica: &Replica, connector: Option<&Connector>, purpose: u32, f
         stream.write_all(&frame).await.ok()?;
         stream.flush().await.ok()?;
         stream.read_exact(&mut response).await.ok()?;
-        // The head of a welcome is the variant number 0.
+        // After the 8-byte frame header, an acceptance has a head of length 4 that holds the variant number 0.
         (response[8..] == [4, 0, 0, 0, 0, 0, 0, 0]).then_some(stream)
     };
     within("a response to the hello", exchange).await

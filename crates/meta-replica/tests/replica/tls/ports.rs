@@ -1,4 +1,4 @@
-//! Which certificates each port of one replica accepts.
+//! Tests which client certificates the client, metrics and peer ports of a replica accept.
 
 use std::net::SocketAddr;
 
@@ -14,17 +14,17 @@ use tls_kit::{Connector, Role};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{connect, http, serves_http, serves_peer, start, use_files};
-use crate::rig::{PATIENCE, options, within};
+use crate::rig::{TIMEOUT, options, within};
 
 /// A replica with TLS on its three ports.
-struct Rig {
+struct TlsReplica {
     pki: TestPki,
     replica: Replica,
     options: ReplicaOptions,
     _dir: TempDir,
 }
 
-impl Rig {
+impl TlsReplica {
     async fn start(pki: TestPki, change: impl FnOnce(&mut ReplicaOptions)) -> Self {
         let dir = TempDir::new().unwrap();
         let mut options = ReplicaOptions { listen_metrics: testkit::closed_ports(1), ..options(&dir) };
@@ -33,7 +33,7 @@ impl Rig {
         Self { pki, replica: start(&options).await, options, _dir: dir }
     }
 
-    /// Whether the client, metrics and peer ports serve this caller.
+    /// Returns whether the client, metrics and peer ports, in that order, serve this caller.
     async fn serves(&self, connector: Option<&Connector>) -> [bool; 3] {
         [
             serves_http(self.replica.client_addr(), connector).await,
@@ -43,7 +43,7 @@ impl Rig {
     }
 
     async fn eventually_serves(&self, connector: &Connector, expected: [bool; 3]) {
-        eventually_async(PATIENCE, "a reload", || async {
+        eventually_async(TIMEOUT, "a reload", || async {
             let served = self.serves(Some(connector)).await;
             if served == expected { Ok(()) } else { Err(format!("{served:?}")) }
         })
@@ -62,35 +62,41 @@ async fn every_port_rejects_missing_foreign_expired_and_revoked_certificates() {
     let (pki, other, role) = (TestPki::new(), TestPki::new(), Some(Role::Replica));
     let revoked = pki.issue("revoked", role);
     pki.revoke(&revoked);
-    let rig =
-        Rig::start(pki, |options| (options.security.enable, options.tls.require_client_cert) = (true, true))
-            .await;
-    let pki = &rig.pki;
-    assert_eq!(rig.serves(Some(&pki.connector(Some(&pki.issue("r2", role))))).await, [true; 3]);
+    let server = TlsReplica::start(pki, |options| {
+        options.security.enable = true;
+        options.tls.require_client_cert = true;
+    })
+    .await;
+    let pki = &server.pki;
+    assert_eq!(server.serves(Some(&pki.connector(Some(&pki.issue("r2", role))))).await, [true; 3]);
     for (what, cert) in [
         ("no certificate", None),
         ("another CA", Some(other.issue("r2", role))),
         ("expired", Some(pki.issue_expired("expired", role))),
         ("revoked", Some(revoked)),
     ] {
-        assert_eq!(rig.serves(Some(&pki.connector(cert.as_ref()))).await, [false; 3], "{what}");
+        assert_eq!(server.serves(Some(&pki.connector(cert.as_ref()))).await, [false; 3], "{what}");
     }
-    assert_eq!(rig.serves(None).await, [false; 3]);
-    let hint = http(rig.replica.client_addr(), None, "GET /livez", "host: localhost").await;
+    assert_eq!(server.serves(None).await, [false; 3]);
+    let hint = http(server.replica.client_addr(), None, "GET /livez", "host: localhost").await;
     assert!(hint.contains("use https://"), "{hint}");
 }
 
 #[tokio::test]
-async fn a_secured_peer_port_takes_only_replicas_and_probes_need_no_certificate() {
-    let rig = Rig::start(TestPki::new(), |options| options.security.enable = true).await;
+async fn a_secured_peer_port_accepts_only_replicas_and_probes_need_no_certificate() {
+    let server = TlsReplica::start(TestPki::new(), |options| options.security.enable = true).await;
     for role in Role::ALL.map(Some).into_iter().chain([None]) {
-        let connector = rig.pki.connector(Some(&rig.pki.issue("caller", role)));
-        assert_eq!(rig.serves(Some(&connector)).await, [true, true, role == Some(Role::Replica)], "{role:?}");
+        let connector = server.pki.connector(Some(&server.pki.issue("caller", role)));
+        assert_eq!(
+            server.serves(Some(&connector)).await,
+            [true, true, role == Some(Role::Replica)],
+            "{role:?}"
+        );
     }
-    assert_eq!(rig.serves(Some(&rig.pki.connector(None))).await, [true, true, false]);
-    let admin = rig.pki.connector(Some(&rig.pki.issue("admin", Some(Role::Admin))));
-    let url = format!("https://{}", rig.replica.client_addr());
-    let options = EtcdOptions { connect_timeout: PATIENCE, ..EtcdOptions::default() };
+    assert_eq!(server.serves(Some(&server.pki.connector(None))).await, [true, true, false]);
+    let admin = server.pki.connector(Some(&server.pki.issue("admin", Some(Role::Admin))));
+    let url = format!("https://{}", server.replica.client_addr());
+    let options = EtcdOptions { connect_timeout: TIMEOUT, ..EtcdOptions::default() };
     let mut client = MaintenanceClient::new(meta_client::etcd::channel(&url, &options, &admin).unwrap());
     let status = client.status(StatusRequest {}).await.unwrap();
     let report = status.metadata().get("metastore-security").unwrap().to_str().unwrap();
@@ -105,20 +111,25 @@ async fn a_separate_peer_ca_keeps_clients_and_peers_apart() {
     let peers = TestPki::new();
     let (own, revoked) = (peers.issue("r1", None), peers.issue("revoked", None));
     peers.revoke(&revoked);
-    let rig = Rig::start(TestPki::new(), |options| {
-        (options.tls.peer_cert_file, options.tls.peer_key_file) = (own.cert.clone(), own.key.clone());
-        (options.tls.peer_ca_file, options.tls.peer_crl_file) = (peers.ca_file(), peers.crl_file());
+    let server = TlsReplica::start(TestPki::new(), |options| {
+        options.tls.peer_cert_file = own.cert.clone();
+        options.tls.peer_key_file = own.key.clone();
+        options.tls.peer_ca_file = peers.ca_file();
+        options.tls.peer_crl_file = peers.crl_file();
     })
     .await;
     let presenting = |cert: &TestCert| peers.connector(Some(cert)).without_verification();
-    assert_eq!(rig.serves(Some(&presenting(&own))).await, [false, false, true]);
-    assert_eq!(rig.serves(Some(&presenting(&revoked))).await, [false; 3]);
-    assert_eq!(rig.serves(Some(&presenting(&rig.pki.issue("client", None)))).await, [true, true, false]);
+    assert_eq!(server.serves(Some(&presenting(&own))).await, [false, false, true]);
+    assert_eq!(server.serves(Some(&presenting(&revoked))).await, [false; 3]);
+    assert_eq!(
+        server.serves(Some(&presenting(&server.pki.issue("client", None)))).await,
+        [true, true, false]
+    );
 }
 
 #[tokio::test]
 async fn allowed_names_and_the_source_address_restrict_valid_certificates() {
-    let rig = Rig::start(TestPki::new(), |options| {
+    let server = TlsReplica::start(TestPki::new(), |options| {
         options.tls.client_hosts = vec!["app.example".into(), "127.0.0.9".into()];
         options.tls.peer_names = vec!["r1".into(), "peer".into()];
         options.tls.verify_peer_address = true;
@@ -132,59 +143,67 @@ async fn allowed_names_and_the_source_address_restrict_valid_certificates() {
         ("peer", &["*.cluster.example"], [false; 3]),
         ("peer", &[], [false, false, true]),
     ] {
-        assert_eq!(rig.serves(Some(&rig.caller(name, hosts))).await, expected, "{name} {hosts:?}");
+        assert_eq!(server.serves(Some(&server.caller(name, hosts))).await, expected, "{name} {hosts:?}");
     }
 }
 
 #[tokio::test]
-async fn the_mode_and_the_lists_of_addresses_decide_where_plain_text_is_served() {
-    let rig = Rig::start(TestPki::new(), |options| options.security.mode = TlsMode::Allow).await;
+async fn the_tls_mode_and_the_address_lists_decide_where_plaintext_is_served() {
+    let server = TlsReplica::start(TestPki::new(), |options| options.security.mode = TlsMode::Allow).await;
     assert_eq!(
-        (rig.serves(None).await, rig.serves(Some(&rig.caller("a", &[]))).await),
+        (server.serves(None).await, server.serves(Some(&server.caller("a", &[]))).await),
         ([true; 3], [true; 3])
     );
-    let also: Vec<SocketAddr> = testkit::closed_ports(2);
-    let rig = Rig::start(TestPki::new(), |options| {
-        options.listen_client_also = also.clone();
-        (options.tls.client_plaintext, options.tls.client_mixed) = (vec![also[0]], vec![also[1]]);
+    let extra_ports: Vec<SocketAddr> = testkit::closed_ports(2);
+    let server = TlsReplica::start(TestPki::new(), |options| {
+        options.listen_client_also = extra_ports.clone();
+        options.tls.client_plaintext = vec![extra_ports[0]];
+        options.tls.client_mixed = vec![extra_ports[1]];
         options.tls.metrics_plaintext = options.listen_metrics.clone();
     })
     .await;
-    assert_eq!(rig.serves(None).await, [false, true, false]);
-    assert!(serves_http(also[0], None).await && serves_http(also[1], None).await);
-    assert!(serves_http(also[1], Some(&rig.pki.connector(None))).await);
+    assert_eq!(server.serves(None).await, [false, true, false]);
+    assert!(serves_http(extra_ports[0], None).await && serves_http(extra_ports[1], None).await);
+    assert!(serves_http(extra_ports[1], Some(&server.pki.connector(None))).await);
 }
 
 #[tokio::test]
 async fn certificates_cas_and_revocations_are_reloaded_on_every_port() {
-    let rig = Rig::start(TestPki::new(), |options| options.tls.require_client_cert = true).await;
-    let (old, new) = (&rig.pki, TestPki::new());
+    let server = TlsReplica::start(TestPki::new(), |options| options.tls.require_client_cert = true).await;
+    let (old, new) = (&server.pki, TestPki::new());
     let revoked = old.issue("old", None);
-    let (of_old, of_new) = (old.connector(Some(&revoked)), new.connector(Some(&new.issue("new", None))));
-    assert_eq!((rig.serves(Some(&of_old)).await, rig.serves(Some(&of_new)).await), ([true; 3], [false; 3]));
+    let (old_client, new_client) =
+        (old.connector(Some(&revoked)), new.connector(Some(&new.issue("new", None))));
+    assert_eq!(
+        (server.serves(Some(&old_client)).await, server.serves(Some(&new_client)).await),
+        ([true; 3], [false; 3])
+    );
     old.revoke(&revoked);
-    rig.eventually_serves(&of_old, [false; 3]).await;
-    let (renewed, files) = (new.issue("r1", Some(Role::Replica)), &rig.options.security);
+    server.eventually_serves(&old_client, [false; 3]).await;
+    // Replace the CA and the server's certificate on disk.
+    let renewed = new.issue("r1", Some(Role::Replica));
+    let files = &server.options.security;
     for (from, to) in
         [(&new.ca_file(), &files.ca_file), (&renewed.cert, &files.cert_file), (&renewed.key, &files.key_file)]
     {
         std::fs::copy(from, to).unwrap();
     }
-    rig.eventually_serves(&of_new, [true; 3]).await;
+    server.eventually_serves(&new_client, [true; 3]).await;
 }
 
 #[tokio::test]
-async fn stalled_handshakes_block_no_caller_and_are_closed() {
-    let rig = Rig::start(TestPki::new(), |_| ()).await;
+async fn stalled_handshakes_do_not_block_other_callers_and_time_out() {
+    let server = TlsReplica::start(TestPki::new(), |_| ()).await;
     let mut stalled = Vec::new();
-    for addr in [rig.replica.client_addr(), rig.options.listen_metrics[0], rig.replica.peer_addr()].repeat(30)
+    for addr in [server.replica.client_addr(), server.options.listen_metrics[0], server.replica.peer_addr()]
+        .repeat(30)
     {
         let mut stream = connect(addr, None).await.unwrap();
         // The header of a handshake record whose body never arrives.
         stream.write_all(&[0x16, 3, 1, 2, 0]).await.unwrap();
         stalled.push(stream);
     }
-    assert_eq!(rig.serves(Some(&rig.caller("a", &[]))).await, [true; 3]);
+    assert_eq!(server.serves(Some(&server.caller("a", &[]))).await, [true; 3]);
     for mut stream in stalled {
         assert!(within("the handshake deadline", stream.read_u8()).await.is_err());
     }

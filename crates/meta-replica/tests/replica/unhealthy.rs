@@ -1,4 +1,4 @@
-//! Replicas that are alive and cannot work.
+//! Tests replicas that are running but unhealthy, because they have lost their quorum or their disk hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,13 @@ use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 
 use crate::http::http;
-use crate::rig::{Three, channel, put, within};
+use crate::rig::{ThreeReplicas, channel, put, within};
 
-async fn status_when(replica: &Replica, holds: impl Fn(&pb::StatusResponse) -> bool) -> pb::StatusResponse {
+/// Polls `Status` until the response satisfies `holds`, and returns that response.
+async fn wait_for_status(
+    replica: &Replica,
+    holds: impl Fn(&pb::StatusResponse) -> bool,
+) -> pb::StatusResponse {
     let mut client = MaintenanceClient::new(channel(replica.client_addr()).await);
     let polling = async {
         loop {
@@ -31,6 +35,7 @@ async fn status_when(replica: &Replica, holds: impl Fn(&pb::StatusResponse) -> b
     within("the status", polling).await
 }
 
+/// Asserts that `/metrics` contains each of these lines.
 async fn assert_metrics(replica: &Replica, samples: &[&str]) {
     let (_, metrics) = http(replica.client_addr(), "/metrics").await;
     for sample in samples {
@@ -38,7 +43,7 @@ async fn assert_metrics(replica: &Replica, samples: &[&str]) {
     }
 }
 
-async fn kill_followers(three: &mut Three, leader: usize) -> [usize; 2] {
+async fn kill_followers(three: &mut ThreeReplicas, leader: usize) -> [usize; 2] {
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     for follower in followers {
         three.replicas[follower].take().unwrap().abandon().await;
@@ -48,40 +53,40 @@ async fn kill_followers(three: &mut Three, leader: usize) -> [usize; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_quorum_reports_no_leader() {
-    let mut three = Three::start().await;
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
     kill_followers(&mut three, leader).await;
-    let status = status_when(three.alive(leader), |status| !status.errors.is_empty()).await;
+    let status = wait_for_status(three.replica(leader), |status| !status.errors.is_empty()).await;
     assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
     assert_metrics(
-        three.alive(leader),
+        three.replica(leader),
         &["etcd_server_is_leader 0", "metastore_raft_is_leader 0", "metastore_healthy 0"],
     )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_outage_that_the_leader_survives_does_not_use_up_a_lease() {
+async fn a_quorum_outage_does_not_count_against_a_lease_ttl() {
     const TTL: i64 = 600;
     const OUTAGE: Duration = Duration::from_secs(6);
-    let mut three = Three::start().await;
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
-    let mut leases = LeaseClient::new(channel(three.alive(leader).client_addr()).await);
+    let mut leases = LeaseClient::new(channel(three.replica(leader).client_addr()).await);
     let granted = Instant::now();
     leases.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: TTL }).await.unwrap();
     let followers = kill_followers(&mut three, leader).await;
     sleep(OUTAGE).await;
-    three.open_again(&followers).await;
+    three.reopen(&followers).await;
     put(&mut three.kv(leader).await, "k", "v").await;
 
     let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
     let used = TTL - leases.lease_time_to_live(request).await.unwrap().into_inner().ttl;
-    // The outage's first moment counts, and both numbers are rounded.
+    // Allow 3 s of slack: lease time runs until the outage is noticed, and both durations are rounded to seconds.
     let limit = (granted.elapsed() - OUTAGE).as_secs() as i64 + 3;
     assert!(used <= limit, "the lease has lost {used} s, and the limit is {limit} s");
 }
 
-/// Delays every write of the log while the lock is held.
+/// Blocks every write to the Raft log while the test holds the write lock.
 struct HangingDisk(Arc<RwLock<()>>);
 
 impl Workers for HangingDisk {
@@ -118,7 +123,8 @@ async fn start_on(disk: HangingDisk, options: ReplicaOptions) -> Replica {
     replica
 }
 
-async fn restart_on_hanging_disk(three: &mut Three, index: usize) -> (Replica, Arc<RwLock<()>>) {
+/// Restarts a replica on a [`HangingDisk`]. Returns the replica and the lock that makes its disk hang.
+async fn restart_on_hanging_disk(three: &mut ThreeReplicas, index: usize) -> (Replica, Arc<RwLock<()>>) {
     three.replicas[index].take().unwrap().shutdown().await;
     let disk = Arc::new(RwLock::new(()));
     (start_on(HangingDisk(disk.clone()), three.options[index].clone()).await, disk)
@@ -126,71 +132,83 @@ async fn restart_on_hanging_disk(three: &mut Three, index: usize) -> (Replica, A
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_disk_hangs_is_not_healthy() {
-    let mut three = Three::start().await;
+    let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
     let (follower, disk) = restart_on_hanging_disk(&mut three, (leader + 1) % 3).await;
 
     let hang = disk.write().await;
     put(&mut three.kv(leader).await, "k", "v").await;
-    status_when(&follower, |status| status.errors.iter().any(|error| error.contains("disk is stalled")))
+    wait_for_status(&follower, |status| status.errors.iter().any(|error| error.contains("disk is stalled")))
         .await;
     for probe in ["/readyz", "/health"] {
         let (status, body) = http(follower.client_addr(), probe).await;
         assert!(status == 503 && body.contains("disk is stalled"), "{probe}: {status} {body}");
     }
-    assert_eq!(http(follower.client_addr(), "/livez").await.0, 200, "a restart would not help");
+    assert_eq!(
+        http(follower.client_addr(), "/livez").await.0,
+        200,
+        "/livez must pass, as a restart would not help"
+    );
     assert_metrics(&follower, &["metastore_healthy 0"]).await;
 
     drop(hang);
     put(&mut KvClient::new(channel(follower.client_addr()).await), "k", "w").await;
-    status_when(&follower, |status| status.errors.is_empty()).await;
+    wait_for_status(&follower, |status| status.errors.is_empty()).await;
     within("a quorum", follower.ready()).await;
     assert_metrics(&follower, &["metastore_healthy 1"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_cannot_commit_reports_no_quorum() {
-    let mut three = Three::start().await;
+    let mut three = ThreeReplicas::start().await;
     let index = three.leader();
     let (_follower, disk) = restart_on_hanging_disk(&mut three, (index + 1) % 3).await;
     three.replicas[(index + 2) % 3].take().unwrap().abandon().await;
-    let (leader, mut kv) = (three.alive(index), three.kv(index).await);
+    let leader = three.replica(index);
+    let mut kv = three.kv(index).await;
 
     let hang = disk.write().await;
     kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
-    status_when(leader, |status| status.leader == 0).await;
+    wait_for_status(leader, |status| status.leader == 0).await;
     assert_eq!(http(leader.client_addr(), "/readyz").await.0, 503);
     assert_metrics(leader, &["metastore_raft_has_leader 0", "metastore_healthy 0"]).await;
 
     drop(hang);
-    status_when(leader, |status| status.errors.is_empty()).await;
+    wait_for_status(leader, |status| status.errors.is_empty()).await;
     put(&mut kv, "k", "v").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_hands_over_only_to_a_faster_replica() {
-    let mut three = Three::start().await;
+async fn a_leader_with_a_hanging_disk_transfers_leadership_only_to_a_faster_replica() {
+    let mut three = ThreeReplicas::start().await;
     let mut replicas = Vec::new();
     for index in 0..3 {
         replicas.push(restart_on_hanging_disk(&mut three, index).await);
     }
     put(&mut KvClient::new(channel(replicas[0].0.client_addr()).await), "k", "v").await;
+    // Sort the leader last.
     replicas.sort_by_key(|(replica, _)| replica.raft().status().borrow().is_leader());
-    let [(follower, first), (_, second), (leader, third)] = &replicas[..] else { unreachable!() };
+    let [(follower, first_disk), (_, second_disk), (leader, leader_disk)] = &replicas[..] else {
+        unreachable!()
+    };
     let before = leader.raft().status().borrow().leadership();
-    // An earlier write must not be what a follower syncs first.
+    // Let the earlier write finish syncing, so that a follower's next sync is for the write below.
     sleep(Duration::from_millis(500)).await;
 
-    let (followers_hang, leader_hangs) = ([first.write().await, second.write().await], third.write().await);
+    // While all three disks hang, no follower is faster, so the leader stays.
+    let followers_hang = [first_disk.write().await, second_disk.write().await];
+    let leader_hangs = leader_disk.write().await;
     let mut kv = KvClient::new(channel(follower.client_addr()).await);
     let write = tokio::spawn(async move { put(&mut kv, "k", "w").await });
     sleep(Duration::from_secs(3)).await;
     assert_eq!(leader.raft().status().borrow().leadership(), before);
 
+    // Once the followers' disks recover, the leader transfers leadership.
     drop(followers_hang);
     write.await.unwrap();
-    // On a busy disk, the first write may have arrived during an earlier operation of the leader, and then proves nothing.
+    // Write once more. On a busy machine the first write may have arrived while the leader's disk was still busy with
+    // an earlier operation, and then it does not show that the followers are faster.
     put(&mut KvClient::new(channel(follower.client_addr()).await), "k", "x").await;
-    status_when(follower, |status| status.leader != 0 && Some(status.leader) != before.0).await;
+    wait_for_status(follower, |status| status.leader != 0 && Some(status.leader) != before.0).await;
     drop(leader_hangs);
 }
