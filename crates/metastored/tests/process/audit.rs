@@ -1,4 +1,4 @@
-//! Checks a secured replica's log at debug level: the audit lines, and that it holds no secret.
+//! Checks the debug-level log of a secured replica: it has the expected audit lines, and it contains no secret.
 
 use std::fs::{self, File};
 use std::process::{Child, Stdio};
@@ -15,13 +15,15 @@ use tls_kit::Role;
 use tonic::Request;
 use tonic::transport::Channel;
 
-use crate::support::{PATIENCE, metastored, terminate};
+use crate::support::{TIMEOUT, metastored, terminate};
 use testkit::closed_port;
 
+// All three contain "sesame", which the test searches for in the log.
 const PASSWORD: &str = "sesame-password";
-const WRONG: &str = "sesame-wrong";
+const WRONG_PASSWORD: &str = "sesame-wrong";
 const VALUE: &str = "sesame-value";
 
+/// Kills the child process when dropped.
 struct Process(Child);
 
 impl Drop for Process {
@@ -41,9 +43,9 @@ fn put(key: &'static str, token: Option<&str>) -> Request<pb::PutRequest> {
     request
 }
 
-/// Makes the calls whose lines the test expects. Returns a valid token, and the text of all errors.
-async fn make_calls([admin, node, stranger]: [Channel; 3]) -> (String, String) {
-    let mut errors = vec![KvClient::new(stranger.clone()).put(put("k", None)).await.unwrap_err()];
+/// Makes the calls that must be audited. Returns a valid token and the text of all errors.
+async fn make_calls([admin, node, anonymous]: [Channel; 3]) -> (String, String) {
+    let mut errors = vec![KvClient::new(anonymous.clone()).put(put("k", None)).await.unwrap_err()];
     KvClient::new(admin.clone()).put(put("ordinary", None)).await.unwrap();
     KvClient::new(admin.clone()).put(put("/token/t", None)).await.unwrap();
     errors.push(KvClient::new(node).put(put("/token/t", None)).await.unwrap_err());
@@ -57,12 +59,13 @@ async fn make_calls([admin, node, stranger]: [Channel; 3]) -> (String, String) {
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
     let log_in = async |name: &str, password: &str| {
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
-        AuthClient::new(stranger.clone()).authenticate(request).await
+        AuthClient::new(anonymous.clone()).authenticate(request).await
     };
-    errors.push(log_in("root", WRONG).await.unwrap_err());
+    errors.push(log_in("root", WRONG_PASSWORD).await.unwrap_err());
+    // A user types the password into the name field, so an unknown name must not be logged.
     errors.push(log_in(PASSWORD, "root").await.unwrap_err());
     let token = log_in("root", PASSWORD).await.unwrap().into_inner().token;
-    let mut kv = KvClient::new(stranger);
+    let mut kv = KvClient::new(anonymous);
     kv.put(put("/token/u", Some(&token))).await.unwrap();
     errors.push(kv.put(put("k", Some(&format!("00{token}")))).await.unwrap_err());
     ClusterClient::new(admin.clone()).member_remove(pb::MemberRemoveRequest { id: 0xab }).await.unwrap_err();
@@ -72,7 +75,9 @@ async fn make_calls([admin, node, stranger]: [Channel; 3]) -> (String, String) {
 
 #[tokio::test]
 async fn changes_and_denials_are_audited_and_no_secret_is_logged() {
-    let (dir, pki, address) = (tempfile::tempdir().unwrap(), TestPki::new(), closed_port());
+    let dir = tempfile::tempdir().unwrap();
+    let pki = TestPki::new();
+    let address = closed_port();
     let mut request = TestPki::request("r1", Some(Role::Replica));
     request.hosts.push(address.ip().to_string());
     let mut settings = pki.settings(&pki.issue_request(&request));
@@ -100,9 +105,8 @@ async fn changes_and_denials_are_audited_and_no_secret_is_logged() {
             ticks.tick().await;
         }
     };
-    tokio::time::timeout(PATIENCE, ready).await.expect("the replica is ready");
-    let options =
-        EtcdOptions { connect_timeout: PATIENCE, probe_interval: PATIENCE, ..EtcdOptions::default() };
+    tokio::time::timeout(TIMEOUT, ready).await.expect("the replica is ready");
+    let options = EtcdOptions { connect_timeout: TIMEOUT, probe_interval: TIMEOUT, ..EtcdOptions::default() };
     let connect = |cert| meta_client::etcd::channel(&url, &options, &pki.connector(cert)).unwrap();
     let (token, errors) = make_calls([Some(&admin), Some(&node), None].map(connect)).await;
     let metrics = http.get(format!("{url}/metrics")).send().await.unwrap().text().await.unwrap();
@@ -114,7 +118,8 @@ async fn changes_and_denials_are_audited_and_no_secret_is_logged() {
     let log = log.await.unwrap();
 
     assert!(log.lines().any(|line| line.contains("\"debug\"")) && metrics.contains("metastore_revision"));
-    // The client's address comes from its connection (CVE-2024-51504). `$2b$` starts a password hash.
+    // `$2b$` starts a password hash. 192.0.2.1 is the forged `x-forwarded-for` address, which must not be logged as the
+    // client's address (CVE-2024-51504).
     for secret in ["sesame", token.rsplit('.').next().unwrap(), "$2b$", "192.0.2.1"] {
         for text in [&log, &errors, &metrics] {
             assert_eq!(text.lines().find(|line| line.contains(secret)), None);

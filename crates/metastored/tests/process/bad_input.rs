@@ -1,4 +1,5 @@
-//! What an operator gets wrong: one clear line, the right exit code, nothing half done.
+//! Tests how `metastored` handles operator mistakes: it prints one clear error line, exits with the right code, and
+//! leaves no partial state behind.
 
 use std::{
     fs::File, io::Write as _, net::TcpListener, os::unix::fs::FileExt as _, path::Path, process::Output,
@@ -6,8 +7,8 @@ use std::{
 
 use crate::support::{Standalone, run};
 
-/// The one line of complaint.
-fn complaint(output: &Output, code: i32) -> String {
+/// Asserts that the process exited with `code` and printed exactly one error line, and returns that line.
+fn error_line(output: &Output, code: i32) -> String {
     let text = String::from_utf8(output.stderr.clone()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{text}");
     let lines: Vec<_> = text.lines().filter(|line| line.starts_with("metastored: ")).collect();
@@ -16,23 +17,26 @@ fn complaint(output: &Output, code: i32) -> String {
 }
 
 #[test]
-fn an_unknown_key_names_file_line_and_nearest() {
+fn an_unknown_config_key_is_reported_with_file_line_and_a_suggestion() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     writeln!(file, "# mine\nlisten.cleint = \"127.0.0.1:0\"").unwrap();
     let path = file.path().to_str().unwrap();
-    let said = complaint(&run(&["replica", "--config", path]), 2);
-    assert_eq!(said, format!("metastored: {path}:2: unknown key listen.cleint; did you mean listen.client?"));
+    let error = error_line(&run(&["replica", "--config", path]), 2);
+    assert_eq!(
+        error,
+        format!("metastored: {path}:2: unknown key listen.cleint; did you mean listen.client?")
+    );
 }
 
 #[test]
-fn an_unknown_flag_and_an_unknown_role_are_usage() {
+fn an_unknown_flag_or_role_is_a_usage_error() {
     for args in [vec!["replica", "--nosuch"], vec!["leader"], vec![]] {
         assert_eq!(run(&args).status.code(), Some(2), "{args:?}");
     }
 }
 
 #[test]
-fn a_port_in_use_names_it_and_the_key() {
+fn a_port_in_use_is_reported_with_its_address_and_config_key() {
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = held.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
@@ -48,28 +52,28 @@ fn a_port_in_use_names_it_and_the_key() {
         let set = format!("{key}={address}");
         let mut args = vec![role, "--set", &set];
         sets.iter().for_each(|set| args.extend(["--set", set.as_str()]));
-        let said = complaint(&run(&args), 1);
-        assert!(said.contains(&address) && said.contains(key) && said.contains("in use"), "{said}");
+        let error = error_line(&run(&args), 1);
+        assert!(error.contains(&address) && error.contains(key) && error.contains("in use"), "{error}");
     }
-    assert!(!dir.path().join("r").exists(), "nothing half done");
+    assert!(!dir.path().join("r").exists(), "a failed start must not create the data directory");
 }
 
 #[test]
-fn an_open_port_needs_the_word() {
-    let said = complaint(&run(&["dispatcher", "--set", "listen.rest=0.0.0.0:0"]), 1);
-    assert!(said.contains("security.insecure = true") && said.contains("run it"), "{said}");
+fn listening_on_all_interfaces_without_security_requires_an_explicit_opt_in() {
+    let error = error_line(&run(&["dispatcher", "--set", "listen.rest=0.0.0.0:0"]), 1);
+    assert!(error.contains("security.insecure = true") && error.contains("run it"), "{error}");
 }
 
 #[test]
-fn no_replica_and_a_bad_name_are_refused() {
-    let said = complaint(&run(&["jobmaster", "--set", "store.endpoints="]), 2);
-    assert!(said.contains("store.endpoints"), "{said}");
-    let said = complaint(&run(&["jobmaster", "--set", "node.name=a/b"]), 1);
-    assert!(said.contains("node.name"), "{said}");
+fn empty_store_endpoints_and_an_invalid_node_name_are_rejected() {
+    let error = error_line(&run(&["jobmaster", "--set", "store.endpoints="]), 2);
+    assert!(error.contains("store.endpoints"), "{error}");
+    let error = error_line(&run(&["jobmaster", "--set", "node.name=a/b"]), 1);
+    assert!(error.contains("node.name"), "{error}");
 }
 
-/// The complaint of a replica on the directory that a standalone process left.
-fn refused_on(dir: &Path, cluster: &str) -> String {
+/// Starts a replica of `cluster` on the data that a standalone process left in `dir`, and returns its error line.
+fn start_error_on(dir: &Path, cluster: &str) -> String {
     let data = format!("data-dir={}", dir.join("replica").display());
     let cluster = format!("cluster.name={cluster}");
     let sets = [
@@ -80,20 +84,20 @@ fn refused_on(dir: &Path, cluster: &str) -> String {
         "listen.peer=127.0.0.1:0",
     ];
     let args: Vec<_> = std::iter::once("replica").chain(sets.iter().flat_map(|set| ["--set", set])).collect();
-    complaint(&run(&args), 1)
+    error_line(&run(&args), 1)
 }
 
 #[test]
-fn a_directory_of_another_cluster_is_refused() {
+fn a_data_directory_of_another_cluster_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     assert!(Standalone::start(dir.path()).stop().success());
-    let said = refused_on(dir.path(), "other");
-    assert!(said.contains("other") && said.contains("metastore"), "{said}");
+    let error = start_error_on(dir.path(), "other");
+    assert!(error.contains("other") && error.contains("metastore"), "{error}");
 }
 
-/// What was acknowledged behind the damage must not be cut off as if it was a torn end.
+/// The replica must not treat the damage as a torn tail and truncate it, because acknowledged writes follow it.
 #[test]
-fn a_damaged_log_is_refused_with_its_place_and_left_as_it_is() {
+fn a_damaged_log_is_reported_with_its_offset_and_left_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     assert!(Standalone::start(dir.path()).stop().success());
     let path = dir.path().join("replica/log/wal-0000000000000001.log");
@@ -102,16 +106,16 @@ fn a_damaged_log_is_refused_with_its_place_and_left_as_it_is() {
     log.read_exact_at(&mut first, 0).unwrap();
     first[1024] ^= 1;
     log.write_all_at(&first, 0).unwrap();
-    let said = refused_on(dir.path(), "metastore");
-    assert!(said.contains(&format!("{} is damaged at offset ", path.display())), "{said}");
+    let error = start_error_on(dir.path(), "metastore");
+    assert!(error.contains(&format!("{} is damaged at offset ", path.display())), "{error}");
     let mut after = vec![0; 4096];
     log.read_exact_at(&mut after, 0).unwrap();
     assert!(after == first, "the log was changed");
 }
 
-/// What a start refuses by configuration alone, `--check-config` refuses in the same words.
+/// If the configuration alone makes a start fail, `--check-config` fails with the same message and exit code.
 #[test]
-fn a_config_that_no_start_could_work_with_does_not_check() {
+fn check_config_rejects_an_invalid_config_with_the_same_error_as_a_start() {
     let cases = [
         ("replica", "cluster.initial=r2=127.0.0.1:2380", "does not name this replica"),
         ("replica", "cluster.initial=r1", "is not name=host:port"),
@@ -131,21 +135,21 @@ fn a_config_that_no_start_could_work_with_does_not_check() {
         ("standalone", "log.level=a=b=c", "log.level"),
     ];
     let dir = tempfile::tempdir().unwrap();
-    let own = ["data-dir", "work-dir"].map(|key| format!("{key}={}", dir.path().join(key).display()));
-    for (role, set, says) in cases {
-        let own = &own[usize::from(role == "dispatcher" || role == "jobmaster")];
-        let with = |more: &[&str]| run(&[&[role, "--set", own, "--set", set], more].concat());
-        let checked = with(&["--check-config"]);
-        let said = complaint(&checked, checked.status.code().unwrap());
-        assert!(!checked.status.success() && said.contains(says), "{role} {set}: {said}");
-        assert!(checked.stdout.is_empty(), "{role} {set}: it says that all is well");
-        let started = with(&[]);
+    let dir_setting = ["data-dir", "work-dir"].map(|key| format!("{key}={}", dir.path().join(key).display()));
+    for (role, set, expected) in cases {
+        let dir_setting = &dir_setting[usize::from(role == "dispatcher" || role == "jobmaster")];
+        let run_with = |more: &[&str]| run(&[&[role, "--set", dir_setting, "--set", set], more].concat());
+        let checked = run_with(&["--check-config"]);
+        let error = error_line(&checked, checked.status.code().unwrap());
+        assert!(!checked.status.success() && error.contains(expected), "{role} {set}: {error}");
+        assert!(checked.stdout.is_empty(), "{role} {set}: a failed check printed to stdout");
+        let started = run_with(&[]);
         assert_eq!(
-            (started.status.code(), complaint(&started, checked.status.code().unwrap())),
-            (checked.status.code(), said)
+            (started.status.code(), error_line(&started, checked.status.code().unwrap())),
+            (checked.status.code(), error)
         );
     }
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing was begun");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "no directory may be created");
     for role in ["replica", "dispatcher", "jobmaster", "standalone"] {
         let checked = run(&[role, "--check-config"]);
         assert_eq!(

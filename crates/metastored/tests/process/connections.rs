@@ -1,4 +1,5 @@
-//! Leaked connections under a small descriptor limit: every port keeps serving, and the process keeps its reserve.
+//! Tests leaked connections under a low file descriptor limit: every port keeps serving, and the process keeps some
+//! descriptors in reserve.
 
 use std::io::{ErrorKind, Read as _};
 use std::net::TcpStream;
@@ -10,6 +11,7 @@ use meta_api::pb::etcdserverpb::{PutRequest, kv_client::KvClient};
 use crate::support::{get, ready_line, wait_until_ok};
 use testkit::closed_port;
 
+/// Kills the child process when dropped.
 struct Process(Child);
 
 impl Drop for Process {
@@ -20,7 +22,7 @@ impl Drop for Process {
 }
 
 /// Starts `metastored ARGS` with a soft limit of 200 descriptors and a hard limit of 256.
-fn limited(args: &[&str], sets: &[String], log: &std::path::Path) -> Process {
+fn start_with_fd_limit(args: &[&str], sets: &[String], log: &std::path::Path) -> Process {
     let mut command = Command::new("sh");
     command.args([
         "-c",
@@ -37,10 +39,11 @@ fn wait_until_ready(process: &mut Process) {
     ready_line(process.0.stdout.take().unwrap()).expect("the process did not become ready");
 }
 
-fn silent(address: &str, count: usize) -> Vec<TcpStream> {
+fn open_idle_connections(address: &str, count: usize) -> Vec<TcpStream> {
     (0..count).map(|_| TcpStream::connect(address).unwrap()).collect()
 }
 
+/// Returns the value of one series in the text of `/metrics`.
 fn sample(metrics: &str, name: &str) -> f64 {
     let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {name} in\n{metrics}")).parse().unwrap()
@@ -62,23 +65,25 @@ async fn all_listeners_of_a_process_share_one_descriptor_budget() {
     let keys = ["client", "peer", "rest", "node"];
     let addresses = keys.map(|_| closed_port().to_string());
     let mut sets: Vec<_> =
-        keys.iter().zip(&addresses).map(|(key, at)| format!("listen.{key}={at}")).collect();
+        keys.iter().zip(&addresses).map(|(key, address)| format!("listen.{key}={address}")).collect();
     sets.push(format!("data-dir={}", dir.path().join("data").display()));
     let log = dir.path().join("log");
-    let mut process = limited(&["standalone"], &sets, &log);
+    let mut process = start_with_fd_limit(&["standalone"], &sets, &log);
     wait_until_ready(&mut process);
     let [client, _, rest, node] = &addresses;
     let mut kv = KvClient::connect(format!("http://{client}")).await.unwrap();
     let put = PutRequest { key: "k".into(), ..PutRequest::default() };
     kv.put(put.clone()).await.unwrap();
 
+    // Open 140 idle connections to each of the four ports, far more than the limit allows in total.
     let mut leaks = Vec::new();
     for address in &addresses {
-        leaks.push(silent(address, 140));
+        leaks.push(open_idle_connections(address, 140));
         let newest = leaks.last().unwrap().last().unwrap();
         let probed = || if has_keep_alive(newest) { Ok(()) } else { Err(address.clone()) };
         testkit::eventually(Duration::from_secs(10), "TCP keep-alive", probed);
     }
+    // The process still serves, because it has closed the oldest idle connections.
     for address in [client, rest, node] {
         wait_until_ok(address, "/livez");
     }

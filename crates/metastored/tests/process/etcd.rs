@@ -1,13 +1,14 @@
-//! `metastored etcd` as whoever comes from etcd meets it: the same words, habits and answers.
+//! Tests `metastored etcd`, the drop-in replacement for the etcd binary: it must accept etcd's flags, follow its
+//! conventions and return its responses.
 
 mod cluster;
+mod conventions;
 mod discovery;
-mod habits;
 mod http;
 mod log_rotation;
 pub mod member;
 mod metrics;
-mod refused;
+mod rejected_flags;
 mod restore;
 mod salvage;
 mod sockets;

@@ -1,14 +1,15 @@
-//! The program as the guard of a job: the allocator's threads are for those who serve.
+//! Tests `metastored guard`, the supervisor process of a job. The guard forks, so it must not run jemalloc's background
+//! thread, which the server roles use.
 
 use std::process::Stdio;
 
 use jobmaster::guard::control::Boottime;
 use jobmaster::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Isolation, Limits, Spec};
 
-use crate::support::{PATIENCE, metastored};
+use crate::support::{TIMEOUT, metastored};
 
-/// Lets a guard start `true`, with this setting of jemalloc.
-fn guarded(allocator: &str) -> ExitRecord {
+/// Runs the program `true` under a guard with this jemalloc configuration, and returns the exit record.
+fn run_guard(malloc_conf: &str) -> ExitRecord {
     let home = tempfile::tempdir().unwrap();
     let dir = AttemptDir::at(home.path().join("1"));
     let spec = Spec {
@@ -27,22 +28,22 @@ fn guarded(allocator: &str) -> ExitRecord {
         submits: false,
     };
     dir.prepare(&spec).unwrap();
-    let deadline = Boottime::now().plus(PATIENCE).as_ns();
+    let deadline = Boottime::now().plus(TIMEOUT).as_ns();
     let mut guard = metastored(&["guard", dir.path().to_str().unwrap(), &deadline.to_string()]);
-    // Its stdin stays open: the end of it would be that of its parent.
-    let mut guard = guard.env("_RJEM_MALLOC_CONF", allocator).stdin(Stdio::piped()).spawn().unwrap();
-    let orders = guard.stdin.take();
+    // Keep the guard's stdin open, because the guard takes EOF to mean that its parent has died.
+    let mut guard = guard.env("_RJEM_MALLOC_CONF", malloc_conf).stdin(Stdio::piped()).spawn().unwrap();
+    let control_pipe = guard.stdin.take();
     assert!(guard.wait().unwrap().success());
-    drop(orders);
+    drop(control_pipe);
     dir.read_exit().unwrap().unwrap()
 }
 
-/// A lock that the allocator's thread holds while the guard forks would stay locked in the child: one job in some
-/// hundreds hung before its program began.
+/// If the allocator's thread held a lock at the moment of the fork, the lock would stay locked in the child, and the
+/// job would hang before its program starts.
 #[test]
-fn a_guard_forks_alone_or_not_at_all() {
-    assert_eq!(guarded("").cause, Cause::Exited);
-    let refused = guarded("background_thread:true");
-    assert_eq!(refused.cause, Cause::NotStarted);
-    assert!(refused.error.unwrap().contains("more than one thread"));
+fn a_guard_starts_the_job_only_if_it_is_single_threaded() {
+    assert_eq!(run_guard("").cause, Cause::Exited);
+    let not_started = run_guard("background_thread:true");
+    assert_eq!(not_started.cause, Cause::NotStarted);
+    assert!(not_started.error.unwrap().contains("more than one thread"));
 }

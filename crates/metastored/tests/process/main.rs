@@ -1,7 +1,8 @@
-//! The binary as an operator meets it: started, asked, stopped, and told nonsense.
+//! Tests the `metastored` binary as an operator uses it: starting it, querying it, stopping it, and giving it bad input.
 
 mod audit;
 mod bad_input;
+mod config_values;
 mod connections;
 mod etcd;
 mod guard;
@@ -11,4 +12,3 @@ mod status;
 mod stopping;
 mod support;
 mod tls;
-mod typed_input;

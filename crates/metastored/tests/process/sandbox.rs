@@ -1,4 +1,4 @@
-//! Tests that every role that runs jobs hides its own files from them.
+//! Tests that every role that runs jobs hides its own config and secrets from the jobs' sandbox.
 
 use crate::support::run;
 
@@ -9,16 +9,18 @@ fn the_config_file_and_the_files_that_it_names_are_hidden_from_jobs() {
     for name in ["config.toml", "secret", "open"] {
         std::fs::write(path(name), "job.sandbox.mode = \"required\"\n").unwrap();
     }
-    for (role, secret_key, further) in [
+    for (role, secret_key, extra_setting) in [
         ("jobmaster", "store.password-file", "store.user=node"),
         ("dispatcher", "web.tmpdir", "jobmanager.jobmaster.single.enable=false"),
         ("standalone", "data-dir", "dispatcher.slots=1"),
     ] {
         let secret = if role == "jobmaster" { path("secret") } else { path("") };
+        // The config check must reject a sandbox read path that would expose a hidden file.
         for (shared, is_hidden) in
             [(path("config.toml"), true), (secret.clone(), true), (path("open"), false)]
         {
-            let (config, secret) = (path("config.toml"), format!("{secret_key}={secret}"));
+            let config = path("config.toml");
+            let secret = format!("{secret_key}={secret}");
             let shared = format!("job.sandbox.read-paths={shared}");
             let output = run(&[
                 role,
@@ -28,7 +30,7 @@ fn the_config_file_and_the_files_that_it_names_are_hidden_from_jobs() {
                 "--set",
                 &secret,
                 "--set",
-                further,
+                extra_setting,
                 "--set",
                 &shared,
             ]);

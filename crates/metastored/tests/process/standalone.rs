@@ -1,17 +1,19 @@
-//! Everything in one process: it serves, exports what its page of metrics says, stops cleanly, and comes back.
+//! Tests `metastored standalone`, which runs all roles in one process: it serves requests, exports the metrics that
+//! docs/reference/metrics.md lists, stops cleanly, and restarts.
 
 use std::collections::BTreeSet;
 
 use crate::support::{Standalone, get, wait_until_ok};
 
-/// Those of our names that stand in the `# TYPE` lines.
+/// Returns the `metastore_*` metric names in the `# TYPE` lines of a scrape.
 fn exported(text: &str) -> BTreeSet<String> {
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let names = types.filter_map(|line| line.split(' ').next());
     names.filter(|name| name.starts_with("metastore_")).map(str::to_owned).collect()
 }
 
-/// The names in the first columns of the page, with whether they have labels: such a family is exported once it counts.
+/// Returns each metric name in docs/reference/metrics.md, and whether the metric has labels. A metric with labels is
+/// exported only after its first sample.
 fn documented() -> Vec<(String, bool)> {
     let page = include_str!("../../../../docs/reference/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `metastore_"));
@@ -26,30 +28,31 @@ fn documented() -> Vec<(String, bool)> {
     .collect()
 }
 
-/// Where the process's node listens, as the store knows it.
+/// Returns the address of the process's node port, from the node's record in the store.
 fn node_address(client: &str) -> String {
     let body = wait_until_ok(client, "/kv//node/?prefix=1");
     let address = body.split("node_address").nth(1).unwrap();
     address
         .split(|c: char| !(c.is_ascii_digit() || c == '.' || c == ':'))
-        .find(|it| it.len() > 8)
+        .find(|word| word.len() > 8)
         .unwrap()
         .to_owned()
 }
 
 #[test]
-fn it_serves_measures_stops_and_comes_back() {
+fn standalone_serves_exports_the_documented_metrics_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Standalone::start(dir.path());
     assert!(
         get(&first.client, "/kv//node/?prefix=1").1.contains("node_address"),
-        "ready before it registered"
+        "the process was ready before its node had registered"
     );
     for address in [&first.client, &first.rest] {
         wait_until_ok(address, "/livez");
         wait_until_ok(address, "/readyz");
     }
     assert_eq!(get(&first.rest, "/run-async").1.trim(), "[]");
+    // The three ports together export exactly the documented metrics.
     let node = node_address(&first.client);
     let mut all = BTreeSet::new();
     let page = documented();
@@ -70,6 +73,7 @@ fn it_serves_measures_stops_and_comes_back() {
             "docs/reference/metrics.md has {name}, and no process exports it"
         );
     }
+    // The process stops cleanly and restarts on the same data.
     assert!(first.stop().success());
     let mut second = Standalone::start(dir.path());
     wait_until_ok(&second.rest, "/readyz");

@@ -1,5 +1,5 @@
-//! Everything told to stop at once, under load: nobody is left that could take over, confirm or answer, and still each
-//! process ends in its time.
+//! Sends SIGTERM to all processes of a cluster at once, under write load. No peer remains to take over leadership or to
+//! confirm a request, but each process must still exit within its grace period.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,13 +16,13 @@ use testkit::pki::TestPki;
 use testkit::{OwnFaults, Signal, eventually, send_signal};
 use tls_kit::{Connector, Role};
 
-use crate::support::{PATIENCE, metastored, ready_line};
+use crate::support::{TIMEOUT, metastored, ready_line};
 use testkit::closed_port;
 
-/// What a busy machine adds to the time that a process has.
-const SPARE: Duration = Duration::from_secs(5);
+/// The time that a process may exceed its grace period on a busy machine.
+const SLACK: Duration = Duration::from_secs(5);
 
-/// Processes by name; killed when dropped.
+/// Child processes by name. They are killed when this is dropped.
 #[derive(Default)]
 struct Processes(BTreeMap<String, Child>);
 
@@ -35,7 +35,7 @@ impl Processes {
         self.0.insert(name.to_owned(), child);
     }
 
-    /// Returns once each has said that it is ready.
+    /// Waits until every process has printed its ready line.
     fn ready(&mut self) {
         for (name, child) in &mut self.0 {
             let Some(stdout) = child.stdout.take() else { continue };
@@ -43,21 +43,22 @@ impl Processes {
         }
     }
 
-    /// SIGTERM to all in one go; how long each took, and its exit code.
+    /// Sends SIGTERM to all processes at once. Returns the exit time and exit code of each one that has exited.
     fn stop(&mut self) -> BTreeMap<String, (Duration, Option<i32>)> {
         for child in self.0.values() {
             send_signal(child.id(), Signal::TERM);
         }
-        let (start, mut ended) = (Instant::now(), BTreeMap::new());
-        while ended.len() < self.0.len() && start.elapsed() < 3 * GRACE {
+        let start = Instant::now();
+        let mut exits = BTreeMap::new();
+        while exits.len() < self.0.len() && start.elapsed() < 3 * GRACE {
             for (name, child) in &mut self.0 {
                 if let Some(status) = child.try_wait().unwrap() {
-                    ended.entry(name.clone()).or_insert((start.elapsed(), status.code()));
+                    exits.entry(name.clone()).or_insert((start.elapsed(), status.code()));
                 }
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        ended
+        exits
     }
 }
 
@@ -70,18 +71,18 @@ impl Drop for Processes {
     }
 }
 
-/// Three replicas, and a dispatcher that holds leases in them. Where clients reach the replicas.
+/// Starts three replicas and a dispatcher, which holds leases in the store. Returns the replicas' client URLs.
 fn start(processes: &mut Processes, dir: &Path, pki: &TestPki) -> Vec<String> {
-    let places = [1, 2, 3].map(|i| (format!("r{i}"), closed_port(), closed_port()));
-    let initial: Vec<_> = places.iter().map(|(name, _, peer)| format!("{name}={peer}")).collect();
-    for (name, client, peer) in &places {
+    let members = [1, 2, 3].map(|i| (format!("r{i}"), closed_port(), closed_port()));
+    let initial: Vec<_> = members.iter().map(|(name, _, peer)| format!("{name}={peer}")).collect();
+    for (name, client, peer) in &members {
         let sets = [
             format!("node.name={name}"),
             format!("cluster.initial={}", initial.join(",")),
             format!("data-dir={}", dir.join(name).display()),
             format!("listen.client={client}"),
             format!("listen.peer={peer}"),
-            // Checkpoints and compactions are under way all the time.
+            // With these low limits, checkpoints and compactions run all the time.
             "checkpoint.min-log-bytes=64KiB".to_owned(),
             "history.max-bytes=16KiB".to_owned(),
         ];
@@ -89,7 +90,7 @@ fn start(processes: &mut Processes, dir: &Path, pki: &TestPki) -> Vec<String> {
         processes.start(name, "replica", &[&sets[..], &secured].concat(), dir);
     }
     processes.ready();
-    let endpoints: Vec<_> = places.iter().map(|(_, client, _)| format!("https://{client}")).collect();
+    let endpoints: Vec<_> = members.iter().map(|(_, client, _)| format!("https://{client}")).collect();
     let sets = [
         "node.name=dispatcher".to_owned(),
         format!("store.endpoints={}", endpoints.join(",")),
@@ -104,14 +105,14 @@ fn start(processes: &mut Processes, dir: &Path, pki: &TestPki) -> Vec<String> {
     endpoints
 }
 
-/// Writes through every replica until the end.
-fn write(endpoint: &str, connector: Connector, written: &AtomicUsize, over: &AtomicBool) {
+/// Writes through one replica until `stop_writing` is set, and counts the successful puts in `written`.
+fn write(endpoint: &str, connector: Connector, written: &AtomicUsize, stop_writing: &AtomicBool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let options = EtcdOptions { call_timeout: Duration::from_secs(1), ..EtcdOptions::default() };
         let kv = EtcdKv::connect_with([endpoint], options, connector).unwrap();
         let start = Instant::now();
-        while !over.load(Ordering::Relaxed) && start.elapsed() < 2 * PATIENCE {
+        while !stop_writing.load(Ordering::Relaxed) && start.elapsed() < 2 * TIMEOUT {
             let value = vec![b'x'; 4096].into();
             let put = kv.put(PutRequest { key: "k".into(), value, ..PutRequest::default() }).await;
             written.fetch_add(usize::from(put.is_ok()), Ordering::Relaxed);
@@ -120,29 +121,29 @@ fn write(endpoint: &str, connector: Connector, written: &AtomicUsize, over: &Ato
 }
 
 #[test]
-fn all_that_stop_at_once_end_in_their_time() {
+fn processes_that_are_all_stopped_at_once_exit_within_the_grace_period() {
     let (dir, pki) = (testkit::sandbox::readable_directory(), TestPki::new());
     let admin = pki.connector(Some(&pki.issue("admin", Some(Role::Admin))));
     let mut processes = Processes::default();
     let endpoints = start(&mut processes, dir.path(), &pki);
-    let (written, over) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let ended = std::thread::scope(|scope| {
-        let (written, over) = (&written, &over);
+    let (written, stop_writing) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let exits = std::thread::scope(|scope| {
+        let (written, stop_writing) = (&written, &stop_writing);
         for endpoint in &endpoints {
             let admin = admin.clone();
-            scope.spawn(move || write(endpoint, admin, written, over));
+            scope.spawn(move || write(endpoint, admin, written, stop_writing));
         }
-        eventually(PATIENCE, "clients write", || match written.load(Ordering::Relaxed) {
+        eventually(TIMEOUT, "100 writes have succeeded", || match written.load(Ordering::Relaxed) {
             few @ 0..100 => Err(format!("{few} writes")),
             _ => Ok(()),
         });
-        let ended = processes.stop();
-        over.store(true, Ordering::Relaxed);
-        ended
+        let exits = processes.stop();
+        stop_writing.store(true, Ordering::Relaxed);
+        exits
     });
-    assert_eq!(ended.len(), processes.0.len(), "some are still there: {ended:?}");
-    for (name, (took, code)) in &ended {
-        assert!(*took < GRACE + SPARE && *code == Some(0), "{name}: {ended:?}");
+    assert_eq!(exits.len(), processes.0.len(), "some processes are still running: {exits:?}");
+    for (name, (took, code)) in &exits {
+        assert!(*took < GRACE + SLACK && *code == Some(0), "{name}: {exits:?}");
     }
     let faults = OwnFaults::default();
     faults.injects_outage();

@@ -1,4 +1,4 @@
-//! Running the binary as an operator does, and asking it over HTTP.
+//! Shared helpers that run the `metastored` binary and send HTTP requests to it.
 
 use std::{
     fs::File,
@@ -13,22 +13,22 @@ use std::{
 use tempfile::TempDir;
 use testkit::{OwnFaults, Signal, eventually, own_faults::logs_in, send_signal};
 
-/// How long anything may take.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The limit on every wait. It is generous, so that a busy machine does not fail a test.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The binary, without anything of the environment that could configure it.
+/// Returns a command for the binary, without the environment variables that could configure it.
 pub fn metastored(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metastored"));
-    let configures =
-        |name: &str| ["METASTORED_", "ETCD_", "NOTIFY_SOCKET"].iter().any(|it| name.starts_with(it));
-    for (name, _) in std::env::vars_os().filter(|(name, _)| configures(&name.to_string_lossy())) {
+    let is_setting =
+        |name: &str| ["METASTORED_", "ETCD_", "NOTIFY_SOCKET"].iter().any(|prefix| name.starts_with(prefix));
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy())) {
         command.env_remove(name);
     }
     command.args(args);
     command
 }
 
-/// Runs it to its end, which comes by itself.
+/// Runs the binary with arguments that make it exit by itself, and returns its output.
 pub fn run(args: &[&str]) -> Output {
     metastored(args).stdin(Stdio::null()).output().unwrap()
 }
@@ -45,33 +45,33 @@ impl Lines {
         Self(lines)
     }
 
-    /// Returns the lines that follow, until the output ends or [`PATIENCE`] has passed. The limit is for all lines
-    /// together, because a process that waits in vain keeps logging.
+    /// Returns the next lines, until the output ends or [`TIMEOUT`] has passed. The limit applies to all lines
+    /// together, because a process that is stuck may keep logging.
     pub fn following(&self) -> impl Iterator<Item = String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         std::iter::from_fn(move || self.0.recv_timeout(deadline.checked_duration_since(Instant::now())?).ok())
     }
 }
 
-/// Waits for the line that a process prints when it is ready. Returns `None` if it ends first, or takes too long.
+/// Waits for the line that a process prints when it is ready. Returns `None` if the process exits first or times out.
 pub fn ready_line(stdout: ChildStdout) -> Option<String> {
     Lines::of(stdout).following().find(|line| line.starts_with("ready "))
 }
 
-/// A standalone process on free ports. Dropped, it is killed and its log is checked.
+/// A standalone process on free ports. On drop, the process is killed and its log is checked for internal errors.
 ///
-/// It is not secured: `standalone` is the loopback default, and rejects `security.enable`.
+/// The process is not secured, because `standalone` is meant for loopback use and rejects `security.enable`.
 pub struct Standalone {
     child: Child,
     logs: TempDir,
     /// HOST:PORT of the store.
     pub client: String,
-    /// HOST:PORT of the REST front.
+    /// HOST:PORT of the REST server.
     pub rest: String,
 }
 
 impl Standalone {
-    /// Starts one and waits for its ready line.
+    /// Starts the process and waits for its ready line.
     pub fn start(data_dir: &Path) -> Self {
         let set = format!("data-dir={}", data_dir.display());
         let mut command = metastored(&["standalone", "--ports", "free", "--set", &set]);
@@ -84,16 +84,18 @@ impl Standalone {
         Self { child, logs, client: field("client="), rest: field("rest=http://") }
     }
 
-    /// SIGTERM, and how it ended.
+    /// Sends SIGTERM and returns the exit status.
     pub fn stop(&mut self) -> ExitStatus {
         terminate(&mut self.child)
     }
 }
 
-/// SIGTERM, and how the process ended.
+/// Sends SIGTERM, waits for the process to exit, and returns its exit status.
 pub fn terminate(child: &mut Child) -> ExitStatus {
     send_signal(child.id(), Signal::TERM);
-    eventually(PATIENCE, "the exit after SIGTERM", || child.try_wait().unwrap().ok_or("it runs".to_owned()))
+    eventually(TIMEOUT, "the exit after SIGTERM", || {
+        child.try_wait().unwrap().ok_or("still running".to_owned())
+    })
 }
 
 impl Drop for Standalone {
@@ -104,33 +106,33 @@ impl Drop for Standalone {
     }
 }
 
-/// GET: status and body.
+/// Sends a GET and returns the status code and the body.
 pub fn get(address: &str, path: &str) -> (u16, String) {
-    let (head, body) = ask(address, "GET", path, "application/openmetrics-text");
+    let (head, body) = http_request(address, "GET", path, "application/openmetrics-text");
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body)
 }
 
-/// A request: the head of the answer, and its body.
-pub fn ask(address: &str, method: &str, path: &str, accept: &str) -> (String, String) {
+/// Sends an HTTP request and returns the head and the body of the response.
+pub fn http_request(address: &str, method: &str, path: &str, accept: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "{method} {path} HTTP/1.0\r\nHost: {address}\r\nAccept: {accept}\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.to_owned(), body.to_owned())
 }
 
-/// Asks until the answer is 200, bounded.
+/// Repeats a GET until it returns 200, and returns the body. Panics after [`TIMEOUT`].
 pub fn wait_until_ok(address: &str, path: &str) -> String {
-    eventually(PATIENCE, path, || match get(address, path) {
+    eventually(TIMEOUT, path, || match get(address, path) {
         (200, body) => Ok(body),
         (status, body) => Err(format!("{status} {body}")),
     })
 }
 
-/// Runs the named test again in its own mount and network namespaces. True in that process, which runs the body of the
-/// test. Skips the test where the system allows no namespaces.
+/// Runs the named test again in a child process with its own mount and network namespaces. Returns true only in that
+/// child, which then runs the body of the test. Skips the test if the system does not allow namespaces.
 pub fn in_own_namespaces(test: &str) -> bool {
     let user = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
     let unshare = ["unshare", user, "--mount", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"];

@@ -41,22 +41,23 @@ fn check_config_reports_unusable_tls_settings_in_one_line() {
     for (process, role) in
         [("dispatcher", Role::Dispatcher), ("jobmaster", Role::Node), ("standalone", Role::Node)]
     {
-        let secured = match process {
+        let secured_error = match process {
             "standalone" => "security.enable: standalone has one certificate",
             _ => "not for \"n1.example\"",
         };
-        for (further, expected) in [
+        for (extra_settings, expected) in [
             (&[other_key.as_str()][..], "does not match"),
             (&flink, "engine.flink.tls.ca-file \"/no/such/ca\""),
-            (&["security.enable=true", "advertise.node=n1.example"], secured),
+            (&["security.enable=true", "advertise.node=n1.example"], secured_error),
         ] {
             let mut settings = pki.settings(&pki.issue(process, Some(role)));
-            settings.retain(|setting| !(further[0] == other_key && setting.starts_with("tls.key-file")));
-            settings.extend(further.iter().map(|setting| (*setting).to_owned()));
+            settings
+                .retain(|setting| !(extra_settings[0] == other_key && setting.starts_with("tls.key-file")));
+            settings.extend(extra_settings.iter().map(|setting| (*setting).to_owned()));
             let output = metastored(&[process, "--check-config"]).args(flags(&settings)).output().unwrap();
             let stderr = String::from_utf8_lossy(&output.stderr);
             let is_reported = stderr.contains(expected) && stderr.lines().count() == 1;
-            assert!(!output.status.success() && is_reported, "{process} {further:?}: {stderr}");
+            assert!(!output.status.success() && is_reported, "{process} {extra_settings:?}: {stderr}");
         }
     }
 }

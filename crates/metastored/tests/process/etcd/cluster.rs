@@ -1,4 +1,4 @@
-//! Several members, started with nothing but etcd's flags and variables.
+//! Tests clusters of several members that are configured only with etcd's flags and environment variables.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,30 +13,30 @@ use testkit::eventually;
 
 use crate::etcd::http::compare;
 use crate::etcd::member::Member;
-use crate::support::{PATIENCE, get};
+use crate::support::{TIMEOUT, get};
 use testkit::closed_port;
 
 const NAMES: [&str; 3] = ["infra0", "infra1", "infra2"];
 
-/// Where a member listens.
+/// The name and the listen addresses of a member.
 #[derive(Clone, Copy)]
-struct Place {
+struct MemberSpec {
     name: &'static str,
     client: SocketAddr,
     peer: SocketAddr,
 }
 
-impl Place {
+impl MemberSpec {
     fn new(name: &'static str) -> Self {
         Self { name, client: closed_port(), peer: closed_port() }
     }
 
-    /// As `--initial-cluster` has it.
+    /// Returns this member's entry in `--initial-cluster`.
     fn initial(&self) -> String {
         format!("{}=http://{}", self.name, self.peer)
     }
 
-    /// The flags that every unit file has, but those that say who is in the cluster.
+    /// Returns the usual flags of a systemd unit, except for those that name the members of the cluster.
     fn flags(&self, dir: &Path) -> Vec<String> {
         vec![
             format!("--data-dir={}", dir.join(self.name).display()),
@@ -46,7 +46,8 @@ impl Place {
         ]
     }
 
-    fn found(&self, dir: &Path, cluster: &str, more: &[&str]) -> Member {
+    /// Starts the member with `--initial-cluster-state=new`, `--initial-cluster={cluster}` and the flags in `more`.
+    fn start_new(&self, dir: &Path, cluster: &str, more: &[&str]) -> Member {
         let mut flags = self.flags(dir);
         flags.extend(more.iter().map(|flag| (*flag).to_owned()));
         flags.extend([
@@ -61,38 +62,45 @@ impl Place {
 }
 
 #[test]
-fn three_members_form_a_cluster_and_the_last_one_goes_on_alone() {
+fn three_members_form_a_cluster_and_the_last_one_recovers_with_force_new_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let places = NAMES.map(Place::new);
-    let cluster = places.each_ref().map(Place::initial).join(",");
-    let start = |place: &Place| (place.client, place.found(dir.path(), &cluster, &[]));
-    let mut members: BTreeMap<_, _> = places.iter().map(start).collect();
+    let specs = NAMES.map(MemberSpec::new);
+    let cluster = specs.each_ref().map(MemberSpec::initial).join(",");
+    let start = |spec: &MemberSpec| (spec.client, spec.start_new(dir.path(), &cluster, &[]));
+    let mut members: BTreeMap<_, _> = specs.iter().map(start).collect();
     for (client, member) in &mut members {
         assert_eq!(member.ready(), client.to_string());
     }
-    put("first", places[2].client);
-    assert!(get(&places[0].client.to_string(), "/kv/first").1.contains("value of first"));
+    put("first", specs[2].client);
+    assert!(get(&specs[0].client.to_string(), "/kv/first").1.contains("value of first"));
 
+    // Stop the leader gracefully, and then kill a second member.
     let leader = wait_for_leader(members.keys());
-    let mut left = members.remove(&leader).unwrap();
-    assert!(left.stop().success());
-    assert!(left.log.iter().any(|line| line["msg"] == "transferred leadership"), "{:#?}", left.log);
+    let mut old_leader = members.remove(&leader).unwrap();
+    assert!(old_leader.stop().success());
+    assert!(
+        old_leader.log.iter().any(|line| line["msg"] == "transferred leadership"),
+        "{:#?}",
+        old_leader.log
+    );
     put("second", *members.keys().next().unwrap());
     let (_, mut other) = members.pop_first().unwrap();
     other.kill();
 
+    // The last member has no quorum, and its HTTP responses match those of an etcd without a leader.
     let last = members.keys().next().unwrap().to_string();
-    eventually(PATIENCE, "it notices that it is alone", || match get(&last, "/health") {
-        (503, why) if why.contains("NO LEADER") => Ok(()),
+    eventually(TIMEOUT, "the last member reports no leader", || match get(&last, "/health") {
+        (503, body) if body.contains("NO LEADER") => Ok(()),
         other => Err(format!("{other:?}")),
     });
     compare(&last, include_str!("../../../testdata/etcd-3.7.3/http-no-leader.txt"));
 
+    // `--force-new-cluster` makes it a single-member cluster, which survives a restart without the flag.
     let (client, mut member) = members.pop_first().unwrap();
     assert!(member.stop().success());
-    let place = places.iter().find(|place| place.client == client).unwrap();
-    place.found(dir.path(), &cluster, &["--force-new-cluster"]).ready();
-    let mut member = place.found(dir.path(), &cluster, &[]);
+    let spec = specs.iter().find(|spec| spec.client == client).unwrap();
+    spec.start_new(dir.path(), &cluster, &["--force-new-cluster"]).ready();
+    let mut member = spec.start_new(dir.path(), &cluster, &[]);
     member.ready();
     put("third", client);
     for key in ["first", "second", "third"] {
@@ -100,16 +108,16 @@ fn three_members_form_a_cluster_and_the_last_one_goes_on_alone() {
     }
 }
 
-/// `etcdctl member add` prints four variables; a member is started with them.
+/// `etcdctl member add` prints four environment variables, with which the operator starts the new member.
 #[test]
-fn a_member_that_was_added_joins_by_its_variables() {
+fn an_added_member_joins_with_the_variables_that_etcdctl_prints() {
     let dir = tempfile::tempdir().unwrap();
-    let [first, added] = [Place::new("infra0"), Place::new("infra1")];
-    let mut alone = first.found(dir.path(), &first.initial(), &[]);
-    alone.ready();
+    let [first, added] = [MemberSpec::new("infra0"), MemberSpec::new("infra1")];
+    let mut first_member = first.start_new(dir.path(), &first.initial(), &[]);
+    first_member.ready();
     put("before", first.client);
     let peer = format!("http://{}", added.peer);
-    now(async {
+    block_on(async {
         let mut cluster = ClusterClient::connect(format!("http://{}", first.client)).await.unwrap();
         let add = MemberAddRequest { peer_ur_ls: vec![peer.clone()], is_learner: false };
         let added = cluster.member_add(add).await.unwrap().into_inner();
@@ -128,38 +136,38 @@ fn a_member_that_was_added_joins_by_its_variables() {
     member.ready();
     for probe in ["/readyz", "/health"] {
         let (code, body) = get(&added.client.to_string(), probe);
-        assert_eq!(code, 200, "ready, but {probe} says {body}");
+        assert_eq!(code, 200, "the member logged that it is ready, but {probe} returns {body}");
     }
     member.kill();
     assert!(get(&start().ready(), "/kv/before").1.contains("value of before"));
 }
 
 #[test]
-fn a_founder_with_another_token_warns_and_joins_once_it_is_corrected() {
+fn an_initial_member_with_the_wrong_cluster_token_warns_and_joins_once_corrected() {
     let dir = tempfile::tempdir().unwrap();
-    let [first, second] = [Place::new("infra0"), Place::new("infra1")];
+    let [first, second] = [MemberSpec::new("infra0"), MemberSpec::new("infra1")];
     let cluster = [first.initial(), second.initial()].join(",");
-    let _first = first.found(dir.path(), &cluster, &[]);
+    let _first = first.start_new(dir.path(), &cluster, &[]);
     let mut flags = second.flags(dir.path());
     flags.extend(["--name=infra1".to_owned(), format!("--initial-cluster={cluster}")]);
     let mut wrong = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |_| ());
     assert_eq!(wrong.wait_for("--initial-cluster-token")["level"], "warn");
     wrong.kill();
-    second.found(dir.path(), &cluster, &[]).ready();
+    second.start_new(dir.path(), &cluster, &[]).ready();
 }
 
 #[test]
 fn a_member_that_was_added_as_a_learner_becomes_ready() {
     let dir = tempfile::tempdir().unwrap();
-    let [first, added] = [Place::new("infra0"), Place::new("infra1")];
-    let mut alone = first.found(dir.path(), &first.initial(), &[]);
-    alone.ready();
-    now(async {
+    let [first, added] = [MemberSpec::new("infra0"), MemberSpec::new("infra1")];
+    let mut first_member = first.start_new(dir.path(), &first.initial(), &[]);
+    first_member.ready();
+    block_on(async {
         let mut cluster = ClusterClient::connect(format!("http://{}", first.client)).await.unwrap();
         let peer_ur_ls = vec![format!("http://{}", added.peer)];
         cluster.member_add(MemberAddRequest { peer_ur_ls, is_learner: true }).await.unwrap();
     });
-    let mut member = added.found(dir.path(), &[first.initial(), added.initial()].join(","), &[]);
+    let mut member = added.start_new(dir.path(), &[first.initial(), added.initial()].join(","), &[]);
     member.ready();
     assert_eq!(get(&added.client.to_string(), "/health").0, 200);
     assert!(get(&added.client.to_string(), "/readyz").1.contains("[-]non_learner"));
@@ -168,25 +176,25 @@ fn a_member_that_was_added_as_a_learner_becomes_ready() {
 #[test]
 fn two_of_three_form_a_cluster_and_the_third_joins_later() {
     let dir = tempfile::tempdir().unwrap();
-    let places = NAMES.map(Place::new);
-    let cluster = places.each_ref().map(Place::initial).join(",");
-    let mut members = [1, 2].map(|index| places[index].found(dir.path(), &cluster, &[]));
+    let specs = NAMES.map(MemberSpec::new);
+    let cluster = specs.each_ref().map(MemberSpec::initial).join(",");
+    let mut members = [1, 2].map(|index| specs[index].start_new(dir.path(), &cluster, &[]));
     members.iter_mut().for_each(|member| drop(member.ready()));
-    put("before", places[1].client);
-    assert_eq!(peer_urls(places[1].client).len(), 3);
-    let mut late = places[0].found(dir.path(), &cluster, &[]);
+    put("before", specs[1].client);
+    assert_eq!(peer_urls(specs[1].client).len(), 3);
+    let mut late = specs[0].start_new(dir.path(), &cluster, &[]);
     let client = late.ready();
     assert_eq!(get(&client, "/readyz").0, 200);
     assert!(get(&client, "/kv/before").1.contains("value of before"));
 }
 
 #[test]
-fn first_start_flags_are_ignored_by_a_member_that_has_data() {
+fn bootstrap_flags_are_ignored_by_a_member_that_has_data() {
     let dir = tempfile::tempdir().unwrap();
-    let place = Place::new("infra0");
-    let mut member = place.found(dir.path(), &place.initial(), &[]);
+    let spec = MemberSpec::new("infra0");
+    let mut member = spec.start_new(dir.path(), &spec.initial(), &[]);
     member.ready();
-    put("kept", place.client);
+    put("kept", spec.client);
     assert!(member.stop().success());
     for stale in [
         "--name=infra0 --initial-cluster=other=http://127.0.0.1:1 --initial-cluster-token=other",
@@ -194,50 +202,50 @@ fn first_start_flags_are_ignored_by_a_member_that_has_data() {
         "--name=other --initial-cluster=nonsense --initial-cluster-state=existing --initial-cluster-token=tests",
         "--discovery-srv=example.invalid --initial-advertise-peer-urls=https://127.0.0.1:1",
     ] {
-        let flags = place.flags(dir.path());
+        let flags = spec.flags(dir.path());
         let flags: Vec<_> = flags.iter().map(String::as_str).chain(stale.split(' ')).collect();
         let mut member = Member::start(&flags, |_| ());
         let client = member.ready();
         assert!(get(&client, "/kv/kept").1.contains("value of kept"), "{stale}");
-        assert_eq!(peer_urls(place.client), [format!("http://{}", place.peer)], "{stale}");
+        assert_eq!(peer_urls(spec.client), [format!("http://{}", spec.peer)], "{stale}");
         assert!(member.stop().success());
     }
     let options =
         |data_dir| ReplicaOptions { data_dir, initial: vec!["nonsense".into()], ..Default::default() };
-    options(dir.path().join(place.name)).check().expect("cluster.initial is ignored too");
+    options(dir.path().join(spec.name)).check().expect("cluster.initial is ignored too");
     assert!(options(dir.path().join("empty")).check().is_err());
 }
 
-/// The peer URLs of all members.
+/// Returns the peer URLs of all members.
 fn peer_urls(client: SocketAddr) -> Vec<String> {
-    now(async {
+    block_on(async {
         let mut cluster = ClusterClient::connect(format!("http://{client}")).await.unwrap();
         let list = cluster.member_list(MemberListRequest { linearizable: true }).await.unwrap();
         list.into_inner().members.into_iter().flat_map(|member| member.peer_ur_ls).collect()
     })
 }
 
-/// Runs what a client does.
-pub fn now<T>(work: impl Future<Output = T>) -> T {
+/// Runs an async client call from a synchronous test.
+pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
-/// Puts a key through one member.
+/// Writes `value of {key}` to `key` through one member.
 pub fn put(key: &'static str, client: SocketAddr) {
     let request =
         PutRequest { key: key.into(), value: format!("value of {key}").into(), ..PutRequest::default() };
-    now(async {
+    block_on(async {
         let kv = EtcdKv::connect(&[client.to_string()], EtcdOptions::default()).unwrap();
         kv.put(request).await.unwrap();
     });
 }
 
-/// The member that says that it leads.
+/// Waits until a member reports that it is the leader, and returns its client address.
 fn wait_for_leader<'a>(clients: impl Iterator<Item = &'a SocketAddr> + Clone) -> SocketAddr {
-    eventually(PATIENCE, "somebody leads", || {
+    eventually(TIMEOUT, "a leader is elected", || {
         let leads = |client: &&SocketAddr| {
             get(&client.to_string(), "/metrics").1.contains("\netcd_server_is_leader 1\n")
         };
-        clients.clone().find(leads).copied().ok_or_else(|| "nobody".to_owned())
+        clients.clone().find(leads).copied().ok_or_else(|| "no leader".to_owned())
     })
 }

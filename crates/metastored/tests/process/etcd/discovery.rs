@@ -1,4 +1,4 @@
-//! `--discovery-srv`, against a name server in the test's own network and mount namespaces.
+//! Tests `--discovery-srv` against a mock DNS server that runs in the test's own network and mount namespaces.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -19,7 +19,7 @@ struct Zone {
     services: Vec<(&'static str, u8)>,
     /// The N of each host that resolves.
     hosts: Vec<u8>,
-    /// Responds to unknown names with an error instead of "no such name".
+    /// Whether unknown names get REFUSED instead of NXDOMAIN.
     refuses: bool,
 }
 
@@ -30,19 +30,21 @@ impl Zone {
         let name = question.qname.to_string();
         let host = |n: &u8| format!("m{n}.cluster.test");
         let targets: Vec<_> =
-            self.services.iter().filter(|(it, _)| *it == name).map(|(_, n)| host(n)).collect();
+            self.services.iter().filter(|(service, _)| *service == name).map(|(_, n)| host(n)).collect();
         let address = self.hosts.iter().find(|n| host(n) == name).map(|n| Ipv4Addr::new(127, 0, 0, *n));
         let mut response = Packet::new_reply(query.id());
         response.set_flags(PacketFlag::RECURSION_AVAILABLE);
         if targets.is_empty() && address.is_none() {
             *response.rcode_mut() = if self.refuses { RCODE::Refused } else { RCODE::NameError };
         }
-        let srv =
-            |it| RData::SRV(SRV { priority: 0, weight: 0, port: 2380, target: Name::new_unchecked(it) });
+        let srv = |target| {
+            RData::SRV(SRV { priority: 0, weight: 0, port: 2380, target: Name::new_unchecked(target) })
+        };
         let mut records: Vec<_> = targets.iter().map(|target| srv(target.as_str())).collect();
         records.extend(
-            address.filter(|_| question.qtype == QTYPE::TYPE(TYPE::A)).map(|it| RData::A(A::from(it))),
+            address.filter(|_| question.qtype == QTYPE::TYPE(TYPE::A)).map(|ip| RData::A(A::from(ip))),
         );
+        // Truncate a long UDP response, so that the client must retry over TCP.
         if over_udp && records.len() > 2 {
             records.truncate(1);
             response.set_flags(PacketFlag::TRUNCATION);
@@ -54,7 +56,7 @@ impl Zone {
     }
 }
 
-/// Starts a name server, and makes it the system's, after one that is down.
+/// Starts the DNS server and points `/etc/resolv.conf` at it. The file first lists a server that is down.
 fn serve(dir: &Path) -> Arc<Mutex<Zone>> {
     let resolver = "nameserver 127.0.0.54\nnameserver 127.0.0.53\nsearch test\n";
     for (name, text) in [("resolv.conf", resolver), ("nsswitch.conf", "hosts: dns\n")] {
@@ -83,7 +85,7 @@ fn serve(dir: &Path) -> Arc<Mutex<Zone>> {
     zone
 }
 
-/// Starts member `n`, which advertises its IP address unless `more` says otherwise.
+/// Starts member `n`, which advertises its IP address unless the flags in `more` override that.
 fn start(dir: &Path, n: u8, more: &str) -> Member {
     let flags = format!(
         "--name=infra{n} --listen-client-urls=http://127.0.0.{n}:2379 --listen-peer-urls=http://127.0.0.{n}:2380 {more}"
@@ -93,7 +95,7 @@ fn start(dir: &Path, n: u8, more: &str) -> Member {
     })
 }
 
-/// Waits for a failed attempt with this cause.
+/// Waits until the member logs a failed discovery attempt with this cause.
 fn wait_for_failure(member: &mut Member, cause: &str) {
     let mut causes = (0..20).map(|_| member.wait_for("failed to discover")["cause"].to_string());
     assert!(causes.any(|logged| logged.contains(cause)), "{cause} was not logged");
@@ -108,6 +110,7 @@ fn members_form_a_cluster_as_their_records_appear() {
     let (dir, zone) = (dir.path(), serve(dir.path()));
     // The search domain completes the name.
     let flags = "--discovery-srv=cluster --discovery-srv-name=blue";
+    // The first member retries while the SRV records, and then the address records, are missing.
     let mut first = start(dir, 1, flags);
     wait_for_failure(
         &mut first,
@@ -119,10 +122,11 @@ fn members_form_a_cluster_as_their_records_appear() {
     let mut second =
         start(dir, 2, &format!("{flags} --initial-advertise-peer-urls=http://m2.cluster.test:2380"));
     let peers = first.wait_for("discovered the initial members")["peers"].to_string();
-    assert!(peers.contains("m3.cluster.test:2380"), "a host that does not resolve counts: {peers}");
+    assert!(peers.contains("m3.cluster.test:2380"), "an unresolved host must be a member too: {peers}");
     second.ready();
     put("before", first.ready().parse().unwrap());
 
+    // The third member joins once its name resolves, and restarts later without any SRV record.
     zone.lock().unwrap().hosts.push(3);
     let mut third = start(dir, 3, flags);
     assert!(get(&third.ready(), "/kv/before").1.contains("value of before"));
@@ -136,8 +140,8 @@ fn members_form_a_cluster_as_their_records_appear() {
 }
 
 #[test]
-fn the_service_decides_the_scheme() {
-    if !in_own_namespaces("etcd::discovery::the_service_decides_the_scheme") {
+fn the_srv_service_name_decides_between_http_and_https() {
+    if !in_own_namespaces("etcd::discovery::the_srv_service_name_decides_between_http_and_https") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -148,6 +152,7 @@ fn the_service_decides_the_scheme() {
     wait_for_failure(&mut plain, "its record must be in _etcd-server._tcp");
     assert!(plain.stop().success(), "SIGTERM ends the wait");
 
+    // The lookup of the plaintext service fails now, but the record of the TLS service is enough.
     zone.lock().unwrap().refuses = true;
     let mut tls = start(
         dir,
@@ -160,7 +165,7 @@ fn the_service_decides_the_scheme() {
 }
 
 #[test]
-fn the_config_keys_are_checked() {
+fn invalid_discovery_settings_are_rejected() {
     for (set, cause) in [
         ("cluster.initial=r1=127.0.0.1:1", "cannot be combined with cluster.initial"),
         ("cluster.discovery-srv-name=a b", "is not valid in a DNS name"),

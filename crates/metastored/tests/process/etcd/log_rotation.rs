@@ -1,4 +1,4 @@
-//! `--enable-log-rotation`: etcd's file names, and a full disk.
+//! Tests `--enable-log-rotation`: backups are named as in etcd, and a full log disk loses no line.
 
 use std::fs;
 use std::path::Path;
@@ -7,25 +7,25 @@ use std::process::Stdio;
 use serde_json::Value;
 use testkit::eventually;
 
-use crate::etcd::member::{ALONE, Member};
-use crate::support::{PATIENCE, in_own_namespaces, metastored, mount, run, terminate};
+use crate::etcd::member::{FREE_PORT_FLAGS, Member};
+use crate::support::{TIMEOUT, in_own_namespaces, metastored, mount, run, terminate};
 
 fn flags(dir: &Path, log: &Path) -> Vec<String> {
     let own =
         [format!("--data-dir={}", dir.join("data").display()), format!("--log-outputs={}", log.display())];
-    let common = ALONE.iter().chain(&["--enable-log-rotation"]).map(|flag| (*flag).to_owned());
+    let common = FREE_PORT_FLAGS.iter().chain(&["--enable-log-rotation"]).map(|flag| (*flag).to_owned());
     common.chain(own).collect()
 }
 
 fn wait_for_line(file: &Path, text: &str) -> String {
-    eventually(PATIENCE, text, || {
+    eventually(TIMEOUT, text, || {
         let log = fs::read_to_string(file).unwrap_or_default();
         if log.contains(text) { Ok(log) } else { Err(log) }
     })
 }
 
 #[test]
-fn a_full_file_becomes_a_compressed_backup() {
+fn a_log_file_at_its_size_limit_is_rotated_to_a_compressed_backup() {
     let dir = tempfile::tempdir().unwrap();
     let (log, old) = (dir.path().join("etcd.log"), dir.path().join("etcd-2001-01-01T00-00-00.000.log.gz"));
     fs::write(&log, "\n".repeat(1 << 20)).unwrap();
@@ -34,7 +34,7 @@ fn a_full_file_becomes_a_compressed_backup() {
     flags.push(r#"--log-rotation-config-json={"maxsize": 1, "maxbackups": 1, "compress": true}"#.to_owned());
     let _member = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |_| ());
     assert!(wait_for_line(&log, "ready to serve client requests").starts_with('{'));
-    eventually(PATIENCE, "one compressed backup is left", || {
+    eventually(TIMEOUT, "one compressed backup is left", || {
         let names =
             dir.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
         match &names.filter(|name| name.starts_with("etcd-")).collect::<Vec<_>>()[..] {
@@ -45,13 +45,13 @@ fn a_full_file_becomes_a_compressed_backup() {
 }
 
 #[test]
-fn a_full_log_disk_loses_and_splits_no_line() {
-    if !in_own_namespaces("etcd::log_rotation::a_full_log_disk_loses_and_splits_no_line") {
+fn no_line_is_lost_or_split_when_the_log_disk_is_full() {
+    if !in_own_namespaces("etcd::log_rotation::no_line_is_lost_or_split_when_the_log_disk_is_full") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let [disk, log, filler, stderr] =
-        ["disk", "disk/etcd.log", "disk/filler", "stderr"].map(|it| dir.path().join(it));
+        ["disk", "disk/etcd.log", "disk/filler", "stderr"].map(|name| dir.path().join(name));
     fs::create_dir(&disk).unwrap();
     mount(&["-t", "tmpfs", "-o", "size=256k", "none"], &disk);
     // Only the start of the first line fits into the file's last page.
@@ -61,6 +61,7 @@ fn a_full_log_disk_loses_and_splits_no_line() {
     let mut command = metastored(&["etcd"]);
     command.args(flags(dir.path(), &log)).stdout(Stdio::null()).stderr(fs::File::create(&stderr).unwrap());
     let mut child = command.spawn().unwrap();
+    // While the disk is full, the log goes to stderr. Once there is space, the same lines must reach the file.
     let diverted = wait_for_line(&stderr, "ready to serve client requests");
     fs::remove_file(filler).unwrap();
     assert!(terminate(&mut child).success());
@@ -77,7 +78,7 @@ fn a_full_log_disk_loses_and_splits_no_line() {
 }
 
 #[test]
-fn the_config_keys_are_checked() {
+fn invalid_rotation_settings_are_rejected() {
     let enabled = ["replica", "--check-config", "--set", "log.rotation.enable=true"];
     for (more, cause) in [
         (&[][..], "exactly one file in log.output"),

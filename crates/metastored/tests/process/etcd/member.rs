@@ -1,6 +1,6 @@
-//! A running `metastored etcd`, its log read line by line.
+//! A helper that runs `metastored etcd` and reads its JSON log line by line.
 //!
-//! It is secured only as far as its flags say: the subject of these tests is etcd's own behaviour.
+//! The process has no security settings beyond its flags, because these tests are about etcd's own behaviour.
 
 use std::process::{Child, Command, ExitStatus, Stdio};
 
@@ -8,20 +8,20 @@ use serde_json::Value;
 
 use crate::support::{Lines, metastored, terminate};
 
-/// Flags of a member alone, on free ports.
-pub const ALONE: &[&str] =
+/// Flags that make a single member listen on free ports.
+pub const FREE_PORT_FLAGS: &[&str] =
     &["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0"];
 
-/// A process; killed when dropped.
+/// A `metastored etcd` process, which is killed when dropped.
 pub struct Member {
     child: Child,
     lines: Lines,
-    /// The lines that were read.
+    /// The log lines that have been read so far.
     pub log: Vec<Value>,
 }
 
 impl Member {
-    /// Starts `metastored etcd FLAG...` with what else `prepare` says.
+    /// Starts `metastored etcd FLAG...`. `prepare` can change the command first, for example to set its environment.
     pub fn start(flags: &[&str], prepare: impl FnOnce(&mut Command)) -> Self {
         let mut command = metastored(&[&["etcd"], flags].concat());
         prepare(&mut command);
@@ -30,7 +30,7 @@ impl Member {
         Self { child, lines, log: Vec::new() }
     }
 
-    /// Reads the log up to the first line with this text.
+    /// Reads the log up to the next line whose message contains `text`, and returns that line.
     pub fn wait_for(&mut self, text: &str) -> &Value {
         for line in self.lines.following() {
             self.log.push(parse(&line));
@@ -41,21 +41,21 @@ impl Member {
         panic!("{text:?} was not logged:\n{:#?}", self.log)
     }
 
-    /// Waits until it serves; HOST:PORT of the client port.
+    /// Waits until the member serves requests, and returns the HOST:PORT of its client port.
     pub fn ready(&mut self) -> String {
         let client = self.wait_for("replica started")["client"].as_str().unwrap().to_owned();
         self.wait_for("ready to serve client requests");
         client
     }
 
-    /// SIGTERM; how it ended. The log is then whole.
+    /// Sends SIGTERM, reads the rest of the log, and returns the exit status.
     pub fn stop(&mut self) -> ExitStatus {
         let status = terminate(&mut self.child);
         self.log.extend(self.lines.following().map(|line| parse(&line)));
         status
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -63,7 +63,7 @@ impl Member {
 }
 
 fn parse(line: &str) -> Value {
-    serde_json::from_str(line).unwrap_or_else(|_| panic!("no JSON: {line}"))
+    serde_json::from_str(line).unwrap_or_else(|_| panic!("a log line is not JSON: {line}"))
 }
 
 impl Drop for Member {

@@ -1,4 +1,4 @@
-//! Restores files that etcd wrote, and starts members on the results.
+//! Restores snapshots and data directories that a real etcd wrote, and starts members on the restored data.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,7 +14,7 @@ use meta_types::KeyValue;
 use tempfile::TempDir;
 use tonic::{Code, Request, Status};
 
-use crate::etcd::member::{ALONE, Member};
+use crate::etcd::member::{FREE_PORT_FLAGS, Member};
 use crate::support::run;
 use testkit::closed_port;
 
@@ -31,7 +31,7 @@ fn restore(source: &Path, data_dir: &Path, more: &[&str]) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// Reads a key at a revision, after a login if there is a user and a password.
+/// Reads a key at a revision. If `login` holds a user and a password, logs in first.
 #[tokio::main(flavor = "current_thread")]
 async fn get(
     client: &str,
@@ -56,6 +56,7 @@ async fn get(
         .into_inner())
 }
 
+/// The directories and peer addresses of three members.
 struct Cluster {
     dir: TempDir,
     peers: [SocketAddr; 3],
@@ -71,8 +72,8 @@ impl Cluster {
     }
 
     fn restore(&self, index: usize, file: &str) {
-        let (name, initial) =
-            (format!("node.name={}", NAMES[index]), format!("cluster.initial={}", self.initial()));
+        let name = format!("node.name={}", NAMES[index]);
+        let initial = format!("cluster.initial={}", self.initial());
         let sets = ["--set", &name, "--set", &initial, "--set", "cluster.name=etcd-cluster"];
         let (code, output) = restore(&testdata(file), &self.dir.path().join(NAMES[index]), &sets);
         assert_eq!(code, 0, "{output}");
@@ -84,7 +85,7 @@ impl Cluster {
             format!("--data-dir={}", self.dir.path().join(NAMES[index]).display()),
             format!("--listen-peer-urls=http://{}", self.peers[index]),
             format!("--initial-cluster={}", self.initial()),
-            ALONE[0].to_owned(),
+            FREE_PORT_FLAGS[0].to_owned(),
         ]
     }
 
@@ -97,7 +98,8 @@ impl Cluster {
 fn assert_one_cluster(members: &mut [Member]) -> String {
     let mut clients: Vec<_> = members.iter_mut().map(Member::ready).collect();
     let header = |client: &String| get(client, Some(["app", "word"]), "k", 0).unwrap().header.unwrap();
-    let seen: BTreeSet<_> = clients.iter().map(header).map(|it| (it.cluster_id, it.revision)).collect();
+    let seen: BTreeSet<_> =
+        clients.iter().map(header).map(|header| (header.cluster_id, header.revision)).collect();
     assert!(seen.len() == 1 && seen.first().unwrap().1 == 12, "{seen:?}");
     clients.remove(0)
 }
@@ -113,6 +115,7 @@ fn a_snapshot_restored_on_every_member_forms_one_cluster_with_history_and_users(
     members.push(cluster.start(0));
     let client = assert_one_cluster(&mut members);
 
+    // The history, the compact revision, the leases and the permissions are those of the snapshot.
     let root = Some(["root", "secret"]);
     let old = get(&client, root, "k", 7).unwrap().kvs.remove(0);
     assert_eq!((&old.value[..], old.create_revision, old.mod_revision, old.version), (&b"3"[..], 2, 7, 3));
@@ -122,13 +125,14 @@ fn a_snapshot_restored_on_every_member_forms_one_cluster_with_history_and_users(
     assert_eq!(get(&client, Some(["app", "word"]), "held", 0).unwrap_err().code(), Code::PermissionDenied);
     assert!(get(&client, None, "k", 0).is_err() && get(&client, Some(["root", "word"]), "k", 0).is_err());
 
+    // A member rejoins after a crash.
     members[0].kill();
     members[0] = cluster.start(2);
     assert_one_cluster(&mut members[..1]);
 }
 
 #[test]
-fn a_snapshot_restored_on_the_last_member_reaches_the_empty_ones() {
+fn a_snapshot_restored_only_on_the_last_member_is_replicated_to_the_empty_ones() {
     let cluster = Cluster::new();
     cluster.restore(2, "v3.4.db");
     let mut restored = cluster.start(2);
@@ -152,14 +156,15 @@ fn a_member_restored_from_other_data_fails_and_keeps_its_directory() {
 }
 
 #[test]
-fn the_command_in_the_error_converts_etcds_directory() {
+fn the_command_suggested_in_the_error_converts_an_etcd_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let old = dir.path().join("etcd's data");
     assert!(Command::new("cp").arg("-r").arg(testdata("stopped")).arg(&old).status().unwrap().success());
-    let flags = [ALONE[0], &format!("--listen-peer-urls=http://{}", closed_port()), "--name=a"];
+    let flags = [FREE_PORT_FLAGS[0], &format!("--listen-peer-urls=http://{}", closed_port()), "--name=a"];
     let output = run(&[&["etcd", &format!("--data-dir={}/", old.display())], &flags[..]].concat());
     let error = String::from_utf8(output.stderr).unwrap();
-    let command = error.split('`').nth(1).and_then(|it| it.strip_prefix("metastored ")).expect(&error);
+    let command =
+        error.split('`').nth(1).and_then(|quoted| quoted.strip_prefix("metastored ")).expect(&error);
     let script = format!("\"$0\" {command}");
     let output = Command::new("sh").args(["-c", &script, env!("CARGO_BIN_EXE_metastored")]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -170,7 +175,8 @@ fn the_command_in_the_error_converts_etcds_directory() {
 }
 
 #[test]
-fn records_and_flags_decide_the_bump_and_limits_cause_warnings() {
+fn the_revision_bump_depends_on_the_data_and_flags_and_exceeded_limits_cause_warnings() {
+    // Each case: the source, the flags, and two pieces of text that the output must contain.
     let cases: [(&str, &[&str], &str, &str); 8] = [
         ("bumped", &[], "begins at revision 1003\n", "after it stopped"),
         ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 3\n", "is not bumped"),
@@ -207,7 +213,8 @@ fn a_rejected_source_leaves_no_directory() {
         assert_eq!(fs::read_dir(target.path()).unwrap().count(), 0, "{cause}");
     };
     let etcd = fs::read(testdata("v3.7.db")).unwrap();
-    let (end, mut changed) = (etcd.len() - 32, etcd.clone());
+    let end = etcd.len() - 32; // The offset of the checksum.
+    let mut changed = etcd.clone();
     changed[20_000] ^= 1;
     let native = [&meta_api::snapshot::head(&Default::default())[..], &[9; 35]].concat();
     for (bytes, cause) in [
@@ -230,18 +237,25 @@ fn a_rejected_source_leaves_no_directory() {
 }
 
 #[test]
-fn a_prepared_directory_is_filled_and_not_replaced() {
+fn a_restore_fills_an_existing_mount_point_instead_of_replacing_it() {
     let dir = tempfile::tempdir().unwrap();
     let (volume, link) = (dir.path().join("volume"), dir.path().join("link"));
+    // The volume has the file system's `lost+found`, and the remains of an interrupted restore.
     for name in ["lost+found/#12", "wal/lost+found", ".restoring/tables"] {
         fs::create_dir_all(volume.join(name)).unwrap();
     }
     std::os::unix::fs::symlink("volume", &link).unwrap();
     let wal_dir = format!("wal-dir={}/wal", link.display());
-    let flags = [ALONE[0], ALONE[1], &format!("--data-dir={}", link.display()), &format!("--{wal_dir}")];
-    let error = crate::etcd::refused::refused(&flags, 1);
+    let flags = [
+        FREE_PORT_FLAGS[0],
+        FREE_PORT_FLAGS[1],
+        &format!("--data-dir={}", link.display()),
+        &format!("--{wal_dir}"),
+    ];
+    let error = crate::etcd::rejected_flags::start_error(&flags, 1);
     assert!(error.contains("a restore is running or was interrupted"), "{error}");
 
+    // Any other file makes the restore fail.
     fs::write(volume.join("wal/mine"), "").unwrap();
     let (code, output) = restore(&testdata("stopped"), &link, &[]);
     assert!(code == 1 && output.contains("it contains wal/mine"), "{output}");
@@ -256,7 +270,7 @@ fn a_prepared_directory_is_filled_and_not_replaced() {
     assert_eq!(&get(&member.ready(), None, "k", 0).unwrap().kvs[0].value[..], b"2");
 }
 
-/// A history of puts to one key, by the size of each value.
+/// A snapshot source with a history of puts to one key. It holds the size of each value.
 struct Puts(&'static [usize]);
 
 impl Source for Puts {
@@ -287,7 +301,7 @@ impl Source for Puts {
 }
 
 #[test]
-fn an_etcd_with_a_large_request_limit_is_replaced() {
+fn a_snapshot_from_an_etcd_with_a_large_request_limit_is_restored_up_to_our_limit() {
     const LARGEST: usize = (15 << 20) - 1;
     let cluster = Cluster::new();
     let file = cluster.dir.path().join("etcd.db");
@@ -295,10 +309,12 @@ fn an_etcd_with_a_large_request_limit_is_replaced() {
         let chunks: Vec<_> = Writer::new(&Puts(puts)).unwrap().map(Result::unwrap).collect();
         fs::write(&file, chunks.concat()).unwrap();
     };
+    // A current value above our limit fails the restore.
     write(&[1, LARGEST + 1]);
     let (code, output) = restore(&file, &cluster.dir.path().join("a"), &[]);
     assert!(code == 1 && output.contains("the key \"k\" has 15728641 bytes"), "{output}");
 
+    // An oversized value that is only in the history is dropped by compacting past it.
     write(&[1, 20 << 20, 2, LARGEST]);
     cluster.restore(0, file.to_str().unwrap());
     let mut members = [0, 1].map(|index| {

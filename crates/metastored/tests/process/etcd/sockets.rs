@@ -1,14 +1,14 @@
-//! A member that serves clients only on Unix sockets.
+//! Tests a member that serves clients only on a Unix socket.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 
 use crate::etcd::member::Member;
-use crate::support::PATIENCE;
+use crate::support::TIMEOUT;
 
 #[test]
-fn a_relative_socket_survives_a_kill_names_its_clients_and_is_removed_at_exit() {
+fn a_relative_socket_is_reused_after_a_kill_logs_client_pids_and_is_removed_at_exit() {
     let dir = tempfile::tempdir().unwrap();
     let flags = [
         "--listen-client-urls=unix://localhost:2379",
@@ -23,13 +23,15 @@ fn a_relative_socket_survives_a_kill_names_its_clients_and_is_removed_at_exit() 
         member
     };
     let socket = dir.path().join("localhost:2379");
+    // A kill leaves the socket file behind, which must not block the next start.
     start().kill();
     assert!(socket.exists());
     let mut member = start();
 
+    // The log line for a denied request identifies the client by its process id and user id.
     for (host, status) in [("store", "200"), ("other", "403")] {
         let (mut stream, mut response) = (UnixStream::connect(&socket).unwrap(), String::new());
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         write!(stream, "GET /version HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").unwrap();
         stream.read_to_string(&mut response).unwrap();
         assert_eq!(&response[9..12], status, "{response}");
@@ -37,5 +39,6 @@ fn a_relative_socket_survives_a_kill_names_its_clients_and_is_removed_at_exit() 
     let denial = member.wait_for("request denied");
     assert_eq!(denial["peer_pid"], std::process::id(), "{denial}");
     assert_eq!(denial["peer_uid"], dir.path().metadata().unwrap().uid(), "{denial}");
+    // A clean exit removes the socket file.
     assert!(member.stop().success() && !socket.exists());
 }

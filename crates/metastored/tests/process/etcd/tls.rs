@@ -1,4 +1,4 @@
-//! Members that are configured with etcd's TLS and browser flags.
+//! Tests members that are configured with etcd's TLS, CORS and host whitelist flags.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,9 +13,9 @@ use testkit::pki::TestPki;
 use tls_kit::Connector;
 use tonic::transport::Channel;
 
-use crate::etcd::cluster::now;
-use crate::etcd::member::{ALONE, Member};
-use crate::support::PATIENCE;
+use crate::etcd::cluster::block_on;
+use crate::etcd::member::{FREE_PORT_FLAGS, Member};
+use crate::support::TIMEOUT;
 use testkit::closed_port;
 
 fn start(dir: &Path, flags: &str) -> Member {
@@ -24,15 +24,16 @@ fn start(dir: &Path, flags: &str) -> Member {
 }
 
 fn options() -> EtcdOptions {
-    EtcdOptions { connect_timeout: PATIENCE, call_timeout: PATIENCE, ..EtcdOptions::default() }
+    EtcdOptions { connect_timeout: TIMEOUT, call_timeout: TIMEOUT, ..EtcdOptions::default() }
 }
 
 fn channel(url: &str, connector: &Connector) -> Channel {
     meta_client::etcd::channel(url, &options(), connector).unwrap()
 }
 
+/// Returns the member list, or `None` if the call fails.
 fn members(url: &str, connector: &Connector) -> Option<Vec<pb::Member>> {
-    now(async {
+    block_on(async {
         let list =
             ClusterClient::new(channel(url, connector)).member_list(MemberListRequest::default()).await;
         Some(list.ok()?.into_inner().members)
@@ -40,16 +41,17 @@ fn members(url: &str, connector: &Connector) -> Option<Vec<pb::Member>> {
 }
 
 #[test]
-fn auto_tls_keeps_the_p521_files_of_etcd_and_generates_the_others() {
+fn auto_tls_reuses_etcds_p521_certificate_and_generates_missing_ones() {
     let dir = tempfile::tempdir().unwrap();
-    let (fixtures, recorded) = (dir.path().join("fixtures"), Path::new("testdata/etcd-3.7.3/auto-tls"));
+    let fixtures = dir.path().join("fixtures");
+    let recorded = Path::new("testdata/etcd-3.7.3/auto-tls");
     fs::create_dir_all(fixtures.join("client")).unwrap();
     for file in ["cert.pem", "key.pem"] {
         fs::copy(recorded.join(file), fixtures.join("client").join(file)).unwrap();
     }
     let mut member = start(
         dir.path(),
-        &format!("{} --auto-tls --peer-auto-tls", ALONE.join(" ").replace("http", "https")),
+        &format!("{} --auto-tls --peer-auto-tls", FREE_PORT_FLAGS.join(" ").replace("http", "https")),
     );
     let url = format!("https://{}", member.ready());
     let mut pinned = tls_kit::TlsOptions::default();
@@ -60,30 +62,31 @@ fn auto_tls_keeps_the_p521_files_of_etcd_and_generates_the_others() {
 }
 
 #[test]
-fn auto_tls_replaces_files_that_are_empty_cut_or_mismatched() {
+fn auto_tls_replaces_files_that_are_empty_truncated_or_mismatched() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = format!("{} --auto-tls --peer-auto-tls", ALONE.join(" ").replace("http", "https"));
+    let flags = format!("{} --auto-tls --peer-auto-tls", FREE_PORT_FLAGS.join(" ").replace("http", "https"));
     let file = |name: &str| dir.path().join("fixtures").join(name);
-    let serves = || {
+    let assert_serves = || {
         let mut member = start(dir.path(), &flags);
         let url = format!("https://{}", member.ready());
         assert!(members(&url, &Connector::system().without_verification()).is_some());
     };
-    serves();
+    assert_serves();
     let (cert, key) = (fs::read(file("peer/cert.pem")).unwrap(), fs::read(file("peer/key.pem")).unwrap());
     for (name, content) in [("key", &[][..]), ("cert", &cert[..100]), ("key", &key), ("cert", &[0; 512])] {
         let damaged = file(&format!("client/{name}.pem"));
         fs::write(&damaged, content).unwrap();
-        serves();
+        assert_serves();
         assert_ne!(fs::read(damaged).unwrap(), content);
     }
     assert_eq!(fs::read(file("peer/cert.pem")).unwrap(), cert, "intact files are kept");
 }
 
 #[test]
-fn a_config_file_requires_client_certificates_and_names_an_open_peer_port() {
+fn a_config_file_can_require_client_certificates_and_an_open_peer_port_is_logged() {
     let (dir, pki) = (tempfile::tempdir().unwrap(), TestPki::new());
-    let (server, file) = (pki.issue("server", None), dir.path().join("etcd.yml"));
+    let server = pki.issue("server", None);
+    let file = dir.path().join("etcd.yml");
     let yaml = format!(
         "data-dir: {:?}\nlisten-client-urls: https://127.0.0.1:0\nlisten-peer-urls: http://127.0.0.1:0\nbcrypt-cost: 4\n\
          client-transport-security:\n  cert-file: {:?}\n  key-file: {:?}\n  trusted-ca-file: {:?}\n  allowed-cn: [app]\n",
@@ -95,6 +98,7 @@ fn a_config_file_requires_client_certificates_and_names_an_open_peer_port() {
     fs::write(&file, yaml).unwrap();
     let mut member = Member::start(&["--config-file", file.to_str().unwrap()], |_| ());
     let url = format!("https://{}", member.ready());
+    // Only a certificate with the allowed common name is accepted.
     let app = pki.connector(Some(&pki.issue("app", None)));
     assert!(members(&url, &app).is_some());
     assert!(
@@ -102,8 +106,10 @@ fn a_config_file_requires_client_certificates_and_names_an_open_peer_port() {
             && members(&url, &pki.connector(Some(&server))).is_none()
     );
     member.wait_for("TLS handshake failed");
-    now(async {
-        let (mut auth, root) = (AuthClient::new(channel(&url, &app)), || "root".to_owned());
+    // Once authentication is enabled, the member logs that its plaintext peer port is unprotected.
+    block_on(async {
+        let mut auth = AuthClient::new(channel(&url, &app));
+        let root = || "root".to_owned();
         auth.user_add(pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() })
             .await
             .unwrap();
@@ -114,9 +120,10 @@ fn a_config_file_requires_client_certificates_and_names_an_open_peer_port() {
 }
 
 #[test]
-fn a_rejected_page_or_host_is_told_the_flag_that_allows_it() {
+fn the_rejection_of_an_origin_or_host_names_the_flag_that_allows_it() {
     let dir = tempfile::tempdir().unwrap();
-    let mut member = start(dir.path(), &format!("{} --host-whitelist=store.example", ALONE.join(" ")));
+    let mut member =
+        start(dir.path(), &format!("{} --host-whitelist=store.example", FREE_PORT_FLAGS.join(" ")));
     let url = format!("http://{}/version", member.ready());
     for (name, value, expected) in [
         ("origin", "https://other.example", "--cors"),
@@ -124,14 +131,16 @@ fn a_rejected_page_or_host_is_told_the_flag_that_allows_it() {
         ("host", "store.example", "etcdserver"),
     ] {
         let request = TestPki::new().http_client(None).get(&url).header(name, value);
-        let body = now(async { request.send().await.unwrap().text().await.unwrap() });
+        let body = block_on(async { request.send().await.unwrap().text().await.unwrap() });
         assert!(body.contains(expected), "{value}: {body}");
     }
 }
 
 #[test]
 fn peers_move_from_http_to_https_one_member_at_a_time() {
-    let (dir, pki, plain) = (tempfile::tempdir().unwrap(), TestPki::new(), Connector::system());
+    let dir = tempfile::tempdir().unwrap();
+    let pki = TestPki::new();
+    let plain = Connector::system();
     let [peers, clients] = [(); 2].map(|()| [(); 3].map(|()| closed_port()));
     let mut request = TestPki::request("peer", None);
     request.hosts.extend(peers.map(|peer| peer.ip().to_string()));
@@ -155,13 +164,14 @@ fn peers_move_from_http_to_https_one_member_at_a_time() {
     let mut running = [0, 1, 2].map(|index| run(index, "http"));
     running.iter_mut().for_each(|member| drop(member.ready()));
     let urls = clients.map(|client| format!("http://{client}"));
+    // For each member: stop it, change its peer URL to https, restart it, and check that it can write.
     for index in 0..3 {
         let listed = members(&urls[index], &plain).unwrap();
         let id = listed.iter().find(|member| member.name == format!("m{index}")).unwrap().id;
         running[index].stop();
         let update = MemberUpdateRequest { id, peer_ur_ls: vec![format!("https://{}", peers[index])] };
-        testkit::eventually(PATIENCE, "the update", || {
-            let updated = now(async {
+        testkit::eventually(TIMEOUT, "the update", || {
+            let updated = block_on(async {
                 ClusterClient::new(channel(&urls[(index + 1) % 3], &plain))
                     .member_update(update.clone())
                     .await
@@ -170,7 +180,7 @@ fn peers_move_from_http_to_https_one_member_at_a_time() {
         });
         running[index] = run(index, "https");
         running[index].ready();
-        now(async {
+        block_on(async {
             let put = PutRequest { key: "k".into(), ..PutRequest::default() };
             EtcdKv::connect([&urls[index]], options()).unwrap().put(put).await.unwrap();
         });

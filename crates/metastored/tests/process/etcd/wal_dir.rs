@@ -1,4 +1,4 @@
-//! `--wal-dir`: a member starts only with its own, current log, wherever that is.
+//! Tests `--wal-dir`: wherever the Raft log is stored, a member starts only with its own, up-to-date log.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,12 +8,13 @@ use meta_api::pb::etcdserverpb::SnapshotRequest;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use tempfile::TempDir;
 
-use crate::etcd::cluster::{now, put};
-use crate::etcd::member::{ALONE, Member};
-use crate::etcd::refused::refused;
+use crate::etcd::cluster::{block_on, put};
+use crate::etcd::member::{FREE_PORT_FLAGS, Member};
+use crate::etcd::rejected_flags::start_error;
 use crate::support::{get, run};
 
-/// A directory with data directories and wal-dirs, which are given by name. An empty name leaves `--wal-dir` unset.
+/// A temporary directory that holds data directories and WAL directories. The methods take their names, and an empty
+/// WAL name leaves `--wal-dir` unset.
 struct Host(TempDir);
 
 impl Host {
@@ -32,11 +33,12 @@ impl Host {
 
     fn start(&self, data: &str, wal: &str, more: &[&str]) -> (Member, String) {
         let [data, wal] = self.flags(data, wal);
-        let mut member = Member::start(&[ALONE, &[&data, &wal], more].concat(), |_| ());
+        let mut member = Member::start(&[FREE_PORT_FLAGS, &[&data, &wal], more].concat(), |_| ());
         let client = member.ready();
         (member, client)
     }
 
+    /// Starts a new member and writes the key `kept`.
     fn create(&self, data: &str, wal: &str) -> (Member, String) {
         let (member, client) = self.start(data, wal, &[]);
         put("kept", client.parse().unwrap());
@@ -48,11 +50,12 @@ impl Host {
         assert!(get(&client, "/kv/kept").1.contains("value of kept"));
     }
 
-    /// Tries twice, because a failed start must not prepare the next one.
+    /// Asserts that a start fails with `cause`. Tries twice, because a failed start must not leave files behind that
+    /// let the next one succeed.
     fn assert_fails(&self, data: &str, wal: &str, cause: &str) {
         let [data, wal] = self.flags(data, wal);
         for _ in 0..2 {
-            let error = refused(&[ALONE, &[&data, &wal]].concat(), 1);
+            let error = start_error(&[FREE_PORT_FLAGS, &[&data, &wal]].concat(), 1);
             assert!(error.contains(cause), "{data} {wal}: {error}");
         }
     }
@@ -68,7 +71,10 @@ fn a_member_does_not_start_without_its_own_log() {
     let running = host.create("data", "wal");
     host.assert_fails("second", "wal", "it is in use");
     drop((running, host.create("other", "other-wal")));
-    assert!(host.path("data/log").is_file(), "a released binary must fail to create an empty log");
+    assert!(
+        host.path("data/log").is_file(),
+        "a placeholder file must keep older releases from creating an empty log"
+    );
 
     host.assert_fails("data", "", "wal-dir is not set");
     host.assert_fails("data", "absent", "does not contain the Raft log");
@@ -89,28 +95,31 @@ fn a_member_does_not_start_without_its_own_log() {
 }
 
 #[test]
-fn a_log_can_be_moved_out_on_and_back() {
+fn a_log_can_be_moved_to_a_wal_dir_then_to_another_and_back() {
     let host = Host::new();
     drop(host.create("data", ""));
+    // Move the log from the data directory to a WAL directory.
     host.assert_fails("data", "wal", "the Raft log is in the data directory");
     fs::create_dir(host.path("wal")).unwrap();
     host.rename("data/log", "wal/log");
     host.assert_fails("data", "", "its Raft log is missing");
     host.assert_has_key("data", "wal", &[]);
 
+    // Copy it to a second WAL directory. Once the copy has been used, the original is outdated.
     let copy =
         Command::new("cp").args(["-a", "--sparse=always", "wal", "copy"]).current_dir(&host.0).status();
     assert!(copy.unwrap().success());
     host.assert_has_key("data", "copy", &[]);
     host.assert_fails("data", "wal", "an outdated copy");
 
+    // Move it back to the data directory.
     fs::remove_file(host.path("data/log")).unwrap();
     host.rename("copy/log", "data/log");
     host.assert_has_key("data", "", &[]);
 }
 
 fn save_snapshot(client: &str, file: &Path) {
-    let bytes = now(async {
+    let bytes = block_on(async {
         let mut maintenance = MaintenanceClient::connect(format!("http://{client}")).await.unwrap();
         let mut stream = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
         let mut bytes = Vec::new();
@@ -125,7 +134,7 @@ fn save_snapshot(client: &str, file: &Path) {
 #[test]
 fn a_restore_puts_the_log_into_an_unused_wal_dir() {
     let host = Host::new();
-    // The place of etcd's own log, which must not be mistaken for etcd's data.
+    // etcd stores its own WAL at this path. Our log there must not be mistaken for etcd's data.
     let (member, client) = host.create("data", "data/member/wal");
     let file = host.path("snapshot");
     save_snapshot(&client, &file);

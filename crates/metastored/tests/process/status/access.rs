@@ -1,11 +1,12 @@
-//! Tests who may read the status routes: in a secured cluster, with store authentication alone, and from a browser.
+//! Tests access control on a replica's read-only job status routes: in a secured cluster, with only store
+//! authentication, and from a browser.
 
 use meta_api::pb::authpb::{Permission, permission::Type};
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::auth_client::AuthClient;
 use meta_client::{EtcdKv, EtcdOptions};
 use meta_types::KeyRange;
-use records::carry_out;
+use records::commit;
 use records::record::UserRole;
 use records::tokens::{self, NewToken, Secret};
 use tempfile::TempDir;
@@ -14,17 +15,19 @@ use testkit::pki::TestPki;
 use tls_kit::Role;
 
 use super::{Server, assert_error, plain_client, send};
-use crate::support::PATIENCE;
+use crate::support::TIMEOUT;
 use testkit::closed_port;
 
 const ROUTES: [&str; 5] = ["/run-async", "/jobs", "/v1/jobs/", "/icp", "/nodes"];
 
-/// Starts a single replica, with TLS if there is a `pki`.
-async fn replica(dir: &TempDir, pki: Option<&TestPki>, further: &str) -> Server {
+/// Starts a single replica, with TLS if there is a `pki`. `extra_settings` is a space-separated list of `key=value`.
+async fn replica(dir: &TempDir, pki: Option<&TestPki>, extra_settings: &str) -> Server {
     let address = closed_port();
     let mut settings = vec![format!("data-dir={}", dir.path().join("data").display())];
     settings.extend(
-        format!("listen.client={address} listen.peer=127.0.0.1:0 {further}").split(' ').map(String::from),
+        format!("listen.client={address} listen.peer=127.0.0.1:0 {extra_settings}")
+            .split(' ')
+            .map(String::from),
     );
     let (mut scheme, mut http) = ("http", plain_client());
     if let Some(pki) = pki {
@@ -44,9 +47,9 @@ fn client_of(pki: &TestPki, name: &str, role: Option<Role>) -> reqwest::Client {
 
 fn client_options() -> EtcdOptions {
     EtcdOptions {
-        call_timeout: PATIENCE,
-        connect_timeout: PATIENCE,
-        probe_interval: PATIENCE,
+        call_timeout: TIMEOUT,
+        connect_timeout: TIMEOUT,
+        probe_interval: TIMEOUT,
         ..Default::default()
     }
 }
@@ -58,13 +61,15 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
     let admin = pki.connector(Some(&pki.issue("ops", Some(Role::Admin))));
     let kv = EtcdKv::connect_with([&server.url], client_options(), admin).unwrap();
     let token = NewToken::new(Secret::from_random([1; 32]), "vera", UserRole::Viewer, 1);
-    carry_out(&kv, &tokens::scope(), |view| tokens::create(view, &token)).await.unwrap();
-    let (token, unknown) = (token.secret.expose(), Secret::from_random([2; 32]));
+    commit(&kv, &tokens::scope(), |view| tokens::create(view, &token)).await.unwrap();
+    let token = token.secret.expose();
+    let unknown = Secret::from_random([2; 32]);
 
     let anonymous = pki.http_client(None);
     let [viewer, submitter, node] =
         [Role::Viewer, Role::Submitter, Role::Node].map(|role| client_of(&pki, role.name(), Some(role)));
     let no_role = client_of(&pki, "someone", None);
+    // Reading needs the viewer role, from a certificate or a token.
     for url in ROUTES.map(|path| server.at(path)) {
         assert_error(send(anonymous.get(&url)).await, 401, "authentication required");
         assert_error(send(viewer.get(&url).bearer_auth(unknown.expose())).await, 401, "invalid");
@@ -73,11 +78,13 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
         assert_eq!(send(viewer.get(&url)).await.0, 200);
         assert_eq!(send(anonymous.get(&url).bearer_auth(token)).await.0, 200);
     }
+    // Submitting needs the submitter role, and even then a replica refers the client to a dispatcher.
     let runs = server.at("/run-async");
     assert_error(send(anonymous.post(&runs)).await, 401, "authentication required");
     assert_error(send(viewer.post(&runs)).await, 403, "requires the role submitter");
     assert_error(send(submitter.post(&runs)).await, 405, "to a dispatcher (none is registered)");
-    // Neither credential opens the store, and a proxy's prefix leads to no other route.
+    // Neither a viewer's token nor its certificate gives access to `/kv`, and `x-forwarded-prefix` cannot redirect a
+    // request to another route.
     assert_eq!(send(anonymous.get(server.at("/kv//job/?prefix=1")).bearer_auth(token)).await.0, 401);
     assert_eq!(send(viewer.get(server.at("/kv//job/?prefix=1"))).await.0, 403);
     assert_eq!(
@@ -85,8 +92,8 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
         400
     );
 
-    carry_out(&kv, &tokens::scope(), |view| tokens::revoke(view, "vera", None)).await.unwrap();
-    eventually_async(PATIENCE, "the token is rejected", || async {
+    commit(&kv, &tokens::scope(), |view| tokens::revoke(view, "vera", None)).await.unwrap();
+    eventually_async(TIMEOUT, "the token is rejected", || async {
         let (status, body) = send(anonymous.get(&runs).bearer_auth(token)).await;
         if status == 401 { Ok(()) } else { Err(body.to_string()) }
     })
@@ -96,7 +103,7 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
 }
 
 #[tokio::test]
-async fn a_port_that_requires_certificates_also_does_for_status() {
+async fn requiring_client_certificates_also_applies_to_the_status_routes() {
     let (dir, pki) = (tempfile::tempdir().unwrap(), TestPki::new());
     let server = replica(&dir, Some(&pki), "security.enable=true tls.client.require-cert=true").await;
     assert!(pki.http_client(None).get(server.at("/jobs")).send().await.is_err());
@@ -152,7 +159,8 @@ async fn a_web_page_reads_status_only_from_an_allowed_origin() {
         ("host", "other.example", 403, None),
     ] {
         let response = http.get(server.at("/jobs")).header(header, value).send().await.unwrap();
-        let origin = response.headers().get("access-control-allow-origin").map(|it| it.to_str().unwrap());
+        let origin =
+            response.headers().get("access-control-allow-origin").map(|origin| origin.to_str().unwrap());
         assert_eq!((response.status().as_u16(), origin), (status, allowed), "{header}: {value}");
     }
 }

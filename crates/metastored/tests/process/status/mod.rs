@@ -1,4 +1,5 @@
-//! Tests the status routes of a replica's client port.
+//! Tests the read-only job status routes (`/jobs`, `/run-async`, `/icp`, `/nodes`) that a replica serves on its client
+//! port. This file holds the shared helpers.
 
 mod access;
 mod responses;
@@ -12,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use testkit::eventually_async;
 
-use crate::support::{PATIENCE, metastored};
+use crate::support::{TIMEOUT, metastored};
 
 /// A server process, which is killed when dropped.
 struct Server {
@@ -39,7 +40,7 @@ impl Server {
     }
 
     async fn ready(&self, http: &reqwest::Client) {
-        eventually_async(PATIENCE, "the server is ready", || async {
+        eventually_async(TIMEOUT, "the server is ready", || async {
             let response = http.get(self.at("/readyz")).send().await;
             if response.is_ok_and(|response| response.status() == 200) { Ok(()) } else { Err(self.log()) }
         })
@@ -58,7 +59,7 @@ fn plain_client() -> reqwest::Client {
     testkit::pki::TestPki::new().http_client(None)
 }
 
-/// Returns the status and the body, which is a string unless it is JSON.
+/// Sends the request and returns the status and the body. A body that is not JSON is returned as a JSON string.
 async fn send(request: RequestBuilder) -> (u16, Value) {
     let response = request.send().await.unwrap();
     let (status, text) = (response.status().as_u16(), response.text().await.unwrap());

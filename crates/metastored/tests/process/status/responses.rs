@@ -1,4 +1,5 @@
-//! Compares the responses of three replicas with a dispatcher's, and then removes the dispatcher and the quorum.
+//! Checks that three replicas give the same status responses as a dispatcher, and what they still serve after the
+//! dispatcher has stopped and after the quorum is lost.
 
 use std::fs;
 
@@ -17,7 +18,7 @@ use testkit::{Rest, eventually_async, fake_java};
 use tls_kit::Role;
 
 use super::{Server, assert_error, send};
-use crate::support::PATIENCE;
+use crate::support::TIMEOUT;
 use testkit::closed_port;
 
 const FAILED_JOB: &str = "00000000000000000000000000000bad";
@@ -25,7 +26,7 @@ const WAITING_JOB: &str = "00000000000000000000000000000b16";
 const SECRET: &str = "sesame";
 
 struct Cluster {
-    /// The dispatcher is connected only to the last one.
+    /// The dispatcher is connected only to the last replica.
     replicas: Vec<Server>,
     http: reqwest::Client,
     pki: TestPki,
@@ -36,7 +37,9 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
-        let (dir, programs, pki) = (readable_directory(), readable_directory(), TestPki::new());
+        let dir = readable_directory();
+        let programs = readable_directory();
+        let pki = TestPki::new();
         let admin = pki.issue("admin", Some(Role::Admin));
         let http = pki.http_client(Some(&admin));
         let members = ["r1", "r2", "r3"].map(|name| (name, closed_port(), closed_port()));
@@ -57,7 +60,8 @@ impl Cluster {
     }
 
     async fn start_dispatcher(&self) -> Server {
-        let (rest, node, dir) = (closed_port(), closed_port(), self.dir.path());
+        let (rest, node) = (closed_port(), closed_port());
+        let dir = self.dir.path();
         let settings = [
             format!("store.endpoints={}", self.replicas[2].url),
             format!("listen.rest={rest}"),
@@ -79,15 +83,16 @@ impl Cluster {
         send(self.http.get(self.replicas[0].at(path))).await
     }
 
-    async fn until_watches(&self, count: usize) {
+    async fn wait_for_watch_count(&self, count: usize) {
         let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-        eventually_async(PATIENCE, &line, || async {
+        eventually_async(TIMEOUT, &line, || async {
             let (_, metrics) = self.get("/metrics").await;
             metrics.as_str().unwrap().contains(&line).then_some(()).ok_or_else(String::new)
         })
         .await;
     }
 
+    /// Returns whether the first replica runs the thread for status requests, which it starts on first use.
     fn has_status_thread(&self) -> bool {
         let threads = fs::read_dir(format!("/proc/{}/task", self.replicas[0].child.id())).unwrap();
         threads
@@ -101,25 +106,28 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
     let mut cluster = Cluster::start().await;
     let dispatcher = cluster.start_dispatcher().await;
     submit_runs(&cluster, &dispatcher).await;
-    assert!(!cluster.has_status_thread(), "the thread exists before the first request");
+    assert!(!cluster.has_status_thread(), "the thread must not start before the first request");
     responses_are_equal(&cluster, &dispatcher).await;
     assert!(cluster.has_status_thread());
     other_requests_name_a_dispatcher(&cluster, &dispatcher).await;
     long_polls_are_limited_and_woken(&cluster, &dispatcher).await;
     reads_see_acknowledged_writes(&cluster, &dispatcher).await;
 
+    // The replicas keep serving without a dispatcher.
     drop(dispatcher);
     assert_eq!(cluster.get("/run-async/a%2Fbad").await.1["run"]["job-state"], "FAILED");
-    // The dispatcher had the only copy, and its supervisor releases its lease.
-    eventually_async(PATIENCE, "the package is LOST", || async {
+    // The dispatcher had the only copy of the package. Its supervisor releases its lease, so the package becomes LOST.
+    eventually_async(TIMEOUT, "the package is LOST", || async {
         let (_, package) = cluster.get("/icp/lib/1.0.0").await;
         if package["status"] == "LOST" { Ok(()) } else { Err(package.to_string()) }
     })
     .await;
     a_long_list_is_complete(&cluster).await;
 
+    // Without a quorum, only stale reads succeed.
     cluster.replicas.truncate(1);
-    // Each of these waits for a quorum, so the last ones get no permit in time. That is no overload.
+    // Each of these requests waits for a quorum, so the last ones get no permit in time. The replica must not report
+    // that as overload.
     let (busy, served): (Vec<_>, Vec<_>) = join_all((0..120).map(|_| cluster.get("/icp/lib/1.0.0")))
         .await
         .into_iter()
@@ -147,7 +155,7 @@ async fn submit_runs(cluster: &Cluster, dispatcher: &Server) {
         assert!(status < 300, "{status} {body}");
     }
     for (path, field) in [("/run-async/a%2Fbad", "completed-at"), ("/run-async/big", "waiting")] {
-        eventually_async(PATIENCE, field, || async {
+        eventually_async(TIMEOUT, field, || async {
             let body = rest.get_ok(path).await;
             if body["run"][field].is_null() { Err(body.to_string()) } else { Ok(()) }
         })
@@ -155,16 +163,17 @@ async fn submit_runs(cluster: &Cluster, dispatcher: &Server) {
     }
 }
 
+/// Checks that the replicas and the dispatcher give the same response on every read-only route.
 async fn responses_are_equal(cluster: &Cluster, dispatcher: &Server) {
     let found = "/run-async /run-async?limit=1 /run-async?label=team=data&limit=1 /run-async/a%2Fbad /run-async/big \
                  /run-async/a%2Fbad?wait=1m /run-async/big?wait=1ms /run-async/a%2Fbad/history /jobs /v1/jobs/ \
                  /jobs/overview /jobs?state=FAILED /icp /icp/lib /icp/lib/1.0.0 /icp/lib/latest \
                  /icp/lib/1.0.0/refs /nodes /nodes?stale=true";
-    let of_job = ",/status,/execution-result,/exceptions,/config,/jobmanager/config,/history,/creator,/plan,\
+    let job_routes = ",/status,/execution-result,/exceptions,/config,/jobmanager/config,/history,/creator,/plan,\
                   /metrics,/accumulators,/checkpoints";
     let mut paths: Vec<_> = found.split(' ').map(|path| (path.to_owned(), 200)).collect();
     for job in [FAILED_JOB, WAITING_JOB] {
-        paths.extend(of_job.split(',').map(|route| (format!("/jobs/{job}{route}"), 200)));
+        paths.extend(job_routes.split(',').map(|route| (format!("/jobs/{job}{route}"), 200)));
     }
     let missing = ["/run-async/none", "/icp/lib/2.0.0", "/nodes/d1/none"].map(|path| (path, 404));
     let invalid = ["/jobs/xyz", "/icp?stael=true", "/run-async?revision=999999"].map(|path| (path, 400));
@@ -172,7 +181,7 @@ async fn responses_are_equal(cluster: &Cluster, dispatcher: &Server) {
     paths.push((format!("/jobs/{FAILED_JOB}/checkpoints/config"), 404));
     for ((path, status), replica) in paths.iter().zip(cluster.replicas.iter().cycle()) {
         // A background write may come between the two requests.
-        let (actual, _, body) = eventually_async(PATIENCE, path, || async {
+        let (actual, _, body) = eventually_async(TIMEOUT, path, || async {
             let ours = comparable(cluster, replica, path).await;
             let theirs = comparable(cluster, dispatcher, path).await;
             if ours == theirs { Ok(ours) } else { Err(format!("{ours:?}\n{theirs:?}")) }
@@ -189,21 +198,22 @@ async fn comparable(cluster: &Cluster, server: &Server, path: &str) -> (u16, Str
         ["content-type", "link", "access-control-allow-origin"].map(|name| response.headers().get(name));
     let (status, headers) = (response.status().as_u16(), format!("{headers:?}"));
     let mut body = response.json().await.unwrap();
-    remove_clock(&mut body);
+    remove_time_fields(&mut body);
     (status, headers, body)
 }
 
-fn remove_clock(value: &mut Value) {
+fn remove_time_fields(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|name, _| name != "now" && name != "duration");
-            fields.values_mut().for_each(remove_clock);
+            fields.values_mut().for_each(remove_time_fields);
         }
-        Value::Array(rows) => rows.iter_mut().for_each(remove_clock),
+        Value::Array(rows) => rows.iter_mut().for_each(remove_time_fields),
         _ => {}
     }
 }
 
+/// Checks that a replica rejects writes and unsupported routes with an error that names a dispatcher.
 async fn other_requests_name_a_dispatcher(cluster: &Cluster, dispatcher: &Server) {
     for (method, path, status) in [
         (Method::POST, "/run-async".to_owned(), 405),
@@ -225,21 +235,23 @@ async fn other_requests_name_a_dispatcher(cluster: &Cluster, dispatcher: &Server
     assert_eq!(cluster.get("/unknown").await, (404, json!("404 page not found\n")));
 }
 
+/// Checks that a replica accepts at most 128 long polls, and completes them all when the run ends.
 async fn long_polls_are_limited_and_woken(cluster: &Cluster, dispatcher: &Server) {
-    cluster.until_watches(0).await;
+    cluster.wait_for_watch_count(0).await;
     let polls = join_all((0..128).map(|_| cluster.get("/run-async/big?wait=5m")));
     let cancel = async {
-        cluster.until_watches(128).await;
+        cluster.wait_for_watch_count(128).await;
         assert_error(cluster.get("/run-async/big?wait=5m").await, 503, "already serving 128 long polls");
         assert_eq!(cluster.get("/run-async/big").await.0, 200);
         assert_eq!(send(cluster.http.patch(dispatcher.at(&format!("/jobs/{WAITING_JOB}")))).await.0, 202);
     };
     let (responses, ()) = tokio::join!(polls, cancel);
     assert!(responses.iter().all(|(_, body)| body["status"]["id"] == "COMPLETED"), "{responses:?}");
-    cluster.until_watches(0).await;
+    cluster.wait_for_watch_count(0).await;
 }
 
-/// At least one of the two replicas that do not take the write is a follower.
+/// Checks that a new run is visible at once on the two replicas that the dispatcher is not connected to. At least one
+/// of them is a follower.
 async fn reads_see_acknowledged_writes(cluster: &Cluster, dispatcher: &Server) {
     let jar = send(cluster.http.get(dispatcher.at("/jars"))).await.1["files"][0]["id"].clone();
     for round in 0..6 {
@@ -250,10 +262,10 @@ async fn reads_see_acknowledged_writes(cluster: &Cluster, dispatcher: &Server) {
     }
 }
 
-/// The list is longer than a handler buffers, so it is read while it is sent.
+/// Checks a list that is larger than the handler's buffer, so that the replica streams it while reading it.
 async fn a_long_list_is_complete(cluster: &Cluster) {
     let before = cluster.get("/run-async").await.1.as_array().unwrap().len();
-    let options = EtcdOptions { call_timeout: PATIENCE, probe_interval: PATIENCE, ..EtcdOptions::default() };
+    let options = EtcdOptions { call_timeout: TIMEOUT, probe_interval: TIMEOUT, ..EtcdOptions::default() };
     let kv = EtcdKv::connect_with(
         [&cluster.replicas[0].url],
         options,

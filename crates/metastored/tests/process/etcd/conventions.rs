@@ -1,29 +1,34 @@
-//! What units, images and scripts rely on: variables, files, the line that says ready, the notification, the end.
+//! Tests the etcd conventions that systemd units, container images and scripts rely on: environment variables, the
+//! config file, the ready log line, `sd_notify`, and a clean exit.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use crate::etcd::member::{ALONE, Member};
+use crate::etcd::member::{FREE_PORT_FLAGS, Member};
 use crate::support::{get, run, wait_until_ok};
 use testkit::closed_port;
 
-/// The value of a figure.
-fn figure(client: &str, name: &str) -> String {
+/// Returns the value of one series from `/metrics`.
+fn metric(client: &str, name: &str) -> String {
     let text = wait_until_ok(client, "/metrics");
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("no {name} in\n{text}")).to_owned()
 }
 
 #[test]
-fn it_says_when_it_is_ready_and_leaves_in_order() {
+fn a_member_logs_and_notifies_that_it_is_ready_and_exits_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let notified = UnixDatagram::bind(dir.path().join("notify")).unwrap();
-    notified.set_read_timeout(Some(crate::support::PATIENCE)).unwrap();
-    let mut member = Member::start(&[ALONE, &["--name", "infra0", "-max-wals", "7"]].concat(), |command| {
-        command.current_dir(dir.path()).env_remove("HOME").env("NOTIFY_SOCKET", dir.path().join("notify"));
-    });
+    notified.set_read_timeout(Some(crate::support::TIMEOUT)).unwrap();
+    let mut member =
+        Member::start(&[FREE_PORT_FLAGS, &["--name", "infra0", "-max-wals", "7"]].concat(), |command| {
+            command
+                .current_dir(dir.path())
+                .env_remove("HOME")
+                .env("NOTIFY_SOCKET", dir.path().join("notify"));
+        });
     let client = member.ready();
-    assert_eq!(get(&client, "/readyz").0, 200, "whoever waits for the line is served");
+    assert_eq!(get(&client, "/readyz").0, 200, "the member must serve once it logs that it is ready");
     let mut message = [0; 32];
     let length = notified.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1\n");
@@ -40,49 +45,52 @@ fn it_says_when_it_is_ready_and_leaves_in_order() {
 }
 
 #[test]
-fn every_address_that_is_named_is_served() {
+fn every_listen_url_is_served() {
     let dir = tempfile::tempdir().unwrap();
-    let [one, two, three, figures] = [(); 4].map(|()| closed_port().to_string());
+    let [one, two, three, metrics] = [(); 4].map(|()| closed_port().to_string());
     let flags = [
         format!("--data-dir={}", dir.path().display()),
         format!("--listen-client-urls=http://{one},http://{two}"),
         format!("--advertise-client-urls=http://{one},http://{two}"),
         format!("--listen-client-http-urls=http://{three}"),
-        format!("--listen-metrics-urls=http://{figures}"),
+        format!("--listen-metrics-urls=http://{metrics}"),
         "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
     ];
     let mut member = Member::start(&flags.each_ref().map(String::as_str), |_| ());
     assert_eq!(member.ready(), one);
-    for address in [&one, &two, &three, &figures] {
+    for address in [&one, &two, &three, &metrics] {
         assert_eq!(get(address, "/readyz").0, 200, "{address}");
-        assert_eq!(figure(address, "etcd_server_is_leader"), "1");
-        let answer = if *address == figures { 404 } else { 200 };
-        assert_eq!(get(address, "/version").0, answer, "{address}");
+        assert_eq!(metric(address, "etcd_server_is_leader"), "1");
+        let expected = if *address == metrics { 404 } else { 200 };
+        assert_eq!(get(address, "/version").0, expected, "{address}");
     }
 }
 
 #[test]
-fn flags_win_over_variables() {
+fn flags_take_precedence_over_environment_variables() {
     let dir = tempfile::tempdir().unwrap();
-    let mut member = Member::start(&[ALONE, &["--quota-backend-bytes=1000000"]].concat(), |command| {
-        command.env("ETCD_DATA_DIR", dir.path().join("data")).env("ETCD_QUOTA_BACKEND_BYTES", "7");
-        command.env("ETCD_QUOTA_BYTES", "8");
-    });
+    let mut member =
+        Member::start(&[FREE_PORT_FLAGS, &["--quota-backend-bytes=1000000"]].concat(), |command| {
+            command.env("ETCD_DATA_DIR", dir.path().join("data")).env("ETCD_QUOTA_BACKEND_BYTES", "7");
+            command.env("ETCD_QUOTA_BYTES", "8");
+        });
     let client = member.ready();
     assert!(dir.path().join("data").is_dir());
-    assert_eq!(figure(&client, "etcd_server_quota_backend_bytes"), "1000000");
-    let said: Vec<_> = member.log.iter().map(|line| line["msg"].as_str().unwrap()).collect();
+    assert_eq!(metric(&client, "etcd_server_quota_backend_bytes"), "1000000");
+    let messages: Vec<_> = member.log.iter().map(|line| line["msg"].as_str().unwrap()).collect();
     assert!(
-        said.contains(&"ETCD_QUOTA_BACKEND_BYTES is ignored: --quota-backend-bytes was given"),
-        "{said:?}"
+        messages.contains(&"ETCD_QUOTA_BACKEND_BYTES is ignored: --quota-backend-bytes was given"),
+        "{messages:?}"
     );
     assert!(
-        said.iter().any(|text| text.starts_with("ignoring unknown environment variable ETCD_QUOTA_BYTES")),
-        "{said:?}"
+        messages
+            .iter()
+            .any(|text| text.starts_with("ignoring unknown environment variable ETCD_QUOTA_BYTES")),
+        "{messages:?}"
     );
 }
 
-/// The keys of the file that etcd's packages install, with other addresses.
+/// Returns a config file with the keys of the one that etcd's packages install, but with test addresses.
 fn config_file(dir: &Path) -> String {
     format!(
         "name: 'filed'\ndata-dir: {}\nwal-dir:\nsnapshot-count: 10000\nheartbeat-interval: 100\nelection-timeout: 1000
@@ -98,7 +106,7 @@ tls-min-version: 'TLS1.2'\ntls-max-version: 'TLS1.3'\n",
 }
 
 #[test]
-fn a_config_file_counts_alone() {
+fn a_config_file_overrides_all_flags_and_environment_variables() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("etcd.yml");
     std::fs::write(&file, config_file(dir.path())).unwrap();
@@ -106,11 +114,11 @@ fn a_config_file_counts_alone() {
         command.current_dir(dir.path()).env("ETCD_DATA_DIR", dir.path().join("other"));
     });
     let client = member.ready();
-    assert_eq!(figure(&client, "etcd_server_quota_backend_bytes"), "1000000");
+    assert_eq!(metric(&client, "etcd_server_quota_backend_bytes"), "1000000");
     assert!(dir.path().join("filed").is_dir() && !dir.path().join("other").exists());
     for ignored in ["--name is ignored", "ETCD_DATA_DIR is ignored"] {
-        let told = member.log.iter().any(|line| line["msg"].as_str().unwrap().starts_with(ignored));
-        assert!(told, "{ignored}: {:#?}", member.log);
+        let is_logged = member.log.iter().any(|line| line["msg"].as_str().unwrap().starts_with(ignored));
+        assert!(is_logged, "{ignored}: {:#?}", member.log);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Config values that were once misread: each has the intended effect, or an error that names the cause.
+//! Tests config values that are easy to misread, such as `~`, quotes and byte order marks. Each must have the intended
+//! effect, or give an error that names the cause.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,7 +8,7 @@ use crate::support::{Lines, metastored, run, terminate};
 
 const FREE_PORTS: [&str; 4] = ["--set", "listen.client=localhost:0", "--set", "listen.peer=localhost:0"];
 
-/// Runs a replica in `dir`, with `dir/home` as its home, until it has logged `until`. Returns the log.
+/// Runs `command` in `dir`, with `dir/home` as its home directory, until it has logged `until`. Returns the log.
 fn log_of(mut command: Command, dir: &Path, until: &str) -> String {
     command.current_dir(dir).env("HOME", dir.join("home")).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -23,6 +24,7 @@ fn log_of(mut command: Command, dir: &Path, until: &str) -> String {
     log
 }
 
+/// Runs a replica with `data-dir=~/data` and one more setting until it has elected a leader. Returns the log.
 fn replica(dir: &Path, set: &str) -> String {
     let command =
         metastored(&[&["replica", "--set", "data-dir=~/data", "--set", set][..], &FREE_PORTS].concat());
@@ -36,6 +38,7 @@ fn a_tilde_is_the_home_directory_unless_the_literal_path_exists() {
     assert!(dir.path().join("home/data/identity").exists());
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 
+    // If a directory named `~` holds the data, the replica keeps using it.
     std::fs::rename(dir.path().join("home"), dir.path().join("~")).unwrap();
     let log = replica(dir.path(), "log.level=warning,meta-replica=info");
     assert!(log.contains("using the path \"~/data\" literally"), "{log}");
@@ -50,7 +53,7 @@ fn a_name_that_was_stored_with_its_quotes_still_matches() {
 }
 
 #[test]
-fn the_first_key_of_a_yaml_file_follows_its_byte_order_mark() {
+fn the_first_yaml_key_is_read_after_a_byte_order_mark() {
     let dir = tempfile::tempdir().unwrap();
     let yaml = "\u{FEFF}data-dir: ~/data\r\nlisten-client-urls: http://127.0.0.1:0\r\n\
                 listen-peer-urls: http://127.0.0.1:0\r\n";
@@ -59,7 +62,8 @@ fn the_first_key_of_a_yaml_file_follows_its_byte_order_mark() {
         log_of(metastored(&["etcd", "--config-file", "etcd.yaml"]), dir.path(), "ready to serve")
     };
     etcd(&yaml.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
-    // The first release ignored that key, so its data is in the default directory.
+    // The first release ignored a key after a byte order mark, so it stored its data in the default directory. The
+    // member must keep using that data.
     std::fs::rename(dir.path().join("home/data"), dir.path().join("default.etcd")).unwrap();
     let log = etcd(yaml.as_bytes());
     assert!(log.contains("data is in default.etcd") && !dir.path().join("home/data").exists(), "{log}");
@@ -91,7 +95,7 @@ fn errors_name_the_key_and_the_cause() {
 }
 
 #[test]
-fn an_open_dispatcher_that_logs_in_to_the_store_warns() {
+fn a_dispatcher_warns_if_it_logs_in_to_the_store_but_its_rest_api_is_unauthenticated() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("password"), "sesame").unwrap();
     let silent_store = std::net::TcpListener::bind(testkit::own_port()).unwrap();
