@@ -1,9 +1,12 @@
-//! Tests which time the tally chooses. Each voter is a name, a host and the lead of its wall clock.
+//! Tests how the tally chooses the cluster's time, called the *calendar*, from the voters' wall clocks. A voter is
+//! written as `(name, host, lead)`, where the lead is how many milliseconds its wall clock is ahead of the reference
+//! time.
 
 use super::*;
 
 const DAY: i64 = 86_400_000;
 
+/// The store's leader, with its tally and a simulated clock.
 struct Leader {
     tally: Tally,
     term: u64,
@@ -15,31 +18,34 @@ impl Leader {
         Self { tally: Tally::default(), term: 1, now_ms: 0 }
     }
 
-    fn ask(&mut self, ballot: Option<Ballot>) -> Verdict {
+    fn query(&mut self, ballot: Option<Ballot>) -> Verdict {
         self.tally.respond(Query { ballot, wants_agreement: true }, self.term, self.now_ms, 0)
     }
 
+    /// Casts one ballot. `calendar_lead_ms` is the calendar that the voter already follows, if any.
     fn vote(
         &mut self,
         (name, host, wall_lead_ms): (&str, u64, i64),
         calendar_lead_ms: Option<i64>,
     ) -> Verdict {
         let role = if name == "replica" { Role::Replica } else { Role::Node };
-        let (voter, tally) = (Voter { role, name: name.to_owned() }, self.ask(None).tally);
-        self.ask(Some(Ballot { voter, host, tally, wall_lead_ms, calendar_lead_ms }))
+        let voter = Voter { role, name: name.to_owned() };
+        let tally = self.query(None).tally;
+        self.query(Some(Ballot { voter, host, tally, wall_lead_ms, calendar_lead_ms }))
     }
 
-    /// Has these voters vote for half a minute, after which other ballots have expired.
+    /// Lets these voters vote for 30 s, which is long enough for all other ballots to expire.
     fn settle(&mut self, voters: &[(&str, u64, i64)]) -> Verdict {
         for _ in 0..6 {
             voters.iter().for_each(|voter| drop(self.vote(*voter, None)));
             self.now_ms += VOTE_EVERY_MS;
         }
-        self.ask(None)
+        self.query(None)
     }
 }
 
-fn named(verdict: &Verdict) -> Vec<(&str, i64)> {
+/// Returns the name and offset of each clock that the verdict reports as wrong.
+fn wrong_clocks(verdict: &Verdict) -> Vec<(&str, i64)> {
     let wrong = &verdict.agreement.as_ref().unwrap().wrong;
     wrong.iter().map(|clock| (clock.voter.name.as_str(), clock.offset_ms)).collect()
 }
@@ -54,14 +60,14 @@ fn one_host_is_outvoted_however_many_processes_it_has() {
         let voters = [("a", 1, 0), ("b", 2, 0), ("c1", 3, skew), ("c2", 3, skew), ("c3", 3, skew)];
         let verdict = Leader::new().settle(&voters);
         assert_eq!((verdict.calendar_lead_ms, is_split(&verdict)), (Some(0), false));
-        assert_eq!(named(&verdict), [("c1", skew), ("c2", skew), ("c3", skew)]);
+        assert_eq!(wrong_clocks(&verdict), [("c1", skew), ("c2", skew), ("c3", skew)]);
     }
 }
 
 #[test]
 fn clocks_within_the_tolerance_agree_on_their_median() {
     let verdict = Leader::new().settle(&[("a", 1, -900), ("b", 2, 40), ("c", 3, 1_000)]);
-    assert_eq!((verdict.calendar_lead_ms, named(&verdict)), (Some(40), vec![]));
+    assert_eq!((verdict.calendar_lead_ms, wrong_clocks(&verdict)), (Some(40), vec![]));
 }
 
 #[test]
@@ -77,12 +83,12 @@ fn a_tie_keeps_the_calendar_and_is_reported() {
 #[test]
 fn a_tie_at_a_cold_start_takes_the_earlier_time() {
     let mut leader = Leader::new();
-    assert!(!leader.vote(("ahead", 1, DAY), None).is_settled, "the first voter alone settles nothing");
+    assert!(!leader.vote(("ahead", 1, DAY), None).is_settled, "one early vote must not settle the time");
     assert_eq!(leader.settle(&[("right", 2, 0), ("ahead", 1, DAY)]).calendar_lead_ms, Some(0));
 }
 
 #[test]
-fn a_replica_that_starts_alone_settles_nothing() {
+fn a_replica_that_starts_alone_does_not_settle_the_time() {
     let mut leader = Leader::new();
     assert!(!leader.settle(&[("replica", 1, DAY)]).is_settled);
     assert!(!leader.vote(("right", 2, 0), None).is_settled);
@@ -91,7 +97,7 @@ fn a_replica_that_starts_alone_settles_nothing() {
 }
 
 #[test]
-fn a_clock_that_has_lost_wins_only_after_the_others_were_absent_for_an_hour() {
+fn an_outvoted_clock_wins_only_after_the_others_were_absent_for_an_hour() {
     let mut leader = Leader::new();
     leader.settle(&[("right", 1, 0), ("wrong", 2, 0)]);
     leader.settle(&[("right", 1, 0), ("wrong", 2, DAY)]);
@@ -102,7 +108,7 @@ fn a_clock_that_has_lost_wins_only_after_the_others_were_absent_for_an_hour() {
 }
 
 #[test]
-fn the_calendar_steps_once_most_hosts_have() {
+fn the_calendar_steps_once_the_clocks_of_most_hosts_have_stepped() {
     let mut leader = Leader::new();
     leader.settle(&[("a", 1, 0), ("b", 2, 0), ("c", 3, 0)]);
     assert_eq!(leader.vote(("a", 1, DAY), Some(0)).calendar_lead_ms, Some(0));
@@ -110,7 +116,7 @@ fn the_calendar_steps_once_most_hosts_have() {
 }
 
 #[test]
-fn after_an_election_or_an_outage_the_first_voters_do_not_decide() {
+fn after_an_election_or_an_outage_the_first_voters_cannot_change_the_calendar() {
     for (terms, silence_ms) in [(1, 0), (0, 60_000)] {
         let mut leader = Leader::new();
         leader.settle(&[("a", 1, 0), ("b", 2, 0), ("wrong", 3, DAY)]);
@@ -128,20 +134,21 @@ fn after_an_election_or_an_outage_the_first_voters_do_not_decide() {
 #[test]
 fn a_ballot_for_another_tally_or_out_of_range_is_ignored() {
     let mut leader = Leader::new();
-    let (voter, tally) = (Voter { role: Role::Node, name: "a".to_owned() }, leader.ask(None).tally);
+    let voter = Voter { role: Role::Node, name: "a".to_owned() };
+    let tally = leader.query(None).tally;
     let valid = Ballot { voter, host: 1, tally, wall_lead_ms: 0, calendar_lead_ms: None };
     for ballot in [
         Ballot { tally: tally ^ 1, ..valid.clone() },
         Ballot { wall_lead_ms: i64::MAX, ..valid.clone() },
         Ballot { calendar_lead_ms: Some(i64::MIN), ..valid.clone() },
     ] {
-        assert_eq!(leader.ask(Some(ballot)).calendar_lead_ms, None);
+        assert_eq!(leader.query(Some(ballot)).calendar_lead_ms, None);
     }
-    assert_eq!(leader.ask(Some(valid)).calendar_lead_ms, Some(0));
+    assert_eq!(leader.query(Some(valid)).calendar_lead_ms, Some(0));
 }
 
 #[test]
-fn a_large_cluster_lists_a_few_wrong_clocks_and_forgets_those_that_have_left() {
+fn only_a_few_wrong_clocks_are_listed_and_departed_voters_are_forgotten() {
     let names: Vec<_> = (0..300).map(|number| format!("node-{number}")).collect();
     let lead = |host| if host < 100 { DAY } else { 0 };
     let voters: Vec<_> =

@@ -28,7 +28,7 @@ fn read(bytes: &[u8], checksum: Checksum) -> Result<(Header, Vec<Item>), ReadErr
     contents(Reader::open(file.path(), checksum)?)
 }
 
-/// Returns a database without its checksum, which would hide every other check.
+/// Returns a database without its trailing checksum, whose mismatch would hide every other error.
 fn database(name: &str) -> Vec<u8> {
     let mut bytes = fs::read(testdata(name)).unwrap();
     bytes.truncate(bytes.len() - 32);
@@ -82,7 +82,7 @@ fn a_bump_sets_the_revision_and_adds_no_key() {
 }
 
 #[test]
-fn etcd_3_4_stops_with_requests_after_its_index_that_the_database_reflects() {
+fn an_etcd_3_4_directory_is_read_if_the_database_reflects_its_remaining_wal_entries() {
     let (header, items) = contents(Reader::open_data_dir(&testdata("stopped-3.4"), None).unwrap()).unwrap();
     assert_eq!((header.revision, header.compact_revision, header.auth_enabled), (3, 3, true));
     assert_eq!(items.iter().filter(|item| matches!(item, Item::Lease(_))).count(), 1);
@@ -95,6 +95,7 @@ fn a_data_directory_must_be_unlocked_and_have_applied_its_wal() {
     let error = |dir: &Path| Reader::open_data_dir(dir, None).err().unwrap().to_string();
     assert!(error(&testdata("killed")).contains("the WAL has changes in entries"));
 
+    // Build a copy step by step: without a database, without a WAL, with a damaged WAL, and locked.
     let dir = tempfile::tempdir().unwrap();
     assert!(error(dir.path()).contains("not an etcd data directory"));
     let (stopped, db) = (testdata("stopped"), dir.path().join("member/snap/db"));
@@ -136,6 +137,7 @@ fn cycles_and_shared_pages_are_rejected() {
     let branches: Vec<_> = (2..bytes.len() / PAGE).filter(is_branch).collect();
     for is_cycle in [true, false] {
         let mut changed = bytes.clone();
+        // In a branch page, the page ids of the first two children are at offsets 24 and 40.
         for &page in &branches {
             let first_child = (&bytes[page * PAGE + 24..]).get_u64_le();
             let second_child = if is_cycle { page as u64 } else { first_child };
@@ -148,6 +150,7 @@ fn cycles_and_shared_pages_are_rejected() {
 #[test]
 fn the_depth_of_a_tree_is_bounded() {
     let mut bytes = database("v3.7.db")[..2 * PAGE].to_vec();
+    // In both meta pages, set the root page to 2 and the page count to 50, and update the checksum.
     for meta in [16, PAGE + 16] {
         bytes[meta + 16..][..8].copy_from_slice(&2u64.to_le_bytes());
         bytes[meta + 40..][..8].copy_from_slice(&50u64.to_le_bytes());
@@ -172,13 +175,15 @@ fn unknown_formats_and_gaps_in_the_history_are_rejected() {
     assert_rejected(&changed(b"CompactRev\0\0\0\0\0\0\0\x07", b"CompactRev\0\0\0\0\0\0\0\x05"), "has a gap");
 }
 
-/// Mutates the used parts of databases and of a WAL. `ROUNDS` and `SEED` select a longer or another run.
+/// Mutates random bytes in the used parts of databases and of a WAL. Set `ROUNDS` for a longer run, and `SEED` for a
+/// different one.
 #[test]
-fn fuzzed_files_cause_no_panic_and_yield_no_more_than_they_hold() {
+fn fuzzed_files_cause_no_panic_and_yield_no_more_data_than_they_contain() {
     let setting =
         |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let seed = setting("SEED", 1);
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    // Returns a pseudo-random number below `bound` (xorshift).
     let mut below = |bound: usize| {
         state ^= state << 13;
         state ^= state >> 7;
@@ -188,10 +193,12 @@ fn fuzzed_files_cause_no_panic_and_yield_no_more_than_they_hold() {
     let segment = fs::read(testdata("killed").join(SEGMENT)).unwrap();
     let inputs = [segment, database("v3.7.db"), database("v3.4.db"), database("records.db")];
     let is_structure = |bytes: &[u8], at: usize| !matches!(bytes[at], 0 | b'0');
-    let targets =
-        inputs.each_ref().map(|it| (0..it.len()).filter(|at| is_structure(it, *at)).collect::<Vec<_>>());
+    let targets = inputs
+        .each_ref()
+        .map(|input| (0..input.len()).filter(|at| is_structure(input, *at)).collect::<Vec<_>>());
     let wal = tempfile::tempdir().unwrap();
-    let (rounds, mut rejected) = (setting("ROUNDS", 1_000), 0);
+    let rounds = setting("ROUNDS", 1_000);
+    let mut rejected = 0;
     for round in 0..rounds {
         let input = below(inputs.len());
         let mut bytes = inputs[input].clone();
@@ -206,7 +213,8 @@ fn fuzzed_files_cause_no_panic_and_yield_no_more_than_they_hold() {
         }
         match read(&bytes, Checksum::Optional) {
             Ok((_, items)) => {
-                let size = |item: &Item| if let Item::Version(it) = item { it.kv.value.len() } else { 1 };
+                let size =
+                    |item: &Item| if let Item::Version(version) = item { version.kv.value.len() } else { 1 };
                 assert!(items.iter().map(size).sum::<usize>() < bytes.len(), "seed {seed}, round {round}");
             }
             Err(ReadError::Damaged { offset, .. } | ReadError::Unsupported { offset, .. }) => {

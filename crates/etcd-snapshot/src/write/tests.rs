@@ -1,4 +1,4 @@
-//! Writes snapshots and reads them back. `cargo xtask conformance round-trip` gives such files to etcd's own tools.
+//! Writes snapshots and reads them back. `cargo xtask conformance round-trip` checks such files with etcd's own tools.
 
 use std::path::Path;
 
@@ -8,6 +8,7 @@ use super::*;
 use crate::bolt::BRANCH_PAGE;
 use crate::{Checksum, Item, Reader};
 
+/// The whole content of a snapshot.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct State {
     header: Header,
@@ -66,6 +67,7 @@ impl State {
 
     fn random(seed: u64) -> Self {
         let mut counter = 0u64;
+        // Returns a pseudo-random number below `bound`.
         let mut below = |bound: usize| {
             counter += 1;
             let mixed = (seed << 32 | counter).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -78,7 +80,8 @@ impl State {
             state.commit(sizes);
         }
         state.header.compact_revision = below(state.header.revision as usize + 1) as i64;
-        (state.header.index, state.header.auth_enabled) = (below(1000) as u64, below(2) == 0);
+        state.header.index = below(1000) as u64;
+        state.header.auth_enabled = below(2) == 0;
         for n in 1..=below(200) as u64 {
             state.leases.push(Lease { id: (n << 56) as i64, ttl_s: n as i64, remaining_s: below(2) as i64 });
         }
@@ -96,7 +99,8 @@ impl State {
     }
 
     fn read(path: &Path) -> Self {
-        let (mut reader, mut state) = (Reader::open(path, Checksum::Required).unwrap(), Self::default());
+        let mut reader = Reader::open(path, Checksum::Required).unwrap();
+        let mut state = Self::default();
         while let Some(item) = reader.next_item().unwrap() {
             match item {
                 Item::Lease(lease) => state.leases.push(lease),
@@ -125,7 +129,7 @@ impl State {
     }
 }
 
-/// Returns the number of children of each branch in a file.
+/// Returns the number of children of each bbolt branch page in a file.
 fn branches(file: &[u8]) -> Vec<u16> {
     let (mut rest, mut children) = (&file[..file.len() - CHECKSUM_BYTES], Vec::new());
     while !rest.is_empty() {
@@ -155,7 +159,7 @@ fn an_empty_store_a_large_value_and_a_bumped_revision_are_read_back() {
 }
 
 #[test]
-fn the_committed_file_is_read_back() {
+fn the_file_checked_in_as_testdata_is_still_readable() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/written.db");
     let mut state = State::empty();
     state.commit([Some(1), Some(5_000)]);

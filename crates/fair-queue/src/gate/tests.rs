@@ -1,4 +1,5 @@
-//! Tests the gate on paused time.
+//! Tests `Gate`, the fair concurrency limiter, on Tokio's paused clock. `Gate::new(permits, spare)` has `permits` that
+//! any caller may take, and `spare` permits that only callers below their fair share may borrow.
 
 use tokio::task::{JoinHandle, JoinSet, yield_now};
 use tokio::time::timeout;
@@ -8,6 +9,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 const WAIT: Wait = Wait::at_most(Duration::from_secs(5));
 
+/// Tries `count` times to acquire a permit without waiting, and returns the permits that it got.
 async fn hold(gate: &Gate, caller: &str, count: usize) -> Vec<Permit> {
     let mut permits = Vec::new();
     for _ in 0..count {
@@ -16,7 +18,8 @@ async fn hold(gate: &Gate, caller: &str, count: usize) -> Vec<Permit> {
     permits
 }
 
-/// Starts a request that holds its permit for `work`. It returns how long it has waited, also for a rejection.
+/// Starts a request that holds its permit for `work`. The task returns how long the request waited: as `Ok` if it got a
+/// permit, and as `Err` if it was rejected.
 fn request(gate: &Gate, caller: &str, wait: Wait, work: Duration) -> JoinHandle<Result<Duration, Duration>> {
     let (gate, flow, start) = (gate.clone(), Flow::of(caller), Instant::now());
     tokio::spawn(async move {
@@ -33,7 +36,7 @@ fn assert_idle(gate: &Gate) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_caller_gets_all_permits_and_the_next_ones_borrow() {
+async fn a_lone_caller_gets_all_permits_and_later_callers_borrow_spare_ones() {
     let gate = Gate::new(64, 8);
     let mut held = Vec::new();
     for (caller, expected) in [("a", 64), ("b", 4), ("c", 2), ("d", 1), ("e", 1), ("f", 0)] {
@@ -45,7 +48,7 @@ async fn one_caller_gets_all_permits_and_the_next_ones_borrow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_borrower_passes_the_backlog_of_a_caller_that_never_finishes() {
+async fn a_light_caller_borrows_past_the_backlog_of_a_caller_that_never_finishes() {
     let gate = Gate::new(8, 2);
     let _slow: Vec<_> = (0..20).map(|_| request(&gate, "slow", WAIT, 600 * SECOND)).collect();
     let light: Vec<_> = (0..3).map(|_| request(&gate, "light", WAIT, SECOND)).collect();
@@ -58,14 +61,14 @@ async fn a_borrower_passes_the_backlog_of_a_caller_that_never_finishes() {
 async fn a_burst_during_a_stall_is_not_rejected() {
     let gate = Gate::new(4, 0);
     let stalled = hold(&gate, "burst", 4).await;
-    let impatient = request(&gate, "burst", Wait::at_most(SECOND), SECOND);
+    let short_wait = request(&gate, "burst", Wait::at_most(SECOND), SECOND);
     let mut requests = Vec::new();
     for _ in 0..400 {
         requests.push(request(&gate, "burst", WAIT, SECOND / 100));
         sleep(SECOND / 100).await;
     }
     drop(stalled);
-    assert_eq!(impatient.await.unwrap(), Err(SECOND));
+    assert_eq!(short_wait.await.unwrap(), Err(SECOND));
     for request in requests {
         request.await.unwrap().unwrap();
     }
@@ -73,7 +76,7 @@ async fn a_burst_during_a_stall_is_not_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_of_known_duration_is_rejected_on_arrival_unless_it_is_another_callers() {
+async fn a_flood_that_cannot_finish_in_time_is_rejected_on_arrival_but_another_caller_is_served() {
     let gate = Gate::new(1, 0);
     let wait = Wait::to_finish_in(5 * SECOND, SECOND);
     let flood: Vec<_> = (0..20).map(|_| request(&gate, "flood", wait, SECOND)).collect();
@@ -84,7 +87,7 @@ async fn work_of_known_duration_is_rejected_on_arrival_unless_it_is_another_call
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_rejects_the_longest_backlog() {
+async fn a_full_queue_rejects_requests_of_the_caller_with_the_longest_backlog() {
     let gate = Gate::new(1, 0);
     let held = hold(&gate, "flood", 1).await;
     let mut flood: Vec<_> = (0..=MAX_WAITERS).map(|_| request(&gate, "flood", WAIT, SECOND)).collect();
@@ -97,7 +100,7 @@ async fn a_full_queue_rejects_the_longest_backlog() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_leaves_keeps_no_permit() {
+async fn a_canceled_request_leaks_no_permit() {
     let gate = Gate::new(1, 0);
     let held = hold(&gate, "a", 1).await;
     let [granted, queued] = ["b", "c"].map(|caller| request(&gate, caller, WAIT, 600 * SECOND));
@@ -111,11 +114,13 @@ async fn a_caller_that_leaves_keeps_no_permit() {
     assert_idle(&gate);
 }
 
-/// The gate allows a wait of 7 s, and does not know that each client leaves after 2 s.
+/// The gate allows a wait of 7 s, and does not know that each client times out after 2 s and retries.
 #[tokio::test(start_paused = true)]
-async fn a_storm_with_unknown_timeouts_drains_at_full_capacity() {
+async fn a_retry_storm_with_unknown_client_timeouts_drains_at_full_capacity() {
     const CLIENTS: u32 = 400;
-    let (gate, work, start) = (Gate::new(1, 0), SECOND / 6, Instant::now());
+    let gate = Gate::new(1, 0);
+    let work = SECOND / 6;
+    let start = Instant::now();
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let gate = gate.clone();

@@ -1,4 +1,4 @@
-//! The promises of watches, against a store that is a plain list of revisions.
+//! Tests the guarantees of watches (order, no gaps, explicit cancellation) on an in-memory `Core`, without Raft or gRPC.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -21,9 +21,9 @@ use super::*;
 
 mod budget;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store, and the place of its last entry.
+/// An in-memory store, and the index of its last log entry.
 struct Store(Mutex<(Core, u64)>);
 
 impl History for Store {
@@ -65,19 +65,22 @@ impl Store {
     }
 }
 
-struct Rig {
+/// A store with a running dispatcher. The store reports its writes to the dispatcher through `feed`, and `leader`
+/// controls whether the streams see a leader.
+struct Fixture {
     store: Arc<Store>,
     feed: Arc<Feed>,
     env: StreamEnv,
     leader: watch::Sender<bool>,
 }
 
+/// One watch stream.
 struct Client {
     requests: mpsc::UnboundedSender<Result<pb::WatchRequest, tonic::Status>>,
     responses: Responses,
 }
 
-impl Rig {
+impl Fixture {
     fn new() -> Self {
         Self::with_hub(Hub::new(1))
     }
@@ -104,6 +107,7 @@ impl Rig {
         Self { store, feed, env, leader }
     }
 
+    /// Writes the keys in one transaction, reports it to the dispatcher, and returns its revision.
     fn write(&self, keys: &[&str]) -> Revision {
         let written = self.store.write(keys);
         let revision = written[0].revision();
@@ -116,9 +120,9 @@ impl Rig {
     }
 
     fn open(&self, require_leader: bool) -> Client {
-        let (requests, rest) = mpsc::unbounded_channel();
+        let (requests, receiver) = mpsc::unbounded_channel();
         let responses =
-            serve_filtered(self.env.clone(), None, UnboundedReceiverStream::new(rest), require_leader);
+            serve_filtered(self.env.clone(), None, UnboundedReceiverStream::new(receiver), require_leader);
         Client { requests, responses }
     }
 }
@@ -143,8 +147,8 @@ impl Client {
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let next = tokio::time::timeout(PATIENCE, self.responses.next()).await;
-        next.expect("an answer in time").expect("an open stream").expect("no error")
+        let next = tokio::time::timeout(TIMEOUT, self.responses.next()).await;
+        next.expect("a response in time").expect("an open stream").expect("no error")
     }
 
     /// Joins the chunks of the next gRPC message.
@@ -152,24 +156,23 @@ impl Client {
         let mut message = Vec::new();
         loop {
             let chunk = std::future::poll_fn(|cx| self.responses.poll_bytes(cx));
-            message
-                .extend_from_slice(&tokio::time::timeout(PATIENCE, chunk).await.unwrap().unwrap().unwrap());
+            message.extend_from_slice(&tokio::time::timeout(TIMEOUT, chunk).await.unwrap().unwrap().unwrap());
             if message.len() == 5 + u32::from_be_bytes(message[1..5].try_into().unwrap()) as usize {
                 return message.into();
             }
         }
     }
 
-    /// Events until `last` is seen; asserts that no revision comes twice or out of order.
+    /// Reads events up to revision `last` and returns the revision of each. Asserts that they are in order.
     async fn revisions_until(&mut self, last: Revision) -> Vec<Revision> {
         let mut seen: Vec<Revision> = Vec::new();
         while seen.last() != Some(&last) {
             let response = self.next().await;
             assert!(!response.canceled, "canceled: {response:?}");
             for event in &response.events {
-                let at = event.kv.as_ref().unwrap().mod_revision;
-                assert!(seen.last().is_none_or(|before| *before <= at), "{at} after {seen:?}");
-                seen.push(at);
+                let revision = event.kv.as_ref().unwrap().mod_revision;
+                assert!(seen.last().is_none_or(|before| *before <= revision), "{revision} after {seen:?}");
+                seen.push(revision);
             }
             assert!(response.header.unwrap().revision >= *seen.last().unwrap_or(&0));
         }
@@ -177,7 +180,7 @@ impl Client {
     }
 }
 
-/// Each revision once, with a message that fits a screen.
+/// Asserts that `seen` is exactly `first..=last`. On failure it prints only the first mismatch, not the whole list.
 #[track_caller]
 fn assert_contiguous(seen: &[Revision], first: Revision, last: Revision) {
     let gap = seen.iter().zip(first..).find(|(seen, expected)| **seen != *expected);
@@ -185,169 +188,175 @@ fn assert_contiguous(seen: &[Revision], first: Revision, last: Revision) {
     assert_eq!(seen.len() as Revision, last - first + 1);
 }
 
-fn on(key: &'static str, end: &'static str, start_revision: Revision) -> pb::WatchCreateRequest {
+fn watch_create(key: &'static str, end: &'static str, start_revision: Revision) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.into(), range_end: end.into(), start_revision, ..Default::default() }
 }
 
 #[tokio::test]
-async fn from_now_on_delivers_what_comes_and_nothing_before() {
-    let rig = Rig::new();
-    rig.write(&["a"]);
-    let mut client = rig.client();
-    client.create(on("a", "", 0));
+async fn a_watch_without_a_start_revision_delivers_only_later_events() {
+    let fixture = Fixture::new();
+    fixture.write(&["a"]);
+    let mut client = fixture.client();
+    client.create(watch_create("a", "", 0));
     let created = client.next().await;
     assert!(created.created);
     assert_eq!((created.watch_id, created.header.unwrap().revision), (0, 2));
-    rig.write(&["b"]);
-    rig.write(&["a"]);
+    fixture.write(&["b"]);
+    fixture.write(&["a"]);
     assert_eq!(client.revisions_until(4).await, [4]);
 }
 
 #[tokio::test]
 #[allow(deprecated)]
-async fn the_deprecated_serve_hides_no_key() {
-    let (rig, (requests, rest)) = (Rig::new(), mpsc::unbounded_channel());
-    let mut client =
-        Client { requests, responses: serve(rig.env.clone(), UnboundedReceiverStream::new(rest), false) };
-    client.create(on("/token/a", "", 0));
+async fn the_deprecated_serve_function_filters_no_keys() {
+    let fixture = Fixture::new();
+    let (requests, receiver) = mpsc::unbounded_channel();
+    let mut client = Client {
+        requests,
+        responses: serve(fixture.env.clone(), UnboundedReceiverStream::new(receiver), false),
+    };
+    client.create(watch_create("/token/a", "", 0));
     assert!(client.next().await.created);
-    rig.write(&["/token/a"]);
+    fixture.write(&["/token/a"]);
     assert_eq!(client.revisions_until(2).await, [2]);
 }
 
 #[tokio::test]
-async fn history_then_live_without_gap_or_repeat() {
-    let rig = Rig::new();
+async fn a_watch_moves_from_history_to_live_events_without_a_gap_or_duplicate() {
+    let fixture = Fixture::new();
     for _ in 0..1000 {
-        rig.write(&["a", "b"]);
+        fixture.write(&["a", "b"]);
     }
-    let mut client = rig.client();
-    client.create(on("a", "c", 2));
+    let mut client = fixture.client();
+    client.create(watch_create("a", "c", 2));
     assert!(client.next().await.created);
     for _ in 0..1000 {
-        rig.write(&["b"]);
+        fixture.write(&["b"]);
         tokio::task::yield_now().await;
     }
     let seen = client.revisions_until(2001).await;
-    assert_eq!(seen.len(), 3000, "two events each of the first thousand revisions, then one");
+    assert_eq!(seen.len(), 3000, "1000 revisions of two events, then 1000 of one");
 }
 
 #[tokio::test]
-async fn a_slow_watch_falls_behind_and_comes_back_and_delays_nobody() {
-    let rig = Rig::new();
-    let (mut slow, mut quick) = (rig.client(), rig.client());
-    for client in [&mut slow, &mut quick] {
-        client.create(on("a", "", 0));
+async fn a_slow_watch_lags_and_catches_up_without_delaying_another() {
+    let fixture = Fixture::new();
+    let (mut slow, mut fast) = (fixture.client(), fixture.client());
+    for client in [&mut slow, &mut fast] {
+        client.create(watch_create("a", "", 0));
         assert!(client.next().await.created);
     }
     let count = (QUEUE_ENTRIES * 3) as Revision;
     for i in 0..count {
-        let revision = rig.write(&["a"]);
+        let revision = fixture.write(&["a"]);
         assert_eq!(revision, i + 2);
-        // The quick one reads as it goes; its queue never fills.
-        quick.revisions_until(revision).await;
+        // The fast client reads after every write, so its queue never fills.
+        fast.revisions_until(revision).await;
     }
-    assert!(rig.env.hub.counts().lagging >= 1, "the slow watch fills its queue");
+    assert!(fixture.env.hub.counts().lagging >= 1, "the slow watch fills its queue");
     let seen = slow.revisions_until(count + 1).await;
     assert_contiguous(&seen, 2, count + 1);
-    rig.write(&["a"]);
+    fixture.write(&["a"]);
     assert_eq!(slow.revisions_until(count + 2).await, [count + 2]);
-    assert_eq!(rig.env.hub.counts().lagging, 0);
+    assert_eq!(fixture.env.hub.counts().lagging, 0);
 }
 
-/// One write is more for them than their stream's queue has room for, and all of them wait for the same task to bring
-/// them back, while what they have missed is compacted away. None may starve, none may have a gap that it is not told of.
+/// The stream has more watches than its queue has entries, so a single write overflows the queue. The lagging watches
+/// then all wait for the stream's one control task, while compactions remove the history that they need. No watch may
+/// starve, and none may miss an event without being canceled.
 #[tokio::test]
-async fn many_watches_of_one_stream_see_everything_or_are_told() {
+async fn many_watches_on_one_stream_get_every_event_or_a_compaction_error() {
     const WATCHES: usize = QUEUE_ENTRIES + 100;
     const WRITES: Revision = 400;
     const LAST: Revision = WRITES + 1;
-    let rig = Rig::new();
-    let mut client = rig.client();
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
     let writing = async {
         for _ in 0..WRITES {
-            let revision = rig.write(&["a"]);
+            let revision = fixture.write(&["a"]);
             if revision % 100 == 0 {
-                rig.store.compact(revision - 50);
+                fixture.store.compact(revision - 50);
             }
-            // Once for the dispatcher, which lets others go first, and once for what it does then.
+            // Yield twice: the dispatcher itself yields once before it delivers.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }
     };
     let following = async {
         for _ in 0..WATCHES {
-            client.create(on("a", "", 2));
+            client.create(watch_create("a", "", 2));
         }
-        // What each is to be shown next.
-        let mut wanted = vec![2; WATCHES];
-        let (mut whole, mut told) = (0, 0);
-        while whole + told < WATCHES {
+        // The revision that each watch must receive next.
+        let mut next_revisions = vec![2; WATCHES];
+        let (mut complete_count, mut canceled_count) = (0, 0);
+        while complete_count + canceled_count < WATCHES {
             let response = client.next().await;
-            let next = &mut wanted[usize::try_from(response.watch_id).unwrap()];
+            let next = &mut next_revisions[usize::try_from(response.watch_id).unwrap()];
             for event in &response.events {
-                assert_eq!(event.kv.as_ref().unwrap().mod_revision, *next, "of watch {}", response.watch_id);
+                assert_eq!(event.kv.as_ref().unwrap().mod_revision, *next, "watch {}", response.watch_id);
                 *next += 1;
             }
             if response.canceled {
                 assert!(response.compact_revision > *next, "{response:?} at {next}");
-                told += 1;
+                canceled_count += 1;
             }
-            whole += usize::from(!response.events.is_empty() && *next > LAST);
+            complete_count += usize::from(!response.events.is_empty() && *next > LAST);
         }
-        whole
+        complete_count
     };
-    let (whole, ()) = tokio::join!(following, writing);
-    assert!(whole > 0, "nobody was shown everything");
+    let (complete_count, ()) = tokio::join!(following, writing);
+    assert!(complete_count > 0, "no watch received all events");
 }
 
 #[tokio::test]
-async fn a_full_feed_is_read_again_from_history() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    client.create(on("a", "", 0));
+async fn writes_dropped_by_a_full_feed_are_read_from_history() {
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
+    client.create(watch_create("a", "", 0));
     assert!(client.next().await.created);
     // No await: the dispatcher cannot run in this single-threaded runtime, so the feed overflows.
     for _ in 0..5000 {
-        rig.write(&["a"]);
+        fixture.write(&["a"]);
     }
-    assert!(rig.feed.dropped() > 0);
+    assert!(fixture.feed.dropped() > 0);
     assert_contiguous(&client.revisions_until(5001).await, 2, 5001);
 }
 
+/// The store's revision jumps when the replica installs a peer's checkpoint. The feed then carries no events.
 #[tokio::test]
-async fn a_jump_is_filled_from_history_or_ends_the_watch() {
-    let rig = Rig::new();
-    let (mut both, mut late) = (rig.client(), rig.client());
-    both.create(on("a", "", 0));
-    late.create(on("a", "", 9));
-    assert!(both.next().await.created && late.next().await.created);
+async fn a_revision_jump_is_filled_from_history_or_cancels_the_watch() {
+    let fixture = Fixture::new();
+    let (mut from_now, mut from_future) = (fixture.client(), fixture.client());
+    from_now.create(watch_create("a", "", 0));
+    from_future.create(watch_create("a", "", 9));
+    assert!(from_now.next().await.created && from_future.next().await.created);
     for _ in 0..4 {
-        rig.store.write(&["a"]);
+        fixture.store.write(&["a"]);
     }
-    rig.feed.report(5, FeedItem::Jumped);
-    assert_eq!(both.revisions_until(5).await, [2, 3, 4, 5]);
+    fixture.feed.report(5, FeedItem::Jumped);
+    assert_eq!(from_now.revisions_until(5).await, [2, 3, 4, 5]);
+    // The history of the second jump is partly compacted.
     for _ in 0..4 {
-        rig.store.write(&["a"]);
+        fixture.store.write(&["a"]);
     }
-    rig.store.compact(8);
-    rig.feed.report(9, FeedItem::Jumped);
-    let end = both.next().await;
+    fixture.store.compact(8);
+    fixture.feed.report(9, FeedItem::Jumped);
+    let end = from_now.next().await;
     assert!(end.canceled);
     assert_eq!((end.compact_revision, end.header.unwrap().revision), (8, 0));
-    assert_eq!(late.revisions_until(9).await, [9], "it wanted nothing that is gone");
+    assert_eq!(from_future.revisions_until(9).await, [9], "this watch needs no compacted revision");
 }
 
 #[tokio::test]
-async fn a_compacted_start_is_created_then_canceled() {
-    let rig = Rig::new();
+async fn a_watch_from_a_compacted_revision_is_created_and_then_canceled() {
+    let fixture = Fixture::new();
     for _ in 0..9 {
-        rig.write(&["a"]);
+        fixture.write(&["a"]);
     }
-    rig.store.compact(6);
-    let mut client = rig.client();
-    client.create(on("a", "", 5));
-    client.create(on("a", "", 6));
+    fixture.store.compact(6);
+    let mut client = fixture.client();
+    client.create(watch_create("a", "", 5));
+    client.create(watch_create("a", "", 6));
     let created = client.next().await;
     assert!(created.created && !created.canceled);
     assert!(client.next().await.created);
@@ -357,76 +366,76 @@ async fn a_compacted_start_is_created_then_canceled() {
 }
 
 #[tokio::test]
-async fn refusals_have_etcds_words() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    client.create(pb::WatchCreateRequest { watch_id: 7, ..on("a", "", 0) });
+async fn invalid_watches_are_rejected_with_etcds_messages() {
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
+    client.create(pb::WatchCreateRequest { watch_id: 7, ..watch_create("a", "", 0) });
     assert_eq!(client.next().await.watch_id, 7);
-    client.create(pb::WatchCreateRequest { watch_id: 7, ..on("a", "", 0) });
-    client.create(on("b", "a", 0));
-    client.create(on("a", "", -1));
+    client.create(pb::WatchCreateRequest { watch_id: 7, ..watch_create("a", "", 0) });
+    client.create(watch_create("b", "a", 0));
+    client.create(watch_create("a", "", -1));
     for reason in [
         "mvcc: duplicate watch ID provided on the WatchStream",
         "mvcc: watcher range is empty",
         "etcdserver: mvcc: required revision has been compacted",
     ] {
-        let refused = client.next().await;
-        assert!(refused.created && refused.canceled);
-        assert_eq!((refused.watch_id, refused.cancel_reason.as_str()), (-1, reason));
+        let rejected = client.next().await;
+        assert!(rejected.created && rejected.canceled);
+        assert_eq!((rejected.watch_id, rejected.cancel_reason.as_str()), (-1, reason));
     }
 }
 
 #[tokio::test]
-async fn cancel_is_the_last_word_and_unknown_ids_are_silent() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    client.create(on("a", "", 0));
+async fn no_event_follows_a_cancel_and_canceling_an_unknown_id_gets_no_response() {
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
+    client.create(watch_create("a", "", 0));
     assert!(client.next().await.created);
-    rig.write(&["a"]);
+    fixture.write(&["a"]);
     assert_eq!(client.revisions_until(2).await, [2]);
     client.cancel(99);
     client.cancel(0);
     let end = client.next().await;
     assert!(end.canceled && end.compact_revision == 0 && end.cancel_reason.is_empty());
-    rig.write(&["a"]);
-    client.create(on("a", "", 0));
-    assert!(client.next().await.created, "nothing of the canceled watch came in between");
-    assert_eq!(rig.env.hub.counts().watches, 1);
+    fixture.write(&["a"]);
+    client.create(watch_create("a", "", 0));
+    assert!(client.next().await.created, "the canceled watch must deliver no event");
+    assert_eq!(fixture.env.hub.counts().watches, 1);
 }
 
-/// Revision 1 has no events. A watch that waited for some would ask again and again until the first write.
+/// Revision 1 has no events. A watch that waited for them would poll the history until the first write.
 #[tokio::test]
 async fn a_watch_from_the_start_of_an_empty_store_has_caught_up() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    client.create(on("a", "", 1));
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
+    client.create(watch_create("a", "", 1));
     assert!(client.next().await.created);
     let synced = async {
         loop {
             client.progress();
-            // Not answered while the watch lags.
+            // A progress request gets no response while the watch lags.
             match tokio::time::timeout(Duration::from_millis(50), client.responses.next()).await {
-                Ok(answer) => return answer.unwrap().unwrap(),
+                Ok(response) => return response.unwrap().unwrap(),
                 Err(_) => continue,
             }
         }
     };
-    let progress = tokio::time::timeout(PATIENCE, synced).await.expect("it is brought up to the head");
+    let progress = tokio::time::timeout(TIMEOUT, synced).await.expect("the watch catches up");
     assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 1));
-    let revision = rig.write(&["a"]);
+    let revision = fixture.write(&["a"]);
     while client.next().await.events.is_empty() {}
     assert_eq!(revision, 2);
 }
 
 #[tokio::test]
-async fn progress_comes_after_the_events_it_speaks_of() {
-    let rig = Rig::new();
-    let mut client = rig.client();
+async fn a_progress_notification_follows_the_events_that_it_covers() {
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
     client.progress();
-    client.create(on("a", "", 0));
-    assert!(client.next().await.created, "an empty stream is not answered");
+    client.create(watch_create("a", "", 0));
+    assert!(client.next().await.created, "a progress request without watches gets no response");
     for round in 0..50 {
-        let revision = rig.write(&["a"]);
+        let revision = fixture.write(&["a"]);
         client.progress();
         let events = client.next().await;
         assert_eq!(events.events.len(), 1, "round {round}: {events:?}");
@@ -436,81 +445,82 @@ async fn progress_comes_after_the_events_it_speaks_of() {
 }
 
 #[tokio::test]
-async fn a_txn_is_one_response() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    client.create(on("a", "z", 0));
-    client.create(pb::WatchCreateRequest { fragment: true, ..on("a", "z", 0) });
+async fn the_events_of_a_txn_arrive_in_one_response() {
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
+    client.create(watch_create("a", "z", 0));
+    client.create(pb::WatchCreateRequest { fragment: true, ..watch_create("a", "z", 0) });
     assert!(client.next().await.created && client.next().await.created);
-    rig.write(&["c", "b", "a"]);
+    fixture.write(&["c", "b", "a"]);
     for _ in 0..2 {
-        let whole = client.next().await;
-        let keys: Vec<_> = whole.events.iter().map(|e| e.kv.as_ref().unwrap().key.clone()).collect();
+        let response = client.next().await;
+        let keys: Vec<_> = response.events.iter().map(|e| e.kv.as_ref().unwrap().key.clone()).collect();
         assert_eq!(keys, ["c", "b", "a"]);
-        assert!(!whole.fragment);
+        assert!(!response.fragment);
     }
 }
 
 #[tokio::test]
 async fn a_stream_that_requires_a_leader_ends_without_one() {
-    let rig = Rig::new();
-    let (mut strict, mut easy) = (rig.open(true), rig.open(false));
-    for client in [&mut strict, &mut easy] {
-        client.create(on("a", "", 0));
+    let fixture = Fixture::new();
+    let (mut strict, mut lenient) = (fixture.open(true), fixture.open(false));
+    for client in [&mut strict, &mut lenient] {
+        client.create(watch_create("a", "", 0));
         assert!(client.next().await.created);
     }
-    rig.leader.send_replace(false);
-    let end = tokio::time::timeout(PATIENCE, strict.responses.next()).await.unwrap();
+    fixture.leader.send_replace(false);
+    let end = tokio::time::timeout(TIMEOUT, strict.responses.next()).await.unwrap();
     let status = end.unwrap().unwrap_err();
     assert_eq!((status.code(), status.message()), (tonic::Code::Unavailable, "etcdserver: no leader"));
-    rig.write(&["a"]);
-    assert_eq!(easy.revisions_until(2).await, [2]);
+    fixture.write(&["a"]);
+    assert_eq!(lenient.revisions_until(2).await, [2]);
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_is_forgotten() {
-    let rig = Rig::new();
-    let mut client = rig.client();
-    client.create(on("a", "", 0));
+async fn a_disconnect_removes_the_stream_and_its_watches() {
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
+    client.create(watch_create("a", "", 0));
     assert!(client.next().await.created);
-    assert_eq!(rig.env.hub.counts().streams, 1);
+    assert_eq!(fixture.env.hub.counts().streams, 1);
     drop(client);
     let gone = async {
-        while rig.env.hub.counts().streams > 0 {
+        while fixture.env.hub.counts().streams > 0 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, gone).await.expect("the stream is closed");
-    assert_eq!(rig.env.hub.counts().watches, 0);
+    tokio::time::timeout(TIMEOUT, gone).await.expect("the stream is closed");
+    assert_eq!(fixture.env.hub.counts().watches, 0);
 }
 
-/// Writes revisions of 1.4, 1.4 and 1.5 MB. The last begins with a tiny event, which would still fit a response.
-fn write_large_revisions(rig: &Rig) -> Revision {
+/// Writes revisions of 1.4, 1.4 and 1.5 MB. The last one starts with a tiny event that would still fit in the same
+/// response as the first two, which tempts the server to split that revision.
+fn write_large_revisions(fixture: &Fixture) -> Revision {
     let mut written = Vec::new();
     for puts in [&[("a", 1_400_000)][..], &[("b", 1_400_000)], &[("c", 1), ("d", 1_500_000)]] {
         let put = |&(key, bytes): &(&'static str, usize)| {
             Op::Put(PutRequest { key: key.into(), value: vec![0; bytes].into(), ..PutRequest::default() })
         };
         let txn = Txn { success: puts.iter().map(put).collect(), ..Txn::default() };
-        written.extend(rig.store.apply(Command::Txn(txn)));
+        written.extend(fixture.store.apply(Command::Txn(txn)));
     }
-    let revision = rig.store.revision();
-    rig.feed.report(revision, FeedItem::Applied(written));
+    let revision = fixture.store.revision();
+    fixture.feed.report(revision, FeedItem::Applied(written));
     revision
 }
 
 #[tokio::test]
-async fn a_response_of_several_revisions_fits_a_default_client() {
+async fn responses_stay_within_the_default_grpc_limit_of_4_mib() {
     for (prev_kv, fragment) in [(false, false), (true, false), (true, true)] {
-        let rig = Rig::new();
-        let start = write_large_revisions(&rig) + 1;
-        let create = pb::WatchCreateRequest { prev_kv, fragment, ..on("a", "z", start) };
-        let [mut live, mut sharing, mut from_history] = [(); 3].map(|()| rig.client());
+        let fixture = Fixture::new();
+        let start = write_large_revisions(&fixture) + 1;
+        let create = pb::WatchCreateRequest { prev_kv, fragment, ..watch_create("a", "z", start) };
+        let [mut live, mut sharing, mut from_history] = [(); 3].map(|()| fixture.client());
         for client in [&mut live, &mut sharing] {
             client.create(create.clone());
             assert!(client.next().await.created);
         }
-        let last = write_large_revisions(&rig);
+        let last = write_large_revisions(&fixture);
         from_history.create(create);
         assert!(from_history.next().await.created);
         for (mut client, is_live) in [(live, true), (sharing, true), (from_history, false)] {
@@ -520,11 +530,11 @@ async fn a_response_of_several_revisions_fits_a_default_client() {
                 assert!(bytes.len() <= 4 << 20, "{} bytes", bytes.len());
                 let response: pb::WatchResponse = prost::Message::decode(bytes.slice(5..)).unwrap();
                 let revisions: Vec<_> =
-                    response.events.iter().map(|it| it.kv.as_ref().unwrap().mod_revision).collect();
+                    response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
                 assert!(fragment || seen.last() != revisions.first(), "a revision was split");
                 assert!(fragment || revisions.last() == Some(&response.header.unwrap().revision));
                 seen.extend(revisions);
-                // From the history, each of these revisions is a step of its own. Only the last has two events.
+                // A watch that catches up from history gets each revision separately, and only the last has two events.
                 let continues = if is_live { seen.len() < 4 } else { seen.len() == 3 };
                 assert_eq!(response.fragment, fragment && continues);
             }

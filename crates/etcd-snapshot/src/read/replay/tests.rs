@@ -1,11 +1,13 @@
-//! Tests which requests count as a change of a small database.
+//! Tests which requests in etcd's WAL count as a change that the database does not yet contain.
 
 use super::request::{Grant, Number};
 use super::*;
 
-/// Replays on a database at revision 5, compacted at 3, with `k=v` under lease 1, the empty lease 2 and the user root.
+/// Replays `requests` and returns the index of the first one that would change the database. The database is at
+/// revision 5 and compacted at 3. It has `k=v` under lease 1, the empty lease 2 and the user root.
 fn first_change(requests: &[Request]) -> Option<u64> {
-    let encoded = requests.iter().map(|it| Logged { request: Some(it.clone()) }.encode_to_vec().into());
+    let encoded =
+        requests.iter().map(|request| Logged { request: Some(request.clone()) }.encode_to_vec().into());
     let mut replay = Replay::new((0..).zip(encoded).collect());
     [1, 2].into_iter().for_each(|id| replay.lease(Lease { id, ttl_s: 60, remaining_s: 0 }));
     replay.user(User { name: "root".into(), password: None, roles: vec!["root".into()] });
@@ -39,6 +41,7 @@ fn revoke(value: i64) -> Request {
     Request::Revoke(Number { value })
 }
 
+/// Returns a transaction that, if `compare` holds, puts `k` once under each of the leases.
 fn put_if(compare: Compare, leases: &[i64]) -> Txn {
     let success = leases.iter().map(|lease| Op { put: Some(put(*lease)), ..Op::default() }).collect();
     Txn { compares: vec![compare], success, failure: vec![Op::default()] }
@@ -49,7 +52,8 @@ fn only_a_request_that_the_database_does_not_reflect_is_a_change() {
     let absent = |key: &'static str| Compare { key: key.into(), target: 1, ..Compare::default() };
     let equals = |value: &'static str| Compare { target: VALUE, value: value.into(), ..absent("k") };
     let nested = |txn| Txn { success: vec![Op { txn: Some(txn), ..Op::default() }], ..Txn::default() };
-    let (txn, compact) = (Request::Txn, |value| Request::Compact(Number { value }));
+    let txn = Request::Txn;
+    let compact = |value| Request::Compact(Number { value });
     let add_user = |name: &str| Request::AddUser(Name { name: name.into() });
     let reflected = [
         vec![Request::Put(put(9)), delete("gone", ""), delete("a", "k"), compact(3), compact(6)],
@@ -60,7 +64,8 @@ fn only_a_request_that_the_database_does_not_reflect_is_a_change() {
     for (case, requests) in reflected.iter().enumerate() {
         assert_eq!(first_change(requests), None, "case {case}");
     }
-    let lacking = [
+    // In each of these cases, the last request is the first change.
+    let not_reflected = [
         vec![Request::Put(put(0))],
         vec![grant(7, 5), Request::Put(put(7))],
         vec![delete("a", "\0")],
@@ -74,7 +79,7 @@ fn only_a_request_that_the_database_does_not_reflect_is_a_change() {
         vec![add_user("app")],
         vec![Request::EnableAuth(())],
     ];
-    for (case, requests) in lacking.iter().enumerate() {
+    for (case, requests) in not_reflected.iter().enumerate() {
         assert_eq!(first_change(requests), Some(requests.len() as u64 - 1), "case {case}");
     }
 }

@@ -1,4 +1,4 @@
-//! Compares the reader with the JVM's on generated archives. One JVM reads all of them.
+//! Compares our JAR reader with the JVM's on generated archives. One JVM process reads all of them.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -11,7 +11,7 @@ use crate::jar::{Archive, with_libraries};
 const ORACLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/jar/tests/JarOracle.java");
 const REJECTED: &str = "rejected";
 
-/// The line that `JarOracle.java` prints for a file.
+/// Describes a JAR as our reader sees it, in the format that `JarOracle.java` prints.
 fn describe(path: &Path) -> io::Result<String> {
     let mut archive = Archive::open(File::open(path)?)?;
     let mut facts = Vec::new();
@@ -40,14 +40,15 @@ fn campaign_every_archive_that_the_jvm_accepts_is_read_the_same_way() {
     let path = |number: usize| dir.path().join(format!("{number}.jar"));
     let library = dir.path().join("added.JAR");
     fs::write(&library, "").unwrap();
-    // The entry count overflows, as in archives of old tools; the copy needs ZIP64.
+    // One archive has so many entries that the 16-bit count overflows, as old tools write it. Its copy needs ZIP64.
     let mut many: Vec<Entry> = (0..0x1_0000).map(|i| Entry::stored(&i.to_string(), b"")).collect();
     many.push(Entry::stored("META-INF/MANIFEST.MF", b"Main-Class: a.B\n"));
     let archives = (0..seeds).map(generator::archive).chain([Layout::default().write(&many)]);
+    // Even-numbered files are the archives. Each odd-numbered file is a copy with a library added, or is empty.
     for (seed, archive) in archives.enumerate() {
         let (original, copy) = (path(2 * seed), path(2 * seed + 1));
         fs::write(&original, archive).unwrap();
-        // Only some, because each copy is synced to disk.
+        // Copy only every fifth archive, because each copy is synced to disk.
         if seed % 5 != 0 || with_libraries(&original, std::slice::from_ref(&library), &copy).is_err() {
             fs::write(&copy, "").unwrap();
         }
@@ -67,14 +68,15 @@ fn campaign_every_archive_that_the_jvm_accepts_is_read_the_same_way() {
             differences.push(format!("seed {seed}: the JVM reads {}, we read {ours}", pair[0]));
         }
         if seed % 5 == 0
-            && pair[1].strip_suffix("lib/0-added.jar#0").map(|it| it.trim_end_matches('|')) != Some(pair[0])
+            && pair[1].strip_suffix("lib/0-added.jar#0").map(|rest| rest.trim_end_matches('|'))
+                != Some(pair[0])
         {
             differences.push(format!("seed {seed}: the JVM reads {}, but {} in the copy", pair[0], pair[1]));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     for rejected in (0..lines.len()).step_by(2).filter(|number| lines[*number] == REJECTED) {
-        // Any result is fine, but no panic.
+        // On an archive that the JVM rejects, our reader may return anything but must not panic.
         let _ = describe(&path(rejected));
     }
 }

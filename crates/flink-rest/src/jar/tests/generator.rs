@@ -8,6 +8,7 @@ use rand::prelude::*;
 
 const MAX32: u64 = 0xFFFF_FFFF;
 
+/// One file in a ZIP archive, and how its headers are written.
 #[derive(Default)]
 pub struct Entry {
     name: String,
@@ -16,7 +17,7 @@ pub struct Entry {
     /// The sizes follow the content instead of preceding it.
     descriptor: bool,
     zip64: bool,
-    /// Bytes of an unknown extra field, which differs between the two headers.
+    /// The length of an unknown extra field in the local header. The central header gets a different one.
     padding: usize,
 }
 
@@ -60,13 +61,14 @@ impl Entry {
     }
 }
 
+/// The parts of a ZIP archive around its entries.
 #[derive(Default)]
 pub struct Layout {
     prefix: Vec<u8>,
     /// Offsets include the prefix, as after `zip -A`.
     adjusted: bool,
     zip64: bool,
-    /// Replaces the entry count.
+    /// Overrides the entry count in the end record.
     count: Option<u64>,
     comment: Vec<u8>,
     trailing: Vec<u8>,
@@ -94,6 +96,7 @@ impl Layout {
     }
 }
 
+/// Appends `signature`, and then each `(value, width)` as a little-endian number of `width` bytes.
 fn put(to: &mut Vec<u8>, signature: &[u8], fields: &[(u64, usize)]) {
     to.extend_from_slice(signature);
     for (value, width) in fields {
@@ -101,7 +104,7 @@ fn put(to: &mut Vec<u8>, signature: &[u8], fields: &[(u64, usize)]) {
     }
 }
 
-/// One archive. A quarter have a corrupted byte.
+/// Generates one archive. A quarter of the archives have one corrupted byte.
 pub fn archive(seed: u64) -> Vec<u8> {
     const MANIFESTS: [&str; 3] = ["META-INF/MANIFEST.MF", "meta-inf/manifest.mf", "META-INF/Manifest.mf"];
     const OTHERS: [&str; 12] = [
@@ -128,7 +131,9 @@ pub fn archive(seed: u64) -> Vec<u8> {
     }
     entries.shuffle(rng);
     for entry in &mut entries {
-        (entry.deflated, entry.descriptor, entry.zip64) = (rng.random(), rng.random(), rng.random_bool(0.2));
+        entry.deflated = rng.random();
+        entry.descriptor = rng.random();
+        entry.zip64 = rng.random_bool(0.2);
         entry.padding = *[0, 0, 4, 9].choose(rng).unwrap();
     }
     let layout = Layout {
@@ -146,7 +151,8 @@ pub fn archive(seed: u64) -> Vec<u8> {
     file
 }
 
-/// Bytes to put around or into an archive. Some look like an end record or are an archive.
+/// Returns, with `probability`, some bytes to put around or into an archive. Some look like an end record, and some are
+/// a whole archive.
 fn filler(rng: &mut StdRng, probability: f64) -> Vec<u8> {
     match rng.random_bool(probability).then(|| rng.random_range(0..20)) {
         None => Vec::new(),
@@ -181,7 +187,7 @@ fn manifest(rng: &mut StdRng) -> Vec<u8> {
     for _ in 0..rng.random_range(1..7) {
         let line = LINES.choose(rng).unwrap();
         let value_start = line.find(": ").unwrap() + 2;
-        // The JVM overlooks a folded Multi-Release. We do not, which leaves the error to the JVM.
+        // Never fold Multi-Release, because there we differ on purpose: the JVM overlooks a folded value, and we read it.
         let may_fold = !line.to_lowercase().starts_with("multi");
         for (at, byte) in line.bytes().enumerate() {
             if may_fold && at >= value_start && rng.random_bool(0.1) {

@@ -27,21 +27,21 @@ fn jar(files: &[(&str, &str)]) -> Cursor<Vec<u8>> {
 #[test]
 fn libraries_are_added_below_lib_and_nothing_else_changes() {
     let dir = tempfile::tempdir().unwrap();
-    let [app, dep, whole] = ["app.jar", "dep.jar", "whole.jar"].map(|name| dir.path().join(name));
+    let [app, dep, combined] = ["app.jar", "dep.jar", "whole.jar"].map(|name| dir.path().join(name));
     std::fs::write(
         &app,
         jar(&[("META-INF/MANIFEST.MF", "Main-Class: a.B\n"), ("a/B.class", "b")]).into_inner(),
     )
     .unwrap();
     std::fs::write(&dep, "dep").unwrap();
-    // As packages lie on a node.
+    // Packages on a node are read-only. The copy must not inherit that.
     let mut mode = app.metadata().unwrap().permissions();
     mode.set_readonly(true);
     std::fs::set_permissions(&app, mode).unwrap();
-    with_libraries(&app, &[dep.clone(), dep], &whole).unwrap();
-    assert!(!whole.metadata().unwrap().permissions().readonly());
-    assert_eq!(inspect(File::open(&whole).unwrap()).entry_classes, ["a.B"]);
-    let mut archive = ZipArchive::new(File::open(&whole).unwrap()).unwrap();
+    with_libraries(&app, &[dep.clone(), dep], &combined).unwrap();
+    assert!(!combined.metadata().unwrap().permissions().readonly());
+    assert_eq!(inspect(File::open(&combined).unwrap()).entry_classes, ["a.B"]);
+    let mut archive = ZipArchive::new(File::open(&combined).unwrap()).unwrap();
     let names: Vec<String> = archive.file_names().map(str::to_owned).collect();
     assert_eq!(names, ["META-INF/MANIFEST.MF", "a/B.class", "lib/0-dep.jar", "lib/1-dep.jar"]);
     assert_eq!(io::read_to_string(archive.by_name("lib/1-dep.jar").unwrap()).unwrap(), "dep");
@@ -56,17 +56,17 @@ fn entry_classes_come_from_the_manifest() {
     assert_eq!(info.entry_classes, ["a.very.long.name.that.goes.on.Main"]);
     assert_eq!(declared_classes("main-class: M\nProgram-Class: A, B\n"), ["A", "B"]);
     assert!(declared_classes("Manifest-Version: 1.0\n").is_empty());
-    assert!(declared_classes("Main-Class: a\0B\n").is_empty(), "no class has such a name");
+    assert!(declared_classes("Main-Class: a\0B\n").is_empty(), "a class name cannot contain NUL");
 }
 
 #[test]
-fn a_class_is_found_by_its_name_only() {
-    let held = |class: &str| holds_class(jar(&[("a/B.class", "x"), ("a/B$C.class", "x")]), class);
+fn a_class_is_found_only_by_its_exact_qualified_name() {
+    let contains = |class: &str| holds_class(jar(&[("a/B.class", "x"), ("a/B$C.class", "x")]), class);
     for class in ["a.B", "a/B", "a.B$C"] {
-        assert_eq!(held(class), Some(true), "{class}");
+        assert_eq!(contains(class), Some(true), "{class}");
     }
     for class in ["B", "a.b", "a.B.class", ""] {
-        assert_eq!(held(class), Some(false), "{class}");
+        assert_eq!(contains(class), Some(false), "{class}");
     }
     assert_eq!(holds_class(Cursor::new(b"not a jar".to_vec()), "a.B"), None);
 }
@@ -111,9 +111,9 @@ fn manifests_are_parsed_as_in_the_jvm() {
 
 #[test]
 fn versioned_classes_count_only_in_a_multi_release_jar() {
-    for (manifest, held) in [("Multi-Release: TRUE\n", true), ("Multi-Release: false\n", false)] {
+    for (manifest, is_found) in [("Multi-Release: TRUE\n", true), ("Multi-Release: false\n", false)] {
         let jar = jar(&[("META-INF/MANIFEST.MF", manifest), ("META-INF/versions/11/a/B.class", "x")]);
-        assert_eq!(holds_class(jar.clone(), "a.B"), Some(held));
+        assert_eq!(holds_class(jar.clone(), "a.B"), Some(is_found));
         assert_eq!(holds_class(jar, "B"), Some(false));
     }
 }
@@ -140,7 +140,7 @@ fn a_written_manifest_is_read_back() {
 }
 
 #[test]
-fn what_is_no_jar_has_no_entry() {
+fn a_file_that_is_not_a_jar_or_has_no_manifest_has_no_entry_class() {
     assert_eq!(inspect(Cursor::new(b"not a jar".to_vec())), JarInfo::default());
     assert_eq!(inspect(Cursor::new(Vec::new())), JarInfo::default());
     let without_manifest = inspect(jar(&[("A.class", "x")]));

@@ -1,4 +1,5 @@
-//! Streams share one memory budget, and a client that stops reading cannot keep it from one that reads.
+//! Tests the memory budget that all watch streams share. A client that stops reading must not keep the budget from
+//! clients that do read.
 
 use std::future::poll_fn;
 
@@ -10,10 +11,10 @@ use crate::watch::budget::STALL_TIMEOUT;
 use crate::watch::responses::CHUNK_BYTES;
 use crate::watch::stream::EVICTED;
 
-const BUDGET: usize = 8 << 20;
-const VALUE: usize = 200_000;
+const BUDGET_BYTES: usize = 8 << 20;
+const VALUE_BYTES: usize = 200_000;
 
-impl Rig {
+impl Fixture {
     fn write_value(&self, bytes: usize) -> Revision {
         let put = PutRequest { key: "a".into(), value: vec![0; bytes].into(), ..PutRequest::default() };
         let written = self.store.apply(Command::Txn(Txn { success: vec![Op::Put(put)], ..Txn::default() }));
@@ -22,10 +23,10 @@ impl Rig {
         revision
     }
 
-    /// Watches with an id, because only watches with equal ids get equal bytes.
+    /// Opens a stream with one watch on `a`. Watches with different ids cannot share an encoded response.
     async fn watcher(&self, watch_id: i64, start_revision: Revision) -> Client {
         let mut client = self.client();
-        client.create(pb::WatchCreateRequest { watch_id, ..on("a", "", start_revision) });
+        client.create(pb::WatchCreateRequest { watch_id, ..watch_create("a", "", start_revision) });
         assert!(client.next().await.created);
         client
     }
@@ -50,39 +51,40 @@ impl Client {
     }
 }
 
-fn rig() -> Rig {
-    Rig::with_hub(Hub::with_budget(1, BUDGET as u64))
+fn fixture_with_budget() -> Fixture {
+    Fixture::with_hub(Hub::with_budget(1, BUDGET_BYTES as u64))
 }
 
+/// Lets all other tasks run. The paused clock advances only when they are idle.
 async fn settle() {
     sleep(Duration::from_millis(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn stalled_watches_hold_no_more_than_the_budget_from_history_or_live() {
+async fn stalled_watches_stay_within_the_budget_for_past_and_live_events() {
     for start_revision in [2, 0] {
-        let rig = rig();
-        (0..50).for_each(|_| _ = rig.write_value(VALUE));
-        let mut stalled = rig.watchers(100, start_revision).await;
+        let fixture = fixture_with_budget();
+        (0..50).for_each(|_| _ = fixture.write_value(VALUE_BYTES));
+        let mut stalled = fixture.watchers(100, start_revision).await;
         for _ in 0..50 {
-            rig.write_value(VALUE);
+            fixture.write_value(VALUE_BYTES);
             settle().await;
         }
-        let held: usize = stalled.iter_mut().map(|client| client.buffered().0.len() * VALUE).sum();
-        assert!(held > 0 && held <= BUDGET / 2, "{held} bytes from revision {start_revision}");
+        let held: usize = stalled.iter_mut().map(|client| client.buffered().0.len() * VALUE_BYTES).sum();
+        assert!(held > 0 && held <= BUDGET_BYTES / 2, "{held} bytes from revision {start_revision}");
         drop(stalled);
         settle().await;
-        assert_eq!(rig.env.hub.budget.used_bytes(), 0);
+        assert_eq!(fixture.env.hub.budget.used_bytes(), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_catches_up_beside_stalled_clients_which_skip_no_revision() {
-    let rig = rig();
-    let last = (0..100).map(|_| rig.write_value(VALUE)).max().unwrap();
-    let stalled = rig.watchers(100, 2).await;
+async fn a_reader_catches_up_despite_stalled_clients_and_evicted_clients_see_no_gap() {
+    let fixture = fixture_with_budget();
+    let last = (0..100).map(|_| fixture.write_value(VALUE_BYTES)).max().unwrap();
+    let stalled = fixture.watchers(100, 2).await;
     let began = Instant::now();
-    let mut reader = rig.watcher(0, 2).await;
+    let mut reader = fixture.watcher(0, 2).await;
     assert_contiguous(&reader.revisions_until(last).await, 2, last);
     assert!(began.elapsed() < 15 * STALL_TIMEOUT, "{:?}", began.elapsed());
     let mut evicted = 0;
@@ -99,26 +101,26 @@ async fn a_reader_catches_up_beside_stalled_clients_which_skip_no_revision() {
 
 #[tokio::test(start_paused = true)]
 async fn small_events_do_not_wait_for_the_budget() {
-    let rig = rig();
-    rig.write_value(BUDGET / 2);
-    let _stalled = rig.watchers(3, 2).await;
-    let last = (0..2000).map(|_| rig.write_value(100)).max().unwrap();
+    let fixture = fixture_with_budget();
+    fixture.write_value(BUDGET_BYTES / 2);
+    let _stalled = fixture.watchers(3, 2).await;
+    let last = (0..2000).map(|_| fixture.write_value(100)).max().unwrap();
     settle().await;
-    assert_eq!(rig.env.hub.budget.used_bytes(), BUDGET);
+    assert_eq!(fixture.env.hub.budget.used_bytes(), BUDGET_BYTES);
     let began = Instant::now();
-    let mut reader = rig.watcher(0, 3).await;
+    let mut reader = fixture.watcher(0, 3).await;
     assert_contiguous(&reader.revisions_until(last).await, 3, last);
-    reader.revisions_until(rig.write_value(100)).await;
+    reader.revisions_until(fixture.write_value(100)).await;
     assert_eq!(began.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_client_keeps_its_stream_while_no_other_needs_the_budget() {
-    let rig = rig();
-    let mut client = rig.watcher(0, 0).await;
+    let fixture = fixture_with_budget();
+    let mut client = fixture.watcher(0, 0).await;
     let mut last = 0;
     for _ in 0..100 {
-        last = rig.write_value(VALUE);
+        last = fixture.write_value(VALUE_BYTES);
         sleep(STALL_TIMEOUT).await;
     }
     assert_contiguous(&client.revisions_until(last).await, 2, last);
@@ -126,12 +128,12 @@ async fn a_stalled_client_keeps_its_stream_while_no_other_needs_the_budget() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_reader_is_not_evicted() {
-    let rig = rig();
-    rig.write_value(BUDGET / 2);
-    let mut slow = rig.watcher(0, 2).await;
-    let _waiting = rig.watchers(3, 2).await;
+    let fixture = fixture_with_budget();
+    fixture.write_value(BUDGET_BYTES / 2);
+    let mut slow = fixture.watcher(0, 2).await;
+    let _waiting = fixture.watchers(3, 2).await;
     let mut received = 0;
-    while received < BUDGET / 2 {
+    while received < BUDGET_BYTES / 2 {
         sleep(STALL_TIMEOUT / 2).await;
         let chunk = poll_fn(|cx| slow.responses.poll_bytes(cx)).await.unwrap().unwrap();
         assert!(chunk.len() <= CHUNK_BYTES);
@@ -140,12 +142,12 @@ async fn a_slow_reader_is_not_evicted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn live_watches_that_are_alike_use_one_share_and_one_encoding() {
-    let rig = rig();
-    let mut clients = futures_util::future::join_all((0..100).map(|_| rig.watcher(0, 0))).await;
-    rig.write_value(VALUE);
+async fn identical_live_watches_share_one_encoded_response_and_its_budget() {
+    let fixture = fixture_with_budget();
+    let mut clients = futures_util::future::join_all((0..100).map(|_| fixture.watcher(0, 0))).await;
+    fixture.write_value(VALUE_BYTES);
     settle().await;
-    assert!(rig.env.hub.budget.used_bytes() < 3 * VALUE);
+    assert!(fixture.env.hub.budget.used_bytes() < 3 * VALUE_BYTES);
     let mut chunks = Vec::new();
     for client in &mut clients {
         chunks.push(poll_fn(|cx| client.responses.poll_bytes(cx)).await.unwrap().unwrap());
@@ -155,14 +157,14 @@ async fn live_watches_that_are_alike_use_one_share_and_one_encoding() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_has_ended_can_still_be_evicted() {
-    let rig = rig();
-    let last = rig.write_value(BUDGET / 2);
-    let mut ended = rig.open(true);
-    ended.create(on("a", "", 2));
+    let fixture = fixture_with_budget();
+    let last = fixture.write_value(BUDGET_BYTES / 2);
+    let mut ended = fixture.open(true);
+    ended.create(watch_create("a", "", 2));
     settle().await;
-    rig.leader.send_replace(false);
+    fixture.leader.send_replace(false);
     sleep(5 * STALL_TIMEOUT).await;
-    assert_eq!(rig.env.hub.budget.used_bytes(), BUDGET);
-    rig.watcher(0, 2).await.revisions_until(last).await;
+    assert_eq!(fixture.env.hub.budget.used_bytes(), BUDGET_BYTES);
+    fixture.watcher(0, 2).await.revisions_until(last).await;
     assert!(ended.buffered().1.is_some());
 }
