@@ -90,7 +90,7 @@ fn parse(text: &str) -> Help {
         let content = line.trim();
         match line.len() - line.trim_start().len() {
             _ if content.is_empty() => {}
-            0 if content == "Commands:" => entries = &mut help.commands,
+            0 if content == "Commands:" || content.ends_with(" commands:") => entries = &mut help.commands,
             // An unindented line is a heading. The global options are listed once, so a subcommand's copy is skipped.
             0 if content.starts_with("Global options (") => break,
             0 if lines.get(index + 1).is_some_and(|next| is_option(next)) => entries = &mut help.options,
@@ -131,6 +131,16 @@ mod tests {
             options: vec![pair("--user <NAME>", "The user [env: USER]"), pair("-v", "Verbose")],
         };
         assert_eq!(parse(text), expected);
+    }
+
+    #[test]
+    fn the_commands_of_all_groups_are_listed_in_order() {
+        let text = "Manage\n\nUsage: ctl <COMMAND>\n\nJob commands:\n  run  Submit\n\nStore data commands:\n  \
+                    put  Write\n\nOptions:\n  -v  Verbose\n";
+        let help = parse(text);
+        let names: Vec<_> = help.commands.iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["run", "put"]);
+        assert_eq!(help.options.len(), 1);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ErrorKind};
 
 use super::access::{auth, login, quota, role, secret, sso, team, token, user, whoami};
 use super::jobs::{apply, deployment, job, run, schedule};
@@ -11,11 +11,12 @@ use super::maintenance::{alarm, compact, defrag, endpoint, member, move_leader, 
 use super::packages::{icp, jar};
 use super::target::Effect;
 use super::{backup, cluster, completion, doctor, node};
-use crate::context::flags::GlobalFlags;
+use crate::{context::flags::GlobalFlags, help};
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0 success   1 failure   2 usage error   3 unavailable or timed out   4 conflict   5 not found   141 stdout closed
+  0 success   1 failure   2 usage error   3 unavailable or timed out
+  4 conflict   5 not found   141 stdout closed
   run wait, run submit --wait: 0 job finished, 10 job failed, 11 job cancelled
   apply --dry-run: 4 a job could not start, 10 its --plan has failed, 7 with --exit-code something differs
   cluster status --check: 0 healthy, 6 degraded, 3 no quorum or unavailable
@@ -28,7 +29,7 @@ A context file holds the addresses, the CA and a credential.
 Commands for jobs, packages, secrets, quotas and teams need only a dispatcher, and a credential.
   metactl --dispatcher https://d1:8081 --cacert ca.crt run list";
 
-/// Manage a Metastore cluster: its keys, members, packages, runs and jobs.
+/// Manage a Metastore cluster: its runs, jobs, packages, keys and members.
 #[derive(Debug, Parser)]
 #[command(name = "metactl", version = env!("METASTORE_VERSION"), after_help = EXIT_CODES, disable_help_subcommand = true)]
 pub struct Cli {
@@ -49,8 +50,21 @@ pub struct Cli {
 impl Cli {
     /// Parses a command line, and notes which values came from the environment.
     pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
-        let mut command = crate::help::shorten(Self::command());
-        let matches = command.try_get_matches_from_mut(args)?;
+        let mut command = help::shorten(Self::command());
+        let matches = match command.try_get_matches_from_mut(&args) {
+            Ok(matches) => matches,
+            // The pages are laid out only when one is printed, so that other commands do not pay for it.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+                ) =>
+            {
+                let laid_out = help::lay_out(Self::command(), help::width());
+                return Err(laid_out.try_get_matches_from(args).err().unwrap_or(error));
+            }
+            Err(error) => return Err(error),
+        };
         crate::empty_flags::reject(&command, &matches)?;
         let mut cli = Self::from_arg_matches(&matches)?;
         cli.flags.note_sources(&matches);
@@ -62,7 +76,7 @@ impl Cli {
     }
 }
 
-/// The top-level commands. Their help is the doc comment of each variant's type.
+/// The top-level commands. Their help is the doc comment of each variant's type, and `help::groups` orders them.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)]
 pub enum Command {

@@ -16,8 +16,8 @@ use crate::tls::{Ca, Credentials};
 
 const EXAMPLES: &str = "Examples:
   metactl sso connect https://login.example.com/realms/main --client-id metastore --role platform=admin
-  metactl sso trust deployer --issuer https://token.actions.githubusercontent.com --audience metastore \\
-      --claim repository=example/prices --claim ref=refs/heads/main
+  metactl sso trust deployer --issuer https://token.actions.githubusercontent.com \\
+      --claim repository=example/prices --claim ref=refs/heads/main --audience metastore
   metactl sso link alice@example.com
   metactl sso sessions
   metactl sso revoke alice@example.com";
