@@ -1,4 +1,4 @@
-//! Answers about all jobs at once: made from a copy, and yet never older than the request.
+//! Tests the routes that report on all jobs. They are served from the watch cache, but must never be stale.
 
 use std::sync::Arc;
 
@@ -8,28 +8,28 @@ use serde_json::{Value, json};
 
 use crate::support::Cluster;
 
-/// Two dispatchers, and the second's way to the store.
+/// Starts two dispatchers. Also returns the second one's store client, for fault injection.
 async fn cluster() -> (Cluster, Arc<Faulty>) {
     let mut cluster = Cluster::start(1).await;
-    let way = Arc::new(Faulty::new(cluster.kv.clone(), []));
-    cluster.add_dispatcher(way.clone() as Arc<dyn Kv>).await;
-    (cluster, way)
+    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    cluster.add_dispatcher(store.clone() as Arc<dyn Kv>).await;
+    (cluster, store)
 }
 
 async fn submit(cluster: &Cluster, jar: &str, trigger: &str) -> String {
     let job = format!("{:032x}", trigger.bytes().fold(1_u128, |all, byte| all * 256 + u128::from(byte)));
     let body = json!({ "triggerId": trigger, "jarId": jar, "jobId": job }).to_string();
-    let answer = cluster.post(0, "/run-async", &body).await;
-    assert_eq!(answer.status, 200, "{}", answer.text);
+    let response = cluster.post(0, "/run-async", &body).await;
+    assert_eq!(response.status, 200, "{}", response.text);
     job
 }
 
-/// Every path that tells of all jobs, through the second dispatcher: how many jobs it knows, and whether of this one.
-async fn seen(cluster: &Cluster, job: &str) -> (usize, u64) {
+/// Checks that the second dispatcher lists `job`. Returns the number of listed jobs and the number of running jobs.
+async fn job_counts(cluster: &Cluster, job: &str) -> (usize, u64) {
     let list = cluster.get(1, "/jobs").await;
     let overview = cluster.get(1, "/jobs/overview").await;
-    let ids = |answer: &Value, id: &str| -> Vec<String> {
-        let jobs = answer["jobs"].as_array().unwrap();
+    let ids = |body: &Value, id: &str| -> Vec<String> {
+        let jobs = body["jobs"].as_array().unwrap();
         jobs.iter().map(|job| job[id].as_str().unwrap().to_owned()).collect()
     };
     let listed = ids(&list.json, "id");
@@ -40,38 +40,38 @@ async fn seen(cluster: &Cluster, job: &str) -> (usize, u64) {
 }
 
 #[tokio::test]
-async fn a_job_is_told_of_at_once_by_every_dispatcher() {
+async fn every_dispatcher_lists_a_new_job_immediately() {
     let (cluster, _) = cluster().await;
-    // Jobs are there, and none of them ends.
-    let _node = cluster.deaf_node("n", 1).await;
+    // The node claims no job, so no job ends.
+    let _node = cluster.non_claiming_node("n", 1).await;
     let jar = cluster.upload().await;
     for number in 1..=30 {
         let job = submit(&cluster, &jar, &format!("T{number}")).await;
-        assert_eq!(seen(&cluster, &job).await, (number, number as u64));
-        // The store goes on where the copy does not see it.
+        assert_eq!(job_counts(&cluster, &job).await, (number, number as u64));
+        // Advance the store's revision with a key that the cache does not watch.
         cluster
             .kv
             .put(meta_types::PutRequest { key: "/elsewhere".into(), ..Default::default() })
             .await
             .unwrap();
-        assert_eq!(seen(&cluster, &job).await, (number, number as u64));
+        assert_eq!(job_counts(&cluster, &job).await, (number, number as u64));
     }
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_copy_that_stays_behind_is_not_answered_from() {
-    let (cluster, way) = cluster().await;
-    // Jobs are there, and none of them ends.
-    let _node = cluster.deaf_node("n", 1).await;
+async fn a_lagging_watch_cache_does_not_make_job_lists_stale() {
+    let (cluster, store) = cluster().await;
+    // The node claims no job, so no job ends.
+    let _node = cluster.non_claiming_node("n", 1).await;
     let jar = cluster.upload().await;
     let first = submit(&cluster, &jar, "T1").await;
-    assert_eq!(seen(&cluster, &first).await, (1, 1));
-    way.hold_watches(true);
+    assert_eq!(job_counts(&cluster, &first).await, (1, 1));
+    store.hold_watches(true);
     let second = submit(&cluster, &jar, "T2").await;
-    assert_eq!(seen(&cluster, &second).await, (2, 2));
-    way.hold_watches(false);
+    assert_eq!(job_counts(&cluster, &second).await, (2, 2));
+    store.hold_watches(false);
     let third = submit(&cluster, &jar, "T3").await;
-    assert_eq!(seen(&cluster, &third).await, (3, 3));
+    assert_eq!(job_counts(&cluster, &third).await, (3, 3));
     cluster.stop().await;
 }

@@ -11,7 +11,7 @@ use process_kit::Readiness;
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, WAIT_TIMEOUT};
 
 #[tokio::test]
 async fn a_stalled_cache_neither_admits_a_deleted_jar_nor_rejects_a_new_one() {
@@ -54,8 +54,8 @@ async fn a_waiter_is_woken_by_its_own_key_only() {
     put("/node/b").await;
     assert!(timeout(Duration::ZERO, &mut waiting).await.is_err());
     let changed = put("/node/a").await;
-    assert_eq!(timeout(PATIENCE, waiting).await.unwrap().revision(), changed.revision());
+    assert_eq!(timeout(WAIT_TIMEOUT, waiting).await.unwrap().revision(), changed.revision());
     // A change that preceded the call is not missed.
-    timeout(PATIENCE, cache.view_after_change(&seen, b"/node/a")).await.unwrap();
+    timeout(WAIT_TIMEOUT, cache.view_after_change(&seen, b"/node/a")).await.unwrap();
     cluster.stop().await;
 }

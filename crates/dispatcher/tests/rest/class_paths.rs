@@ -1,21 +1,21 @@
-//! Several packages of one run: stated, resolved at admission, recorded, shown; names that can be none; and what is
-//! acknowledged on one node only.
+//! Tests runs with several packages on their class path: how versions are resolved at admission, recorded and shown. Also
+//! tests invalid package names, the warning about a single copy, and the collection of unused manifests.
 
 use records::keys::{JobKey, ManifestKey, UnitKey};
 use records::record::{Manifest, ManifestFile};
-use records::{JobId, Scope, Steps, UnitId, View, carry_out};
+use records::{JobId, Scope, TxnBuilder, UnitId, View, commit};
 use serde_json::{Value, json};
 
-use crate::support::http::{Answer, Part};
+use crate::support::http::{Part, TestResponse};
 use crate::support::{Cluster, multipart};
 
-async fn create(cluster: &Cluster, package: &str) -> Answer {
+async fn create(cluster: &Cluster, package: &str) -> TestResponse {
     let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
     let (path, headers) = (format!("/icp/{package}"), [("content-type", content_type.as_str())]);
     cluster.send(0, "PUT", &path, &headers, body).await
 }
 
-async fn run(cluster: &Cluster, trigger: &str, jar: &str, field: &str, packages: &Value) -> Answer {
+async fn run(cluster: &Cluster, trigger: &str, jar: &str, field: &str, packages: &Value) -> TestResponse {
     let mut body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": "Forever" });
     body[field] = packages.clone();
     cluster.post(0, "/run-async", &body.to_string()).await
@@ -26,7 +26,7 @@ async fn packages_of(cluster: &Cluster, trigger: &str) -> Value {
 }
 
 #[tokio::test]
-async fn latest_is_resolved_once_recorded_and_does_not_move() {
+async fn latest_is_resolved_once_at_admission_and_recorded() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 8).await;
     for package in ["lib/1.9.0", "lib/1.10.0", "lib/2.0.0-rc.1", "lib/by-hand", "other/1.0.0"] {
@@ -40,7 +40,7 @@ async fn latest_is_resolved_once_recorded_and_does_not_move() {
     assert_eq!(packages_of(&cluster, "T1").await, resolved);
     let job = cluster.completed(0, "T1").await.json["operation"]["jobid"].as_str().unwrap().to_owned();
 
-    // A newer one appears: the run keeps what it got, also for a retry, under either name of the field.
+    // After a newer version appears, the run keeps its versions. So does a retry, under either name of the field.
     assert_eq!(create(&cluster, "lib/1.11.0").await.status, 200);
     for field in ["classPaths", "packages"] {
         assert_eq!(run(&cluster, "T1", &jar, field, &wanted).await.text, r#"{"request-id":"T1"}"#);
@@ -50,13 +50,13 @@ async fn latest_is_resolved_once_recorded_and_does_not_move() {
     let view = View::load(&cluster.kv, Scope::default().and_job(&job)).await.unwrap();
     let spec = view.get(&JobKey::new(&job)).unwrap().unwrap().value.spec;
     let class_path: Vec<String> = spec.class_path.iter().map(|package| package.unit.to_string()).collect();
-    assert_eq!(json!(class_path), resolved, "its job starts again on the same");
+    assert_eq!(json!(class_path), resolved, "a restart of the job must use the same versions");
     run(&cluster, "T2", &jar, "packages", &wanted).await;
     assert_eq!(packages_of(&cluster, "T2").await, json!(["lib:1.11.0", "other:1.0.0"]));
-    // Each is pinned, and shown to who would remove it.
+    // Each resolved version is pinned, and its references list the job.
     for package in ["lib/1.10.0", "other/1.0.0"] {
         let refs = cluster.get(1, &format!("/icp/{package}/refs")).await.json;
-        // In order of the jobs' ids, which are random.
+        // The list is ordered by job id, which is random.
         let holds = refs["jobs"].as_array().unwrap();
         assert!(holds.contains(&json!({ "job": job, "run": "T1" })), "{package}: {refs}");
     }
@@ -64,12 +64,12 @@ async fn latest_is_resolved_once_recorded_and_does_not_move() {
 }
 
 #[tokio::test]
-async fn one_missing_package_refuses_the_run_and_nothing_is_pinned() {
+async fn a_run_with_one_missing_package_is_rejected_and_pins_nothing() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 4).await;
     create(&cluster, "lib/1.0.0").await;
     let jar = cluster.upload().await;
-    for (packages, status, says) in [
+    for (packages, status, message) in [
         (json!(["lib:1.0.0", "other:2.0.0"]), 404, "there is no package other:2.0.0"),
         (json!(["lib:1.0.0", "other"]), 404, "package other has no release that is READY"),
         (json!(["lib:1.0.0", "con:1"]), 400, "device name"),
@@ -77,24 +77,23 @@ async fn one_missing_package_refuses_the_run_and_nothing_is_pinned() {
         (json!(["lib:1.0.0", "lib:"]), 400, "version"),
         (json!("lib:1.0.0"), 400, "packages: expected"),
     ] {
-        let answer = run(&cluster, "T1", &jar, "packages", &packages).await;
-        assert_eq!(answer.status, status, "{packages}: {}", answer.text);
-        assert!(answer.error().contains(says), "{packages}: {}", answer.text);
+        let response = run(&cluster, "T1", &jar, "packages", &packages).await;
+        assert_eq!(response.status, status, "{packages}: {}", response.text);
+        assert!(response.error().contains(message), "{packages}: {}", response.text);
     }
-    let two = json!({ "jarId": jar, "packages": ["lib"], "classPaths": ["lib:1.0.0"] }).to_string();
-    let answer = cluster.post(0, "/run-async", &two).await;
+    let conflicting = json!({ "jarId": jar, "packages": ["lib"], "classPaths": ["lib:1.0.0"] }).to_string();
+    let response = cluster.post(0, "/run-async", &conflicting).await;
     assert!(
-        answer.status == 400 && answer.error().contains("set the same field to different values"),
+        response.status == 400 && response.error().contains("set the same field to different values"),
         "{}",
-        answer.text
+        response.text
     );
     let counts = ["/run/", "/job/", "/icp/pin/"].map(|prefix| cluster.count(prefix));
     assert_eq!(counts, [0, 0, 0]);
     cluster.stop().await;
 }
 
-/// A package's name becomes a directory name, so every route rejects an invalid one with 400. Names are compared exactly,
-/// and one that differs from another only in case cannot be created.
+/// A package's name becomes a directory name, so every route rejects an invalid one with 400.
 #[tokio::test]
 async fn every_route_rejects_invalid_names() {
     let cluster = Cluster::start(1).await;
@@ -104,7 +103,7 @@ async fn every_route_rejects_invalid_names() {
     for name in
         ["%2E%2E", ".", "a%2Fb", "con", "CON.txt", &long, &just_too_long, "%20", "a%00", "-a", "%C3%A4"]
     {
-        // A path step of one or two dots is none to a browser; encoded it is one.
+        // A browser removes the path segments `.` and `..`, so send them percent-encoded.
         let name = if name == "." { "%2E" } else { name };
         for (method, rest) in [
             ("PUT", "/1.0"),
@@ -118,26 +117,26 @@ async fn every_route_rejects_invalid_names() {
         ] {
             let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
             let path = format!("/icp/{name}{rest}");
-            let answer = cluster.send(0, method, &path, &[("content-type", &content_type)], body).await;
-            assert_eq!(answer.status, 400, "{method} {path}: {}", answer.text);
+            let response = cluster.send(0, method, &path, &[("content-type", &content_type)], body).await;
+            assert_eq!(response.status, 400, "{method} {path}: {}", response.text);
         }
     }
     for version in ["%2E%2E", "a%2Fb", &long, "latest"] {
         assert_eq!(create(&cluster, &format!("lib/{version}")).await.status, 400, "{version}");
     }
-    assert_eq!(cluster.count("/icp/"), 0, "nothing is left of them");
+    assert_eq!(cluster.count("/icp/"), 0, "a rejected request must leave no record");
 
     let longest = "x".repeat(128);
     assert_eq!(create(&cluster, &format!("{longest}/1.0")).await.status, 200);
     cluster.stop().await;
 }
 
-fn warning(answer: &Answer) -> Option<&str> {
-    answer.headers.get("warning").map(|value| value.to_str().unwrap())
+fn warning(response: &TestResponse) -> Option<&str> {
+    response.headers.get("warning").map(|value| value.to_str().unwrap())
 }
 
 #[tokio::test]
-async fn what_only_one_node_holds_is_acknowledged_with_a_warning() {
+async fn an_upload_stored_on_only_one_node_succeeds_with_a_warning() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let jar = [Part::file("jarfile", "hello.jar", b"PK")];
@@ -148,13 +147,13 @@ async fn what_only_one_node_holds_is_acknowledged_with_a_warning() {
     cluster.stop().await;
 }
 
-/// A manifest and whose it is said to be.
-async fn leave_manifest(cluster: &Cluster, digest: &str, holder: &str) {
+/// Writes a manifest that names the package `holder` as its user.
+async fn put_manifest(cluster: &Cluster, digest: &str, holder: &str) {
     let file = ManifestFile { path: "a".into(), size: 1, hash: "h".into(), executable: false };
     let record = Manifest { files: vec![file], holders: vec![holder.into()], extra: Default::default() };
     let key = ManifestKey { digest: digest.into() };
     let scope = Scope::default().and_key(&key);
-    carry_out(&cluster.kv, &scope, |_| Ok(Steps::new().absent(&key).put(&key, &record).answer(())))
+    commit(&cluster.kv, &scope, |_| Ok(TxnBuilder::new().if_absent(&key).put(&key, &record).returning(())))
         .await
         .unwrap();
 }
@@ -164,18 +163,18 @@ async fn a_manifest_that_no_package_refers_to_is_collected() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     create(&cluster, "lib/1.0.0").await;
-    leave_manifest(&cluster, "held", "lib:1.0.0").await;
+    put_manifest(&cluster, "held", "lib:1.0.0").await;
     let key = UnitKey::new(&UnitId::new("lib", "1.0.0").unwrap());
     let scope = Scope::default().and_key(&key);
-    carry_out(&cluster.kv, &scope, |view| {
-        let found = view.get(&key)?.expect("it was created");
+    commit(&cluster.kv, &scope, |view| {
+        let found = view.get(&key)?.expect("the package exists");
         let mut unit = found.value.clone();
         unit.manifest = Some("held".into());
-        Ok(Steps::new().unchanged(&key, &found).put(&key, &unit).answer(()))
+        Ok(TxnBuilder::new().if_unchanged(&key, &found).put(&key, &unit).returning(()))
     })
     .await
     .unwrap();
-    leave_manifest(&cluster, "orphan", "gone:1").await;
+    put_manifest(&cluster, "orphan", "gone:1").await;
     cluster.until(|| async { (cluster.count("/icp/manifest/orphan") == 0).then_some(()) }).await;
     let counted = || async {
         let rows = cluster.get(0, "/reconcilers?local=true").await.json;
@@ -184,6 +183,6 @@ async fn a_manifest_that_no_package_refers_to_is_collected() {
         (packages["did"]["manifests-collected"] == 1).then_some(())
     };
     cluster.until(counted).await;
-    assert_eq!(cluster.count("/icp/manifest/held"), 1, "a package has it");
+    assert_eq!(cluster.count("/icp/manifest/held"), 1, "a referenced manifest must be kept");
     cluster.stop().await;
 }

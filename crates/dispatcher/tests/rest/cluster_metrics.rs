@@ -10,7 +10,7 @@ use records::keys::FrozenKey;
 use records::record::JobState;
 use serde_json::json;
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, WAIT_TIMEOUT};
 
 /// Returns a dispatcher's cluster-wide samples, without the prefix of their names.
 async fn samples(cluster: &Cluster, dispatcher: usize) -> Vec<String> {
@@ -22,7 +22,7 @@ async fn samples(cluster: &Cluster, dispatcher: usize) -> Vec<String> {
 /// Waits until every dispatcher exports all of `expected`.
 async fn until_exported(cluster: &Cluster, expected: &[&str]) {
     for dispatcher in 0..cluster.dispatchers.len() {
-        testkit::eventually_async(PATIENCE, "the samples are exported", || async {
+        testkit::eventually_async(WAIT_TIMEOUT, "the samples are exported", || async {
             let found = samples(cluster, dispatcher).await;
             let missing = expected.iter().find(|sample| !found.iter().any(|line| line == **sample));
             missing.map_or(Ok(()), |sample| Err(format!("no {sample} in {found:#?}")))
@@ -127,7 +127,7 @@ async fn a_record_with_any_name_or_content_leaves_the_metrics_readable() {
     let cluster = Cluster::start(1).await;
     put(&cluster, records::keys::DeploymentKey { name: "a\"b".into() }.encode(), "damaged").await;
     let expected = r#"metastore_deployment_state{deployment="a\"b",state="unreadable"} 1"#;
-    testkit::eventually_async(PATIENCE, "the deployment is exported", || async {
+    testkit::eventually_async(WAIT_TIMEOUT, "the deployment is exported", || async {
         let text = cluster.get(0, "/metrics").await.text;
         let is_complete =
             text.contains("metastore_cluster_frozen 0") && text.lines().any(|line| line == expected);

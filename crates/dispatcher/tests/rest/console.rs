@@ -9,17 +9,17 @@ use meta_client::Kv as _;
 use meta_types::PutRequest;
 use serde_json::json;
 
-use crate::support::{Answer, Cluster};
+use crate::support::{Cluster, TestResponse};
 
 const MARKUP: &str = "<img/src=x>";
 const BROWSER: [(&str, &str); 1] = [("accept", "text/html,*/*")];
 
-async fn open(cluster: &Cluster, path: &str, headers: &[(&str, &str)]) -> Answer {
+async fn open(cluster: &Cluster, path: &str, headers: &[(&str, &str)]) -> TestResponse {
     crate::support::http::send(&cluster.dispatchers[0].service, "GET", path, headers, Vec::new()).await
 }
 
 #[tokio::test]
-async fn only_a_browser_is_sent_to_the_console() {
+async fn only_a_browser_is_redirected_to_the_console() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(open(&cluster, "/", &BROWSER).await.header("location"), Some("/ui/"));
     assert_eq!(cluster.get(0, "/").await.status, 404);
@@ -34,7 +34,7 @@ async fn only_a_browser_is_sent_to_the_console() {
 async fn the_console_and_a_proxied_flink_link_to_each_other() {
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
     let mut cluster = Cluster::start(0).await;
-    cluster.add_dispatcher_before_flink(listener.local_addr().unwrap().to_string()).await;
+    cluster.add_dispatcher_with_flink(listener.local_addr().unwrap().to_string()).await;
     let flink = Router::new().route("/", get(async || Html("<body>Flink</body>")));
     tokio::spawn(async move { axum::serve(listener, flink).await });
 
@@ -61,7 +61,8 @@ async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
         .await
         .unwrap();
 
-    let (encoded, job) = ("%3Cimg%2Fsrc%3Dx%3E", "1".repeat(32));
+    let encoded = "%3Cimg%2Fsrc%3Dx%3E";
+    let job = "1".repeat(32);
     for (page, status) in [
         ("runs".to_owned(), 200),
         (format!("runs?q={encoded}&node={encoded}&label={encoded}&since={encoded}"), 200),
@@ -101,7 +102,7 @@ async fn every_script_that_a_page_needs_is_embedded() {
 }
 
 #[tokio::test]
-async fn a_link_from_another_site_opens_a_page_but_no_route() {
+async fn a_cross_site_link_opens_a_console_page_but_no_api_route() {
     let cluster = Cluster::start(1).await;
     for (path, destination, status) in [
         ("/ui/runs", "document", 200),
@@ -115,7 +116,7 @@ async fn a_link_from_another_site_opens_a_page_but_no_route() {
 }
 
 #[tokio::test]
-async fn an_open_dispatcher_that_runs_no_code_shows_no_secrets() {
+async fn an_unauthenticated_dispatcher_with_submission_disabled_shows_no_secrets() {
     let mut cluster = Cluster::start(1).await;
     let _node = cluster.node("n1", 1).await;
     cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), |options| options.web_submit = false).await;

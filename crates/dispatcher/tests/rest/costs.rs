@@ -13,7 +13,7 @@ use crate::support::http::Part;
 use crate::support::{Cluster, hello_jar, multipart};
 
 #[tokio::test]
-async fn waiting_runs_of_one_attached_jar_share_a_package_that_goes_with_the_last() {
+async fn waiting_runs_with_the_same_attached_jar_share_a_package_until_the_last_ends() {
     let mut cluster = Cluster::start(0).await;
     let _directory = cluster.host("d1").await;
     let (jar, triggers) = (hello_jar(), ["a", "b", "c"]);
@@ -34,7 +34,7 @@ async fn waiting_runs_of_one_attached_jar_share_a_package_that_goes_with_the_las
 }
 
 #[tokio::test]
-async fn downloading_every_file_of_a_package_reads_its_list_once() {
+async fn downloading_every_file_of_a_package_reads_its_manifest_once() {
     let mut cluster = Cluster::start(0).await;
     let _directory = cluster.host("d1").await;
     let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
@@ -52,8 +52,8 @@ async fn downloading_every_file_of_a_package_reads_its_list_once() {
         assert_eq!(download(name).await.text, name);
     }
     assert_eq!(download("not in the package").await.status, 404);
-    let is_list = |op: &&Op| matches!(op, Op::Range(read) if read.range.key.starts_with(ManifestKey::PREFIX.as_bytes()));
-    assert_eq!(store.take_requests().iter().flat_map(|txn| &txn.success).filter(is_list).count(), 1);
+    let reads_manifest = |op: &&Op| matches!(op, Op::Range(read) if read.range.key.starts_with(ManifestKey::PREFIX.as_bytes()));
+    assert_eq!(store.take_requests().iter().flat_map(|txn| &txn.success).filter(reads_manifest).count(), 1);
     cluster.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! A body that declares too many bytes is rejected by its head, on the REST port and on the node API.
+//! Tests that the REST API and the node API reject an oversized `Content-Length` before they read the body.
 
 use std::net::SocketAddr;
 
@@ -7,14 +7,14 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, WAIT_TIMEOUT};
 
 const FORM: &str = "multipart/form-data; boundary=x";
 const JSON: &str = "application/json";
 const EXPECT: &str = "expect: 100-continue\r\n";
 
-/// Sends the head of a 5 GiB request.
-async fn begin(address: SocketAddr, route: &str, content_type: &str, extra: &str) -> TcpStream {
+/// Sends only the headers of a 5 GiB request.
+async fn send_headers(address: SocketAddr, route: &str, content_type: &str, extra: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = 5_u64 << 30;
     let head = format!(
@@ -24,19 +24,19 @@ async fn begin(address: SocketAddr, route: &str, content_type: &str, extra: &str
     stream
 }
 
-/// The status of the first response, interim or final.
+/// Reads the status of the first response, interim or final.
 async fn status(stream: impl tokio::io::AsyncRead + Unpin) -> u16 {
     let mut line = String::new();
-    timeout(PATIENCE, BufReader::new(stream).read_line(&mut line)).await.unwrap().unwrap();
+    timeout(WAIT_TIMEOUT, BufReader::new(stream).read_line(&mut line)).await.unwrap().unwrap();
     line.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
 #[tokio::test]
-async fn no_route_invites_a_body_that_is_too_large() {
+async fn no_route_sends_100_continue_for_an_oversized_body() {
     let mut cluster = Cluster::start(0).await;
     let _directory = cluster.host("d1").await;
     let flink = std::net::TcpListener::bind(testkit::own_port()).unwrap();
-    cluster.add_dispatcher_before_flink(flink.local_addr().unwrap().to_string()).await;
+    cluster.add_dispatcher_with_flink(flink.local_addr().unwrap().to_string()).await;
     let jar = cluster.upload().await;
     let digest = blake3::hash(b"abc").to_hex();
     let list = json!({ "files": [{ "path": "a", "size": 3, "blake3": digest.as_str() }] });
@@ -44,8 +44,8 @@ async fn no_route_invites_a_body_that_is_too_large() {
     let list = format!("\u{feff}{list}").into_bytes();
     let begun = cluster.send(0, "PUT", "/icp/a/1.0.0", &[("content-type", JSON)], list).await;
     let op = begun.json["op"].as_str().unwrap_or_else(|| panic!("{}", begun.text));
-    let (rest, node) =
-        (cluster.dispatchers[1].rest_address, cluster.dispatchers[0].node.as_ref().unwrap().address());
+    let rest = cluster.dispatchers[1].rest_address;
+    let node = cluster.dispatchers[0].node.as_ref().unwrap().address();
     let job = "a".repeat(32);
     for (address, route, content_type, wanted) in [
         (rest, "POST /jars/upload", FORM, 413),
@@ -63,12 +63,12 @@ async fn no_route_invites_a_body_that_is_too_large() {
         (node, "POST /blobs/have", JSON, 413),
         (node, &format!("PUT /packages/a/1.0.0/files/{digest}?op={op}"), "a/b", 400),
     ] {
-        assert_eq!(status(begin(address, route, content_type, EXPECT).await).await, wanted, "{route}");
+        assert_eq!(status(send_headers(address, route, content_type, EXPECT).await).await, wanted, "{route}");
     }
-    // A client that does not ask first gets the response while it is still sending.
+    // A client that sends no `Expect` header gets the response while it is still sending.
     let put_file = format!("PUT /icp/a/1.0.0/files/{digest}?op={op}");
     for (route, wanted) in [("POST /jars/upload", 413), (&put_file, 400)] {
-        let (from, mut to) = begin(rest, route, FORM, "").await.into_split();
+        let (from, mut to) = send_headers(rest, route, FORM, "").await.into_split();
         let chunk = vec![0; 64 << 10];
         let mut sent = 0;
         let sending = async {

@@ -1,26 +1,26 @@
-//! Tests that a dispatcher dates a departed node and makes its record expire.
+//! Tests that a dispatcher records when a node left, and attaches that record to a lease so that it expires.
 
 use records::{View, nodes::departed};
 
 use crate::support::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_node_is_dated_and_expires_and_a_stopped_dispatcher_is_not_lost() {
+async fn a_lost_node_gets_an_expiring_departure_record_and_a_stopped_dispatcher_is_not_lost() {
     let cluster = Cluster::start(1).await;
     let kv = cluster.kv.clone();
     let departed = || departed(&View::from(kv.snapshot())).unwrap();
-    // A dispatcher notices at once only the loss of a node that it has seen, so each node lives for one poll.
-    let mut dated = None;
+    // A dispatcher detects a loss promptly only if it has seen the node alive, so each node lives for one poll interval.
+    let mut departure = None;
     for number in 0..10 {
         let node = cluster.node(&format!("n{number}"), 1).await;
         tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
-        dated = departed().into_iter().find(|(_, seen)| seen.lease != 0);
-        if dated.is_some() {
+        departure = departed().into_iter().find(|(_, seen)| seen.lease != 0);
+        if departure.is_some() {
             break;
         }
         node.die();
     }
-    let (_, seen) = dated.expect("a departure is attached to a lease");
+    let (_, seen) = departure.expect("a departure is attached to a lease");
     assert!(seen.left_at_ms.is_some() && !seen.stopped, "{seen:?}");
     cluster.stop().await;
     let departed = departed();

@@ -1,4 +1,4 @@
-//! Tests Prometheus's service discovery, and the way of Flink's metrics from a file on a real node to a dispatcher.
+//! Tests Prometheus service discovery, and how a dispatcher serves the metrics that Flink writes to a file on a node.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use meta_client::testing::faulty::Faulty;
 use meta_types::PutRequest;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Cluster, PATIENCE};
+use crate::support::{Cluster, TestResponse, WAIT_TIMEOUT};
 
 const JOB: &str = "0123456789abcdef0123456789abcdef";
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
@@ -29,11 +29,11 @@ async fn names(cluster: &Cluster) -> Vec<String> {
     response.json.as_array().unwrap_or_else(|| panic!("{}", response.text)).iter().map(name).collect()
 }
 
-/// Records a first attempt of an application's JobManager on node `d1`, which has no Flink to run one.
-async fn pretend_start(cluster: &Cluster, job: &str) {
+/// Fakes the record of a first attempt of an application's JobManager on node `d1`, which has no Flink to run one.
+async fn fake_first_attempt(cluster: &Cluster, job: &str) {
     let key = format!("/job/{job}");
     cluster.until(|| async { cluster.record(&key).contains(r#""prepared":true"#).then_some(()) }).await;
-    testkit::eventually_async(PATIENCE, "the attempt is recorded", || async {
+    testkit::eventually_async(WAIT_TIMEOUT, "the attempt is recorded", || async {
         let mut record: Value = serde_json::from_str(&cluster.record(&key)).unwrap();
         let owner = json!({ "node": "d1", "incarnation": 1 });
         record["attempt"] = 1.into();
@@ -45,14 +45,14 @@ async fn pretend_start(cluster: &Cluster, job: &str) {
     .await;
 }
 
-/// A dispatcher that hosts a node, and an application with two secrets whose JobManager is said to run there.
-struct Site {
+/// A dispatcher that hosts a node, and an application with two secrets whose JobManager is recorded as running there.
+struct Fixture {
     cluster: Cluster,
     attempt: PathBuf,
     dir: tempfile::TempDir,
 }
 
-impl Site {
+impl Fixture {
     async fn start() -> Self {
         let mut cluster = Cluster::start(0).await;
         let dir = cluster.host("d1").await;
@@ -69,8 +69,8 @@ impl Site {
         });
         let response = cluster.post(0, "/run-async", &run.to_string()).await;
         assert_eq!(response.status, 200, "{}", response.text);
-        assert_eq!(names(&cluster).await, ["dispatcher d1", "node d1"], "a waiting run is no target");
-        pretend_start(&cluster, JOB).await;
+        assert_eq!(names(&cluster).await, ["dispatcher d1", "node d1"], "a waiting run must not be a target");
+        fake_first_attempt(&cluster, JOB).await;
         let attempt = dir.path().join("work/jobs").join(JOB).join("1");
         for name in ["launch", "tmp"] {
             fs::create_dir_all(attempt.join(name)).unwrap();
@@ -83,11 +83,11 @@ impl Site {
         self.attempt.join("tmp/metastore-metrics.json")
     }
 
-    async fn scrape(&self) -> Answer {
+    async fn scrape(&self) -> TestResponse {
         self.cluster.get(0, &format!("/metrics/jobs/{JOB}")).await
     }
 
-    /// Returns the lines to which a report with these groups is converted.
+    /// Writes a report with these metric groups and returns the scraped lines.
     async fn convert(&self, groups: Value) -> Vec<String> {
         fs::write(self.report(), json!({ "v": 1, "groups": groups, "omitted": 0 }).to_string()).unwrap();
         let response = self.scrape().await;
@@ -131,14 +131,14 @@ async fn a_lost_node_stays_listed_and_an_outage_is_an_error() {
 }
 
 #[tokio::test]
-async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_claim_a_name() {
-    let site = Site::start().await;
+async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_forge_target_labels() {
+    let fixture = Fixture::start().await;
     let headers = [
         ("x-forwarded-proto", "https"),
         ("x-forwarded-host", "proxy.test"),
         ("x-forwarded-prefix", "/a%20b"),
     ];
-    let listed = site.cluster.send(0, "GET", "/metrics/targets?cluster=c", &headers, vec![]).await.json;
+    let listed = fixture.cluster.send(0, "GET", "/metrics/targets?cluster=c", &headers, vec![]).await.json;
     let labels = json!({
         "__scheme__": "https", "__metrics_path__": format!("/a b/metrics/jobs/{JOB}"), "metastore_cluster": "c",
         "metastore_role": "flink", "instance": "t/jobmanager", "run": "t", "process": "jobmanager",
@@ -146,21 +146,22 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_claim_a_name()
     assert_eq!(listed[2], json!({ "targets": ["proxy.test"], "labels": labels }));
     assert_eq!(listed[0]["labels"]["__metrics_path__"], "/metrics", "a dispatcher is scraped directly");
 
-    let run = json!({ "jarId": site.cluster.upload().await, "mode": "application", "flinkConfiguration": { "engine": "flink" } });
+    // A scheduled run is named after its schedule, unless the schedule allows overlapping runs.
+    let run = json!({ "jarId": fixture.cluster.upload().await, "mode": "application", "flinkConfiguration": { "engine": "flink" } });
     for (name, overlap) in [("nightly", "skip"), ("wide", "allow")] {
         let (path, body) =
             (format!("/schedules/{name}"), json!({ "cron": "@yearly", "overlap": overlap, "run": run }));
-        let response = site.cluster.send(0, "PUT", &path, &JSON, body.to_string().into()).await;
+        let response = fixture.cluster.send(0, "PUT", &path, &JSON, body.to_string().into()).await;
         assert_eq!(response.status, 200, "{}", response.text);
-        assert_eq!(site.cluster.post(0, &format!("{path}/trigger"), "{}").await.status, 200);
+        assert_eq!(fixture.cluster.post(0, &format!("{path}/trigger"), "{}").await.status, 200);
         let entry = async || {
             let record: Value =
-                serde_json::from_str(&site.cluster.record(&format!("/run-schedule/{name}"))).unwrap();
+                serde_json::from_str(&fixture.cluster.record(&format!("/run-schedule/{name}"))).unwrap();
             record["history"].get(0).cloned()
         };
-        let entry = site.cluster.until(entry).await;
-        pretend_start(&site.cluster, entry["job"].as_str().unwrap()).await;
-        let listed = site.cluster.get(0, "/metrics/targets").await.json;
+        let entry = fixture.cluster.until(entry).await;
+        fake_first_attempt(&fixture.cluster, entry["job"].as_str().unwrap()).await;
+        let listed = fixture.cluster.get(0, "/metrics/targets").await.json;
         let labels = listed.as_array().unwrap().iter().map(|target| &target["labels"]);
         let labels = labels.into_iter().find(|labels| labels["schedule"] == name).unwrap();
         let (run, owner) = match overlap {
@@ -169,17 +170,17 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_claim_a_name()
         };
         assert_eq!((&labels["run"], &labels["instance"]), (&run, &format!("{owner}/jobmanager").into()));
     }
-    site.cluster.stop().await;
+    fixture.cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_report_is_converted_without_secrets_and_without_the_labels_of_targets() {
-    let site = Site::start().await;
+    let fixture = Fixture::start().await;
     let attempt = |number| json!({ "task_attempt_num": number, "host": "h", "task_name": "a \"b\"\n\\é", "subtask_index": "7" });
     let forged = json!({ "deployment": "theirs", "metastore_cluster": "c", "__name__": "up", "1 a": "b" });
     let cut = format!("{}open \"ses", "x".repeat(71));
     let secrets = json!({ "url": "db?p=open \"sesame\"!", "pin": "7", "operator_name": cut });
-    let lines = site.convert(json!([
+    let lines = fixture.convert(json!([
         group(&attempt("0"), "a.in", "1.0"),
         group(&attempt("1"), "a.in", "-9.223372036854776E18"),
         group(&forged, "b 1\nup", "NaN"),
@@ -199,52 +200,57 @@ async fn a_report_is_converted_without_secrets_and_without_the_labels_of_targets
     ];
     assert_eq!(lines.await, expected);
 
+    // A truncated secret is also removed from the middle of an operator's name.
     let sink = json!({ "operator_name": format!("{}open \"ses: Writer", "x".repeat(63)) });
-    let lines = site.convert(json!([group(&sink, "e", "1.0")])).await;
+    let lines = fixture.convert(json!([group(&sink, "e", "1.0")])).await;
     assert_eq!(lines[0], format!(r#"flink_task_e{{operator_name="{}: Writer"}} 1"#, "x".repeat(63)));
 
+    // Samples over a limit are omitted and counted: too many labels, too many samples, too many bytes.
     let labels =
         |count, length| Value::from_iter((0..count).map(|key| (format!("k{key}"), "v".repeat(length))));
     let samples = |count| Value::from_iter((0..count).map(|name| json!([format!("m{name}"), "1", null])));
     for (variables, count, omitted) in
         [(labels(33, 1), 2, 2..3), (labels(0, 0), 50_001, 1..2), (labels(32, 999), 3000, 1000..1100)]
     {
-        let lines =
-            site.convert(json!([{ "scope": "s", "variables": variables, "samples": samples(count) }])).await;
+        let lines = fixture
+            .convert(json!([{ "scope": "s", "variables": variables, "samples": samples(count) }]))
+            .await;
         let found: usize = lines.last().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
         assert!(omitted.contains(&found) && found + lines.len() == count + 1, "{found} of {count}");
     }
-    site.cluster.stop().await;
+    fixture.cluster.stop().await;
 }
 
 #[tokio::test]
-async fn only_a_current_regular_file_is_a_report() {
-    let site = Site::start().await;
-    site.assert_fails(503, "not reported any metrics yet").await;
-    site.convert(json!([])).await;
-    File::open(site.report()).unwrap().set_modified(SystemTime::now() - Duration::from_secs(60)).unwrap();
-    site.assert_fails(503, "may be frozen").await;
-    fs::write(site.report(), vec![b' '; (4 << 20) + 1]).unwrap();
-    site.assert_fails(503, "exceeds 4194304 bytes").await;
-    fs::write(site.report(), r#"{"v":"sesame"}"#).unwrap();
-    site.assert_fails(502, "malformed").await;
+async fn a_report_must_be_a_recent_regular_file() {
+    let fixture = Fixture::start().await;
+    fixture.assert_fails(503, "not reported any metrics yet").await;
+    fixture.convert(json!([])).await;
+    File::open(fixture.report()).unwrap().set_modified(SystemTime::now() - Duration::from_secs(60)).unwrap();
+    fixture.assert_fails(503, "may be frozen").await;
+    fs::write(fixture.report(), vec![b' '; (4 << 20) + 1]).unwrap();
+    fixture.assert_fails(503, "exceeds 4194304 bytes").await;
+    fs::write(fixture.report(), r#"{"v":"sesame"}"#).unwrap();
+    fixture.assert_fails(502, "malformed").await;
 
-    site.convert(json!([])).await;
-    let other = site.dir.path().join("other");
-    fs::rename(site.report(), &other).unwrap();
-    std::os::unix::fs::symlink(&other, site.report()).unwrap();
-    site.assert_fails(503, "symbolic links").await;
-    fs::remove_file(site.report()).unwrap();
-    fs::hard_link(&other, site.report()).unwrap();
-    site.assert_fails(503, "one link").await;
-    fs::remove_file(site.report()).unwrap();
-    assert!(std::process::Command::new("mkfifo").arg(site.report()).status().unwrap().success());
-    site.assert_fails(503, "not a regular file").await;
+    // Links and FIFOs are rejected.
+    fixture.convert(json!([])).await;
+    let other = fixture.dir.path().join("other");
+    fs::rename(fixture.report(), &other).unwrap();
+    std::os::unix::fs::symlink(&other, fixture.report()).unwrap();
+    fixture.assert_fails(503, "symbolic links").await;
+    fs::remove_file(fixture.report()).unwrap();
+    fs::hard_link(&other, fixture.report()).unwrap();
+    fixture.assert_fails(503, "one link").await;
+    fs::remove_file(fixture.report()).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(fixture.report()).status().unwrap().success());
+    fixture.assert_fails(503, "not a regular file").await;
 
-    fs::remove_file(site.attempt.join("launch/reports-metrics")).unwrap();
-    let response = site.scrape().await;
+    // Without the marker the process reports no metrics, and without its launch directory it is not running.
+    fs::remove_file(fixture.attempt.join("launch/reports-metrics")).unwrap();
+    let response = fixture.scrape().await;
     assert!(response.status == 200 && response.text.starts_with("# This process reports no"), "{response:?}");
-    fs::remove_dir(site.attempt.join("launch")).unwrap();
-    site.assert_fails(503, "not running").await;
-    site.cluster.stop().await;
+    fs::remove_dir(fixture.attempt.join("launch")).unwrap();
+    fixture.assert_fails(503, "not running").await;
+    fixture.cluster.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Lost answers, lost dispatchers, lost nodes: what was accepted happens once, and nothing waits for ever.
+//! Tests runs under faults: lost responses from the store, lost dispatchers and lost nodes. An accepted run must execute
+//! exactly once, and must not wait forever.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,38 +14,42 @@ async fn faulty_cluster() -> (Cluster, Arc<Faulty>) {
     let mut cluster = Cluster::start(0).await;
     let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
     cluster.add_dispatcher(store.clone()).await;
-    let clear = cluster.kv.clone();
-    cluster.add_dispatcher(Arc::new(clear)).await;
+    let healthy = cluster.kv.clone();
+    cluster.add_dispatcher(Arc::new(healthy)).await;
     (cluster, store)
 }
 
 #[tokio::test]
-async fn a_lost_answer_of_the_admission_is_found_by_reading_back() {
+async fn a_lost_admission_response_is_resolved_by_reading_the_run_back() {
     let (cluster, store) = faulty_cluster().await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
     store.fail_writes("/run/", Fault::AnswerLost, 1);
-    let answer = cluster.post(0, "/run-async", &body).await;
-    assert_eq!((answer.status, answer.text.as_str()), (200, r#"{"request-id":"T1"}"#));
+    let response = cluster.post(0, "/run-async", &body).await;
+    assert_eq!((response.status, response.text.as_str()), (200, r#"{"request-id":"T1"}"#));
     cluster.completed(1, "T1").await;
     assert_eq!(node.starts(), 1);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn an_outcome_nobody_can_find_is_said_to_be_unknown() {
+async fn a_submission_with_an_unknown_outcome_returns_503_and_can_be_retried() {
     let (cluster, store) = faulty_cluster().await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
     store.fail_writes("/run/", Fault::AnswerLost, u32::MAX);
-    let answer = cluster.post(0, "/run-async", &body).await;
-    assert_eq!(answer.status, 503);
-    assert!(answer.error().contains("may have been accepted; check GET /run-async/T1"), "{}", answer.text);
-    assert!(answer.headers.contains_key("retry-after"));
+    let response = cluster.post(0, "/run-async", &body).await;
+    assert_eq!(response.status, 503);
+    assert!(
+        response.error().contains("may have been accepted; check GET /run-async/T1"),
+        "{}",
+        response.text
+    );
+    assert!(response.headers.contains_key("retry-after"));
     store.stop_failing_writes();
-    // It was accepted, as asking tells; a retry anywhere gets the answer and makes no second job.
+    // The run was in fact accepted. A retry on another dispatcher succeeds and creates no second job.
     assert_eq!(cluster.get(0, "/run-async/T1").await.status, 200);
     assert_eq!(cluster.post(1, "/run-async", &body).await.text, r#"{"request-id":"T1"}"#);
     cluster.completed(1, "T1").await;
@@ -53,35 +58,36 @@ async fn an_outcome_nobody_can_find_is_said_to_be_unknown() {
 }
 
 #[tokio::test]
-async fn a_store_without_a_leader_is_503_and_nothing_was_done() {
+async fn a_submission_to_a_leaderless_store_returns_503_and_creates_no_run() {
     let (cluster, store) = faulty_cluster().await;
     cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     store.fail_writes("/run/", Fault::NotSent, u32::MAX);
-    let answer = cluster.post(0, "/run-async", &json!({ "triggerId": "T1", "jarId": jar }).to_string()).await;
-    assert_eq!(answer.status, 503);
-    assert!(!answer.error().contains("may have been"), "{}", answer.text);
+    let response =
+        cluster.post(0, "/run-async", &json!({ "triggerId": "T1", "jarId": jar }).to_string()).await;
+    assert_eq!(response.status, 503);
+    assert!(!response.error().contains("may have been"), "{}", response.text);
     assert_eq!(cluster.get(1, "/run-async/T1").await.status, 404);
     cluster.stop().await;
 }
 
-/// Its registration outlives the store's absence for a while, and says nothing of it.
+/// The dispatcher's session survives a short outage of the store, so readiness cannot rely on the session alone.
 #[tokio::test]
-async fn a_dispatcher_is_not_ready_while_the_store_is_away() {
+async fn a_dispatcher_is_not_ready_while_the_store_is_unreachable() {
     let (cluster, store) = faulty_cluster().await;
-    let is = async |status: u16, says: &str| {
-        let seen = || async {
-            let answer = cluster.get(0, "/readyz").await;
-            (answer.status == status && answer.text.contains(says)).then_some(())
+    let until_readyz = async |status: u16, message: &str| {
+        let matches = || async {
+            let response = cluster.get(0, "/readyz").await;
+            (response.status == status && response.text.contains(message)).then_some(())
         };
-        cluster.until(seen).await;
+        cluster.until(matches).await;
     };
-    is(200, "ok").await;
+    until_readyz(200, "ok").await;
     store.set_unreachable(true);
-    is(503, "not ready: store: ").await;
-    assert!(cluster.dispatchers[0].session.borrow().is_some(), "it is registered all the time");
+    until_readyz(503, "not ready: store: ").await;
+    assert!(cluster.dispatchers[0].session.borrow().is_some(), "the dispatcher must stay registered");
     store.set_unreachable(false);
-    is(200, "ok").await;
+    until_readyz(200, "ok").await;
     cluster.stop().await;
 }
 
@@ -97,7 +103,7 @@ async fn the_run_of_a_dead_dispatcher_is_adopted_and_completed() {
         run.json["run"]["owner"].as_str().map(str::to_owned)
     };
     assert_eq!(owner().await.as_deref(), Some("d1"));
-    // It dies: its lease runs out. As it is still there it registers anew, as another incarnation.
+    // Revoke the dispatcher's lease, as if it had died. It is still running, so it registers again as a new incarnation.
     let session = cluster.dispatchers[0].session.borrow().clone().unwrap();
     assert!(cluster.kv.revoke(session.lease));
     cluster.until(|| async { owner().await.map(|_| ()) }).await;
@@ -109,14 +115,14 @@ async fn the_run_of_a_dead_dispatcher_is_adopted_and_completed() {
 }
 
 #[tokio::test]
-async fn the_job_of_a_dead_node_moves_to_the_next_attempt() {
+async fn the_job_of_a_dead_node_restarts_on_another_node() {
     let cluster = Cluster::start(2).await;
     let first = cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Forever" }).to_string();
     cluster.post(0, "/run-async", &body).await;
     cluster.completed(0, "T1").await;
-    let once = json!({
+    let no_restart = json!({
         "triggerId": "T2", "jarId": jar, "entryClass": "Forever", "flinkConfiguration": { "restart-strategy.type": "none" },
     });
     let second = cluster.node("n2", 2).await;
@@ -124,8 +130,8 @@ async fn the_job_of_a_dead_node_moves_to_the_next_attempt() {
     cluster.until(|| async { (second.starts() == 1).then_some(()) }).await;
     let run = cluster.get(1, "/run-async/T1").await;
     assert_eq!((&run.json["run"]["attempts"], &run.json["run"]["job-node"]), (&json!(2), &json!("n2")));
-    // With restart strategy none it is not started again.
-    cluster.post(0, "/run-async", &once.to_string()).await;
+    // A job with the restart strategy `none` fails instead of restarting.
+    cluster.post(0, "/run-async", &no_restart.to_string()).await;
     let job = cluster.completed(0, "T2").await.json["operation"]["jobid"].as_str().unwrap().to_owned();
     let third = cluster.node("n3", 2).await;
     second.die();
@@ -139,9 +145,10 @@ async fn the_job_of_a_dead_node_moves_to_the_next_attempt() {
     cluster.stop().await;
 }
 
-/// kuberay#2161: with its node gone and no other there, a job is not said to run, and it goes on with the next node.
+/// After the only node is lost, its job must be reported as RESTARTING, not RUNNING (compare kuberay#2161). It resumes
+/// when a new node joins.
 #[tokio::test]
-async fn the_job_of_the_only_node_waits_for_another_and_says_so() {
+async fn a_job_that_loses_the_only_node_reports_why_it_waits_and_resumes_on_a_new_node() {
     let cluster = Cluster::start(2).await;
     let only = cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -158,13 +165,13 @@ async fn the_job_of_the_only_node_waits_for_another_and_says_so() {
     }
     assert_eq!(cluster.delete(1, &format!("/jars/{jar}")).await.status, 200);
     only.die();
-    let waits = || async {
+    let wait_reason = || async {
         let record: serde_json::Value =
             serde_json::from_str(&cluster.record(&format!("/job/{job}"))).unwrap();
         Some(record["waiting"].as_str()?.to_owned())
     };
-    let why = cluster.until(waits).await;
-    assert!(why.contains("no server node"), "{why}");
+    let reason = cluster.until(wait_reason).await;
+    assert!(reason.contains("no server node"), "{reason}");
     for dispatcher in [0, 1] {
         let status = cluster.get(dispatcher, &format!("/jobs/{job}/status")).await;
         assert_eq!(status.json["status"], "RESTARTING");
@@ -176,17 +183,17 @@ async fn the_job_of_the_only_node_waits_for_another_and_says_so() {
     }
     let next = cluster.node("n2", 1).await;
     cluster.until(|| async { (next.starts() == 1).then_some(()) }).await;
-    let runs = || async {
+    let is_running = || async {
         let status = cluster.get(1, &format!("/jobs/{job}/status")).await;
         (status.json["status"] == "RUNNING").then_some(())
     };
-    cluster.until(runs).await;
+    cluster.until(is_running).await;
     cluster.stop().await;
 }
 
-/// `on-lost-store: keep`: the wish came while nobody knew yet that the node is away.
+/// The job has `on-lost-store: keep`, and the forced cancel arrives before the loss of its node is detected.
 #[tokio::test]
-async fn a_job_is_cancelled_by_force_though_its_node_went_away_later() {
+async fn a_forced_cancel_completes_if_the_node_is_lost_afterwards() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -206,9 +213,9 @@ async fn a_job_is_cancelled_by_force_though_its_node_went_away_later() {
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_claim_loses_the_job_to_another() {
+async fn an_unclaimed_job_is_placed_on_another_node() {
     let cluster = Cluster::start(1).await;
-    let deaf = cluster.deaf_node("deaf", 8).await;
+    let unresponsive = cluster.non_claiming_node("deaf", 8).await;
     let jar = cluster.upload().await;
     cluster.post(0, "/run-async", &json!({ "triggerId": "T1", "jarId": jar }).to_string()).await;
     cluster
@@ -219,26 +226,26 @@ async fn a_node_that_does_not_claim_loses_the_job_to_another() {
         .await;
     let node = cluster.node("n1", 1).await;
     cluster.completed(0, "T1").await;
-    assert_eq!((deaf.starts(), node.starts()), (0, 1));
+    assert_eq!((unresponsive.starts(), node.starts()), (0, 1));
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_changes_nothing() {
+async fn a_client_disconnect_does_not_cancel_its_job() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
     let path = format!("/jars/{jar}/run");
-    let impatient = cluster.post(0, &path, r#"{"entryClass":"Block"}"#);
-    assert!(tokio::time::timeout(Duration::from_millis(200), impatient).await.is_err());
+    let request = cluster.post(0, &path, r#"{"entryClass":"Block"}"#);
+    assert!(tokio::time::timeout(Duration::from_millis(200), request).await.is_err());
     cluster.until(|| async { (node.starts() == 1).then_some(()) }).await;
     assert_eq!(cluster.count("/job/"), 1);
     cluster.stop().await;
 }
 
-/// Read your writes across dispatchers: a run is seen everywhere as soon as its POST is answered.
+/// Read-your-writes across dispatchers: every dispatcher returns a run as soon as its POST has succeeded.
 #[tokio::test]
-async fn a_run_is_seen_by_the_other_dispatcher_at_once() {
+async fn a_new_run_is_immediately_visible_on_another_dispatcher() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;

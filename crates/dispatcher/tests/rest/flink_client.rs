@@ -1,4 +1,4 @@
-//! How a dispatcher reaches Flink: credentials, path prefixes, `http_proxy`, and `run-application`.
+//! Tests how a dispatcher connects to Flink: credentials, path prefixes, `http_proxy`, and `run-application`.
 
 use std::sync::Arc;
 
@@ -51,13 +51,13 @@ async fn start(version: &'static str) -> (Cluster, Jars) {
     let url = format!("http://user:s3cret@{}/flink/", listener.local_addr().unwrap());
     tokio::spawn(async move { axum::serve(listener, Router::new().nest("/flink", flink)).await });
     let mut cluster = Cluster::start(0).await;
-    cluster.add_dispatcher_before_flink(url).await;
+    cluster.add_dispatcher_with_flink(url).await;
     cluster.node("n1", 2).await;
     (cluster, jars)
 }
 
 #[tokio::test]
-async fn forwarded_requests_keep_our_credentials_and_get_our_prefix() {
+async fn forwarded_requests_use_the_configured_credentials_and_the_dispatchers_prefix() {
     let (cluster, _) = start("2.3.0").await;
     let headers = [("authorization", "Basic b3RoZXI6eA=="), ("x-forwarded-prefix", "/m")];
     let moved = cluster.send(0, "GET", "/old", &headers, vec![]).await;
@@ -76,7 +76,7 @@ async fn forwarded_requests_keep_our_credentials_and_get_our_prefix() {
 async fn an_error_does_not_reveal_the_password() {
     let closed = testkit::closed_port();
     let mut cluster = Cluster::start(0).await;
-    cluster.add_dispatcher_before_flink(format!("http://user:s3cret@{closed}")).await;
+    cluster.add_dispatcher_with_flink(format!("http://user:s3cret@{closed}")).await;
     for response in [cluster.get(0, "/config").await, cluster.post(0, "/jobs", "").await] {
         assert!(
             response.text.contains(&closed.to_string()) && !response.text.contains("s3cret"),
@@ -87,7 +87,7 @@ async fn an_error_does_not_reveal_the_password() {
 }
 
 #[tokio::test]
-async fn run_application_uploads_a_jar_once_and_deletes_it_with_ours() {
+async fn run_application_uploads_a_jar_to_flink_once_and_deletes_it_with_the_original() {
     let (cluster, jars) = start("2.3.0").await;
     let jar = cluster.upload().await;
     for _ in 0..2 {
@@ -116,7 +116,7 @@ async fn http_proxy_is_ignored() {
     if !testkit::in_own_process("flink_client::http_proxy_is_ignored", &environment) {
         return;
     }
-    // This uses the clients of both Flink and a node.
+    // The request uses both of the dispatcher's HTTP clients: the one for Flink and the one for nodes.
     let (cluster, _) = start("2.3.0").await;
     let run = cluster.post(0, &format!("/jars/{}/run-application", cluster.upload().await), "").await;
     assert_eq!(run.status, 202, "{}", run.text);
@@ -124,7 +124,7 @@ async fn http_proxy_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_501_gives_the_true_reason_when_a_cluster_is_configured() {
+async fn an_unsupported_operation_reports_the_specific_reason_when_flink_is_configured() {
     let (cluster, jars) = start("1.20.5").await;
     let jar = cluster.upload().await;
     let old = cluster.post(0, &format!("/jars/{jar}/run-application"), "").await;

@@ -1,4 +1,4 @@
-//! `single.enable = false`: the dispatcher is a node too. Packages are real here, only Java is missing.
+//! Tests a dispatcher that is also a node (`single.enable = false`). It stores real packages, but has no Java.
 
 use serde_json::json;
 
@@ -6,16 +6,16 @@ use crate::support;
 use crate::support::http::Part;
 use crate::support::{Cluster, hello_jar};
 
-/// One dispatcher that hosts JobMasters, in a directory of its own.
-async fn hosting() -> (Cluster, tempfile::TempDir) {
+/// Starts one dispatcher that hosts JobMasters. Also returns its directory.
+async fn start_hosting() -> (Cluster, tempfile::TempDir) {
     let mut cluster = Cluster::start(0).await;
     let directory = cluster.host("d1").await;
     (cluster, directory)
 }
 
 #[tokio::test]
-async fn a_dispatcher_that_hosts_is_a_server_node() {
-    let (cluster, _directory) = hosting().await;
+async fn a_hosting_dispatcher_is_also_a_server_node() {
+    let (cluster, _directory) = start_hosting().await;
     let nodes = cluster.get(0, "/nodes").await;
     let node = &nodes.json["nodes"][0];
     assert_eq!(
@@ -43,7 +43,7 @@ async fn a_dispatcher_that_hosts_is_a_server_node() {
 
 #[tokio::test]
 async fn a_deleted_jar_is_gone_from_the_store_and_the_disk() {
-    let (cluster, directory) = hosting().await;
+    let (cluster, directory) = start_hosting().await;
     let jar = cluster.upload().await;
     let packages = directory.path().join("work/icp");
     assert_eq!(std::fs::read_dir(&packages).unwrap().count(), 1);
@@ -63,8 +63,8 @@ async fn a_deleted_jar_is_gone_from_the_store_and_the_disk() {
 }
 
 #[tokio::test]
-async fn a_package_is_created_looked_at_and_removed_through_the_front() {
-    let (cluster, _directory) = hosting().await;
+async fn a_package_is_created_inspected_and_removed_through_the_rest_api() {
+    let (cluster, _directory) = start_hosting().await;
     let files = [Part::file("file", "lib/a.txt", b"one"), Part::file("file", "b.bin", b"two")];
     let (content_type, body) = support::multipart(&files);
     let put = |body: Vec<u8>| {
@@ -78,11 +78,11 @@ async fn a_package_is_created_looked_at_and_removed_through_the_front() {
     let created = put(body.clone()).await;
     assert_eq!(created.status, 200, "{}", created.text);
     assert_eq!((&created.json["status"], &created.json["nodes"][0]["node"]), (&json!("READY"), &json!("d1")));
-    assert_eq!(put(body).await.status, 200, "the same content again");
+    assert_eq!(put(body).await.status, 200, "a create with the same content is idempotent");
     let (_, other) = support::multipart(&[Part::file("file", "b.bin", b"three")]);
-    let refused = put(other).await;
-    assert_eq!(refused.status, 409, "{}", refused.text);
-    assert!(refused.error().contains("already exists"), "{}", refused.text);
+    let rejected = put(other).await;
+    assert_eq!(rejected.status, 409, "{}", rejected.text);
+    assert!(rejected.error().contains("already exists"), "{}", rejected.text);
 
     let status = cluster.get(0, "/icp/mylib/latest").await;
     assert_eq!(
@@ -101,7 +101,7 @@ async fn a_package_is_created_looked_at_and_removed_through_the_front() {
         on_node.text
     );
 
-    // A run that names it waits for nothing; one that names another is refused.
+    // A run that uses the package is accepted. A run that needs a missing version is rejected.
     let jar = cluster.upload().await;
     let with = |package: &str| json!({ "jarId": jar, "packages": [package] }).to_string();
     assert_eq!(cluster.post(0, "/run-async", &with("mylib")).await.status, 200);
@@ -118,10 +118,10 @@ async fn a_package_is_created_looked_at_and_removed_through_the_front() {
     cluster.stop().await;
 }
 
-/// Files that were put there by hand, from the front to the disk and back.
+/// An operator copies the files into the node's package directory and then registers them.
 #[tokio::test]
-async fn files_in_their_place_are_registered_through_the_front() {
-    let (cluster, directory) = hosting().await;
+async fn files_already_on_a_node_are_registered_as_a_package() {
+    let (cluster, directory) = start_hosting().await;
     let root = directory.path().join("work/icp/mylib/1.0.0");
     let register = async || cluster.post(0, "/icp/mylib/1.0.0/register?nodes=all", "").await;
     let missing = register().await;
@@ -132,7 +132,11 @@ async fn files_in_their_place_are_registered_through_the_front() {
         missing.text
     );
     assert_eq!(missing.json["rows"], json!([{ "node": "d1", "file": "*", "state": "MISSING" }]));
-    assert_eq!(cluster.get(0, "/icp/mylib/1.0.0").await.status, 404, "no record stays");
+    assert_eq!(
+        cluster.get(0, "/icp/mylib/1.0.0").await.status,
+        404,
+        "a failed registration leaves no record"
+    );
     std::fs::create_dir_all(root.join("lib")).unwrap();
     std::fs::write(root.join("lib/a.txt"), "one").unwrap();
     let done = register().await;
@@ -146,31 +150,31 @@ async fn files_in_their_place_are_registered_through_the_front() {
     cluster.stop().await;
 }
 
-/// A JAR sent along lives as long as its job.
+/// A JAR that is attached to a submission is stored as a private package.
 #[tokio::test]
-async fn a_private_package_goes_when_its_job_is_over() {
-    let (cluster, _directory) = hosting().await;
+async fn a_private_package_is_removed_when_its_job_ends() {
+    let (cluster, _directory) = start_hosting().await;
     let jar = hello_jar();
     let parts = [Part::text("triggerId", "T1"), Part::file("jarfile", "hello.jar", &jar)];
     assert_eq!(cluster.post_multipart(0, "/run-async", &parts).await.status, 200);
-    assert_eq!(cluster.get(0, "/jars").await.json["files"], json!([]), "it is no uploaded JAR");
+    assert_eq!(cluster.get(0, "/jars").await.json["files"], json!([]), "an attached JAR is not listed");
     cluster.completed(0, "T1").await;
     cluster.until(|| async { (cluster.count("/icp/") == 0).then_some(()) }).await;
     cluster.stop().await;
 }
 
-/// What metactl deploys for a run alone: it waits for the run, and goes when no job needs it.
+/// metactl creates a private package for a single run. After a grace period, it is removed unless a job needs it.
 #[tokio::test]
-async fn a_package_created_as_private_goes_by_itself() {
-    let (cluster, directory) = hosting().await;
+async fn an_unused_private_package_is_removed_automatically() {
+    let (cluster, directory) = start_hosting().await;
     let (content_type, body) = support::multipart(&[Part::file("file", "dep.jar", b"one")]);
     let headers = [("content-type", content_type.as_str())];
     let put = async |query: &str| {
         cluster.send(0, "PUT", &format!("/icp/dep/1.0.0{query}"), &headers, body.clone()).await
     };
-    let refused = put("?private=perhaps").await;
+    let rejected = put("?private=perhaps").await;
     assert_eq!(
-        (refused.status, refused.error()),
+        (rejected.status, rejected.error()),
         (400, "private: expected true or false, found \"perhaps\"")
     );
     let created = put("?private").await;
@@ -181,10 +185,10 @@ async fn a_package_created_as_private_goes_by_itself() {
     cluster.stop().await;
 }
 
-/// The list through one dispatcher, the files through the other, whichever node coordinates.
+/// The client sends the file list first and then the files. Any dispatcher accepts them, whichever node coordinates.
 #[tokio::test]
-async fn a_package_is_listed_first_and_its_files_go_through_any_dispatcher() {
-    let (mut cluster, one) = hosting().await;
+async fn an_upload_started_on_one_dispatcher_continues_on_any_other() {
+    let (mut cluster, one) = start_hosting().await;
     let two = cluster.host("d2").await;
     let files = [("lib/a.jar", &b"first"[..]), ("b.jar", b"second")];
     let digest = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();
@@ -198,6 +202,7 @@ async fn a_package_is_listed_first_and_its_files_go_through_any_dispatcher() {
         let path = format!("/icp/app/1.0.0?{query}");
         cluster.send(dispatcher, "PUT", &path, &as_json, body.as_bytes().to_vec()).await
     };
+    // Start the upload with the file list.
     assert_eq!(put(0, "", "[").await.status, 400);
     assert_eq!(
         put(0, "reqest=x", &list).await.error(),
@@ -206,31 +211,36 @@ async fn a_package_is_listed_first_and_its_files_go_through_any_dispatcher() {
     let begun = put(0, "request=r1", &list).await;
     assert_eq!((begun.status, begun.json["missing"].as_array().unwrap().len()), (202, 2), "{}", begun.text);
     let op = begun.json["op"].as_str().unwrap().to_owned();
-    for at in 0..2 {
+    // Both dispatchers know the upload, and a retry returns the same operation.
+    for dispatcher_index in 0..2 {
         let upload = format!("/icp/app/1.0.0/upload?op={op}");
-        assert_eq!(cluster.get(at, &upload).await.json["missing"], begun.json["missing"]);
-        assert_eq!(cluster.get(at, "/icp/app/1.0.0/upload?op=other").await.status, 404);
-        assert_eq!(cluster.get(at, "/icp/app/1.0.0/upload").await.status, 400);
-        let again = put(at, "request=r1", &list).await;
+        assert_eq!(cluster.get(dispatcher_index, &upload).await.json["missing"], begun.json["missing"]);
+        assert_eq!(cluster.get(dispatcher_index, "/icp/app/1.0.0/upload?op=other").await.status, 404);
+        assert_eq!(cluster.get(dispatcher_index, "/icp/app/1.0.0/upload").await.status, 400);
+        let again = put(dispatcher_index, "request=r1", &list).await;
         assert_eq!((again.status, again.json["op"].as_str()), (202, Some(&*op)), "{}", again.text);
     }
-    for (at, (_, bytes)) in files.iter().enumerate() {
+    // Send each file through a different dispatcher. Wrong content and a wrong offset are rejected first.
+    for (dispatcher_index, (_, bytes)) in files.iter().enumerate() {
         let path = format!("/icp/app/1.0.0/files/{}?op={op}", digest(bytes));
-        let wrong = cluster.send(at, "PUT", &path, &[], b"other".to_vec()).await;
+        let wrong = cluster.send(dispatcher_index, "PUT", &path, &[], b"other".to_vec()).await;
         assert_eq!(wrong.status, if bytes.len() == 5 { 422 } else { 200 }, "{}", wrong.text);
         let offset = if bytes.len() == 5 { 0 } else { 5 };
-        let past = cluster.send(at, "PUT", &format!("{path}&offset=3"), &[], b"x".to_vec()).await;
+        let past =
+            cluster.send(dispatcher_index, "PUT", &format!("{path}&offset=3"), &[], b"x".to_vec()).await;
         assert_eq!((past.status, past.json["reason"].as_str()), (409, Some("OFFSET")), "{}", past.text);
         if offset == 0 {
-            let sent = cluster.send(at, "PUT", &path, &[], bytes.to_vec()).await;
+            let sent = cluster.send(dispatcher_index, "PUT", &path, &[], bytes.to_vec()).await;
             assert_eq!((sent.status, &sent.json["received"]), (200, &json!(bytes.len())), "{}", sent.text);
         } else {
-            // Five wrong bytes are there, and one more makes the file whole, and wrong: from the start again.
-            let last = cluster.send(at, "PUT", &format!("{path}&offset=5"), &[], b"x".to_vec()).await;
+            // The node holds five wrong bytes. A sixth completes the file with a wrong digest, so the upload restarts.
+            let last =
+                cluster.send(dispatcher_index, "PUT", &format!("{path}&offset=5"), &[], b"x".to_vec()).await;
             assert_eq!(last.status, 422, "{}", last.text);
-            assert_eq!(cluster.send(at, "PUT", &path, &[], bytes.to_vec()).await.status, 200);
+            assert_eq!(cluster.send(dispatcher_index, "PUT", &path, &[], bytes.to_vec()).await.status, 200);
         }
     }
+    // The package becomes READY on both nodes, and the upload is closed.
     cluster
         .until(|| async { (cluster.get(1, "/icp/app/1.0.0").await.json["status"] == "READY").then_some(()) })
         .await;
@@ -239,9 +249,9 @@ async fn a_package_is_listed_first_and_its_files_go_through_any_dispatcher() {
             assert_eq!(std::fs::read(directory.path().join("work/icp/app/1.0.0").join(path)).unwrap(), bytes);
         }
     }
-    let over = cluster.get(0, &format!("/icp/app/1.0.0/upload?op={op}")).await;
-    assert_eq!(over.status, 409);
-    assert!(over.error().contains("READY"), "{}", over.text);
+    let finished = cluster.get(0, &format!("/icp/app/1.0.0/upload?op={op}")).await;
+    assert_eq!(finished.status, 409);
+    assert!(finished.error().contains("READY"), "{}", finished.text);
     assert_eq!(put(1, "request=r1", &list).await.json["status"], "READY");
     cluster.stop().await;
 }

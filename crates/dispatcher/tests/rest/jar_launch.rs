@@ -1,4 +1,4 @@
-//! Tests that a JAR which only an upgraded node launches correctly requires such a node.
+//! Tests that a job requires the `jar-launch` capability if only an upgraded node can launch its JAR correctly.
 
 use std::io::{Cursor, Write};
 
@@ -8,8 +8,8 @@ use crate::support::Cluster;
 use crate::support::http::Part;
 
 fn jar(manifest: &str, entry: &str) -> Vec<u8> {
-    let (mut writer, options) =
-        (zip::ZipWriter::new(Cursor::new(Vec::new())), zip::write::SimpleFileOptions::default());
+    let mut writer = zip::ZipWriter::new(Cursor::new(Vec::new()));
+    let options = zip::write::SimpleFileOptions::default();
     writer.start_file(entry, options).unwrap();
     writer.start_file("META-INF/MANIFEST.MF", options).unwrap();
     writer.write_all(manifest.as_bytes()).unwrap();

@@ -1,4 +1,4 @@
-//! `/jars` and what is around it: which node takes an upload, what is left behind, what is turned off.
+//! Tests the `/jars` routes: which node stores an upload, how leftovers are cleaned up, and limits on submission.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use records::keys::{NodeKey, UnitKey};
 use records::nodes::{Register, register};
 use records::record::{Fault, Node, Role};
-use records::{Scope, UnitId, View, carry_out};
+use records::{Scope, UnitId, View, commit};
 use serde_json::json;
 
 use crate::support::http::Part;
@@ -16,9 +16,13 @@ use crate::support::{Cluster, hello_jar};
 async fn without_a_server_node_an_upload_is_503_and_says_what_to_do() {
     let cluster = Cluster::start(1).await;
     let jar = hello_jar();
-    let answer = cluster.post_multipart(0, "/jars/upload", &[Part::file("f", "x.jar", &jar)]).await;
-    assert_eq!(answer.status, 503);
-    assert!(answer.error().contains("or set jobmanager.jobmaster.single.enable = false"), "{}", answer.text);
+    let response = cluster.post_multipart(0, "/jars/upload", &[Part::file("f", "x.jar", &jar)]).await;
+    assert_eq!(response.status, 503);
+    assert!(
+        response.error().contains("or set jobmanager.jobmaster.single.enable = false"),
+        "{}",
+        response.text
+    );
     let parts = [Part::text("triggerId", "T1"), Part::file("f", "x.jar", &jar)];
     assert_eq!(cluster.post_multipart(0, "/run-async", &parts).await.status, 503);
     assert_eq!((cluster.count("/jar/"), cluster.count("/run/")), (0, 0));
@@ -26,28 +30,28 @@ async fn without_a_server_node_an_upload_is_503_and_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn an_upload_goes_to_the_next_node_if_one_cannot_take_it() {
+async fn an_upload_fails_over_to_the_next_node() {
     let cluster = Cluster::start(1).await;
     let (one, two) = (cluster.node("n1", 1).await, cluster.node("n2", 1).await);
-    one.refuse_next(507, "no space left");
-    two.refuse_next(507, "no space left");
+    one.reject_next_put(507, "no space left");
+    two.reject_next_put(507, "no space left");
     let jar = hello_jar();
     let parts = [Part::file("f", "x.jar", &jar)];
     assert_eq!(cluster.post_multipart(0, "/jars/upload", &parts).await.status, 507);
-    one.refuse_next(507, "no space left");
+    one.reject_next_put(507, "no space left");
     for _ in 0..4 {
         cluster.upload().await;
     }
-    // Two refusals at first, then four packages, and one more refusal if the first node was asked.
+    // Two rejected PUTs, then four successful ones, and one more rejection if an upload tried the first node.
     assert!((6..=7).contains(&(one.puts() + two.puts())));
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn an_upload_to_a_frozen_node_ends_with_its_registration() {
+async fn an_upload_to_a_frozen_node_fails_when_its_lease_expires() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node("n1", 1).await;
-    node.freeze_next();
+    node.hang_next_put();
     let jar = hello_jar();
     let parts = [Part::file("f", "x.jar", &jar)];
     let upload = cluster.post_multipart(0, "/jars/upload", &parts);
@@ -55,24 +59,25 @@ async fn an_upload_to_a_frozen_node_ends_with_its_registration() {
         cluster.until(|| async { (node.puts() == 1).then_some(()) }).await;
         node.die();
     };
-    let (answer, ()) = tokio::join!(upload, death);
-    assert_eq!(answer.status, 502);
-    assert!(answer.error().contains("its registration has expired"), "{}", answer.text);
+    let (response, ()) = tokio::join!(upload, death);
+    assert_eq!(response.status, 502);
+    assert!(response.error().contains("its registration has expired"), "{}", response.text);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_dispatcher_that_reaches_no_node_is_named_and_yields_only_to_another() {
+async fn a_dispatcher_that_reaches_no_node_reports_a_fault_and_is_unready_only_if_another_exists() {
     let mut cluster = Cluster::start(0).await;
     let kv = cluster.kv.clone();
     cluster.add_dispatcher_with(Arc::new(kv.clone()), |options| options.lease = Duration::from_secs(2)).await;
-    let record = || View::from(kv.snapshot()).get(&NodeKey { node: "d1".into() }).unwrap().map(|it| it.value);
+    let record =
+        || View::from(kv.snapshot()).get(&NodeKey { node: "d1".into() }).unwrap().map(|node| node.value);
     let template = record().unwrap();
     let add = async |name: &str, role| {
         let node_address = Some(testkit::closed_port().to_string());
         let node = Node { roles: vec![role], node_address, boot: name.into(), ..template.clone() };
         let request = Register { name: name.into(), node, lease: kv.grant(Duration::from_secs(600)).id };
-        carry_out(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
+        commit(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
     };
     let cluster_ref = &cluster;
     let until = async |has_fault: bool, readyz: u16| {
@@ -85,24 +90,31 @@ async fn a_dispatcher_that_reaches_no_node_is_named_and_yields_only_to_another()
     let jar = hello_jar();
     let parts = [Part::text("triggerId", "t"), Part::file("f", "x.jar", &jar)];
     let rejects = async |text: &str| {
-        let answer = cluster_ref.post_multipart(0, "/run-async", &parts).await;
-        assert!(answer.status == 503 && answer.error().contains(text), "{}: {}", answer.status, answer.text);
+        let response = cluster_ref.post_multipart(0, "/run-async", &parts).await;
+        assert!(
+            response.status == 503 && response.error().contains(text),
+            "{}: {}",
+            response.status,
+            response.text
+        );
     };
 
+    // The only node is unreachable. The only dispatcher reports the fault, but stays ready.
     add("n1", Role::Jobmaster).await;
     until(true, 200).await;
     rejects("dispatcher d1 failed to connect").await;
+    // Once a second dispatcher exists, the first becomes unready.
     add("d2", Role::Dispatcher).await;
     until(true, 503).await;
     rejects("dispatcher d1 reaches no node").await;
-    // One unreachable node among others is no fault of the dispatcher.
+    // The fault clears when any node is reachable.
     cluster.node("n2", 1).await;
     until(false, 200).await;
     cluster.upload().await;
     cluster.stop().await;
 }
 
-/// The JAR stays usable after the dispatcher that received it has stopped.
+/// A node stores the JAR, so a dispatcher that did not receive the upload can list and run it.
 #[tokio::test]
 async fn a_jar_is_usable_from_every_dispatcher() {
     let cluster = Cluster::start(2).await;
@@ -121,7 +133,7 @@ async fn a_jar_is_usable_from_every_dispatcher() {
 
 /// A cleaner of temporary files deletes the spool directory while the server runs.
 #[tokio::test]
-async fn uploads_go_on_when_the_spool_directory_is_gone() {
+async fn uploads_succeed_after_the_spool_directory_is_deleted() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 2).await;
     std::fs::remove_dir_all(cluster.spool_of(0)).unwrap();
@@ -129,17 +141,17 @@ async fn uploads_go_on_when_the_spool_directory_is_gone() {
     let list = cluster.get(0, "/jars").await;
     assert_eq!((list.status, &list.json["files"][0]["id"]), (200, &json!(jar)));
     let left = std::fs::read_dir(cluster.spool_of(0)).unwrap().count();
-    assert_eq!(left, 0, "and are taken away when a node has them");
+    assert_eq!(left, 0, "a spooled file must be deleted once a node has stored it");
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_package_that_no_jar_id_names_is_swept() {
+async fn a_jar_package_without_a_jar_id_is_garbage_collected() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
     let kept = cluster.upload().await;
-    // As if the dispatcher had died before it put the id.
+    // Delete the JAR id, as if the dispatcher had died before it wrote that key.
     let key = format!("/jar/{}", records::keys::encode_segment(&jar));
     let txn = meta_types::Txn { success: vec![meta_types::Op::delete(key)], ..Default::default() };
     cluster.kv.apply_txn(&txn).unwrap();
@@ -170,7 +182,7 @@ async fn submission_can_be_turned_off() {
     assert!(upload.error().contains("web.submit.enable"), "{}", upload.text);
     assert_eq!(cluster.post(0, "/run-async?jarId=x", "").await.status, 403);
     assert_eq!(cluster.post(0, "/jars/x/run", "").await.status, 403);
-    assert_eq!(cluster.get(0, "/jars/x/plan").await.status, 403, "it runs main(), too");
+    assert_eq!(cluster.get(0, "/jars/x/plan").await.status, 403, "a plan also runs main()");
     assert_eq!(cluster.get(0, "/config").await.json["features"]["web-submit"], false);
     assert_eq!(cluster.get(0, "/jars").await.status, 200);
     cluster.stop().await;
@@ -182,16 +194,16 @@ async fn an_upload_above_the_limit_is_413() {
     let kv = Arc::new(cluster.kv.clone());
     cluster.add_dispatcher_with(kv, |options| options.upload_max_bytes = process_kit::ByteSize(1000)).await;
     cluster.node("n1", 1).await;
-    let answer = cluster.post_multipart(0, "/jars/upload", &[Part::file("f", "x.jar", &[0; 2000])]).await;
-    assert_eq!(answer.status, 413, "{}", answer.text);
-    assert!(answer.error().contains("web.upload.max-bytes"), "{}", answer.text);
+    let response = cluster.post_multipart(0, "/jars/upload", &[Part::file("f", "x.jar", &[0; 2000])]).await;
+    assert_eq!(response.status, 413, "{}", response.text);
+    assert!(response.error().contains("web.upload.max-bytes"), "{}", response.text);
     let spool = std::fs::read_dir(cluster.spool_of(0)).unwrap().count();
     assert_eq!(spool, 0, "nothing is left on the disk");
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn head_is_no_route_and_figures_are_served() {
+async fn head_returns_404_and_metrics_are_served() {
     let cluster = Cluster::start(1).await;
     assert_eq!(cluster.send(0, "HEAD", "/overview", &[], vec![]).await.status, 404);
     let metrics = cluster.get(0, "/metrics").await;

@@ -1,4 +1,4 @@
-//! Tests that a dispatcher serves finished work although its watch cache holds only live work.
+//! Tests that a dispatcher reports ended jobs, although its watch cache holds only live runs and jobs.
 
 use std::sync::Arc;
 

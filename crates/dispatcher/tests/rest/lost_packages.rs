@@ -4,7 +4,7 @@ use meta_client::Kv as _;
 use records::jobs::{Release, claim, claimable, release_job};
 use records::keys::{CopyKey, JobKey, NodeKey};
 use records::packages::{CopyReport, failed, present};
-use records::{Scope, View, carry_out};
+use records::{Scope, View, commit};
 use serde_json::json;
 
 use crate::support::Cluster;
@@ -12,7 +12,8 @@ use crate::support::Cluster;
 #[tokio::test]
 async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     let cluster = Cluster::start(1).await;
-    let (kv, me) = (&cluster.kv, cluster.deaf_node("n1", 1).await.me());
+    let kv = &cluster.kv;
+    let me = cluster.non_claiming_node("n1", 1).await.me();
     let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await, "entryClass": "Forever" });
     assert_eq!(cluster.post(0, "/run-async", &body.to_string()).await.status, 200);
     let load = || async { View::load(kv, Scope::everything()).await.unwrap() };
@@ -26,13 +27,11 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     let (key, copy) = view.all::<CopyKey>().unwrap().remove(0);
     let report = CopyReport { unit: key.unit, op: copy.op.clone(), me: me.clone(), for_job: None };
     let all = Scope::everything();
-    let epoch = carry_out(kv, &all, |view| claim(view, &job, &me, lease)).await.unwrap().answer;
-    carry_out(kv, &all, |view| failed(view, &report, "no source")).await.unwrap();
-    carry_out(kv, &all, |view| {
-        release_job(view, Release::new(&job, epoch, "no source", 0).unstarted(Some(1)))
-    })
-    .await
-    .unwrap();
+    let epoch = commit(kv, &all, |view| claim(view, &job, &me, lease)).await.unwrap().result;
+    commit(kv, &all, |view| failed(view, &report, "no source")).await.unwrap();
+    commit(kv, &all, |view| release_job(view, Release::new(&job, epoch, "no source", 0).unstarted(Some(1))))
+        .await
+        .unwrap();
 
     let reason = format!("no live node has package {}", report.unit);
     let waiting = cluster.until(|| async {
@@ -40,7 +39,7 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
         found.waiting.as_ref()?.starts_with(&reason).then_some(found)
     });
     assert_eq!(waiting.await.placed, None);
-    carry_out(kv, &all, |view| present(view, &report, 1)).await.unwrap();
+    commit(kv, &all, |view| present(view, &report, 1)).await.unwrap();
     placed().await;
     cluster.stop().await;
 }

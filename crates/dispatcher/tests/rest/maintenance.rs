@@ -1,5 +1,5 @@
-//! What operators ask through any dispatcher: check, pull, refs, a node's truth, a removal's dry run. The nodes are
-//! real, where bytes matter.
+//! Tests the package maintenance routes: check, repair, pull, references, a node's inventory, and the dry run of a
+//! removal. Tests that depend on files use real nodes.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -13,11 +13,11 @@ use process_kit::{ByteSize, Shutdown};
 use records::nodes::{Register, register};
 use records::packages::{CopyReport, Remove, present, remove};
 use records::record::{Node as NodeRecord, Role};
-use records::{Scope, UnitId, carry_out};
+use records::{Scope, UnitId, commit};
 use serde_json::{Value, json};
 
-use crate::support::http::{Answer, Part};
-use crate::support::{Cluster, PATIENCE, multipart};
+use crate::support::http::{Part, TestResponse};
+use crate::support::{Cluster, WAIT_TIMEOUT, multipart};
 
 struct RealNode {
     node: Node,
@@ -25,7 +25,7 @@ struct RealNode {
     work_dir: PathBuf,
 }
 
-/// Dispatchers that leave the rows of dead nodes alone for the time of a test, and a directory for nodes.
+/// Starts dispatchers whose long grace period keeps the copy records of dead nodes. Also returns a directory for nodes.
 async fn cluster(dispatchers: usize) -> (Cluster, tempfile::TempDir) {
     let mut cluster = Cluster::start(0).await;
     for _ in 0..dispatchers {
@@ -52,7 +52,7 @@ async fn real_node(cluster: &Cluster, dir: &Path, name: &str) -> RealNode {
     let shutdown = Shutdown::new();
     let node = Node::start(Arc::new(cluster.kv.clone()), options, shutdown.clone()).await.unwrap();
     let mut session = node.session();
-    tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
     RealNode { node, shutdown, work_dir }
 }
 
@@ -61,7 +61,8 @@ impl RealNode {
         self.work_dir.join("icp/lib/1.0.0")
     }
 
-    fn flip(&self, file: &str) {
+    /// Corrupts a file of the package by flipping one bit.
+    fn corrupt(&self, file: &str) {
         let at = self.package().join(file);
         let mut bytes = std::fs::read(&at).unwrap();
         bytes[0] ^= 1;
@@ -73,7 +74,7 @@ impl RealNode {
     }
 
     async fn stop(&self) {
-        self.shutdown.finish(PATIENCE).await;
+        self.shutdown.finish(WAIT_TIMEOUT).await;
     }
 }
 
@@ -81,18 +82,18 @@ async fn create(cluster: &Cluster, query: &str) {
     let parts = [Part::file("f", "a.jar", b"one"), Part::file("f", "lib/b.jar", b"two")];
     let (content_type, body) = multipart(&parts);
     let path = format!("/icp/lib/1.0.0?{query}");
-    let answer = cluster.send(0, "PUT", &path, &[("content-type", &content_type)], body).await;
-    assert_eq!(answer.status, 200, "{}", answer.text);
+    let response = cluster.send(0, "PUT", &path, &[("content-type", &content_type)], body).await;
+    assert_eq!(response.status, 200, "{}", response.text);
 }
 
 async fn check(cluster: &Cluster, dispatcher: usize, query: &str) -> Value {
-    let answer = cluster.post(dispatcher, &format!("/icp/lib/1.0.0/check?{query}"), "").await;
-    assert_eq!(answer.status, 200, "{}", answer.text);
-    answer.json
+    let response = cluster.post(dispatcher, &format!("/icp/lib/1.0.0/check?{query}"), "").await;
+    assert_eq!(response.status, 200, "{}", response.text);
+    response.json
 }
 
-/// A node that is registered, says that it has the package, and answers at this address.
-async fn pretender(cluster: &Cluster, address: String) {
+/// Registers a node `zz` with this address, and records that it has a copy of the package.
+async fn register_fake_holder(cluster: &Cluster, address: String) {
     let lease = cluster.kv.grant(Duration::from_secs(600)).id;
     let node = NodeRecord {
         roles: vec![Role::Jobmaster],
@@ -112,46 +113,46 @@ async fn pretender(cluster: &Cluster, address: String) {
     };
     let request = Register { name: "zz".into(), node, lease };
     let me =
-        carry_out(&cluster.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().answer;
+        commit(&cluster.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().result;
     let unit = UnitId::new("lib", "1.0.0").unwrap();
     let scope = Scope::package(&unit);
     let op = cluster.get(0, "/icp/lib/1.0.0").await.json["op"].as_str().unwrap().to_owned();
     let report = CopyReport { unit, op, me, for_job: None };
-    carry_out(&cluster.kv, &scope, |view| present(view, &report, 6)).await.unwrap();
+    commit(&cluster.kv, &scope, |view| present(view, &report, 6)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_check_names_the_damaged_file_on_its_node_and_a_repair_mends_it() {
+async fn a_check_reports_a_corrupt_file_and_a_repair_restores_it() {
     let (cluster, dir) = cluster(2).await;
     let (n1, n2) = (real_node(&cluster, dir.path(), "n1").await, real_node(&cluster, dir.path(), "n2").await);
     create(&cluster, "nodes=all").await;
     let clean = check(&cluster, 0, "").await;
-    let fine = |node: &str| json!({ "node": node, "file": "*", "state": "OK" });
-    assert_eq!((&clean["clean"], &clean["rows"]), (&json!(true), &json!([fine("n1"), fine("n2")])));
+    let ok_row = |node: &str| json!({ "node": node, "file": "*", "state": "OK" });
+    assert_eq!((&clean["clean"], &clean["rows"]), (&json!(true), &json!([ok_row("n1"), ok_row("n2")])));
     assert_eq!((&clean["files"], &clean["bytes"], clean.get("repair")), (&json!(2), &json!(6), None));
 
-    n2.flip("lib/b.jar");
+    n2.corrupt("lib/b.jar");
     let found = check(&cluster, 1, "").await;
     let damaged = json!({ "node": "n2", "file": "lib/b.jar", "state": "CORRUPT" });
-    assert_eq!((&found["clean"], &found["rows"]), (&json!(false), &json!([fine("n1"), damaged])));
+    assert_eq!((&found["clean"], &found["rows"]), (&json!(false), &json!([ok_row("n1"), damaged])));
     let status = cluster.get(0, "/icp/lib/1.0.0").await;
     assert_eq!(status.json["nodes"][1]["status"], "PRESENT", "a check writes nothing");
 
-    let mending = check(&cluster, 1, "repair=true").await;
-    assert_eq!(mending["clean"], false, "it tells what it found");
-    assert_eq!(mending["repair"], json!([{ "node": "n2", "state": "BEGUN", "uses": 0 }]));
+    let repairing = check(&cluster, 1, "repair=true").await;
+    assert_eq!(repairing["clean"], false, "the report shows the state before the repair");
+    assert_eq!(repairing["repair"], json!([{ "node": "n2", "state": "BEGUN", "uses": 0 }]));
     cluster
         .until(|| async {
             let status = cluster.get(0, "/icp/lib/1.0.0").await;
             (status.json["nodes"][1]["status"] == "PRESENT").then_some(())
         })
         .await;
-    assert_eq!(check(&cluster, 0, "").await["rows"], json!([fine("n1"), fine("n2")]));
+    assert_eq!(check(&cluster, 0, "").await["rows"], json!([ok_row("n1"), ok_row("n2")]));
 
-    // A node that is gone, one that never answers.
+    // A stopped node and a node that never responds are both reported as unreachable.
     n1.stop().await;
     let silent = std::net::TcpListener::bind(testkit::own_port()).unwrap();
-    pretender(&cluster, silent.local_addr().unwrap().to_string()).await;
+    register_fake_holder(&cluster, silent.local_addr().unwrap().to_string()).await;
     let found = check(&cluster, 0, "timeout_ms=3000").await;
     let states: Vec<_> = found["rows"].as_array().unwrap().iter().map(|row| &row["state"]).collect();
     assert_eq!(states, ["UNREACHABLE", "OK", "UNREACHABLE"], "{found}");
@@ -161,17 +162,17 @@ async fn a_check_names_the_damaged_file_on_its_node_and_a_repair_mends_it() {
     cluster.stop().await;
 }
 
-/// The rows would be about a package that is being removed.
+/// The package is removed during the check, so the results would be meaningless.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_package_that_changes_while_it_is_checked_has_no_rows() {
+async fn a_check_fails_if_the_package_changes_meanwhile() {
     let (cluster, dir) = cluster(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     create(&cluster, "nodes=all").await;
     let kv = cluster.kv.clone();
     let verify = move || async move {
         let unit = UnitId::new("lib", "1.0.0").unwrap();
-        let wish = Remove { unit: unit.clone(), op: None, reason: "meanwhile".into() };
-        carry_out(&kv, &Scope::package(&unit), |view| remove(view, &wish)).await.unwrap();
+        let removal = Remove { unit: unit.clone(), op: None, reason: "meanwhile".into() };
+        commit(&kv, &Scope::package(&unit), |view| remove(view, &removal)).await.unwrap();
         Json(json!({ "op": "x", "files": 2, "rows": [], "left_off": 0, "repair": null }))
     };
     let app = axum::Router::new()
@@ -180,21 +181,21 @@ async fn a_package_that_changes_while_it_is_checked_has_no_rows() {
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let server = tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
-    pretender(&cluster, address).await;
-    let answer = cluster.post(0, "/icp/lib/1.0.0/check", "").await;
-    assert_eq!(answer.status, 409, "{}", answer.text);
-    assert!(answer.error().starts_with("CHANGED_DURING_CHECK: lib:1.0.0"), "{}", answer.text);
-    // And from the start, one that is not READY.
-    let answer = cluster.post(0, "/icp/lib/1.0.0/check", "").await;
-    assert_eq!(answer.status, 409);
-    assert!(answer.error().starts_with("UNIT_NOT_READY: "), "{}", answer.text);
+    register_fake_holder(&cluster, address).await;
+    let response = cluster.post(0, "/icp/lib/1.0.0/check", "").await;
+    assert_eq!(response.status, 409, "{}", response.text);
+    assert!(response.error().starts_with("CHANGED_DURING_CHECK: lib:1.0.0"), "{}", response.text);
+    // A check of a package that is not READY is rejected immediately.
+    let response = cluster.post(0, "/icp/lib/1.0.0/check", "").await;
+    assert_eq!(response.status, 409);
+    assert!(response.error().starts_with("UNIT_NOT_READY: "), "{}", response.text);
     server.abort();
     n1.stop().await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pull_brings_a_package_to_a_node() {
+async fn a_pull_copies_a_package_to_a_node() {
     let (cluster, dir) = cluster(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     create(&cluster, "nodes=n1").await;
@@ -205,28 +206,28 @@ async fn a_pull_brings_a_package_to_a_node() {
     assert_eq!(std::fs::read(n2.package().join("lib/b.jar")).unwrap(), b"two");
     assert_eq!(check(&cluster, 0, "").await["rows"].as_array().unwrap().len(), 2);
 
-    let asked = |path: &'static str| cluster.post(0, path, "");
-    let is = |answer: &Answer, status: u16, text: &str| {
-        assert_eq!(answer.status, status, "{}", answer.text);
-        assert!(answer.error().contains(text), "{text}: {}", answer.text);
+    let pull = |path: &'static str| cluster.post(0, path, "");
+    let assert_error = |response: &TestResponse, status: u16, text: &str| {
+        assert_eq!(response.status, status, "{}", response.text);
+        assert!(response.error().contains(text), "{text}: {}", response.text);
     };
-    is(&asked("/icp/lib/1.0.0/pull?node=n3").await, 404, "no live node n3; live nodes: n1, n2");
-    is(&asked("/icp/lib/1.0.0/pull?node=d1").await, 400, "d1 is not a node");
-    is(&asked("/icp/lib/1.0.0/pull").await, 400, "node is required");
-    is(&asked("/icp/lib/1.0.0/pull?node=").await, 400, "live nodes: n1, n2");
-    is(&asked("/icp/lib/1.0.0/pull?node=a%2Fb").await, 400, "a node name");
-    is(&asked("/icp/lib/1.0.0/pull?nodes=n2").await, 400, "did you mean \"node\"?");
-    is(&asked("/icp/lib/1.0.0/pull?node=n2&timeout_ms=0").await, 400, "timeout_ms");
-    is(&asked("/icp/other/1.0.0/pull?node=n2").await, 404, "no package other:1.0.0");
-    is(&asked("/icp/lib/latest/pull?node=n2").await, 400, "latest");
+    assert_error(&pull("/icp/lib/1.0.0/pull?node=n3").await, 404, "no live node n3; live nodes: n1, n2");
+    assert_error(&pull("/icp/lib/1.0.0/pull?node=d1").await, 400, "d1 is not a node");
+    assert_error(&pull("/icp/lib/1.0.0/pull").await, 400, "node is required");
+    assert_error(&pull("/icp/lib/1.0.0/pull?node=").await, 400, "live nodes: n1, n2");
+    assert_error(&pull("/icp/lib/1.0.0/pull?node=a%2Fb").await, 400, "a node name");
+    assert_error(&pull("/icp/lib/1.0.0/pull?nodes=n2").await, 400, "did you mean \"node\"?");
+    assert_error(&pull("/icp/lib/1.0.0/pull?node=n2&timeout_ms=0").await, 400, "timeout_ms");
+    assert_error(&pull("/icp/other/1.0.0/pull?node=n2").await, 404, "no package other:1.0.0");
+    assert_error(&pull("/icp/lib/latest/pull?node=n2").await, 400, "latest");
     n1.stop().await;
     n2.stop().await;
     cluster.stop().await;
 }
 
-/// Two synced copies need no warning; one does, however the package was made, and a repeat says the same.
+/// A package or JAR with only one synced copy gets a warning, also on a retry. One with two copies gets none.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_create_and_an_upload_say_when_one_node_alone_holds_the_bytes() {
+async fn a_create_and_an_upload_warn_if_only_one_node_has_a_copy() {
     let (cluster, dir) = cluster(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     let parts = [Part::file("f", "a.jar", b"one")];
@@ -235,9 +236,9 @@ async fn a_create_and_an_upload_say_when_one_node_alone_holds_the_bytes() {
     let create = async |version: &str| {
         cluster.send(0, "PUT", &format!("/icp/lib/{version}?nodes=all"), &headers, body.clone()).await
     };
-    let warning = |answer: &Answer| {
-        assert_eq!(answer.status, 200, "{}", answer.text);
-        answer.headers.get("warning").map(|value| value.to_str().unwrap().to_owned())
+    let warning = |response: &TestResponse| {
+        assert_eq!(response.status, 200, "{}", response.text);
+        response.headers.get("warning").map(|value| value.to_str().unwrap().to_owned())
     };
     let alone = "199 metastore \"only node n1 holds lib:1.0.0: ";
     for _ in 0..2 {
@@ -264,9 +265,9 @@ async fn a_name_that_differs_only_in_case_is_rejected() {
     create(&cluster, "").await;
     let (content_type, body) = multipart(&[Part::file("f", "a.jar", b"one")]);
     let headers = [("content-type", content_type.as_str())];
-    let refused = cluster.send(0, "PUT", "/icp/LIB/2.0.0", &headers, body).await;
-    assert_eq!(refused.status, 409, "{}", refused.text);
-    assert!(refused.error().contains("differs from it only in letter case"), "{}", refused.text);
+    let rejected = cluster.send(0, "PUT", "/icp/LIB/2.0.0", &headers, body).await;
+    assert_eq!(rejected.status, 409, "{}", rejected.text);
+    assert!(rejected.error().contains("differs from it only in letter case"), "{}", rejected.text);
     assert_eq!(cluster.get(0, "/icp/LIB/1.0.0").await.status, 404);
     assert_eq!(cluster.get(0, "/icp/lib/1.0.0").await.status, 200);
     n1.stop().await;
@@ -274,7 +275,7 @@ async fn a_name_that_differs_only_in_case_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_nodes_truth_is_its_records_beside_its_disk() {
+async fn a_nodes_inventory_compares_its_records_with_its_disk() {
     let (cluster, dir) = cluster(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     create(&cluster, "").await;
@@ -284,9 +285,12 @@ async fn a_nodes_truth_is_its_records_beside_its_disk() {
         (&found["node"], &found["status"], &found["disk-error"]),
         (&json!("n1"), &json!("ALIVE"), &Value::Null)
     );
-    let (theirs, ours) = (&found["packages"][0], &found["packages"][1]);
-    assert_eq!((&theirs["name"], &theirs["disk"]["state"]), (&json!("by-hand"), &json!("UNREGISTERED")));
-    let mut keys: Vec<_> = ours.as_object().unwrap().keys().map(String::as_str).collect();
+    let (unregistered, registered) = (&found["packages"][0], &found["packages"][1]);
+    assert_eq!(
+        (&unregistered["name"], &unregistered["disk"]["state"]),
+        (&json!("by-hand"), &json!("UNREGISTERED"))
+    );
+    let mut keys: Vec<_> = registered.as_object().unwrap().keys().map(String::as_str).collect();
     keys.sort_unstable();
     let documented = [
         "alive",
@@ -305,11 +309,11 @@ async fn a_nodes_truth_is_its_records_beside_its_disk() {
     ];
     assert_eq!(keys, documented);
     assert_eq!(
-        (&ours["status"], &ours["package"], &ours["drift"]),
+        (&registered["status"], &registered["package"], &registered["drift"]),
         (&json!("PRESENT"), &json!("READY"), &json!(false))
     );
-    assert_eq!((&ours["disk"]["bytes"], &ours["disk"]["files"]), (&json!(6), &json!(2)));
-    assert_eq!(ours["disk"]["op"], ours["op"]);
+    assert_eq!((&registered["disk"]["bytes"], &registered["disk"]["files"]), (&json!(6), &json!(2)));
+    assert_eq!(registered["disk"]["op"], registered["op"]);
 
     n1.stop().await;
     let found = cluster.get(0, "/nodes/n1/icp").await.json;
@@ -317,7 +321,11 @@ async fn a_nodes_truth_is_its_records_beside_its_disk() {
         (&found["status"], &found["packages"][0]["disk"]["state"]),
         (&json!("OFFLINE"), &json!("UNKNOWN"))
     );
-    assert_eq!(found["packages"].as_array().unwrap().len(), 1, "its records only: {found}");
+    assert_eq!(
+        found["packages"].as_array().unwrap().len(),
+        1,
+        "an offline node lists only its records: {found}"
+    );
     let unknown = cluster.get(0, "/nodes/n9/icp").await;
     assert_eq!(unknown.status, 404);
     assert_eq!(unknown.error(), "there is no node n9; no node is alive");
@@ -333,9 +341,10 @@ async fn a_recorded_copy_that_is_not_on_disk_is_reported_as_drift() {
     let (cluster, dir) = cluster(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     create(&cluster, "nodes=n1").await;
-    // A node repairs its own lost copy at any time. This record says PRESENT over the disk of n2, which wants no copy.
+    // A real node would repair its lost copy. So record a copy for a fake node whose address is that of n2, which has
+    // none.
     let n2 = real_node(&cluster, dir.path(), "n2").await;
-    pretender(&cluster, n2.node.address().to_string()).await;
+    register_fake_holder(&cluster, n2.node.address().to_string()).await;
     let found = cluster.get(0, "/nodes/zz/icp").await.json;
     assert_eq!(cluster.get(0, "/nodes/zz/icp?stale=true").await.json["node"], "zz");
     let copy = &found["packages"][0];
@@ -349,7 +358,7 @@ async fn a_recorded_copy_that_is_not_on_disk_is_reported_as_drift() {
 }
 
 #[tokio::test]
-async fn refs_and_a_dry_run_say_what_the_removal_then_says() {
+async fn refs_and_a_dry_run_predict_the_result_of_a_removal() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 4).await;
     create(&cluster, "").await;
@@ -373,7 +382,7 @@ async fn refs_and_a_dry_run_say_what_the_removal_then_says() {
     assert_eq!((&dry["refs"], &dry["waitsFor"][0]), (&refs, &json!(format!("job {job}"))));
     let forced = cluster.delete(0, "/icp/lib/1.0.0?mode=force&dry-run=true").await.json;
     assert_eq!((&forced["to"], &forced["ends"]), (&json!("PURGING"), &json!([format!("{job} on n1")])));
-    assert_eq!(cluster.get(0, "/icp/lib/1.0.0/refs").await.json, refs, "nothing was changed");
+    assert_eq!(cluster.get(0, "/icp/lib/1.0.0/refs").await.json, refs, "a dry run changes nothing");
 
     let removed = cluster.delete(0, "/icp/lib/1.0.0").await.json;
     assert_eq!((&removed["status"], &removed["holders"]), (&dry["to"], &dry["waitsFor"]));
@@ -392,9 +401,9 @@ async fn refs_and_a_dry_run_say_what_the_removal_then_says() {
         ("POST", "/icp/lib/1.0.0/check?repair=1", 400, "repair: expected true or false"),
         ("POST", "/icp/lib/1.0.0/check?timeout_ms=-1", 400, "timeout_ms: expected"),
     ] {
-        let answer = cluster.send(0, method, path, &[], Vec::new()).await;
-        assert_eq!(answer.status, status, "{method} {path}: {}", answer.text);
-        assert!(answer.error().contains(text), "{method} {path}: {}", answer.text);
+        let response = cluster.send(0, method, path, &[], Vec::new()).await;
+        assert_eq!(response.status, status, "{method} {path}: {}", response.text);
+        assert!(response.error().contains(text), "{method} {path}: {}", response.text);
     }
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Many runs that wait for one slot: each time it becomes free the next is placed, and all come to their end.
+//! Tests many runs that wait for one slot: all of them complete, and their wait reasons are updated in batches.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::support::Cluster;
 
 async fn post(cluster: &Cluster, jar: &str, trigger: &str, class: &str) {
     let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class }).to_string();
-    let answer = cluster.post(0, "/run-async", &body).await;
-    assert_eq!(answer.status, 200, "{}", answer.text);
+    let response = cluster.post(0, "/run-async", &body).await;
+    assert_eq!(response.status, 200, "{}", response.text);
 }
 
 /// Longer than any reconciler pauses before it writes.
 const QUIET: Duration = Duration::from_millis(1_500);
 
-/// Until no reconciler has anything left to write.
+/// Waits until the reconcilers have stopped writing.
 async fn until_quiet(cluster: &Cluster) {
     let mut before = cluster.kv.snapshot().revision();
     for _ in 0..40 {
@@ -37,9 +37,9 @@ async fn until_quiet(cluster: &Cluster) {
     panic!("the reconcilers still write after {:?}", 40 * QUIET);
 }
 
-/// The slot is often free and taken again between two looks of a dispatcher: it must not be taken for unchanged.
+/// The slot is often freed and taken again between two polls of a dispatcher, which must still notice the change.
 #[tokio::test]
-async fn a_free_slot_takes_the_oldest_that_waits_and_then_all_come_to_their_end() {
+async fn all_runs_that_wait_for_one_slot_complete_after_it_is_freed() {
     let cluster = Cluster::start(2).await;
     let _node = cluster.node("n", 1).await;
     let jar = cluster.upload().await;
@@ -58,9 +58,9 @@ async fn a_free_slot_takes_the_oldest_that_waits_and_then_all_come_to_their_end(
     cluster.stop().await;
 }
 
-/// A drain is told to all that wait: in a few transactions, not in one each.
+/// A drain changes the wait reason of every waiting job. That must take a few transactions, not one for each job.
 #[tokio::test]
-async fn those_that_wait_are_told_why_together() {
+async fn wait_reasons_are_updated_in_batches() {
     let cluster = Cluster::start(2).await;
     let _node = cluster.node("n", 1).await;
     let jar = cluster.upload().await;
@@ -77,16 +77,16 @@ async fn those_that_wait_are_told_why_together() {
         ..PutRequest::default()
     };
     cluster.kv.put(request).await.unwrap();
-    let told = || async {
+    let update_revisions = || async {
         let view = View::from(cluster.kv.snapshot());
         let jobs = view.all::<JobKey>().unwrap();
-        let told = jobs.iter().filter(|(_, job)| {
+        let updated = jobs.iter().filter(|(_, job)| {
             job.waiting.as_deref() == Some("every server node is being drained, is stopping or has no Java")
         });
-        let revisions: Vec<i64> = told.map(|(_, job)| job.mod_revision).collect();
+        let revisions: Vec<i64> = updated.map(|(_, job)| job.mod_revision).collect();
         (revisions.len() == 60).then_some(revisions)
     };
-    let revisions: BTreeSet<i64> = cluster.until(told).await.into_iter().collect();
-    assert!(revisions.len() <= 6, "60 jobs were told in {} transactions", revisions.len());
+    let revisions: BTreeSet<i64> = cluster.until(update_revisions).await.into_iter().collect();
+    assert!(revisions.len() <= 6, "60 jobs were updated in {} transactions", revisions.len());
     cluster.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Tests that one caller's submissions, uploads or lists shut out no other request, and that equal lists share a read.
+//! Tests that one caller's submissions, uploads or lists cannot starve other requests, and that identical concurrent list
+//! requests share one read of the store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,29 +12,29 @@ use meta_client::testing::faulty::{Fault, Faulty};
 use meta_client::{KvError, MemKv};
 use meta_types::Op;
 use process_kit::Shutdown;
-use records::{Failure, View, carry_out, carry_out_from, teams};
+use records::{Failure, View, commit, commit_from_guess, teams};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::access::secured::{Secured, assert_response};
-use crate::support::http::answer;
-use crate::support::{Answer, PATIENCE};
+use crate::support::http::send_request;
+use crate::support::{TestResponse, WAIT_TIMEOUT};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts requests of `alice` whose bodies never arrive.
-fn stall(site: &Secured, requests: &mut JoinSet<Answer>, line: &str, count: usize) {
+fn stall(site: &Secured, requests: &mut JoinSet<TestResponse>, line: &str, count: usize) {
     for _ in 0..count {
         let request = site.request("alice", line).header("content-type", "multipart/form-data; boundary=x");
         let body = Body::from_stream(pending::<Result<Bytes, std::io::Error>>());
         let (request, service) = (request.body(body).unwrap(), site.dispatchers[0].service.clone());
-        requests.spawn(async move { answer(&service, request).await });
+        requests.spawn(async move { send_request(&service, request).await });
     }
 }
 
 #[tokio::test]
-async fn one_users_slow_requests_shut_out_no_other_user_and_degrade_the_verdict() {
+async fn one_users_slow_requests_block_no_other_user_and_are_reported_as_overload() {
     let mut site = Secured::new().await;
     site.add(Arc::new(site.kv.clone()), |options| {
         options.single_enable = false;
@@ -49,9 +50,11 @@ async fn one_users_slow_requests_shut_out_no_other_user_and_degrade_the_verdict(
     assert_response(&site.submit("bob", "t", &site.upload("bob").await, json!({})).await, 200, "");
     assert_response(&site.call("bob", "GET /run-async/t").await, 200, "IN_PROGRESS");
 
+    // One upload exceeds the limit of 256, and all but 8 of the 27 submissions exceed theirs.
     let mut texts = String::new();
     for _ in 0..1 + (3 * 9 - 8) {
-        let rejection = tokio::time::timeout(PATIENCE, stalled.join_next()).await.unwrap().unwrap().unwrap();
+        let rejection =
+            tokio::time::timeout(WAIT_TIMEOUT, stalled.join_next()).await.unwrap().unwrap().unwrap();
         assert_response(&rejection, 503, "nothing was applied");
         assert_eq!(rejection.header("retry-after"), Some("1"));
         assert_eq!(rejection.header("x-error-code"), Some("OVERLOADED"));
@@ -67,7 +70,7 @@ async fn one_users_slow_requests_shut_out_no_other_user_and_degrade_the_verdict(
 }
 
 #[tokio::test]
-async fn equal_lists_share_a_read_that_starts_after_their_arrival_and_hides_private_teams() {
+async fn identical_lists_share_a_fresh_read_and_still_hide_private_teams() {
     let mut site = Secured::start().await;
     let store = Arc::new(Faulty::new(site.kv.clone(), []));
     site.create_team("pay", true, &["alice=submitter"]).await;
@@ -76,7 +79,7 @@ async fn equal_lists_share_a_read_that_starts_after_their_arrival_and_hides_priv
     site.add(store.clone(), |_| ()).await;
     let list = async |user| {
         let request = site.request(user, "GET /run-async").body(Body::empty()).unwrap();
-        answer(&site.dispatchers[1].service, request).await
+        send_request(&site.dispatchers[1].service, request).await
     };
     let scans = || {
         let reads = store.take_requests().into_iter().flat_map(|txn| txn.success);
@@ -88,6 +91,7 @@ async fn equal_lists_share_a_read_that_starts_after_their_arrival_and_hides_priv
     store.delay_read_responses(SECOND / 4);
     scans();
 
+    // These lists arrive during a scan, and after a new run. They must share a later scan, which includes that run.
     let late_lists = async {
         while scans() == 0 {
             sleep(SECOND / 200).await;
@@ -124,7 +128,7 @@ async fn a_status_request_is_served_while_lists_are_rejected() {
 }
 
 #[tokio::test]
-async fn a_submission_that_the_store_rejects_is_not_resent_and_gets_the_code() {
+async fn a_submission_that_an_overloaded_store_rejects_is_not_retried_and_returns_overloaded() {
     let mut site = Secured::new().await;
     let store = Arc::new(Faulty::new(site.kv.clone(), []));
     site.add(store.clone(), |options| options.single_enable = false).await;
@@ -141,11 +145,12 @@ async fn a_submission_that_the_store_rejects_is_not_resent_and_gets_the_code() {
 #[tokio::test(start_paused = true)]
 async fn a_rejection_after_a_lost_response_and_a_conflict_is_an_unknown_outcome() {
     let (kv, scope) = (MemKv::new(), teams::scope());
-    carry_out(&kv, &scope, |view| teams::put(view, "pay", Some(false))).await.unwrap();
+    commit(&kv, &scope, |view| teams::put(view, "pay", Some(false))).await.unwrap();
     let store = Faulty::new(kv, [Fault::RequestLost, Fault::None, Fault::NotSent]);
     store.report_overload();
     let wrong_guess = View::guess(&scope, &[]);
     let result =
-        carry_out_from(&store, Some(&wrong_guess), &scope, |view| teams::put(view, "pay", Some(true))).await;
+        commit_from_guess(&store, Some(&wrong_guess), &scope, |view| teams::put(view, "pay", Some(true)))
+            .await;
     assert!(matches!(result.map(drop), Err(Failure::Store(KvError::Unknown(_)))));
 }

@@ -1,4 +1,5 @@
-//! Runs and the packages they need: READY or refused, pinned while the job lives, one job id once.
+//! Tests runs and their packages: a package must be READY, and stays pinned while its job lives. Also tests the
+//! validation of package requests, duplicate job ids, and paging.
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -8,12 +9,12 @@ use crate::support::{Cluster, multipart};
 
 async fn create(cluster: &Cluster, path: &str) {
     let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
-    let answer = cluster.send(0, "PUT", path, &[("content-type", &content_type)], body).await;
-    assert_eq!(answer.status, 200, "{}", answer.text);
+    let response = cluster.send(0, "PUT", path, &[("content-type", &content_type)], body).await;
+    assert_eq!(response.status, 200, "{}", response.text);
 }
 
 #[tokio::test]
-async fn a_package_in_removal_is_kept_for_its_job_and_refused_to_others() {
+async fn a_package_being_removed_is_kept_for_its_job_and_rejected_for_new_runs() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 4).await;
     create(&cluster, "/icp/lib/1.0.0").await;
@@ -29,18 +30,18 @@ async fn a_package_in_removal_is_kept_for_its_job_and_refused_to_others() {
     let holders = removed.json["holders"].to_string();
     assert!(holders.contains(&job) && holders.contains("on n1"), "{holders}");
 
-    let refused = cluster.post(1, "/run-async", &body("T2")).await;
-    assert_eq!(refused.status, 409);
+    let rejected = cluster.post(1, "/run-async", &body("T2")).await;
+    assert_eq!(rejected.status, 409);
     assert!(
-        refused.error().starts_with("UNIT_NOT_READY") && refused.error().contains("lib:1.0.0"),
+        rejected.error().starts_with("UNIT_NOT_READY") && rejected.error().contains("lib:1.0.0"),
         "{}",
-        refused.text
+        rejected.text
     );
-    assert_eq!(cluster.get(0, "/run-async/T2").await.status, 404, "no run record stays");
+    assert_eq!(cluster.get(0, "/run-async/T2").await.status, 404, "a rejected run leaves no record");
     assert_eq!(
         cluster.post(1, "/run-async", &body("T1")).await.status,
         200,
-        "an equal retry is answered as before"
+        "a retry of the accepted run still succeeds"
     );
 
     let status = cluster.get(0, "/icp/lib/1.0.0").await;
@@ -51,7 +52,7 @@ async fn a_package_in_removal_is_kept_for_its_job_and_refused_to_others() {
 }
 
 #[tokio::test]
-async fn an_icp_create_needs_a_form_and_known_parameters() {
+async fn creating_a_package_requires_a_form_and_known_parameters() {
     let cluster = Cluster::start(1).await;
     let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
     let headers = [("content-type", content_type.as_str())];
@@ -69,60 +70,66 @@ async fn an_icp_create_needs_a_form_and_known_parameters() {
 }
 
 #[tokio::test]
-async fn a_register_goes_to_a_node_and_its_rows_come_back() {
+async fn a_registration_is_forwarded_to_a_node_and_returns_its_report() {
     let mut cluster = Cluster::start(1).await;
     let post = async |cluster: &Cluster, dispatcher: usize, query: &str| {
         cluster.post(dispatcher, &format!("/icp/lib/1.0.0/register{query}"), "").await
     };
-    let nobody = post(&cluster, 0, "").await;
-    assert_eq!(nobody.status, 503, "{}", nobody.text);
+    let without_nodes = post(&cluster, 0, "").await;
+    assert_eq!(without_nodes.status, 503, "{}", without_nodes.text);
     cluster.node("n1", 1).await;
-    let answer = post(&cluster, 0, "?nodes=n1,n2&from=/opt/my%20lib%2B%2B&expect=ab&timeout_ms=5000").await;
-    assert_eq!((answer.status, &answer.json["reason"]), (409, &json!("NOT_EQUAL")), "{}", answer.text);
+    let response = post(&cluster, 0, "?nodes=n1,n2&from=/opt/my%20lib%2B%2B&expect=ab&timeout_ms=5000").await;
+    assert_eq!((response.status, &response.json["reason"]), (409, &json!("NOT_EQUAL")), "{}", response.text);
     let rows = json!([{ "node": "n1", "file": "lib@1.0.0", "state": "DIFFERENT" }]);
-    assert_eq!(answer.json["rows"], rows);
-    let asked = json!({ "nodes": "n1,n2", "from": "/opt/my lib++", "expect": "ab", "timeout_ms": "5000" });
-    assert_eq!(answer.json["asked"], asked);
+    assert_eq!(response.json["rows"], rows);
+    let forwarded =
+        json!({ "nodes": "n1,n2", "from": "/opt/my lib++", "expect": "ab", "timeout_ms": "5000" });
+    assert_eq!(response.json["asked"], forwarded);
     let unknown = post(&cluster, 0, "?form=/opt").await;
     assert_eq!(unknown.error(), "unknown query parameter \"form\"; did you mean \"from\"?");
-    let never = post(&cluster, 0, "?timeout_ms=soon").await;
-    assert_eq!((never.status, never.error().contains("milliseconds")), (400, true), "{}", never.text);
+    let bad_timeout = post(&cluster, 0, "?timeout_ms=soon").await;
+    assert_eq!(
+        (bad_timeout.status, bad_timeout.error().contains("milliseconds")),
+        (400, true),
+        "{}",
+        bad_timeout.text
+    );
     assert_eq!(cluster.post(0, "/icp/con/1.0.0/register", "").await.status, 400);
     let kv = std::sync::Arc::new(cluster.kv.clone());
     cluster.add_dispatcher_with(kv, |options| options.web_submit = false).await;
-    assert_eq!(post(&cluster, 1, "").await.status, 403, "it brings code to the cluster");
+    assert_eq!(post(&cluster, 1, "").await.status, 403, "a registration counts as a submission");
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_job_id_runs_once_however_close_two_requests_are() {
+async fn concurrent_requests_with_the_same_job_id_run_one_job() {
     let cluster = Cluster::start(2).await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     for i in 0..100 {
         let body = json!({ "jobId": format!("{i:032x}"), "entryClass": "Finish" }).to_string();
         let path = format!("/jars/{jar}/run");
-        let answers = join_all((0..2).map(|d| cluster.post(d, &path, &body))).await;
-        let mut codes: Vec<u16> = answers.iter().map(|answer| answer.status).collect();
+        let responses = join_all((0..2).map(|d| cluster.post(d, &path, &body))).await;
+        let mut codes: Vec<u16> = responses.iter().map(|response| response.status).collect();
         codes.sort_unstable();
-        assert_eq!(codes, [200, 400], "{answers:?}");
-        let refused = answers.iter().find(|answer| answer.status == 400).unwrap();
-        assert!(refused.text.contains("DuplicateJobSubmissionException"), "{}", refused.text);
+        assert_eq!(codes, [200, 400], "{responses:?}");
+        let rejected = responses.iter().find(|response| response.status == 400).unwrap();
+        assert!(rejected.text.contains("DuplicateJobSubmissionException"), "{}", rejected.text);
     }
     assert_eq!((node.starts(), cluster.count("/job/")), (100, 100));
     let listed = cluster.get(0, "/jobs").await.json["jobs"].as_array().unwrap().len();
-    assert_eq!(listed, 100, "one a pair");
+    assert_eq!(listed, 100, "each pair of requests creates one job");
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_trigger_id_may_hold_a_slash() {
+async fn a_trigger_id_may_contain_a_slash() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
-    let answer =
+    let response =
         cluster.post(0, "/run-async", &json!({ "triggerId": "a/b%c", "jarId": jar }).to_string()).await;
-    assert_eq!(answer.text, r#"{"request-id":"a/b%c"}"#);
+    assert_eq!(response.text, r#"{"request-id":"a/b%c"}"#);
     cluster.completed(0, "a%2Fb%25c").await;
     assert_eq!(cluster.delete(0, "/run-async/a%2Fb%25c").await.status, 200);
     assert_eq!(cluster.get(0, "/run-async/..%2Fx").await.status, 400);
@@ -130,7 +137,7 @@ async fn a_trigger_id_may_hold_a_slash() {
 }
 
 #[tokio::test]
-async fn the_list_is_paged_by_a_link() {
+async fn the_run_list_is_paged_with_a_link_header() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;

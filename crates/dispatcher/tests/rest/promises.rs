@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::support::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dispatcher_promises_under_its_registered_id_and_rejects_bad_input() {
+async fn a_promise_carries_the_dispatchers_witness_id_and_bad_input_is_rejected() {
     let cluster = Cluster::start(1).await;
     let live = nodes::live(&View::from(cluster.kv.snapshot())).unwrap();
     let (_, dispatcher) = &live[0];

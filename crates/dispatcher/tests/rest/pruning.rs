@@ -16,7 +16,7 @@ use records::keys::NodeKey;
 use records::nodes::{Register, register};
 use records::pruning::StateEntry;
 use records::record::{Capability, Role};
-use records::{Scope, View, carry_out};
+use records::{Scope, View, commit};
 use serde_json::{Value, json};
 
 use crate::support::Cluster;
@@ -30,7 +30,7 @@ fn job(sequence: u32) -> String {
     format!("deployments/app/checkpoints/{}{sequence:08x}0000000000000abc", &hash[..8])
 }
 
-/// Stores `app` as suspended after three jobs, with the checkpoint of this one as its state.
+/// Stores the deployment `app` as suspended after three jobs. Its state is the checkpoint of job number `state`.
 fn store_deployment(kv: &MemKv, state: u32, prune_after: Option<&str>) {
     let mut record: Value =
         serde_json::from_str(include_str!("../../../records/testdata/deployment.json")).unwrap();
@@ -46,23 +46,24 @@ fn store_deployment(kv: &MemKv, state: u32, prune_after: Option<&str>) {
     .unwrap();
 }
 
-struct Site {
+/// A dispatcher that hosts a node with a state directory.
+struct Fixture {
     cluster: Cluster,
     directory: tempfile::TempDir,
 }
 
-impl Site {
-    /// Each of the three jobs has a checkpoint of 10 bytes.
+impl Fixture {
+    /// Starts the dispatcher and writes a checkpoint of 10 bytes for each of the three jobs.
     async fn start() -> Self {
         let mut cluster = Cluster::start(0).await;
         let directory = cluster.host_with_state("d1").await;
-        let site = Self { cluster, directory };
+        let fixture = Self { cluster, directory };
         for sequence in 1..=3 {
-            site.write(&format!("{}/chk-7/_metadata", job(sequence)), b"meta");
-            site.write(&format!("{}/shared/sst", job(sequence)), b"shared");
+            fixture.write(&format!("{}/chk-7/_metadata", job(sequence)), b"meta");
+            fixture.write(&format!("{}/shared/sst", job(sequence)), b"shared");
         }
-        store_deployment(&site.cluster.kv, 3, None);
-        site
+        store_deployment(&fixture.cluster.kv, 3, None);
+        fixture
     }
 
     fn path(&self, relative: &str) -> PathBuf {
@@ -95,76 +96,76 @@ fn row<'a>(report: &'a Value, path: &str) -> &'a Value {
 }
 
 #[tokio::test]
-async fn a_prune_deletes_what_the_listing_calls_unused() {
-    let site = Site::start().await;
+async fn a_prune_deletes_the_entries_listed_as_unused() {
+    let fixture = Fixture::start().await;
     let savepoint = "deployments/gone/savepoints/savepoint-ffffff-0123456789ab/_metadata";
     let kept = [savepoint, "backups/store.snap", "deployments/app/notes.txt"];
-    kept.iter().for_each(|path| site.write(path, b"x"));
-    site.write(&format!("runs/{FOREIGN}/checkpoints/{FOREIGN}/chk-1/_metadata"), b"x");
-    site.call("POST", "/state/prune?orphans").await;
-    let listed = site.call("GET", "/state?older-than=0s").await;
-    assert_eq!(site.jobs_on_disk(), [1, 2, 3], "they are younger than an hour");
+    kept.iter().for_each(|path| fixture.write(path, b"x"));
+    fixture.write(&format!("runs/{FOREIGN}/checkpoints/{FOREIGN}/chk-1/_metadata"), b"x");
+    fixture.call("POST", "/state/prune?orphans").await;
+    let listed = fixture.call("GET", "/state?older-than=0s").await;
+    assert_eq!(fixture.jobs_on_disk(), [1, 2, 3], "entries younger than an hour are kept by default");
     let first = row(&listed, &job(1));
     assert_eq!(json!([first["status"], first["bytes"], first["files"]]), json!(["unused", 10, 2]));
     assert_eq!(first["checkpoint"], format!("{}/chk-7", job(1)));
 
-    let pruned = site.call("POST", "/deployments/app/prune-state?older-than=0s").await;
-    assert_eq!((&row(&pruned, &job(2))["status"], site.jobs_on_disk()), (&json!("deleted"), vec![3]));
-    assert!(site.path(&format!("runs/{FOREIGN}")).exists());
-    site.call("POST", PRUNE_ALL).await;
-    assert!(!site.path(&format!("runs/{FOREIGN}")).exists());
-    assert!(kept.iter().all(|path| site.path(path).exists()) && site.jobs_on_disk() == [3]);
+    let pruned = fixture.call("POST", "/deployments/app/prune-state?older-than=0s").await;
+    assert_eq!((&row(&pruned, &job(2))["status"], fixture.jobs_on_disk()), (&json!("deleted"), vec![3]));
+    assert!(fixture.path(&format!("runs/{FOREIGN}")).exists());
+    fixture.call("POST", PRUNE_ALL).await;
+    assert!(!fixture.path(&format!("runs/{FOREIGN}")).exists());
+    assert!(kept.iter().all(|path| fixture.path(path).exists()) && fixture.jobs_on_disk() == [3]);
     for (path, status) in [
         ("/state/prune?older-than=soon", 400),
         ("/state/prune?deployment=..", 400),
         ("/deployments/gone/prune-state", 404),
     ] {
-        assert_eq!(site.cluster.post(0, path, "").await.status, status, "{path}");
+        assert_eq!(fixture.cluster.post(0, path, "").await.status, status, "{path}");
     }
-    site.cluster.stop().await;
+    fixture.cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_shared_file_is_found_wherever_the_metadata_names_it() {
-    let site = Site::start().await;
+async fn a_directory_is_kept_if_a_needed_checkpoint_references_a_file_in_it() {
+    let fixture = Fixture::start().await;
     let shared = format!("\0\x60file:/mnt/{}/shared/sst", job(1));
-    // The node reads 256 KiB at a time, so the job's id is cut in two.
+    // The node reads 256 KiB at a time. The padding makes the job's id span two reads.
     let padding = vec![0xff; (256 << 10) - (shared.len() - 20)];
-    site.write(&format!("{}/chk-7/_metadata", job(3)), &[&padding, shared.as_bytes()].concat());
-    let pruned = site.call("POST", PRUNE_ALL).await;
+    fixture.write(&format!("{}/chk-7/_metadata", job(3)), &[&padding, shared.as_bytes()].concat());
+    let pruned = fixture.call("POST", PRUNE_ALL).await;
     assert_eq!(row(&pruned, &job(1))["reason"], format!("{} uses files in it", job(3)));
-    assert_eq!(site.jobs_on_disk(), [1, 3]);
-    site.cluster.stop().await;
+    assert_eq!(fixture.jobs_on_disk(), [1, 3]);
+    fixture.cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_symbolic_link_is_not_followed() {
-    let site = Site::start().await;
-    let outside = site.directory.path().join("outside");
+    let fixture = Fixture::start().await;
+    let outside = fixture.directory.path().join("outside");
     let file = outside.join(format!("checkpoints/{FOREIGN}/file"));
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     fs::write(&file, "x").unwrap();
-    symlink(&outside, site.path("deployments/moved")).unwrap();
-    symlink(&outside, site.path(&format!("{}/link", job(1)))).unwrap();
-    let pruned = site.call("POST", PRUNE_ALL).await;
+    symlink(&outside, fixture.path("deployments/moved")).unwrap();
+    symlink(&outside, fixture.path(&format!("{}/link", job(1)))).unwrap();
+    let pruned = fixture.call("POST", PRUNE_ALL).await;
     assert!(
         row(&pruned, &job(2))["reason"].as_str().unwrap().contains("link is a symbolic link"),
         "{pruned}"
     );
 
     // The node checks each path again, because the storage can change after the listing.
-    site.write(&format!("{}/savepoint-ffffff-0123456789ab/_metadata", job(2)), b"x");
+    fixture.write(&format!("{}/savepoint-ffffff-0123456789ab/_metadata", job(2)), b"x");
     let linked = format!("deployments/moved/checkpoints/{FOREIGN}");
     let paths = [linked, job(1), job(2), "deployments/app".into(), format!("{}/../..", job(3))];
     let request = json!({ "directory": pruned["directory"], "paths": paths, "only_metadata": false });
-    let nodes = View::load(&site.cluster.kv, Scope::nodes()).await.unwrap().all::<NodeKey>().unwrap();
+    let nodes = View::load(&fixture.cluster.kv, Scope::nodes()).await.unwrap().all::<NodeKey>().unwrap();
     let url = format!("http://{}/state/delete", nodes[0].1.node_address.as_ref().unwrap());
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let sent = client.post(url).header("content-type", "application/json").body(request.to_string()).send();
     let failures: Value = serde_json::from_str(&sent.await.unwrap().text().await.unwrap()).unwrap();
     assert!(paths.iter().all(|path| failures[path].is_string()), "{failures}");
-    assert!(file.exists() && site.jobs_on_disk() == [1, 2, 3]);
-    site.cluster.stop().await;
+    assert!(file.exists() && fixture.jobs_on_disk() == [1, 2, 3]);
+    fixture.cluster.stop().await;
 }
 
 fn backdate(path: &Path) {
@@ -173,19 +174,19 @@ fn backdate(path: &Path) {
 }
 
 #[tokio::test]
-async fn a_deployment_prunes_its_old_state_by_itself() {
-    let site = Site::start().await;
+async fn a_deployment_prunes_its_old_state_automatically() {
+    let fixture = Fixture::start().await;
     let orphan = format!("deployments/app/checkpoints/{FOREIGN}");
-    site.write(&format!("{orphan}/shared/sst"), b"x");
-    [job(1), job(3), orphan.clone()].iter().for_each(|path| backdate(&site.path(path)));
-    store_deployment(&site.cluster.kv, 3, Some("1h"));
-    site.cluster.until(|| async { (site.jobs_on_disk() == [2, 3]).then_some(()) }).await;
-    assert!(site.path(&orphan).exists());
-    site.cluster.stop().await;
+    fixture.write(&format!("{orphan}/shared/sst"), b"x");
+    [job(1), job(3), orphan.clone()].iter().for_each(|path| backdate(&fixture.path(path)));
+    store_deployment(&fixture.cluster.kv, 3, Some("1h"));
+    fixture.cluster.until(|| async { (fixture.jobs_on_disk() == [2, 3]).then_some(()) }).await;
+    assert!(fixture.path(&orphan).exists());
+    fixture.cluster.stop().await;
 }
 
 #[tokio::test]
-async fn an_entry_that_is_named_during_a_prune_keeps_its_files() {
+async fn an_entry_that_becomes_needed_during_a_prune_keeps_its_files() {
     let cluster = Cluster::start(1).await;
     assert_eq!(cluster.get(0, "/state").await.status, 409);
     store_deployment(&cluster.kv, 3, None);
@@ -197,6 +198,7 @@ async fn an_entry_that_is_named_during_a_prune_keeps_its_files() {
     let listing = Json(json!({ "directory": "s3://b", "entries": entries }));
     let (kv, requests) = (cluster.kv.clone(), Arc::new(Mutex::new(Vec::new())));
     let seen = requests.clone();
+    // The fake node's delete handler makes job 1 the deployment's state, in the middle of the prune.
     let delete = move |Json(request): Json<Value>| async move {
         seen.lock().push(json!([request["only_metadata"], request["paths"]]));
         store_deployment(&kv, 1, None);
@@ -207,11 +209,11 @@ async fn an_entry_that_is_named_during_a_prune_keeps_its_files() {
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
     let mut node =
         View::load(&cluster.kv, Scope::nodes()).await.unwrap().all::<NodeKey>().unwrap().remove(0).1.value;
-    (node.roles, node.node_address) =
-        (vec![Role::Jobmaster], Some(listener.local_addr().unwrap().to_string()));
+    node.roles = vec![Role::Jobmaster];
+    node.node_address = Some(listener.local_addr().unwrap().to_string());
     node.advertise(Capability::FLINK_APPLICATIONS);
     let request = Register { name: "n".into(), node, lease: cluster.kv.grant(Duration::from_secs(60)).id };
-    carry_out(&cluster.kv as &dyn Kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
+    commit(&cluster.kv as &dyn Kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
     tokio::spawn(
         cluster.shutdown.token().run_until_cancelled_owned(axum::serve(listener, routes).into_future()),
     );

@@ -1,4 +1,5 @@
-//! Restart strategies over REST: taken from the request, from this dispatcher's defaults otherwise, and resolved once.
+//! Tests restart strategies. A run's strategy comes from its request or else from the dispatcher's defaults, and is
+//! resolved once, at admission.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +9,8 @@ use serde_json::{Value, json};
 use crate::support;
 use crate::support::Cluster;
 
-async fn until_over(cluster: &Cluster, job: &str) -> Value {
+/// Waits until the job has ended, and returns its record.
+async fn until_ended(cluster: &Cluster, job: &str) -> Value {
     cluster
         .until(|| async {
             let record: Value = serde_json::from_str(&cluster.record(&format!("/job/{job}"))).ok()?;
@@ -17,14 +19,14 @@ async fn until_over(cluster: &Cluster, job: &str) -> Value {
         .await
 }
 
-/// The job of a run that is completed, or made of nothing.
+/// Waits until the run completes and returns its job id. Panics if the run created no job.
 async fn job_of(cluster: &Cluster, trigger: &str) -> String {
     let done = cluster.completed(0, trigger).await;
     done.json["operation"]["jobid"].as_str().unwrap_or_else(|| panic!("{}", done.text)).to_owned()
 }
 
 #[tokio::test]
-async fn a_task_that_fails_is_started_again_after_each_pause() {
+async fn a_failing_job_is_restarted_after_each_fixed_delay() {
     let cluster = Cluster::start(2).await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
@@ -39,13 +41,13 @@ async fn a_task_that_fails_is_started_again_after_each_pause() {
     let started_at = Instant::now();
     assert_eq!(cluster.post(0, "/run-async", &body.to_string()).await.status, 200);
     let job = job_of(&cluster, "T1").await;
-    let record = until_over(&cluster, &job).await;
-    assert!(started_at.elapsed() >= Duration::from_millis(600), "two pauses");
+    let record = until_ended(&cluster, &job).await;
+    assert!(started_at.elapsed() >= Duration::from_millis(600), "both delays must elapse");
     assert_eq!((record["state"].as_str(), record["attempt"].as_u64()), (Some("FAILED"), Some(3)), "{record}");
     assert_eq!((record["failures"].as_u64(), node.starts()), (Some(2), 3));
     let epochs: Vec<i64> =
         record["attempts"].as_array().unwrap().iter().map(|a| a["epoch"].as_i64().unwrap()).collect();
-    assert!(epochs.is_sorted_by(|a, b| a < b), "each under an epoch of its own: {epochs:?}");
+    assert!(epochs.is_sorted_by(|a, b| a < b), "each attempt needs a higher epoch: {epochs:?}");
     cluster.stop().await;
 }
 
@@ -71,7 +73,7 @@ async fn a_retry_through_a_dispatcher_with_other_defaults_is_the_same_run() {
     assert_eq!(
         record["spec"]["restart"],
         json!({ "fixed-delay": { "attempts": 7, "delay_ms": 1000 } }),
-        "that of the first, whole"
+        "the run keeps the first dispatcher's defaults"
     );
     assert_eq!((node.starts(), cluster.count("/job/")), (1, 1));
     let other = json!({ "triggerId": "T2", "jarId": jar, "entryClass": "Forever" }).to_string();
@@ -83,11 +85,11 @@ async fn a_retry_through_a_dispatcher_with_other_defaults_is_the_same_run() {
 }
 
 #[tokio::test]
-async fn a_strategy_that_is_none_is_refused_before_anything_is_stored() {
+async fn an_invalid_strategy_or_setting_is_rejected_before_anything_is_stored() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
-    for (key, value, says) in [
+    for (key, value, message) in [
         (
             "restart-strategy",
             "fixed-dealy",
@@ -98,9 +100,9 @@ async fn a_strategy_that_is_none_is_refused_before_anything_is_stored() {
         ("engine", "fink", "engine = \"fink\": expected process or flink"),
     ] {
         let body = json!({ "triggerId": "T1", "jarId": jar, "flinkConfiguration": { key: value } });
-        let answer = cluster.post(0, "/run-async", &body.to_string()).await;
-        assert_eq!(answer.status, 400, "{}", answer.text);
-        assert!(answer.error().contains(says), "{}", answer.text);
+        let response = cluster.post(0, "/run-async", &body.to_string()).await;
+        assert_eq!(response.status, 400, "{}", response.text);
+        assert!(response.error().contains(message), "{}", response.text);
     }
     let configuration = json!({
         "restart-strategy.type": "fixed-delay", "restart-strategy.fixed-delay.delay": "soon"
@@ -110,16 +112,16 @@ async fn a_strategy_that_is_none_is_refused_before_anything_is_stored() {
     let parts =
         [support::http::Part::text("request", &request), support::http::Part::file("f", "h.jar", &hello)];
     let packages = cluster.count("/icp/unit/");
-    let answer = cluster.post_multipart(0, "/run-async", &parts).await;
-    assert_eq!(answer.status, 400, "{}", answer.text);
-    assert!(answer.error().contains("fixed-delay.delay = \"soon\""), "{}", answer.text);
+    let response = cluster.post_multipart(0, "/run-async", &parts).await;
+    assert_eq!(response.status, 400, "{}", response.text);
+    assert!(response.error().contains("fixed-delay.delay = \"soon\""), "{}", response.text);
     assert_eq!((cluster.count("/run/"), cluster.count("/icp/unit/")), (0, packages), "the JAR is not kept");
     cluster.stop().await;
 }
 
-/// What only Flink understands is then Flink's: it is taken as it is.
+/// `failure-rate` is a strategy that only Flink implements. A run on Flink passes it through without validation.
 #[tokio::test]
-async fn a_run_for_flink_waits_for_a_node_that_knows_one() {
+async fn a_flink_run_waits_for_a_node_with_a_configured_flink_cluster() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -141,7 +143,7 @@ async fn a_run_for_flink_waits_for_a_node_that_knows_one() {
 }
 
 #[tokio::test]
-async fn defaults_that_cannot_be_are_refused_at_the_start() {
+async fn invalid_restart_defaults_are_rejected_at_startup() {
     let options = dispatcher::DispatcherOptions {
         listen_rest: testkit::own_port(),
         single_enable: true,
@@ -151,6 +153,6 @@ async fn defaults_that_cannot_be_are_refused_at_the_start() {
     let kv = Arc::new(meta_client::mem::MemKv::new());
     let started =
         dispatcher::Dispatcher::start(kv, options, Default::default(), process_kit::Shutdown::new()).await;
-    let text = started.err().expect("refused").to_string();
+    let text = started.err().expect("the dispatcher must fail to start").to_string();
     assert!(text.contains("exponential-delay.max-backoff = \"1 ms\""), "{text}");
 }

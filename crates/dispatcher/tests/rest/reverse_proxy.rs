@@ -1,4 +1,4 @@
-//! A dispatcher behind a reverse proxy with a path prefix: the paths that it accepts and the URLs that it returns.
+//! Tests a dispatcher behind a reverse proxy with a path prefix: the paths that it accepts and the URLs that it returns.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ async fn dispatchers_that_share_an_address_are_not_mistaken_for_each_other() {
 }
 
 #[test]
-fn an_unusable_url_is_rejected_with_its_key() {
+fn an_invalid_url_is_rejected_with_its_config_key() {
     for (advertise, public, error) in [
         ("ftp://h/a", "", "advertise.rest: expected"),
         ("http://h/jobs", "", "advertise.rest: the prefix /jobs"),

@@ -1,4 +1,4 @@
-//! `/run-async` over the store in memory: idempotence from any dispatcher, refusals, deletion, unknown outcomes.
+//! Tests `/run-async`: idempotent submission through any dispatcher, validation, failures, and deletion.
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -12,8 +12,8 @@ async fn a_run_goes_from_post_to_finished_job() {
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
-    let answer = cluster.post(0, "/run-async", &body).await;
-    assert_eq!((answer.status, answer.text.as_str()), (200, r#"{"request-id":"T1"}"#));
+    let response = cluster.post(0, "/run-async", &body).await;
+    assert_eq!((response.status, response.text.as_str()), (200, r#"{"request-id":"T1"}"#));
     let done = cluster.completed(1, "T1").await;
     let job = done.json["operation"]["jobid"].as_str().unwrap().to_owned();
     assert_eq!(done.json["run"]["phase"], "COMPLETED");
@@ -24,27 +24,28 @@ async fn a_run_goes_from_post_to_finished_job() {
         })
         .await;
     let again = cluster.post(1, "/run-async", &body).await;
-    assert_eq!((again.status, again.text), (200, answer.text));
+    assert_eq!((again.status, again.text), (200, response.text));
     assert_eq!(node.starts(), 1);
+    // Read the job's output, whole and in ranges.
     let output = cluster.get(1, &format!("/jobs/{job}/attempts/latest/stdout")).await;
-    assert_eq!(output.text, format!("stdout of attempt 1 of {job}\n"), "whole, though the node gives pieces");
-    let of = async |query: &str| cluster.get(1, &format!("/jobs/{job}/attempts/1/{query}")).await;
-    assert_eq!(of("stdout?offset=-5").await.text, output.text[output.text.len() - 5..]);
-    let piece = of("stdout?offset=7&limit=2").await;
-    assert_eq!((piece.text.as_str(), piece.header("x-log-offset")), ("of", Some("7")));
+    assert_eq!(output.text, format!("stdout of attempt 1 of {job}\n"), "the node's chunks must be joined");
+    let get_output = async |query: &str| cluster.get(1, &format!("/jobs/{job}/attempts/1/{query}")).await;
+    assert_eq!(get_output("stdout?offset=-5").await.text, output.text[output.text.len() - 5..]);
+    let range = get_output("stdout?offset=7&limit=2").await;
+    assert_eq!((range.text.as_str(), range.header("x-log-offset")), ("of", Some("7")));
     for (query, status, text) in [
         ("since=10m", 501, "node n1 runs an earlier release"),
         ("since=2026-01-31T12:00:00Z&limit=1", 501, "node n1 runs an earlier release"),
         ("since=yesterday", 400, "since: expected an age"),
         ("since=1h&offset=0", 400, "exclude each other"),
     ] {
-        let response = of(&format!("stdout?{query}")).await;
+        let response = get_output(&format!("stdout?{query}")).await;
         assert!(response.status == status && response.text.contains(text), "{query}: {}", response.text);
     }
-    // What the node has not kept is marked.
+    // A marker replaces the output that the node has dropped.
     let line = format!("stderr of attempt 1 of {job}\n");
     assert_eq!(
-        of("stderr").await.text,
+        get_output("stderr").await.text,
         format!("{}\n[metastore: 10 bytes of output were dropped here]\n{}", &line[..25], &line[35..])
     );
     let list = cluster.get(0, "/run-async").await;
@@ -53,14 +54,14 @@ async fn a_run_goes_from_post_to_finished_job() {
 }
 
 #[tokio::test]
-async fn fifty_equal_posts_on_two_dispatchers_make_one_job() {
+async fn fifty_identical_posts_on_two_dispatchers_create_one_job() {
     let cluster = Cluster::start(2).await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar, "parallelism": 2 }).to_string();
     let posts = (0..50).map(|i| cluster.post(i % 2, "/v1/run-async", &body));
-    for answer in join_all(posts).await {
-        assert_eq!((answer.status, answer.text.as_str()), (200, r#"{"request-id":"T1"}"#));
+    for response in join_all(posts).await {
+        assert_eq!((response.status, response.text.as_str()), (200, r#"{"request-id":"T1"}"#));
     }
     cluster.completed(0, "T1").await;
     assert_eq!((node.starts(), cluster.count("/job/"), cluster.count("/run/")), (1, 1, 1));
@@ -68,7 +69,7 @@ async fn fifty_equal_posts_on_two_dispatchers_make_one_job() {
 }
 
 #[tokio::test]
-async fn fifty_posts_with_the_same_jar_sent_along_keep_one_package() {
+async fn fifty_posts_with_the_same_attached_jar_start_one_job_and_leak_no_package() {
     let cluster = Cluster::start(2).await;
     let node = cluster.node("n1", 2).await;
     let jar = hello_jar();
@@ -76,12 +77,12 @@ async fn fifty_posts_with_the_same_jar_sent_along_keep_one_package() {
         || [Part::text("request", r#"{"triggerId":"T1"}"#), Part::file("anything", "hello.jar", &jar)];
     let parts: Vec<_> = (0..50).map(|_| parts()).collect();
     let posts = parts.iter().enumerate().map(|(i, parts)| cluster.post_multipart(i % 2, "/run-async", parts));
-    for answer in join_all(posts).await {
-        assert_eq!((answer.status, answer.text.as_str()), (200, r#"{"request-id":"T1"}"#));
+    for response in join_all(posts).await {
+        assert_eq!((response.status, response.text.as_str()), (200, r#"{"request-id":"T1"}"#));
     }
     cluster.completed(1, "T1").await;
     assert_eq!(node.starts(), 1);
-    // The losers' packages go at once, the winner's after its job is over.
+    // The duplicates' packages are removed immediately, and the accepted one after its job has ended.
     cluster
         .until(|| async {
             let list = cluster.get(0, "/icp").await;
@@ -89,63 +90,69 @@ async fn fifty_posts_with_the_same_jar_sent_along_keep_one_package() {
             left.iter().all(|package| package["status"] == "REMOVING").then_some(())
         })
         .await;
-    // A retry is answered though the package is gone.
+    // A retry succeeds although the package is gone.
     let again = cluster.post_multipart(0, "/run-async", &parts[0]).await;
     assert_eq!(again.status, 200, "{}", again.text);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_different_request_is_409_and_names_the_fields() {
+async fn a_different_request_with_the_same_trigger_id_is_409_and_names_the_fields() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
     let first = json!({ "triggerId": "T1", "jarId": jar, "parallelism": 1 }).to_string();
     assert_eq!(cluster.post(0, "/run-async", &first).await.status, 200);
     let other = json!({ "triggerId": "T1", "jarId": jar, "parallelism": 2, "entryClass": "X" }).to_string();
-    let answer = cluster.post(1, "/run-async", &other).await;
-    assert_eq!(answer.status, 409);
-    assert_eq!(answer.headers["x-error-code"], "DIFFERENT");
+    let response = cluster.post(1, "/run-async", &other).await;
+    assert_eq!(response.status, 409);
+    assert_eq!(response.headers["x-error-code"], "DIFFERENT");
     assert_eq!(cluster.delete(1, "/jars/gone.jar").await.headers["x-error-code"], "NO_SUCH_JAR");
     assert!(
-        answer.error().contains("parallelism") && answer.error().contains("entryClass"),
+        response.error().contains("parallelism") && response.error().contains("entryClass"),
         "{}",
-        answer.text
+        response.text
     );
-    assert!(!answer.error().contains("programArgs"), "{}", answer.text);
-    // Query and header forms of the first request are equal to it.
+    assert!(!response.error().contains("programArgs"), "{}", response.text);
+    // The first request is the same request when it is sent as query parameters or with an `Idempotency-Key`.
     let query = format!("/run-async?triggerId=T1&jarId={jar}&parallelism=1");
     assert_eq!(cluster.post(1, &query, "").await.status, 200);
     let query = format!("/run-async?jarId={jar}&parallelism=1");
-    let answer = cluster.send(1, "POST", &query, &[("idempotency-key", "\"T1\"")], Vec::new()).await;
-    assert_eq!(answer.text, r#"{"request-id":"T1"}"#);
-    // So is the same JAR sent along.
+    let response = cluster.send(1, "POST", &query, &[("idempotency-key", "\"T1\"")], Vec::new()).await;
+    assert_eq!(response.text, r#"{"request-id":"T1"}"#);
+    // It is also the same request when the same JAR is attached instead of named.
     let jar = hello_jar();
     let parts =
         [Part::text("triggerId", "T1"), Part::text("parallelism", "1"), Part::file("f", "h.jar", &jar)];
-    let answer = cluster.post_multipart(0, "/run-async", &parts).await;
-    assert_eq!(answer.text, r#"{"request-id":"T1"}"#);
+    let response = cluster.post_multipart(0, "/run-async", &parts).await;
+    assert_eq!(response.text, r#"{"request-id":"T1"}"#);
     assert_eq!(cluster.count("/run/"), 1);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused_and_leave_nothing() {
+async fn invalid_requests_are_rejected_and_store_nothing() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let id = cluster.upload().await;
     let jar = hello_jar();
+    // Invalid trigger ids, in the body and in the header.
     let long = "t".repeat(65);
     for trigger in [long.as_str(), "", "\u{f6}", "../x", "a b", ".."] {
-        let answer =
+        let response =
             cluster.post(0, "/run-async", &json!({ "triggerId": trigger, "jarId": id }).to_string()).await;
-        assert_eq!(answer.status, 400, "{trigger:?}: {}", answer.text);
+        assert_eq!(response.status, 400, "{trigger:?}: {}", response.text);
     }
     for key in [long.as_str(), "", "\"\"", "../x", "a b", "a\tb", "..", "a\", \"b c"] {
         let path = format!("/run-async?jarId={id}");
-        let answer = cluster.send(0, "POST", &path, &[("idempotency-key", key)], Vec::new()).await;
-        assert!(answer.status == 400 && answer.error().contains("riggerId"), "{key:?}: {}", answer.text);
+        let response = cluster.send(0, "POST", &path, &[("idempotency-key", key)], Vec::new()).await;
+        assert!(
+            response.status == 400 && response.error().contains("riggerId"),
+            "{key:?}: {}",
+            response.text
+        );
     }
+    // A JAR that is both named and attached, two JARs, and a file that is not a JAR.
     let named = json!({ "jarId": id }).to_string();
     let both = [Part::text("request", &named), Part::file("f", "h.jar", &jar)];
     assert_eq!(cluster.post_multipart(0, "/run-async", &both).await.status, 400);
@@ -153,7 +160,8 @@ async fn bad_requests_are_refused_and_leave_nothing() {
     assert_eq!(cluster.post_multipart(0, "/run-async", &two).await.status, 400);
     let not_a_jar = [Part::file("a", "a.jar", b"not a jar")];
     assert_eq!(cluster.post_multipart(0, "/run-async", &not_a_jar).await.status, 400);
-    for (body, status, says) in [
+    // Invalid fields and query parameters.
+    for (body, status, message) in [
         (json!({ "triggerId": "T" }), 400, "neither an attached JAR nor a jarId"),
         (json!({ "jarId": "none.jar" }), 404, "there is no JAR \"none.jar\""),
         (json!({ "jarId": id, "paralelism": 1 }), 400, "did you mean \"parallelism\""),
@@ -179,25 +187,26 @@ async fn bad_requests_are_refused_and_leave_nothing() {
         (json!({ "jarId": id, "savepointPath": "s3://\0" }), 400, "savepointPath: the value contains a NUL"),
         (json!({ "jarId": id, "entryClass": "A\0" }), 400, "entryClass: the value contains a NUL"),
     ] {
-        let answer = cluster.post(0, "/run-async", &body.to_string()).await;
-        assert_eq!(answer.status, status, "{body}: {}", answer.text);
-        assert!(answer.error().contains(says), "{body}: {}", answer.text);
-        if says.contains(" has ") {
+        let response = cluster.post(0, "/run-async", &body.to_string()).await;
+        assert_eq!(response.status, status, "{body}: {}", response.text);
+        assert!(response.error().contains(message), "{body}: {}", response.text);
+        if message.contains(" has ") {
             let sync = cluster.post(0, &format!("/jars/{id}/run"), &body.to_string()).await;
-            assert_eq!((sync.status, sync.text.contains(says)), (400, true), "{body}: {}", sync.text);
+            assert_eq!((sync.status, sync.text.contains(message)), (400, true), "{body}: {}", sync.text);
         }
     }
     for query in ["parallelism=abc", "allowNonRestoredState=abc", "parallelism=1&parallelism=2", "jobId=x"] {
-        let answer = cluster.post(0, &format!("/run-async?jarId={id}&{query}"), "").await;
+        let response = cluster.post(0, &format!("/run-async?jarId={id}&{query}"), "").await;
         let name = query.split('=').next().unwrap();
-        let is_named = answer.error().contains(name) && !answer.text.contains("org.apache");
-        assert!(answer.status == 400 && is_named, "{query}: {}", answer.text);
+        let is_named = response.error().contains(name) && !response.text.contains("org.apache");
+        assert!(response.status == 400 && is_named, "{query}: {}", response.text);
     }
     let wrong_name = [Part::file("f", "x.txt", &jar)];
-    let answer = cluster.post_multipart(0, "/run-async", &wrong_name).await;
-    assert_eq!((answer.status, answer.error()), (400, "Only Jar files are allowed."));
-    let answer = cluster.get(0, "/jobs/nothex/attempts/1/stdout").await;
-    assert!(answer.status == 400 && !answer.text.contains("org.apache"), "{}", answer.text);
+    let response = cluster.post_multipart(0, "/run-async", &wrong_name).await;
+    assert_eq!((response.status, response.error()), (400, "Only Jar files are allowed."));
+    let response = cluster.get(0, "/jobs/nothex/attempts/1/stdout").await;
+    assert!(response.status == 400 && !response.text.contains("org.apache"), "{}", response.text);
+    // Two different trigger ids in one request.
     let conflict = format!("/run-async?triggerId=A&jarId={id}");
     assert_eq!(cluster.post(0, &conflict, r#"{"triggerId":"B"}"#).await.status, 400);
     let headers = [("idempotency-key", "C")];
@@ -207,25 +216,25 @@ async fn bad_requests_are_refused_and_leave_nothing() {
 }
 
 #[tokio::test]
-async fn one_job_id_is_one_job() {
+async fn a_second_run_with_the_same_job_id_is_409() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
     let job = "A424E6C44DE5FA6353759A9FC574B8B8";
     let body = |trigger: &str| json!({ "triggerId": trigger, "jarId": jar, "jobId": job }).to_string();
     assert_eq!(cluster.post(0, "/run-async", &body("T1")).await.status, 200);
-    let answer = cluster.post(1, "/run-async", &body("T2")).await;
-    assert_eq!(answer.status, 409);
-    assert!(answer.error().contains("T1"), "{}", answer.text);
+    let response = cluster.post(1, "/run-async", &body("T2")).await;
+    assert_eq!(response.status, 409);
+    assert!(response.error().contains("T1"), "{}", response.text);
     assert_eq!(cluster.get(0, "/run-async/T2").await.status, 404);
     assert_eq!(cluster.completed(0, "T1").await.json["operation"]["jobid"], job.to_lowercase());
     cluster.stop().await;
 }
 
-/// The duty of Flink's JobResultStore: while the record of a job lives its id runs no second time, however it ended and
-/// whoever asks; a refused request changes nothing of it.
+/// Like Flink's JobResultStore: while a job's record exists, its id cannot run again, however the job ended and on
+/// whichever route. A rejected request does not change the record.
 #[tokio::test]
-async fn the_id_of_a_job_that_is_over_runs_no_second_time() {
+async fn the_id_of_an_ended_job_cannot_be_reused() {
     let cluster = Cluster::start(2).await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
@@ -249,7 +258,7 @@ async fn the_id_of_a_job_that_is_over_runs_no_second_time() {
             assert_eq!(sync.status, 400, "{}", sync.text);
             assert!(sync.text.contains("DuplicateJobSubmissionException"), "{}", sync.text);
         }
-        // Nor once its run is deleted: the job stays.
+        // Deleting the run does not free the id, because the job's record stays.
         assert_eq!(cluster.delete(0, &format!("/run-async/{class}")).await.status, 200);
         assert_eq!(cluster.post(1, "/run-async", &body("other")).await.status, 409);
         assert_eq!((cluster.record(&format!("/job/{job}")), node.starts()), (before, starts));
@@ -259,7 +268,7 @@ async fn the_id_of_a_job_that_is_over_runs_no_second_time() {
 }
 
 #[tokio::test]
-async fn a_failing_main_is_a_failure_cause() {
+async fn an_exception_in_main_is_reported_as_the_failure_cause() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -271,7 +280,7 @@ async fn a_failing_main_is_a_failure_cause() {
     let sync = cluster.post(0, &format!("/jars/{jar}/run"), r#"{"entryClass":"Throw"}"#).await;
     assert_eq!(sync.status, 400);
     assert!(sync.error().contains("Could not execute application."), "{}", sync.text);
-    // One line a text: why, and where the rest is.
+    // Each error is a single line. The second gives the cause and the path of the full log.
     let cause = sync.json["errors"][1].as_str().unwrap();
     assert!(cause.starts_with("Caused by: MAIN_FAILED: exit code 1: boom: main threw"), "{}", sync.text);
     assert!(!sync.text.contains("\\n"), "{}", sync.text);
@@ -280,7 +289,7 @@ async fn a_failing_main_is_a_failure_cause() {
     assert_eq!(
         cluster.get(0, "/run-async").await.json.as_array().unwrap().len(),
         1,
-        "inner runs are not listed"
+        "the internal run of a synchronous submission is not listed"
     );
     cluster.stop().await;
 }
@@ -294,29 +303,33 @@ async fn a_deleted_run_is_killed_and_cannot_be_revived() {
     let body = json!({ "triggerId": "T9", "jarId": jar, "entryClass": "Block" }).to_string();
     assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
     cluster.until(|| async { (node.starts() == 1).then_some(()) }).await;
-    let answer = cluster.delete(1, "/run-async/T9").await;
-    assert_eq!((answer.status, answer.text.as_str()), (200, "{}"));
+    let response = cluster.delete(1, "/run-async/T9").await;
+    assert_eq!((response.status, response.text.as_str()), (200, "{}"));
     assert_eq!(cluster.get(0, "/run-async/T9").await.status, 404);
-    assert_eq!(cluster.count("/job-owner/"), 0, "nothing of it runs");
+    assert_eq!(cluster.count("/job-owner/"), 0, "no node may still own the job");
     assert_eq!(cluster.get(0, "/jobs").await.json["jobs"][0]["status"], "CANCELED");
     let revived = cluster.post(0, "/run-async", &body).await;
     assert_eq!(revived.status, 409);
     assert!(revived.error().contains("deleted"), "{}", revived.text);
-    assert_eq!(cluster.delete(0, "/run-async/T9").await.status, 200, "repeated while the tombstone lives");
+    assert_eq!(
+        cluster.delete(0, "/run-async/T9").await.status,
+        200,
+        "DELETE is idempotent while the tombstone exists"
+    );
     assert_eq!(cluster.delete(0, "/run-async/unknown").await.status, 404);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_kill_that_takes_too_long_is_202_until_the_lease_of_its_node_is_over() {
+async fn deleting_an_unkillable_run_is_202_until_its_nodes_lease_expires() {
     let cluster = Cluster::start(2).await;
     let node = cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Stuck" }).to_string();
     cluster.post(0, "/run-async", &body).await;
     cluster.until(|| async { (node.starts() == 1).then_some(()) }).await;
-    let answer = cluster.delete(0, "/run-async/T1?timeout_ms=100").await;
-    assert_eq!((answer.status, &answer.json["status"]), (202, &json!("cancelling")), "{}", answer.text);
+    let response = cluster.delete(0, "/run-async/T1?timeout_ms=100").await;
+    assert_eq!((response.status, &response.json["status"]), (202, &json!("cancelling")), "{}", response.text);
     assert_eq!(cluster.get(1, "/run-async/T1").await.status, 404);
     node.die();
     assert_eq!(cluster.delete(1, "/run-async/T1").await.status, 200);
@@ -329,9 +342,9 @@ async fn a_kill_that_takes_too_long_is_202_until_the_lease_of_its_node_is_over()
     cluster.stop().await;
 }
 
-/// Either the job exists and the run is completed, or there is no job of it that runs.
+/// Whichever side wins the race, the run is gone and its job no longer runs.
 #[tokio::test]
-async fn a_delete_that_races_with_the_end_gives_one_of_two_answers() {
+async fn a_delete_that_races_with_completion_leaves_the_job_finished_or_canceled() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 4).await;
     let jar = cluster.upload().await;

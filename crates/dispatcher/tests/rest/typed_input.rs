@@ -1,10 +1,11 @@
-//! Requests as people save and type them give the result of the clean form.
+//! Tests that hand-written requests are normalized: byte order marks, UTF-16, stray whitespace, and numbers for strings.
 
 use serde_json::{Value, json};
 
 use crate::support::Cluster;
 use crate::support::http::Part;
 
+/// Encodes text as Windows tools save it: UTF-16LE with a byte order mark and a final CRLF.
 fn utf16(text: &str) -> Vec<u8> {
     format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
@@ -16,9 +17,9 @@ async fn cluster_with_jar() -> (Cluster, String) {
     (cluster, jar)
 }
 
-/// Each variant is accepted as a retry, which shows that it states exactly the clean request.
+/// Each variant is accepted as an idempotent retry, which proves that it normalizes to exactly the clean request.
 #[tokio::test]
-async fn every_spelling_is_the_same_run() {
+async fn every_encoding_of_a_request_normalizes_to_the_same_run() {
     let (cluster, jar) = cluster_with_jar().await;
     let clean = json!({
         "triggerId": "100000000000000000001", "jarId": jar, "entryClass": "a.B", "parallelism": 2,
@@ -51,7 +52,7 @@ async fn every_spelling_is_the_same_run() {
 }
 
 #[tokio::test]
-async fn flinks_run_route_takes_the_same_spellings() {
+async fn flinks_run_route_accepts_the_same_encodings() {
     let (cluster, jar) = cluster_with_jar().await;
     for id in [format!("/flink-web-upload/{jar}"), format!("%2Fflink-web-upload%2F{jar}")] {
         let path = format!("/jars/{id}/run?allowNonRestoredState=true+");
@@ -90,12 +91,12 @@ async fn an_empty_savepoint_is_rejected_except_on_flinks_route() {
         ("", r#""savepointPath":" ""#),
         ("", r#""flinkConfiguration":{"execution.state-recovery.path":""}"#),
     ] {
-        let refused =
+        let rejected =
             cluster.post(0, &format!("/run-async?jarId={jar}{query}"), &format!("{{{field}}}")).await;
         assert!(
-            refused.status == 400 && refused.text.contains("is empty"),
+            rejected.status == 400 && rejected.text.contains("is empty"),
             "{query}{field}: {}",
-            refused.text
+            rejected.text
         );
     }
     assert_eq!(cluster.post(0, &format!("/jars/{jar}/run"), r#"{"savepointPath":""}"#).await.status, 200);

@@ -1,5 +1,5 @@
-//! A cluster that was restored from a snapshot: whoever waits for `metactl cluster unfreeze` grants nothing meanwhile,
-//! looks seldom, and goes on at once after it.
+//! Tests a cluster that is frozen after a restore from a snapshot. A process that waits for `metactl cluster unfreeze`
+//! must take no leases, poll rarely, and register immediately after the unfreeze.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,15 +14,16 @@ use process_kit::Shutdown;
 use records::frozen::unfreeze;
 use records::keys::FrozenKey;
 use records::record::Node;
-use records::{Scope, carry_out};
+use records::{Scope, commit};
 
-use crate::support::PATIENCE;
+use crate::support::WAIT_TIMEOUT;
 
-/// How long the operator looks at it: as long as several tries took once.
+/// How long the cluster stays frozen. A process that retried its registration would make several attempts in this time.
 const FROZEN_FOR: Duration = Duration::from_secs(2);
-/// "At once" on a busy machine; without a word from the watch it would take ten seconds.
-const AT_ONCE: Duration = Duration::from_secs(5);
+/// The time allowed for registration on a busy machine. Without the watch event, it would take ten seconds.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Returns a store with the marker that a restore leaves.
 async fn frozen() -> Arc<MemKv> {
     let kv = Arc::new(MemKv::new());
     let key = FrozenKey::new(&"1f".to_owned()).encode().into();
@@ -32,11 +33,13 @@ async fn frozen() -> Arc<MemKv> {
 }
 
 #[tokio::test]
-async fn who_waits_in_a_frozen_cluster_grants_nothing_and_registers_at_once_when_it_may() {
-    let (kv, shutdown, dir) = (frozen().await, Shutdown::new(), tempfile::tempdir().unwrap());
-    let before = kv.grant(PATIENCE).id;
+async fn a_dispatcher_takes_no_lease_while_frozen_and_registers_right_after_the_unfreeze() {
+    let kv = frozen().await;
+    let shutdown = Shutdown::new();
+    let dir = tempfile::tempdir().unwrap();
+    let before = kv.grant(WAIT_TIMEOUT).id;
     let mut dispatchers = Vec::new();
-    // The one registers as a dispatcher only, the other as a node does.
+    // `d1` registers only as a dispatcher, and `d2` also as a node.
     for (name, single_enable) in [("d1", true), ("d2", false)] {
         let options = DispatcherOptions {
             node_name: name.to_owned(),
@@ -53,32 +56,46 @@ async fn who_waits_in_a_frozen_cluster_grants_nothing_and_registers_at_once_when
         dispatchers.push(Dispatcher::start(kv.clone(), options, host, shutdown.clone()).await.unwrap());
     }
     let mut sessions: Vec<_> = dispatchers.iter().map(|dispatcher| dispatcher.session.clone()).collect();
-    // The length of the wait, not a wait for something.
+    // A fixed sleep, because the test checks that nothing happens in this time.
     tokio::time::sleep(FROZEN_FOR).await;
-    assert!(sessions.iter().all(|session| session.borrow().is_none()), "somebody registered");
-    // The store in memory numbers its leases.
-    assert_eq!(kv.grant(PATIENCE).id, before + 1, "leases were granted for nothing");
-    carry_out(&*kv, &Scope::registration(), unfreeze).await.unwrap();
+    assert!(
+        sessions.iter().all(|session| session.borrow().is_none()),
+        "a dispatcher registered while frozen"
+    );
+    // The in-memory store numbers its leases consecutively, so a gap would reveal a grant.
+    assert_eq!(kv.grant(WAIT_TIMEOUT).id, before + 1, "a lease was granted while frozen");
+    commit(&*kv, &Scope::registration(), unfreeze).await.unwrap();
     for session in &mut sessions {
-        let registered = tokio::time::timeout(AT_ONCE, session.wait_for(Option::is_some)).await;
-        assert!(registered.is_ok_and(|session| session.is_ok()), "not registered in {AT_ONCE:?}");
+        let registered = tokio::time::timeout(REGISTRATION_TIMEOUT, session.wait_for(Option::is_some)).await;
+        assert!(
+            registered.is_ok_and(|session| session.is_ok()),
+            "not registered in {REGISTRATION_TIMEOUT:?}"
+        );
     }
-    shutdown.finish(PATIENCE).await;
+    shutdown.finish(WAIT_TIMEOUT).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_cluster_is_looked_at_seldom_and_its_end_is_seen_at_once() {
-    let (kv, looks, node) = (frozen().await, AtomicU32::new(0), node());
-    let waits = until_free(&*kv, "n", &node, |why| {
+async fn a_frozen_cluster_is_polled_rarely_and_the_unfreeze_is_seen_immediately() {
+    let kv = frozen().await;
+    let polls = AtomicU32::new(0);
+    let node = node();
+    let waiting = until_free(&*kv, "n", &node, |why| {
         assert!(why.contains("metactl cluster unfreeze"), "{why}");
-        looks.fetch_add(1, Ordering::Relaxed);
+        polls.fetch_add(1, Ordering::Relaxed);
     });
-    let mut waits = std::pin::pin!(waits);
-    assert!(tokio::time::timeout(Duration::from_secs(60), &mut waits).await.is_err(), "it is frozen");
-    let looks = looks.load(Ordering::Relaxed);
-    assert!((1..=7).contains(&looks), "{looks} looks in a minute");
-    carry_out(&*kv, &Scope::registration(), unfreeze).await.unwrap();
-    tokio::time::timeout(Duration::from_millis(100), waits).await.expect("seen at once").unwrap();
+    let mut waiting = std::pin::pin!(waiting);
+    assert!(
+        tokio::time::timeout(Duration::from_secs(60), &mut waiting).await.is_err(),
+        "the wait must last while the cluster is frozen"
+    );
+    let polls = polls.load(Ordering::Relaxed);
+    assert!((1..=7).contains(&polls), "{polls} polls in a minute");
+    commit(&*kv, &Scope::registration(), unfreeze).await.unwrap();
+    tokio::time::timeout(Duration::from_millis(100), waiting)
+        .await
+        .expect("the watch reports the unfreeze")
+        .unwrap();
 }
 
 fn node() -> Node {

@@ -1,5 +1,5 @@
-//! Tests that a request reads what it shows, however many nodes and waiting runs there are, and that dispatchers do for
-//! nodes what those cannot see.
+//! Tests large clusters. A request must read only the records that it shows, however many nodes and waiting runs exist.
+//! Nodes watch only their own packages, so dispatchers must assign missing copies to them.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use meta_types::{Op, OpReply, RangeRequest, Txn};
 use records::keys::{CopyKey, NodeKey, UnitKey};
 use records::packages::{ASSIGNED, CopyReport, failed, notice_key, present};
 use records::record::CopyState;
-use records::{Scope, View, carry_out};
+use records::{Scope, View, commit};
 use serde_json::json;
 
 use crate::support::Cluster;
 
-/// Returns the keys whose records a request makes the store send.
+/// Sends a GET and returns the keys of all records whose values the dispatcher read meanwhile.
 async fn records_read_by(cluster: &Cluster, store: &Faulty, path: &str) -> Vec<String> {
     store.take_requests();
     let response = cluster.get(0, path).await;
@@ -41,7 +41,7 @@ async fn a_request_reads_neither_all_nodes_nor_all_waiting_runs() {
     let mut nodes = vec![cluster.node("n0", 1).await];
     let jar = cluster.upload().await;
     for number in 1..NODES {
-        nodes.push(cluster.deaf_node(&format!("n{number}"), 0).await);
+        nodes.push(cluster.non_claiming_node(&format!("n{number}"), 0).await);
     }
     for number in 0..=WAITING {
         let body = json!({ "triggerId": format!("r{number}"), "jarId": jar, "entryClass": "Forever" });
@@ -57,16 +57,16 @@ async fn a_request_reads_neither_all_nodes_nor_all_waiting_runs() {
             if registrations <= 2 && keys.len() < WAITING / 3 {
                 Ok(())
             } else {
-                Err(format!("it reads {keys:?}"))
+                Err(format!("the request reads {keys:?}"))
             }
         };
-        testkit::eventually_async(crate::support::PATIENCE, path, is_small).await;
+        testkit::eventually_async(crate::support::WAIT_TIMEOUT, path, is_small).await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_that_joins_gets_the_copy_that_a_jar_lacks() {
+async fn a_new_node_gets_a_copy_of_an_under_replicated_jar() {
     let mut cluster = Cluster::start(0).await;
     let _first = cluster.host("d1").await;
     cluster.upload().await;
@@ -78,12 +78,13 @@ async fn a_node_that_joins_gets_the_copy_that_a_jar_lacks() {
 }
 
 #[tokio::test]
-async fn a_failed_fetch_is_assigned_again_when_a_source_returns_and_a_notice_goes_with_its_node() {
+async fn a_failed_fetch_is_reassigned_when_a_source_returns_and_a_dead_nodes_notice_is_deleted() {
     let cluster = Cluster::start(1).await;
-    let (kv, all) = (&cluster.kv, Scope::everything());
-    let holder = cluster.deaf_node("n1", 0).await;
+    let kv = &cluster.kv;
+    let all = Scope::everything();
+    let holder = cluster.non_claiming_node("n1", 0).await;
     cluster.upload().await;
-    let other = cluster.deaf_node("n2", 0).await;
+    let other = cluster.non_claiming_node("n2", 0).await;
     let load = || async { View::load(kv, all.clone()).await.unwrap() };
     let (UnitKey { unit }, package) = load().await.all::<UnitKey>().unwrap().remove(0);
     let report = |me| CopyReport { unit: unit.clone(), op: package.op.clone(), me, for_job: None };
@@ -93,13 +94,15 @@ async fn a_failed_fetch_is_assigned_again_when_a_source_returns_and_a_notice_goe
             (copy.state == CopyState::Fetching && copy.incarnation == ASSIGNED).then_some(())
         })
     };
+    // n2 is assigned a copy. Both copies fail; when n1's is back, n2 is assigned again.
     assigned().await;
     for me in [holder.me(), other.me()] {
-        carry_out(kv, &all, |view| failed(view, &report(me.clone()), "no source")).await.unwrap();
+        commit(kv, &all, |view| failed(view, &report(me.clone()), "no source")).await.unwrap();
     }
-    carry_out(kv, &all, |view| present(view, &report(holder.me()), 1)).await.unwrap();
+    commit(kv, &all, |view| present(view, &report(holder.me()), 1)).await.unwrap();
     assigned().await;
 
+    // The notice key, which tells n2 about assignments, is deleted after n2 dies.
     let has_notice = || !cluster.record(&notice_key("n2").encode()).is_empty();
     assert!(has_notice());
     other.die();

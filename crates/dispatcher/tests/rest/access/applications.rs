@@ -1,4 +1,5 @@
-//! Tests the admission of scripts, and what passes between a caller and a Flink application.
+//! Tests the submission of SQL and Python scripts, and the proxy to a Flink application's web UI. A *ticket* is a signed
+//! URL prefix that gives a browser access to one application's UI.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::support::multipart;
 const JOB: &str = "0123456789abcdef0123456789abcdef";
 
 #[tokio::test]
-async fn a_script_is_the_same_run_however_it_was_saved() {
+async fn a_script_is_the_same_run_in_any_encoding() {
     let site = Secured::start().await;
     let submit = async |name, bytes: &[u8]| {
         site.send_file("alice", "POST /run-async?triggerId=t&mode=application", name, bytes).await
@@ -39,7 +40,7 @@ async fn a_script_is_the_same_run_however_it_was_saved() {
 }
 
 #[tokio::test]
-async fn a_script_is_shown_as_text_to_those_who_see_the_arguments() {
+async fn a_script_is_shown_escaped_and_only_to_its_owner_and_admins() {
     let site = Secured::start().await;
     let script = b"SELECT '</pre><b>' WITH ('password' = 'sesame')";
     assert_response(
@@ -85,7 +86,7 @@ async fn the_console_filters_deployments() {
     site.stop().await;
 }
 
-/// Starts an application whose JobManager sets a cookie, and responds with the request that it got.
+/// Starts an application whose fake JobManager tries to set a cookie, and echoes each request's URI and headers.
 async fn with_hostile_job_manager() -> Secured {
     let site = Secured::start().await;
     site.add_state_checker().await;
@@ -105,9 +106,9 @@ async fn with_hostile_job_manager() -> Secured {
     });
     let (key, value) = (format!("/flink-leader/{JOB}").into(), leader.into());
     site.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
-    // Without its credentials, the dispatcher does not use TLS.
+    // Delete the application's credentials, so that the dispatcher connects to the fake JobManager without TLS.
     let range = KeyRange::prefix("/run-secret/");
-    testkit::eventually_async(crate::support::PATIENCE, "a secret is deleted", || async {
+    testkit::eventually_async(crate::support::WAIT_TIMEOUT, "a secret is deleted", || async {
         let reply = site.kv.delete_range(DeleteRangeRequest { range: range.clone(), prev_kv: false }).await;
         if reply.unwrap().value.deleted > 0 { Ok(()) } else { Err("no secret exists".to_owned()) }
     })
@@ -116,7 +117,7 @@ async fn with_hostile_job_manager() -> Secured {
 }
 
 #[tokio::test]
-async fn an_application_neither_gets_nor_sets_a_credential() {
+async fn an_application_neither_receives_credentials_nor_sets_cookies() {
     let site = with_hostile_job_manager().await;
     let opened = site.call("viewer", &format!("GET /flink-clusters/{JOB}")).await;
     let ticket = opened.headers["location"].to_str().unwrap().strip_suffix("/index.html").unwrap().to_owned();
@@ -140,6 +141,7 @@ async fn an_application_neither_gets_nor_sets_a_credential() {
                 .starts_with("sandbox allow-scripts")
         );
     }
+    // A ticket gives read-only access, and only to the allowed paths.
     for path in [
         format!("jobs/{JOB}/yarn-%63ancel"),
         "jobmanager/environment".into(),
@@ -165,9 +167,10 @@ async fn open_ui(site: &Secured, user: &str, peer: Peer) -> String {
     line
 }
 
+/// Waits until the ticket in this request line is rejected as expired.
 async fn until_ended(site: &Secured, line: &str) {
     testkit::eventually_async(Duration::from_secs(30), "the ticket ends", || async {
-        // Only the head, because the end of a credential also cuts off a body.
+        // Read only the status, because the end of a credential also aborts the body.
         let request = site.request("", line).body(Body::empty()).unwrap();
         let status = site.dispatchers[0].service.clone().oneshot(request).await.unwrap().status();
         if status == 403 { Ok(()) } else { Err(status.to_string()) }
@@ -177,23 +180,25 @@ async fn until_ended(site: &Secured, line: &str) {
 }
 
 #[tokio::test]
-async fn a_ticket_ends_with_the_credential_that_opened_it() {
+async fn a_ticket_expires_with_the_credential_that_opened_it() {
     let site = with_hostile_job_manager().await;
     let expiring = site.create_token("eve", UserRole::Viewer, Some(cluster_member::now_ms() + 5000)).await;
     let expired = open_ui(&site, &expiring, Peer::default()).await;
-    let (revoked, kept) =
-        (open_ui(&site, "viewer", Peer::default()).await, open_ui(&site, "bob", Peer::default()).await);
+    let revoked = open_ui(&site, "viewer", Peer::default()).await;
+    let kept = open_ui(&site, "bob", Peer::default()).await;
     site.revoke("viewer").await;
     until_ended(&site, &revoked).await;
 
-    // A ticket is valid neither without its holder nor with another one.
-    let ((signed, _), (_, other)) =
-        (revoked.split_once("-token-").unwrap(), kept.split_once("-token-").unwrap());
+    // A ticket names its holder's token. It is invalid without that part, and with another user's.
+    let (signed, _) = revoked.split_once("-token-").unwrap();
+    let (_, other) = kept.split_once("-token-").unwrap();
     for line in [format!("{signed}/overview"), format!("{signed}-token-{other}")] {
         assert_response(&site.call("", &line).await, 403, "has expired");
     }
 
-    let (certificate, mut peer) = (site.pki.issue("carol", Some(Role::Viewer)), Peer::default());
+    // Revoking a certificate ends only the tickets that it opened.
+    let certificate = site.pki.issue("carol", Some(Role::Viewer));
+    let mut peer = Peer::default();
     let identity = tls_kit::pki::inspect(&std::fs::read(&certificate.cert).unwrap()).unwrap().remove(0);
     peer.identity = Some(Arc::new(identity));
     let of_certificate = open_ui(&site, "", peer).await;
@@ -232,7 +237,7 @@ async fn a_ticket_and_a_stream_end_when_their_user_may_no_longer_read_the_job() 
         assert_response(&site.call("admin", withdrawal).await, 200, "");
         assert_response(&site.call("", &ticket).await, 403, "has expired");
         for mut body in streams {
-            let end = tokio::time::timeout(crate::support::PATIENCE, body.next()).await.unwrap();
+            let end = tokio::time::timeout(crate::support::WAIT_TIMEOUT, body.next()).await.unwrap();
             assert!(end.unwrap().unwrap_err().to_string().contains("private team"), "{withdrawal}");
         }
     }

@@ -13,7 +13,7 @@ use super::secured::Secured;
 
 #[tokio::test]
 async fn each_change_and_each_denial_is_one_line_without_a_token() {
-    // The subscriber is global.
+    // The tracing subscriber is global, so the test needs its own process.
     if !testkit::in_own_process("access::audit::each_change_and_each_denial_is_one_line_without_a_token", &[])
     {
         return;
@@ -24,6 +24,7 @@ async fn each_change_and_each_denial_is_one_line_without_a_token() {
     let site = Secured::start().await;
     let token = site.token("alice").to_owned();
 
+    // Send allowed and denied requests, some with the token in the wrong place, and one that the client abandons.
     let jar = site.upload("alice").await;
     site.submit("alice", "t", &jar, json!({})).await;
     site.call("viewer", "GET /run-async/t").await;
@@ -47,6 +48,7 @@ async fn each_change_and_each_denial_is_one_line_without_a_token() {
     shown += &site.call("viewer", "GET /metrics").await.text;
     site.stop().await;
 
+    // No response and no log line contains the token, and the audit log has exactly the expected lines.
     let log = fs::read_to_string(log.path()).unwrap();
     assert!(!(shown + &log).contains(&token[4..]) && !log.contains("sesame"));
     let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());

@@ -3,22 +3,22 @@
 use serde_json::json;
 
 use super::secured::{Secured, assert_response};
-use crate::support::Answer;
+use crate::support::TestResponse;
 
-/// Sends a request as a browser would that is logged in as `user`. `site` is its `Sec-Fetch-Site`, or empty.
-async fn browse(secured: &Secured, user: &str, line: &str, site: &str) -> Answer {
+/// Sends a request like a browser that is logged in as `user`. `site` is the `Sec-Fetch-Site` header; empty omits it.
+async fn browse(secured: &Secured, user: &str, line: &str, site: &str) -> TestResponse {
     let cookie = format!("proxy=1; metastore-token={}", secured.token(user));
     let request = secured.request("", line).header("cookie", cookie);
     secured.send(if site.is_empty() { request } else { request.header("sec-fetch-site", site) }, ()).await
 }
 
-async fn log_in(secured: &Secured, query: &str, token: &str, site: &str) -> Answer {
+async fn log_in(secured: &Secured, query: &str, token: &str, site: &str) -> TestResponse {
     let request = secured.request("", &format!("POST /ui/login{query}")).header("sec-fetch-site", site);
     secured.send(request, format!("token={token}")).await
 }
 
 #[tokio::test]
-async fn a_login_sets_the_cookie_and_leads_only_to_a_page() {
+async fn a_login_sets_the_cookie_and_redirects_only_to_console_pages() {
     let site = Secured::start().await;
     assert_eq!(
         site.call("", "GET /ui/runs?q=a").await.header("location"),
@@ -52,9 +52,10 @@ async fn a_login_sets_the_cookie_and_leads_only_to_a_page() {
 }
 
 #[tokio::test]
-async fn the_cookie_authenticates_a_change_only_from_our_own_pages() {
+async fn the_cookie_authorizes_a_write_only_from_the_same_origin() {
     let site = Secured::start().await;
-    let (job, jar) = ("1".repeat(32), site.upload("alice").await);
+    let job = "1".repeat(32);
+    let jar = site.upload("alice").await;
     assert_response(&site.submit("alice", "t", &jar, json!({ "jobId": job })).await, 200, "");
     for line in [format!("GET /jobs/{job}/yarn-cancel"), "DELETE /run-async/t".to_owned()] {
         for from in ["", "none", "same-site", "cross-site"] {
@@ -75,7 +76,8 @@ async fn the_cookie_authenticates_a_change_only_from_our_own_pages() {
 #[tokio::test]
 async fn pages_follow_roles_and_ownership() {
     let site = Secured::start().await;
-    let (job, jar) = ("1".repeat(32), site.upload("alice").await);
+    let job = "1".repeat(32);
+    let jar = site.upload("alice").await;
     assert_response(&site.submit("alice", "t", &jar, json!({ "jobId": job })).await, 200, "");
     let again = format!("submit?from={job}");
     for (user, is_owner) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
@@ -84,8 +86,8 @@ async fn pages_follow_roles_and_ownership() {
             assert_eq!(page.contains(part), is_owner, "{user}: {part}");
         }
         assert!(page.contains("db.password = ******"));
-        let for_admins =
-            ["store", "store/key?key=/run/t", "store/leases", "store/alarms"].map(|it| (it, user == "admin"));
+        let for_admins = ["store", "store/key?key=/run/t", "store/leases", "store/alarms"]
+            .map(|page| (page, user == "admin"));
         let others = [
             ("", true),
             ("submit", user != "viewer"),

@@ -25,7 +25,7 @@ async fn only_a_stored_token_that_has_not_expired_is_accepted() {
         assert_response(&response, 401, "invalid or was revoked");
         assert!(response.header("www-authenticate").unwrap().contains("invalid_token"));
     }
-    // The id is only an index: the record of another token under it must not match.
+    // The id is only an index. Another token's record, stored under this token's id, must not authenticate it.
     let record = site.kv.snapshot().get(format!("/token/{}", stored.id).as_bytes()).unwrap().value.clone();
     let put = meta_types::Op::put_leased(format!("/token/{}", unknown.key().id), record, 0);
     site.kv.apply_txn(&meta_types::Txn { success: vec![put], ..Default::default() }).unwrap();
@@ -76,7 +76,7 @@ async fn a_denied_upload_is_not_read() {
     site.stop().await;
 }
 
-/// Also CVE-2024-51504: a forwarding header selects no other counter.
+/// Also covers CVE-2024-51504: a client cannot evade the limit by forging `X-Forwarded-For`.
 #[tokio::test]
 async fn failures_are_limited_by_address_without_blocking_valid_tokens() {
     let mut site = Secured::new().await;
@@ -98,10 +98,10 @@ async fn failures_are_limited_by_address_without_blocking_valid_tokens() {
 }
 
 #[tokio::test]
-async fn an_open_dispatcher_forwards_no_token_to_flink() {
+async fn an_unsecured_dispatcher_forwards_no_token_to_flink() {
     let site = Secured::new().await;
     let mut cluster = Cluster::start(0).await;
-    cluster.add_dispatcher_before_flink(site.flink.clone()).await;
+    cluster.add_dispatcher_with_flink(site.flink.clone()).await;
     for (path, credential) in
         [("/a.js", format!("Bearer {}", site.token("admin"))), ("/b.js", "Basic eDp5".into())]
     {

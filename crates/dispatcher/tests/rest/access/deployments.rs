@@ -1,4 +1,4 @@
-//! Tests what the routes of deployments reject, and what they show to whom.
+//! Tests the validation of deployment requests, and which users see a deployment's arguments.
 
 use serde_json::{Value, json};
 

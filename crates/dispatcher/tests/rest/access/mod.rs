@@ -10,7 +10,7 @@ mod owner_rights;
 mod ownership;
 mod people;
 pub mod provider;
-mod provider_habits;
+mod provider_quirks;
 mod revocation;
 mod routes;
 mod schedules;

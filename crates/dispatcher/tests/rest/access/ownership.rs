@@ -6,7 +6,7 @@ use serde_json::json;
 use tls_kit::Role;
 
 use super::secured::{FOREIGN_JOB, SUBMITTED_JOB, Secured, assert_response};
-use crate::support::{PATIENCE, hello_jar};
+use crate::support::{WAIT_TIMEOUT, hello_jar};
 
 const JOB: &str = "11111111111111111111111111111111";
 const BY_ALICE: &str = r#""created-by":"alice""#;
@@ -14,12 +14,13 @@ const BY_ALICE: &str = r#""created-by":"alice""#;
 #[tokio::test]
 async fn a_run_and_its_job_belong_to_the_name_that_submitted_them() {
     let site = Secured::start().await;
-    let (jar, with_id) = (site.upload("bob").await, json!({ "jobId": JOB }));
+    let jar = site.upload("bob").await;
+    let with_id = json!({ "jobId": JOB });
     assert_response(&site.submit("alice", "t", &jar, with_id.clone()).await, 200, "");
     for path in ["/run-async/t", "/run-async", &format!("/jobs/{JOB}/creator")] {
         assert_response(&site.call("viewer", &format!("GET {path}")).await, 200, BY_ALICE);
     }
-    // An equal and a different replay get the same error, so neither confirms a guess.
+    // An identical and a different replay get the same error, so another user cannot probe the request's content.
     for fields in [with_id.clone(), json!({})] {
         assert_response(&site.submit("bob", "t", &jar, fields).await, 403, "run t belongs to user alice");
     }
@@ -32,6 +33,7 @@ async fn a_run_and_its_job_belong_to_the_name_that_submitted_them() {
         assert_response(&site.call("bob", &line).await, 403, "belongs to user alice");
     }
 
+    // Ownership follows the user name, not the credential: a new token and a certificate both work.
     site.revoke("alice").await;
     let rotated = site.create_token("alice", UserRole::Submitter, None).await;
     assert_response(&site.call(&rotated, &format!("PATCH /jobs/{JOB}")).await, 202, "");
@@ -48,7 +50,7 @@ async fn a_flink_job_belongs_to_its_submitter_and_no_run_takes_it_over() {
     let graph = format!("flink-jobgraph-{SUBMITTED_JOB}1.bin");
     // The client disconnects once the request is on its way to Flink.
     let _ = tokio::task::unconstrained(site.send_file("alice", "POST /jobs", &graph, b"x")).now_or_never();
-    testkit::eventually_async(PATIENCE, "the owner is recorded", || async {
+    testkit::eventually_async(WAIT_TIMEOUT, "the owner is recorded", || async {
         let key = format!("/flink-job/{SUBMITTED_JOB}");
         site.kv.snapshot().get(key.as_bytes()).map(drop).ok_or_else(String::new)
     })
@@ -67,7 +69,7 @@ async fn a_flink_job_belongs_to_its_submitter_and_no_run_takes_it_over() {
 }
 
 #[tokio::test]
-async fn the_owner_of_a_flink_job_expires_only_after_the_job() {
+async fn the_owner_record_of_a_flink_job_expires_only_after_flink_forgets_the_job() {
     let mut site = Secured::new().await;
     let key = |job: &str| format!("/flink-job/{job}");
     let stale = site.kv.grant(std::time::Duration::from_secs(60)).id;
@@ -77,7 +79,7 @@ async fn the_owner_of_a_flink_job_expires_only_after_the_job() {
     site.kv.apply_txn(&meta_types::Txn { success: puts.into(), ..Default::default() }).unwrap();
     site.add(std::sync::Arc::new(site.kv.clone()), |_| ()).await;
     let has_lease = |job| site.kv.snapshot().get(key(job).as_bytes()).unwrap().lease != 0;
-    testkit::eventually_async(PATIENCE, "only the job that Flink lacks has a lease", || async {
+    testkit::eventually_async(WAIT_TIMEOUT, "only the job that Flink lacks has a lease", || async {
         (has_lease(SUBMITTED_JOB) && !has_lease(FOREIGN_JOB)).then_some(()).ok_or_else(String::new)
     })
     .await;
@@ -104,6 +106,7 @@ async fn a_package_and_its_name_belong_to_their_creator() {
         assert_response(&site.call("viewer", &format!("GET {path}")).await, 200, BY_ALICE);
     }
 
+    // Only the creator can send the files of an upload in progress.
     let hash = blake3::hash(b"z").to_hex().to_string();
     let list = json!({ "files": [{ "path": "b", "size": 1, "blake3": hash }] });
     let begun = site.send_json("alice", "PUT /icp/lib/2.0.0", &list).await;
@@ -117,6 +120,7 @@ async fn a_package_and_its_name_belong_to_their_creator() {
         "PURGING",
     );
 
+    // Once another user's job uses the package, only an admin can force its removal.
     let request =
         "POST /run-async?parallelism=99&packages=lib&flinkConfiguration=%7B%22engine%22:%22process%22%7D";
     assert_response(&site.send_file("bob", request, "hello.jar", &hello_jar()).await, 200, "request-id");

@@ -1,4 +1,4 @@
-//! Tests that a name belongs to one account, and which changes of the settings end a session.
+//! Tests single sign-on: a user name belongs to one account, and some changes of the settings end sessions.
 
 use records::record::UserRole;
 use records::tokens::{self, NewToken, Secret};
@@ -9,6 +9,7 @@ use super::provider::{CLIENT, Provider};
 use super::secured::{Secured, assert_response};
 use super::sso::{assert_rejected, exchange, session_of, sign_in, start};
 
+/// Configures the identity provider with default settings, overridden by `changes`.
 async fn connect(site: &Secured, provider: &Provider, changes: Value) {
     let mut settings = json!({ "issuer": provider.url, "client-id": CLIENT, "user-claim": "upn", "roles": { "*": "submitter" } });
     settings.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -16,7 +17,7 @@ async fn connect(site: &Secured, provider: &Provider, changes: Value) {
 }
 
 #[tokio::test]
-async fn a_person_gets_the_name_of_another_credential_only_through_a_link() {
+async fn a_login_gets_the_name_of_another_credential_only_after_an_admin_links_it() {
     let (site, provider) = start().await;
     connect(&site, &provider, json!({})).await;
     let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "7" } });
@@ -24,12 +25,14 @@ async fn a_person_gets_the_name_of_another_credential_only_through_a_link() {
         assert_response(&site.send_json("admin", line, &rule).await, 200, "");
     }
     site.revoke("bob").await;
+    // A session loses its name once a certificate with that name is used.
     let squatter = session_of(&sign_in(&site, &provider, json!({ "upn": "robot" })).await);
     let request =
         site.request("", "PUT /secrets/own").extension(site.peer_with("robot", Some(Role::Submitter)));
     assert_response(&site.send(request, "x").await, 200, "");
     assert_response(&site.call(&squatter, "DELETE /secrets/own").await, 401, "another credential");
 
+    // A name that a certificate, token or pipeline has used is available only while it is linked to the account.
     for (name, holder) in [
         ("admin", "certificate"),
         ("robot", "certificate"),
@@ -56,7 +59,7 @@ async fn a_person_gets_the_name_of_another_credential_only_through_a_link() {
         );
     }
 
-    // Tying a name to an account does not open it to other credentials.
+    // Linking a name to an account does not make it available to other credentials.
     assert_response(&site.call("admin", "PUT /sso/people/deployer?subject=42").await, 200, "");
     session_of(&sign_in(&site, &provider, json!({ "upn": "deployer" })).await);
     assert_response(
@@ -72,7 +75,7 @@ async fn a_person_gets_the_name_of_another_credential_only_through_a_link() {
 }
 
 #[tokio::test]
-async fn an_address_is_in_lower_case_unless_its_user_has_objects_under_another_spelling() {
+async fn an_email_address_is_lowercased_unless_its_user_owns_objects_under_another_spelling() {
     let (site, provider) = start().await;
     connect(&site, &provider, json!({})).await;
     let secret = json!({ "v": 1, "value": { "key_id": "", "ciphertext": "" }, "updated_at_ms": 0, "created_by": "Old@Example.com" });
@@ -96,8 +99,9 @@ async fn an_address_is_in_lower_case_unless_its_user_has_objects_under_another_s
 }
 
 #[tokio::test]
-async fn a_session_ends_with_the_settings_that_have_vouched_for_it() {
-    let ((site, provider), other) = (start().await, Provider::start().await);
+async fn a_session_ends_when_the_settings_that_authenticated_it_change() {
+    let (site, provider) = start().await;
+    let other = Provider::start().await;
     for change in [
         json!({ "client-id": "new" }),
         json!({ "user-claim": "email" }),
@@ -117,6 +121,7 @@ async fn a_session_ends_with_the_settings_that_have_vouched_for_it() {
     connect(&site, &provider, json!({ "issuer": other.url })).await;
     assert_rejected(&sign_in(&site, &other, json!({ "upn": "carol" })).await, "another account");
 
+    // The same holds for a pipeline's session and its rule.
     let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" } });
     for (field, value) in [
         ("issuer", json!(other.url)),
@@ -161,6 +166,7 @@ async fn an_object_has_the_rights_of_its_owners_groups_but_not_of_the_role_admin
     };
     assert_eq!(warnings(), 0);
 
+    // After carol leaves the group, her objects can be stopped but start no new job.
     let session = log_in(json!({ "pay": false })).await;
     for line in ["POST /deployments/d/restart", "POST /schedules/s/trigger", "POST /schedules/s/resume"] {
         assert_response(&site.call(&session, line).await, 403, "may not use package models");

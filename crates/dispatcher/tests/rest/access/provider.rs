@@ -1,4 +1,4 @@
-//! An identity provider whose tokens a test can forge. The console's browser tests use a real one.
+//! A fake OpenID Connect provider whose tokens a test can forge. The console's browser tests use a real provider.
 
 use std::sync::Arc;
 
@@ -16,15 +16,17 @@ use tokio_util::sync::CancellationToken;
 
 pub const CLIENT: &str = "metastore";
 
+/// The provider's responses, which a test can change.
 #[derive(Default)]
 pub struct Published {
     pub keys: Vec<Value>,
-    /// What the token endpoint returns.
+    /// The ID token that the token endpoint returns.
     pub id_token: String,
-    /// The claims, the text of a signed response, or a status.
+    /// The userinfo response: an object is the claims, a string is a signed JWT, and a number is an HTTP status.
     pub userinfo: Value,
     pub metadata: Value,
-    /// Whether the client must have its secret in the header, or in the body.
+    /// Where the client must send its secret: `Some(true)` in the header, `Some(false)` in the body. `None` requires no
+    /// secret.
     pub wants_basic: Option<bool>,
     pub key_downloads: usize,
 }
@@ -62,7 +64,7 @@ impl Provider {
             published.key_downloads += 1;
             Json(json!({ "keys": published.keys }))
         };
-        // The forms of Entra ID's v1 endpoints.
+        // Responds in the format of Entra ID's v1 endpoints, which send numbers as strings.
         let token = async |State(published): Shared, headers: HeaderMap, body: String| {
             let published = published.lock();
             let has_secret = |in_header| {
@@ -94,7 +96,8 @@ impl Provider {
             metadata => Json(metadata).into_response(),
         };
         let published = Published { metadata, userinfo: json!({ "sub": "42" }), ..Published::default() };
-        let (published, stop) = (Arc::new(Mutex::new(published)), CancellationToken::new());
+        let published = Arc::new(Mutex::new(published));
+        let stop = CancellationToken::new();
         let router = Router::new()
             .route("/.well-known/openid-configuration", get(discovery))
             .route("/keys", get(keys))
@@ -112,7 +115,7 @@ impl Provider {
         provider
     }
 
-    /// Replaces the signing key. The set also has a key of an unknown type.
+    /// Replaces the signing key. The published key set also contains a key of an unknown type, which clients must skip.
     pub fn rotate(&mut self, id: &str) {
         self.key = new_key(id);
         let mut key = json!(Jwk::from_encoding_key(&self.key.1, Algorithm::ES256).unwrap());
@@ -120,7 +123,7 @@ impl Provider {
         self.published.lock().keys = vec![json!({ "kty": "of-tomorrow" }), key];
     }
 
-    /// Returns valid claims with `changes`, in which null removes a claim.
+    /// Returns valid claims, overridden by `changes`. A null in `changes` removes the claim.
     pub fn claims(&self, changes: &Value) -> Value {
         let mut claims = json!({
             "iss": self.url, "aud": CLIENT, "sub": "42", "exp": get_current_timestamp() + 300,

@@ -1,4 +1,4 @@
-//! Tests that a revocation reaches every dispatcher, and the requests that are in flight.
+//! Tests that a revocation takes effect on every dispatcher, and also on requests in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use super::secured::{Secured, assert_response};
-use crate::support::http::answer;
+use crate::support::http::send_request;
 
-/// The promised bound. Waiting longer, as on a busy machine, cannot fail a test.
+/// A revocation must take effect within this time. A busy machine only waits longer, which cannot fail a test.
 const REVOCATION_BOUND: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(15);
 
 #[tokio::test]
-async fn a_revocation_holds_within_a_second_even_without_the_store() {
+async fn a_revocation_takes_effect_within_a_second_even_without_the_store() {
     let mut site = Secured::new().await;
     let link = Arc::new(Faulty::new(site.kv.clone(), []));
     site.add(Arc::new(site.kv.clone()), |_| ()).await;
@@ -29,7 +29,7 @@ async fn a_revocation_holds_within_a_second_even_without_the_store() {
         let mut statuses = Vec::new();
         for dispatcher in &site.dispatchers {
             let request = site.request(user, "GET /jobmanager/log").body(Body::empty()).unwrap();
-            statuses.push(answer(&dispatcher.service, request).await.status);
+            statuses.push(send_request(&dispatcher.service, request).await.status);
         }
         statuses
     };
@@ -44,7 +44,7 @@ async fn a_revocation_holds_within_a_second_even_without_the_store() {
 }
 
 #[tokio::test]
-async fn a_revocation_ends_a_wait_a_stream_and_an_upload() {
+async fn a_revocation_aborts_a_long_poll_a_stream_and_an_upload() {
     let site = Secured::start().await;
     let jar = site.upload("alice").await;
     assert_response(&site.submit("alice", "t", &jar, json!({})).await, 200, "");
@@ -54,7 +54,8 @@ async fn a_revocation_ends_a_wait_a_stream_and_an_upload() {
     let mut log = response.into_body().into_data_stream();
     assert_eq!(log.next().await.unwrap().unwrap(), "line\n");
 
-    let ((started, has_started), (revoked, was_revoked)) = (oneshot::channel(), oneshot::channel());
+    let (started, has_started) = oneshot::channel();
+    let (revoked, was_revoked) = oneshot::channel();
     let body = json!({ "triggerId": "late", "jarId": jar }).to_string();
     let late_body = stream::once(async move {
         started.send(()).unwrap();
@@ -83,7 +84,7 @@ async fn a_revocation_ends_a_wait_a_stream_and_an_upload() {
 }
 
 #[tokio::test]
-async fn a_membership_is_not_used_by_a_dispatcher_that_cannot_confirm_it() {
+async fn a_dispatcher_without_the_store_does_not_trust_a_cached_membership() {
     let mut site = Secured::new().await;
     let link = Arc::new(Faulty::new(site.kv.clone(), []));
     site.add(link.clone(), |_| ()).await;

@@ -1,4 +1,5 @@
-//! Walks every route with no credential and with each role. `routes.txt` must list exactly the router's routes.
+//! Tests authorization by calling every route without a credential and with each role. `routes.txt` holds the role that
+//! each route requires, and must list exactly the router's routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +8,15 @@ use serde_json::{Value, json};
 use tls_kit::Role;
 
 use super::secured::{FOREIGN_JOB, SUBMITTED_JOB, Secured, assert_response};
-use crate::support::{PATIENCE, hello_jar};
+use crate::support::{WAIT_TIMEOUT, hello_jar};
 
-/// The users in the order of their privileges, with the word that `routes.txt` uses for each.
+/// The users in ascending order of privilege, each with its access level in `routes.txt`.
 const USERS: [(&str, &str); 5] =
     [("", "none"), ("viewer", "viewer"), ("bob", "submitter"), ("alice", "owner"), ("admin", "admin")];
 
-/// The index in [`USERS`] that each `METHOD TEMPLATE` requires.
-fn table() -> BTreeMap<String, usize> {
+/// Parses `routes.txt`. Maps each `METHOD TEMPLATE` to the index in [`USERS`] of the least privileged user who may call
+/// it.
+fn required_levels() -> BTreeMap<String, usize> {
     let row = |line: &str| {
         let [who, method, path] = line.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{line}") };
         (format!("{method} {path}"), USERS.iter().position(|(_, word)| *word == who).unwrap())
@@ -51,12 +53,13 @@ fn every_route_has_an_entry() {
             item.as_object().unwrap().keys().map(|method| format!("{} {path}", method.to_uppercase())),
         );
     }
-    let listed: BTreeSet<_> = table().into_keys().collect();
+    let listed: BTreeSet<_> = required_levels().into_keys().collect();
     let differing: Vec<_> = routes.symmetric_difference(&listed).collect();
     assert!(differing.is_empty(), "update routes.txt and src/access/policy.rs: {differing:#?}");
 }
 
-/// Creates alice's objects, and returns each route with their ids in its path. Bob is the admin of another team.
+/// Creates alice's objects. Returns each route, with the objects' ids in its path, and its required level. Bob is the
+/// admin of another team.
 async fn filled_routes(site: &Secured, job: &str) -> Vec<(String, usize)> {
     site.create_team("lib", false, &["alice=admin"]).await;
     site.create_team("other", true, &["bob=admin"]).await;
@@ -95,7 +98,7 @@ async fn filled_routes(site: &Secured, job: &str) -> Vec<(String, usize)> {
             needed,
         )
     };
-    table().into_iter().map(filled).collect()
+    required_levels().into_iter().map(filled).collect()
 }
 
 #[tokio::test]
@@ -105,6 +108,7 @@ async fn each_route_admits_exactly_its_roles() {
     let processes = [Some(Role::Node), Some(Role::Replica), Some(Role::Dispatcher), None];
     let processes = processes.map(|role| (role, site.peer_with("alice", role)));
     let before = site.forwarded.lock().len();
+    // Users below the required level and process certificates are denied, under every spelling of the path.
     for (line, needed) in routes.iter().filter(|(_, needed)| *needed > 0) {
         for (user, _) in &USERS[..*needed] {
             let response = site.call(user, line).await;
@@ -122,7 +126,8 @@ async fn each_route_admits_exactly_its_roles() {
             let response = site.send(site.request("", line).extension(peer.clone()), ()).await;
             assert_eq!(response.status, if is_admitted { 400 } else { 403 }, "{role:?} {line}");
         }
-        let (user, (method, path)) = (USERS[needed - 1].0, line.split_once(' ').unwrap());
+        let user = USERS[needed - 1].0;
+        let (method, path) = line.split_once(' ').unwrap();
         for spelling in [format!("/v1{path}/"), format!("/proxy/v1{path}")] {
             let request =
                 site.request(user, &format!("{method} {spelling}")).header("x-forwarded-prefix", "/proxy");
@@ -130,10 +135,11 @@ async fn each_route_admits_exactly_its_roles() {
             assert_eq!(status, if user.is_empty() { 401 } else { 403 }, "{user} {method} {spelling}");
         }
     }
-    // The dispatcher and its node poll these themselves.
+    // No denied request reached Flink. The dispatcher and its node poll these three routes themselves.
     let is_poll =
         |line: &String| ["GET /jobs", "GET /config", "GET /jobmanager/config"].contains(&line.as_str());
     assert!(site.forwarded.lock()[before..].iter().all(is_poll), "{:?}", site.forwarded.lock());
+    // Users at or above the required level are admitted.
     for (line, needed) in &routes {
         for (user, _) in &USERS[*needed..] {
             let response = site.call(user, line).await;
@@ -157,12 +163,12 @@ async fn a_viewer_reads_no_secret_of_a_run() {
     site.stop().await;
 }
 
-/// The name of everything that the private team owns, and the id of its job.
+/// The name of every object that the private team owns. It must appear in no response to an outsider.
 const CANARY: &str = "canary";
 const CANARY_JOB: &str = "c0ffeec0ffeec0ffeec0ffeec0ffee00";
 
-/// Creates one object of each kind for the private team `vault`, and returns the id of its JAR. Its run also pins the public
-/// package `common`. The team has `viewer` as a submitter, and bob is the admin of another.
+/// Creates one object of each kind for the private team `vault`, and returns the id of its JAR. The team's run also pins
+/// the public package `common`. The user `viewer` is a submitter in `vault`, and bob is the admin of another team.
 async fn fill_private_team(site: &Secured) -> String {
     site.create_team("vault", true, &["alice=submitter", "viewer=submitter"]).await;
     site.create_team("other", true, &["bob=admin"]).await;
@@ -202,13 +208,15 @@ async fn no_route_admits_a_member_of_another_team_to_a_private_object() {
         ["runs/{triggerid}", "jobs/{jobid}", "jobs/{jobid}/output", "deployments/{name}", "schedules/{name}"];
     let pages =
         pages.into_iter().chain(["packages/{name}/{version}"]).map(|page| (format!("GET /ui/{page}"), 1));
-    let mut routes: Vec<_> =
-        pages.chain([("GET /flink-clusters/{jobid}/overview".to_owned(), 1)]).chain(table()).collect();
+    let mut routes: Vec<_> = pages
+        .chain([("GET /flink-clusters/{jobid}/overview".to_owned(), 1)])
+        .chain(required_levels())
+        .collect();
     let names_object = |route: &str| {
         ["{jobid}", "{jarid}", "{name}", "run-async/{", "runs/{"].iter().any(|part| route.contains(part))
     };
     routes.retain(|(route, _)| names_object(route) && route != "GET /icp/{name}");
-    // The member's requests delete the objects.
+    // Send the DELETE requests last, because the member's requests really delete the objects.
     routes.sort_by_key(|(route, _)| route.starts_with("DELETE"));
     let fill = |segment: &str| match segment {
         "{jobid}" => CANARY_JOB.to_owned(),
@@ -219,6 +227,7 @@ async fn no_route_admits_a_member_of_another_team_to_a_private_object() {
         _ => segment.to_owned(),
     };
     let line = |route: &str| route.split('/').map(fill).collect::<Vec<_>>().join("/");
+    // Bob is denied on every route. Level 4 means that the route is for admins only.
     for (route, needed) in &routes {
         for user in ["bob", "bob/other", "bob/vault"] {
             let reason = if *needed == 4 { "requires the role admin" } else { "belongs to a private team" };
@@ -229,6 +238,7 @@ async fn no_route_admits_a_member_of_another_team_to_a_private_object() {
     assert_eq!(site.call("bob", &spelled).await.status, 403);
     assert_eq!(site.call("bob", "GET /deployments/%63anary").await.status, 403);
     assert!(!site.forwarded.lock().iter().any(|line| line.contains(CANARY_JOB)));
+    // A member of the team is admitted.
     for (route, _) in routes.iter().filter(|(_, needed)| *needed < 4) {
         let response = site.call("viewer/vault", &line(route)).await;
         assert!(![401, 403].contains(&response.status), "{route}: {}", response.text);
@@ -285,18 +295,20 @@ async fn no_list_shows_a_private_team_to_a_member_of_another() {
         "/ui/submit",
     ];
     let reveals = |text: &str| [CANARY, CANARY_JOB, "team:vault"].iter().any(|word| text.contains(word));
-    let plain = table().into_keys().filter(|route| route.starts_with("GET") && !route.contains('{'));
+    let plain =
+        required_levels().into_keys().filter(|route| route.starts_with("GET") && !route.contains('{'));
     let plain = plain.filter(|route| route != "GET /records/changes");
     for line in revealing.iter().map(|path| format!("GET {path}")).chain(plain) {
         let text = site.call("bob", &line).await.text;
         let text = text.replace("there is no package canary", "");
         assert!(!reveals(&text), "{line}: {text}");
     }
+    // Each of these routes does show the team to a member, so the check above is not vacuous.
     for path in revealing {
         let shown = async || reveals(&site.call("viewer", &format!("GET {path}")).await.text);
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         while !shown().await {
-            assert!(tokio::time::Instant::now() < deadline, "{path} shows a member nothing");
+            assert!(tokio::time::Instant::now() < deadline, "{path} does not show the team to a member");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     }
@@ -307,7 +319,7 @@ async fn no_list_shows_a_private_team_to_a_member_of_another() {
         r#""name":"vault","private":true,"role":null,"members":null"#,
     );
 
-    // A job could print what it is given.
+    // An outsider's job cannot use the team's JAR, package or secret either, because it could print their content.
     let own = site.upload("bob").await;
     assert_response(&site.submit("bob", "a", &jar, json!({})).await, 404, "there is no JAR");
     assert_response(&site.submit("bob", "b", &own, json!({ "packages": ["canary:1.0.0"] })).await, 404, "");
@@ -315,6 +327,7 @@ async fn no_list_shows_a_private_team_to_a_member_of_another() {
     let run = json!({ "run": { "jarId": jar, "flinkConfiguration": { "engine": "process" } } });
     assert_response(&site.send_json("bob", "PUT /deployments/d", &run).await, 404, "there is no JAR");
 
+    // A viewer's metrics include the team's objects, but the objects themselves stay private.
     let monitor = site.create_token("prometheus", UserRole::Viewer, None).await;
     assert_response(&site.call(&monitor, "GET /metrics").await, 200, r#"{deployment="canary",team="vault""#);
     assert_response(&site.call(&monitor, "GET /metrics").await, 200, r#"{schedule="canary",team="vault""#);
@@ -342,7 +355,7 @@ async fn probes_are_open_and_metrics_need_a_role() {
     site.stop().await;
 }
 
-/// CVE-2020-17519, and every other spelling by which a permitted path could reach another route of Flink's.
+/// Covers CVE-2020-17519, and other path tricks by which a permitted path could reach another Flink route.
 #[tokio::test]
 async fn no_spelling_of_a_path_reaches_another_flink_route() {
     let site = Secured::start().await;
@@ -382,7 +395,7 @@ async fn no_spelling_of_a_path_reaches_another_flink_route() {
     site.stop().await;
 }
 
-/// Ignite's deserialization advisories: every route that parses a body limits its depth.
+/// Every route that parses a body must limit its nesting depth (compare Apache Ignite's deserialization advisories).
 #[tokio::test]
 async fn deeply_nested_json_is_rejected_on_every_route_that_parses_it() {
     let site = Secured::start().await;

@@ -1,4 +1,5 @@
-//! Tests what the routes of schedules reject and show, and on whose behalf a schedule's runs are admitted.
+//! Tests the validation of schedule requests, which users see a schedule's arguments, and that its runs use its owner's
+//! rights and quota.
 
 use std::time::Duration;
 
@@ -64,6 +65,7 @@ async fn a_schedule_runs_as_its_owner_with_their_secrets_and_quota() {
         let applied = site.send_json("alice", &format!("PUT /schedules/{name}"), &body).await;
         assert!(applied.text.contains("sesame") && !applied.text.contains("hunter"), "{}", applied.text);
     }
+    // Only the owner and admins see the arguments, and the password is always masked.
     for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
         for route in ["GET /schedules/a", "GET /ui/schedules/a"] {
             let response = site.call(user, route).await;
@@ -82,6 +84,7 @@ async fn a_schedule_runs_as_its_owner_with_their_secrets_and_quota() {
         (&json!("after.a"), &json!("b"), &Value::Null)
     );
 
+    // Alice's quota allows one waiting run, so schedule b is blocked until the run of schedule a is deleted.
     let until = async |route: &str, text: &str| {
         testkit::eventually_async(Duration::from_secs(60), text, || async {
             let response = site.call("viewer", route).await;

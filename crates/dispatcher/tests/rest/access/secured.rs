@@ -1,4 +1,4 @@
-//! A secured dispatcher that hosts a node, a mock of Flink, and users with tokens.
+//! The fixture for access tests: dispatchers with `security.enable`, a mock of Flink, and users with tokens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use meta_types::PutRequest;
 use parking_lot::Mutex;
 use process_kit::Shutdown;
 use process_kit::serve::Peer;
-use records::carry_out;
+use records::commit;
 use records::record::UserRole;
 use records::testing::{Caller, Roles};
 use records::tokens::{self, NewToken, Secret};
@@ -25,23 +25,25 @@ use serde_json::{Value, json};
 use testkit::pki::TestPki;
 use tls_kit::Role;
 
-use crate::support::http::{Part, answer};
-use crate::support::{Answer, PATIENCE, hello_jar, key_file, multipart};
+use crate::support::http::{Part, send_request};
+use crate::support::{TestResponse, WAIT_TIMEOUT, hello_jar, key_file, multipart};
 
 /// The job that the mock accepts with `POST /jobs`.
 pub const SUBMITTED_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
-/// A job that the mock has, and that no dispatcher has seen.
+/// A job that exists on the mock, but was not submitted through a dispatcher.
 pub const FOREIGN_JOB: &str = "ffffffffffffffffffffffffffffffff";
 
 /// The method and path of each request that reached Flink, with ` AUTHORIZED` if it had a credential.
 pub type Forwarded = Arc<Mutex<Vec<String>>>;
 
+/// A secured cluster. Requests go to its first dispatcher.
 pub struct Secured {
     pub kv: MemKv,
     pub pki: TestPki,
     pub dispatchers: Vec<Dispatcher>,
     pub forwarded: Forwarded,
     pub directory: tempfile::TempDir,
+    /// The address of the Flink mock.
     pub flink: String,
     tokens: BTreeMap<&'static str, String>,
     pub shutdown: Shutdown,
@@ -49,17 +51,25 @@ pub struct Secured {
 }
 
 impl Secured {
-    /// Starts no dispatcher yet. The users are `viewer`, `admin`, and the submitters `alice` and `bob`.
+    /// Creates the cluster without a dispatcher. The users are `viewer`, `admin`, and the submitters `alice` and `bob`.
     pub async fn new() -> Self {
         let forwarded = Forwarded::default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let flink = listener.local_addr().unwrap().to_string();
         let mock = Router::new().fallback(mock_flink).with_state(forwarded.clone());
         tokio::spawn(async move { axum::serve(listener, mock).await });
-        let (kv, pki, directory) = (MemKv::new(), TestPki::new(), tempfile::tempdir().unwrap());
-        let (dispatchers, tokens, shutdown) = (Vec::new(), BTreeMap::new(), Shutdown::new());
-        let roles = Roles::new(kv.clone());
-        let mut site = Self { kv, pki, dispatchers, forwarded, directory, flink, tokens, shutdown, roles };
+        let kv = MemKv::new();
+        let mut site = Self {
+            roles: Roles::new(kv.clone()),
+            kv,
+            pki: TestPki::new(),
+            dispatchers: Vec::new(),
+            forwarded,
+            directory: tempfile::tempdir().unwrap(),
+            flink,
+            tokens: BTreeMap::new(),
+            shutdown: Shutdown::new(),
+        };
         for (name, role) in
             [("viewer", "viewer"), ("alice", "submitter"), ("bob", "submitter"), ("admin", "admin")]
         {
@@ -69,7 +79,7 @@ impl Secured {
         site
     }
 
-    /// Starts one dispatcher that stores packages.
+    /// Starts a cluster with one dispatcher, which also hosts a node and so can store packages.
     pub async fn start() -> Self {
         let mut site = Self::new().await;
         site.add(Arc::new(site.kv.clone()), |options| options.single_enable = false).await;
@@ -101,32 +111,36 @@ impl Secured {
         host.sandbox.mode = "off".into();
         let certificate = self.pki.issue(&name, Some(Role::Dispatcher));
         let security = &mut host.security;
-        (security.cert_file, security.key_file) = (certificate.cert, certificate.key);
-        (security.ca_file, security.enable) = (self.pki.ca_file(), true);
+        security.cert_file = certificate.cert;
+        security.key_file = certificate.key;
+        security.ca_file = self.pki.ca_file();
+        security.enable = true;
         security.crl_file = self.pki.crl_file();
         let kv = self.roles.restrict(Caller::Dispatcher, kv);
         let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
-        tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);
     }
 
     pub async fn create_token(&self, name: &str, role: UserRole, expires_at_ms: Option<u64>) -> String {
         let mut request = NewToken::new(Secret::from_random(rand::random()), name, role, 1);
-        (request.expires_at_ms, request.is_additional) = (expires_at_ms, true);
-        carry_out(&self.kv, &tokens::scope(), |view| tokens::create(view, &request)).await.unwrap();
+        request.expires_at_ms = expires_at_ms;
+        request.is_additional = true;
+        commit(&self.kv, &tokens::scope(), |view| tokens::create(view, &request)).await.unwrap();
         request.secret.expose().to_owned()
     }
 
     pub async fn revoke(&self, name: &str) {
-        carry_out(&self.kv, &tokens::scope_of(name), |view| tokens::revoke(view, name, None)).await.unwrap();
+        commit(&self.kv, &tokens::scope_of(name), |view| tokens::revoke(view, name, None)).await.unwrap();
     }
 
     pub fn token(&self, user: &str) -> &str {
         &self.tokens[user]
     }
 
-    /// Starts a request. `user` is a user's name, a token, or empty. `USER/TEAM` also names a team.
+    /// Builds a request from `line`, which is `METHOD PATH`. `user` is a user's name, a token, or empty for no
+    /// credential. `USER/TEAM` sends the request on behalf of a team.
     pub fn request(&self, user: &str, line: &str) -> http::request::Builder {
         let (method, path) = line.split_once(' ').unwrap();
         let (user, team) = user.split_once('/').map_or((user, None), |(user, team)| (user, Some(team)));
@@ -143,28 +157,30 @@ impl Secured {
     pub fn peer_with(&self, name: &str, role: Option<Role>) -> Peer {
         let pem = std::fs::read(self.pki.issue(name, role).cert).unwrap();
         let mut peer = Peer::default();
-        (peer.is_tls, peer.identity) = (true, Some(Arc::new(tls_kit::pki::inspect(&pem).unwrap().remove(0))));
+        peer.is_tls = true;
+        peer.identity = Some(Arc::new(tls_kit::pki::inspect(&pem).unwrap().remove(0)));
         peer
     }
 
-    pub async fn send(&self, request: http::request::Builder, body: impl Into<Body>) -> Answer {
-        let response = answer(&self.dispatchers[0].service, request.body(body.into()).unwrap()).await;
-        // A refusal never yields, and a dispatcher whose probe of the store cannot run for seconds assumes an outage.
+    pub async fn send(&self, request: http::request::Builder, body: impl Into<Body>) -> TestResponse {
+        let response = send_request(&self.dispatchers[0].service, request.body(body.into()).unwrap()).await;
+        // A rejected request never yields. A long series of them would starve the dispatcher's probe of the store, and
+        // the dispatcher would assume an outage.
         tokio::task::yield_now().await;
         response
     }
 
     /// Sends `METHOD PATH` without a body.
-    pub async fn call(&self, user: &str, line: &str) -> Answer {
+    pub async fn call(&self, user: &str, line: &str) -> TestResponse {
         self.send(self.request(user, line), ()).await
     }
 
-    pub async fn send_file(&self, user: &str, line: &str, name: &str, bytes: &[u8]) -> Answer {
+    pub async fn send_file(&self, user: &str, line: &str, name: &str, bytes: &[u8]) -> TestResponse {
         let (content_type, body) = multipart(&[Part::file("jarfile", name, bytes)]);
         self.send(self.request(user, line).header("content-type", content_type), body).await
     }
 
-    pub async fn send_json(&self, user: &str, line: &str, body: &Value) -> Answer {
+    pub async fn send_json(&self, user: &str, line: &str, body: &Value) -> TestResponse {
         self.send(self.request(user, line).header("content-type", "application/json"), body.to_string()).await
     }
 
@@ -190,7 +206,7 @@ impl Secured {
     }
 
     /// Submits a run that stays in progress, because no node has enough slots. `fields` are added to the request.
-    pub async fn submit(&self, user: &str, trigger: &str, jar: &str, fields: Value) -> Answer {
+    pub async fn submit(&self, user: &str, trigger: &str, jar: &str, fields: Value) -> TestResponse {
         let mut body = json!({
             "triggerId": trigger, "jarId": jar, "parallelism": 99, "programArgsList": ["--password", "sesame"],
             "flinkConfiguration": { "engine": "process", "db.password": "sesame" },
@@ -199,15 +215,16 @@ impl Secured {
         self.send_json(user, "POST /run-async", &body).await
     }
 
+    /// Writes a record directly to the store.
     pub async fn put(&self, key: &str, record: &Value) {
         let (key, value) = (key.to_owned().into(), record.to_string().into());
         self.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     }
 
-    /// Starts again on a new store that has the records of a snapshot, without registrations and sessions. The tests of
-    /// the start scripts show that a real restore drops those.
+    /// Simulates a restore: restarts on a new store with the snapshot's records, except leased ones such as registrations
+    /// and sessions. The tests of the start scripts check that a real restore drops those too.
     pub async fn restore(&mut self, backup: &Snapshot) {
-        std::mem::replace(&mut self.shutdown, Shutdown::new()).finish(PATIENCE).await;
+        std::mem::replace(&mut self.shutdown, Shutdown::new()).finish(WAIT_TIMEOUT).await;
         self.dispatchers.clear();
         self.kv = MemKv::new();
         self.roles = Roles::new(self.kv.clone());
@@ -219,13 +236,13 @@ impl Secured {
     }
 
     pub async fn stop(self) {
-        self.shutdown.finish(PATIENCE).await;
+        self.shutdown.finish(WAIT_TIMEOUT).await;
     }
 }
 
 /// Asserts a status, and that the body contains `text`.
 #[track_caller]
-pub fn assert_response(response: &Answer, status: u16, text: &str) {
+pub fn assert_response(response: &TestResponse, status: u16, text: &str) {
     assert!(
         response.status == status && response.text.contains(text),
         "{}: {}",
@@ -236,7 +253,8 @@ pub fn assert_response(response: &Answer, status: u16, text: &str) {
 
 async fn mock_flink(State(forwarded): State<Forwarded>, request: Request) -> Response {
     let line = format!("{} {}", request.method(), request.uri().path());
-    let has_token = request.headers().get("cookie").is_some_and(|it| it.to_str().unwrap().contains("mst_"));
+    let has_token =
+        request.headers().get("cookie").is_some_and(|cookie| cookie.to_str().unwrap().contains("mst_"));
     let leak = if has_token || request.headers().contains_key("authorization") { " AUTHORIZED" } else { "" };
     let is_repeated = forwarded.lock().contains(&line);
     forwarded.lock().push(format!("{line}{leak}"));

@@ -1,9 +1,9 @@
-//! Tests what admission checks of resources, quotas and secrets.
+//! Tests how admission validates a run's resources, and enforces quotas and access to secrets.
 
 use serde_json::json;
 
 use super::secured::{Secured, assert_response};
-use crate::support::PATIENCE;
+use crate::support::WAIT_TIMEOUT;
 
 #[tokio::test]
 async fn invalid_resources_and_references_get_400() {
@@ -68,7 +68,8 @@ async fn invalid_resources_and_references_get_400() {
 #[tokio::test]
 async fn a_secret_is_used_only_by_its_owner_the_allowed_users_and_admins() {
     let site = Secured::start().await;
-    let (jar, using) = (site.upload("alice").await, json!({ "secretEnv": { "DB": "db" } }));
+    let jar = site.upload("alice").await;
+    let using = json!({ "secretEnv": { "DB": "db" } });
     let put = async |user, path: &str, value: Vec<u8>| {
         site.send(site.request(user, &format!("PUT {path}")), value).await
     };
@@ -87,6 +88,7 @@ async fn a_secret_is_used_only_by_its_owner_the_allowed_users_and_admins() {
     assert_response(&put("alice", "/secrets/db?allow=bob", b"hunter2".into()).await, 200, "");
     assert_response(&site.submit("bob", "b", &jar, using).await, 200, "");
 
+    // Invalid values are rejected, and the plaintext is neither exported nor stored.
     assert_response(&put("alice", "/secrets/db", Vec::new()).await, 400, "empty");
     assert_response(&put("alice", "/secrets/db", vec![0; (64 << 10) + 1]).await, 413, "65536");
     assert_response(&site.call("admin", "GET /records?select=/run-secret/").await, 400, "");
@@ -96,7 +98,7 @@ async fn a_secret_is_used_only_by_its_owner_the_allowed_users_and_admins() {
 }
 
 #[tokio::test]
-async fn a_quota_rejects_what_could_never_start_and_too_many_waiting_runs() {
+async fn a_quota_rejects_oversized_runs_and_too_many_waiting_runs() {
     let site = Secured::start().await;
     let jar = site.upload("alice").await;
     let set = async |user: &str, caps| site.send_json("admin", &format!("PUT /quotas/{user}"), &caps).await;
@@ -115,7 +117,7 @@ async fn a_quota_rejects_what_could_never_start_and_too_many_waiting_runs() {
     assert_response(&submit("alice", "t2").await, 200, "");
     assert_response(&submit("bob", "b1").await, 200, "");
     assert_response(&site.call("alice", "DELETE /run-async/t1").await, 200, "");
-    testkit::eventually_async(PATIENCE, "the deleted run no longer counts", || async {
+    testkit::eventually_async(WAIT_TIMEOUT, "the deleted run no longer counts", || async {
         let response = submit("alice", "t3").await;
         if response.status == 200 { Ok(()) } else { Err(response.text) }
     })

@@ -1,4 +1,4 @@
-//! Tests logins against a provider that misbehaves, the exchange of a CI system's token, and the end of sessions.
+//! Tests single sign-on: logins with invalid tokens, the token exchange for CI pipelines, and how sessions end.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 
 use super::provider::{CLIENT, Provider, new_key, sign};
 use super::secured::{Secured, assert_response};
-use crate::support::Answer;
+use crate::support::TestResponse;
 
-/// A cluster with two dispatchers, whose team `pay` has the group `dev`.
+/// Starts a provider and a cluster with two dispatchers. The group `dev` is a member of the team `pay`.
 pub(super) async fn start() -> (Secured, Provider) {
-    let (mut site, provider) = (Secured::new().await, Provider::start().await);
+    let mut site = Secured::new().await;
+    let provider = Provider::start().await;
     for _ in 0..2 {
         site.add(std::sync::Arc::new(site.kv.clone()), |options| options.auth_max_failures = 0).await;
     }
@@ -22,13 +23,13 @@ pub(super) async fn start() -> (Secured, Provider) {
     (site, provider)
 }
 
-/// A browser that is at the provider.
-struct Pending {
+/// A browser login that has been redirected to the provider and has not returned yet.
+struct PendingLogin {
     cookie: String,
     query: HashMap<String, String>,
 }
 
-impl Pending {
+impl PendingLogin {
     async fn start(site: &Secured, query: &str) -> Self {
         let response = site.call("", &format!("GET /ui/login/sso{query}")).await;
         let url = reqwest::Url::parse(response.header("location").expect(&response.text)).unwrap();
@@ -36,15 +37,16 @@ impl Pending {
         Self { cookie, query: url.query_pairs().into_owned().collect() }
     }
 
+    /// Returns the query string with which the provider redirects the browser back.
     fn response(&self, provider: &Provider) -> String {
         format!("code=c&state={}&iss={}", self.query["state"], provider.url)
     }
 
-    /// Returns to the last dispatcher, which has not started the login if there are two.
-    async fn finish(&self, site: &Secured, response: &str) -> Answer {
+    /// Sends the callback to the last dispatcher. With two dispatchers, that is not the one that started the login.
+    async fn finish(&self, site: &Secured, response: &str) -> TestResponse {
         let request =
             site.request("", &format!("GET /ui/login/callback?{response}")).header("cookie", &self.cookie);
-        crate::support::http::answer(
+        crate::support::http::send_request(
             &site.dispatchers.last().unwrap().service,
             request.body(Default::default()).unwrap(),
         )
@@ -52,18 +54,19 @@ impl Pending {
     }
 }
 
-/// Signs in with the ID token that `forge` makes of the login's nonce.
+/// Signs in with the ID token that `forge` builds from the login's nonce.
 pub(super) async fn sign_in_with(
     site: &Secured,
     provider: &Provider,
     forge: impl FnOnce(&str) -> String,
-) -> Answer {
-    let pending = Pending::start(site, "").await;
+) -> TestResponse {
+    let pending = PendingLogin::start(site, "").await;
     provider.published.lock().id_token = forge(&pending.query["nonce"]);
     pending.finish(site, &pending.response(provider)).await
 }
 
-pub(super) async fn sign_in(site: &Secured, provider: &Provider, changes: Value) -> Answer {
+/// Signs in with a valid ID token whose claims are overridden by `changes`.
+pub(super) async fn sign_in(site: &Secured, provider: &Provider, changes: Value) -> TestResponse {
     let forge = |nonce: &str| {
         let mut changes = changes;
         changes.as_object_mut().unwrap().entry("nonce").or_insert(json!(nonce));
@@ -72,21 +75,22 @@ pub(super) async fn sign_in(site: &Secured, provider: &Provider, changes: Value)
     sign_in_with(site, provider, forge).await
 }
 
+/// Returns the session token from the cookie of a successful login.
 #[track_caller]
-pub(super) fn session_of(response: &Answer) -> String {
+pub(super) fn session_of(response: &TestResponse) -> String {
     let cookie = response.header("set-cookie").expect(&response.text);
     assert_eq!(response.header("cache-control"), Some("no-store"));
     cookie.strip_prefix("metastore-token=").unwrap().split(';').next().unwrap().to_owned()
 }
 
 #[track_caller]
-pub(super) fn assert_rejected(response: &Answer, cause: &str) {
+pub(super) fn assert_rejected(response: &TestResponse, cause: &str) {
     assert_response(response, 403, cause);
     assert_eq!(response.header("set-cookie"), None);
 }
 
 #[tokio::test]
-async fn a_session_has_the_roles_of_its_groups_and_outlasts_the_provider() {
+async fn a_session_has_the_roles_of_its_groups_and_survives_a_provider_outage() {
     let (site, provider) = start().await;
     let session = session_of(&sign_in(&site, &provider, json!({})).await);
     let caller = site.call(&session, "GET /whoami").await.json;
@@ -102,6 +106,7 @@ async fn a_session_has_the_roles_of_its_groups_and_outlasts_the_provider() {
     assert_rejected(&sign_in(&site, &provider, json!({ "email_verified": false })).await, "not verified");
     assert_rejected(&sign_in(&site, &provider, json!({ "email": "team:pay" })).await, "is no user name");
 
+    // Without the provider, sessions keep working and follow role changes, but new logins fail.
     provider.stop();
     assert_response(
         &site.send(site.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await,
@@ -112,6 +117,7 @@ async fn a_session_has_the_roles_of_its_groups_and_outlasts_the_provider() {
     assert_response(&site.call(&admin, "PUT /teams/pay/members/group:dev?role=viewer").await, 200, "");
     assert_eq!(site.call(&session, "DELETE /secrets/db").await.status, 403);
 
+    // An admin can end sessions.
     assert_response(&site.call(&admin, "GET /sso/sessions").await, 200, "carol@example.com");
     assert_response(&site.call(&admin, "DELETE /sso/sessions/carol@example.com").await, 200, "");
     site.revoke("o'dan+x@example.com").await;
@@ -158,10 +164,10 @@ async fn a_token_with_a_wrong_claim_or_signature_is_rejected() {
 }
 
 #[tokio::test]
-async fn only_the_browser_that_started_a_login_finishes_it_and_stays_on_this_site() {
+async fn only_the_browser_that_started_a_login_can_finish_it_and_no_redirect_leaves_the_site() {
     let (site, provider) = start().await;
     let (own, other) =
-        (Pending::start(&site, "?next=/ui/runs%3Fq%3Da.b").await, Pending::start(&site, "").await);
+        (PendingLogin::start(&site, "?next=/ui/runs%3Fq%3Da.b").await, PendingLogin::start(&site, "").await);
     assert_eq!(own.query["code_challenge_method"], "S256");
     provider.published.lock().id_token = provider.token(&json!({ "nonce": own.query["nonce"] }));
     let state = &own.query["state"];
@@ -184,7 +190,7 @@ async fn only_the_browser_that_started_a_login_finishes_it_and_stays_on_this_sit
     assert_eq!(own.finish(&site, &own.response(&provider)).await.header("location"), Some("/ui/runs?q=a.b"));
 
     for next in ["//other.example", "https://other.example", "/ui/../jobs", "/%5Cother.example"] {
-        let pending = Pending::start(&site, &format!("?next={next}")).await;
+        let pending = PendingLogin::start(&site, &format!("?next={next}")).await;
         provider.published.lock().id_token = provider.token(&json!({ "nonce": pending.query["nonce"] }));
         assert_eq!(
             pending.finish(&site, &pending.response(&provider)).await.header("location"),
@@ -248,7 +254,8 @@ async fn five_hundred_groups_fit_into_a_session() {
     site.stop().await;
 }
 
-pub(super) async fn exchange(site: &Secured, user: &str, token: &str) -> Answer {
+/// Exchanges a pipeline's ID token for a session of `user`.
+pub(super) async fn exchange(site: &Secured, user: &str, token: &str) -> TestResponse {
     site.send_json("", "POST /sso/exchange", &json!({ "user": user, "token": token })).await
 }
 
@@ -298,7 +305,7 @@ async fn a_pipeline_gets_a_short_session_by_the_claims_of_its_token() {
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_are_rejected() {
+async fn invalid_provider_settings_are_rejected() {
     let (site, provider) = start().await;
     for (changes, status, cause) in [
         (json!({ "issuer": "http://login.example" }), 400, "must use https"),
@@ -319,7 +326,7 @@ async fn settings_that_cannot_work_are_rejected() {
 }
 
 #[tokio::test]
-async fn no_change_of_a_team_breaks_logins() {
+async fn the_providers_client_secret_cannot_be_transferred_or_deleted() {
     let (site, provider) = start().await;
     assert_response(&site.send(site.request("admin", "PUT /secrets/client"), "x").await, 200, "");
     let settings = json!({ "issuer": provider.url, "client-id": CLIENT, "client-secret-name": "client" });
@@ -336,7 +343,7 @@ async fn no_change_of_a_team_breaks_logins() {
 }
 
 #[tokio::test]
-async fn a_setting_that_misses_its_target_is_rejected_unless_it_is_stored() {
+async fn a_likely_mistaken_setting_is_rejected_but_only_warned_about_if_already_stored() {
     let (site, provider) = start().await;
     let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "ref": "main" } });
     let roles = json!({ "issuer": provider.url, "client-id": CLIENT, "roles": { "group:ops": "admin" } });
@@ -353,6 +360,7 @@ async fn a_setting_that_misses_its_target_is_rejected_unless_it_is_stored() {
     let added = site.call("admin", "PUT /teams/pay/members/ops?role=viewer").await;
     assert!(added.header("warning").unwrap().contains("write group:ops"));
 
+    // A rule that is already stored keeps working, with a warning.
     site.put("/login/rule/ci", &json!({ "v": 1, "settings": rule })).await;
     assert_response(&exchange(&site, "ci", &provider.token(&json!({ "ref": "main" }))).await, 200, "mst_");
     let repeated = site.send_json("admin", "PUT /sso/rules/ci", &rule).await;

@@ -1,4 +1,5 @@
-//! Tests who may start an application from whose state. The node is a mock; the tests of `jobmaster` have the real one.
+//! Tests which savepoints and checkpoints a user may start an application from. The node is a mock; the tests of
+//! `jobmaster` cover the real one.
 
 use std::time::Duration;
 
@@ -10,19 +11,20 @@ use meta_types::PutRequest;
 use records::keys::NodeKey;
 use records::nodes::{Register, register};
 use records::record::{Capability, Node, Role};
-use records::{Scope, View, carry_out};
+use records::{Scope, View, commit};
 use serde_json::{Value, json};
 use tls_kit::{AcceptPolicy, ClientAuth, Tls};
 
 use super::secured::{Secured, assert_response};
 use super::teams::record;
-use crate::support::{Answer, PATIENCE};
+use crate::support::{TestResponse, WAIT_TIMEOUT};
 
 pub const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
 pub const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
 pub const ALICES_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
-/// Reports `/state` as the state directory and `/shared` as visible. A path `A+B` is `A` with a reference to `B`.
+/// Mocks a node's check of a start path. `/state` is the state directory, and every job can read `/shared`. The path
+/// `A+B` stands for a savepoint `A` that references files in `B`. A path that contains `gone` does not exist.
 async fn report(Json(query): Json<Value>) -> Json<Value> {
     let mut paths = query["path"].as_str().unwrap().split('+');
     let name = |path: &str| path.strip_prefix("/state/").unwrap_or(path).to_owned();
@@ -34,7 +36,7 @@ async fn report(Json(query): Json<Value>) -> Json<Value> {
     }))
 }
 
-/// A deleted deployment `old` and an expired run have left state.
+/// Mocks the check for leftover state: the deleted deployment `old` and the expired job have left some.
 async fn occupied(Json(query): Json<Value>) -> Json<bool> {
     Json(query["directory"] == "deployments/old" || query["directory"] == format!("runs/{EXPIRED_JOB}"))
 }
@@ -46,7 +48,8 @@ async fn list() -> Json<Value> {
 }
 
 impl Secured {
-    /// Lets submitters choose the job ids of applications, which then wait. The node gets no jobs and no packages.
+    /// Adds a node that only responds to state checks, which a submitter needs to choose an application's job id. The
+    /// node accepts no jobs and no packages, so applications stay waiting.
     pub async fn add_state_checker(&self) {
         self.add_flink_node(|node| {
             node.stopping = true;
@@ -55,7 +58,7 @@ impl Secured {
         .await;
     }
 
-    /// Adds a node with Flink that responds to the checks of state, and runs nothing.
+    /// Adds a mock node that advertises Flink and responds to state checks, but runs nothing.
     async fn add_flink_node(&self, change: impl FnOnce(&mut Node)) {
         let Secured { kv, pki, .. } = self;
         let tls = Tls::load(pki.options(Some(&pki.issue("n", Some(tls_kit::Role::Node))))).unwrap();
@@ -63,9 +66,10 @@ impl Secured {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut node =
             View::load(kv, Scope::nodes()).await.unwrap().all::<NodeKey>().unwrap().remove(0).1.value;
-        (node.roles, node.node_address) =
-            (vec![Role::Jobmaster], Some(listener.local_addr().unwrap().to_string()));
-        (node.slots, node.work_dir) = (64, Some("of n".into()));
+        node.roles = vec![Role::Jobmaster];
+        node.node_address = Some(listener.local_addr().unwrap().to_string());
+        node.slots = 64;
+        node.work_dir = Some("of n".into());
         let mut offer = node.offer();
         offer.memory_bytes = 1 << 40;
         offer.cpu_millis = 1_000_000;
@@ -88,17 +92,19 @@ impl Secured {
             self.shutdown.token(),
         ));
         let request = Register { name: "n".into(), node, lease: kv.grant(Duration::from_secs(600)).id };
-        carry_out(kv as &dyn Kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
+        commit(kv as &dyn Kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
     }
 }
 
+/// A secured cluster with the mock node and an uploaded JAR.
 pub struct Site {
     pub secured: Secured,
     pub jar: String,
 }
 
 impl Site {
-    /// Alice has a run, and her team `pay` the deployment `pay`. Bob is in the team `ads`.
+    /// Starts a cluster in which alice has a run, and her private team `pay` has the deployment `pay`. Alice and bob are
+    /// in the team `ads`.
     pub async fn start() -> Self {
         let secured = Secured::start().await;
         secured.create_team("pay", true, &["alice=submitter"]).await;
@@ -112,22 +118,24 @@ impl Site {
         site
     }
 
+    /// Returns the request for an application run with these fields.
     pub fn run(&self, mut fields: Value) -> Value {
-        (fields["jarId"], fields["mode"]) = (self.jar.clone().into(), "application".into());
+        fields["jarId"] = self.jar.clone().into();
+        fields["mode"] = "application".into();
         fields
     }
 
-    pub async fn submit(&self, user: &str, fields: Value) -> Answer {
+    pub async fn submit(&self, user: &str, fields: Value) -> TestResponse {
         self.secured.send_json(user, "POST /run-async", &self.run(fields)).await
     }
 
-    pub async fn apply(&self, user: &str, name: &str, fields: Value) -> Answer {
+    pub async fn apply(&self, user: &str, name: &str, fields: Value) -> TestResponse {
         self.secured
             .send_json(user, &format!("PUT /deployments/{name}"), &json!({ "run": self.run(fields) }))
             .await
     }
 
-    /// Returns what the sandbox of a new run shows.
+    /// Submits a run and returns the state directories that its sandbox may read.
     async fn readable(&self, user: &str, mut fields: Value) -> Value {
         let job = format!("{:032x}", rand::random::<u128>());
         fields["jobId"] = job.clone().into();
@@ -136,6 +144,7 @@ impl Site {
     }
 }
 
+/// Returns the fields of a run that starts from the savepoint at `path`.
 fn from(path: &str) -> Value {
     json!({ "savepointPath": path })
 }
@@ -143,8 +152,8 @@ fn from(path: &str) -> Value {
 #[tokio::test]
 async fn a_run_starts_only_from_state_that_its_owner_may_read() {
     let site = Site::start().await;
-    let (of_team, of_alice) =
-        (format!("deployments/pay/{SAVEPOINT}"), format!("runs/{ALICES_JOB}/{SAVEPOINT}"));
+    let of_team = format!("deployments/pay/{SAVEPOINT}");
+    let of_alice = format!("runs/{ALICES_JOB}/{SAVEPOINT}");
     for (user, directory) in
         [("alice/pay", &of_team), ("alice", &of_alice), ("alice/ads", &of_alice), ("admin", &of_alice)]
     {
@@ -173,7 +182,7 @@ async fn a_run_starts_only_from_state_that_its_owner_may_read() {
         ("bob", format!("/state/{of_team}/gone"), 403, "belongs to another team"),
         ("alice/pay", format!("/state/{of_team}/gone"), 400, "does not exist"),
         ("bob", "/shared/gone".into(), 400, "on node n, /shared/gone does not exist"),
-        // A job can forge its metadata.
+        // A job can forge its savepoint's metadata, so referenced files are checked too.
         ("admin", format!("/state/{of_alice}+/state/{of_team}"), 403, "does not have the same owner"),
         ("admin", format!("/state/{of_alice}+/old/shared"), 403, "does not have the same owner"),
         ("admin", format!("/shared/s+/state/{of_alice}"), 403, "does not have the same owner"),
@@ -192,9 +201,10 @@ async fn a_run_starts_only_from_state_that_its_owner_may_read() {
 }
 
 #[tokio::test]
-async fn a_deployment_is_unchanged_by_state_that_it_cannot_read() {
+async fn a_request_with_unreadable_state_leaves_the_deployment_unchanged() {
     let site = Site::start().await;
-    let (directory, secured) = (format!("deployments/pay/{SAVEPOINT}"), &site.secured);
+    let directory = format!("deployments/pay/{SAVEPOINT}");
+    let secured = &site.secured;
     let path = format!("/state/{directory}");
     assert_response(&site.apply("bob/ads", "ads", from(&path)).await, 403, "belongs to another team");
     assert_response(&site.apply("bob/ads", "ads", json!({})).await, 200, "");
@@ -215,7 +225,7 @@ async fn a_deployment_is_unchanged_by_state_that_it_cannot_read() {
         json!({ &path: [directory] })
     );
 
-    // A member need not be able to name the savepoint that an admin has put into the file.
+    // A member can reapply a deployment with the savepoint that an admin chose, although the member could not choose it.
     assert_response(&site.apply("admin/ads", "moved", from("/old/s")).await, 200, "");
     assert_response(
         &site.apply("bob/ads", "moved", json!({ "savepointPath": "/old/s", "parallelism": 2 })).await,
@@ -230,10 +240,11 @@ async fn a_deployment_is_unchanged_by_state_that_it_cannot_read() {
 }
 
 #[tokio::test]
-async fn the_state_of_a_deleted_deployment_stays_its_teams_when_the_name_is_taken_again() {
+async fn the_state_of_a_deleted_deployment_stays_with_its_team_when_the_name_is_reused() {
     let site = Site::start().await;
     let mut job = record(&site.secured, &format!("/job/{ALICES_JOB}")).await;
-    (job["owned_by"], job["deployment"]) = (json!("team:pay"), json!({ "deployment": "old" }));
+    job["owned_by"] = json!("team:pay");
+    job["deployment"] = json!({ "deployment": "old" });
     let (key, value) = (format!("/job/{ALICES_JOB}").into(), job.to_string().into());
     site.secured.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     let path = format!("/state/deployments/old/{SAVEPOINT}");
@@ -245,7 +256,7 @@ async fn the_state_of_a_deleted_deployment_stays_its_teams_when_the_name_is_take
 }
 
 #[tokio::test]
-async fn a_schedule_passes_its_right_on_to_its_runs() {
+async fn a_schedules_runs_inherit_its_right_to_read_state() {
     let site = Site::start().await;
     let apply = async |user, fields| {
         site.secured
@@ -264,7 +275,7 @@ async fn a_schedule_passes_its_right_on_to_its_runs() {
         assert_response(&apply("alice/pay", fields).await, 200, "");
     }
     assert_response(&site.secured.call("alice", "POST /schedules/s/trigger").await, 200, "");
-    let job = testkit::eventually_async(PATIENCE, "the schedule has a run", || async {
+    let job = testkit::eventually_async(WAIT_TIMEOUT, "the schedule has a run", || async {
         let schedule = record(&site.secured, "/run-schedule/s").await;
         schedule["history"][0]["job"].as_str().map(str::to_owned).ok_or_else(|| schedule.to_string())
     });
@@ -276,11 +287,13 @@ async fn a_schedule_passes_its_right_on_to_its_runs() {
 }
 
 #[tokio::test]
-async fn a_new_deployment_gets_nothing_of_a_deleted_one_of_its_name() {
+async fn a_new_deployment_cannot_access_the_state_of_a_deleted_one_with_the_same_name() {
     for fields in [json!({ "mode": "application" }), json!({ "flinkConfiguration": { "engine": "process" } })]
     {
-        let (site, mut run) = (Site::start().await, fields.clone());
-        let (secured, path) = (&site.secured, format!("/state/deployments/old/{SAVEPOINT}"));
+        let site = Site::start().await;
+        let mut run = fields.clone();
+        let secured = &site.secured;
+        let path = format!("/state/deployments/old/{SAVEPOINT}");
         run["jarId"] = site.jar.clone().into();
         assert_response(&site.apply("bob", "old", from(&path)).await, 403, "has no recorded owner");
         assert_response(
@@ -294,7 +307,7 @@ async fn a_new_deployment_gets_nothing_of_a_deleted_one_of_its_name() {
             assert_response(&secured.call("bob", line).await, 200, r#""entries":[]"#);
         }
         if fields["mode"] == "application" {
-            let job = testkit::eventually_async(PATIENCE, "the deployment has a job", || async {
+            let job = testkit::eventually_async(WAIT_TIMEOUT, "the deployment has a job", || async {
                 let described = secured.call("bob", "GET /deployments/old").await;
                 described.json["job"].as_str().map(str::to_owned).ok_or(described.text)
             })
@@ -316,7 +329,7 @@ async fn a_new_deployment_gets_nothing_of_a_deleted_one_of_its_name() {
     }
 }
 
-/// It is in this file for the node with Flink, without which an application has no TaskManager.
+/// This test is here because it needs the mock node with Flink. Without that node, an application gets no TaskManager.
 #[tokio::test]
 async fn the_console_lists_an_application_in_one_row_with_its_processes() {
     let site = Site::start().await;

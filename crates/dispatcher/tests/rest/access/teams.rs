@@ -1,15 +1,17 @@
-//! Tests what members may do with a team's objects, and the transfer to a team. `routes` tests what a private team hides.
+//! Tests what members may do with a team's objects, and transfers to a team. The module `routes` tests what a private
+//! team hides.
 
 use meta_client::Kv as _;
 use meta_types::{PutRequest, RangeRequest};
 use records::keys::JobKey;
 use records::record::UserRole;
-use records::{Scope, Steps, carry_out};
+use records::{Scope, TxnBuilder, commit};
 use serde_json::{Value, json};
 
 use super::secured::{FOREIGN_JOB, Secured, assert_response};
-use crate::support::{PATIENCE, http::Part, multipart};
+use crate::support::{WAIT_TIMEOUT, http::Part, multipart};
 
+/// Returns the body of a deployment that uses the secrets `own`, `lent` and `late`.
 fn deployment(jar: &str) -> Value {
     let run = json!({
         "jarId": jar, "flinkConfiguration": { "engine": "process" },
@@ -18,7 +20,7 @@ fn deployment(jar: &str) -> Value {
     json!({ "run": run })
 }
 
-/// Lets the deployment admit its jobs. They then wait, because no dispatcher has the key of these secrets.
+/// Stores secrets that no dispatcher can decrypt. The deployment can then create its jobs, but they stay waiting.
 async fn put_undecryptable(site: &Secured, secrets: &[&str], allowed: &str) {
     let value = json!({ "key_id": "lost", "ciphertext": "" });
     for name in secrets {
@@ -40,25 +42,26 @@ async fn put_as_admin(site: &Secured, secrets: &[&str]) {
     }
 }
 
+/// Reads a record as JSON, or null if the key does not exist.
 pub(super) async fn record(site: &Secured, key: &str) -> Value {
     let found = site.kv.range(RangeRequest::get(key.to_owned())).await.unwrap().value.kvs;
     found.first().map_or(Value::Null, |kv| serde_json::from_slice(&kv.value).unwrap())
 }
 
-/// Records what a node does once Flink runs the job, without which no deployment adopts it.
+/// Updates a job's record as a node does once Flink runs the job. A deployment can adopt only such a job.
 pub(super) async fn make_adoptable(site: &Secured, job: &str) {
     let key = JobKey { job: job.parse().unwrap() };
     let planner = |view: &records::View| {
         let mut job = view.get(&key)?.unwrap().value;
         job.extra.insert("snapshots".into(), json!({ "interval-ms": 1000 }));
-        Ok(Steps::new().as_in(view, &key).put(&key, &job).answer(()))
+        Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &job).returning(()))
     };
-    carry_out(&site.kv, &Scope::default().and_key(&key), planner).await.unwrap();
+    commit(&site.kv, &Scope::default().and_key(&key), planner).await.unwrap();
 }
 
-/// Waits until the deployment `d` has another job than `before`.
+/// Waits until the deployment `d` has a job other than `before`, and returns its id.
 async fn next_job(site: &Secured, before: &str) -> String {
-    testkit::eventually_async(PATIENCE, "the deployment has a new job", || async {
+    testkit::eventually_async(WAIT_TIMEOUT, "the deployment has a new job", || async {
         let response = site.call("admin", "GET /deployments/d").await;
         let job = response.json["job"].as_str().filter(|job| *job != before).map(str::to_owned);
         job.ok_or(response.text)
@@ -80,6 +83,7 @@ async fn members_share_a_deployment_by_their_roles_in_the_team() {
         r#""created-by":"alice","team":"pay""#,
     );
 
+    // The role in the team decides, not the role in the cluster.
     assert_response(
         &site.call("bob", "POST /deployments/d/restart").await,
         403,
@@ -93,7 +97,7 @@ async fn members_share_a_deployment_by_their_roles_in_the_team() {
         assert_response(&site.call("admin", &format!("DELETE /secrets/{name}")).await, 200, "");
     }
 
-    // An object keeps its owner, and a viewer of the cluster works only for a team.
+    // An update keeps the object's owner. A user with the cluster role viewer can create objects only for a team.
     assert_response(&site.send_json("viewer", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
     assert_response(
         &site.send_json("viewer", "PUT /deployments/e", &deployment(&jar)).await,
@@ -109,6 +113,7 @@ async fn members_share_a_deployment_by_their_roles_in_the_team() {
         "belongs to user alice",
     );
 
+    // A removed member loses access, and a team that owns objects cannot be deleted.
     assert_response(&site.call("alice", "DELETE /teams/pay/members/bob").await, 403, "role admin in it");
     assert_response(&site.call("admin", "DELETE /teams/pay/members/alice").await, 200, "");
     assert_response(&site.call("alice", "POST /deployments/d/suspend").await, 403, "belongs to team pay");
@@ -171,6 +176,7 @@ async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
     let job = next_job(&site, "").await;
     assert_response(&site.call("admin", "DELETE /secrets/late").await, 200, "");
 
+    // Alice transfers her objects to the team, and then leaves.
     for (user, from) in [("bob", "alice"), ("bob", "bob"), ("viewer", "alice"), ("alice", "team:other")] {
         assert_response(
             &site.call(user, &format!("POST /teams/pay/transfer?from={from}")).await,
@@ -184,6 +190,7 @@ async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
     assert_response(&site.call("admin", "DELETE /teams/pay/members/alice").await, 200, "");
     site.revoke("alice").await;
 
+    // The job keeps running with the team's rights. The team gains access only to the secrets that are in use.
     assert_eq!(next_job(&site, "").await, job);
     assert_eq!(record(&site, &format!("/job-secrets/grant/{job}")).await["restricted_to"], "team:pay");
     assert_eq!(record(&site, "/run-secret/lent").await["allowed"], json!(["alice", "team:pay"]));
@@ -205,7 +212,7 @@ async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
 }
 
 #[tokio::test]
-async fn an_admin_gives_a_team_no_secret_by_accident() {
+async fn an_admins_request_does_not_implicitly_grant_a_secret_to_the_owner() {
     let site = Secured::start().await;
     site.create_team("pay", false, &["alice=submitter"]).await;
     let jar = site.upload("alice").await;
@@ -231,7 +238,7 @@ async fn an_admin_gives_a_team_no_secret_by_accident() {
 }
 
 #[tokio::test]
-async fn a_team_or_a_member_that_cannot_exist_is_rejected() {
+async fn an_unknown_team_or_a_wildcard_member_is_rejected() {
     let site = Secured::start().await;
     site.create_team("pay", false, &[]).await;
     for line in [
@@ -246,7 +253,7 @@ async fn a_team_or_a_member_that_cannot_exist_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_damaged_team_is_private_and_a_certificate_cannot_pose_as_a_team() {
+async fn a_corrupt_team_record_counts_as_private_and_a_certificate_cannot_pose_as_a_team() {
     let site = Secured::start().await;
     site.create_team("pay", false, &["alice=submitter", "group:ops=admin"]).await;
     let jar = site.upload("alice/pay").await;
@@ -272,7 +279,8 @@ async fn a_damaged_team_is_private_and_a_certificate_cannot_pose_as_a_team() {
 
 #[tokio::test]
 async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() {
-    let (site, job) = (Secured::start().await, "1".repeat(32));
+    let site = Secured::start().await;
+    let job = "1".repeat(32);
     site.add_state_checker().await;
     site.create_team("pay", true, &["alice=admin"]).await;
     site.create_team("next", true, &["alice=submitter"]).await;
@@ -299,6 +307,7 @@ async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() 
         400,
         "shared session cluster",
     );
+    // Bob can still read the job after a dry run, but not after the private team has adopted it.
     for (query, status) in [("&dry-run=true", 200), ("", 403)] {
         assert_response(
             &site.send_json("alice/pay", &format!("PUT /deployments/d?adopt={job}{query}"), &file).await,
@@ -322,8 +331,9 @@ async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() 
 }
 
 #[tokio::test]
-async fn a_deleted_team_leaves_no_ended_run_to_the_next_of_its_name() {
-    let (site, job) = (Secured::start().await, "1".repeat(32));
+async fn a_new_team_does_not_inherit_the_ended_runs_of_a_deleted_team_with_its_name() {
+    let site = Secured::start().await;
+    let job = "1".repeat(32);
     site.create_team("pay", false, &["alice=submitter"]).await;
     assert_response(
         &site.submit("alice/pay", "t", &site.upload("admin").await, json!({ "jobId": job })).await,
@@ -343,7 +353,7 @@ async fn a_deleted_team_leaves_no_ended_run_to_the_next_of_its_name() {
     }
     assert_eq!(record(&site, &format!("/job/{job}")).await["owned_by"], "deleted-team:pay");
 
-    // Version 0.2.0 has left the history to the team's name.
+    // Version 0.2.0 left a deleted team's name on ended jobs. Creating a team with that name must not claim them.
     let mut ended = record(&site, &format!("/job/{job}")).await;
     ended["owned_by"] = "team:old".into();
     site.put(&format!("/job/{job}"), &ended).await;

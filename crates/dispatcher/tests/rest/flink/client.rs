@@ -1,19 +1,23 @@
-//! What a client in use sends, call after call: `flink-rest-client` of PyPI. crates/flink-rest/testdata/special has method,
-//! path, status, content type and body as Flink saw them, ids masked.
+//! Replays a recorded session of the PyPI client `flink-rest-client` against a dispatcher. The recording, in
+//! crates/flink-rest/testdata/special, has each call's method, path, status, content type and body, with ids masked.
 
 use super::recordings::testdata;
 use super::replay::jar;
 use crate::support::http::Part;
-use crate::support::{Answer, Cluster};
+use crate::support::{Cluster, TestResponse};
 
-/// Requests with another status than Flink's: which, ours, why.
-const OTHERWISE: &[(&str, u16, &str)] = &[
-    ("POST /v1/jars/<uuid>_ForeverJob.jar/plan", 501, "only a Flink cluster runs main() to see a graph"),
+/// The calls whose status intentionally differs from Flink's: the route, the dispatcher's status, and the reason.
+const STATUS_DIFFERENCES: &[(&str, u16, &str)] = &[
+    (
+        "POST /v1/jars/<uuid>_ForeverJob.jar/plan",
+        501,
+        "only a Flink cluster runs main() to build a job graph",
+    ),
     ("POST /v1/jars/<uuid>_FinishJob.jar/run", 200, "the recorded main() failed on its arguments"),
-    ("GET /v1/jobs/metrics", 501, "a process has no metrics of Flink's"),
+    ("GET /v1/jobs/metrics", 501, "a process has no Flink metrics"),
     ("POST /v1/jobs/<id>/savepoints", 501, "only a Flink cluster makes savepoints"),
     ("GET /v1/jobs/<id>/savepoints/<id>", 501, "only a Flink cluster makes savepoints"),
-    ("POST /v1/jobs/<id>/stop", 501, "to stop is to make a savepoint"),
+    ("POST /v1/jobs/<id>/stop", 501, "a stop takes a savepoint"),
 ];
 
 struct Call {
@@ -26,8 +30,8 @@ struct Call {
 }
 
 impl Call {
-    /// Method and path, without the query.
-    fn what(&self) -> String {
+    /// Returns the method and the path, without the query.
+    fn route(&self) -> String {
         format!("{} {}", self.method, self.path.split('?').next().unwrap())
     }
 }
@@ -35,13 +39,14 @@ impl Call {
 fn calls() -> Vec<Call> {
     let text = std::fs::read(testdata("special/client-flink-rest-client.txt")).unwrap();
     let text = String::from_utf8_lossy(&text).into_owned();
-    let (mut name, mut calls) = (String::new(), Vec::new());
+    let mut name = String::new();
+    let mut calls = Vec::new();
     for line in text.split('\n').filter(|line| !line.is_empty()) {
         if let Some(next) = line.strip_prefix("--- frc:") {
             name = next.to_owned();
             continue;
         }
-        // A long query was cut, and what is behind it.
+        // The recording truncates a line with a long query, so the later columns may be missing.
         let mut columns = line.splitn(5, '\t').map(str::to_owned);
         let mut next = || columns.next().unwrap_or_default();
         let (method, path, status) = (next(), next(), next().parse().unwrap_or(200));
@@ -50,7 +55,7 @@ fn calls() -> Vec<Call> {
     calls
 }
 
-/// A client's session: the JARs that it uploaded, and its last job.
+/// The state of the replayed session: the JARs that the client has uploaded, and its latest job.
 struct Client {
     cluster: Cluster,
     jars: Vec<String>,
@@ -58,13 +63,14 @@ struct Client {
 }
 
 impl Client {
-    async fn send(&mut self, call: &Call) -> Answer {
+    /// Sends a recorded call, with the masked ids replaced by this session's.
+    async fn send(&mut self, call: &Call) -> TestResponse {
         let path = call.path.replace("<id>", &self.job);
         let masked =
             path.split('/').find_map(|step| step.strip_prefix("<uuid>")).unwrap_or_default().to_owned();
         let jar_id = self.jars.iter().find(|id| !masked.is_empty() && id.ends_with(&masked));
         let path = jar_id.map_or(path.clone(), |id| path.replace(&format!("<uuid>{masked}"), id));
-        let answer = if call.content_type.starts_with("multipart/") {
+        let response = if call.content_type.starts_with("multipart/") {
             let quoted = |name: &str| call.body.split(name).nth(1).unwrap().split('"').nth(1).unwrap();
             let (field, file) = (quoted(" name="), quoted(" filename="));
             let bytes = jar(Some(file.trim_end_matches(".jar")));
@@ -74,32 +80,32 @@ impl Client {
             let headers = if call.content_type.is_empty() { &[] } else { headers };
             self.cluster.send(0, &call.method, &path, headers, call.body.clone().into_bytes()).await
         };
-        if let Some(file) = answer.json["filename"].as_str() {
+        if let Some(file) = response.json["filename"].as_str() {
             self.jars.push(file.rsplit('/').next().unwrap().to_owned());
         }
-        if let Some(job) = answer.json["jobid"].as_str() {
+        if let Some(job) = response.json["jobid"].as_str() {
             self.job = job.to_owned();
         }
-        answer
+        response
     }
 }
 
 #[tokio::test]
-async fn each_call_of_the_client_is_answered_as_flink_did() {
+async fn each_recorded_client_call_gets_the_same_status_as_from_flink() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 8).await;
     let mut client = Client { cluster, jars: Vec::new(), job: String::new() };
     let calls = calls();
     assert_eq!(calls.len(), 33);
     for call in &calls {
-        let answer = client.send(call).await;
-        let wanted = OTHERWISE.iter().find(|(what, ..)| *what == call.what());
+        let response = client.send(call).await;
+        let wanted = STATUS_DIFFERENCES.iter().find(|(route, ..)| *route == call.route());
         let wanted = wanted.map_or(call.status, |(_, status, _)| *status);
-        assert_eq!(answer.status, wanted, "{}: {}: {}", call.name, call.what(), answer.text);
+        assert_eq!(response.status, wanted, "{}: {}: {}", call.name, call.route(), response.text);
     }
-    for (what, status, why) in OTHERWISE {
-        let call = calls.iter().find(|call| call.what() == *what).expect(what);
-        assert!(call.status != *status && !why.is_empty(), "{what}: Flink answers {status} too");
+    for (route, status, why) in STATUS_DIFFERENCES {
+        let call = calls.iter().find(|call| call.route() == *route).expect(route);
+        assert!(call.status != *status && !why.is_empty(), "{route}: Flink returns {status} too");
     }
     client.cluster.stop().await;
 }

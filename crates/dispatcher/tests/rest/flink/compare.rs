@@ -1,26 +1,27 @@
-//! Compares answers: ids, times, figures and texts by their kind, names and words of a fixed set exactly, errors by their
-//! first line without ids and directories.
+//! Compares a dispatcher's response ("ours") with one recorded from Flink ("theirs"). Field names and enum values must be
+//! equal. Ids, times, numbers and free text need only have the same JSON type. Errors are compared by their first line,
+//! with ids and directories masked.
 
 use serde_json::Value;
 
-/// Fields whose text is a word of a fixed set.
-const WORDS: [&str; 7] =
+/// The fields whose value is an enum constant.
+const ENUM_FIELDS: [&str; 7] =
     ["application-status", "job-type", "jobType", "schedulerType", "state", "status", "type"];
 
-/// Where ours differs from what was recorded. `other` is what the other version of Flink answered to the same request:
-/// what only one of them has may be there. Fields in `left_out` are not looked at.
-pub fn difference(ours: &Value, theirs: &Value, other: &Value, left_out: &[&str]) -> Option<String> {
+/// Describes the first difference between `ours` and `theirs`, if any. `other` is the other Flink version's response to
+/// the same request: `ours` may also have a field that only `other` has. The fields in `ignored` are not compared.
+pub fn difference(ours: &Value, theirs: &Value, other: &Value, ignored: &[&str]) -> Option<String> {
     match (ours["errors"].as_array(), theirs["errors"].as_array()) {
         (Some(ours), Some(theirs)) => {
             let (ours, theirs) = (errors(ours), errors(theirs));
             (ours != theirs).then(|| format!("errors {ours:?} instead of {theirs:?}"))
         }
-        _ => Fields { left_out }.compare("", ours, theirs, other),
+        _ => Fields { ignored }.compare("", ours, theirs, other),
     }
 }
 
 struct Fields<'a> {
-    left_out: &'a [&'a str],
+    ignored: &'a [&'a str],
 }
 
 impl Fields<'_> {
@@ -33,9 +34,9 @@ impl Fields<'_> {
                 _ => Some(format!("{at}: {} elements instead of {}", ours.len(), theirs.len())),
             },
             (Value::String(ours), Value::String(theirs)) => {
-                let is_word = at.rsplit('.').next().is_some_and(|name| WORDS.contains(&name));
-                let is_word = is_word && !theirs.contains(|c: char| c.is_ascii_lowercase());
-                (is_word && ours != theirs).then(|| format!("{at}: {ours} instead of {theirs}"))
+                let is_enum = at.rsplit('.').next().is_some_and(|name| ENUM_FIELDS.contains(&name));
+                let is_enum = is_enum && !theirs.contains(|c: char| c.is_ascii_lowercase());
+                (is_enum && ours != theirs).then(|| format!("{at}: {ours} instead of {theirs}"))
             }
             (Value::Number(_), Value::Number(_)) => None,
             _ => (ours != theirs).then(|| format!("{at}: {ours} instead of {theirs}")),
@@ -43,21 +44,22 @@ impl Fields<'_> {
     }
 
     fn objects(&self, at: &str, ours: &Value, theirs: &Value, other: &Value) -> Option<String> {
-        let looked_at = |name: &&String| {
-            // 2.3's second name of the job id, and job ids that stand for applications.
+        let is_compared = |name: &&String| {
+            // Skip Flink 2.3's application ids, which only repeat the job id.
             !matches!(name.as_str(), "applicationId" | "application-id")
-                && !self.left_out.contains(&name.as_str())
+                && !self.ignored.contains(&name.as_str())
         };
-        let fields =
-            |of: &Value| of.as_object().into_iter().flat_map(|of| of.keys().cloned()).collect::<Vec<_>>();
-        for name in fields(theirs).iter().filter(looked_at) {
+        let fields = |value: &Value| {
+            value.as_object().into_iter().flat_map(|object| object.keys().cloned()).collect::<Vec<_>>()
+        };
+        for name in fields(theirs).iter().filter(is_compared) {
             let Some(our) = ours.get(name) else { return Some(format!("{at}.{name} is missing")) };
             let found = self.compare(&format!("{at}.{name}"), our, &theirs[name], &other[name]);
             if found.is_some() {
                 return found;
             }
         }
-        for name in fields(ours).iter().filter(|name| theirs.get(name).is_none()).filter(looked_at) {
+        for name in fields(ours).iter().filter(|name| theirs.get(name).is_none()).filter(is_compared) {
             let Some(known) = other.get(name) else { return Some(format!("{at}.{name} is new")) };
             let found = self.compare(&format!("{at}.{name}"), &ours[name], known, known);
             if found.is_some() {
@@ -72,13 +74,14 @@ fn errors(errors: &[Value]) -> Vec<String> {
     errors
         .iter()
         .map(|error| error.as_str().unwrap_or_default())
-        // The next lines of Flink's first text, which are not compared; here a text of their own.
+        // Flink puts causes on later lines of its first error, which are not compared. The dispatcher lists them
+        // separately.
         .filter(|error| !error.starts_with("Caused by: "))
         .map(mask)
         .collect()
 }
 
-/// The first line of an error, or of the exception inside of one, without ids and directories.
+/// Returns the first line of an error, or of the exception that it wraps, with ids and directories masked.
 fn mask(text: &str) -> String {
     let text = text.strip_prefix("<Exception on server side:\n").unwrap_or(text);
     let line = text.lines().next().unwrap_or_default();
@@ -87,7 +90,7 @@ fn mask(text: &str) -> String {
 
 fn mask_word(word: &str) -> String {
     let is_id = |text: &str| text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
-    // <id>_NAME is NAME.
+    // Strips the id from `<id>_NAME`.
     let named = |text: &str| match text.split_once('_') {
         Some((id, name)) if id.len() >= 32 => name.to_owned(),
         _ => text.to_owned(),
@@ -110,16 +113,16 @@ fn mask_word(word: &str) -> String {
 }
 
 #[test]
-fn each_kind_of_difference_is_seen() {
+fn each_kind_of_difference_is_detected() {
     use serde_json::json;
     let theirs = json!({ "a": 1, "state": "RUNNING", "of": [{ "b": "x" }], "none": null });
     let other = json!({ "a": 1, "state": "RUNNING", "of": [{ "b": "x", "c": true }], "none": null });
-    let same = |ours: Value| difference(&ours, &theirs, &other, &[]);
+    let diff = |ours: Value| difference(&ours, &theirs, &other, &[]);
     assert_eq!(
-        same(json!({ "a": 2, "state": "RUNNING", "of": [{ "b": "y", "c": true }], "none": null })),
+        diff(json!({ "a": 2, "state": "RUNNING", "of": [{ "b": "y", "c": true }], "none": null })),
         None
     );
-    for (ours, seen) in [
+    for (ours, expected) in [
         (json!({ "a": 1, "state": "FAILED", "of": [{ "b": "x" }], "none": null }), ".state: FAILED"),
         (json!({ "a": "1", "state": "RUNNING", "of": [{ "b": "x" }], "none": null }), ".a: \"1\""),
         (json!({ "a": 1, "state": "RUNNING", "of": [], "none": null }), ".of: 0 elements"),
@@ -130,12 +133,12 @@ fn each_kind_of_difference_is_seen() {
         ),
         (json!({ "a": 1, "state": "RUNNING", "of": [{ "b": "x" }], "none": 0 }), ".none: 0 instead of null"),
     ] {
-        let found = same(ours).unwrap_or_default();
-        assert!(found.contains(seen), "{found}");
+        let found = diff(ours).unwrap_or_default();
+        assert!(found.contains(expected), "{found}");
     }
     let error = |text: &str| json!({ "errors": [text] });
-    let same = |ours: &str, theirs: &str| difference(&error(ours), &error(theirs), &Value::Null, &[]);
+    let diff = |ours: &str, theirs: &str| difference(&error(ours), &error(theirs), &Value::Null, &[]);
     let (one, two) = ("a".repeat(32), "b".repeat(32));
-    assert_eq!(same(&format!("Job {one} not found\nat x"), &format!("Job {two} not found")), None);
-    assert!(same("Job was found", "Job not found").is_some());
+    assert_eq!(diff(&format!("Job {one} not found\nat x"), &format!("Job {two} not found")), None);
+    assert!(diff("Job was found", "Job not found").is_some());
 }

@@ -1,22 +1,24 @@
-//! What is answered otherwise than Flink did, and why. Anything else that differs fails the replay; an entry that names no
-//! case, or changes nothing, fails too. docs/reference/flink-compat.md says the same to users.
+//! Lists where the dispatcher intentionally differs from Flink, and why. Any other difference fails the replay. An entry
+//! that matches no recorded case, or that has no effect, fails too. docs/reference/flink-compat.md documents these
+//! differences for users.
 
 use super::recordings::{Case, VERSIONS, cases};
 
 const NEEDS_FLINK: &str = "only a Flink cluster can do it";
 const NO_VERTICES: &str = "a job is a process, not a graph";
-const OWN_JOBS: &str = "other jobs are known here";
+const OWN_JOBS: &str = "the test cluster has different jobs";
 
-/// Cases with another status: name, ours, why. Their bodies are only checked for their form.
+/// The cases with a different status: the name, the dispatcher's status, and the reason. Their bodies need only be
+/// well-formed.
 const STATUS: &[(&str, u16, &str)] = &[
     ("get_run-async", 200, "the list of runs, which Flink does not have"),
-    ("get_", 404, "no page"),
-    ("get_index.html", 404, "no page"),
+    ("get_", 404, "Flink's web UI is not served"),
+    ("get_index.html", 404, "Flink's web UI is not served"),
     ("jar_plan_get", 501, NEEDS_FLINK),
     ("jar_plan_post_body", 501, NEEDS_FLINK),
     ("jar_plan_main_throws", 501, NEEDS_FLINK),
-    ("run_entryClass_without_main", 400, "the class is looked at by the JVM that runs it"),
-    ("run_b_flinkConfiguration_bad_value", 400, "refused before anything is stored"),
+    ("run_entryClass_without_main", 400, "only the job's JVM inspects the class"),
+    ("run_b_flinkConfiguration_bad_value", 400, "rejected before anything is stored"),
     ("run_two_executes_with_jobId", 200, "a run is one process"),
     ("run_b_savepointPath_missing", 200, "only the job can read its savepoint"),
     ("run_q_savepointPath_missing", 200, "only the job can read its savepoint"),
@@ -52,13 +54,13 @@ const STATUS: &[(&str, u16, &str)] = &[
     ("post_jobs_bad_jobgraph", 501, NEEDS_FLINK),
 ];
 
-/// Fields that are not compared: the case, the fields wherever they are, why.
+/// The fields that are not compared: the case, the field names (at any depth), and the reason.
 const FIELDS: &[(&str, &[&str], &str)] = &[
     ("get_jars_empty", &["files"], "the JARs are uploaded before the replay"),
     ("get_jars_", &["files"], "the JARs are uploaded before the replay"),
     ("get_jobmanager_environment", &["options", "classpath"], "there is no JVM"),
     ("get_jobmanager_logs", &["logs"], "the log is on standard error"),
-    ("job_RUNNING_config", &["execution-mode"], "a graph has one; 2.3 does not show it either"),
+    ("job_RUNNING_config", &["execution-mode"], "only a job graph has this mode; 2.3 omits it too"),
     ("job_RUNNING_plan", &["nodes"], NO_VERTICES),
     ("job_RUNNING_detail", &["vertices", "nodes"], NO_VERTICES),
     ("job_FAILED_detail", &["vertices", "nodes"], NO_VERTICES),
@@ -67,7 +69,7 @@ const FIELDS: &[(&str, &[&str], &str)] = &[
     (
         "job_FAILED_exceptions",
         &["all-exceptions", "concurrentExceptions", "taskManagerId"],
-        "no task fails on its own: the node is that of the whole job",
+        "a process has no tasks that fail individually",
     ),
     ("job_FAILED_execution-result", &["serialized-throwable"], "there is no Java object"),
     ("job_restored_checkpoints", &["restored"], "only the job can read its savepoint"),
@@ -77,41 +79,41 @@ const FIELDS: &[(&str, &[&str], &str)] = &[
     ("jobs_overview_end", &["state"], OWN_JOBS),
 ];
 
-/// Cases whose error is in other words.
-const WORDS: &[(&str, &str)] = &[("run_not_a_jar", "the missing entry class is named, not the archive")];
+/// The cases whose error message differs, and the reason.
+const MESSAGES: &[(&str, &str)] = &[("run_not_a_jar", "the missing entry class is named, not the archive")];
 
-/// The status that is to be answered instead of the recorded one.
+/// Returns the status that the dispatcher must return instead of the recorded one, if it differs.
 pub fn status_of(case: &Case) -> Option<u16> {
     STATUS.iter().find(|(name, ..)| *name == case.name).map(|(_, status, _)| *status)
 }
 
-/// The fields that are not compared.
-pub fn fields_left_out(case: &Case) -> &'static [&'static str] {
+/// Returns the fields of this case that are not compared.
+pub fn ignored_fields(case: &Case) -> &'static [&'static str] {
     FIELDS.iter().find(|(name, ..)| *name == case.name).map_or(&[], |(_, fields, _)| *fields)
 }
 
-/// Whether the error's words may be others.
-pub fn has_other_words(case: &Case) -> bool {
-    WORDS.iter().any(|(name, _)| *name == case.name)
+/// Returns whether the error message of this case may differ from Flink's.
+pub fn has_other_message(case: &Case) -> bool {
+    MESSAGES.iter().any(|(name, _)| *name == case.name)
 }
 
 #[test]
-fn every_difference_is_one_of_a_case() {
+fn every_listed_difference_matches_a_recorded_case() {
     let all: Vec<Case> = VERSIONS.iter().flat_map(|version| cases(version)).collect();
     let named = |name: &str| all.iter().filter(|case| case.name == name).collect::<Vec<_>>();
     for (name, status, why) in STATUS {
         let cases = named(name);
         assert!(!cases.is_empty() && !why.is_empty(), "{name}");
-        assert!(cases.iter().any(|case| case.status != *status), "{name}: Flink answers {status} too");
+        assert!(cases.iter().any(|case| case.status != *status), "{name}: Flink returns {status} too");
     }
     for (name, fields, why) in FIELDS {
         let has = |field: &&str| {
             let quoted = format!("\"{field}\":");
-            named(name).iter().any(|case| case.answer.to_string().contains(&quoted))
+            named(name).iter().any(|case| case.response.to_string().contains(&quoted))
         };
         assert!(fields.iter().all(has) && !why.is_empty(), "{name}: {fields:?}");
     }
-    for (name, why) in WORDS {
+    for (name, why) in MESSAGES {
         assert!(!named(name).is_empty() && !why.is_empty(), "{name}");
     }
 }

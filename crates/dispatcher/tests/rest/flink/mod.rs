@@ -1,10 +1,10 @@
-//! Flink's REST contract against a dispatcher: every recorded exchange of real clusters, every path that Flink has, and
-//! what our own answers on those paths say.
+//! Tests the dispatcher's compatibility with Flink's REST API. The tests replay exchanges recorded from real clusters,
+//! call every path that Flink has, and check the responses for the dispatcher's own jobs.
 
-mod answers;
 mod client;
 mod compare;
 mod differences;
 mod paths;
 mod recordings;
 mod replay;
+mod responses;

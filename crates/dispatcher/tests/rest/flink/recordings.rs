@@ -1,4 +1,5 @@
-//! What real Flink clusters were asked and what they answered: crates/flink-rest/testdata, a file an exchange.
+//! Loads the requests and responses recorded from real Flink clusters. crates/flink-rest/testdata has one file for each
+//! exchange.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,15 +20,15 @@ pub struct Case {
     pub note: Option<String>,
     pub status: u16,
     pub headers: BTreeMap<String, String>,
-    pub answer: Value,
+    pub response: Value,
 }
 
-/// A file below the recordings.
+/// Returns the path of a file in the directory of the recordings.
 pub fn testdata(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../flink-rest/testdata").join(path)
 }
 
-/// All of a version, in the order they were recorded in. The index names them, so that none can be lost.
+/// Returns all cases of a version in recording order. Checks them against the index, so that a missing file is noticed.
 pub fn cases(version: &str) -> Vec<Case> {
     let directory = testdata(version);
     let index = std::fs::read_to_string(directory.join("INDEX.tsv")).unwrap();
@@ -38,7 +39,7 @@ pub fn cases(version: &str) -> Vec<Case> {
         .filter(|name| name.ends_with(".json"))
         .collect();
     files.sort();
-    assert_eq!(files, named, "{version}: the index and the files");
+    assert_eq!(files, named, "{version}: the index must list exactly the files");
     files.iter().map(|name| read(&directory.join(name))).collect()
 }
 
@@ -57,11 +58,11 @@ fn read(file: &std::path::Path) -> Case {
         note: text(&request["body_note"]),
         status: response["status"].as_u64().unwrap() as u16,
         headers: headers.map(|pair| (text(&pair[0]).unwrap(), text(&pair[1]).unwrap())).collect(),
-        answer: response["json"].clone(),
+        response: response["json"].clone(),
     }
 }
 
-/// Flink's REST handlers of both versions: method and path, as Flink writes them.
+/// Returns the method and path of each REST handler in either version, in Flink's notation.
 pub fn endpoints() -> Vec<(String, String)> {
     let mut all: Vec<_> = VERSIONS
         .iter()

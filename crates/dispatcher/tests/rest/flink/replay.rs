@@ -1,4 +1,4 @@
-//! Replays what real Flink clusters were asked, all of it, against a dispatcher and compares the answers.
+//! Replays every request recorded from real Flink clusters against a dispatcher, and compares the responses.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Write};
@@ -8,12 +8,12 @@ use serde_json::Value;
 use super::recordings::{Case, VERSIONS, cases};
 use super::{compare, differences};
 use crate::support::http::Part;
-use crate::support::{Answer, Cluster};
+use crate::support::{Cluster, TestResponse};
 
-/// A part that is larger than this is sent in the size it was recorded with.
+/// A part larger than this is sent with its recorded size. Smaller parts are replaced by a small JAR.
 const LARGE: usize = 1 << 20;
 
-/// A JAR without classes.
+/// Builds a JAR that has a manifest but no classes.
 pub fn jar(main_class: Option<&str>) -> Vec<u8> {
     let mut writer = zip::ZipWriter::new(Cursor::new(Vec::new()));
     let main = main_class.map(|class| format!("Main-Class: {class}\r\n")).unwrap_or_default();
@@ -23,7 +23,7 @@ pub fn jar(main_class: Option<&str>) -> Vec<u8> {
     writer.finish().unwrap().into_inner()
 }
 
-/// Replays one version's recordings in order, carrying jar and job ids over.
+/// Replays one version's recordings in order, and maps the recorded JAR and job ids to the dispatcher's.
 struct Replay {
     cluster: Cluster,
     jars: BTreeMap<String, String>,
@@ -51,8 +51,8 @@ impl Replay {
         Self { cluster, jars, jobs: Vec::new(), failures: Vec::new() }
     }
 
-    /// The recorded text with our ids.
-    fn ours(&self, text: &str) -> String {
+    /// Replaces the recorded job and JAR ids in `text` with the dispatcher's.
+    fn with_our_ids(&self, text: &str) -> String {
         let mut ours = text.to_owned();
         for (theirs, our) in &self.jobs {
             ours = ours.replace(theirs, our);
@@ -60,7 +60,7 @@ impl Replay {
         let Some(at) = ours.find("/jars/") else { return ours };
         let rest = &ours[at + 6..];
         let segment = rest.split(['/', '?']).next().unwrap_or_default();
-        // <uuid>_NAME is a JAR that was uploaded there; 32 digits without dashes were made up.
+        // `<uuid>_NAME` is a JAR that was uploaded to Flink. An id of 32 digits without dashes is deliberately unknown.
         let name = segment.split_once('_').filter(|(uuid, _)| uuid.len() == 36).map(|(_, name)| name);
         match name.and_then(|name| self.jars.get(name)) {
             Some(id) => ours.replace(segment, id),
@@ -68,14 +68,14 @@ impl Replay {
         }
     }
 
-    async fn ask(&self, case: &Case) -> Answer {
-        let path = self.ours(&case.path);
+    async fn send(&self, case: &Case) -> TestResponse {
+        let path = self.with_our_ids(&case.path);
         if let Some(parts) = case.note.as_deref().and_then(|note| note.strip_prefix("multipart/form-data: "))
         {
-            return self.ask_multipart(case, &path, parts).await;
+            return self.send_multipart(case, &path, parts).await;
         }
         let body = match (&case.body, &case.note) {
-            (Some(body), _) => self.ours(body).into_bytes(),
+            (Some(body), _) => self.with_our_ids(body).into_bytes(),
             (None, Some(_)) => jar(Some("FinishJob")),
             (None, None) => Vec::new(),
         };
@@ -83,7 +83,8 @@ impl Replay {
         self.cluster.send(0, &case.method, &path, &headers, body).await
     }
 
-    async fn ask_multipart(&self, case: &Case, path: &str, notes: &str) -> Answer {
+    /// Rebuilds a multipart request from the recording's description of its parts, and sends it.
+    async fn send_multipart(&self, case: &Case, path: &str, notes: &str) -> TestResponse {
         let field = |part: &str, name: &str| {
             let at = part.find(&format!("{name}="))? + name.len() + 1;
             let end = ["field=", "filename=", "content-type=", "bytes="]
@@ -117,19 +118,21 @@ impl Replay {
         self.cluster.post_multipart(0, path, &parts).await
     }
 
+    /// Replays one case and records any difference. `twin` is the same case in the other Flink version.
     async fn replay(&mut self, case: &Case, twin: Option<&Case>) {
         self.prepare(case).await;
-        let answer = self.ask(case).await;
-        if let (Some(theirs), Some(ours)) = (case.answer["jobid"].as_str(), answer.json["jobid"].as_str()) {
+        let response = self.send(case).await;
+        if let (Some(theirs), Some(ours)) = (case.response["jobid"].as_str(), response.json["jobid"].as_str())
+        {
             self.jobs.push((theirs.to_owned(), ours.to_owned()));
         }
-        self.settle(case, &answer).await;
-        if let Some(difference) = difference(case, twin, &answer) {
+        self.settle(case, &response).await;
+        if let Some(difference) = difference(case, twin, &response) {
             self.failures.push(format!("{}: {difference}", case.file));
         }
     }
 
-    /// A job that was started in a recording that is not kept.
+    /// Starts the job that the case `yarn-cancel` needs. The request that started it is not among the recordings.
     async fn prepare(&self, case: &Case) {
         if case.name == "yarn-cancel" {
             let job = case.path.split('/').nth(2).unwrap();
@@ -139,22 +142,22 @@ impl Replay {
         }
     }
 
-    /// Real jobs had time to end between the recorded requests.
-    async fn settle(&self, case: &Case, answer: &Answer) {
-        if (case.method.as_str(), answer.status) == ("PATCH", 202) {
-            let path = self.ours(&case.path);
-            return self.until_it_is(path.split(['/', '?']).nth(2).unwrap(), "CANCELED").await;
+    /// Waits until the job reaches the state that the real job had reached before the next recorded request.
+    async fn settle(&self, case: &Case, response: &TestResponse) {
+        if (case.method.as_str(), response.status) == ("PATCH", 202) {
+            let path = self.with_our_ids(&case.path);
+            return self.until_job_state(path.split(['/', '?']).nth(2).unwrap(), "CANCELED").await;
         }
-        let Some(job) = answer.json["jobid"].as_str() else { return };
+        let Some(job) = response.json["jobid"].as_str() else { return };
         let wanted = match case.path.split("/run").next().unwrap_or_default() {
             path if path.ends_with("ForeverJob.jar") => "RUNNING",
             path if path.ends_with("FailTask.jar") => "FAILED",
             _ => "FINISHED",
         };
-        self.until_it_is(job, wanted).await;
+        self.until_job_state(job, wanted).await;
     }
 
-    async fn until_it_is(&self, job: &str, wanted: &str) {
+    async fn until_job_state(&self, job: &str, wanted: &str) {
         self.cluster
             .until(|| async {
                 let status = self.cluster.get(0, &format!("/jobs/{job}/status")).await;
@@ -164,37 +167,39 @@ impl Replay {
     }
 }
 
-fn difference(case: &Case, twin: Option<&Case>, answer: &Answer) -> Option<String> {
+fn difference(case: &Case, twin: Option<&Case>, response: &TestResponse) -> Option<String> {
     let wanted = differences::status_of(case).unwrap_or(case.status);
-    if answer.status != wanted {
-        return Some(format!("status {} instead of {wanted}: {}", answer.status, answer.text));
+    if response.status != wanted {
+        return Some(format!("status {} instead of {wanted}: {}", response.status, response.text));
     }
     if case.status != wanted {
-        return formless(answer).map(|what| format!("{what}: {}", answer.text));
+        return malformation(response).map(|what| format!("{what}: {}", response.text));
     }
     // Flink allows every origin; a dispatcher allows none by default.
     let content_type = case.headers.get("content-type").map(String::as_str);
     for (name, expected) in [("content-type", content_type), ("access-control-allow-origin", None)] {
-        if answer.header(name) != expected {
-            return Some(format!("{name} {:?} instead of {expected:?}", answer.header(name)));
+        if response.header(name) != expected {
+            return Some(format!("{name} {:?} instead of {expected:?}", response.header(name)));
         }
     }
-    if differences::has_other_words(case) {
+    if differences::has_other_message(case) {
         return None;
     }
-    let other = twin.map_or(&Value::Null, |twin| &twin.answer);
-    compare::difference(&answer.json, &case.answer, other, differences::fields_left_out(case))
+    let other = twin.map_or(&Value::Null, |twin| &twin.response);
+    compare::difference(&response.json, &case.response, other, differences::ignored_fields(case))
 }
 
-/// What an answer that Flink does not give lacks to be one of a front.
-fn formless(answer: &Answer) -> Option<&'static str> {
-    if answer.header("content-type") != Some("application/json; charset=UTF-8") {
+/// Checks the format of a response that intentionally differs from Flink's. Returns the defect, if any.
+fn malformation(response: &TestResponse) -> Option<&'static str> {
+    if response.header("content-type") != Some("application/json; charset=UTF-8") {
         return Some("no JSON");
     }
     let is_line = |error: &Value| error.as_str().is_some_and(|text| !text.is_empty() && !text.contains('\n'));
-    match answer.json["errors"].as_array() {
-        None => (answer.status >= 400).then_some("no errors"),
-        Some(errors) if answer.status < 400 || errors.is_empty() => Some("errors that are none"),
+    match response.json["errors"].as_array() {
+        None => (response.status >= 400).then_some("no errors"),
+        Some(errors) if response.status < 400 || errors.is_empty() => {
+            Some("an empty or unexpected list of errors")
+        }
         Some(errors) => (!errors.iter().all(is_line)).then_some("an error of several lines"),
     }
 }
@@ -214,11 +219,11 @@ async fn replay(version: &str) {
 }
 
 #[tokio::test]
-async fn flink_1_20_5() {
+async fn responses_match_the_recordings_of_flink_1_20_5() {
     replay("1.20.5").await;
 }
 
 #[tokio::test]
-async fn flink_2_3_0() {
+async fn responses_match_the_recordings_of_flink_2_3_0() {
     replay("2.3.0").await;
 }

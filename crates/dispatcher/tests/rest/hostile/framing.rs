@@ -1,4 +1,5 @@
-//! What is around the files: lengths that lie, chunks that do not end, broken forms, clients that are slow or go.
+//! Tests the HTTP and multipart framing of uploads: wrong lengths, broken chunks, malformed forms, and clients that are
+//! slow or disconnect.
 
 use std::time::{Duration, Instant};
 
@@ -13,49 +14,58 @@ fn chunked(chunks: &[u8]) -> Vec<u8> {
     with_headers("PUT", PATH, "transfer-encoding: chunked\r\n", chunks)
 }
 
-fn lengths(headers: &str, body: &[u8]) -> Vec<u8> {
+fn put_with_headers(headers: &str, body: &[u8]) -> Vec<u8> {
     with_headers("PUT", PATH, headers, body)
 }
 
-/// A body in one chunk, and its end.
+/// Encodes a body as one chunk, followed by the terminating chunk.
 fn chunk(body: &[u8]) -> Vec<u8> {
     [format!("{:x}\r\n", body.len()).as_bytes(), body, b"\r\n0\r\n\r\n"].concat()
 }
 
-/// Requests, what the client does then, and what the refusal says. An answer may get lost where the client broke off.
-fn broken() -> Vec<(&'static str, Vec<u8>, Then, &'static str)> {
+/// Returns the cases: a description, the request, what the client does next, and text that the error must contain. The
+/// response may be lost if the client has shut down its sending side.
+fn broken_requests() -> Vec<(&'static str, Vec<u8>, Then, &'static str)> {
     let good = form(&[(b"a.jar", b"content"), (b"b.jar", b"more")]);
     let cut = &good[..good.len() - 20];
     let large = b"x".repeat(100_000);
     let big = |before: &str| request("PUT", PATH, &[before.as_bytes(), &large].concat());
     let typed = |content_type: &str| {
-        lengths(&format!("content-type: {content_type}\r\ncontent-length: {}\r\n", good.len()), &good)
+        put_with_headers(
+            &format!("content-type: {content_type}\r\ncontent-length: {}\r\n", good.len()),
+            &good,
+        )
     };
-    let length = |text: &str| lengths(&format!("content-length: {text}\r\n"), &good);
+    let length = |text: &str| put_with_headers(&format!("content-length: {text}\r\n"), &good);
     let headers: String = (0..40).map(|i| format!("x-{i}: y\r\n")).collect();
     let headers =
         format!("--{BOUNDARY}\r\n{headers}content-disposition: form-data; filename=\"a\"\r\n\r\nx\r\n");
     vec![
         ("a chunk without a size", chunked(b"xyz\r\nabc\r\n"), Then::Read, ""),
-        ("a chunk of no number's size", chunked(b"fffffffffffffffff\r\nabc\r\n"), Then::Read, ""),
+        ("a chunk size that overflows", chunked(b"fffffffffffffffff\r\nabc\r\n"), Then::Read, ""),
         ("a chunk that is longer than it says", chunked(b"3\r\nabcdef\r\n0\r\n\r\n"), Then::Read, ""),
-        ("a chunk that is shorter than it says", chunked(b"ffff\r\nabc\r\n0\r\n\r\n"), Then::End, ""),
-        ("no last chunk", chunked(&chunk(&good)[..good.len()]), Then::End, ""),
-        ("a length that is too large", length("100000"), Then::End, ""),
+        ("a chunk that is shorter than it says", chunked(b"ffff\r\nabc\r\n0\r\n\r\n"), Then::HalfClose, ""),
+        ("no last chunk", chunked(&chunk(&good)[..good.len()]), Then::HalfClose, ""),
+        ("a length that is too large", length("100000"), Then::HalfClose, ""),
         ("a length that is too small", length(&cut.len().to_string()), Then::Read, "was interrupted"),
         ("a negative length", length("-1"), Then::Read, ""),
         ("a length that is no number", length("many"), Then::Read, ""),
-        ("a length beyond numbers", length("99999999999999999999999"), Then::Read, ""),
-        ("two lengths", lengths("content-length: 5\r\ncontent-length: 6\r\n", &good), Then::Read, ""),
-        ("a length of nothing", lengths("content-length: 0\r\n", b""), Then::Read, "was interrupted"),
-        ("cut off at 99 %", request("PUT", PATH, &good)[..good.len()].to_vec(), Then::End, ""),
+        ("a length that overflows", length("99999999999999999999999"), Then::Read, ""),
+        (
+            "two lengths",
+            put_with_headers("content-length: 5\r\ncontent-length: 6\r\n", &good),
+            Then::Read,
+            "",
+        ),
+        ("a length of zero", put_with_headers("content-length: 0\r\n", b""), Then::Read, "was interrupted"),
+        ("cut off at 99 %", request("PUT", PATH, &good)[..good.len()].to_vec(), Then::HalfClose, ""),
         ("no boundary", typed("multipart/form-data"), Then::Read, "not a multipart form"),
         ("another boundary", typed("multipart/form-data; boundary=other"), Then::Read, "was interrupted"),
-        ("no end", request("PUT", PATH, cut), Then::Read, "was interrupted"),
-        ("nothing", request("PUT", PATH, b""), Then::Read, "was interrupted"),
+        ("no closing boundary", request("PUT", PATH, cut), Then::Read, "was interrupted"),
+        ("an empty body", request("PUT", PATH, b""), Then::Read, "was interrupted"),
         ("no form at all", request("PUT", PATH, &large), Then::Read, "exceed 65536 bytes"),
-        ("no end of a boundary", big(&format!("--{BOUNDARY}")), Then::Read, "was interrupted"),
-        ("no end of a head", big(&format!("--{BOUNDARY}\r\nx-a: ")), Then::Read, "exceed 65536 bytes"),
+        ("an endless boundary line", big(&format!("--{BOUNDARY}")), Then::Read, "was interrupted"),
+        ("an endless part header", big(&format!("--{BOUNDARY}\r\nx-a: ")), Then::Read, "exceed 65536 bytes"),
         (
             "too many headers of a part",
             request("PUT", PATH, &end(vec![headers.into_bytes()])),
@@ -63,7 +73,7 @@ fn broken() -> Vec<(&'static str, Vec<u8>, Then, &'static str)> {
             "",
         ),
         (
-            "a part without a head",
+            "a part without a disposition",
             request("PUT", PATH, &end(vec![part(b"", b"x")])),
             Then::Read,
             "at least one",
@@ -78,34 +88,35 @@ fn broken() -> Vec<(&'static str, Vec<u8>, Then, &'static str)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_body_is_refused_and_leaves_nothing() {
+async fn a_malformed_body_is_rejected_and_leaves_nothing() {
     let rig = Rig::start().await;
-    for (number, (case, mut bytes, then, why)) in broken().into_iter().enumerate() {
-        // Under a name of its own: when the end of a client is noticed, nobody tells.
+    for (number, (case, mut bytes, then, why)) in broken_requests().into_iter().enumerate() {
+        // Give each case its own package name, because the test cannot know when the server notices a disconnect.
         bytes.splice(9..12, format!("b{number:02}").into_bytes());
         let Reply { status, text } = rig.send(&bytes, then).await;
-        let lost = status == 0 && then == Then::End;
+        let lost = status == 0 && then == Then::HalfClose;
         assert!(status == 400 || lost, "{case}: {status} {text}");
         assert!(lost || text.contains(why), "{case}: {text}");
-        rig.is_clean(case).await;
-        // The same of a client that is gone.
+        rig.until_clean(case).await;
+        // Repeat the case with a client that disconnects before the last byte.
         bytes.splice(9..12, format!("g{number:02}").into_bytes());
-        rig.send(&bytes[..bytes.len() - 1], Then::Vanish).await;
-        rig.is_clean(&format!("{case}, and a client that is gone")).await;
+        rig.send(&bytes[..bytes.len() - 1], Then::Disconnect).await;
+        rig.until_clean(&format!("{case}, with a disconnect")).await;
     }
     let plain = with_headers("PUT", PATH, "content-type: text/plain\r\ncontent-length: 3\r\n", b"abc");
     assert_eq!(rig.send(&plain, Then::Read).await.status, 415);
-    rig.is_clean("plain text").await;
-    rig.serves().await;
+    rig.until_clean("plain text").await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }
 
-/// What is unusual and right is taken: Java's clients send chunks, curl asks first.
+/// For example, Java's clients use chunked encoding, and curl sends `Expect: 100-continue`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unusual_bodies_that_are_whole_are_taken() {
+async fn unusual_but_valid_bodies_are_accepted() {
     let rig = Rig::start().await;
     let good = form(&[(b"a.jar", b"content")]);
-    let pieces: Vec<u8> = good.iter().flat_map(|byte| [b"1\r\n", &[*byte][..], b"\r\n"].concat()).collect();
+    let one_byte_chunks: Vec<u8> =
+        good.iter().flat_map(|byte| [b"1\r\n", &[*byte][..], b"\r\n"].concat()).collect();
     let preamble = [b"to be ignored\r\n", &good[..], b"and this too"].concat();
     let upper = "Content-Type: Multipart/Form-Data; boundary=B0undary\r\ncontent-type: x";
     let upper = upper.split("\r\n").next().unwrap();
@@ -117,7 +128,7 @@ async fn unusual_bodies_that_are_whole_are_taken() {
         end(vec![part(b"form-data; name=\"note\"", &b"x".repeat(200_000)), good[..good.len() - 14].to_vec()]);
     for (case, bytes) in [
         ("one chunk", chunked(&chunk(&good))),
-        ("a chunk a byte", chunked(&[&pieces[..], b"0\r\n\r\n"].concat())),
+        ("one chunk per byte", chunked(&[&one_byte_chunks[..], b"0\r\n\r\n"].concat())),
         ("text before and after", request("PUT", PATH, &preamble)),
         ("upper case", [typed.as_bytes(), &good].concat()),
         ("a text before the file", request("PUT", PATH, &note)),
@@ -127,15 +138,19 @@ async fn unusual_bodies_that_are_whole_are_taken() {
         let reply = rig.send(&bytes, Then::Read).await;
         assert_eq!(reply.status, 200, "{case}: {}", reply.text);
         rig.remove(PATH).await;
-        rig.is_clean(case).await;
+        rig.until_clean(case).await;
     }
-    // Asks first: told to go on if the head is fine, told why not if it is not, before it sent anything.
+    // With `Expect: 100-continue`, the client gets 100 for valid headers, and otherwise the error before it sends the
+    // body.
     for (path, wanted) in [(PATH, "HTTP/1.1 100"), ("/icp/bad/latest", "HTTP/1.1 400")] {
         let mut socket = TcpStream::connect(rig.cluster.dispatchers[0].rest_address).await.unwrap();
         let headers = format!("expect: 100-continue\r\ncontent-length: {}\r\n", good.len());
         socket.write_all(&with_headers("PUT", path, &headers, b"")).await.unwrap();
         let mut first = [0; 12];
-        tokio::time::timeout(crate::support::PATIENCE, socket.read_exact(&mut first)).await.unwrap().unwrap();
+        tokio::time::timeout(crate::support::WAIT_TIMEOUT, socket.read_exact(&mut first))
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(String::from_utf8_lossy(&first), wanted);
         if path == PATH {
             socket.write_all(&good).await.unwrap();
@@ -145,13 +160,13 @@ async fn unusual_bodies_that_are_whole_are_taken() {
         }
     }
     rig.remove(PATH).await;
-    rig.serves().await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }
 
-/// The reason gets to a client that goes on sending, however much.
+/// The error must reach a client that keeps sending a large body after the rejection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_client_reads_why() {
+async fn a_client_that_is_still_sending_receives_the_error() {
     let rig = Rig::start().await;
     let large = vec![b'x'; 32 << 20];
     let bad = form(&[(b"../x", b""), (b"large", &large)]);
@@ -159,7 +174,7 @@ async fn a_refused_client_reads_why() {
         ("a bad path first", request("PUT", PATH, &bad), 400, "`..`"),
         ("a bad parameter", request("PUT", "/icp/bad/1.0.0?node=x", &bad), 400, "did you mean"),
         ("a bad version", request("PUT", "/icp/bad/latest", &bad), 400, "latest"),
-        ("a body for nobody", request("PUT", "/nowhere", &bad), 404, "nowhere"),
+        ("an unknown route", request("PUT", "/nowhere", &bad), 404, "nowhere"),
         (
             "no form",
             with_headers("PUT", PATH, "content-type: a/b\r\ncontent-length: 33554432\r\n", &large),
@@ -171,15 +186,15 @@ async fn a_refused_client_reads_why() {
         let reply = rig.send(&bytes, Then::Read).await;
         assert_eq!(reply.status, status, "{case}: {}", reply.text);
         assert!(reply.text.contains(why), "{case}: {}", reply.text);
-        rig.is_clean(case).await;
+        rig.until_clean(case).await;
     }
-    rig.serves().await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }
 
-/// A client may be as slow as it likes within the time of its create, and no longer.
+/// A client may send arbitrarily slowly, but only until the `timeout_ms` of its request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_client_ends_with_its_time() {
+async fn a_slow_upload_fails_at_its_timeout() {
     let rig = Rig::start().await;
     let good = form(&[(b"a.jar", b"content")]);
     let head =
@@ -191,27 +206,27 @@ async fn a_slow_client_ends_with_its_time() {
         socket.write_all(&head).await.unwrap();
         clients.push(socket);
     }
-    let mut answers = Vec::new();
+    let mut statuses = Vec::new();
     for socket in clients {
         let (mut from, mut to) = socket.into_split();
         let dripping = async move {
-            // The pause is the fault: a client that is slow, not one that waits for something.
+            // This sleep simulates the slow client. It does not wait for anything.
             while to.write_all(b"x").await.is_ok() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
         let reading = read_reply(&mut from);
-        answers.push(tokio::select! { reply = reading => reply.status, () = dripping => 0 });
+        statuses.push(tokio::select! { reply = reading => reply.status, () = dripping => 0 });
     }
     assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", begun.elapsed());
-    answers.sort_unstable();
-    assert_eq!(answers, [409, 409, 504], "one had the name, and it was too slow");
-    rig.is_clean("slow clients").await;
-    // A disk that is too small for what the client says is not filled first.
+    statuses.sort_unstable();
+    assert_eq!(statuses, [409, 409, 504], "one upload reserves the name and times out; the others conflict");
+    rig.until_clean("slow clients").await;
+    // A declared length that exceeds the free disk space is rejected before the disk fills up.
     let huge = with_headers("PUT", PATH, "content-length: 1000000000000000\r\n", &good[..80]);
     let reply = rig.send(&huge, Then::Read).await;
     assert!(reply.text.contains("not enough disk space"), "{} {}", reply.status, reply.text);
-    rig.is_clean("a petabyte").await;
-    rig.serves().await;
+    rig.until_clean("a petabyte").await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }

@@ -1,4 +1,5 @@
-//! `POST /jars/upload` and a JAR sent along with a run: answered as Flink does, with nothing on the disk but the JAR.
+//! Tests malicious JARs in `POST /jars/upload` and attached to a run. Errors must match Flink's, and only the JAR itself
+//! may reach the disk.
 
 use serde_json::{Value, json};
 
@@ -12,8 +13,8 @@ impl Rig {
         self.send(&request("POST", UPLOAD, form), Then::Read).await
     }
 
-    /// Takes a JAR that was uploaded back, and says what `GET /jars` said of it.
-    async fn take_back(&self, case: &str) -> Value {
+    /// Checks that exactly one JAR is on disk, deletes it, and returns the entry that `GET /jars` had for it.
+    async fn delete_only_jar(&self, case: &str) -> Value {
         let listed = self.cluster.get(0, "/jars").await.json["files"][0].clone();
         let id = records::keys::encode_segment(listed["id"].as_str().unwrap());
         let packages = self.directory.path().join("work/icp");
@@ -21,13 +22,13 @@ impl Rig {
         let jars = trees.iter().filter(|tree| tree.path().join("1/job.jar").is_file()).count();
         assert_eq!(jars, 1, "{case}: {trees:?}");
         assert_eq!(self.cluster.delete(0, &format!("/jars/{id}")).await.status, 200, "{case}");
-        self.is_clean(case).await;
+        self.until_clean(case).await;
         listed
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_jar_is_called_by_its_base_name_alone() {
+async fn only_the_base_name_of_an_uploaded_jar_is_kept() {
     let rig = Rig::start().await;
     let outside = format!("{}.jar", rig.outside());
     for (name, kept) in [
@@ -46,7 +47,7 @@ async fn a_jar_is_called_by_its_base_name_alone() {
     ] {
         let reply = rig.upload(&form(&[(name.as_bytes(), b"no jar")])).await;
         assert_eq!(reply.status, 200, "{name}: {}", reply.text);
-        let listed = rig.take_back(name).await;
+        let listed = rig.delete_only_jar(name).await;
         assert_eq!((&listed["name"], &listed["entry"]), (&json!(kept), &json!([])), "{name}");
         let id = listed["id"].as_str().unwrap();
         assert!(!id.contains('/') && id.ends_with(&format!("_{kept}")), "{id}");
@@ -68,14 +69,14 @@ async fn a_jar_is_called_by_its_base_name_alone() {
         let reply = rig.upload(&form(&[(name, b"evil")])).await;
         assert_eq!(reply.status, 400, "{case}: {}", reply.text);
         assert!(reply.text.contains(text), "{case}: {}", reply.text);
-        rig.is_clean(&case).await;
+        rig.until_clean(&case).await;
     }
-    rig.serves().await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_body_that_is_not_one_jar_is_refused_as_flink_does() {
+async fn a_body_that_is_not_exactly_one_jar_is_rejected_as_in_flink() {
     let rig = Rig::start().await;
     let jar = form(&[(b"a.jar", b"content")]);
     let post = |body: &[u8]| request("POST", UPLOAD, body);
@@ -91,12 +92,12 @@ async fn a_body_that_is_not_one_jar_is_refused_as_flink_does() {
             "received 2.",
         ),
         ("a thousand files", post(&form(&many)), Then::Read, "received 1000."),
-        ("a text", post(&end(vec![text])), Then::Read, "Received unknown attribute note."),
+        ("a text field", post(&end(vec![text])), Then::Read, "Received unknown attribute note."),
         ("no part", post(&end(vec![])), Then::Read, "received 0."),
-        ("nothing", post(b""), Then::Read, "received 0."),
+        ("an empty body", post(b""), Then::Read, "received 0."),
         ("cut off", post(&jar[..jar.len() - 20]), Then::Read, "received 0."),
-        ("no end of a head", post(&large), Then::Read, "received 0."),
-        ("a length that is too large", headed("content-length: 100000\r\n"), Then::End, "received 0."),
+        ("an endless part header", post(&large), Then::Read, "received 0."),
+        ("a length that is too large", headed("content-length: 100000\r\n"), Then::HalfClose, "received 0."),
         ("a length that is too small", headed("content-length: 80\r\n"), Then::Read, "received 0."),
         ("no last chunk", headed("transfer-encoding: chunked\r\n"), Then::Read, ""),
         (
@@ -108,34 +109,34 @@ async fn a_body_that_is_not_one_jar_is_refused_as_flink_does() {
         ("no form", headed("content-type: a/b\r\ncontent-length: 5\r\n"), Then::Read, "EmptyRequestBody"),
     ] {
         let Reply { status, text } = rig.send(&bytes, then).await;
-        let lost = status == 0 && then == Then::End;
+        let lost = status == 0 && then == Then::HalfClose;
         assert!(status == 400 || lost, "{case}: {status} {text}");
         assert!(lost || text.contains(why), "{case}: {text}");
-        rig.is_clean(case).await;
-        rig.send(&bytes[..bytes.len() - 1], Then::Vanish).await;
-        rig.is_clean(&format!("{case}, and a client that is gone")).await;
+        rig.until_clean(case).await;
+        rig.send(&bytes[..bytes.len() - 1], Then::Disconnect).await;
+        rig.until_clean(&format!("{case}, with a disconnect")).await;
     }
-    rig.serves().await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_archive_that_would_harm_is_taken_and_not_unpacked() {
+async fn a_malicious_jar_is_stored_but_not_unpacked() {
     let rig = Rig::start().await;
     for (case, bytes) in archives() {
         let reply = rig.upload(&form(&[(b"a.jar", &bytes)])).await;
         assert_eq!(reply.status, 200, "{case}: {}", reply.text);
-        let listed = rig.take_back(case).await;
+        let listed = rig.delete_only_jar(case).await;
         let entries = listed["entry"].as_array().unwrap();
         assert!(entries.iter().all(|entry| entry["name"] == "Main"), "{case}: {listed}");
         assert!(entries.len() <= 1, "{case}: {listed}");
     }
-    rig.serves().await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_takes_one_jar_and_no_second_source_of_it() {
+async fn a_malformed_run_form_is_rejected_and_leaves_nothing() {
     let rig = Rig::start().await;
     let jar = || {
         form(&[(b"a.jar", b"x")])[..].strip_suffix(format!("--{BOUNDARY}--\r\n").as_bytes()).unwrap().to_vec()
@@ -153,18 +154,18 @@ async fn a_run_takes_one_jar_and_no_second_source_of_it() {
         ("two JARs", vec![jar(), jar()], "two files"),
         ("two requests", vec![request_json("{}"), request_json("{}"), jar()], "two parts named request"),
         ("65 parts", vec![text("a", "b"); 65], "more than 64 parts"),
-        ("a path that leaves", vec![text("triggerId", "../x"), jar()], "\\\"..\\\""),
-        ("JSON that is none", vec![request_json("{"), jar()], ""),
-        ("JSON without end", vec![request_json(&"[".repeat(100_000)), jar()], ""),
+        ("path traversal", vec![text("triggerId", "../x"), jar()], "\\\"..\\\""),
+        ("invalid JSON", vec![request_json("{"), jar()], ""),
+        ("deeply nested JSON", vec![request_json(&"[".repeat(100_000)), jar()], ""),
         ("no JAR", vec![text("triggerId", "T1")], "neither"),
     ] {
         let reply = rig.send(&request("POST", "/run-async", &end(parts)), Then::Read).await;
         assert_eq!(reply.status, 400, "{case}: {}", reply.text);
         assert!(reply.text.contains(why), "{case}: {}", reply.text);
-        rig.is_clean(case).await;
+        rig.until_clean(case).await;
     }
     let large = end(vec![text("programArgs", &"x".repeat(2 << 20)), jar()]);
     assert_eq!(rig.send(&request("POST", "/run-async", &large), Then::Read).await.status, 413);
-    rig.is_clean("a text of 2 MiB").await;
+    rig.until_clean("a text of 2 MiB").await;
     rig.cluster.stop().await;
 }

@@ -1,5 +1,5 @@
-//! Hostile uploads, as bytes on a socket: each is refused with a reason, nothing is written where it does not belong,
-//! nothing stays, and the process serves on.
+//! Tests malicious and malformed uploads, sent as raw bytes over a socket. Each must be rejected with a reason, write no
+//! file outside its directory, and leave nothing behind. The dispatcher must keep serving.
 
 mod archives;
 mod framing;

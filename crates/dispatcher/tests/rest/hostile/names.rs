@@ -1,10 +1,10 @@
-//! Names and paths: of files in a form, of packages, nodes and jars in a path.
+//! Tests path traversal and other invalid names: of files in a form, and of packages, nodes and JARs in a URL.
 
 use serde_json::json;
 
 use super::rig::{Rig, form, request};
 
-/// Names of one file, and what the refusal says.
+/// Returns invalid file names, each with text that its error must contain.
 pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     let mut names: Vec<(Vec<u8>, &str)> = [
         ("../../x", "`..`"),
@@ -39,7 +39,7 @@ pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     names
 }
 
-/// Paths that cannot be in one package.
+/// Returns sets of paths that conflict within one package, each with text that its error must contain.
 pub fn clashes() -> [(&'static [&'static str], &'static str); 6] {
     [
         (&["a", "a"], "occurs twice"),
@@ -52,42 +52,42 @@ pub fn clashes() -> [(&'static [&'static str], &'static str); 6] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_package_takes_no_path_that_could_leave_it() {
+async fn a_package_rejects_invalid_and_traversing_file_names() {
     let rig = Rig::start().await;
-    let refused = async |case: &str, body: Vec<u8>, why: &str| {
+    let assert_rejected = async |case: &str, body: Vec<u8>, why: &str| {
         let reply = rig.put("/icp/bad/1.0.0", body).await;
         assert_eq!(reply.status, 400, "{case}: {}", reply.text);
         assert!(reply.text.contains("\"errors\"") && reply.text.contains(why), "{case}: {}", reply.text);
-        rig.is_clean(case).await;
+        rig.until_clean(case).await;
     };
     for (name, why) in bad_names(&rig.outside()) {
         let case = String::from_utf8_lossy(&name).into_owned();
-        // JSON escapes what is quoted in it once more.
+        // The error is a JSON string, so its backslashes are escaped once more.
         let why = why.replace('\\', "\\\\");
-        refused(&case, form(&[(&name, b"evil")]), &why).await;
-        // A good file before it goes with it.
-        refused(&case, form(&[(b"good.jar", b"good"), (&name, b"evil")]), &why).await;
+        assert_rejected(&case, form(&[(&name, b"evil")]), &why).await;
+        // A valid file that precedes the invalid one is discarded too.
+        assert_rejected(&case, form(&[(b"good.jar", b"good"), (&name, b"evil")]), &why).await;
     }
-    // What no header can hold, and what is no text.
+    // Names that are invalid in a header, and a name that is not UTF-8.
     for name in [&b"a\0b"[..], b"a\x01b", b"a\nb", b"a\rb", b"a\r\nx: y"] {
-        refused(&format!("{name:?}"), form(&[(name, b"evil")]), "").await;
+        assert_rejected(&format!("{name:?}"), form(&[(name, b"evil")]), "").await;
     }
-    refused("not UTF-8", form(&[(b"a\xffb", b"evil")]), "file name cannot be read").await;
+    assert_rejected("not UTF-8", form(&[(b"a\xffb", b"evil")]), "file name cannot be read").await;
     for (paths, why) in clashes() {
         let files: Vec<(&[u8], &[u8])> = paths.iter().map(|path| (path.as_bytes(), &b"x"[..])).collect();
-        refused(&format!("{paths:?}"), form(&files), why).await;
+        assert_rejected(&format!("{paths:?}"), form(&files), why).await;
     }
-    refused("no file", form(&[]), "at least one file").await;
+    assert_rejected("no file", form(&[]), "at least one file").await;
     let names: Vec<String> = (0..4097).map(|i| format!("d{}/f{i}", i % 7)).collect();
     let many: Vec<(&[u8], &[u8])> = names.iter().map(|name| (name.as_bytes(), &b""[..])).collect();
-    refused("too many", form(&many), "more than 4096 files").await;
-    rig.serves().await;
+    assert_rejected("too many", form(&many), "more than 4096 files").await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }
 
-/// A name that only looks as if it led somewhere is a name.
+/// A name that would be dangerous only after decoding or shell expansion is stored literally.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_decoded_twice() {
+async fn file_names_are_not_decoded_or_expanded() {
     let rig = Rig::start().await;
     let names = ["..%2f..%2fx", "%2e%2e/x", "a%00b", "~/x", "$HOME/x", "-rf", "a'b;c", "&amp;"];
     let files: Vec<(&[u8], &[u8])> = names.iter().map(|name| (name.as_bytes(), &b"x"[..])).collect();
@@ -97,12 +97,12 @@ async fn nothing_is_decoded_twice() {
         assert!(rig.directory.path().join("work/icp/odd/1.0.0").join(name).is_file(), "{name}");
     }
     rig.remove("/icp/odd/1.0.0").await;
-    rig.is_clean("odd names").await;
+    rig.until_clean("odd names").await;
     rig.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_path_of_the_api_leads_nowhere_else() {
+async fn no_route_allows_path_traversal_in_its_url() {
     let rig = Rig::start().await;
     let long = "n".repeat(129);
     let names = [
@@ -148,21 +148,22 @@ async fn a_path_of_the_api_leads_nowhere_else() {
             format!("/{name}/{name}/etc/passwd"),
         ] {
             for method in ["GET", "PUT", "POST", "DELETE"] {
-                // 500 is Flink's answer to a run of a JAR that it does not know.
+                // Like Flink, the dispatcher returns 500 for a run of an unknown JAR.
                 let as_flink = method == "POST" && path.ends_with("/run");
                 let reply = rig.send(&request(method, &path, &body), super::rig::Then::Read).await;
-                let refused = matches!(reply.status, 400 | 404 | 405) || (as_flink && reply.status == 500);
-                assert!(refused, "{method} {path}: {} {}", reply.status, reply.text);
+                let is_rejected =
+                    matches!(reply.status, 400 | 404 | 405) || (as_flink && reply.status == 500);
+                assert!(is_rejected, "{method} {path}: {} {}", reply.status, reply.text);
                 assert!(!reply.text.contains("root:"), "{method} {path}: {}", reply.text);
                 assert!(reply.text.starts_with("{\"errors\":["), "{method} {path}: {}", reply.text);
             }
         }
-        rig.is_clean(name).await;
+        rig.until_clean(name).await;
     }
     let from = format!("/icp/good/1.0.0/register?from={}", "/etc");
     let reply = rig.cluster.post(0, &from, "").await;
     assert_eq!((reply.status, &reply.json["reason"]), (400, &json!("NOT_ALLOWED")), "{}", reply.text);
-    rig.is_clean("a directory that is not allowed").await;
-    rig.serves().await;
+    rig.until_clean("a directory that is not allowed").await;
+    rig.assert_serves().await;
     rig.cluster.stop().await;
 }

@@ -1,4 +1,5 @@
-//! A dispatcher that hosts a node, a raw client of its port, and a look at everything that lies in its directory.
+//! The fixture for malicious uploads: a dispatcher that hosts a node, a raw HTTP client, and a check for leftover files
+//! and records.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,81 +8,81 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, WAIT_TIMEOUT};
 
-/// The boundary of every form here.
+/// The boundary of every multipart form in these tests.
 pub const BOUNDARY: &str = "B0undary";
 
-/// What is attacked.
+/// The dispatcher under test, and its directory.
 pub struct Rig {
     pub cluster: Cluster,
     pub directory: tempfile::TempDir,
-    /// What lies there when all is quiet.
-    quiet: BTreeSet<String>,
+    /// The paths in the directory while no upload is in progress.
+    baseline: BTreeSet<String>,
 }
 
-/// What a client got to read.
+/// The response that the client has read.
 #[derive(Debug, Clone)]
 pub struct Reply {
-    /// 0 if the connection was closed without an answer.
+    /// 0 if the connection was closed without a response.
     pub status: u16,
     pub text: String,
 }
 
-/// What the client does when everything is sent.
+/// What the client does after it has sent the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Then {
-    /// Reads the answer.
+    /// Reads the response.
     Read,
-    /// Ends its half of the connection, and reads.
-    End,
-    /// Is gone.
-    Vanish,
+    /// Shuts down its sending side, and then reads the response.
+    HalfClose,
+    /// Closes the connection without reading.
+    Disconnect,
 }
 
 impl Rig {
     pub async fn start() -> Self {
         let mut cluster = Cluster::start(0).await;
         let directory = cluster.host("d1").await;
-        let mut rig = Self { cluster, directory, quiet: BTreeSet::new() };
-        rig.quiet = rig.lies_there();
-        rig.serves().await;
+        let mut rig = Self { cluster, directory, baseline: BTreeSet::new() };
+        rig.baseline = rig.paths_on_disk();
+        rig.assert_serves().await;
         rig
     }
 
-    fn lies_there(&self) -> BTreeSet<String> {
+    fn paths_on_disk(&self) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         list(self.directory.path(), self.directory.path(), &mut found);
         found
     }
 
-    /// A path of a file beside the node's directories, which nobody may make.
+    /// Returns a path next to the node's directories, at which no upload may create a file.
     pub fn outside(&self) -> String {
         self.directory.path().join("outside").display().to_string()
     }
 
-    /// Waits until nothing is left of what was sent: no record, no file, on no path.
-    pub async fn is_clean(&self, case: &str) {
-        testkit::eventually_async(PATIENCE, case, || async {
+    /// Waits until no record and no file is left of any upload. Panics with `case` otherwise.
+    pub async fn until_clean(&self, case: &str) {
+        testkit::eventually_async(WAIT_TIMEOUT, case, || async {
             let records =
                 self.cluster.count("/icp/") + self.cluster.count("/jar/") + self.cluster.count("/run/");
-            let lies_there = self.lies_there();
-            if records == 0 && lies_there == self.quiet {
+            let paths_on_disk = self.paths_on_disk();
+            if records == 0 && paths_on_disk == self.baseline {
                 return Ok(());
             }
-            let left: Vec<_> = lies_there.symmetric_difference(&self.quiet).collect();
+            let left: Vec<_> = paths_on_disk.symmetric_difference(&self.baseline).collect();
             Err(format!("{records} records and {left:?} are left"))
         })
         .await;
     }
 
-    /// An ordinary package is taken and goes again.
-    pub async fn serves(&self) {
+    /// Checks that the dispatcher still works, by creating and removing an ordinary package.
+    pub async fn assert_serves(&self) {
         let good = form(&[(b"lib/a.jar", b"good"), (b"b.jar", b"fine")]);
         let created = self.put("/icp/good/1.0.0", good).await;
         assert_eq!(created.status, 200, "{}", created.text);
         self.remove("/icp/good/1.0.0").await;
-        self.is_clean("an ordinary package").await;
+        self.until_clean("an ordinary package").await;
     }
 
     /// Removes a package and waits until it is gone.
@@ -90,22 +91,22 @@ impl Rig {
         self.cluster.until(|| async { (self.cluster.get(0, path).await.status == 404).then_some(()) }).await;
     }
 
-    /// A form as PUT.
+    /// PUTs a multipart form and reads the response.
     pub async fn put(&self, path: &str, form: Vec<u8>) -> Reply {
         self.send(&request("PUT", path, &form), Then::Read).await
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes on a new connection.
     pub async fn send(&self, bytes: &[u8], then: Then) -> Reply {
         let exchange = exchange(self.cluster.dispatchers[0].rest_address, bytes, then);
         // The largest form makes the node write 4096 files.
-        timeout(PATIENCE * 4, exchange).await.unwrap_or_else(|_| {
-            panic!("no answer to {}", String::from_utf8_lossy(&bytes[..bytes.len().min(300)]));
+        timeout(WAIT_TIMEOUT * 4, exchange).await.unwrap_or_else(|_| {
+            panic!("no response to {}", String::from_utf8_lossy(&bytes[..bytes.len().min(300)]));
         })
     }
 }
 
-/// Files and directories, without empty directories of blobs.
+/// Collects the files and directories below `at`. Skips the blob store's directories, which remain when they are empty.
 fn list(root: &Path, at: &Path, found: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(at).into_iter().flatten().flatten() {
         let name = entry.path().strip_prefix(root).unwrap().display().to_string();
@@ -123,14 +124,14 @@ async fn exchange(address: std::net::SocketAddr, bytes: &[u8], then: Then) -> Re
     let socket = TcpStream::connect(address).await.unwrap();
     let (mut from, mut to) = socket.into_split();
     let writing = async {
-        // The other side may have heard enough.
+        // The server may close the connection before it has read the whole request.
         let _ = to.write_all(bytes).await;
         if then != Then::Read {
             let _ = to.shutdown().await;
         }
         to
     };
-    if then == Then::Vanish {
+    if then == Then::Disconnect {
         drop(writing.await);
         return Reply { status: 0, text: String::new() };
     }
@@ -139,16 +140,16 @@ async fn exchange(address: std::net::SocketAddr, bytes: &[u8], then: Then) -> Re
     reply
 }
 
-/// Reads one answer; an interim one is passed over.
+/// Reads one response, and skips a `100 Continue` before it.
 pub async fn read_reply(from: &mut (impl AsyncReadExt + Unpin)) -> Reply {
     let mut read = Vec::new();
     loop {
         if let Some(reply) = parse(&read) {
             return reply;
         }
-        let mut piece = [0; 8192];
-        match from.read(&mut piece).await {
-            Ok(count) if count > 0 => read.extend_from_slice(&piece[..count]),
+        let mut chunk = [0; 8192];
+        match from.read(&mut chunk).await {
+            Ok(count) if count > 0 => read.extend_from_slice(&chunk[..count]),
             _ => return Reply { status: 0, text: String::from_utf8_lossy(&read).into_owned() },
         }
     }
@@ -168,12 +169,12 @@ fn parse(read: &[u8]) -> Option<Reply> {
     (rest.len() >= length).then(|| Reply { status, text: rest.to_owned() })
 }
 
-/// A whole request whose body is a form.
+/// Builds a complete request whose body is a multipart form.
 pub fn request(method: &str, path: &str, form: &[u8]) -> Vec<u8> {
     with_headers(method, path, &format!("content-length: {}\r\n", form.len()), form)
 }
 
-/// A form's request with these headers about its body.
+/// Builds a request with these extra headers. The content type is a multipart form unless `headers` sets one.
 pub fn with_headers(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     let form = format!("content-type: multipart/form-data; boundary={BOUNDARY}\r\n");
     let form = if headers.contains("content-type") { "" } else { &form };
@@ -181,7 +182,7 @@ pub fn with_headers(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec
     [head.as_bytes(), body].concat()
 }
 
-/// A form of files; their names are written as they are.
+/// Builds a multipart form of files. The file names are not escaped.
 pub fn form(files: &[(&[u8], &[u8])]) -> Vec<u8> {
     let parts = files.iter().map(|(name, content)| {
         let head: [&[u8]; 3] = [b"form-data; name=\"file\"; filename=\"", name, b"\""];
@@ -190,13 +191,13 @@ pub fn form(files: &[(&[u8], &[u8])]) -> Vec<u8> {
     end(parts.collect())
 }
 
-/// One part with this Content-Disposition.
+/// Builds one part with this `Content-Disposition`.
 pub fn part(disposition: &[u8], content: &[u8]) -> Vec<u8> {
     let head = format!("--{BOUNDARY}\r\ncontent-disposition: ");
     [head.as_bytes(), disposition, b"\r\n\r\n", content, b"\r\n"].concat()
 }
 
-/// Parts as a whole form.
+/// Joins parts into a form, and adds the closing boundary.
 pub fn end(parts: Vec<Vec<u8>>) -> Vec<u8> {
     [parts.concat(), format!("--{BOUNDARY}--\r\n").into_bytes()].concat()
 }

@@ -34,7 +34,7 @@ fn assert_agrees(at: &str, schema: &Value, is_valid: Validator) {
 }
 
 #[test]
-fn the_patterns_of_paths_are_the_rules_of_the_server() {
+fn path_parameter_patterns_match_the_servers_validation() {
     let document = document();
     for (path, method, operation) in operations(&document) {
         let parameters = operation["parameters"].as_array().into_iter().flatten();
@@ -62,7 +62,7 @@ fn the_patterns_of_paths_are_the_rules_of_the_server() {
 }
 
 #[test]
-fn the_patterns_of_schemas_are_the_rules_of_the_server() {
+fn schema_patterns_match_the_servers_validation() {
     let document = document();
     let schemas = &document["components"]["schemas"];
     assert_agrees("TriggerId", &schemas["TriggerId"], TRIGGER);
@@ -85,7 +85,7 @@ fn the_patterns_of_schemas_are_the_rules_of_the_server() {
     }
 }
 
-/// Without this format, generators take a file for a text or for a list of numbers.
+/// Without `format: binary`, generators treat a file as a string or as a list of numbers.
 #[test]
 fn every_upload_and_download_is_binary() {
     let document = document();

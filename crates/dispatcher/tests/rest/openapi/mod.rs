@@ -1,9 +1,9 @@
-//! The description of the REST API: as an OpenAPI 3.1 document must be, of every route of ours and of no other, and
-//! true of what is answered.
+//! Tests the OpenAPI document: it is valid OpenAPI 3.1, it describes exactly the dispatcher's own routes, and real
+//! responses conform to it.
 
-mod answers;
 mod generators;
 mod parameters;
+mod responses;
 mod schema;
 mod teams;
 
@@ -19,12 +19,15 @@ fn document() -> Value {
     serde_json::from_str(&dispatcher::openapi_json()).unwrap()
 }
 
-/// Path, method and description of every operation.
+/// Returns the path, method and definition of every operation.
 fn operations(document: &Value) -> Vec<(&str, &str, &Value)> {
     let paths = document["paths"].as_object().unwrap().iter();
     paths
         .flat_map(|(path, item)| {
-            item.as_object().unwrap().iter().map(move |(method, of)| (path.as_str(), method.as_str(), of))
+            item.as_object()
+                .unwrap()
+                .iter()
+                .map(move |(method, operation)| (path.as_str(), method.as_str(), operation))
         })
         .collect()
 }
@@ -33,21 +36,23 @@ fn operations(document: &Value) -> Vec<(&str, &str, &Value)> {
 fn operation_ids(document: &Value, needs_security: bool) -> BTreeSet<String> {
     operations(document)
         .iter()
-        .filter(|(_, _, of)| (of["tags"][0] == "sso" || of["tags"][0] == "teams") == needs_security)
-        .map(|(_, _, of)| of["operationId"].as_str().unwrap().to_owned())
+        .filter(|(_, _, operation)| {
+            (operation["tags"][0] == "sso" || operation["tags"][0] == "teams") == needs_security
+        })
+        .map(|(_, _, operation)| operation["operationId"].as_str().unwrap().to_owned())
         .collect()
 }
 
 #[test]
-fn the_file_is_what_the_code_says() {
+fn the_committed_document_matches_the_code() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
-    let kept = std::fs::read_to_string(file).unwrap_or_default();
-    assert!(kept == dispatcher::openapi_json(), "docs/openapi.json is stale: run cargo xtask conf");
+    let committed = std::fs::read_to_string(file).unwrap_or_default();
+    assert!(committed == dispatcher::openapi_json(), "docs/openapi.json is stale: run cargo xtask conf");
 }
 
-/// What OpenAPI 3.1 demands of a document, as far as this one goes.
+/// Checks the rules of OpenAPI 3.1 for the features that the document uses.
 #[test]
-fn it_is_an_openapi_document() {
+fn the_document_is_valid_openapi() {
     let document = document();
     assert!(document["openapi"].as_str().unwrap().starts_with("3.1."));
     for field in ["title", "version"] {
@@ -59,16 +64,16 @@ fn it_is_an_openapi_document() {
         let at = format!("{method} {path}");
         assert!(path.starts_with('/') && METHODS.contains(&method), "{at}");
         let id = operation["operationId"].as_str().unwrap_or_else(|| panic!("{at} has no operationId"));
-        assert!(ids.insert(id.to_owned()), "{at}: {id} is there twice");
+        assert!(ids.insert(id.to_owned()), "{at}: {id} is not unique");
         assert!(operation["summary"].as_str().is_some_and(|text| !text.is_empty()), "{at} has no summary");
         tags.extend(operation["tags"].as_array().unwrap().iter().map(|tag| tag.as_str().unwrap().to_owned()));
-        parameters(&at, path, operation);
+        check_parameters(&at, path, operation);
         let responses = operation["responses"].as_object().unwrap();
         for (status, response) in responses {
             let is_status =
                 status == "default" || status.parse().is_ok_and(|code: u16| (200..600).contains(&code));
             assert!(is_status && response["description"].is_string(), "{at}: {status}");
-            content(&document, &format!("{at} {status}"), response);
+            check_content(&document, &format!("{at} {status}"), response);
         }
         assert!(
             responses.contains_key("default")
@@ -77,7 +82,7 @@ fn it_is_an_openapi_document() {
         );
         if !operation["requestBody"].is_null() {
             assert!(method == "put" || method == "post", "{at} has a body");
-            content(&document, &at, &operation["requestBody"]);
+            check_content(&document, &at, &operation["requestBody"]);
         }
     }
     assert_eq!(
@@ -101,15 +106,15 @@ fn it_is_an_openapi_document() {
     }
 }
 
-fn parameters(at: &str, path: &str, operation: &Value) {
+fn check_parameters(at: &str, path: &str, operation: &Value) {
     let mut seen = BTreeSet::new();
     let mut in_path = BTreeSet::new();
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
-        let (name, place) = (parameter["name"].as_str().unwrap(), parameter["in"].as_str().unwrap());
-        assert!(["path", "query", "header"].contains(&place), "{at}: {name} in {place}");
-        assert!(seen.insert((name.to_owned(), place)), "{at}: {name} is there twice");
+        let (name, location) = (parameter["name"].as_str().unwrap(), parameter["in"].as_str().unwrap());
+        assert!(["path", "query", "header"].contains(&location), "{at}: {name} in {location}");
+        assert!(seen.insert((name.to_owned(), location)), "{at}: {name} is not unique");
         assert!(parameter["description"].is_string() && parameter["schema"].is_object(), "{at}: {name}");
-        if place == "path" {
+        if location == "path" {
             assert_eq!(parameter["required"], true, "{at}: {name}");
             in_path.insert(format!("{{{name}}}"));
         }
@@ -119,8 +124,8 @@ fn parameters(at: &str, path: &str, operation: &Value) {
     assert_eq!(template, in_path, "{at}");
 }
 
-fn content(document: &Value, at: &str, of: &Value) {
-    for (media_type, content) in of["content"].as_object().into_iter().flatten() {
+fn check_content(document: &Value, at: &str, body: &Value) {
+    for (media_type, content) in body["content"].as_object().into_iter().flatten() {
         assert!(media_type.contains('/'), "{at}: {media_type}");
         if !content["schema"].is_null() {
             schema::check(document, at, &content["schema"]);
@@ -128,17 +133,18 @@ fn content(document: &Value, at: &str, of: &Value) {
     }
 }
 
-/// The text of the routers: a route of ours that is made without its description stands there as a literal.
+/// Scans the routers' source. A route that is registered without `routes!` has no OpenAPI description, and its path
+/// appears as a string literal. Only Flink's routes may be registered that way.
 #[test]
-fn no_route_of_ours_is_without_a_description() {
+fn every_route_except_flinks_is_described() {
     let sources =
         [include_str!("../../../src/api/router/mod.rs"), include_str!("../../../src/api/flink_routes.rs")];
     let quoted = sources.iter().flat_map(|source| source.split('"').skip(1).step_by(2));
     let literal: Vec<&str> = quoted.filter(|text| text.starts_with('/')).collect();
     for path in ["/jars", "/savepoint-disposal"] {
-        assert!(literal.contains(&path), "the text is read as it is meant to be");
+        assert!(literal.contains(&path), "the scan of the source must find {path}");
     }
-    let flinks = [
+    let flink_roots = [
         "/applications",
         "/config",
         "/datasets",
@@ -152,7 +158,7 @@ fn no_route_of_ours_is_without_a_description() {
     for path in literal {
         let root = path.match_indices('/').nth(1).map_or(path, |(at, _)| &path[..at]);
         assert!(
-            flinks.contains(&root) && !path.contains("/attempts/"),
+            flink_roots.contains(&root) && !path.contains("/attempts/"),
             "{path} has no description: use routes!"
         );
     }
@@ -164,38 +170,38 @@ fn no_route_of_ours_is_without_a_description() {
 }
 
 #[tokio::test]
-async fn what_is_described_is_a_route_and_nothing_else_is() {
+async fn a_documented_path_serves_exactly_its_documented_methods() {
     let cluster = Cluster::start(1).await;
     let document = document();
     let described: BTreeSet<(&str, &str)> =
         operations(&document).iter().map(|(path, method, _)| (*path, *method)).collect();
     let paths: BTreeSet<&str> = described.iter().map(|(path, _)| *path).collect();
     for path in paths {
-        // What is a name, a number and a hash at once.
+        // Fill every parameter with `1`. The test needs only a match of the route, not an existing object.
         let filled: Vec<&str> =
             path.split('/').map(|step| if step.starts_with('{') { "1" } else { step }).collect();
         let filled = filled.join("/");
         for method in METHODS {
-            let answer = cluster.send(0, &method.to_uppercase(), &filled, &[], vec![]).await;
-            // The fallback is Flink's: nothing but these words tells that there is no such route.
+            let response = cluster.send(0, &method.to_uppercase(), &filled, &[], vec![]).await;
+            // The fallback imitates Flink's, so only the message distinguishes an unknown route from a missing object.
             let no_route =
                 [format!("Unable to load requested file {filled}."), format!("Not found: {filled}")];
-            let is_route = answer.status != 404 || !no_route.iter().any(|text| answer.error() == text);
-            // Flink's details of a job share the path of its cancellation.
+            let is_route = response.status != 404 || !no_route.iter().any(|text| response.error() == text);
+            // `GET /jobs/{jobid}` is Flink's route and is not described, but it shares its path with the cancellation.
             let is_expected =
                 described.contains(&(path, method)) || (path, method) == ("/jobs/{jobid}", "get");
-            assert_eq!(is_route, is_expected, "{method} {path}: {}", answer.text);
+            assert_eq!(is_route, is_expected, "{method} {path}: {}", response.text);
         }
     }
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn every_dispatcher_serves_it() {
+async fn a_dispatcher_serves_the_document() {
     let cluster = Cluster::start(1).await;
     for path in ["/openapi.json", "/v1/openapi.json"] {
-        let answer = cluster.get(0, path).await;
-        assert_eq!((answer.status, &answer.json), (200, &document()));
+        let response = cluster.get(0, path).await;
+        assert_eq!((response.status, &response.json), (200, &document()));
     }
     cluster.stop().await;
 }

@@ -1,15 +1,16 @@
-//! Query parameters that are wrong: every GET and DELETE of ours names them, and says what would be right.
+//! Tests that every documented GET and DELETE rejects an unknown, repeated or malformed query parameter, and names it in
+//! the error.
 
 use serde_json::Value;
 
 use super::{document, operations};
-use crate::support::{Answer, Cluster};
+use crate::support::{Cluster, TestResponse};
 
-/// Texts of a fixed form, beside numbers and flags.
-const FORMED: [&str; 10] =
+/// The string parameters that have a fixed syntax.
+const STRUCTURED: [&str; 10] =
     ["cursor", "label", "mode", "older-than", "order", "since", "state", "status", "until", "wait"];
 
-/// The path with something of the right form at each place, and what is needed in the query.
+/// Returns the path with a valid value for each path parameter, followed by the required query parameters.
 fn filled(path: &str, operation: &Value) -> String {
     let steps = path.split('/').map(|step| match step {
         "{jobid}" => "a".repeat(32),
@@ -29,22 +30,22 @@ fn parameters(operation: &Value) -> impl Iterator<Item = &Value> {
     operation["parameters"].as_array().into_iter().flatten().filter(|parameter| parameter["in"] == "query")
 }
 
-fn has_form(parameter: &Value) -> bool {
+fn has_syntax(parameter: &Value) -> bool {
     let kind = parameter["schema"]["type"].to_string();
     kind.contains("integer")
         || kind.contains("boolean")
-        || FORMED.iter().any(|name| parameter["name"] == *name)
+        || STRUCTURED.iter().any(|name| parameter["name"] == *name)
 }
 
-fn names(answer: &Answer, name: &str, at: &str) {
-    assert_eq!(answer.status, 400, "{at}: {}", answer.text);
-    assert_eq!(answer.header("content-type"), Some("application/json; charset=UTF-8"), "{at}");
-    let error = answer.error();
+fn assert_error_names(response: &TestResponse, name: &str, at: &str) {
+    assert_eq!(response.status, 400, "{at}: {}", response.text);
+    assert_eq!(response.header("content-type"), Some("application/json; charset=UTF-8"), "{at}");
+    let error = response.error();
     assert!(error.contains(name) && !error.contains("org.apache"), "{at}: {error}");
 }
 
 #[tokio::test]
-async fn a_wrong_parameter_is_named_by_every_endpoint() {
+async fn every_endpoint_names_an_invalid_query_parameter() {
     let cluster = Cluster::start(1).await;
     let document = document();
     let mut seen = 0;
@@ -53,20 +54,20 @@ async fn a_wrong_parameter_is_named_by_every_endpoint() {
             continue;
         }
         let path = filled(path, operation);
-        let ask = async |query: &str| {
+        let send = async |query: &str| {
             let path = format!("{path}{query}");
             (cluster.send(0, &method.to_uppercase(), &path, &[], vec![]).await, format!("{method} {path}"))
         };
-        let (answer, at) = ask("nonsense=1").await;
-        names(&answer, "nonsense", &at);
+        let (response, at) = send("nonsense=1").await;
+        assert_error_names(&response, "nonsense", &at);
         for parameter in parameters(operation) {
             let name = parameter["name"].as_str().unwrap();
-            let (answer, at) = ask(&format!("{name}=1&{name}=2")).await;
-            names(&answer, name, &at);
-            if has_form(parameter) {
-                let (answer, at) = ask(&format!("{name}=abc")).await;
-                names(&answer, name, &at);
-                assert!(answer.error().contains("expected "), "{at}: {}", answer.text);
+            let (response, at) = send(&format!("{name}=1&{name}=2")).await;
+            assert_error_names(&response, name, &at);
+            if has_syntax(parameter) {
+                let (response, at) = send(&format!("{name}=abc")).await;
+                assert_error_names(&response, name, &at);
+                assert!(response.error().contains("expected "), "{at}: {}", response.text);
                 seen += 1;
             }
         }

@@ -1,4 +1,4 @@
-//! JSON schemas, as far as the description uses them: whether one is sound, and whether a value is as it says.
+//! A minimal JSON Schema validator, for the features that the OpenAPI document uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,11 +6,12 @@ use serde_json::Value;
 
 const TYPES: [&str; 7] = ["string", "integer", "number", "boolean", "object", "array", "null"];
 
-/// What a reference leads to.
+/// Follows a `$ref`. Returns any other schema unchanged.
 fn resolve<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
     let Some(reference) = schema["$ref"].as_str() else { return schema };
-    let pointer = reference.strip_prefix('#').unwrap_or_else(|| panic!("{reference} leads elsewhere"));
-    document.pointer(pointer).unwrap_or_else(|| panic!("{reference} leads nowhere"))
+    let pointer =
+        reference.strip_prefix('#').unwrap_or_else(|| panic!("{reference} is not a local reference"));
+    document.pointer(pointer).unwrap_or_else(|| panic!("{reference} does not resolve"))
 }
 
 fn types(schema: &Value) -> Vec<&str> {
@@ -22,35 +23,39 @@ fn types(schema: &Value) -> Vec<&str> {
     }
 }
 
-/// The schemas that a value must be as: one of them, or all.
-fn combined<'a>(schema: &'a Value, how: &str) -> Option<&'a Vec<Value>> {
-    schema[how].as_array()
+/// Returns the subschemas under `keyword`, which is `oneOf`, `anyOf` or `allOf`.
+fn combined<'a>(schema: &'a Value, keyword: &str) -> Option<&'a Vec<Value>> {
+    schema[keyword].as_array()
 }
 
-/// A schema has known types, references that lead somewhere, and demands only properties that it knows.
+/// Asserts that a schema uses known types, that its references resolve, and that it requires only properties that it
+/// defines.
 pub fn check(document: &Value, at: &str, schema: &Value) {
     if schema["$ref"].is_string() {
-        // What it leads to is checked among the components.
+        // The target is checked with the other components.
         resolve(document, schema);
         return;
     }
-    assert!(types(schema).iter().all(|one| TYPES.contains(one)), "{at}: {schema}");
-    assert!(schema["nullable"].is_null(), "{at}: nullable is of OpenAPI 3.0");
-    for how in ["oneOf", "anyOf", "allOf"] {
-        combined(schema, how).into_iter().flatten().for_each(|part| check(document, at, part));
+    assert!(types(schema).iter().all(|name| TYPES.contains(name)), "{at}: {schema}");
+    assert!(schema["nullable"].is_null(), "{at}: nullable exists only in OpenAPI 3.0");
+    for keyword in ["oneOf", "anyOf", "allOf"] {
+        combined(schema, keyword).into_iter().flatten().for_each(|part| check(document, at, part));
     }
     let properties = schema["properties"].as_object();
-    properties.into_iter().flatten().for_each(|(name, of)| check(document, &format!("{at}.{name}"), of));
+    properties
+        .into_iter()
+        .flatten()
+        .for_each(|(name, property)| check(document, &format!("{at}.{name}"), property));
     for name in schema["required"].as_array().into_iter().flatten() {
         let known = properties.is_some_and(|properties| properties.contains_key(name.as_str().unwrap()));
-        assert!(known, "{at}: {name} is required and not known");
+        assert!(known, "{at}: {name} is required but not defined");
     }
     if types(schema).contains(&"array") {
         check(document, &format!("{at}[]"), &schema["items"]);
     }
 }
 
-/// What an object may and must have, all parts taken together.
+/// Returns an object schema's properties and the names of the required ones, including those from `allOf`.
 pub fn members<'a>(
     document: &'a Value,
     schema: &'a Value,
@@ -62,14 +67,19 @@ pub fn members<'a>(
         known.extend(more);
         required.extend(demanded);
     }
-    known
-        .extend(schema["properties"].as_object().into_iter().flatten().map(|(name, of)| (name.as_str(), of)));
+    known.extend(
+        schema["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, property)| (name.as_str(), property)),
+    );
     required.extend(schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str));
     (known, required)
 }
 
-fn has_type(value: &Value, of: &str) -> bool {
-    match of {
+fn has_type(value: &Value, type_name: &str) -> bool {
+    match type_name {
         "string" => value.is_string(),
         "integer" => value.is_i64() || value.is_u64(),
         "number" => value.is_number(),
@@ -80,18 +90,18 @@ fn has_type(value: &Value, of: &str) -> bool {
     }
 }
 
-/// A value is as a schema says, and has nothing that the schema does not tell of.
+/// Checks that a value conforms to a schema. Unlike in JSON Schema, an undeclared property is an error.
 pub fn conforms(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
     let schema = resolve(document, schema);
-    for how in ["oneOf", "anyOf"] {
-        if let Some(parts) = combined(schema, how) {
+    for keyword in ["oneOf", "anyOf"] {
+        if let Some(parts) = combined(schema, keyword) {
             let tried: Vec<_> = parts.iter().map(|part| conforms(document, part, value)).collect();
             return if tried.iter().any(Result::is_ok) { Ok(()) } else { Err(format!("none of {tried:?}")) };
         }
     }
     let types = types(schema);
-    if !types.is_empty() && !types.iter().any(|of| has_type(value, of)) {
-        return Err(format!("{value} is no {types:?}"));
+    if !types.is_empty() && !types.iter().any(|name| has_type(value, name)) {
+        return Err(format!("{value} is not of type {types:?}"));
     }
     if let Some(words) = schema["enum"].as_array()
         && !words.contains(value)
@@ -109,7 +119,7 @@ pub fn conforms(document: &Value, schema: &Value, value: &Value) -> Result<(), S
         return Err(format!("{name} is missing"));
     }
     object.iter().try_for_each(|(name, value)| {
-        let of = known.get(name.as_str()).ok_or_else(|| format!("{name} is not described"))?;
-        conforms(document, of, value).map_err(|why| format!(".{name} {why}"))
+        let property = known.get(name.as_str()).ok_or_else(|| format!("{name} is not described"))?;
+        conforms(document, property, value).map_err(|why| format!(".{name} {why}"))
     })
 }

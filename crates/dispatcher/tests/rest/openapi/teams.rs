@@ -1,4 +1,4 @@
-//! Tests that the routes of teams and logins respond as described. They need a cluster with security.
+//! Tests that the responses of the team and login routes conform to the OpenAPI document. They need a secured cluster.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -10,10 +10,14 @@ use crate::access::secured::{Secured, assert_response};
 
 #[tokio::test]
 async fn responses_are_as_described() {
-    let (site, provider, document) = (Secured::start().await, Provider::start().await, document());
+    let site = Secured::start().await;
+    let provider = Provider::start().await;
+    let document = document();
     let mut called = BTreeSet::new();
     let mut call = async |user: &str, operation: &str, path: &str, body: Option<Value>| {
-        let found = operations(&document).into_iter().find(|(_, _, of)| of["operationId"] == operation);
+        let found = operations(&document)
+            .into_iter()
+            .find(|(_, _, definition)| definition["operationId"] == operation);
         let (_, method, described) = found.unwrap();
         let line = format!("{} {path}", method.to_uppercase());
         let response = match body {

@@ -10,7 +10,8 @@ use super::{Site, assert_response, ports, send};
 
 #[tokio::test]
 async fn foreign_origins_sites_and_hosts_are_rejected_for_every_method() {
-    let (site, client) = (Site::new(), client());
+    let site = Site::new();
+    let client = client();
     let dispatcher = site.dispatcher("d1", SecurityOptions::default()).await;
     for port in ports(&dispatcher) {
         for (name, value, key) in [
@@ -38,7 +39,8 @@ async fn foreign_origins_sites_and_hosts_are_rejected_for_every_method() {
 
 #[tokio::test]
 async fn configured_and_advertised_names_are_allowed() {
-    let (site, client) = (Site::new(), client());
+    let site = Site::new();
+    let client = client();
     let security = SecurityOptions {
         allowed_origins: vec!["https://ops.example".into()],
         allowed_hosts: vec!["tunnel.example".into()],

@@ -31,7 +31,8 @@ async fn deploy(site: &Site, client: &reqwest::Client, base: &str, nodes: &[&str
     }
 }
 
-async fn front_only(site: &Site, name: &str, security: SecurityOptions) -> Dispatcher {
+/// Starts a dispatcher that hosts no node.
+async fn dispatcher_without_node(site: &Site, name: &str, security: SecurityOptions) -> Dispatcher {
     let (mut options, host) = site.config(name, security);
     options.single_enable = true;
     site.start((options, host)).await
@@ -40,8 +41,9 @@ async fn front_only(site: &Site, name: &str, security: SecurityOptions) -> Dispa
 #[tokio::test]
 async fn a_package_replicates_between_secured_nodes() {
     let site = Site::new();
-    let (client, dispatcher) = (site.client(Role::Admin), site.secured("d1", Role::Dispatcher));
-    let base = format!("https://{}", front_only(&site, "d1", dispatcher).await.rest_address);
+    let client = site.client(Role::Admin);
+    let dispatcher = site.secured("d1", Role::Dispatcher);
+    let base = format!("https://{}", dispatcher_without_node(&site, "d1", dispatcher).await.rest_address);
     site.node("n1", site.secured("n1", Role::Node)).await;
     site.dispatcher("d2", site.secured("d2", Role::Dispatcher)).await;
     deploy(&site, &client, &base, &["n1", "d2"]).await;
@@ -59,10 +61,11 @@ async fn a_package_replicates_between_secured_nodes() {
 }
 
 #[tokio::test]
-async fn processes_in_adjacent_modes_work_together() {
+async fn processes_in_adjacent_tls_modes_work_together() {
     let (allow, prefer) = (Some(TlsMode::Allow), Some(TlsMode::Prefer));
     for modes in [[None, allow], [allow, prefer], [prefer, Some(TlsMode::Require)]] {
-        let (site, mut bases) = (Site::new(), Vec::new());
+        let site = Site::new();
+        let mut bases = Vec::new();
         let client = site.pki.http_client(None);
         for (name, mode) in ["d1", "d2"].into_iter().zip(modes) {
             let security =
@@ -83,7 +86,7 @@ async fn processes_in_adjacent_modes_work_together() {
 #[tokio::test]
 async fn a_caller_without_tls_reports_that_a_node_requires_it() {
     let site = Site::new();
-    let address = front_only(&site, "d1", SecurityOptions::default()).await.rest_address;
+    let address = dispatcher_without_node(&site, "d1", SecurityOptions::default()).await.rest_address;
     site.node("n1", site.secured("n1", Role::Node)).await;
     let request = site.pki.http_client(None).get(format!("http://{address}/reconcilers"));
     assert_response(send(request).await, 200, "it requires TLS; set tls.cert-file");
@@ -93,7 +96,8 @@ async fn a_caller_without_tls_reports_that_a_node_requires_it() {
 #[tokio::test]
 async fn a_caller_rejects_a_server_of_another_role_and_follows_no_redirect() {
     let site = Site::new();
-    let address = front_only(&site, "d1", site.secured("d1", Role::Dispatcher)).await.rest_address;
+    let address =
+        dispatcher_without_node(&site, "d1", site.secured("d1", Role::Dispatcher)).await.rest_address;
     let empty = get(|| async { r#"{"reconcilers": []}"# });
     let app = Router::new().route("/moved", empty).fallback(|| async { Redirect::temporary("/moved") });
     for (role, expected) in [(Role::Submitter, "has the role submitter"), (Role::Node, "307")] {

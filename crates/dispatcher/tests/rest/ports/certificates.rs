@@ -1,4 +1,5 @@
-//! Tests which clients the REST and node ports accept, which files they start with, and reloading.
+//! Tests which clients the REST and node ports accept, how certificate files are validated at startup, and how they are
+//! reloaded.
 
 use std::fs;
 
@@ -12,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::{Site, assert_response, ports, send};
-use crate::support::PATIENCE;
+use crate::support::WAIT_TIMEOUT;
 
 /// A path that both ports serve to a dispatcher.
 const PATH: &str = "/reconcilers?local=true";
@@ -20,7 +21,9 @@ const PATH: &str = "/reconcilers?local=true";
 #[tokio::test]
 async fn each_port_rejects_foreign_expired_and_revoked_certificates_and_plain_text() {
     let site = Site::new();
-    let (pki, other, role) = (&site.pki, TestPki::new(), Some(Role::Dispatcher));
+    let pki = &site.pki;
+    let other = TestPki::new();
+    let role = Some(Role::Dispatcher);
     let revoked = pki.issue("revoked", role);
     pki.revoke(&revoked);
     let rejected = [
@@ -47,6 +50,7 @@ async fn each_port_rejects_foreign_expired_and_revoked_certificates_and_plain_te
 async fn the_node_port_serves_only_dispatchers_and_nodes() {
     let site = Site::new();
     let port = site.node("n1", site.secured("n1", Role::Node)).await.address();
+    // Each client, with its expected status on the API and on `/metrics`.
     let mut clients = vec![
         (site.pki.http_client(None), 401, 401),
         (site.pki.http_client(Some(&site.pki.issue("no-role", None))), 403, 403),
@@ -96,20 +100,22 @@ async fn tls_alone_serves_clients_without_a_certificate() {
 
 #[tokio::test]
 async fn both_ports_reload_the_certificate_the_cas_and_the_crl() {
-    let (site, next) = (Site::new(), TestPki::new());
+    let site = Site::new();
+    let next = TestPki::new();
     let security = site.secured("d1", Role::Dispatcher);
     let ports = ports(&site.dispatcher("d1", security.clone()).await);
     let (own, user) = (next.issue("d1", Some(Role::Dispatcher)), next.issue("d2", Some(Role::Dispatcher)));
     let client = next.http_client(Some(&user));
     let until = async |expected: u16| {
         for port in ports {
-            eventually_async(PATIENCE, "the files are reloaded", || async {
+            eventually_async(WAIT_TIMEOUT, "the files are reloaded", || async {
                 let (status, text) = send(client.get(format!("https://{port}{PATH}"))).await;
                 if status == expected { Ok(()) } else { Err(text) }
             })
             .await;
         }
     };
+    // A client of the next CA fails to connect (status 0) until the files are replaced, and again once it is revoked.
     until(0).await;
     for (from, to) in
         [(own.cert, security.cert_file), (own.key, security.key_file), (next.ca_file(), security.ca_file)]
@@ -126,7 +132,8 @@ async fn both_ports_reload_the_certificate_the_cas_and_the_crl() {
 #[tokio::test]
 async fn half_open_handshakes_are_closed_and_block_no_other_client() {
     let site = Site::new();
-    let (client, mut stalled) = (site.client(Role::Dispatcher), Vec::new());
+    let client = site.client(Role::Dispatcher);
+    let mut stalled = Vec::new();
     for port in ports(&site.dispatcher("d1", site.secured("d1", Role::Dispatcher)).await) {
         for _ in 0..50 {
             let mut stream = TcpStream::connect(port).await.unwrap();
@@ -140,12 +147,12 @@ async fn half_open_handshakes_are_closed_and_block_no_other_client() {
     tokio::time::advance(connection_limits::HANDSHAKE_TIMEOUT).await;
     tokio::time::resume();
     let closed = join_all(stalled.iter_mut().map(|stream| stream.read_u8()));
-    assert!(tokio::time::timeout(PATIENCE, closed).await.unwrap().iter().all(Result::is_err));
+    assert!(tokio::time::timeout(WAIT_TIMEOUT, closed).await.unwrap().iter().all(Result::is_err));
     site.stop().await;
 }
 
 #[test]
-fn unusable_files_and_names_are_one_line_at_the_start() {
+fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
     type Change<'a> = &'a dyn Fn(&mut DispatcherOptions, &mut HostConfig);
     let site = Site::new();
     let (good, other) = (site.secured("d1", Role::Dispatcher), site.secured("n1", Role::Node));
@@ -177,11 +184,14 @@ fn unusable_files_and_names_are_one_line_at_the_start() {
         let error = check(change).expect_err(expected);
         assert!(error.contains(expected) && error.lines().count() == 1, "{expected}: {error}");
     }
+    // These similar settings are valid.
     check(&|options, host| (options.advertise_rest, host.security.enable) = ("d1.example:1".into(), false))
         .unwrap();
     check(&|options, host| {
-        (options.listen_rest, options.advertise_rest) = (([0, 0, 0, 0], 1).into(), "localhost:1".into());
-        (host.listen_node, host.advertise_node) = (Some(([0, 0, 0, 0], 2).into()), "localhost".into());
+        options.listen_rest = ([0, 0, 0, 0], 1).into();
+        options.advertise_rest = "localhost:1".into();
+        host.listen_node = Some(([0, 0, 0, 0], 2).into());
+        host.advertise_node = "localhost".into();
     })
     .unwrap();
 }

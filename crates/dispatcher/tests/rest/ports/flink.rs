@@ -20,7 +20,7 @@ fn echo() -> Router {
     })
 }
 
-fn keys(pki: &TestPki, cert: Option<TestCert>) -> FlinkTlsOptions {
+fn tls_options(pki: &TestPki, cert: Option<TestCert>) -> FlinkTlsOptions {
     let (cert_file, key_file) = cert.map(|TestCert { cert, key }| (cert, key)).unwrap_or_default();
     FlinkTlsOptions { ca_file: pki.ca_file(), cert_file, key_file }
 }
@@ -33,11 +33,12 @@ fn host(url: &str, flink_tls: FlinkTlsOptions) -> HostConfig {
 async fn the_proxy_presents_only_the_certificate_for_flink() {
     // Flink has the cluster's CA here, so it would accept the dispatcher's own certificate.
     let site = Site::new();
-    let (pki, client) = (&site.pki, site.client(Role::Admin));
+    let pki = &site.pki;
+    let client = site.client(Role::Admin);
     let url = site.mock(pki.options(Some(&pki.issue("flink", None))), ClientAuth::Optional, echo()).await;
     for (name, flink_tls, status, expected) in [
-        ("d1", keys(pki, Some(pki.issue("flink-client", None))), 200, "flink-client"),
-        ("d2", keys(pki, None), 200, "anonymous"),
+        ("d1", tls_options(pki, Some(pki.issue("flink-client", None))), 200, "flink-client"),
+        ("d2", tls_options(pki, None), 200, "anonymous"),
         ("d3", FlinkTlsOptions::default(), 503, "not signed by a trusted CA"),
     ] {
         let (mut options, own) = site.config(name, site.secured(name, Role::Dispatcher));
@@ -53,7 +54,7 @@ async fn the_proxy_presents_only_the_certificate_for_flink() {
 }
 
 #[tokio::test]
-async fn a_redirect_takes_the_certificate_only_to_configured_addresses() {
+async fn a_redirect_is_followed_with_the_certificate_only_to_configured_addresses() {
     let site = Site::new();
     let pki = &site.pki;
     let server = pki.options(Some(&pki.issue("flink", None)));
@@ -61,7 +62,7 @@ async fn a_redirect_takes_the_certificate_only_to_configured_addresses() {
     let target = format!("{other}/config");
     let app = Router::new().route("/config", get(move || async move { Redirect::temporary(&target) }));
     let url = site.mock(server, ClientAuth::Required, app).await;
-    let mut host = host(&url, keys(pki, Some(pki.issue("flink-client", None))));
+    let mut host = host(&url, tls_options(pki, Some(pki.issue("flink-client", None))));
     let error = host.flink_cluster().unwrap().unwrap().get("/config").await.unwrap_err().to_string();
     assert!(error.contains("not a configured https address"), "{error}");
     host.flink_rest.push(other);
@@ -70,18 +71,18 @@ async fn a_redirect_takes_the_certificate_only_to_configured_addresses() {
 }
 
 #[test]
-fn unusable_flink_settings_are_rejected() {
+fn invalid_flink_tls_settings_are_rejected() {
     let pki = TestPki::new();
     let no_key = FlinkTlsOptions { cert_file: pki.issue("a", None).cert, ..FlinkTlsOptions::default() };
     for (url, flink_tls, expected) in [
-        ("flink:8081", keys(&pki, None), "write it with https://"),
+        ("flink:8081", tls_options(&pki, None), "write it with https://"),
         ("https://flink", no_key, "engine.flink.tls.key-file must be set"),
-        ("https://flink", keys(&pki, Some(pki.issue("n1", Some(Role::Node)))), "has the role node"),
+        ("https://flink", tls_options(&pki, Some(pki.issue("n1", Some(Role::Node)))), "has the role node"),
     ] {
         let error = host(url, flink_tls).flink_cluster().unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
-    let mut shared = host("https://flink", keys(&pki, Some(pki.issue("own", None))));
+    let mut shared = host("https://flink", tls_options(&pki, Some(pki.issue("own", None))));
     shared.security.key_file = shared.flink_tls.key_file.clone();
     assert!(shared.flink_cluster().unwrap_err().to_string().contains("is also tls.key-file"));
 }

@@ -10,7 +10,7 @@ use super::{Site, send};
 
 #[tokio::test]
 async fn the_node_port_logs_denials_and_failed_handshakes() {
-    // The subscriber is global.
+    // The tracing subscriber is global, so the test needs its own process.
     if !testkit::in_own_process("ports::log::the_node_port_logs_denials_and_failed_handshakes", &[]) {
         return;
     }
@@ -19,7 +19,8 @@ async fn the_node_port_logs_denials_and_failed_handshakes() {
     tracing_subscriber::fmt().json().with_writer(writer).init();
     let site = Site::new();
     let port = site.node("n1", site.secured("n1", Role::Node)).await.address();
-    let (anonymous, url) = (site.pki.http_client(None), format!("https://{port}/packages"));
+    let anonymous = site.pki.http_client(None);
+    let url = format!("https://{port}/packages");
     send(site.client(Role::Node).get(&url)).await;
     send(anonymous.get(&url)).await;
     send(site.client(Role::Admin).put(&url)).await;

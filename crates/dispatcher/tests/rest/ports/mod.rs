@@ -1,4 +1,5 @@
-//! Tests the browser guard and TLS of the REST and node ports, and the TLS of their clients, over real connections.
+//! Tests the REST and node ports over real connections: TLS on the servers and their clients, and the protection against
+//! cross-site requests from browsers.
 
 mod browsers;
 mod calls;
@@ -22,7 +23,7 @@ use tls_kit::{AcceptPolicy, ClientAuth, Role, Tls, TlsOptions};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::support::PATIENCE;
+use crate::support::WAIT_TIMEOUT;
 
 /// A store and a CA, for dispatchers and real nodes.
 struct Site {
@@ -42,12 +43,12 @@ impl Site {
         }
     }
 
-    /// The keys of a process in a secured cluster, with a new certificate.
+    /// Returns the security options of a process in a secured cluster, with a new certificate.
     fn secured(&self, name: &str, role: Role) -> SecurityOptions {
         SecurityOptions { enable: true, ..self.encrypted(self.pki.issue(name, Some(role))) }
     }
 
-    /// The keys of a process with TLS and without `security.enable`.
+    /// Returns the security options of a process that uses TLS without `security.enable`.
     fn encrypted(&self, TestCert { cert, key }: TestCert) -> SecurityOptions {
         let (ca_file, crl_file) = (self.pki.ca_file(), self.pki.crl_file());
         SecurityOptions { cert_file: cert, key_file: key, ca_file, crl_file, ..SecurityOptions::default() }
@@ -94,7 +95,7 @@ impl Site {
         node
     }
 
-    /// A client with a new certificate of this role.
+    /// Returns a client with a new certificate of this role.
     fn client(&self, role: Role) -> reqwest::Client {
         self.pki.http_client(Some(&self.pki.issue(role.name(), Some(role))))
     }
@@ -109,15 +110,15 @@ impl Site {
     }
 
     async fn stop(self) {
-        self.shutdown.finish(PATIENCE).await;
+        self.shutdown.finish(WAIT_TIMEOUT).await;
     }
 }
 
 async fn registered(mut session: watch::Receiver<Option<Session>>) {
-    tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
 }
 
-/// The REST port and the node port. Both serve `/reconcilers`.
+/// Returns the REST port and the node port. Both serve `/reconcilers`.
 fn ports(dispatcher: &Dispatcher) -> [SocketAddr; 2] {
     [dispatcher.rest_address, dispatcher.node.as_ref().unwrap().address()]
 }

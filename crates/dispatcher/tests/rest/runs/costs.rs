@@ -1,4 +1,5 @@
-//! Counts what a submission and a status query ask of the store. Unlike times, these counts are the same on every machine.
+//! Counts the store operations of a submission and of a status query. Unlike latencies, these counts are the same on
+//! every machine.
 
 use std::sync::Arc;
 
@@ -32,22 +33,25 @@ async fn a_submission_takes_one_read_and_one_write_and_a_query_one_read() {
         let run = json!({ "triggerId": trigger, "jarId": jar }).to_string();
         assert_eq!(cluster.post(0, "/run-async", &run).await.status, 200);
     };
-    // Only a request reads a run's token, and only an admission writes a pin.
+    // Drains the recorded store requests, without the reconcilers'. Only a REST request reads a run's token, and only an
+    // admission writes a pin.
     let requests = || {
         let mut requests = store.take_requests();
         requests.retain(|txn| uses(txn, if txn.is_read_only() { "/run-token/t" } else { "/icp/pin/" }) > 0);
         requests
     };
     submit("t0".into()).await;
-    // The run has a wait reason once the watch cache has it, and so has the JAR.
+    // Once the run has a wait reason, the watch cache contains the run, and therefore also the JAR.
     cluster
         .until(|| async { cluster.get(0, "/run-async/t0").await.json["run"]["waiting"].as_str().map(drop) })
         .await;
     requests();
 
+    // A status query is one read of six keys.
     assert_eq!(cluster.get(0, "/run-async/t0").await.status, 200);
     assert_eq!(Vec::from_iter(requests().iter().map(|txn| txn.success.len())), [6]);
 
+    // A submission is one read and one small write.
     submit("t1".into()).await;
     let [read, write] = &requests()[..] else { panic!("expected one read and one write") };
     assert_eq!(read.success.len(), 6);
@@ -55,6 +59,7 @@ async fn a_submission_takes_one_read_and_one_write_and_a_query_one_read() {
     let bytes = encode_body(write).unwrap().len();
     assert!(bytes < 2_000, "the admission has {bytes} bytes");
 
+    // Concurrent submissions do not conflict, so none is retried.
     join_all((2..66).map(|number| submit(format!("t{number}")))).await;
     let admissions: usize = requests().iter().map(|txn| uses(txn, "/icp/pin/")).sum();
     assert_eq!(admissions, 64, "concurrent submissions have conflicted");

@@ -50,6 +50,7 @@ async fn runs_and_jobs_are_filtered_and_paged_newest_first() {
     ] {
         times.push(run(&cluster, &jar, wanted).await);
     }
+    // Pages and filters of runs.
     assert_eq!(
         all_pages(&cluster, "/run-async?order=newest&limit=3").await,
         [vec!["c", "a", "d"], vec!["b"]]
@@ -70,6 +71,7 @@ async fn runs_and_jobs_are_filtered_and_paged_newest_first() {
         );
     }
 
+    // A row has the details only in a filtered or ordered list.
     let row = cluster.get(0, "/run-async?order=newest&limit=1").await.json[0].clone();
     let expected = json!({
         "request-id": "c", "status": { "id": "COMPLETED" }, "phase": "COMPLETED", "jobid": row["jobid"],
@@ -81,6 +83,7 @@ async fn runs_and_jobs_are_filtered_and_paged_newest_first() {
     let plain = cluster.get(0, "/run-async?limit=1").await;
     assert_eq!(plain.json, json!([{ "request-id": "a", "status": { "id": "COMPLETED" } }]));
 
+    // The job lists support the same filters.
     for (path, id, state) in [("/jobs", "id", "status"), ("/jobs/overview", "jid", "state")] {
         let first = cluster.get(0, &format!("{path}?state=FAILED&limit=1")).await;
         let job = &first.json["jobs"][0];
@@ -97,7 +100,7 @@ async fn runs_and_jobs_are_filtered_and_paged_newest_first() {
 }
 
 #[tokio::test]
-async fn labels_stay_text_in_the_link_header() {
+async fn label_filters_with_special_characters_survive_in_the_link_header() {
     let cluster = Cluster::start(2).await;
     for (trigger, tier) in [("a", "1"), ("b", "2"), ("c", "1")] {
         let id = trigger.repeat(32);

@@ -1,4 +1,4 @@
-//! Tests the history routes, repeated requests, and the output of an attempt whose node is gone.
+//! Tests the history routes, how retried requests are recorded, and the output of an attempt whose node is gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use meta_client::testing::faulty::{Fault, Faulty};
 use records::history::with_output;
 use records::jobs::{Ending, ended};
 use records::record::{Exit, JobState, OutputTail, StreamTail};
-use records::{JobId, Scope, View, carry_out};
+use records::{JobId, Scope, View, commit};
 use serde_json::{Value, json};
 
 use crate::support::Cluster;
@@ -52,6 +52,7 @@ async fn the_timeline_is_served_until_the_job_expires() {
     };
     assert_eq!(cluster.until(repeated).await["node"], "d1");
 
+    // The history outlives the run's details, and expires with the job's record.
     cluster.completed(0, "a%2Fb").await;
     assert_eq!(cluster.get(0, "/run-async/other/history").await.status, 404);
     cluster.kv.advance(Duration::from_secs(25 * 3600));
@@ -65,7 +66,7 @@ async fn the_timeline_is_served_until_the_job_expires() {
 }
 
 #[tokio::test]
-async fn a_repeated_request_succeeds_at_a_full_quota() {
+async fn a_retry_succeeds_when_the_store_is_out_of_space() {
     let mut cluster = Cluster::start(1).await;
     let full = Arc::new(Faulty::new(cluster.kv.clone(), []));
     cluster.add_dispatcher(full.clone()).await;
@@ -91,13 +92,15 @@ async fn the_stored_tail_is_served_when_the_node_is_gone() {
         Some((timeline["jobid"].as_str()?.parse::<JobId>().ok()?, timeline["attempts"][0]["epoch"].as_i64()?))
     };
     let (id, epoch) = cluster.until(started).await;
+    // End the attempt as a node would, with the last 10 of 110 bytes of standard error.
     let ending =
         Ending { state: JobState::Failed, exit: Exit::default(), created: false, retention: 0, now_ms: 9 };
     let output = OutputTail::new(epoch, StreamTail::new(b"", 0), StreamTail::new(b"0123456789", 110));
     let planner =
         |view: &View| Ok(with_output(view, &id, epoch, ended(view, &id, epoch, &ending)?, Some(&output), 0));
-    carry_out(&cluster.kv, &Scope::default().and_job(&id), planner).await.unwrap();
+    commit(&cluster.kv, &Scope::default().and_job(&id), planner).await.unwrap();
 
+    // While the node lives, it serves the whole output. Afterwards the dispatcher serves the stored tail.
     let path = format!("/jobs/{id}/attempts/latest");
     let whole = cluster.get(0, &format!("{path}/stdout")).await;
     assert_eq!((whole.status, whole.header("x-log-tail-only")), (200, None));

@@ -1,4 +1,4 @@
-//! The dispatcher's indexer and history budget, as running tasks.
+//! Tests the dispatcher's background tasks that maintain the job indexes and enforce the history's size limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +12,20 @@ use crate::support::Cluster;
 
 const STATUS: &str = "/job-index-status/v1";
 
+/// Waits until the key that marks the indexes as trusted exists, or until it does not.
 async fn until_status(cluster: &Cluster, exists: bool) {
     cluster.until(|| async { (cluster.count(STATUS) == usize::from(exists)).then_some(()) }).await;
 }
 
 async fn metric(cluster: &Cluster, dispatcher: usize, name: &str) -> u64 {
-    let (text, name) =
-        (cluster.get(dispatcher, "/metrics").await.text, format!("metastore_dispatcher_{name} "));
+    let text = cluster.get(dispatcher, "/metrics").await.text;
+    let name = format!("metastore_dispatcher_{name} ");
     let value = text.lines().find_map(|line| line.strip_prefix(&name));
     value.unwrap_or_else(|| panic!("no {name} in {text}")).parse().unwrap()
 }
 
 #[tokio::test]
-async fn the_indexes_are_trusted_only_while_no_released_process_is_registered() {
+async fn the_indexes_are_trusted_only_while_no_process_of_an_earlier_release_is_registered() {
     let cluster = Cluster::start(2).await;
     until_status(&cluster, true).await;
     let lease = cluster.kv.grant(Duration::from_secs(15)).id;
@@ -43,7 +44,7 @@ async fn the_indexes_are_trusted_only_while_no_released_process_is_registered() 
 }
 
 #[tokio::test]
-async fn a_run_that_the_budget_expired_is_gone_but_a_retry_is_still_replayed() {
+async fn a_run_expired_by_the_history_limit_is_410_but_a_retry_is_still_replayed() {
     let mut cluster = Cluster::start(0).await;
     let kv = Arc::new(cluster.kv.clone());
     cluster.add_dispatcher_with(kv, |options| options.history_max_bytes = ByteSize(100)).await;

@@ -1,4 +1,4 @@
-//! How many runs are taken: in progress at all, and at once by one dispatcher.
+//! Tests the limits on runs: the queue length, concurrent submissions to one dispatcher, and the size of a request.
 
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ use records::record::{Attempt, Job, NodeRef, PackageRef, StatedRequest};
 use serde_json::{Value, json};
 
 use crate::support::http::Part;
-use crate::support::{Cluster, PATIENCE, hello_jar};
+use crate::support::{Cluster, WAIT_TIMEOUT, hello_jar};
 
-/// So many packages a job may have.
-const PACKAGES: usize = 32;
+/// The maximum number of packages of a job.
+const MAX_PACKAGES: usize = 32;
 
-async fn limited(change: impl Fn(&mut DispatcherOptions)) -> Cluster {
+/// Starts two dispatchers whose options `change` has modified.
+async fn start_with(change: impl Fn(&mut DispatcherOptions)) -> Cluster {
     let mut cluster = Cluster::start(0).await;
     for _ in 0..2 {
         let kv = Arc::new(cluster.kv.clone());
@@ -28,8 +29,8 @@ async fn limited(change: impl Fn(&mut DispatcherOptions)) -> Cluster {
 }
 
 #[tokio::test]
-async fn a_full_queue_is_429_for_new_runs_only_and_until_one_ends() {
-    let cluster = limited(|options| options.run_queue_max = 2).await;
+async fn a_full_queue_rejects_only_new_runs_with_429_until_one_ends() {
+    let cluster = start_with(|options| options.run_queue_max = 2).await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body =
@@ -46,7 +47,7 @@ async fn a_full_queue_is_429_for_new_runs_only_and_until_one_ends() {
             "{}",
             full.text
         );
-        // A retry asks for nothing new.
+        // A retry succeeds, because it adds no run.
         assert_eq!(cluster.post(dispatcher, "/run-async", &body("T1")).await.status, 200);
     }
     let sync = cluster.post(0, &format!("/jars/{jar}/run"), "{}").await;
@@ -59,10 +60,10 @@ async fn a_full_queue_is_429_for_new_runs_only_and_until_one_ends() {
     cluster.stop().await;
 }
 
-/// The way of their JARs to a node lies between the look at the queue and the transaction.
+/// Each submission uploads its JAR to a node between the check of the queue and the admission, so the checks race.
 #[tokio::test]
-async fn runs_that_are_taken_at_once_do_not_go_beyond_the_queue() {
-    let cluster = limited(|options| options.run_queue_max = 3).await;
+async fn concurrent_submissions_do_not_exceed_the_queue_limit() {
+    let cluster = start_with(|options| options.run_queue_max = 3).await;
     cluster.node("n1", 0).await;
     let jar = hello_jar();
     let parts = |trigger: String| [("triggerId", trigger), ("entryClass", "Block".to_owned())];
@@ -84,9 +85,9 @@ async fn runs_that_are_taken_at_once_do_not_go_beyond_the_queue() {
             (needed == 3).then_some(())
         })
         .await;
-    let taken = cluster.get(0, "/run-async").await.json[0]["request-id"].as_str().unwrap().to_owned();
-    assert_eq!(cluster.delete(0, &format!("/run-async/{taken}")).await.status, 200);
-    // Room for one, and all of these are it.
+    let accepted = cluster.get(0, "/run-async").await.json[0]["request-id"].as_str().unwrap().to_owned();
+    assert_eq!(cluster.delete(0, &format!("/run-async/{accepted}")).await.status, 200);
+    // The queue has capacity for one run, and these five requests are all the same run.
     let same = join_all((0..5).map(|_| post("same".to_owned()))).await;
     assert_eq!(same, [200; 5]);
     assert_eq!(cluster.count("/run-owner/"), 3);
@@ -94,40 +95,43 @@ async fn runs_that_are_taken_at_once_do_not_go_beyond_the_queue() {
 }
 
 #[tokio::test]
-async fn runs_beyond_what_a_dispatcher_takes_at_once_are_503() {
-    let cluster = limited(|options| options.run_submit_concurrent = 1).await;
+async fn submissions_beyond_a_dispatchers_concurrency_limit_are_503() {
+    let cluster = start_with(|options| options.run_submit_concurrent = 1).await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
-    // One that sends its first half and then waits for the test.
+    // Occupy the only permit with a request that sends the first part of its body and then stalls.
     let (half, rest) = body.split_at(10);
     let (more, stream) = tokio::sync::mpsc::channel::<String>(1);
     more.send(half.to_owned()).await.unwrap();
     let slow = crate::support::http::send_stream(&cluster.dispatchers[0].service, "/run-async", stream);
     let slow = tokio::spawn(slow);
-    // Once there is room for the second half, the first is being read.
-    let rest_goes = tokio::time::timeout(PATIENCE, more.reserve()).await.expect("it is read").unwrap();
+    // The channel has capacity again once the dispatcher has read the first part.
+    let rest_sender = tokio::time::timeout(WAIT_TIMEOUT, more.reserve())
+        .await
+        .expect("the dispatcher reads the body")
+        .unwrap();
     let other = json!({ "triggerId": "T2", "jarId": jar }).to_string();
-    let refused = cluster.post(0, "/run-async", &other).await;
+    let rejected = cluster.post(0, "/run-async", &other).await;
     assert_eq!(
-        (refused.status, refused.headers["retry-after"].to_str().unwrap()),
+        (rejected.status, rejected.headers["retry-after"].to_str().unwrap()),
         (503, "1"),
         "{}",
-        refused.text
+        rejected.text
     );
-    assert!(refused.error().contains("run.submit.concurrent"), "{}", refused.text);
-    assert_eq!(cluster.post(1, "/run-async", &other).await.status, 200, "another dispatcher has room");
-    rest_goes.send(rest.to_owned());
+    assert!(rejected.error().contains("run.submit.concurrent"), "{}", rejected.text);
+    assert_eq!(cluster.post(1, "/run-async", &other).await.status, 200, "the limit is per dispatcher");
+    rest_sender.send(rest.to_owned());
     drop(more);
     assert_eq!(slow.await.unwrap().status, 200);
-    // There is room again, also after runs that were refused; waiting for main() takes none.
+    // A rejected request releases its permit, and a request that waits for main() holds none.
     for _ in 0..3 {
         assert_eq!(cluster.post(0, "/run-async", "nonsense").await.status, 400);
     }
     let path = format!("/jars/{jar}/run");
     let waiting = cluster.post(0, &path, r#"{"entryClass":"Block"}"#);
     tokio::select! {
-        answer = waiting => panic!("{}", answer.text),
+        response = waiting => panic!("{}", response.text),
         () = cluster.until(|| async { (node.starts() == 3).then_some(()) }) => {}
     }
     let third = json!({ "triggerId": "T3", "jarId": jar }).to_string();
@@ -135,7 +139,7 @@ async fn runs_beyond_what_a_dispatcher_takes_at_once_are_503() {
     cluster.stop().await;
 }
 
-/// Arguments with which the request is as large as it may be; a single one may not be that long.
+/// Returns arguments that make the request exactly as large as allowed. It takes several, because each has its own limit.
 fn longest_arguments(jar: &str, digest: &str) -> Vec<String> {
     let mut arguments = vec!["x".repeat(MAX_ARGUMENT_BYTES); MAX_STATED_BYTES / (MAX_ARGUMENT_BYTES + 3)];
     arguments.push(String::new());
@@ -154,7 +158,7 @@ fn longest_arguments(jar: &str, digest: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn a_run_of_the_largest_size_completes_and_one_byte_more_is_413() {
-    let cluster = limited(|_| {}).await;
+    let cluster = start_with(|_| {}).await;
     cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let record: Value = serde_json::from_str(&cluster.record(&format!("/jar/{jar}"))).unwrap();
@@ -168,14 +172,14 @@ async fn a_run_of_the_largest_size_completes_and_one_byte_more_is_413() {
     // The indexer writes its status once, soon after the start.
     cluster.until(async || (cluster.count("/job-index-status/") == 1).then_some(())).await;
     let before = cluster.kv.snapshot().revision();
-    let refused = cluster.post(0, "/run-async", &body("T1", &longer)).await;
-    assert_eq!(refused.status, 413, "{}", refused.text);
+    let rejected = cluster.post(0, "/run-async", &body("T1", &longer)).await;
+    assert_eq!(rejected.status, 413, "{}", rejected.text);
     for words in ["has 393217 bytes", "the limit of 393216", "programArgs"] {
-        assert!(refused.error().contains(words), "{}", refused.text);
+        assert!(rejected.error().contains(words), "{}", rejected.text);
     }
     let sync = json!({ "entryClass": "Finish", "programArgsList": longer }).to_string();
     assert_eq!(cluster.post(0, &format!("/jars/{jar}/run"), &sync).await.status, 413);
-    assert_eq!(cluster.kv.snapshot().revision(), before, "nothing is left of it");
+    assert_eq!(cluster.kv.snapshot().revision(), before, "a rejected request writes nothing");
 
     assert_eq!(cluster.post(0, "/run-async", &body("T1", &arguments)).await.status, 200);
     cluster.completed(1, "T1").await;
@@ -183,11 +187,11 @@ async fn a_run_of_the_largest_size_completes_and_one_byte_more_is_413() {
     cluster.stop().await;
 }
 
-/// What can be written of a run and its job in one transaction, with all that grows at its largest.
+/// Estimates the largest transaction that writes a run and its job, with every variable field at its maximum.
 #[test]
 fn the_largest_transaction_of_a_run_fits_into_the_store() {
     let largest = "x".repeat(MAX_STATED_BYTES);
-    // The entry class is written as such by the run, and as such and as the name by the job.
+    // The entry class is stored three times: in the run, in the job, and as the job's name.
     let stated = 3 * largest.len();
     let attempt = Attempt {
         number: u32::MAX,
@@ -197,13 +201,13 @@ fn the_largest_transaction_of_a_run_fits_into_the_store() {
         not_started: true,
         job_manager: Some("j".repeat(64)),
     };
-    let of = |value: &Value| value.to_string().len();
+    let json_len = |value: &Value| value.to_string().len();
     let package =
         PackageRef { unit: UnitId::new(&"p".repeat(128), &"1".repeat(64)).unwrap(), op: "o".repeat(64) };
-    let grown = of(&json!(attempt)) * Job::MAX_ATTEMPTS_KEPT
-        + of(&json!(attempt.owner)) * Job::MAX_UNFIT_KEPT
-        + of(&json!(package)) * PACKAGES * 4
-        // The end of the output: the exit, the last failure, the result; quotes and line ends take two bytes each.
+    let variable_fields = json_len(&json!(attempt)) * Job::MAX_ATTEMPTS_KEPT
+        + json_len(&json!(attempt.owner)) * Job::MAX_UNFIT_KEPT
+        + json_len(&json!(package)) * MAX_PACKAGES * 4
+        // The output's tail is stored in the exit, the last failure and the result. JSON escaping can double its size.
         + 3 * 2 * CAUSE_BYTES;
-    assert!(stated + grown < MAX_REQUEST_BYTES, "{stated} + {grown}");
+    assert!(stated + variable_fields < MAX_REQUEST_BYTES, "{stated} + {variable_fields}");
 }

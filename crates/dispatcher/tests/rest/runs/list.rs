@@ -1,19 +1,20 @@
-//! `GET /run-async`: filters, and pages that are all of one moment.
+//! Tests `GET /run-async`: filters, and pages that all come from one revision.
 
 use meta_client::Kv;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Cluster};
+use crate::support::{Cluster, TestResponse};
 
-pub(super) fn ids(answer: &Answer) -> Vec<String> {
-    assert_eq!(answer.status, 200, "{}", answer.text);
-    let rows = answer.json.as_array().unwrap().iter();
+/// Returns the trigger ids of a list response.
+pub(super) fn ids(response: &TestResponse) -> Vec<String> {
+    assert_eq!(response.status, 200, "{}", response.text);
+    let rows = response.json.as_array().unwrap().iter();
     rows.map(|row| row["request-id"].as_str().unwrap().to_owned()).collect()
 }
 
-/// The path of the next page.
-pub(super) fn next(answer: &Answer) -> Option<String> {
-    let link = answer.headers.get("link")?.to_str().unwrap();
+/// Returns the path of the next page from the `Link` header.
+pub(super) fn next(response: &TestResponse) -> Option<String> {
+    let link = response.headers.get("link")?.to_str().unwrap();
     let (path, relation) = link.strip_prefix('<').unwrap().split_once('>').unwrap();
     assert_eq!(relation, "; rel=\"next\"");
     Some(path.to_owned())
@@ -21,25 +22,25 @@ pub(super) fn next(answer: &Answer) -> Option<String> {
 
 pub(super) async fn submit(cluster: &Cluster, trigger: &str, jar: &str, class: &str) {
     let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class }).to_string();
-    let answer = cluster.post(0, "/run-async", &body).await;
-    assert_eq!(answer.status, 200, "{}", answer.text);
+    let response = cluster.post(0, "/run-async", &body).await;
+    assert_eq!(response.status, 200, "{}", response.text);
 }
 
-/// Follows the links to the end.
+/// Follows the links to the last page, alternating between two dispatchers. Returns the trigger ids of each page.
 pub(super) async fn all_pages(cluster: &Cluster, first: &str) -> Vec<Vec<String>> {
     let mut pages = Vec::new();
     let mut path = Some(first.to_owned());
-    while let Some(asked) = path {
-        let page = cluster.get(pages.len() % 2, &asked).await;
+    while let Some(current) = path {
+        let page = cluster.get(pages.len() % 2, &current).await;
         pages.push(ids(&page));
         path = next(&page);
-        assert!(pages.len() < 50, "it ends");
+        assert!(pages.len() < 50, "the pages must end");
     }
     pages
 }
 
 #[tokio::test]
-async fn all_pages_are_of_the_first_ones_revision() {
+async fn all_pages_use_the_revision_of_the_first_page() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -48,20 +49,24 @@ async fn all_pages_are_of_the_first_ones_revision() {
     }
     let first = cluster.get(0, "/run-async?limit=2").await;
     assert_eq!(ids(&first), ["a", "b"]);
-    // One comes, one goes, one ends, all behind the first page.
+    // Add and delete runs after the first page was read. The second page must not show these changes.
     submit(&cluster, "c", &jar, "Block").await;
     assert_eq!(cluster.delete(0, "/run-async/e").await.status, 200);
     assert_eq!(cluster.delete(0, "/run-async/a").await.status, 200);
     submit(&cluster, "f", &jar, "Block").await;
     let second = cluster.get(1, &next(&first).unwrap()).await;
     assert_eq!((ids(&second), next(&second)), (vec!["d/x".to_owned(), "e".to_owned()], None));
-    assert_eq!(ids(&cluster.get(1, "/run-async").await), ["b", "c", "d/x", "f"], "a list of now");
+    assert_eq!(
+        ids(&cluster.get(1, "/run-async").await),
+        ["b", "c", "d/x", "f"],
+        "a new list shows the changes"
+    );
     cluster.stop().await;
 }
 
-/// Whatever a trigger id consists of, the link behind it leads on.
+/// The link to the next page contains a trigger id, which must be escaped correctly.
 #[tokio::test]
-async fn pages_end_with_every_character_that_a_trigger_id_may_have() {
+async fn paging_works_with_every_character_allowed_in_a_trigger_id() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;
@@ -77,7 +82,7 @@ async fn pages_end_with_every_character_that_a_trigger_id_may_have() {
 }
 
 #[tokio::test]
-async fn a_page_of_a_forgotten_revision_is_410_and_one_of_the_future_400() {
+async fn a_page_at_a_compacted_revision_is_410_and_at_a_future_revision_400() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;
@@ -96,7 +101,7 @@ async fn a_page_of_a_forgotten_revision_is_410_and_one_of_the_future_400() {
 }
 
 #[tokio::test]
-async fn filters_count_before_the_limit_and_go_along_in_the_link() {
+async fn filters_apply_before_the_limit_and_are_kept_in_the_link() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 9).await;
     let jar = cluster.upload().await;
@@ -107,7 +112,7 @@ async fn filters_count_before_the_limit_and_go_along_in_the_link() {
             cluster.completed(0, &format!("r{n}")).await;
         }
     }
-    // The synchronous call's inner run is in the store, and in no list.
+    // A synchronous submission stores an internal run, which no list shows.
     cluster.post(0, &format!("/jars/{jar}/run"), r#"{"entryClass":"Finish"}"#).await;
     assert_eq!(cluster.count("/run/"), 10);
     let completed = all_pages(&cluster, "/run-async?status=COMPLETED&limit=4").await;
@@ -122,17 +127,17 @@ async fn filters_count_before_the_limit_and_go_along_in_the_link() {
 }
 
 #[tokio::test]
-async fn since_is_a_time_in_either_form() {
+async fn since_accepts_epoch_milliseconds_and_rfc_3339() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;
     for trigger in ["a", "b", "c"] {
         submit(&cluster, trigger, &jar, "Block").await;
     }
-    let accepted = |run: &Answer| run.json["run"]["accepted-at"].as_u64().unwrap();
+    let accepted = |run: &TestResponse| run.json["run"]["accepted-at"].as_u64().unwrap();
     let last = accepted(&cluster.get(0, "/run-async/c").await);
     let from_the_last = ids(&cluster.get(0, &format!("/run-async?since={last}")).await);
-    assert!(from_the_last.contains(&"c".to_owned()), "at that very time counts: {from_the_last:?}");
+    assert!(from_the_last.contains(&"c".to_owned()), "the bound is inclusive: {from_the_last:?}");
     assert_eq!(ids(&cluster.get(0, &format!("/run-async?since={}", last + 1)).await), [""; 0]);
     let written = records::time::rfc3339(last).replace(':', "%3A");
     let pages = all_pages(&cluster, &format!("/run-async?since={written}&limit=2")).await.concat();
@@ -143,9 +148,9 @@ async fn since_is_a_time_in_either_form() {
 }
 
 #[tokio::test]
-async fn what_a_list_or_a_run_cannot_be_asked_is_refused() {
+async fn invalid_query_parameters_are_rejected() {
     let cluster = Cluster::start(1).await;
-    for (path, says) in [
+    for (path, message) in [
         ("/run-async?limit=0", "limit: expected a number above 0"),
         ("/run-async?limit=-1", "limit: expected a number above 0"),
         ("/run-async?status=FINISHED", "status: expected IN_PROGRESS or COMPLETED"),
@@ -158,12 +163,12 @@ async fn what_a_list_or_a_run_cannot_be_asked_is_refused() {
         ("/run-async/T?revision=7", "requires wait=DURATION"),
         ("/run-async/T?timeout=3s", "unknown query parameter \"timeout\""),
     ] {
-        let answer = cluster.get(0, path).await;
-        assert_eq!(answer.status, 400, "{path}: {}", answer.text);
-        assert!(answer.error().contains(says), "{path}: {}", answer.text);
+        let response = cluster.get(0, path).await;
+        assert_eq!(response.status, 400, "{path}: {}", response.text);
+        assert!(response.error().contains(message), "{path}: {}", response.text);
     }
-    let answer = cluster.delete(0, "/run-async/T?wait=3s").await;
-    assert_eq!((answer.status, answer.error().contains("timeout_ms")), (400, true), "{}", answer.text);
+    let response = cluster.delete(0, "/run-async/T?wait=3s").await;
+    assert_eq!((response.status, response.error().contains("timeout_ms")), (400, true), "{}", response.text);
     assert_eq!(cluster.get(0, "/run-async").await.json, Value::Array(Vec::new()));
     cluster.stop().await;
 }

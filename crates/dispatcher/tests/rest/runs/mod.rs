@@ -1,5 +1,5 @@
-//! What `/run-async` promises over a run's whole life: retries, lists, long polls, limits, what is left when its details
-//! are gone, and a dispatcher that stops.
+//! Tests `/run-async` over a run's whole life cycle: retries, lists, long polls, limits, retention, and the shutdown of a
+//! dispatcher.
 
 mod capabilities;
 mod costs;
@@ -9,7 +9,7 @@ mod indexer;
 mod labels;
 mod limits;
 mod list;
-mod odd_settings;
+mod mixed_retention;
 mod retention;
 mod retries;
 mod slow_store;

@@ -1,4 +1,4 @@
-//! What a run leaves behind: its details for one retention, its outcome and its id for another.
+//! Tests retention. A run's details expire first. Its token, which holds the trigger id and the outcome, is kept longer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,10 @@ use crate::support::Cluster;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Two dispatchers that keep details for 2 s and ids for 4 s. A lease serves what ends within as long again, and the
-/// clock of the store is moved by the test, so that the leases of processes (15 s) stay.
-async fn short() -> Cluster {
+/// Starts two dispatchers that keep details for 2 s and tokens for 4 s. Records share leases, so a record can live up to
+/// twice as long. The tests advance the store's clock by less than 15 s in total, so that the processes' own leases do
+/// not expire.
+async fn start_with_short_retention() -> Cluster {
     let mut cluster = Cluster::start(0).await;
     for _ in 0..2 {
         let kv = Arc::new(cluster.kv.clone());
@@ -28,7 +29,7 @@ async fn short() -> Cluster {
     cluster
 }
 
-/// Waits until this many of the runs and tokens have no lease.
+/// Waits until exactly `records` runs and tokens are *held*: they have no lease, so their retention has not started.
 async fn until_held(cluster: &Cluster, records: usize) {
     let is_held = |kv: &meta_types::KeyValue| {
         kv.lease == 0 && (kv.key.starts_with(b"/run/") || kv.key.starts_with(b"/run-token/"))
@@ -53,7 +54,7 @@ async fn assert_replayed(cluster: &Cluster, body: &str) {
 
 #[tokio::test]
 async fn the_retention_starts_when_the_job_ends() {
-    let cluster = short().await;
+    let cluster = start_with_short_retention().await;
     let (body, job) = live_run(&cluster).await;
     cluster.kv.advance(Duration::from_secs(9));
     assert_eq!(cluster.get(1, "/run-async/t").await.status, 200);
@@ -68,13 +69,14 @@ async fn the_retention_starts_when_the_job_ends() {
 }
 
 #[tokio::test]
-async fn the_run_that_an_earlier_release_completed_is_held_while_its_job_lives() {
-    let cluster = short().await;
+async fn a_run_completed_by_an_earlier_release_is_kept_while_its_job_runs() {
+    let cluster = start_with_short_retention().await;
     let (body, _) = live_run(&cluster).await;
+    // An earlier release attached the lease when the run completed. The dispatcher must detach it again.
     let lease = cluster.kv.grant(HOUR).id;
-    let as_released =
+    let as_earlier_release =
         |key: &'static str| Op::put_leased(key, cluster.record(key).replace(r#","held":true"#, ""), lease);
-    let success = vec![as_released("/run/t"), as_released("/run-token/t")];
+    let success = vec![as_earlier_release("/run/t"), as_earlier_release("/run-token/t")];
     cluster.kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
     until_held(&cluster, 2).await;
     cluster.kv.revoke(lease);
@@ -84,22 +86,23 @@ async fn the_run_that_an_earlier_release_completed_is_held_while_its_job_lives()
 }
 
 #[test]
-fn details_are_kept_for_a_day_and_ids_for_a_week_and_never_the_other_way_round() {
+fn details_default_to_a_day_and_tokens_to_a_week_and_tokens_never_expire_first() {
     let options = DispatcherOptions::default();
     assert_eq!((options.run_retention, options.token_retention), (24 * HOUR, 7 * 24 * HOUR));
     assert_eq!(options.check(), Ok(()));
-    for (run, token, is_fine) in [(2, 1, false), (0, 1, false), (1, 1, true), (2, 0, true), (0, 0, true)] {
+    for (run, token, is_valid) in [(2, 1, false), (0, 1, false), (1, 1, true), (2, 0, true), (0, 0, true)] {
         let retention = |hours| HOUR * hours;
         let (run_retention, token_retention) = (retention(run), retention(token));
         let options = DispatcherOptions { run_retention, token_retention, ..DispatcherOptions::default() };
-        assert_eq!(options.check().is_ok(), is_fine, "{run} {token}");
+        assert_eq!(options.check().is_ok(), is_valid, "{run} {token}");
     }
 }
 
-/// The whole life of an id: details, then 410 with the outcome, then nothing. Retries are answered as long as it lives.
+/// Follows a trigger id through its life cycle: 200 with details, then 410 with the outcome, then 404. Retries are
+/// replayed for as long as the token exists.
 #[tokio::test]
-async fn when_the_details_are_gone_the_outcome_and_its_time_are_still_told() {
-    let cluster = short().await;
+async fn after_the_details_expire_the_outcome_and_its_time_are_still_returned() {
+    let cluster = start_with_short_retention().await;
     cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = |class: &str| json!({ "triggerId": class, "jarId": jar, "entryClass": class }).to_string();
@@ -115,8 +118,8 @@ async fn when_the_details_are_gone_the_outcome_and_its_time_are_still_told() {
     let at = records::time::rfc3339(finished.json["run"]["completed-at"].as_u64().unwrap());
     let gone = cluster.get(1, "/run-async/Finish").await;
     assert_eq!(gone.status, 410, "{}", gone.text);
-    let says = format!("run \"Finish\" completed at {at}: job {job} was created");
-    assert!(gone.error().starts_with(&says), "{}", gone.text);
+    let message = format!("run \"Finish\" completed at {at}: job {job} was created");
+    assert!(gone.error().starts_with(&message), "{}", gone.text);
     assert_eq!(gone.json["operation"], finished.json["operation"]);
     assert_eq!(gone.json["run"]["completed-at"], finished.json["run"]["completed-at"]);
     let gone = cluster.get(0, "/run-async/Throw?wait=60s").await;
@@ -124,17 +127,17 @@ async fn when_the_details_are_gone_the_outcome_and_its_time_are_still_told() {
     assert!(gone.error().contains("no job was created: MAIN_FAILED: exit code 1"), "{}", gone.text);
     assert_eq!(cluster.get(0, "/run-async").await.json, json!([]));
 
-    // A retry finds the first answer; a different request is refused with what the id was used for.
+    // A retry gets the original response. A different request is rejected, and the error describes the original one.
     let again = cluster.post(1, "/run-async", &body("Finish")).await;
     assert_eq!((again.status, again.text.as_str()), (200, r#"{"request-id":"Finish"}"#));
     assert_eq!(again.headers["idempotency-replayed"], "true");
     let other = json!({ "triggerId": "Finish", "jarId": jar, "entryClass": "Other" }).to_string();
-    let refused = cluster.post(1, "/run-async", &other).await;
-    assert_eq!(refused.status, 409);
-    assert!(refused.error().contains("that d1 admitted at 20"), "{}", refused.text);
-    assert!(refused.error().ends_with("these fields differ: entryClass"), "{}", refused.text);
+    let rejected = cluster.post(1, "/run-async", &other).await;
+    assert_eq!(rejected.status, 409);
+    assert!(rejected.error().contains("that d1 admitted at 20"), "{}", rejected.text);
+    assert!(rejected.error().ends_with("these fields differ: entryClass"), "{}", rejected.text);
 
-    // Deleted, it is refused at all.
+    // After a DELETE, even an identical retry is rejected.
     assert_eq!(cluster.delete(1, "/run-async/Throw").await.status, 200);
     let deleted = cluster.get(0, "/run-async/Throw").await;
     assert_eq!(
@@ -143,34 +146,34 @@ async fn when_the_details_are_gone_the_outcome_and_its_time_are_still_told() {
         "{}",
         deleted.text
     );
-    let refused = cluster.post(0, "/run-async", &body("Throw")).await;
+    let rejected = cluster.post(0, "/run-async", &body("Throw")).await;
     assert_eq!(
-        (refused.status, refused.error().contains("was deleted at 20")),
+        (rejected.status, rejected.error().contains("was deleted at 20")),
         (409, true),
         "{}",
-        refused.text
+        rejected.text
     );
 
-    // Past its own retention the id is as good as new.
+    // After the token has expired, the trigger id can be used for a new run.
     cluster.kv.advance(Duration::from_secs(8));
     assert_eq!(cluster.count("/run-token/"), 0);
     assert_eq!(cluster.get(0, "/run-async/Finish").await.status, 404);
-    let anew = cluster.post(0, "/run-async", &body("Finish")).await;
+    let resubmitted = cluster.post(0, "/run-async", &body("Finish")).await;
     assert_eq!(
-        (anew.status, anew.headers.contains_key("idempotency-replayed")),
+        (resubmitted.status, resubmitted.headers.contains_key("idempotency-replayed")),
         (200, false),
         "{}",
-        anew.text
+        resubmitted.text
     );
     let second = cluster.get(0, "/run-async/Finish").await;
     assert_ne!(second.json["run"]["jobid"], json!(job));
     cluster.stop().await;
 }
 
-/// Asked all the time while the store forgets: 200 until then, 410 from then on, and never that there was no such run.
+/// Polls continuously while the details expire. The status must change from 200 directly to 410.
 #[tokio::test]
-async fn nobody_is_told_that_there_was_no_run_while_details_go_under_load() {
-    let cluster = short().await;
+async fn polling_a_run_while_its_details_expire_never_returns_404() {
+    let cluster = start_with_short_retention().await;
     cluster.node("n1", 4).await;
     let jar = cluster.upload().await;
     let triggers: Vec<String> = (0..20).map(|n| format!("T{n}")).collect();
@@ -182,25 +185,29 @@ async fn nobody_is_told_that_there_was_no_run_while_details_go_under_load() {
         cluster.completed(0, trigger).await;
     }
     until_held(&cluster, 0).await;
-    let ask = |trigger: String| {
+    let poll = |trigger: String| {
         let cluster = &cluster;
         async move {
-            let mut told = Vec::new();
-            while told.last() != Some(&410) {
-                let answer = cluster.get(told.len() % 2, &format!("/run-async/{trigger}")).await;
-                told.push(answer.status);
-                assert!([200, 410].contains(&answer.status), "{}", answer.text);
-                if told.len() == 5 {
-                    // Every asker is in the middle of it. One lease after the other goes.
+            let mut statuses = Vec::new();
+            while statuses.last() != Some(&410) {
+                let response = cluster.get(statuses.len() % 2, &format!("/run-async/{trigger}")).await;
+                statuses.push(response.status);
+                assert!([200, 410].contains(&response.status), "{}", response.text);
+                if statuses.len() == 5 {
+                    // Each poller advances the clock a little, so the leases expire while the others are polling.
                     cluster.kv.advance(Duration::from_millis(250));
                 }
                 tokio::task::yield_now().await;
             }
-            told.len()
+            statuses.len()
         }
     };
-    let asked = tokio::time::timeout(crate::support::PATIENCE, join_all(triggers.into_iter().map(ask)));
-    let asked = asked.await.expect("all of them go");
-    assert!(asked.iter().all(|times| *times > 1), "its details were told before: {asked:?}");
+    let poll_counts =
+        tokio::time::timeout(crate::support::WAIT_TIMEOUT, join_all(triggers.into_iter().map(poll)));
+    let poll_counts = poll_counts.await.expect("the details of every run expire");
+    assert!(
+        poll_counts.iter().all(|count| *count > 1),
+        "each run must return its details first: {poll_counts:?}"
+    );
     cluster.stop().await;
 }

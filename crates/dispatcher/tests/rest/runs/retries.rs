@@ -1,4 +1,5 @@
-//! Retries: what an equal one gets, what a different one is told, whatever has changed meanwhile.
+//! Tests idempotent submission. An identical retry is replayed, even if the cluster has changed meanwhile. A different
+//! request with the same trigger id is rejected.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use crate::support::http::Part;
 use crate::support::{Cluster, hello_jar};
 
 #[tokio::test]
-async fn an_equal_retry_says_that_it_is_one() {
+async fn an_identical_retry_has_the_idempotency_replayed_header() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -20,14 +21,14 @@ async fn an_equal_retry_says_that_it_is_one() {
         assert_eq!((again.status, &again.text), (200, &first.text));
         assert_eq!(again.headers["idempotency-replayed"], "true");
     }
-    // One without an id is never a retry.
+    // A request without a trigger id is never a retry.
     let other = cluster.post(0, "/run-async", &json!({ "jarId": jar }).to_string()).await;
     assert_eq!((other.status, other.headers.get("idempotency-replayed")), (200, None));
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_different_one_is_told_what_differs_and_where_and_when_the_first_was_taken() {
+async fn a_different_request_gets_the_differing_fields_and_the_original_admission() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;
@@ -37,10 +38,10 @@ async fn a_different_one_is_told_what_differs_and_where_and_when_the_first_was_t
     assert_eq!(run.json["run"]["accepted-by"], "d2");
     let at = records::time::rfc3339(run.json["run"]["accepted-at"].as_u64().unwrap());
     let other = json!({ "triggerId": "T1", "jarId": jar, "parallelism": 2, "programArgs": "x" }).to_string();
-    let refused = cluster.post(0, "/run-async", &other).await;
-    assert_eq!((refused.status, refused.headers.get("retry-after")), (409, None));
+    let rejected = cluster.post(0, "/run-async", &other).await;
+    assert_eq!((rejected.status, rejected.headers.get("retry-after")), (409, None));
     assert_eq!(
-        refused.error(),
+        rejected.error(),
         format!(
             "DIFFERENT: triggerId T1 was used for a different request that d2 admitted at {at}; these fields differ: \
              programArgs, parallelism"
@@ -50,7 +51,7 @@ async fn a_different_one_is_told_what_differs_and_where_and_when_the_first_was_t
 }
 
 #[tokio::test]
-async fn what_is_empty_is_the_same_as_what_is_absent() {
+async fn an_empty_field_equals_an_absent_field() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -76,9 +77,10 @@ async fn what_is_empty_is_the_same_as_what_is_absent() {
     cluster.stop().await;
 }
 
-/// A retry is compared as it was stated, before defaults apply, and by an id or a digest that outlives the JAR.
+/// A retry is compared as the client sent it, before defaults apply. Its JAR is compared by id or digest, which the run
+/// stores.
 #[tokio::test]
-async fn a_retry_is_equal_though_the_jar_is_deleted_and_the_defaults_are_others() {
+async fn a_retry_is_replayed_after_its_jar_is_deleted_and_under_other_defaults() {
     let mut cluster = Cluster::start(1).await;
     let kv = Arc::new(cluster.kv.clone());
     cluster.add_dispatcher_with(kv, |options| options.parallelism = 3).await;
@@ -98,46 +100,50 @@ async fn a_retry_is_equal_though_the_jar_is_deleted_and_the_defaults_are_others(
     };
     let again = cluster.post(1, "/run-async", &body("T1")).await;
     assert_eq!((again.status, &again.headers["idempotency-replayed"]), (200, &"true".parse().unwrap()));
-    assert_eq!(parallelism("T1").await, Some(1), "it keeps what it got");
+    assert_eq!(parallelism("T1").await, Some(1), "the run keeps its original default");
     assert_eq!(cluster.post(1, "/run-async", &body("T2")).await.status, 200);
     assert_eq!(parallelism("T2").await, Some(3));
-    // Who states what the default is asks for something else.
-    let stated =
+    // A request that sets the default value explicitly is a different request.
+    let explicit =
         json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Forever", "parallelism": 1 }).to_string();
-    let refused = cluster.post(0, "/run-async", &stated).await;
+    let rejected = cluster.post(0, "/run-async", &explicit).await;
     assert_eq!(
-        (refused.status, refused.error().ends_with("differ: parallelism")),
+        (rejected.status, rejected.error().ends_with("differ: parallelism")),
         (409, true),
         "{}",
-        refused.text
+        rejected.text
     );
 
     assert_eq!(cluster.delete(0, &format!("/jars/{jar}")).await.status, 200);
-    assert_eq!(cluster.post(0, "/run-async", &body("T3")).await.status, 404, "nothing new can run on it");
+    assert_eq!(
+        cluster.post(0, "/run-async", &body("T3")).await.status,
+        404,
+        "a new run cannot use the deleted JAR"
+    );
     let again = cluster.post(1, "/run-async", &body("T1")).await;
     assert_eq!(again.headers["idempotency-replayed"], "true", "{}", again.text);
     let bytes = hello_jar();
-    let along = [
+    let attached = [
         Part::text("triggerId", "T1"),
         Part::text("entryClass", "Forever"),
         Part::file("f", "h.jar", &bytes),
     ];
-    let again = cluster.post_multipart(1, "/run-async", &along).await;
+    let again = cluster.post_multipart(1, "/run-async", &attached).await;
     assert_eq!(again.headers["idempotency-replayed"], "true", "{}", again.text);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_setting_of_the_job_that_cannot_be_is_refused_before_anything_is_stored() {
+async fn an_invalid_job_setting_is_rejected_before_anything_is_stored() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
     let configuration = json!({ "engine.process.created": "maybe" });
     let body = json!({ "triggerId": "T1", "jarId": jar, "flinkConfiguration": configuration }).to_string();
-    let refused = cluster.post(0, "/run-async", &body).await;
-    assert_eq!((refused.status, cluster.count("/run/")), (400, 0), "{}", refused.text);
-    assert!(refused.error().contains("expected \"started\" or \"signal\""), "{}", refused.text);
-    // The same in the query, where an object is JSON.
+    let rejected = cluster.post(0, "/run-async", &body).await;
+    assert_eq!((rejected.status, cluster.count("/run/")), (400, 0), "{}", rejected.text);
+    assert!(rejected.error().contains("expected \"started\" or \"signal\""), "{}", rejected.text);
+    // A valid value is accepted, here as JSON in the query.
     let query = format!(
         "/run-async?jarId={jar}&flinkConfiguration=%7B%22engine.process.created%22%3A%22signal%22%7D"
     );

@@ -1,4 +1,4 @@
-//! Tests submissions and placement on a store whose writes take as long as with syncs of a second.
+//! Tests submissions and placement on a store whose writes are as slow as with an fsync latency of one second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,20 +20,21 @@ async fn with_waiting_runs(dispatchers: usize, runs: usize) -> (Cluster, Arc<Fau
         cluster.add_dispatcher(store.clone()).await;
     }
     cluster.node("holder", 0).await;
-    let (jar, mut body) = (cluster.upload().await, String::new());
+    let jar = cluster.upload().await;
+    let mut body = String::new();
     for number in 0..runs {
         body = json!({ "triggerId": format!("T{number}"), "jarId": jar }).to_string();
         assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
     }
     tokio::time::pause();
-    // Until the wait reasons are written.
+    // Let the dispatchers write the wait reasons before the store slows down.
     sleep(Duration::from_secs(5)).await;
     store.slow_writes(WRITE_TIME);
     (cluster, store, body)
 }
 
 #[tokio::test]
-async fn a_repeated_request_is_recorded_after_its_response() {
+async fn a_retry_is_recorded_without_delaying_its_response() {
     let (cluster, _store, body) = with_waiting_runs(1, 1).await;
     let sent_at = Instant::now();
     assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
@@ -47,7 +48,7 @@ async fn a_repeated_request_is_recorded_after_its_response() {
 async fn a_batch_that_another_dispatcher_has_placed_is_not_retried_job_by_job() {
     let (cluster, store, _) = with_waiting_runs(2, 10).await;
     store.take_requests();
-    cluster.deaf_node("n", 10).await;
+    cluster.non_claiming_node("n", 10).await;
     sleep(WRITE_TIME * 12).await;
     let writes_a_job =
         |txn: &&Txn| txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(b"/job/")));

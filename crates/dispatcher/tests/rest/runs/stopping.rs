@@ -1,4 +1,5 @@
-//! A dispatcher that is told to stop: what came before is answered, what it drives goes on elsewhere at once.
+//! Tests the graceful shutdown of a dispatcher: it completes the requests in flight, and another dispatcher adopts its
+//! runs immediately.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +11,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, WAIT_TIMEOUT};
 
-/// How long a process that stops may take on a slow machine.
+/// The time allowed for a shutdown, which is generous for slow machines.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Two dispatchers; the first one takes one run at once and can be stopped alone.
-async fn two() -> (Cluster, Shutdown) {
+/// Starts two dispatchers. The first accepts one submission at a time, and the returned handle stops only that one.
+async fn start_two() -> (Cluster, Shutdown) {
     let mut cluster = Cluster::start(0).await;
     let (all, first) = (cluster.shutdown.clone(), Shutdown::new());
     cluster.shutdown = first.clone();
@@ -27,8 +28,8 @@ async fn two() -> (Cluster, Shutdown) {
     (cluster, first)
 }
 
-/// The same, and the first one hosts JobMasters in a directory of its own.
-async fn two_the_first_hosting() -> (Cluster, Shutdown, tempfile::TempDir) {
+/// Like [`start_two`], but the first dispatcher also hosts JobMasters in the returned directory.
+async fn start_two_with_first_hosting() -> (Cluster, Shutdown, tempfile::TempDir) {
     let mut cluster = Cluster::start(0).await;
     let (all, first) = (cluster.shutdown.clone(), Shutdown::new());
     cluster.shutdown = first.clone();
@@ -40,72 +41,78 @@ async fn two_the_first_hosting() -> (Cluster, Shutdown, tempfile::TempDir) {
 
 fn first_options(options: &mut DispatcherOptions) {
     options.run_submit_concurrent = 1;
-    // No lease runs out in these tests: what goes on was given back.
+    // The lease outlasts the test, so a run can move only if the dispatcher releases it.
     options.lease = Duration::from_secs(120);
 }
 
-/// Sends the head and the first half of a request.
-async fn begin(cluster: &Cluster, head: &str, half: &str) -> TcpStream {
+/// Sends the headers and the start of a request's body to the first dispatcher.
+async fn begin_request(cluster: &Cluster, head: &str, half: &str) -> TcpStream {
     let mut stream = TcpStream::connect(cluster.dispatchers[0].rest_address).await.unwrap();
     stream.write_all(format!("{head}\r\nhost: localhost\r\n\r\n{half}").as_bytes()).await.unwrap();
     stream
 }
 
-/// Returns when the first dispatcher reads the run that was begun: then it has no room for another.
-async fn until_taken(cluster: &Cluster) {
+/// Waits until the first dispatcher is reading a submission, which shows when it rejects another one with 503.
+async fn until_submission_in_flight(cluster: &Cluster) {
     let full = || async { (cluster.post(0, "/run-async", "nonsense").await.status == 503).then_some(()) };
     cluster.until(full).await;
 }
 
-/// A run T1 whose POST is half sent to the first dispatcher and taken by it, and the other half.
-async fn half_sent(cluster: &Cluster) -> (TcpStream, String) {
+/// Adds a node, and then calls [`send_half`].
+async fn add_node_and_send_half(cluster: &Cluster) -> (TcpStream, String) {
     cluster.node("n1", 1).await;
-    half_sent_to_those(cluster).await
+    send_half(cluster).await
 }
 
-/// The same with the nodes that are there.
-async fn half_sent_to_those(cluster: &Cluster) -> (TcpStream, String) {
+/// Sends half of the POST of run T1, and waits until the first dispatcher is reading it. Returns the connection and the
+/// rest of the body.
+async fn send_half(cluster: &Cluster) -> (TcpStream, String) {
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
     let (half, rest) = body.split_at(20);
     let head = format!("POST /run-async HTTP/1.1\r\ncontent-length: {}", body.len());
-    let stream = begin(cluster, &head, half).await;
-    until_taken(cluster).await;
+    let stream = begin_request(cluster, &head, half).await;
+    until_submission_in_flight(cluster).await;
     (stream, rest.to_owned())
 }
 
 async fn read_all(mut stream: TcpStream) -> String {
     let mut text = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut text)).await.expect("it answers and closes").unwrap();
+    timeout(WAIT_TIMEOUT, stream.read_to_string(&mut text))
+        .await
+        .expect("the dispatcher responds and closes the connection")
+        .unwrap();
     text
 }
 
-async fn refuses_connections(cluster: &Cluster) {
+async fn until_connections_refused(cluster: &Cluster) {
     let address = cluster.dispatchers[0].rest_address;
     cluster.until(|| async { TcpStream::connect(address).await.is_err().then_some(()) }).await;
 }
 
 /// A stopping dispatcher admits a POST that is in flight under its current registration, and another one adopts the run.
 #[tokio::test]
-async fn a_request_that_came_before_is_answered_and_its_run_goes_on_elsewhere() {
-    let (cluster, first) = two().await;
-    let sent = half_sent(&cluster).await;
-    is_answered_under_its_registration(&cluster, first, sent).await;
-    goes_on_elsewhere(cluster).await;
+async fn a_request_in_flight_completes_and_its_run_continues_on_another_dispatcher() {
+    let (cluster, first) = start_two().await;
+    let sent = add_node_and_send_half(&cluster).await;
+    stop_and_complete_request(&cluster, first, sent).await;
+    assert_run_completes_elsewhere(cluster).await;
 }
 
-/// The same where JobMasters are hosted: the node's registration is the dispatcher's.
+/// A dispatcher that hosts JobMasters shares one registration with its node.
 #[tokio::test]
-async fn a_request_that_came_before_to_a_dispatcher_that_hosts_is_answered_too() {
-    let (cluster, first, _directory) = two_the_first_hosting().await;
-    // Its own node takes the JAR: one that is not real never would.
-    let sent = half_sent_to_those(&cluster).await;
-    is_answered_under_its_registration(&cluster, first, sent).await;
+async fn a_request_in_flight_also_completes_on_a_hosting_dispatcher() {
+    let (cluster, first, _directory) = start_two_with_first_hosting().await;
+    // Add the fake node only later. The dispatcher's own node must store the JAR, because it cannot fetch from a fake
+    // one.
+    let sent = send_half(&cluster).await;
+    stop_and_complete_request(&cluster, first, sent).await;
     cluster.node("n1", 1).await;
-    goes_on_elsewhere(cluster).await;
+    assert_run_completes_elsewhere(cluster).await;
 }
 
-async fn is_answered_under_its_registration(
+/// Starts the shutdown, sends the rest of the request, and checks that it succeeds before the lease is revoked.
+async fn stop_and_complete_request(
     cluster: &Cluster,
     first: Shutdown,
     (mut stream, rest): (TcpStream, String),
@@ -114,42 +121,45 @@ async fn is_answered_under_its_registration(
         let first = first.clone();
         async move { first.finish(GRACE).await }
     });
-    refuses_connections(cluster).await;
+    until_connections_refused(cluster).await;
     let session = cluster.dispatchers[0].session.borrow().clone().expect("still registered");
-    // It keeps what the request came under.
-    let given_back = cluster.until(|| async { (!cluster.kv.keep_alive(session.lease)).then_some(()) });
-    assert!(timeout(Duration::from_millis(300), given_back).await.is_err());
+    // The dispatcher keeps its lease while the request is in flight.
+    let lease_revoked = cluster.until(|| async { (!cluster.kv.keep_alive(session.lease)).then_some(()) });
+    assert!(timeout(Duration::from_millis(300), lease_revoked).await.is_err());
     stream.write_all(rest.as_bytes()).await.unwrap();
-    let answer = read_all(stream).await;
-    assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.contains(r#"{"request-id":"T1"}"#), "{answer}");
-    assert_eq!(stopping.await.unwrap(), [""; 0], "nobody is late");
-    assert!(!cluster.kv.keep_alive(session.lease), "the lease is given back");
+    let response = read_all(stream).await;
+    assert!(
+        response.starts_with("HTTP/1.1 200 OK") && response.contains(r#"{"request-id":"T1"}"#),
+        "{response}"
+    );
+    assert_eq!(stopping.await.unwrap(), [""; 0], "no task may miss the shutdown deadline");
+    assert!(!cluster.kv.keep_alive(session.lease), "the lease must be revoked");
 }
 
-async fn goes_on_elsewhere(cluster: Cluster) {
+async fn assert_run_completes_elsewhere(cluster: Cluster) {
     assert_eq!(cluster.completed(1, "T1").await.json["run"]["accepted-by"], "d1");
     cluster.stop().await;
 }
 
-/// A request that takes longer than a stopping process may is told to go elsewhere, and nothing of it is stored.
+/// The body arrives after the dispatcher has revoked its lease. The client is asked to retry, and no run is stored.
 #[tokio::test]
-async fn what_comes_too_late_is_sent_elsewhere() {
-    let (cluster, first) = two().await;
-    let (mut stream, rest) = half_sent(&cluster).await;
+async fn a_request_that_outlasts_the_shutdown_gets_503() {
+    let (cluster, first) = start_two().await;
+    let (mut stream, rest) = add_node_and_send_half(&cluster).await;
     let session = cluster.dispatchers[0].session.borrow().clone().expect("registered");
     first.begin();
     cluster.until(|| async { (!cluster.kv.keep_alive(session.lease)).then_some(()) }).await;
     stream.write_all(rest.as_bytes()).await.unwrap();
-    let answer = read_all(stream).await;
-    assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("retry-after: 1"), "{answer}");
+    let response = read_all(stream).await;
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("retry-after: 1"), "{response}");
     assert_eq!(cluster.get(1, "/run-async/T1").await.status, 404);
     cluster.stop().await;
 }
 
 /// Another dispatcher adopts a stopping dispatcher's run without waiting for the lease to expire, and reports its result.
 #[tokio::test]
-async fn its_runs_are_adopted_at_once_and_their_end_is_found() {
-    let (cluster, first) = two().await;
+async fn the_runs_of_a_stopped_dispatcher_are_adopted_immediately_and_complete() {
+    let (cluster, first) = start_two().await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Finish" }).to_string();
@@ -166,19 +176,19 @@ async fn its_runs_are_adopted_at_once_and_their_end_is_found() {
     cluster.stop().await;
 }
 
-/// Who waits is told what is known; the process does not wait for them.
+/// The shutdown does not wait for long polls or synchronous runs. They return the current state.
 #[tokio::test]
-async fn waits_end_with_it() {
-    let (cluster, first) = two().await;
+async fn a_shutdown_ends_long_polls_and_synchronous_runs() {
+    let (cluster, first) = start_two().await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Stuck" }).to_string();
     assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
     let close = "HTTP/1.1\r\nconnection: close";
-    let poll = begin(&cluster, &format!("GET /run-async/T1?wait=60s {close}"), "").await;
+    let poll = begin_request(&cluster, &format!("GET /run-async/T1?wait=60s {close}"), "").await;
     let body = r#"{"entryClass":"Block"}"#;
     let head = format!("POST /jars/{jar}/run {close}\r\ncontent-length: {}", body.len());
-    let sync = begin(&cluster, &head, body).await;
+    let sync = begin_request(&cluster, &head, body).await;
     cluster.until(|| async { (node.starts() == 2).then_some(()) }).await;
     first.begin();
     let poll = read_all(poll).await;

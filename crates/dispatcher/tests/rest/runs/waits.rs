@@ -1,13 +1,14 @@
-//! `GET /run-async/T?wait=`: the answer comes when there is something to say.
+//! Tests long polls with `GET /run-async/T?wait=DURATION`.
 
 use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::support::{Answer, Cluster};
+use crate::support::{Cluster, TestResponse};
 
-async fn blocked() -> (Cluster, String) {
+/// Starts a cluster with a run `T1` whose main() blocks. Also returns the JAR id.
+async fn start_with_blocked_run() -> (Cluster, String) {
     let cluster = Cluster::start(2).await;
     let node = cluster.node("n1", 1).await;
     let jar = cluster.upload().await;
@@ -17,12 +18,12 @@ async fn blocked() -> (Cluster, String) {
     (cluster, jar)
 }
 
-fn revision(answer: &Answer) -> i64 {
-    answer.json["run"]["revision"].as_i64().unwrap_or_else(|| panic!("{}", answer.text))
+fn revision(response: &TestResponse) -> i64 {
+    response.json["run"]["revision"].as_i64().unwrap_or_else(|| panic!("{}", response.text))
 }
 
 #[tokio::test]
-async fn it_answers_when_the_run_is_completed() {
+async fn a_long_poll_returns_when_the_run_completes() {
     let cluster = Cluster::start(2).await;
     cluster.node("n1", 0).await;
     let jar = cluster.upload().await;
@@ -30,48 +31,51 @@ async fn it_answers_when_the_run_is_completed() {
     cluster.post(0, "/run-async", &body).await;
     let waiting = cluster.get(1, "/run-async/T1?wait=60s");
     let mut waiting = Box::pin(waiting);
-    // Nothing can run it yet: there is nothing to say.
+    // No node has a slot yet, so the poll must keep waiting.
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut waiting).await.is_err());
     cluster.node("n2", 1).await;
-    let done = tokio::time::timeout(crate::support::PATIENCE, waiting).await.expect("woken");
+    let done = tokio::time::timeout(crate::support::WAIT_TIMEOUT, waiting)
+        .await
+        .expect("the completion ends the poll");
     assert_eq!((done.status, &done.json["status"]["id"]), (200, &json!("COMPLETED")), "{}", done.text);
-    // Completed before: at once.
+    // A poll of a completed or unknown run returns immediately.
     let again =
-        tokio::time::timeout(crate::support::PATIENCE, cluster.get(0, "/run-async/T1?wait=60s")).await;
-    assert_eq!(again.expect("at once").json["status"]["id"], "COMPLETED");
+        tokio::time::timeout(crate::support::WAIT_TIMEOUT, cluster.get(0, "/run-async/T1?wait=60s")).await;
+    assert_eq!(again.expect("the poll does not wait").json["status"]["id"], "COMPLETED");
     let unknown =
-        tokio::time::timeout(crate::support::PATIENCE, cluster.get(0, "/run-async/none?wait=60s")).await;
-    assert_eq!(unknown.expect("at once").status, 404);
+        tokio::time::timeout(crate::support::WAIT_TIMEOUT, cluster.get(0, "/run-async/none?wait=60s")).await;
+    assert_eq!(unknown.expect("the poll does not wait").status, 404);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn past_its_time_it_answers_how_far_the_run_is() {
-    let (cluster, _) = blocked().await;
-    let asked = Instant::now();
-    let answer = cluster.get(1, "/run-async/T1?wait=300ms").await;
+async fn a_long_poll_that_times_out_returns_the_current_status() {
+    let (cluster, _) = start_with_blocked_run().await;
+    let started_at = Instant::now();
+    let response = cluster.get(1, "/run-async/T1?wait=300ms").await;
     assert_eq!(
-        (answer.status, &answer.json["status"]["id"]),
+        (response.status, &response.json["status"]["id"]),
         (200, &json!("IN_PROGRESS")),
         "{}",
-        answer.text
+        response.text
     );
-    assert!(asked.elapsed() >= Duration::from_millis(300));
+    assert!(started_at.elapsed() >= Duration::from_millis(300));
     cluster.stop().await;
 }
 
-/// With the revision of an earlier answer, every change of the run or its job behind it is told, one not before it.
+/// With the revision of an earlier response, a poll returns for any later change of the run or its job, and for no
+/// earlier one.
 #[tokio::test]
-async fn with_a_revision_it_answers_at_the_next_change() {
-    let (cluster, jar) = blocked().await;
+async fn a_long_poll_with_a_revision_returns_at_the_next_change() {
+    let (cluster, jar) = start_with_blocked_run().await;
     let launching = || async {
-        // The phase is shown before it is written, and the write is a change.
+        // The response shows the phase before it is stored. Wait for that write too, because it would count as a change.
         let is_written = cluster.record("/run/T1").contains("LAUNCHING");
-        let answer = cluster.get(0, "/run-async/T1").await;
-        (is_written && answer.json["run"]["phase"] == "LAUNCHING").then_some(answer)
+        let response = cluster.get(0, "/run-async/T1").await;
+        (is_written && response.json["run"]["phase"] == "LAUNCHING").then_some(response)
     };
     let known = revision(&cluster.until(launching).await);
-    // Other runs are no change of this one.
+    // Another run advances the store's revision, but is not a change of this run.
     let other = json!({ "triggerId": "T2", "jarId": jar, "entryClass": "Block" }).to_string();
     assert_eq!(cluster.post(0, "/run-async", &other).await.status, 200);
     let quiet = cluster.get(1, &format!("/run-async/T1?wait=300ms&revision={known}")).await;
@@ -79,26 +83,31 @@ async fn with_a_revision_it_answers_at_the_next_change() {
     let path = format!("/run-async/T1?wait=60s&revision={}", revision(&quiet));
     let mut waiting = Box::pin(cluster.get(1, &path));
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut waiting).await.is_err(), "nothing changed");
-    // A wish to cancel is a change of the job.
+    // A cancel request is a change of the job.
     let job = quiet.json["run"]["jobid"].as_str().unwrap();
     assert_eq!(cluster.send(0, "PATCH", &format!("/jobs/{job}"), &[], vec![]).await.status, 202);
-    let changed = tokio::time::timeout(crate::support::PATIENCE, waiting).await.expect("woken");
+    let changed = tokio::time::timeout(crate::support::WAIT_TIMEOUT, waiting)
+        .await
+        .expect("the cancel request ends the poll");
     assert_eq!(changed.status, 200, "{}", changed.text);
-    // What is missed between two questions is told by the second.
+    // A change between two polls is not missed: the second poll returns immediately.
     let path = format!("/run-async/T1?wait=60s&revision={known}");
-    let missed =
-        tokio::time::timeout(crate::support::PATIENCE, cluster.get(0, &path)).await.expect("at once");
+    let missed = tokio::time::timeout(crate::support::WAIT_TIMEOUT, cluster.get(0, &path))
+        .await
+        .expect("the poll does not wait");
     assert_eq!(missed.status, 200);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_run_that_is_deleted_meanwhile_ends_the_wait() {
-    let (cluster, _) = blocked().await;
+async fn deleting_a_run_ends_its_long_poll() {
+    let (cluster, _) = start_with_blocked_run().await;
     let mut waiting = Box::pin(cluster.get(1, "/run-async/T1?wait=60s"));
     assert!(tokio::time::timeout(Duration::from_millis(100), &mut waiting).await.is_err());
     assert_eq!(cluster.delete(0, "/run-async/T1").await.status, 200);
-    let gone = tokio::time::timeout(crate::support::PATIENCE, waiting).await.expect("woken");
+    let gone = tokio::time::timeout(crate::support::WAIT_TIMEOUT, waiting)
+        .await
+        .expect("the deletion ends the poll");
     assert_eq!((gone.status, gone.error().contains("deleted")), (404, true), "{}", gone.text);
     cluster.stop().await;
 }

@@ -1,5 +1,5 @@
-//! A node that takes packages and claims jobs through the planners, as a real one does, and pretends to run
-//! them. What a job does is said by its entry class.
+//! A fake node. It stores packages and claims jobs with the same transactions as a real node, but only simulates the
+//! jobs. A job's entry class selects the simulated behaviour: see `FakeNode::run`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use records::record::{
     Copy, CopyState, Exit, Job, JobState, Manifest, ManifestFile, Node, NodeRef, Policy, Role, Unit,
     UnitOrigin, UnitState,
 };
-use records::{JobId, Scope, Steps, UnitId, carry_out};
+use records::{JobId, Scope, TxnBuilder, UnitId, commit};
 use serde_json::{Value, json};
 
-/// The node; clones share it.
+/// A handle to a fake node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct FakeNode(Arc<Inner>);
 
@@ -39,14 +39,14 @@ struct Inner {
     /// How often main() was started, by job.
     starts: Mutex<BTreeMap<JobId, usize>>,
     puts: AtomicUsize,
-    /// What the next PUT of a package answers instead.
-    refuse: Mutex<Option<(u16, String)>>,
+    /// The status and error text for the next PUT of a package. With status 0, the PUT hangs.
+    next_put_error: Mutex<Option<(u16, String)>>,
 }
 
 impl FakeNode {
-    /// A node that claims what is placed on it.
+    /// Starts a node that claims the jobs that are placed on it.
     pub async fn start(kv: MemKv, name: &str, slots: u32, shutdown: Shutdown) -> Self {
-        let node = Self::deaf(kv, name, slots, shutdown.clone()).await;
+        let node = Self::start_non_claiming(kv, name, slots, shutdown.clone()).await;
         let claiming = node.clone();
         let end = shutdown.token();
         tokio::spawn(async move {
@@ -55,8 +55,8 @@ impl FakeNode {
         node
     }
 
-    /// A node that takes packages and never claims a job.
-    pub async fn deaf(kv: MemKv, name: &str, slots: u32, shutdown: Shutdown) -> Self {
+    /// Starts a node that accepts packages but never claims a job.
+    pub async fn start_non_claiming(kv: MemKv, name: &str, slots: u32, shutdown: Shutdown) -> Self {
         let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let lease = kv.grant(Duration::from_secs(15)).id;
@@ -78,15 +78,14 @@ impl FakeNode {
         };
         node.advertise(records::record::Capability::INDEXES);
         let request = Register { name: name.into(), node, lease };
-        let me =
-            carry_out(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().answer;
+        let me = commit(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().result;
         let inner = Inner {
             kv,
             me,
             lease,
             starts: Mutex::default(),
             puts: AtomicUsize::new(0),
-            refuse: Mutex::default(),
+            next_put_error: Mutex::default(),
         };
         let node = Self(Arc::new(inner));
         let app = Router::new()
@@ -109,27 +108,27 @@ impl FakeNode {
         self.0.me.clone()
     }
 
-    /// How often main() was started here, all jobs together.
+    /// Returns how often this node has started main(), over all jobs.
     pub fn starts(&self) -> usize {
         self.0.starts.lock().values().sum()
     }
 
-    /// How many packages were sent here.
+    /// Returns how many PUTs of packages this node has received.
     pub fn puts(&self) -> usize {
         self.0.puts.load(Ordering::SeqCst)
     }
 
-    /// The next PUT of a package is refused.
-    pub fn refuse_next(&self, status: u16, text: &str) {
-        *self.0.refuse.lock() = Some((status, text.to_owned()));
+    /// Makes the next PUT of a package fail with this status and error text.
+    pub fn reject_next_put(&self, status: u16, text: &str) {
+        *self.0.next_put_error.lock() = Some((status, text.to_owned()));
     }
 
-    /// The next PUT of a package is not answered.
-    pub fn freeze_next(&self) {
-        self.refuse_next(0, "");
+    /// Makes the next PUT of a package hang.
+    pub fn hang_next_put(&self) {
+        self.reject_next_put(0, "");
     }
 
-    /// The node is gone: its lease has run out.
+    /// Simulates the loss of the node by revoking its lease.
     pub fn die(&self) {
         self.0.kv.revoke(self.0.lease);
     }
@@ -143,10 +142,10 @@ impl FakeNode {
             let view = records::View::load(kv, Scope::jobs()).await.unwrap();
             for (job, _) in claimable(&view, &self.0.me).unwrap() {
                 let (me, lease) = (&self.0.me, self.0.lease);
-                let claimed = carry_out(kv, &Scope::jobs(), |view| claim(view, &job, me, lease)).await;
+                let claimed = commit(kv, &Scope::jobs(), |view| claim(view, &job, me, lease)).await;
                 let Ok(claimed) = claimed else { continue };
                 let node = self.clone();
-                tokio::spawn(async move { node.run(job, claimed.answer).await });
+                tokio::spawn(async move { node.run(job, claimed.result).await });
             }
             let _ = tokio::time::timeout(Duration::from_millis(500), watcher.batches.next()).await;
         }
@@ -159,7 +158,7 @@ impl FakeNode {
         self.begin_uses(&id, &job, epoch).await;
         let packages: Vec<_> = job.packages().cloned().collect();
         let scope = Scope::start(&id, &packages, &self.0.me.node);
-        if carry_out(kv, &scope, |view| start_attempt(view, &id, epoch, 1)).await.is_err() {
+        if commit(kv, &scope, |view| start_attempt(view, &id, epoch, 1)).await.is_err() {
             self.end(&id, epoch, JobState::Canceled, false, "cancelled before it was started").await;
             return;
         }
@@ -177,11 +176,11 @@ impl FakeNode {
                 self.end(&id, epoch, JobState::Failed, false, text).await;
             }
             Some("Block") => self.until_cancelled(&id, epoch).await,
-            // Cannot be killed.
+            // Simulates a job that cannot be killed.
             Some("Stuck") => {}
             class => {
                 let scope = Scope::default().and_job(&id);
-                if carry_out(kv, &scope, |view| created(view, &id, epoch, 2)).await.is_err() {
+                if commit(kv, &scope, |view| created(view, &id, epoch, 2)).await.is_err() {
                     self.end(&id, epoch, JobState::Canceled, false, "").await;
                 } else if matches!(class, Some("Forever" | "ForeverJob")) {
                     self.until_cancelled(&id, epoch).await;
@@ -196,7 +195,7 @@ impl FakeNode {
 
     async fn begin_uses(&self, id: &JobId, job: &Job, epoch: i64) {
         for package in job.packages() {
-            let wish = BeginUse {
+            let request = BeginUse {
                 unit: package.unit.clone(),
                 op: package.op.clone(),
                 me: self.0.me.clone(),
@@ -209,19 +208,19 @@ impl FakeNode {
             };
             self.ensure_copy(&package.unit, &package.op).await;
             let scope = Scope::package(&package.unit).and_key(&JobOwnerKey::new(id));
-            carry_out(&self.0.kv, &scope, |view| begin_use(view, &wish)).await.unwrap();
+            commit(&self.0.kv, &scope, |view| begin_use(view, &request)).await.unwrap();
         }
     }
 
-    /// As if the package had been fetched from a peer.
+    /// Records a local copy of the package, as if the node had fetched it from a peer.
     async fn ensure_copy(&self, unit: &UnitId, op: &str) {
         let key = CopyKey::new(unit, &self.0.me.node);
         let copy = self.copy(op);
         let scope = Scope::default().and_key(&key);
-        carry_out(&self.0.kv, &scope, |view| match view.get(&key)? {
+        commit(&self.0.kv, &scope, |view| match view.get(&key)? {
             // A dispatcher may have asked this node to fetch a further copy.
             Some(found) if found.state != CopyState::Fetching => Ok(records::Plan::already(())),
-            _ => Ok(Steps::new().as_in(view, &key).put(&key, &copy).answer(())),
+            _ => Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &copy).returning(())),
         })
         .await
         .unwrap();
@@ -243,7 +242,7 @@ impl FakeNode {
 
     async fn until_cancelled(&self, id: &JobId, epoch: i64) {
         let range = KeyRange::one(JobCancelKey::new(id).encode());
-        // From the beginning: it may have come before.
+        // Watch from the first revision, because the cancel request may already exist.
         let request = WatchRequest { range, start_revision: 1, prev_kv: false };
         let mut watcher = self.0.kv.watch(request).await.unwrap();
         while let Some(Ok(batch)) = watcher.batches.next().await {
@@ -258,11 +257,11 @@ impl FakeNode {
         let ending = Ending { state, exit, created, retention: 0, now_ms: 3 };
         let scope = Scope::default().and_job(id);
         if state == JobState::Failed {
-            let wish = MainFailed { ending, ran_ms: 0, dice: 0 };
-            let _ = carry_out(&self.0.kv, &scope, |view| main_failed(view, id, epoch, &wish)).await;
+            let failure = MainFailed { ending, ran_ms: 0, dice: 0 };
+            let _ = commit(&self.0.kv, &scope, |view| main_failed(view, id, epoch, &failure)).await;
             return;
         }
-        let _ = carry_out(&self.0.kv, &scope, |view| ended(view, id, epoch, &ending)).await;
+        let _ = commit(&self.0.kv, &scope, |view| ended(view, id, epoch, &ending)).await;
     }
 }
 
@@ -280,15 +279,15 @@ async fn put_package(
         files.push(ManifestFile { path, size: content.len() as u64, hash, executable: false });
     }
     node.0.puts.fetch_add(1, Ordering::SeqCst);
-    let refusal = node.0.refuse.lock().take();
-    if let Some((status, text)) = refusal {
+    let error = node.0.next_put_error.lock().take();
+    if let Some((status, text)) = error {
         if status == 0 {
             std::future::pending::<()>().await;
         }
         return (StatusCode::from_u16(status).unwrap(), Json(json!({ "errors": [text] })));
     }
     let unit = UnitId::new(&name, &version).unwrap();
-    // Nobody reads the files of the others.
+    // Only a JAR gets a manifest, because no test reads the file list of another package.
     let is_jar = query["origin"] == "jar";
     let op = format!("{:032x}", rand::random::<u128>());
     let record = Unit {
@@ -318,31 +317,31 @@ async fn put_package(
     let copy = node.copy(&op);
     let manifest = Manifest { files, holders: vec![unit.to_string()], extra: Default::default() };
     let manifest_key = ManifestKey { digest: op };
-    let done = carry_out(&node.0.kv, &Scope::package(&unit), |_| {
-        let steps = Steps::new().absent(&key).put(&key, &record).put(&copy_key, &copy);
-        Ok(if is_jar { steps.put(&manifest_key, &manifest) } else { steps }.answer(()))
+    let done = commit(&node.0.kv, &Scope::package(&unit), |_| {
+        let txn = TxnBuilder::new().if_absent(&key).put(&key, &record).put(&copy_key, &copy);
+        Ok(if is_jar { txn.put(&manifest_key, &manifest) } else { txn }.returning(()))
     })
     .await;
     done.unwrap();
     (StatusCode::OK, Json(json!({ "name": name, "version": version, "status": "READY" })))
 }
 
-/// Answers what it was asked, as if the files of the nodes differed.
+/// Fails with 409, as if the nodes' files differed, and echoes the request's parameters.
 async fn register_package(
     Path((name, version)): Path<(String, String)>,
     Query(query): Query<BTreeMap<String, String>>,
 ) -> (StatusCode, Json<Value>) {
     let row = json!({ "node": "n1", "file": format!("{name}@{version}"), "state": "DIFFERENT" });
-    let answer = json!({ "errors": ["they differ"], "reason": "NOT_EQUAL", "rows": [row], "asked": query });
-    (StatusCode::CONFLICT, Json(answer))
+    let body = json!({ "errors": ["they differ"], "reason": "NOT_EQUAL", "rows": [row], "asked": query });
+    (StatusCode::CONFLICT, Json(body))
 }
 
-/// Bytes of output in one answer.
-const PIECE: usize = 10;
-/// What is not kept of standard error.
+/// The maximum number of output bytes in one response.
+const CHUNK_BYTES: usize = 10;
+/// The byte range of standard error that the node pretends to have dropped.
 const DROPPED: std::ops::Range<usize> = 25..35;
 
-/// One line, in pieces. Like a node of an earlier release, it rejects `since`.
+/// Serves one line of a job's output in chunks. Like a node of an earlier release, it rejects `since`.
 async fn output(
     Path((job, attempt, stream)): Path<(String, u32, String)>,
     Query(query): Query<BTreeMap<String, i64>>,
@@ -351,12 +350,12 @@ async fn output(
         return Err(StatusCode::BAD_REQUEST);
     }
     let line = format!("{stream} of attempt {attempt} of {job}\n");
-    let of = |name: &str| query.get(name).copied();
-    let mut from = match of("offset").unwrap_or(0) {
+    let parameter = |name: &str| query.get(name).copied();
+    let mut from = match parameter("offset").unwrap_or(0) {
         offset if offset < 0 => line.len().saturating_sub(offset.unsigned_abs() as usize),
         offset => (offset as usize).min(line.len()),
     };
-    let limit = of("limit").map_or(PIECE, |limit| PIECE.min(limit as usize));
+    let limit = parameter("limit").map_or(CHUNK_BYTES, |limit| CHUNK_BYTES.min(limit as usize));
     let mut end = line.len().min(from + limit);
     if stream == "stderr" && DROPPED.contains(&from) {
         from = DROPPED.end;

@@ -1,4 +1,4 @@
-//! Requests to a front without a port, bodies included.
+//! Sends HTTP requests to a dispatcher's REST service in process, without a socket.
 
 use axum::body::Body;
 use dispatcher::RestService;
@@ -7,28 +7,28 @@ use http_body_util::BodyExt;
 use serde_json::Value;
 use tower::ServiceExt;
 
-/// An answer.
+/// An HTTP response with its complete body. `json` is null if the body is not JSON.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub headers: http::HeaderMap,
     pub text: String,
     pub json: Value,
 }
 
-impl Answer {
-    /// A header as text.
+impl TestResponse {
+    /// Returns a header's value as text.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
-    /// The first error text.
+    /// Returns the first message in the body's `errors`.
     pub fn error(&self) -> &str {
         self.json["errors"][0].as_str().unwrap_or_else(|| panic!("no error in {}", self.text))
     }
 }
 
-/// One part of a form.
+/// One part of a multipart form.
 pub struct Part<'a> {
     pub field: &'a str,
     pub file_name: Option<&'a str>,
@@ -45,7 +45,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// Content type and body of a form.
+/// Returns the content type and the body of a multipart form.
 pub fn multipart(parts: &[Part<'_>]) -> (String, Vec<u8>) {
     let boundary = "----testBoundary7MA4YWxk";
     let mut body = Vec::new();
@@ -61,42 +61,42 @@ pub fn multipart(parts: &[Part<'_>]) -> (String, Vec<u8>) {
     (format!("multipart/form-data; boundary={boundary}"), body)
 }
 
-/// Sends a request through the whole front.
+/// Sends a request through the REST service, including its middleware.
 pub async fn send(
     service: &RestService,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: Vec<u8>,
-) -> Answer {
+) -> TestResponse {
     let mut request = Request::builder().method(method).uri(path);
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    answer(service, request.body(Body::from(body)).unwrap()).await
+    send_request(service, request.body(Body::from(body)).unwrap()).await
 }
 
-/// POSTs a body that comes piece by piece.
+/// POSTs a body that is streamed from `chunks`.
 pub fn send_stream(
     service: &RestService,
     path: &str,
-    pieces: tokio::sync::mpsc::Receiver<String>,
-) -> impl Future<Output = Answer> + use<> {
-    let pieces = futures_util::stream::unfold(pieces, |mut pieces| async move {
-        let piece = pieces.recv().await?;
-        Some((Ok::<_, std::io::Error>(piece), pieces))
+    chunks: tokio::sync::mpsc::Receiver<String>,
+) -> impl Future<Output = TestResponse> + use<> {
+    let chunks = futures_util::stream::unfold(chunks, |mut chunks| async move {
+        let chunk = chunks.recv().await?;
+        Some((Ok::<_, std::io::Error>(chunk), chunks))
     });
-    let request = Request::builder().method("POST").uri(path).body(Body::from_stream(pieces)).unwrap();
+    let request = Request::builder().method("POST").uri(path).body(Body::from_stream(chunks)).unwrap();
     let service = service.clone();
-    async move { answer(&service, request).await }
+    async move { send_request(&service, request).await }
 }
 
 /// Sends a prepared request.
-pub async fn answer(service: &RestService, request: Request<Body>) -> Answer {
+pub async fn send_request(service: &RestService, request: Request<Body>) -> TestResponse {
     let response = service.clone().oneshot(request).await.unwrap();
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes();
     let text = String::from_utf8_lossy(&bytes).into_owned();
     let json = serde_json::from_str(&text).unwrap_or(Value::Null);
-    Answer { status: parts.status.as_u16(), headers: parts.headers, text, json }
+    TestResponse { status: parts.status.as_u16(), headers: parts.headers, text, json }
 }

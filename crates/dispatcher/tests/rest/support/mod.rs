@@ -1,4 +1,4 @@
-//! Dispatchers over the store in memory, and nodes that only pretend to run jobs.
+//! A test cluster: real dispatchers over an in-memory store, and fake nodes that simulate jobs.
 
 pub mod fake_node;
 pub mod http;
@@ -14,15 +14,15 @@ use process_kit::Shutdown;
 use records::testing::{Caller, Roles};
 
 pub use fake_node::FakeNode;
-pub use http::{Answer, multipart};
+pub use http::{TestResponse, multipart};
 
-/// Longest wait of any test for any condition.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// The longest time that a test waits for any condition.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A new JAR's package is unreferenced for a moment. On a busy machine, a shorter grace period would remove it.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Some dispatchers on one store.
+/// Dispatchers that share one in-memory store.
 pub struct Cluster {
     pub kv: MemKv,
     pub dispatchers: Vec<Dispatcher>,
@@ -55,23 +55,23 @@ impl Cluster {
         }
     }
 
-    /// Adds a dispatcher that sees the store through `kv`.
+    /// Adds a dispatcher that accesses the store through `kv`.
     pub async fn add_dispatcher(&mut self, kv: Arc<dyn Kv>) {
         self.add_dispatcher_with(kv, |_| ()).await;
     }
 
-    /// Adds a dispatcher before a Flink cluster, on which jobs run by default.
-    pub async fn add_dispatcher_before_flink(&mut self, address: String) {
+    /// Adds a dispatcher that proxies the Flink cluster at `address` and runs jobs there by default.
+    pub async fn add_dispatcher_with_flink(&mut self, address: String) {
         self.add_flink_proxy(Arc::new(self.kv.clone()), address).await;
     }
 
-    /// Like [`Self::add_dispatcher_before_flink`], for a dispatcher that sees the store through `kv`.
+    /// Like [`Self::add_dispatcher_with_flink`], for a dispatcher that accesses the store through `kv`.
     pub async fn add_flink_proxy(&mut self, kv: Arc<dyn Kv>, address: String) {
         let host = HostConfig { flink_rest: vec![address], ..HostConfig::default() };
         self.add(kv, |options| options.restart.engine = "flink".into(), host).await;
     }
 
-    /// Adds a dispatcher with other options.
+    /// Adds a dispatcher whose options `change` has modified.
     pub async fn add_dispatcher_with(
         &mut self,
         kv: Arc<dyn Kv>,
@@ -94,11 +94,11 @@ impl Cluster {
         let kv = self.restrict(kv);
         let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
-        tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);
     }
 
-    /// Adds a dispatcher that hosts JobMasters, in a directory of its own. Packages are real there, only Java is missing.
+    /// Adds a dispatcher that hosts JobMasters, and returns its directory. It stores real packages, but has no Java.
     pub async fn host(&mut self, name: &str) -> tempfile::TempDir {
         self.host_with(name, |_| {}).await
     }
@@ -148,59 +148,64 @@ impl Cluster {
             java: "/no/such/java".into(),
             ..host
         };
-        assert!(!options.single_enable, "as before the split by default");
+        assert!(!options.single_enable, "`single_enable` must be off by default");
         let kv = Arc::new(self.kv.clone());
         let kv = self.restrict(kv);
         let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
-        tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);
         directory
     }
 
-    /// Where a dispatcher keeps uploads.
+    /// Returns the directory in which a dispatcher spools uploads.
     pub fn spool_of(&self, dispatcher: usize) -> std::path::PathBuf {
         self.spool.path().join(format!("d{}", dispatcher + 1))
     }
 
-    /// Starts a node.
+    /// Starts a fake node that claims and runs the jobs that are placed on it.
     pub async fn node(&self, name: &str, slots: u32) -> FakeNode {
         FakeNode::start(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }
 
     /// Starts a node that never claims a job.
-    pub async fn deaf_node(&self, name: &str, slots: u32) -> FakeNode {
-        FakeNode::deaf(self.kv.clone(), name, slots, self.shutdown.clone()).await
+    pub async fn non_claiming_node(&self, name: &str, slots: u32) -> FakeNode {
+        FakeNode::start_non_claiming(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }
 
-    /// Uploads examples/hello.jar through the first dispatcher; answers the jar id.
+    /// Uploads examples/hello.jar through the first dispatcher and returns the JAR id.
     pub async fn upload(&self) -> String {
         self.upload_as("hello.jar", &hello_jar()).await
     }
 
-    /// Uploads some bytes.
+    /// Uploads `bytes` as a JAR through the first dispatcher and returns the JAR id.
     pub async fn upload_as(&self, name: &str, bytes: &[u8]) -> String {
-        let answer =
+        let response =
             self.post_multipart(0, "/jars/upload", &[http::Part::file("jarfile", name, bytes)]).await;
-        assert_eq!(answer.status, 200, "{}", answer.text);
-        let path = answer.json["filename"].as_str().unwrap().to_owned();
+        assert_eq!(response.status, 200, "{}", response.text);
+        let path = response.json["filename"].as_str().unwrap().to_owned();
         path.rsplit('/').next().unwrap().to_owned()
     }
 
-    pub async fn get(&self, dispatcher: usize, path: &str) -> Answer {
+    pub async fn get(&self, dispatcher: usize, path: &str) -> TestResponse {
         self.send(dispatcher, "GET", path, &[], Vec::new()).await
     }
 
-    pub async fn delete(&self, dispatcher: usize, path: &str) -> Answer {
+    pub async fn delete(&self, dispatcher: usize, path: &str) -> TestResponse {
         self.send(dispatcher, "DELETE", path, &[], Vec::new()).await
     }
 
-    pub async fn post(&self, dispatcher: usize, path: &str, body: &str) -> Answer {
+    pub async fn post(&self, dispatcher: usize, path: &str, body: &str) -> TestResponse {
         let headers = [("content-type", "application/json")];
         self.send(dispatcher, "POST", path, &headers, body.as_bytes().to_vec()).await
     }
 
-    pub async fn post_multipart(&self, dispatcher: usize, path: &str, parts: &[http::Part<'_>]) -> Answer {
+    pub async fn post_multipart(
+        &self,
+        dispatcher: usize,
+        path: &str,
+        parts: &[http::Part<'_>],
+    ) -> TestResponse {
         let (content_type, body) = multipart(parts);
         self.send(dispatcher, "POST", path, &[("content-type", &content_type)], body).await
     }
@@ -212,50 +217,49 @@ impl Cluster {
         path: &str,
         headers: &[(&str, &str)],
         body: Vec<u8>,
-    ) -> Answer {
+    ) -> TestResponse {
         http::send(&self.dispatchers[dispatcher].service, method, path, headers, body).await
     }
 
     /// Polls a run until it is completed.
-    pub async fn completed(&self, dispatcher: usize, trigger: &str) -> Answer {
-        testkit::eventually_async(PATIENCE, "the run completes", || async {
-            let answer = self.get(dispatcher, &format!("/run-async/{trigger}")).await;
-            assert_eq!(answer.status, 200, "{}", answer.text);
-            if answer.json["status"]["id"] == "COMPLETED" {
-                return Ok(answer);
+    pub async fn completed(&self, dispatcher: usize, trigger: &str) -> TestResponse {
+        testkit::eventually_async(WAIT_TIMEOUT, "the run completes", || async {
+            let response = self.get(dispatcher, &format!("/run-async/{trigger}")).await;
+            assert_eq!(response.status, 200, "{}", response.text);
+            if response.json["status"]["id"] == "COMPLETED" {
+                return Ok(response);
             }
-            let job = answer.json["run"]["jobid"].as_str().unwrap_or_default();
-            Err(format!("{}: {}", answer.text, self.record(&format!("/job/{job}"))))
+            let job = response.json["run"]["jobid"].as_str().unwrap_or_default();
+            Err(format!("{}: {}", response.text, self.record(&format!("/job/{job}"))))
         })
         .await
     }
 
-    /// Polls until `look` finds something.
-    pub async fn until<T, F: Future<Output = Option<T>>>(&self, look: impl Fn() -> F) -> T {
-        let look = || async { look().await.ok_or_else(|| "not yet".to_owned()) };
-        testkit::eventually_async(PATIENCE, "what is looked for comes", look).await
+    /// Calls `poll` until it returns a value. Panics after [`WAIT_TIMEOUT`].
+    pub async fn until<T, F: Future<Output = Option<T>>>(&self, poll: impl Fn() -> F) -> T {
+        let poll = || async { poll().await.ok_or_else(|| "not yet".to_owned()) };
+        testkit::eventually_async(WAIT_TIMEOUT, "the polled condition holds", poll).await
     }
 
-    /// A record's text.
+    /// Returns the value of a key as text, or an empty string if the key does not exist.
     pub fn record(&self, key: &str) -> String {
         let snapshot = self.kv.snapshot();
         let found = snapshot.get(key.as_bytes());
         found.map_or_else(String::new, |kv| String::from_utf8_lossy(&kv.value).into_owned())
     }
 
-    /// Number of keys with a prefix. A node's last notice stays for as long as the node, and does not count.
+    /// Counts the keys with a prefix. Skips a node's last package notice, which exists for as long as the node does.
     pub fn count(&self, prefix: &str) -> usize {
         let all = self.kv.snapshot();
         all.scan(prefix.as_bytes()).filter(|kv| records::packages::noticed_package(kv).is_none()).count()
     }
 
-    /// Ends the dispatchers and nodes.
+    /// Stops the dispatchers and nodes.
     pub async fn stop(self) {
         self.shutdown.finish(Duration::from_secs(5)).await;
     }
 }
 
-/// The example's JAR.
 /// Returns the file with the key for secrets in `dir`, and creates it if it is missing.
 pub fn key_file(dir: &std::path::Path) -> std::path::PathBuf {
     let (path, mut keys) = (dir.join("secrets.key"), tls_kit::secrets::KeyRing::default());
@@ -266,6 +270,7 @@ pub fn key_file(dir: &std::path::Path) -> std::path::PathBuf {
     path
 }
 
+/// Returns the bytes of examples/hello.jar.
 pub fn hello_jar() -> Vec<u8> {
     std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar")).unwrap()
 }

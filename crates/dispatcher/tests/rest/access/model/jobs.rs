@@ -1,7 +1,9 @@
-//! Mixes applies, restarts, rollbacks, due times, transfers, withdrawals, expiry and reused job ids at random. After every
-//! step, no new job has a secret, a package or a state that its owner could not ask for.
+//! A model-based test of the rights of jobs. It applies random updates, restarts, rollbacks, scheduled runs, transfers,
+//! withdrawals, expiries and reused job ids. After every step, no new job may have a secret, package or savepoint that
+//! its owner could not request directly.
 //!
-//! The parent module checks what a user can ask for, so this model asks a dispatcher. It keeps the owners itself.
+//! The parent module verifies what a user may request, so this test queries a dispatcher for that. It tracks the owners
+//! itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,10 +27,10 @@ const STATES: [&str; 2] = [ALICES_JOB, EXPIRED_JOB];
 const SECRET: &str = "db";
 const PACKAGE: &str = "models";
 
-/// Who owns what, and who can ask for what.
+/// The owner of each object, and the secrets and packages that each owner may use.
 #[derive(Clone, Default)]
 struct Model {
-    /// By the path of a deployment or a schedule, or by the id of an application with state.
+    /// Keyed by the path of a deployment or schedule, or by the job id of an application that has state.
     owners: BTreeMap<String, String>,
     rights: BTreeSet<(String, &'static str)>,
 }
@@ -41,12 +43,12 @@ struct World {
     model: Model,
     versions: u32,
     checked_at: Revision,
-    /// Whether each kind of thing that a job has received was allowed.
+    /// Each kind of resource that a job has received, and whether the model allowed it.
     received: BTreeSet<(&'static str, bool)>,
 }
 
 #[tokio::test]
-async fn campaign_no_job_gets_what_its_owner_could_not_ask_for() {
+async fn campaign_no_job_gets_a_resource_that_its_owner_may_not_use() {
     let mut received = BTreeSet::new();
     for seed in 0..testkit::campaign_size(3, 6) {
         let mut world = Box::pin(World::start(seed)).await;
@@ -142,9 +144,9 @@ impl World {
         }
     }
 
-    /// `user` creates the object, and `caller` changes it.
+    /// Creates the object as `user` if it does not exist. Otherwise updates it as `caller`.
     async fn apply(&mut self, user: &str, caller: &str, object: &str) {
-        let mut run = self.any(&[with(SECRET), with(PACKAGE), with(PACKAGE), json!({})]);
+        let mut run = self.any(&[run_using(SECRET), run_using(PACKAGE), run_using(PACKAGE), json!({})]);
         run["programArgsList"] = json!([self.random.random::<u32>().to_string()]);
         let owner = self.model.owners.get(object).cloned();
         let caller = match owner.as_deref().map(|owner| owner.strip_prefix("team:")) {
@@ -156,7 +158,8 @@ impl World {
         if object.starts_with("schedules") {
             body["cron"] = "@yearly".into();
             body["overlap"] = "replace".into();
-            // A user who names state for another owner gives it to that owner.
+            // Only the user sets a savepoint here, because setting one for another owner would grant that owner access to
+            // it.
             if caller == user && self.random.random_bool(0.3) {
                 body["run"]["savepointPath"] = savepoint_of(self.any(&STATES)).into();
             }
@@ -174,7 +177,7 @@ impl World {
         self.site.secured.put(key, &record).await;
     }
 
-    /// The deployment then starts another job without a request.
+    /// Cancels the deployment's job, so that the deployment starts another one without any user's request.
     async fn fail_job(&self, deployment: &str) {
         let found = self.site.secured.call("admin", &format!("GET /{deployment}")).await;
         if let Some(job) = found.json["job"].as_str() {
@@ -182,6 +185,7 @@ impl World {
         }
     }
 
+    /// Uploads a new version of the package.
     async fn publish(&mut self) {
         self.versions += 1;
         let line = format!("PUT /icp/{PACKAGE}/{}.0.0?nodes=d1", self.versions);
@@ -193,12 +197,13 @@ impl World {
         if !self.send("admin", &format!("POST /teams/{team}/transfer?from={user}"), &json!({})).await {
             return;
         }
-        self.ask_for_rights().await;
+        self.refresh_rights().await;
         for owner in self.model.owners.values_mut().filter(|owner| *owner == user) {
             *owner = format!("team:{team}");
         }
     }
 
+    /// Cancels a job and deletes its record, as if its retention period had passed.
     async fn expire(&self, id: &str) {
         self.site.secured.call("admin", &format!("PATCH /jobs/{id}?mode=cancel")).await;
         let key = JobKey { job: id.parse().unwrap() };
@@ -210,15 +215,16 @@ impl World {
 
     async fn change_rights(&mut self, caller: &str, line: &str) {
         self.send(caller, line, &json!("sesame")).await;
-        self.ask_for_rights().await;
+        self.refresh_rights().await;
     }
 
-    async fn ask_for_rights(&mut self) {
+    /// Updates the model's rights by previewing a run as each owner.
+    async fn refresh_rights(&mut self) {
         self.settle().await;
         self.model.rights.clear();
         for (owner, caller) in &self.callers {
             for name in [SECRET, PACKAGE] {
-                let run = self.site.run(with(name));
+                let run = self.site.run(run_using(name));
                 if self.site.secured.send_json(caller, "POST /run-preview", &run).await.status == 200 {
                     self.model.rights.insert((owner.clone(), name));
                 }
@@ -226,7 +232,7 @@ impl World {
         }
     }
 
-    /// Waits until the reconcilers pause.
+    /// Waits until the reconcilers stop writing, and returns a view of the store.
     async fn settle(&self) -> View {
         let kv = &self.site.secured.kv;
         for _ in 0..200 {
@@ -239,25 +245,26 @@ impl World {
         kv.snapshot().into()
     }
 
-    /// A job may have started just before the step, so the model `before` it counts too.
+    /// Records which resources the new jobs have received, and whether that was allowed. A job may have started just
+    /// before the step, so a right in the earlier model `before` also counts.
     fn check(&mut self, view: &View, before: &Model) {
         for (JobKey { job: id }, job) in view.all::<JobKey>().unwrap() {
             if !job.is_application() {
                 continue;
             }
-            let mut things = Vec::new();
+            let mut resources = Vec::new();
             let sealed = view.get(&SealedSecretsKey::new(&id)).unwrap();
             if sealed.is_some_and(|sealed| {
                 sealed.mod_revision > self.checked_at && sealed.values.contains_key(SECRET)
             }) {
-                things.push(("secret", SECRET));
+                resources.push(("secret", SECRET));
             }
             if job.create_revision > self.checked_at {
-                things.extend(job.spec.class_path.iter().map(|_| ("package", PACKAGE)));
+                resources.extend(job.spec.class_path.iter().map(|_| ("package", PACKAGE)));
                 let is_readable = |id: &&str| job.readable_state().iter().any(|path| path.contains(id));
-                things.extend(STATES.into_iter().filter(is_readable).map(|id| ("state", id)));
+                resources.extend(STATES.into_iter().filter(is_readable).map(|id| ("state", id)));
             }
-            for (kind, name) in things {
+            for (kind, name) in resources {
                 let is_allowed = before.allows(&job, name) || self.model.allows(&job, name);
                 println!("  run {} gets {kind} {name}; allowed: {is_allowed}", job.trigger);
                 self.received.insert((kind, is_allowed));
@@ -284,7 +291,7 @@ impl Model {
 }
 
 /// Returns the fields of a run that uses the secret or the package.
-fn with(name: &str) -> Value {
+fn run_using(name: &str) -> Value {
     if name == SECRET { json!({ "secretEnv": { "DB": name } }) } else { json!({ "packages": [name] }) }
 }
 

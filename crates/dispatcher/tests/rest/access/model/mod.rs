@@ -1,5 +1,6 @@
-//! Mixes grants, withdrawals, logins, transfers, adoptions, deletions and restores at random. After every step, it
-//! compares what each credential may do through the REST API with the model in `rules`.
+//! A model-based test of access control. It applies random grants, withdrawals, logins, transfers, adoptions, deletions
+//! and restores. After every step, it compares what each credential may do through the REST API with the model in
+//! `rules`.
 
 mod jobs;
 mod rules;
@@ -18,7 +19,7 @@ use super::provider::{CLIENT, Provider};
 use super::secured::{Secured, assert_response};
 use super::sso::{exchange, session_of, sign_in};
 use super::teams::make_adoptable;
-use crate::support::Answer;
+use crate::support::TestResponse;
 
 const STEPS: usize = 120;
 const TEAMS: [&str; 2] = ["red", "blue"];
@@ -27,7 +28,7 @@ const GROUPS: [&str; 2] = ["dev", "ops"];
 const MEMBERS: [&str; 7] = [PEOPLE[0], PEOPLE[1], "group:dev", "group:ops", "alice", "robot", "ci"];
 const ROLES: [UserRole; 4] = [Viewer, Submitter, Submitter, Admin];
 const REPOSITORIES: [&str; 3] = ["a/b", "a/b", "a/c"];
-/// The token and the certificate, after which the sessions follow.
+/// The first two callers, a token and a certificate, always exist. Login sessions follow them in the list.
 const FIXED_CALLERS: usize = 2;
 const MAX_CALLERS: usize = 7;
 const MAX_OBJECTS: usize = 8;
@@ -40,6 +41,7 @@ struct Caller {
     proof: Proof,
 }
 
+/// The cluster under test and its model. Each step changes both.
 struct World {
     site: Secured,
     provider: Provider,
@@ -74,7 +76,8 @@ impl World {
     async fn start(seed: u64) -> Self {
         let mut site = Secured::new().await;
         site.add(Arc::new(site.kv.clone()), |options| {
-            (options.single_enable, options.auth_max_failures) = (false, 0)
+            options.single_enable = false;
+            options.auth_max_failures = 0;
         })
         .await;
         site.add_state_checker().await;
@@ -88,14 +91,16 @@ impl World {
             },
             Caller { name: "robot", token: String::new(), peer, proof: Proof::Fixed(Viewer) },
         ];
-        let (jar, provider, random) =
-            (site.upload("admin").await, Provider::start().await, StdRng::seed_from_u64(seed));
+        let jar = site.upload("admin").await;
+        let provider = Provider::start().await;
+        let random = StdRng::seed_from_u64(seed);
         let mut world = Self { site, provider, jar, random, model: Model::default(), callers, backup: None };
         world.connect().await;
         world.put_team().await;
         world
     }
 
+    /// Picks a random item, or returns `None` if there is none.
     fn any<T: Clone>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {
         Vec::from_iter(items).choose(&mut self.random).cloned()
     }
@@ -108,8 +113,8 @@ impl World {
         self.any(self.model.objects.clone().into_values().map(|object| object.owner))
     }
 
-    /// Sends a request that creates objects for `owner`, if that is a team.
-    async fn send(&self, caller: &Caller, owner: &str, line: &str, body: Option<&Value>) -> Answer {
+    /// Sends a request as `caller`. If `owner` is a team, the request is on behalf of that team.
+    async fn send(&self, caller: &Caller, owner: &str, line: &str, body: Option<&Value>) -> TestResponse {
         let user = format!("{}/{}", caller.token, owner.strip_prefix("team:").unwrap_or_default());
         let request = self.site.request(&user, line).extension(caller.peer.clone());
         self.site.send(request, body.map(Value::to_string).unwrap_or_default()).await
@@ -133,7 +138,7 @@ impl World {
         self.callers.push(Caller { name, token, peer: Peer::default(), proof });
     }
 
-    /// Returns the kind of the step, or `None` if it does not apply.
+    /// Applies a random step and returns its kind, or `None` if the step is not possible in the current state.
     async fn step(&mut self) -> Option<&'static str> {
         if self.model.teams.is_empty() {
             return self.put_team().await;
@@ -154,6 +159,7 @@ impl World {
         }
     }
 
+    /// Configures the identity provider with random roles for its groups.
     async fn connect(&mut self) -> Option<&'static str> {
         let mut roles = BTreeMap::new();
         for group in GROUPS {
@@ -177,8 +183,8 @@ impl World {
         let groups = self.any([&GROUPS[..0], &GROUPS[..1], &GROUPS[1..], &GROUPS])?.to_vec();
         let claims = json!({ "email": name, "email_verified": true, "sub": subject, "groups": groups });
         println!("  {claims}");
-        let (response, proof) =
-            (sign_in(&self.site, &self.provider, claims).await, Proof::Person { subject });
+        let response = sign_in(&self.site, &self.provider, claims).await;
+        let proof = Proof::Person { subject };
         if self.model.people.get(name).is_some_and(|person| person.0 != subject) {
             assert_response(&response, 403, "another account");
             return Some("login of another account");
@@ -195,6 +201,7 @@ impl World {
         Some("login without a role")
     }
 
+    /// Sets the rule by which the pipeline `ci` may exchange its token.
     async fn trust(&mut self) -> Option<&'static str> {
         let (repository, role) = (self.any(REPOSITORIES)?, self.any(ROLES)?);
         let rule = json!({ "issuer": self.provider.url, "audience": CLIENT, "claims": { "repository": repository }, "role": role });
@@ -239,8 +246,8 @@ impl World {
 
     async fn change_member(&mut self) -> Option<&'static str> {
         let (team, member, role) = (self.any_team()?, self.any(MEMBERS)?, self.any(ROLES)?);
-        let (members, path) =
-            (&mut self.model.teams.get_mut(team)?.members, format!("/teams/{team}/members/{member}"));
+        let members = &mut self.model.teams.get_mut(team)?.members;
+        let path = format!("/teams/{team}/members/{member}");
         if members.remove(member).is_some() {
             self.as_admin(&format!("DELETE {path}"), &Value::Null).await;
             return Some("withdrawal");
@@ -259,8 +266,8 @@ impl World {
             .access(caller.name, caller.proof)
             .filter(|_| self.model.objects.len() < MAX_OBJECTS)?;
         let owner = self.any([caller.name, caller.name, &team])?.to_owned();
-        let (kind, name) =
-            (self.any([Kind::Secret, Kind::Run])?, format!("{:032x}", self.random.random::<u128>()));
+        let kind = self.any([Kind::Secret, Kind::Run])?;
+        let name = format!("{:032x}", self.random.random::<u128>());
         let allowed = BTreeSet::from_iter((kind == Kind::Secret && owner != team).then(|| team.clone()));
         let line = match kind {
             Kind::Secret => {
@@ -279,14 +286,14 @@ impl World {
         Some("creation")
     }
 
-    /// No node with Flink takes jobs, so such a run waits.
+    /// Returns the request for an application run. The run stays waiting, because no node with Flink accepts jobs.
     fn run(&self) -> Value {
         json!({ "jarId": self.jar, "mode": "application" })
     }
 
     async fn adopt(&mut self) -> Option<&'static str> {
         let (job, run) =
-            self.any(self.model.objects.clone().into_iter().filter(|(_, it)| it.kind == Kind::Run))?;
+            self.any(self.model.objects.clone().into_iter().filter(|(_, object)| object.kind == Kind::Run))?;
         let (team, name) = (self.any_team()?, format!("of-{}", &job[..8]));
         let (owner, line) = (format!("team:{team}"), format!("PUT /deployments/{name}?adopt={job}"));
         make_adoptable(&self.site, &job).await;
@@ -342,20 +349,22 @@ impl World {
         Some("restore")
     }
 
+    /// Asserts that the cluster gives every caller and team exactly the access that the model does.
     async fn compare(&self) {
-        // Any step could be followed by a backup, so the list that its restore would print must be right.
+        // A restore prints the rights in its backup. A backup could follow any step, so that list must always match the
+        // model.
         let mut listed = records::rights::list(&self.site.kv.snapshot().into(), 0).unwrap();
         listed.retain(|right| !["token revoke", "sso disconnect"].contains(&right.withdraw));
         assert_eq!(listed.len(), self.model.rights().len(), "{listed:#?}");
         for (holder, text) in self.model.rights() {
             assert!(
-                listed.iter().any(|it| it.holder == holder && it.right.starts_with(&text)),
+                listed.iter().any(|entry| entry.holder == holder && entry.right.starts_with(&text)),
                 "{holder}: {text}"
             );
         }
         for caller in &self.callers {
-            let (found, who) =
-                (self.send(caller, "", "GET /whoami", None).await, (caller.name, caller.proof));
+            let found = self.send(caller, "", "GET /whoami", None).await;
+            let who = (caller.name, caller.proof);
             let Some(access) = self.model.access(caller.name, caller.proof) else {
                 assert_eq!(found.status, 401, "{who:?}: {}", found.text);
                 continue;
@@ -371,7 +380,8 @@ impl World {
         }
         for (name, secret) in self.model.objects.iter().filter(|(_, object)| object.kind == Kind::Secret) {
             for team in self.model.teams.keys() {
-                let (mut run, owner) = (self.run(), format!("team:{team}"));
+                let mut run = self.run();
+                let owner = format!("team:{team}");
                 run["secretEnv"] = json!({ "A": name });
                 let status = if secret.owner == owner || secret.allowed.contains(&owner) { 200 } else { 403 };
                 assert_response(
@@ -389,7 +399,8 @@ impl World {
             lists += &self.send(caller, "", line, None).await.text;
         }
         for (name, Object { kind, owner, .. }) in &self.model.objects {
-            let (may_read, who) = (self.model.may_read(access, owner), (caller.name, caller.proof, owner));
+            let may_read = self.model.may_read(access, owner);
+            let who = (caller.name, caller.proof, owner);
             assert_eq!(lists.contains(name), may_read, "{who:?} lists {kind:?} {name}");
             let paths = match kind {
                 Kind::Secret => vec![(None, format!("DELETE /secrets/{name}"))],
@@ -406,7 +417,7 @@ impl World {
                     let status = self.send(caller, "", &format!("GET {path}"), None).await.status;
                     assert_eq!(status, if may_read { 200 } else { 403 }, "{who:?} reads {path}");
                 }
-                // The handler rejects the parameter, so a change that is admitted has no effect.
+                // The handler rejects the unknown parameter with 400, so an authorized request changes nothing.
                 let status = self.send(caller, "", &format!("{change}?probe=1"), None).await.status;
                 assert_eq!(status, if access.may_change(owner) { 400 } else { 403 }, "{who:?}: {change}");
             }

@@ -1,4 +1,4 @@
-//! The model: who may do what, without records, caches or revisions.
+//! The reference model of access control: who may do what, without records, caches or revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use records::record::UserRole::{self, Admin, Submitter, Viewer};
 
 #[derive(Clone, Default)]
 pub struct Model {
-    /// The provider's roles, while there is a provider.
+    /// The cluster role of each group, or `None` if no provider is configured.
     pub roles: Option<BTreeMap<String, UserRole>>,
     /// The repository and the role of the pipeline's rule.
     pub rule: Option<(&'static str, UserRole)>,
@@ -38,6 +38,7 @@ pub struct Object {
     pub allowed: BTreeSet<String>,
 }
 
+/// How a caller has authenticated.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Proof {
     /// A token or a certificate.
@@ -48,9 +49,11 @@ pub enum Proof {
     Pipeline {
         repository: &'static str,
     },
+    /// A session that has ended.
     Ended,
 }
 
+/// A caller's effective roles in the cluster and in each team.
 pub struct Access {
     pub name: &'static str,
     pub role: UserRole,
@@ -58,6 +61,7 @@ pub struct Access {
 }
 
 impl Model {
+    /// Returns the caller's roles, or `None` if the caller must be rejected as unauthenticated.
     pub fn access(&self, name: &'static str, proof: Proof) -> Option<Access> {
         let mut names = vec![name.to_owned()];
         let role = match proof {
@@ -65,8 +69,8 @@ impl Model {
             Proof::Fixed(role) => Some(role),
             Proof::Pipeline { repository } => Some(self.rule.filter(|rule| rule.0 == repository)?.1),
             Proof::Person { subject } => {
-                let ((_, groups), roles) =
-                    (self.people.get(name).filter(|it| it.0 == subject)?, self.roles.as_ref()?);
+                let (_, groups) = self.people.get(name).filter(|account| account.0 == subject)?;
+                let roles = self.roles.as_ref()?;
                 names.extend(groups.iter().map(|group| format!("group:{group}")));
                 groups.iter().filter_map(|group| roles.get(*group)).max().copied()
             }

@@ -8,10 +8,10 @@ use serde_json::json;
 use super::provider::{CLIENT, Provider, new_key, sign};
 use super::secured::{Secured, assert_response};
 use super::sso::{assert_rejected, exchange, session_of, sign_in, sign_in_with, start};
-use crate::support::Answer;
+use crate::support::TestResponse;
 
 #[tokio::test]
-async fn an_address_that_is_not_verified_is_rejected_wherever_the_provider_says_so() {
+async fn an_unverified_email_is_rejected_whether_the_id_token_or_userinfo_reports_it() {
     let (site, provider) = start().await;
     for mark in [json!(false), json!("False"), json!(0), json!(""), json!([true, false])] {
         provider.published.lock().userinfo = json!({ "sub": "42" });
@@ -27,7 +27,8 @@ async fn an_address_that_is_not_verified_is_rejected_wherever_the_provider_says_
         (json!(provider.token(&json!({ "email_verified": false }))), 403, "not verified"),
         (json!(provider.token(&json!({ "aud": "another-client" }))), 403, "its audience is not"),
         (json!(sign(&new_key("first"), &provider.claims(&verified))), 403, "no key of"),
-        // AD FS always responds like this, and a user can provoke the other two.
+        // AD FS always returns 401, so the login proceeds. A user could provoke 403 or 429 to skip the check, so those
+        // fail.
         (json!(401), 303, ""),
         (json!(403), 502, "userinfo"),
         (json!(429), 502, "userinfo"),
@@ -38,7 +39,8 @@ async fn an_address_that_is_not_verified_is_rejected_wherever_the_provider_says_
     site.stop().await;
 }
 
-async fn on_device(site: &Secured, provider: &Provider) -> Answer {
+/// Logs in with the device authorization flow.
+async fn sign_in_on_device(site: &Secured, provider: &Provider) -> TestResponse {
     provider.published.lock().id_token = provider.token(&json!({}));
     let started = site.send_json("", "POST /sso/start", &json!({})).await;
     assert_response(&started, 200, "https://login.example/device");
@@ -46,7 +48,7 @@ async fn on_device(site: &Secured, provider: &Provider) -> Answer {
 }
 
 #[tokio::test]
-async fn a_confidential_client_authenticates_as_the_provider_wants_in_both_flows() {
+async fn a_confidential_client_uses_the_providers_auth_method_in_browser_and_device_flows() {
     let (site, provider) = start().await;
     assert_response(&site.send(site.request("admin", "PUT /secrets/client"), "x").await, 200, "");
     let settings = json!({ "issuer": provider.url, "client-id": CLIENT, "client-secret-name": "client" });
@@ -54,13 +56,13 @@ async fn a_confidential_client_authenticates_as_the_provider_wants_in_both_flows
     for wants_basic in [true, false] {
         provider.published.lock().wants_basic = Some(wants_basic);
         session_of(&sign_in(&site, &provider, json!({})).await);
-        let finished = on_device(&site, &provider).await;
+        let finished = sign_in_on_device(&site, &provider).await;
         assert_response(&finished, 200, "mst_");
         assert_eq!(finished.header("cache-control"), Some("no-store"));
     }
-    // A client would repeat a 502 with the code that is now spent.
+    // The status must not be 502, because a client would retry with a device code that is already used.
     provider.published.lock().userinfo = json!(500);
-    assert_response(&on_device(&site, &provider).await, 403, "userinfo");
+    assert_response(&sign_in_on_device(&site, &provider).await, 403, "userinfo");
     site.stop().await;
 }
 

@@ -10,13 +10,14 @@ use meta_types::{Op, Txn};
 use process_kit::{ByteSize, Shutdown};
 use serde_json::json;
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, WAIT_TIMEOUT};
 
 const ORPHAN: &str = "/icp/manifest/0123";
 
-/// Registers a dispatcher with the default settings, and stops it.
-async fn come_and_go(cluster: &Cluster) {
-    let (spool, shutdown) = (tempfile::tempdir().unwrap(), Shutdown::new());
+/// Registers a dispatcher named `cautious` with the default settings, and stops it.
+async fn start_and_stop_default_dispatcher(cluster: &Cluster) {
+    let spool = tempfile::tempdir().unwrap();
+    let shutdown = Shutdown::new();
     let options = DispatcherOptions {
         node_name: "cautious".into(),
         listen_rest: testkit::own_port(),
@@ -26,28 +27,29 @@ async fn come_and_go(cluster: &Cluster) {
     };
     let kv = Arc::new(cluster.kv.clone());
     let mut started = Dispatcher::start(kv, options, HostConfig::default(), shutdown.clone()).await.unwrap();
-    tokio::time::timeout(PATIENCE, started.session.wait_for(Option::is_some)).await.unwrap().unwrap();
-    shutdown.finish(PATIENCE).await;
+    tokio::time::timeout(WAIT_TIMEOUT, started.session.wait_for(Option::is_some)).await.unwrap().unwrap();
+    shutdown.finish(WAIT_TIMEOUT).await;
 }
 
-/// The odd dispatcher has never seen the other one registered, as after a restart of both.
+/// The dispatcher with the short retention never sees the other one running, as after a restart of both.
 #[tokio::test]
-async fn the_values_of_a_stopped_dispatcher_apply_until_it_is_forgotten() {
+async fn a_stopped_dispatchers_longer_retention_applies_until_its_record_is_deleted() {
     let mut cluster = Cluster::start(0).await;
-    come_and_go(&cluster).await;
+    start_and_stop_default_dispatcher(&cluster).await;
     let orphan = Op::put(ORPHAN, r#"{"v":1,"files":[]}"#);
     cluster.kv.txn(Txn { success: vec![orphan], ..Txn::default() }).await.unwrap();
-    let odd = |options: &mut DispatcherOptions| {
+    let short_retention = |options: &mut DispatcherOptions| {
         options.run_retention = Duration::from_secs(1);
         options.token_retention = Duration::from_secs(1);
         options.history_max_bytes = ByteSize(2);
         options.icp_grace = Duration::ZERO;
     };
-    cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), odd).await;
+    cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), short_retention).await;
+    // The stopped dispatcher's history limit and retention apply.
     let limit = cluster.until(|| async {
         let metrics = cluster.get(0, "/metrics").await.text;
         let limit =
-            metrics.lines().find_map(|it| it.strip_prefix("metastore_dispatcher_history_limit_bytes "));
+            metrics.lines().find_map(|line| line.strip_prefix("metastore_dispatcher_history_limit_bytes "));
         limit.filter(|limit| *limit != "0").map(str::to_owned)
     });
     assert_eq!(limit.await, (1_u64 << 30).to_string());
@@ -60,6 +62,7 @@ async fn the_values_of_a_stopped_dispatcher_apply_until_it_is_forgotten() {
     let counts = || ["/run/", "/job/", "/run-token/", ORPHAN].map(|prefix| cluster.count(prefix));
     assert_eq!(counts(), [1; 4]);
 
+    // Once its record is deleted, the short settings apply.
     cluster.kv.txn(Txn { success: vec![Op::delete("/node-seen/cautious")], ..Txn::default() }).await.unwrap();
     cluster.until(|| async { (counts() == [0, 0, 1, 0]).then_some(()) }).await;
     cluster.stop().await;
