@@ -1,4 +1,5 @@
-//! Tests `POST /promises`.
+//! Tests `POST /promises`. A node that cannot renew its lease asks the dispatchers to promise not to evict its jobs yet.
+//! `records::fencing` describes the protocol.
 
 use records::{View, nodes};
 use serde_json::json;
