@@ -1,7 +1,7 @@
-//! That the known bugs which sit in this crate break what they are said to break, and only while they are on.
+//! Tests the bugs that can be injected into this crate: each must break its invariant, and only while it is enabled.
 
 #[path = "suite/world.rs"]
-#[expect(dead_code, reason = "the suite uses more of it")]
+#[expect(dead_code, reason = "only the main test suite uses all of the helpers")]
 mod world;
 
 use std::sync::Mutex;
@@ -9,56 +9,59 @@ use std::sync::Mutex;
 use meta_types::controls::{Control, passed, set};
 use records::packages::{self, Remove};
 use records::{invariants, runs, step_violations};
-use world::{World, admit_wish, report, reserve};
+use world::{World, admit_request, report, reserve};
 
-/// The switch is of the process: one test at a time.
-static ONE: Mutex<()> = Mutex::new(());
+/// The enabled bug is global to the process, so the tests must run one at a time.
+static CONTROL_LOCK: Mutex<()> = Mutex::new(());
 
-/// What `look` says without the bug and with it. The bug's place has to be passed.
-fn without_and_with<T>(control: Control, look: impl Fn() -> T) -> (T, T) {
-    let _one = ONE.lock().expect("no test panics with the switch");
+/// Returns the result of `scenario` without the bug and with it. Panics if `scenario` never reaches the injected code.
+fn without_and_with<T>(control: Control, scenario: impl Fn() -> T) -> (T, T) {
+    let _lock = CONTROL_LOCK.lock().expect("no test panics while it holds the lock");
     set(None);
-    let without = look();
+    let without = scenario();
     set(Some(control));
-    let with = look();
-    assert!(passed() > 0, "{control}: its place was not passed");
+    let with = scenario();
+    assert!(passed() > 0, "{control}: the injected code was not reached");
     set(None);
     (without, with)
 }
 
 #[test]
-fn ready_without_its_guard_brings_a_package_back() {
-    let broken = || {
+fn marking_ready_without_a_precondition_revives_a_removed_package() {
+    let scenario = || {
         let world = World::default();
         let node = world.server("n1");
         let intent = reserve("p:1", "p", &node);
         world.must(|view| packages::reserve_package(view, &intent));
         world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &node), 3));
         let ready =
-            packages::ready(&world.view(), &intent.unit, &intent.op, 1).expect("it is on enough nodes");
+            packages::ready(&world.view(), &intent.unit, &intent.op, 1).expect("enough nodes have a copy");
         let removal = Remove { unit: intent.unit.clone(), op: None, reason: "by force".into() };
         world.must(|view| packages::force_remove_as(view, &removal, &records::ownership::Actor::ANONYMOUS));
         let before = world.view();
-        let reply = world.kv.apply_txn(ready.txn()).expect("carried out or refused");
+        let reply = world.kv.apply_txn(ready.txn()).expect("the transaction is valid");
         (reply.value.succeeded, step_violations(&before, &world.view()).len())
     };
-    let (without, with) = without_and_with(Control::ReadyWithoutGuard, broken);
+    let (without, with) = without_and_with(Control::ReadyWithoutGuard, scenario);
+    // Each pair is (the stale transaction committed, number of violations).
     assert_eq!((without, with), ((false, 0), (true, 1)));
 }
 
 #[test]
-fn a_trigger_that_is_only_looked_up_makes_two_jobs() {
-    let broken = || {
+fn checking_the_trigger_outside_the_transaction_creates_two_jobs() {
+    let scenario = || {
         let world = World::default();
         let (node, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
         let program = world.package("p:1", &node, "p");
         let view = world.view();
-        let posts = [1, 2].map(|job| admit_wish("t", job, &program, &dispatcher));
-        let plans =
-            posts.map(|intent| runs::admit_run(&view, &intent).expect("new, as far as the view goes"));
-        let done = plans.map(|plan| world.kv.apply_txn(plan.txn()).is_ok_and(|reply| reply.value.succeeded));
-        (done, invariants(&world.view()).is_empty())
+        let submissions = [1, 2].map(|job| admit_request("t", job, &program, &dispatcher));
+        let plans = submissions
+            .map(|intent| runs::admit_run(&view, &intent).expect("the trigger is unused in this view"));
+        let committed =
+            plans.map(|plan| world.kv.apply_txn(plan.txn()).is_ok_and(|reply| reply.value.succeeded));
+        (committed, invariants(&world.view()).is_empty())
     };
-    let (without, with) = without_and_with(Control::TriggerOutsideTxn, broken);
+    let (without, with) = without_and_with(Control::TriggerOutsideTxn, scenario);
+    // Each pair is (which submissions committed, the invariants hold).
     assert_eq!((without, with), (([true, false], true), ([true, true], false)));
 }

@@ -1,4 +1,4 @@
-//! The history budget: what expires, in which order, and what never does.
+//! Tests the size budget of the job history: which records expire, in which order, and which never expire.
 
 use meta_types::Op;
 use records::budget::{Budget, Enforced, TOKEN_TEXT_BYTES};
@@ -9,6 +9,7 @@ use records::record::{RunResult, TokenEnd};
 use crate::indexed::Indexed;
 use crate::world::{job, stated, trigger};
 
+/// Enforces a budget once. A `max_bytes` of 0 sets no limit, so the call only estimates the size.
 async fn enforce(cluster: &Indexed, max_bytes: u64) -> Enforced {
     Budget::default().enforce(&cluster.world.kv, max_bytes).await.unwrap()
 }
@@ -89,8 +90,8 @@ async fn a_token_loses_its_long_failure_text_but_keeps_its_lease() {
 }
 
 #[tokio::test]
-async fn records_without_entries_expire_unless_the_cluster_is_frozen() {
-    let cluster = Indexed { as_released: true, ..Indexed::new() };
+async fn records_without_index_entries_expire_unless_the_cluster_is_frozen() {
+    let cluster = Indexed { as_older_release: true, ..Indexed::new() };
     cluster.finish(1, "");
     cluster.apply(Op::put_leased("/cluster-frozen/1", "{}", 0));
     assert_eq!(enforce(&cluster, 1).await.expired.jobs, 0);

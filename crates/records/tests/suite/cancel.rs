@@ -1,4 +1,5 @@
-//! Cancelling and deleting, before a claim, after it, and racing with the moment the job is created.
+//! Tests cancelling a job and deleting a run: before a node claims the job, after the claim, and in a race with the
+//! node's report that main() has created the job.
 
 use meta_client::TypedKey;
 use meta_types::{Op, Txn};
@@ -9,7 +10,7 @@ use records::record::{JobState, RunResult};
 use records::runs::{self, Advance, Advanced, Delete};
 use records::{Class, JobId, mod_revision};
 
-use crate::world::{Proc, World, admit_wish, drive_wish, job, trigger};
+use crate::world::{Proc, World, admit_request, drive_request, job, trigger};
 
 fn cancel(id: &JobId) -> Cancel {
     Cancel { job: id.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 }
@@ -19,16 +20,17 @@ fn delete() -> Delete {
     Delete { trigger: trigger("t"), token_retention: 0, job_retention: 0, now_ms: 0 }
 }
 
+/// Admits job 1 under the trigger `t`. Returns the world, the node and the dispatcher.
 fn setup() -> (World, Proc, Proc) {
     let world = World::default();
     let (a, d) = (world.server("a"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_wish("t", 1, &package, &d));
+    world.admit(&admit_request("t", 1, &package, &d));
     (world, a, d)
 }
 
 fn launch(world: &World, node: &Proc) -> i64 {
-    world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     world.launch(&job(1), node)
 }
 
@@ -37,13 +39,16 @@ fn canceled() -> Ending {
 }
 
 #[test]
-fn before_a_claim_the_job_ends_at_once() {
+fn cancelling_an_unclaimed_job_ends_it_at_once() {
     let (world, a, _) = setup();
-    world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let late_claim = jobs::claim(&world.view(), &job(1), &a.me, a.lease).unwrap();
     assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelResponse::Canceled);
     assert!(world.commit(late_claim).is_none());
-    assert_eq!(world.refused(|view| jobs::claim(view, &job(1), &a.me, a.lease)).class, Class::WrongState);
+    assert_eq!(
+        world.rejection_of(|view| jobs::claim(view, &job(1), &a.me, a.lease)).class,
+        Class::WrongState
+    );
     let run_epoch = runs::run(&world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
     let step =
         Advance { trigger: trigger("t"), epoch: run_epoch, run_retention: 0, token_retention: 0, now_ms: 0 };
@@ -55,18 +60,18 @@ fn before_a_claim_the_job_ends_at_once() {
 }
 
 #[test]
-fn after_a_claim_the_owner_confirms_or_is_lost() {
+fn cancelling_a_claimed_job_waits_until_its_owner_confirms_or_is_lost() {
     let (world, a, _) = setup();
     let epoch = launch(&world, &a);
     assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelResponse::Asked);
     assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelResponse::Asked);
-    assert_eq!(world.refused(|view| jobs::created(view, &job(1), epoch, 0)).class, Class::WrongState);
+    assert_eq!(world.rejection_of(|view| jobs::created(view, &job(1), epoch, 0)).class, Class::WrongState);
     world.must(|view| jobs::cancelling(view, &job(1), epoch));
     world.kill(&a);
-    let driven = world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    let driven = world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     assert_eq!(driven, Driven::Ended(JobState::Canceled));
-    let refusal = world.must(|view| jobs::request_cancel(view, &cancel(&job(1))));
-    assert_eq!(refusal, CancelResponse::Canceled, "cancelling what is cancelled is fine");
+    let response = world.must(|view| jobs::request_cancel(view, &cancel(&job(1))));
+    assert_eq!(response, CancelResponse::Canceled, "cancelling is idempotent");
 }
 
 #[test]
@@ -98,7 +103,7 @@ fn a_damaged_owner_key_is_not_discarded_while_its_node_may_be_restarting() {
     assert!(rejection.text.contains("may still be running"), "{rejection}");
 }
 
-/// Deleting a run races with "created": either cancelled and no job, or completed and the job exists.
+/// Deleting a run races with the node's `created` report. Whichever commits first makes the other's transaction fail.
 #[test]
 fn delete_and_created_exclude_each_other() {
     // Delete first.
@@ -106,19 +111,19 @@ fn delete_and_created_exclude_each_other() {
     let epoch = launch(&world, &a);
     let late_created = jobs::created(&world.view(), &job(1), epoch, 0).unwrap();
     let deleted = world.must(|view| runs::delete(view, &delete()));
-    assert!(!deleted.settled, "the owner has to kill it");
-    assert!(world.commit(late_created).is_none(), "somebody wants it gone");
+    assert!(!deleted.settled, "the owner has yet to kill the job");
+    assert!(world.commit(late_created).is_none(), "the job has a cancel request");
     assert!(!runs::is_settled(&world.view(), &job(1)).unwrap());
     let created_after_all = Ending { state: JobState::Finished, created: true, ..canceled() };
     assert_eq!(world.must(|view| jobs::ended(view, &job(1), epoch, &created_after_all)), JobState::Canceled);
     assert!(runs::is_settled(&world.view(), &job(1)).unwrap());
-    assert!(world.must(|view| runs::delete(view, &delete())).settled, "repeating is fine");
+    assert!(world.must(|view| runs::delete(view, &delete())).settled, "deleting is idempotent");
     let package = jobs::job(&world.view(), &job(1)).unwrap().unwrap().job.spec.program.clone();
     let d2 = world.dispatcher("d2");
-    let retry = world.refused(|view| runs::admit_run(view, &admit_wish("t", 9, &package, &d2)));
+    let retry = world.rejection_of(|view| runs::admit_run(view, &admit_request("t", 9, &package, &d2)));
     assert_eq!(retry.class, Class::Deleted);
 
-    // Created first: the late delete's plan fails, planned anew it also cancels the job that now exists.
+    // `created` first: the stale delete fails. When it is planned again, it also cancels the job.
     let (world, a, _) = setup();
     let epoch = launch(&world, &a);
     let late_delete = runs::delete(&world.view(), &delete()).unwrap();
@@ -127,22 +132,22 @@ fn delete_and_created_exclude_each_other() {
     assert!(!world.must(|view| runs::delete(view, &delete())).settled);
 }
 
-/// A retry that was on its way while the run was made and deleted must not revive it.
+/// A retry that was in flight while the run was created and deleted must not recreate the run.
 #[test]
 fn a_late_admission_finds_the_tombstone() {
     let world = World::default();
     let (a, d, e) = (world.server("a"), world.dispatcher("d"), world.dispatcher("e"));
     let package = world.package("p:1", &a, "x");
-    let late = runs::admit_run(&world.view(), &admit_wish("t", 2, &package, &e)).unwrap();
-    world.admit(&admit_wish("t", 1, &package, &d));
-    assert!(world.must(|view| runs::delete(view, &delete())).settled, "nobody had claimed it");
+    let late = runs::admit_run(&world.view(), &admit_request("t", 2, &package, &e)).unwrap();
+    world.admit(&admit_request("t", 1, &package, &d));
+    assert!(world.must(|view| runs::delete(view, &delete())).settled, "no node had claimed the job");
     assert!(world.commit(late).is_none());
-    let refusal = world.refused(|view| runs::admit_run(view, &admit_wish("t", 2, &package, &e)));
-    assert_eq!(refusal.class, Class::Deleted);
+    let rejection = world.rejection_of(|view| runs::admit_run(view, &admit_request("t", 2, &package, &e)));
+    assert_eq!(rejection.class, Class::Deleted);
 }
 
 #[test]
-fn a_completed_runs_job_outlives_its_deletion() {
+fn deleting_a_completed_run_leaves_its_job_running() {
     let (world, a, _) = setup();
     let epoch = launch(&world, &a);
     world.must(|view| jobs::created(view, &job(1), epoch, 0));
@@ -151,8 +156,11 @@ fn a_completed_runs_job_outlives_its_deletion() {
         Advance { trigger: trigger("t"), epoch: run_epoch, run_retention: 0, token_retention: 0, now_ms: 0 };
     world.must(|view| runs::advance(view, &step));
     assert!(world.must(|view| runs::delete(view, &delete())).settled);
-    assert!(world.must(|view| runs::delete(view, &delete())).settled, "again, though the job runs");
+    assert!(
+        world.must(|view| runs::delete(view, &delete())).settled,
+        "a repeated delete is settled although the job still runs"
+    );
     assert_eq!(jobs::job(&world.view(), &job(1)).unwrap().unwrap().state(), JobState::Running);
     let unknown = Delete { trigger: trigger("never"), ..delete() };
-    assert_eq!(world.refused(|view| runs::delete(view, &unknown)).class, Class::NotFound);
+    assert_eq!(world.rejection_of(|view| runs::delete(view, &unknown)).class, Class::NotFound);
 }

@@ -6,16 +6,16 @@ use records::jobs::{self, Driven};
 use records::keys::{JobKey, UnitKey};
 use records::record::{Capabilities, Capability, Engine, Job, Node, Placed, Role};
 use records::runs::{Admission, admit_run};
-use records::{Class, Steps, nodes};
+use records::{Class, TxnBuilder, nodes};
 use serde_json::Value;
 
-use crate::world::{Proc, World, admit_wish, drive_wish, job, node};
+use crate::world::{Proc, World, admit_request, drive_request, job, node};
 
 /// A cluster with one node that has no capabilities, and a request for job 1.
 fn before_the_upgrade() -> (World, Proc, Admission) {
     let world = World::default();
     let (old, dispatcher) = (world.start("old", &[Role::Jobmaster], 8), world.dispatcher("d"));
-    let request = admit_wish("t", 1, &world.package("p:1", &old, "x"), &dispatcher);
+    let request = admit_request("t", 1, &world.package("p:1", &old, "x"), &dispatcher);
     (world, old, request)
 }
 
@@ -28,7 +28,7 @@ fn capable_server(world: &World, slots: u32, capability: Capability) -> Proc {
 }
 
 fn drive(world: &World) -> Driven {
-    world.must(|view| jobs::drive(view, &drive_wish(&job(1))))
+    world.must(|view| jobs::drive(view, &drive_request(&job(1))))
 }
 
 fn assert_waits(world: &World, expected: &str) {
@@ -40,7 +40,8 @@ fn record(world: &World) -> Job {
     world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value
 }
 
-/// The restart delay as a dispatcher without capabilities reads it. It does not place a job before the delay ends.
+/// Returns the restart delay as a dispatcher of an older release reads it. Such a dispatcher ignores capabilities, so a
+/// huge delay *holds* the job: it keeps that dispatcher from placing it.
 fn stored_pause(world: &World) -> u64 {
     let view = world.view();
     let stored = view.snapshot().get(JobKey::new(&job(1)).encode().as_bytes()).unwrap();
@@ -50,7 +51,7 @@ fn stored_pause(world: &World) -> u64 {
 const A_CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
 
 #[test]
-fn a_job_waits_for_a_capable_node_and_is_held_through_its_whole_life() {
+fn a_job_waits_for_a_capable_node_and_stays_held_from_older_dispatchers() {
     let (world, _, mut request) = before_the_upgrade();
     request.spec.configuration.insert("env.java.opts.all".into(), "-Xmx1g".into());
     world.admit(&request);
@@ -84,7 +85,7 @@ fn a_job_inherits_the_requirements_of_its_packages_and_its_jar() {
     let stored = world.view().get(&key).unwrap().unwrap();
     let mut unit = stored.value.clone();
     unit.require(Capability::FILE_MODES);
-    world.commit(Steps::new().unchanged(&key, &stored).put(&key, &unit).answer(())).unwrap();
+    world.commit(TxnBuilder::new().if_unchanged(&key, &stored).put(&key, &unit).returning(())).unwrap();
     request.requires = Capability::JAR_LAUNCH.into();
     world.must(|view| admit_run(view, &request));
     capable_server(&world, 1, Capability::FILE_MODES);
@@ -92,7 +93,7 @@ fn a_job_inherits_the_requirements_of_its_packages_and_its_jar() {
 }
 
 #[test]
-fn a_misplaced_job_is_not_claimed_and_says_which_nodes_count() {
+fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
     let (world, old, mut request) = before_the_upgrade();
     request.spec.configuration.insert("containerized.master.env.A".into(), String::new());
     request.spec.parallelism = 2;
@@ -101,14 +102,17 @@ fn a_misplaced_job_is_not_claimed_and_says_which_nodes_count() {
     let stored = world.view().get(&key).unwrap().unwrap();
     let placed = Some(Placed { node: "old".into(), incarnation: old.me.incarnation, at_ms: 0 });
     let misplaced = Job { placed, ..stored.value.clone() };
-    world.commit(Steps::new().unchanged(&key, &stored).put(&key, &misplaced).answer(())).unwrap();
-    assert_eq!(world.refused(|view| jobs::claim(view, &job(1), &old.me, old.lease)).class, Class::NotYet);
+    world.commit(TxnBuilder::new().if_unchanged(&key, &stored).put(&key, &misplaced).returning(())).unwrap();
+    assert_eq!(
+        world.rejection_of(|view| jobs::claim(view, &job(1), &old.me, old.lease)).class,
+        Class::NotYet
+    );
     capable_server(&world, 1, Capability::ENVIRONMENT);
     assert_waits(&world, "largest node has 1, among the nodes with the capabilities environment");
 }
 
 #[test]
-fn the_stored_forms_are_read() {
+fn stored_capabilities_and_requirements_are_parsed() {
     let node: Node = from_bytes(include_bytes!("../../testdata/node-with-capabilities.json")).unwrap();
     assert_eq!(node.capabilities().to_string(), "environment,jvm-options,of-a-later-release");
     let mut job: Job = from_bytes(include_bytes!("../../testdata/job-with-requirements.json")).unwrap();

@@ -1,5 +1,8 @@
-//! The shortest traces that break the literal proposal, three of create and three of remove, and two dispatchers
-//! with one triggerId. Each is run in the order that breaks; the guards refuse the step that would.
+//! Replays the shortest races that break a naive check-then-write protocol (see `sim_literal`): races in creating and
+//! removing a package, and two dispatchers that admit the same trigger id.
+//!
+//! Each test plans a transaction, lets a conflicting one commit first, and checks that a precondition rejects the stale
+//! one.
 
 use records::packages::{self, Remove, Reserved};
 use records::record::{CopyState, UnitState};
@@ -7,43 +10,47 @@ use records::runs::{self, differing_fields};
 use records::{Class, jobs};
 
 use crate::world::{
-    World, admit_wish, begin, content, drive_wish, job, report, reserve, stated, trigger, unit,
+    World, admit_request, begin, content, drive_request, job, report, reserve, stated, trigger, unit,
 };
 
-fn remove_wish(id: &str) -> Remove {
+fn remove_request(id: &str) -> Remove {
     Remove { unit: unit(id), op: None, reason: "removed".into() }
 }
 
-/// Both read "none"; A creates to READY; B's step comes late. The record must not be A's with B's content behind.
+/// Both coordinators see no package, and A commits first. The package must not end up with A's record and B's content.
 #[test]
-fn create_two_coordinators_that_both_read_none() {
+fn only_one_of_two_concurrent_creates_commits() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let (intent_a, intent_b) = (reserve("p:1", "x", &a), reserve("p:1", "y", &b));
-    let read_none = world.view();
-    let plan_a = packages::reserve_package(&read_none, &intent_a).unwrap();
-    let plan_b = packages::reserve_package(&read_none, &intent_b).unwrap();
+    let empty_view = world.view();
+    let plan_a = packages::reserve_package(&empty_view, &intent_a).unwrap();
+    let plan_b = packages::reserve_package(&empty_view, &intent_b).unwrap();
 
     assert!(matches!(world.commit(plan_a), Some(Reserved::Started { .. })));
-    assert!(world.commit(plan_b).is_none(), "the key is no longer absent");
-    assert_eq!(world.refused(|view| packages::reserve_package(view, &intent_b)).class, Class::InProgress);
+    assert!(world.commit(plan_b).is_none(), "the package record exists now");
+    assert_eq!(
+        world.rejection_of(|view| packages::reserve_package(view, &intent_b)).class,
+        Class::InProgress
+    );
     world.must(|view| packages::present(view, &report(&intent_a.unit, "op-x", &a), 3));
-    let fenced = world.refused(|view| packages::present(view, &report(&intent_a.unit, "op-y", &b), 3));
+    let fenced = world.rejection_of(|view| packages::present(view, &report(&intent_a.unit, "op-y", &b), 3));
     assert_eq!(fenced.class, Class::Fenced);
     world.must(|view| packages::ready(view, &intent_a.unit, "op-x", 1));
     assert_eq!(packages::ready_package(&world.view(), &unit("p:1")).unwrap().op, "op-x");
 }
 
-/// The answer of the reservation was lost and the coordinator gave up: the create has an exit though its node lives.
+/// The response to the reservation was lost, so the coordinator is not running the create. It must find and abort the
+/// create itself, because no other process may do so while it is alive.
 #[test]
-fn a_create_that_nobody_carries_is_found_by_its_coordinator() {
+fn a_coordinator_finds_and_aborts_its_stranded_create() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     for (id, name) in [("p:1", "x"), ("p:2", "y")] {
         world.must(|view| packages::reserve_package(view, &reserve(id, name, &a)));
     }
-    let refusal = world.refused(|view| packages::coordinator_lost(view, &unit("p:1"), "op-x"));
-    assert_eq!(refusal.class, Class::WrongState, "it lives, nobody else may end it");
+    let rejection = world.rejection_of(|view| packages::coordinator_lost(view, &unit("p:1"), "op-x"));
+    assert_eq!(rejection.class, Class::WrongState, "only a live coordinator itself may abort its create");
     assert!(packages::stranded(&world.view(), &b.me, |_| false).unwrap().is_empty());
     let found = packages::stranded(&world.view(), &a.me, |op| op == "op-y").unwrap();
     assert_eq!(found, [(unit("p:1"), "op-x".to_owned(), 1)]);
@@ -51,16 +58,16 @@ fn a_create_that_nobody_carries_is_found_by_its_coordinator() {
     world.must(|view| packages::finish(view, &unit("p:1"), "op-x"));
 }
 
-/// The coordinator dies after another node verified the bytes: that node finishes the create, and what the dead one
-/// had on its way is refused.
+/// The coordinator dies after another node has verified its copy. That node finishes the create, and the dead
+/// coordinator's in-flight transactions fail.
 #[test]
 fn a_live_node_takes_a_create_over() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let intent = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
     world.must(|view| packages::reserve_package(view, &intent));
-    let refusal = world.refused(|view| packages::take_over(view, &intent.unit, "op-x", &b.me));
-    assert_eq!(refusal.class, Class::WrongState, "its coordinator lives");
+    let rejection = world.rejection_of(|view| packages::take_over(view, &intent.unit, "op-x", &b.me));
+    assert_eq!(rejection.class, Class::WrongState, "the coordinator is still alive");
     for node in [&a, &b] {
         world.must(|view| packages::present(view, &report(&intent.unit, "op-x", node), 3));
     }
@@ -72,109 +79,109 @@ fn a_live_node_takes_a_create_over() {
     for late in [late_ready, late_abort, lost] {
         assert!(world.commit(late).is_none());
     }
-    let fenced = world.refused(|view| packages::abort(view, &intent.unit, "op-x", 1, "time is up"));
+    let fenced = world.rejection_of(|view| packages::abort(view, &intent.unit, "op-x", 1, "time is up"));
     assert_eq!(fenced.class, Class::Fenced);
     world.must(|view| packages::ready(view, &intent.unit, "op-x", 2));
 }
 
-/// Both clients must not be told OK for different content.
+/// Two clients that create one package with different content must not both succeed.
 #[test]
-fn create_with_other_content_is_told_so() {
+fn creating_an_existing_package_succeeds_only_with_the_same_content() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     world.package("p:1", &a, "x");
     assert_eq!(
-        world.refused(|view| packages::reserve_package(view, &reserve("p:1", "y", &b))).class,
+        world.rejection_of(|view| packages::reserve_package(view, &reserve("p:1", "y", &b))).class,
         Class::Exists
     );
     let same = packages::Reserve { op: "op-z".into(), ..reserve("p:1", "x", &b) };
-    let answer = world.must(|view| packages::reserve_package(view, &same));
-    assert_eq!(answer, Reserved::Ready { op: "op-x".into(), digest: Some(content("x").0) });
+    let response = world.must(|view| packages::reserve_package(view, &same));
+    assert_eq!(response, Reserved::Ready { op: "op-x".into(), digest: Some(content("x").0) });
 }
 
-/// B suspects A's coordinator and removes "the dead create" after A answered OK.
+/// B believes that coordinator A is dead and plans to abort its create, but A completes the create first.
 #[test]
-fn create_suspected_coordinator_was_done() {
+fn a_stale_abort_does_not_remove_a_package_that_became_ready() {
     let world = World::default();
     let (a, _b) = (world.server("a"), world.server("b"));
     let intent = reserve("p:1", "x", &a);
     world.must(|view| packages::reserve_package(view, &intent));
     world.must(|view| packages::present(view, &report(&intent.unit, "op-x", &a), 3));
-    // B planned when it saw A's registration gone: a view in which A does not live.
-    let suspicious = {
+    // B plans on a view that lacks A's registration.
+    let view_without_a = {
         let without_a = world.kv.snapshot();
         let kept = without_a.iter().filter(|kv| kv.key.as_ref() != b"/node/a").cloned();
         let covers = vec![meta_types::KeyRange::prefix("")];
         records::View::from(meta_client::Snapshot::new(without_a.revision(), covers, kept))
     };
-    let plan_b = packages::coordinator_lost(&suspicious, &intent.unit, "op-x").unwrap();
+    let plan_b = packages::coordinator_lost(&view_without_a, &intent.unit, "op-x").unwrap();
     world.must(|view| packages::ready(view, &intent.unit, "op-x", 1));
     world.kill(&a);
-    assert!(world.commit(plan_b).is_none(), "what was suspected is READY by now");
+    assert!(world.commit(plan_b).is_none(), "the package has become READY since B planned");
     assert!(packages::ready_package(&world.view(), &intent.unit).is_ok());
 }
 
-/// Start checks READY; the node drains and deletes; start runs on deleted files.
+/// A start sees the package READY, and the node then deletes its copy. The job must not start on deleted files.
 #[test]
-fn remove_between_the_check_and_the_start() {
+fn a_removal_between_the_check_and_the_start_prevents_the_start() {
     let world = World::default();
     let a = world.server("a");
     let package = world.package("p:1", &a, "x");
     let late_start = packages::begin_use(&world.view(), &begin(&package, &job(1), &a)).unwrap();
-    world.must(|view| packages::remove(view, &remove_wish("p:1")));
+    world.must(|view| packages::remove(view, &remove_request("p:1")));
     world.must(|view| packages::draining(view, &report(&package.unit, &package.op, &a), 0));
     world.must(|view| packages::dropped(view, &report(&package.unit, &package.op, &a)));
     assert!(world.commit(late_start).is_none(), "the copy it checked is gone");
-    let refusal = world.refused(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
-    assert_eq!(refusal.class, Class::UnitNotReady);
+    let rejection = world.rejection_of(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
+    assert_eq!(rejection.class, Class::UnitNotReady);
 
-    // The other order: the start was first, the node may not delete.
+    // The other order: the node plans to drop its copy first. No use can begin after that, so the drop commits.
     let package = {
         world.must(|view| packages::finish(view, &package.unit, &package.op));
         world.package("p:1", &a, "y")
     };
     let late_drop = {
-        world.must(|view| packages::remove(view, &remove_wish("p:1")));
+        world.must(|view| packages::remove(view, &remove_request("p:1")));
         packages::dropped(&world.view(), &report(&package.unit, &package.op, &a)).unwrap()
     };
-    let refusal = world.refused(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
-    assert_eq!(refusal.class, Class::UnitNotReady, "REMOVING and not pinned");
+    let rejection = world.rejection_of(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
+    assert_eq!(rejection.class, Class::UnitNotReady, "the package is REMOVING, and the job has no pin");
     assert!(world.commit(late_drop).is_some());
 }
 
-/// A job is given back while the begin of a use is on its way: the use would stay as long as the node lives, and no
-/// removal would end.
+/// The node releases a job while its `begin_use` is in flight. If that committed, the use would last as long as the
+/// node and block every removal.
 #[test]
-fn a_use_that_begins_after_the_job_was_given_back() {
+fn a_use_cannot_begin_after_the_job_was_released() {
     let world = World::default();
     let (a, d) = (world.server("a"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_wish("t", 1, &package, &d));
-    world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    world.admit(&admit_request("t", 1, &package, &d));
+    world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let epoch = world.must(|view| jobs::claim(view, &job(1), &a.me, a.lease));
     let intent = packages::BeginUse { epoch: Some(epoch), ..begin(&package, &job(1), &a) };
     let late = packages::begin_use(&world.view(), &intent).unwrap();
     world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "the node stops", 0)));
-    assert!(world.commit(late).is_none(), "nobody would end it");
-    assert_eq!(world.refused(|view| packages::begin_use(view, &intent)).class, Class::Fenced);
+    assert!(world.commit(late).is_none(), "the use would never be deleted");
+    assert_eq!(world.rejection_of(|view| packages::begin_use(view, &intent)).class, Class::Fenced);
 }
 
-/// A node read READY on demand, the package drains, the cleaner sees no rows, the node writes its row, the cleaner
-/// deletes the record: an orphan.
+/// A node sees the package READY and plans an on-demand fetch, and the package is then removed. If the node could still
+/// write its copy record, that record could outlive the package.
 #[test]
-fn remove_while_a_node_fetches_on_demand() {
+fn a_removal_waits_for_a_recorded_fetch_and_rejects_a_later_one() {
     let world = World::default();
     let (a, b, c) = (world.server("a"), world.server("b"), world.server("c"));
     let package = world.package("p:1", &a, "x");
     let fetch =
         |proc| packages::fetching(&world.view(), &report(&package.unit, &package.op, proc), 0).unwrap();
-    let (early_row, late_row) = (fetch(&b), fetch(&c));
-    assert!(world.commit(early_row).is_some());
-    world.must(|view| packages::remove(view, &remove_wish("p:1")));
-    assert!(world.commit(late_row).is_none(), "it is not READY any more");
+    let (early_fetch, late_fetch) = (fetch(&b), fetch(&c));
+    assert!(world.commit(early_fetch).is_some());
+    world.must(|view| packages::remove(view, &remove_request("p:1")));
+    assert!(world.commit(late_fetch).is_none(), "the package is no longer READY");
     world.must(|view| packages::dropped(view, &report(&package.unit, &package.op, &a)));
-    let refusal = world.refused(|view| packages::finish(view, &package.unit, &package.op));
-    assert_eq!(refusal.class, Class::NotYet, "b has a row");
+    let rejection = world.rejection_of(|view| packages::finish(view, &package.unit, &package.op));
+    assert_eq!(rejection.class, Class::NotYet, "b still has a copy record");
     world.must(|view| packages::dropped(view, &report(&package.unit, &package.op, &b)));
     world.must(|view| packages::finish(view, &package.unit, &package.op));
     assert!(packages::packages(&world.view()).unwrap().is_empty());
@@ -182,39 +189,46 @@ fn remove_while_a_node_fetches_on_demand() {
 
 /// A copy is found damaged between the check and the start.
 #[test]
-fn start_on_a_copy_that_turns_out_damaged() {
+fn a_job_does_not_start_on_a_copy_that_was_marked_corrupt() {
     let world = World::default();
     let a = world.server("a");
     let package = world.package("p:1", &a, "x");
     let late_start = packages::begin_use(&world.view(), &begin(&package, &job(1), &a)).unwrap();
     world.must(|view| packages::corrupt(view, &report(&package.unit, &package.op, &a), "app.jar differs"));
     assert!(world.commit(late_start).is_none());
-    let refusal = world.refused(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
-    assert_eq!(refusal.class, Class::NotYet, "the package is READY: the job moves, it does not fail");
+    let rejection = world.rejection_of(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
+    assert_eq!(
+        rejection.class,
+        Class::NotYet,
+        "the package is READY, so the job moves to another node instead of failing"
+    );
 }
 
-/// The same with a job: it was admitted while READY, so it runs and moves while REMOVING, and the package goes after.
+/// The job was admitted while the package was READY. It can therefore start and fail over while the package is
+/// REMOVING, and the removal finishes after the job.
 #[test]
-fn remove_under_a_job_that_moves() {
+fn an_admitted_job_runs_and_fails_over_while_its_package_is_being_removed() {
     let world = World::default();
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_wish("t", 1, &package, &d));
-    let late_admission = runs::admit_run(&world.view(), &admit_wish("u", 2, &package, &d)).unwrap();
-    world.must(|view| packages::remove(view, &remove_wish("p:1")));
-    assert!(world.commit(late_admission).is_none(), "no pin on what is being removed");
-    let refusal = world.refused(|view| runs::admit_run(view, &admit_wish("u", 2, &package, &d)));
-    assert_eq!(refusal.class, Class::UnitNotReady);
-    let refusal = world.refused(|view| packages::dropped(view, &report(&package.unit, &package.op, &a)));
-    assert_eq!(refusal.class, Class::NotYet, "a job may still start here");
+    world.admit(&admit_request("t", 1, &package, &d));
+    let late_admission = runs::admit_run(&world.view(), &admit_request("u", 2, &package, &d)).unwrap();
+    world.must(|view| packages::remove(view, &remove_request("p:1")));
+    assert!(world.commit(late_admission).is_none(), "a new job cannot pin a REMOVING package");
+    let rejection = world.rejection_of(|view| runs::admit_run(view, &admit_request("u", 2, &package, &d)));
+    assert_eq!(rejection.class, Class::UnitNotReady);
+    let rejection =
+        world.rejection_of(|view| packages::dropped(view, &report(&package.unit, &package.op, &a)));
+    assert_eq!(rejection.class, Class::NotYet, "a job may still start here");
     world.must(|view| packages::draining(view, &report(&package.unit, &package.op, &a), 0));
 
-    // It runs on the draining copy of whoever it was placed on; then that node dies and the other fetches for it.
+    // The job starts on the node where it is placed. That node dies, and the other one fetches the package to run the
+    // job.
     world.must(|view| {
         let only_a = Some(b.me.clone());
-        jobs::drive(view, &jobs::Drive { give_up_on: only_a, ..drive_wish(&job(1)) })
+        jobs::drive(view, &jobs::Drive { give_up_on: only_a, ..drive_request(&job(1)) })
     });
-    let placed = world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    let placed = world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let (first, second) = if placed == jobs::Driven::Placed(a.me.clone()) { (&a, &b) } else { (&b, &a) };
     let fetch =
         |proc| packages::CopyReport { for_job: Some(job(1)), ..report(&package.unit, &package.op, proc) };
@@ -224,29 +238,30 @@ fn remove_under_a_job_that_moves() {
     let epoch = world.launch(&job(1), first);
     world.must(|view| jobs::created(view, &job(1), epoch, 0));
     world.kill(first);
-    world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     world.must(|view| packages::present(view, &fetch(second), 3));
     let epoch = world.launch(&job(1), second);
     let state = records::record::JobState::Finished;
     let ending = jobs::Ending { state, exit: Default::default(), created: true, retention: 0, now_ms: 0 };
     world.must(|view| jobs::ended(view, &job(1), epoch, &ending));
 
+    // The job has ended, so the removal can finish.
     world.must(|view| packages::dropped(view, &report(&package.unit, &package.op, second)));
     world.must(|view| packages::dead_copy(view, &package.unit, &first.me.node));
     world.must(|view| packages::finish(view, &package.unit, &package.op));
 }
 
-/// A pinned job's node fetches while the package is removed, and drains what it has meanwhile: there is nothing yet
-/// to start from, and the fetch is not undone. (Found by the simulator: the two undid each other without an end.)
+/// A node fetches a REMOVING package for a job that pins it. `draining` must not change the unfinished copy's state, or
+/// the fetch and the drain would undo each other forever.
 #[test]
-fn draining_leaves_a_pinned_fetch_alone() {
+fn draining_does_not_interrupt_a_fetch_for_a_pinning_job() {
     let world = World::default();
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_wish("t", 1, &package, &d));
-    world.must(|view| packages::remove(view, &remove_wish("p:1")));
-    let mine = report(&package.unit, &package.op, &b);
-    let fetch = packages::CopyReport { for_job: Some(job(1)), ..mine.clone() };
+    world.admit(&admit_request("t", 1, &package, &d));
+    world.must(|view| packages::remove(view, &remove_request("p:1")));
+    let copy = report(&package.unit, &package.op, &b);
+    let fetch = packages::CopyReport { for_job: Some(job(1)), ..copy.clone() };
     let state = || {
         let key = records::keys::CopyKey::new(&package.unit, &b.me.node);
         world.view().get(&key).unwrap().unwrap().state
@@ -258,80 +273,83 @@ fn draining_leaves_a_pinned_fetch_alone() {
             CopyState::Corrupt => world.must(|view| packages::corrupt(view, &fetch, "app.jar differs")),
             _ => world.must(|view| packages::fetching(view, &fetch, 1)),
         }
-        world.must(|view| packages::draining(view, &mine, 0));
+        world.must(|view| packages::draining(view, &copy, 0));
         assert_eq!(state(), unfinished);
-        let refusal = world.refused(|view| packages::begin_use(view, &pinned));
-        assert_eq!(refusal.class, Class::NotYet, "nothing is there to start from");
+        let rejection = world.rejection_of(|view| packages::begin_use(view, &pinned));
+        assert_eq!(rejection.class, Class::NotYet, "the node has no usable copy yet");
     }
     world.must(|view| packages::present(view, &fetch, 3));
-    world.must(|view| packages::draining(view, &mine, 0));
+    world.must(|view| packages::draining(view, &copy, 0));
     assert_eq!(state(), CopyState::Draining);
     world.must(|view| packages::begin_use(view, &pinned));
 }
 
-/// The only holder is away while its package is removed, its row is deleted, and it comes back: a pinned job will need
-/// the bytes that it still has. (Found by the simulator: it deleted them.)
+/// The only node with a copy is down during the removal, and its copy record is deleted. When it returns, it must keep
+/// the files, because a job still pins the package.
 #[test]
-fn a_holder_that_was_away_keeps_what_a_job_pins() {
+fn a_returning_node_keeps_a_copy_that_a_job_pins() {
     let world = World::default();
     let (a, d) = (world.server("a"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_wish("t", 1, &package, &d));
-    world.must(|view| packages::remove(view, &remove_wish("p:1")));
+    world.admit(&admit_request("t", 1, &package, &d));
+    world.must(|view| packages::remove(view, &remove_request("p:1")));
     world.kill(&a);
     world.must(|view| packages::dead_copy(view, &package.unit, "a"));
-    let back = world.server("a");
-    let mine = report(&package.unit, &package.op, &back);
-    let refusal = world.refused(|view| packages::dropped(view, &mine));
-    assert_eq!(refusal.class, Class::NotYet);
-    let for_job = packages::CopyReport { for_job: Some(job(1)), ..mine };
+    let restarted = world.server("a");
+    let copy = report(&package.unit, &package.op, &restarted);
+    let rejection = world.rejection_of(|view| packages::dropped(view, &copy));
+    assert_eq!(rejection.class, Class::NotYet);
+    let for_job = packages::CopyReport { for_job: Some(job(1)), ..copy };
     world.must(|view| packages::present(view, &for_job, 3));
-    world.must(|view| packages::begin_use(view, &begin(&package, &job(1), &back)));
+    world.must(|view| packages::begin_use(view, &begin(&package, &job(1), &restarted)));
 }
 
-/// Two dispatchers and one triggerId at the same moment: one job, one answer.
+/// Two dispatchers admit the same trigger id concurrently. Both must return the same job.
 #[test]
-fn one_trigger_from_two_dispatchers() {
+fn two_dispatchers_create_one_job_for_one_trigger() {
     let world = World::default();
     let (a, d, e) = (world.server("a"), world.dispatcher("d"), world.dispatcher("e"));
     let package = world.package("p:1", &a, "x");
-    let (wish_d, wish_e) = (admit_wish("t", 1, &package, &d), admit_wish("t", 2, &package, &e));
+    let (request_d, request_e) = (admit_request("t", 1, &package, &d), admit_request("t", 2, &package, &e));
     let view = world.view();
     let (plan_d, plan_e) =
-        (runs::admit_run(&view, &wish_d).unwrap(), runs::admit_run(&view, &wish_e).unwrap());
+        (runs::admit_run(&view, &request_d).unwrap(), runs::admit_run(&view, &request_e).unwrap());
     let first = world.commit(plan_e).unwrap();
     assert!(first.new);
     assert!(world.commit(plan_d).is_none());
-    let second = world.admit(&wish_d);
-    assert_eq!((second.job, second.new), (job(2), false), "the loser answers the winner's job");
+    let second = world.admit(&request_d);
+    assert_eq!((second.job, second.new), (job(2), false), "the loser returns the winner's job");
     assert_eq!(jobs::jobs(&world.view()).unwrap().len(), 1);
 
-    let mut other = wish_d.clone();
+    // The same trigger with another jar is rejected.
+    let mut other = request_d.clone();
     other.stated = stated("other");
-    let refusal = world.refused(|view| runs::admit_run(view, &other));
-    assert_eq!(refusal.class, Class::Different);
-    assert!(refusal.text.contains("jar"), "{refusal}");
+    let rejection = world.rejection_of(|view| runs::admit_run(view, &other));
+    assert_eq!(rejection.class, Class::Different);
+    assert!(rejection.text.contains("jar"), "{rejection}");
     assert_eq!(differing_fields(&stated("d"), &stated("other")), ["jar"]);
 
-    let mut taken = wish_d;
-    (taken.trigger, taken.job) = (trigger("t2"), job(2));
-    let refusal = world.refused(|view| runs::admit_run(view, &taken));
-    assert_eq!(refusal.class, Class::JobIdInUse);
-    assert!(refusal.text.contains("run t"), "{refusal}");
+    // Another trigger with the same job id is rejected.
+    let mut taken = request_d;
+    taken.trigger = trigger("t2");
+    taken.job = job(2);
+    let rejection = world.rejection_of(|view| runs::admit_run(view, &taken));
+    assert_eq!(rejection.class, Class::JobIdInUse);
+    assert!(rejection.text.contains("run t"), "{rejection}");
 }
 
-/// A name that differs only in case; freeing the name with its last version.
+/// A package name blocks its other spellings until its last version is removed.
 #[test]
-fn names_that_differ_in_case() {
+fn a_name_that_differs_only_in_case_is_rejected_while_a_version_exists() {
     let world = World::default();
     let a = world.server("a");
     let first = world.package("Lib:1", &a, "x");
-    let refusal = world.refused(|view| packages::reserve_package(view, &reserve("lib:2", "y", &a)));
-    assert_eq!(refusal.class, Class::NameCase);
+    let rejection = world.rejection_of(|view| packages::reserve_package(view, &reserve("lib:2", "y", &a)));
+    assert_eq!(rejection.class, Class::NameCase);
     let second = world.package("Lib:2", &a, "z");
     for package in [first, second] {
         assert_eq!(
-            world.refused(|view| packages::reserve_package(view, &reserve("lib:3", "y", &a))).class,
+            world.rejection_of(|view| packages::reserve_package(view, &reserve("lib:3", "y", &a))).class,
             Class::NameCase
         );
         world.must(|view| {
@@ -343,9 +361,9 @@ fn names_that_differ_in_case() {
     world.package("lib:3", &a, "y");
 }
 
-/// Status joins rows, nodes, uses; LOST and DEGRADED are derived.
+/// LOST and DEGRADED are not stored. They are computed from the copy records and the live nodes.
 #[test]
-fn status_is_derived() {
+fn package_status_is_derived_from_copies_and_live_nodes() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let intent = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
@@ -355,7 +373,10 @@ fn status_is_derived() {
         packages::progress(&world.view(), &intent.unit, &intent.op).unwrap(),
         packages::Progress::Waiting { on: vec!["b".into()] }
     );
-    assert_eq!(world.refused(|view| packages::ready(view, &intent.unit, &intent.op, 1)).class, Class::NotYet);
+    assert_eq!(
+        world.rejection_of(|view| packages::ready(view, &intent.unit, &intent.op, 1)).class,
+        Class::NotYet
+    );
     world.must(|view| packages::disk_full(view, &report(&intent.unit, &intent.op, &b), "no space left"));
     let progress = packages::progress(&world.view(), &intent.unit, &intent.op).unwrap();
     let reason = "node b failed: no space left".to_owned();
@@ -370,8 +391,11 @@ fn status_is_derived() {
     assert_eq!(status(&world), "DEGRADED");
     world.kill(&a);
     assert_eq!(status(&world), "LOST");
-    let rows = world.view().all::<records::keys::CopyKey>().unwrap();
-    assert!(rows.iter().all(|(_, row)| row.state == CopyState::Present), "nothing of it is stored");
+    let copies = world.view().all::<records::keys::CopyKey>().unwrap();
+    assert!(
+        copies.iter().all(|(_, copy)| copy.state == CopyState::Present),
+        "the derived status changes no copy record"
+    );
     let unit = world.view().get(&records::keys::UnitKey::new(&intent.unit)).unwrap().unwrap();
     assert_eq!(unit.state, UnitState::Ready);
 }

@@ -1,11 +1,11 @@
-//! Nodes that take no new jobs: an operator drains them, or they are stopping.
+//! Tests that a draining or stopping node takes no new jobs, and that its jobs move to other nodes.
 
 use records::jobs::{self, Driven};
 use records::record::JobState;
 use records::{Class, nodes};
 
 use crate::failover::{Setup, setup};
-use crate::world::{Proc, drive_wish, job};
+use crate::world::{Proc, drive_request, job};
 
 impl Setup {
     fn other(&self, than: &Proc) -> &Proc {
@@ -18,85 +18,88 @@ impl Setup {
 }
 
 #[test]
-fn a_drained_node_claims_nothing_and_what_is_placed_there_goes_elsewhere_at_once() {
-    let s = setup(|_| {});
-    let node = s.place().clone();
-    let late = jobs::claim(&s.world.view(), &job(1), &node.me, node.lease).unwrap();
-    s.drain(&node);
-    assert!(s.world.commit(late).is_none(), "planned before the drain");
-    let refusal = s.world.refused(|view| jobs::claim(view, &job(1), &node.me, node.lease));
-    assert_eq!(refusal.class, Class::NotYet);
-    let other = s.other(&node).clone();
-    assert_eq!(s.place().me, other.me);
-    // It is the last one, and it is drained too: the job waits, and is not over.
-    s.drain(&other);
-    let waits = "every server node is being drained, is stopping or has no Java";
-    let drive = || s.world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
-    assert_eq!(drive(), Driven::Waiting(waits.into()));
-    s.world.must(|view| nodes::cancel_drain(view, &other.me.node));
-    assert_eq!(s.place().me, other.me);
-    s.world.launch(&job(1), &other);
+fn a_draining_node_claims_nothing_and_its_placed_job_moves_at_once() {
+    let cluster = setup(|_| {});
+    let node = cluster.place().clone();
+    let late = jobs::claim(&cluster.world.view(), &job(1), &node.me, node.lease).unwrap();
+    cluster.drain(&node);
+    assert!(cluster.world.commit(late).is_none(), "a claim that was planned before the drain must fail");
+    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &job(1), &node.me, node.lease));
+    assert_eq!(rejection.class, Class::NotYet);
+    let other = cluster.other(&node).clone();
+    assert_eq!(cluster.place().me, other.me);
+    // The last node is drained too. The job waits instead of failing.
+    cluster.drain(&other);
+    let wait_reason = "every server node is being drained, is stopping or has no Java";
+    let drive = || cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1))));
+    assert_eq!(drive(), Driven::Waiting(wait_reason.into()));
+    cluster.world.must(|view| nodes::cancel_drain(view, &other.me.node));
+    assert_eq!(cluster.place().me, other.me);
+    cluster.world.launch(&job(1), &other);
 }
 
-/// nomad#17563: a job that leaves the only node waits for one, and is never taken for ended.
+/// A job that is drained from the only node waits for a node and does not count as ended (compare Nomad issue 17563).
 #[test]
 fn a_job_that_leaves_the_only_node_waits() {
-    let s = setup(|_| {});
-    let node = s.place().clone();
-    s.world.kill(s.other(&node));
-    let epoch = s.world.launch(&job(1), &node);
-    s.world.must(|view| jobs::created(view, &job(1), epoch, 1));
-    s.drain(&node);
-    s.world
+    let cluster = setup(|_| {});
+    let node = cluster.place().clone();
+    cluster.world.kill(cluster.other(&node));
+    let epoch = cluster.world.launch(&job(1), &node);
+    cluster.world.must(|view| jobs::created(view, &job(1), epoch, 1));
+    cluster.drain(&node);
+    cluster
+        .world
         .must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node is being drained", 0)));
-    let drive = || s.world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    let drive = || cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     assert!(matches!(drive(), Driven::Waiting(_)));
-    assert_eq!(s.state(), JobState::Restarting);
-    s.world.must(|view| nodes::cancel_drain(view, &node.me.node));
-    s.world.launch(&job(1), s.place());
-    assert_eq!(jobs::job(&s.world.view(), &job(1)).unwrap().unwrap().job.attempt, 2);
+    assert_eq!(cluster.state(), JobState::Restarting);
+    cluster.world.must(|view| nodes::cancel_drain(view, &node.me.node));
+    cluster.world.launch(&job(1), cluster.place());
+    assert_eq!(jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap().job.attempt, 2);
 }
 
 #[test]
-fn only_a_live_server_node_is_drained() {
-    let s = setup(|_| {});
-    let refusal = s.world.refused(|view| nodes::drain(view, "c", 0));
-    assert_eq!((refusal.class, refusal.text.contains("a, b")), (Class::NotFound, true), "{refusal}");
-    let refusal = s.world.refused(|view| nodes::drain(view, "d", 0));
-    assert_eq!((refusal.class, refusal.text.contains("runs no jobs")), (Class::WrongState, true));
-    s.drain(&s.a);
-    s.drain(&s.a);
-    // The wish outlives the boot, and is taken back with or without one.
-    s.world.kill(&s.a);
-    s.world.must(|view| nodes::cancel_drain(view, "a"));
-    s.world.must(|view| nodes::cancel_drain(view, "a"));
-    assert!(!nodes::is_draining(&s.world.view(), "a").unwrap());
+fn only_a_live_node_that_runs_jobs_can_be_drained() {
+    let cluster = setup(|_| {});
+    let rejection = cluster.world.rejection_of(|view| nodes::drain(view, "c", 0));
+    assert_eq!((rejection.class, rejection.text.contains("a, b")), (Class::NotFound, true), "{rejection}");
+    let rejection = cluster.world.rejection_of(|view| nodes::drain(view, "d", 0));
+    assert_eq!((rejection.class, rejection.text.contains("runs no jobs")), (Class::WrongState, true));
+    cluster.drain(&cluster.a);
+    cluster.drain(&cluster.a);
+    // The drain outlives the node's process, and can be cancelled while the node is down. Cancelling is idempotent.
+    cluster.world.kill(&cluster.a);
+    cluster.world.must(|view| nodes::cancel_drain(view, "a"));
+    cluster.world.must(|view| nodes::cancel_drain(view, "a"));
+    assert!(!nodes::is_draining(&cluster.world.view(), "a").unwrap());
 }
 
 #[test]
 fn a_stopping_node_claims_nothing() {
-    let s = setup(|_| {});
-    let node = s.place().clone();
-    s.world.must(|view| nodes::say_stopping(view, &node.me));
-    let refusal = s.world.refused(|view| jobs::claim(view, &job(1), &node.me, node.lease));
-    assert_eq!(refusal.class, Class::NotYet);
+    let cluster = setup(|_| {});
+    let node = cluster.place().clone();
+    cluster.world.must(|view| nodes::say_stopping(view, &node.me));
+    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &job(1), &node.me, node.lease));
+    assert_eq!(rejection.class, Class::NotYet);
 }
 
 #[test]
-fn what_a_stopping_node_gives_back_is_not_placed_on_it_again() {
-    let s = setup(|_| {});
-    let node = s.place().clone();
-    let epoch = s.world.launch(&job(1), &node);
-    s.world.must(|view| nodes::say_stopping(view, &node.me));
-    s.world.must(|view| nodes::say_stopping(view, &node.me));
-    s.world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node is stopping", 0)));
-    let other = s.other(&node).clone();
-    assert_eq!(s.place().me, other.me, "the stopping one is as free, and stands for a while");
-    // The registration kept its lease and goes with it; the next boot is not stopping.
-    s.world.kill(&node);
-    assert_eq!(s.world.refused(|view| nodes::say_stopping(view, &node.me)).class, Class::Fenced);
-    let again = s.world.server(&node.me.node);
-    s.world.kill(&other);
-    let drive = s.world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
-    assert_eq!(drive, Driven::Placed(again.me));
+fn a_job_that_a_stopping_node_releases_is_placed_on_another_node() {
+    let cluster = setup(|_| {});
+    let node = cluster.place().clone();
+    let epoch = cluster.world.launch(&job(1), &node);
+    cluster.world.must(|view| nodes::say_stopping(view, &node.me));
+    cluster.world.must(|view| nodes::say_stopping(view, &node.me));
+    cluster
+        .world
+        .must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node is stopping", 0)));
+    let other = cluster.other(&node).clone();
+    assert_eq!(cluster.place().me, other.me, "the stopping node is still registered, but must not be chosen");
+    // The registration still expires with its lease. The node's next incarnation is not stopping.
+    cluster.world.kill(&node);
+    assert_eq!(cluster.world.rejection_of(|view| nodes::say_stopping(view, &node.me)).class, Class::Fenced);
+    let restarted = cluster.world.server(&node.me.node);
+    cluster.world.kill(&other);
+    let drive = cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1))));
+    assert_eq!(drive, Driven::Placed(restarted.me));
 }

@@ -5,22 +5,23 @@ use records::packages::{self, NeededCopies, Remove, Reserve, Targets, needed_cop
 use records::record::{Capability, PackageRef, Policy, UnitOrigin};
 use records::{UnitId, nodes};
 
-use crate::world::{Proc, World, admit_wish, report, reserve, unit};
+use crate::world::{Proc, World, admit_request, report, reserve, unit};
 
 const NONE: [&str; 0] = [];
 
 /// Makes the package READY on `holders`, the first of which coordinates.
 fn create(world: &World, request: &Reserve, holders: &[&Proc]) -> PackageRef {
     world.must(|view| packages::reserve_package(view, request));
-    holders.iter().for_each(|node| hold(world, request, node));
+    holders.iter().for_each(|node| report_present(world, request, node));
     world.must(|view| packages::ready(view, &request.unit, &request.op, 1));
     PackageRef { unit: request.unit.clone(), op: request.op.clone() }
 }
 
-fn hold(world: &World, request: &Reserve, node: &Proc) {
+fn report_present(world: &World, request: &Reserve, node: &Proc) {
     world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), 3));
 }
 
+/// Returns the nodes that should fetch another copy of the package.
 fn assigned(world: &World, unit: &UnitId) -> Vec<String> {
     let view = world.view();
     let mut nodes = substitutes(&view, unit, &view.get(&UnitKey::new(unit)).unwrap().unwrap()).unwrap();
@@ -28,6 +29,8 @@ fn assigned(world: &World, unit: &UnitId) -> Vec<String> {
     nodes
 }
 
+/// Returns the packages for which a drain of this node waits (`awaited`), and those that no other node can take
+/// (`stranded`).
 fn needed(world: &World, node: &str) -> NeededCopies {
     needed_copies_by_node(&world.view()).unwrap().remove(node).unwrap_or_default()
 }
@@ -73,8 +76,8 @@ fn a_drain_waits_until_another_node_has_the_copy_and_a_cordon_moves_none() {
     assert_eq!(assigned(&world, &request.unit), ["b"]);
     world.must(|view| packages::assign_copies(view, &request.unit, false));
     assert_eq!(assigned(&world, &request.unit), NONE);
-    assert_eq!(needed(&world, "a").awaited, [unit("p:1")], "a copy that is being fetched is none");
-    hold(&world, &request, &b);
+    assert_eq!(needed(&world, "a").awaited, [unit("p:1")], "a copy that is being fetched does not count yet");
+    report_present(&world, &request, &b);
     assert_eq!(needed(&world, "a"), NeededCopies::default());
 
     drain(&world, "b");
@@ -84,7 +87,7 @@ fn a_drain_waits_until_another_node_has_the_copy_and_a_cordon_moves_none() {
 }
 
 #[test]
-fn a_node_that_cannot_store_the_package_holds_up_the_drain_only_of_its_last_copy() {
+fn a_full_disk_on_another_node_blocks_a_drain_only_for_the_last_copy() {
     for has_other_copy in [false, true] {
         let world = World::default();
         let (a, b) = (world.server("a"), world.server("b"));
@@ -108,7 +111,7 @@ fn a_drain_waits_for_a_private_or_removed_package_only_while_it_is_pinned() {
             let (a, _b) = (world.server("a"), world.server("b"));
             let package = create(&world, &Reserve { origin, ..only_on(&a) }, &[&a]);
             if is_pinned {
-                world.admit(&admit_wish("t", 1, &package, &world.dispatcher("d")));
+                world.admit(&admit_request("t", 1, &package, &world.dispatcher("d")));
             }
             if is_removed {
                 let request = Remove { unit: package.unit, op: None, reason: String::new() };

@@ -1,4 +1,5 @@
-//! Tests that a job's record judges the job's state in the same way whatever its JobManagers' clocks show (P9, P12).
+//! Tests that skewed JobManager clocks do not change how a job's record judges its checkpoints and restarts (guarantees
+//! P9 and P12).
 
 use records::JobId;
 use records::jobs::{Checkpointing, Continuation, Observed, Report, Restart, Restored, continuation};
@@ -31,7 +32,8 @@ impl Tracked {
         self.0.observe(&JobId::from_random(1), &seen);
     }
 
-    /// Observes a report twice, as successive polls do, and returns the job's rejection.
+    /// Observes a report twice, as successive polls do. Returns the reason to cancel the job, if it runs on the wrong
+    /// state.
     fn poll(&mut self, report: Report) -> Option<String> {
         self.observe(Observed::Running(report.clone()));
         self.observe(Observed::Running(report));
@@ -79,7 +81,7 @@ fn a_savepoint_that_is_dated_before_its_start_cancels_no_job() {
 }
 
 #[test]
-fn a_job_manager_whose_clock_is_behind_hides_no_restore_of_older_state() {
+fn a_restore_of_older_state_is_detected_although_the_job_managers_clock_is_behind() {
     let wrong = restored(ORIGIN_ID, NOON - HOUR);
     for report in [empty_since(NOON - HOUR), wrong.clone(), with_checkpoint(wrong, 11, NOON - HOUR + 1)] {
         let mut job = Tracked::new(Some(ORIGIN), 1000);
@@ -89,7 +91,7 @@ fn a_job_manager_whose_clock_is_behind_hides_no_restore_of_older_state() {
 }
 
 #[test]
-fn a_clock_that_steps_back_hides_no_restart_without_checkpoints() {
+fn a_restart_without_checkpoints_is_detected_although_the_clock_jumps_back() {
     let mut job = Tracked::new(None, 0);
     job.poll(empty_since(NOON));
     assert!(job.poll(empty_since(NOON - HOUR)).is_some());
@@ -133,7 +135,7 @@ fn a_start_that_only_an_earlier_release_has_seen_is_no_restart() {
 }
 
 #[test]
-fn a_failed_stop_from_the_future_delays_no_drain() {
+fn a_future_dated_failed_stop_does_not_delay_a_drain() {
     let mut job = Tracked::new(None, 0);
     job.observe(Observed::Draining(NOON + HOUR));
     job.observe(Observed::Completed(1, Err("failed".into()), Report::default()));

@@ -1,4 +1,5 @@
-//! A cluster restored from a snapshot: nobody registers until it is unfrozen, and what was under way goes on or ends.
+//! Tests a cluster that was restored from a snapshot and is *frozen*: no process can register until an operator
+//! unfreezes it, and the jobs that were in progress either resume or fail.
 
 use std::time::Duration;
 
@@ -21,36 +22,39 @@ fn freeze(world: &World) {
 }
 
 #[test]
-fn nobody_registers_in_a_frozen_cluster() {
+fn no_process_can_register_in_a_frozen_cluster() {
     let world = World::default();
     let lease = world.kv.grant(Duration::from_secs(15)).id;
-    let wish = Register { name: "n1".into(), node: node(&[Role::Jobmaster], 4, "n1-1"), lease };
-    // Planned before, committed after it was frozen: the guard sees it.
-    let early = register(&world.view(), &wish).unwrap();
+    let request = Register { name: "n1".into(), node: node(&[Role::Jobmaster], 4, "n1-1"), lease };
+    // A registration that was planned before the freeze fails its precondition.
+    let early = register(&world.view(), &request).unwrap();
     freeze(&world);
     assert!(world.commit(early).is_none());
-    let refusal = world.refused(|view| register(view, &wish));
-    assert!(refusal.class == Class::Frozen && refusal.text.contains("metactl cluster unfreeze"), "{refusal}");
+    let rejection = world.rejection_of(|view| register(view, &request));
+    assert!(
+        rejection.class == Class::Frozen && rejection.text.contains("metactl cluster unfreeze"),
+        "{rejection}"
+    );
 
     world.as_admin().must(unfreeze);
-    world.must(|view| register(view, &wish));
-    assert!(unfreeze(&world.view()).unwrap().is_empty(), "once is enough");
+    world.must(|view| register(view, &request));
+    assert!(unfreeze(&world.view()).unwrap().is_empty(), "a second unfreeze writes nothing");
 }
 
 #[test]
-fn what_was_under_way_can_be_given_up() {
+fn giving_up_a_restored_job_fails_it_and_its_run() {
     let world = World::default();
     let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
     let package = world.package("app:1", &server, "a");
-    let wish = admit_wish("t1", 1, &package, &dispatcher);
-    world.admit(&wish);
+    let request = admit_request("t1", 1, &package, &dispatcher);
+    world.admit(&request);
     world.kill(&server);
     world.kill(&dispatcher);
     freeze(&world);
 
     let cancel = Cancel { job: job(1), reason: "restored".into(), retention: 0, now_ms: 5 };
     assert_eq!(world.must(|view| give_up(view, &cancel)), JobState::Failed);
-    assert!(give_up(&world.view(), &cancel).unwrap().is_empty(), "it is over");
+    assert!(give_up(&world.view(), &cancel).unwrap().is_empty(), "the job has already ended");
     world.as_admin().must(unfreeze);
 
     let dispatcher = world.dispatcher("d2");
@@ -63,7 +67,7 @@ fn what_was_under_way_can_be_given_up() {
 }
 
 #[test]
-fn only_a_queued_job_that_may_start_once_fails_on_resume() {
+fn a_queued_job_fails_on_resume_only_if_it_must_start_at_most_once() {
     use records::record::RestartStrategy;
 
     let world = World::default();
@@ -72,7 +76,7 @@ fn only_a_queued_job_that_may_start_once_fails_on_resume() {
     for (number, restart, fails) in
         [(1, RestartStrategy::None, true), (2, RestartStrategy::OnContainerLoss, false)]
     {
-        let mut request = admit_wish(&format!("t{number}"), number, &package, &dispatcher);
+        let mut request = admit_request(&format!("t{number}"), number, &package, &dispatcher);
         request.spec.restart = restart;
         world.admit(&request);
         let found = jobs::job(&world.view(), &job(number)).unwrap().unwrap();

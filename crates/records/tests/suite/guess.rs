@@ -1,26 +1,28 @@
-//! Plans on guessed views, and the transaction that begins a job's uses together with its attempt.
+//! Tests planning on a *guessed* view, which is built from cached records to save a read. Also tests the transaction
+//! that records a job's package uses and starts its attempt in one step.
 
 use meta_client::TypedKey as _;
 use records::jobs::{self, Cancel};
 use records::keys::{JobKey, UseKey};
 use records::record::{PackageRef, Phase};
 use records::runs::{self, shown_phase};
-use records::{Class, Scope, View, carry_out_from, commit_guess};
+use records::{Class, Scope, View, commit_from_guess, try_commit_on_guess};
 
-use crate::world::{Proc, World, admit_wish, drive_wish, job};
+use crate::world::{Proc, World, admit_request, drive_request, job};
 
-/// A claimed job with `extra` packages on its class path, all of which its node has. Returns the epoch too.
+/// Sets up a claimed job with `extra` more packages on its class path. Returns the world, the node, the packages and
+/// the epoch.
 fn claimed(extra: usize) -> (World, Proc, Vec<PackageRef>, i64) {
-    let mut world = World { sparse: 1000, ..World::default() };
+    let mut world = World { skipped_checks: 1000, ..World::default() };
     let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
     let packages: Vec<_> =
         (0..=extra).map(|n| world.package(&format!("p{n}:1"), &node, &n.to_string())).collect();
-    let mut request = admit_wish("t", 1, &packages[0], &dispatcher);
+    let mut request = admit_request("t", 1, &packages[0], &dispatcher);
     // The program is on the class path too, and must get one use.
     request.spec.class_path.clone_from(&packages);
-    world.sparse = 0;
+    world.skipped_checks = 0;
     world.admit(&request);
-    world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let epoch = world.must(|view| jobs::claim(view, &job(1), &node.me, node.lease));
     (world, node, packages, epoch)
 }
@@ -42,16 +44,16 @@ fn one_transaction_begins_the_uses_and_the_attempt() {
 }
 
 #[test]
-fn a_job_with_the_most_packages_needs_separate_steps() {
+fn a_job_with_too_many_packages_for_one_transaction_needs_separate_steps() {
     let (world, node, _, epoch) = claimed(31);
     assert_eq!(
-        world.refused(|view| jobs::start_with_uses(view, &job(1), epoch, node.lease, 0)).class,
+        world.rejection_of(|view| jobs::start_with_uses(view, &job(1), epoch, node.lease, 0)).class,
         Class::NotYet
     );
 }
 
 #[tokio::test]
-async fn a_wrong_guess_writes_nothing_and_decides_nothing() {
+async fn a_wrong_guess_neither_commits_nor_rejects_a_request() {
     let (world, node, packages, epoch) = claimed(0);
     let scope = Scope::start_with_uses(&job(1), &packages, "n");
     let start = |view: &View| jobs::start_with_uses(view, &job(1), epoch, node.lease, 0);
@@ -59,12 +61,13 @@ async fn a_wrong_guess_writes_nothing_and_decides_nothing() {
     let cancel = Cancel { job: job(1), reason: "test".into(), retention: 0, now_ms: 0 };
     let revision = world.view().revision();
     world.must(|view| jobs::request_cancel(view, &cancel));
-    assert!(commit_guess(&world.kv, &outdated, start).await.unwrap().is_none());
+    assert!(try_commit_on_guess(&world.kv, &outdated, start).await.unwrap().is_none());
     assert_eq!(world.view().revision(), revision + 1);
-    // On an empty guess the owner seems deposed. The loaded view corrects that.
+    // In an empty guess, the owner seems to have lost the job. The view is then loaded from the store, and the plan
+    // commits.
     let empty = View::guess(&scope, &[]);
     let cancelling = |view: &View| jobs::cancelling(view, &job(1), epoch);
-    assert!(carry_out_from(&world.kv, Some(&empty), &scope, cancelling).await.unwrap().0.wrote);
+    assert!(commit_from_guess(&world.kv, Some(&empty), &scope, cancelling).await.unwrap().0.wrote);
 }
 
 #[test]
@@ -91,10 +94,10 @@ async fn a_deletion_whose_response_was_lost_succeeds_although_it_then_finds_noth
     let scope = Scope::default().and_key(&key);
     let delete = |view: &View| {
         let found = view.get(&key)?.ok_or_else(|| records::Rejection::not_found("no such job"))?;
-        Ok(records::Steps::new().unchanged(&key, &found).delete(&key).answer("deleted"))
+        Ok(records::TxnBuilder::new().if_unchanged(&key, &found).delete(&key).returning("deleted"))
     };
     let store = Faulty::new(world.kv.clone(), []);
     store.fail_writes("", Fault::AnswerLost, 1);
-    assert_eq!(records::carry_out(&store, &scope, delete).await.unwrap().answer, "deleted");
-    assert!(matches!(records::carry_out(&store, &scope, delete).await, Err(records::Failure::Refused(_))));
+    assert_eq!(records::commit(&store, &scope, delete).await.unwrap().result, "deleted");
+    assert!(matches!(records::commit(&store, &scope, delete).await, Err(records::Failure::Refused(_))));
 }

@@ -7,7 +7,7 @@ use records::health::{
 use records::keys::{FrozenKey, NodeKey};
 use records::nodes::{self, MAX_DEPARTED};
 use records::record::{NodeSeen, Role};
-use records::{Class, Steps};
+use records::{Class, TxnBuilder};
 use serde_json::json;
 
 use crate::world::{Proc, World, node};
@@ -23,7 +23,7 @@ fn departed(world: &World) -> Vec<(String, bool, Option<u64>)> {
     departed.map(|(name, seen)| (name, seen.stopped, seen.left_at_ms)).collect()
 }
 
-/// Returns a store of three voters, of which the first `up` respond.
+/// Returns the observed state of a store with three voters, of which the first `up` respond.
 fn store(up: usize) -> Observed {
     let mut observed = Observed::default();
     let replica = |index| Replica::new(format!("r{index}"), true, (index > up).then(|| "refused".to_owned()));
@@ -36,7 +36,7 @@ fn kinds(health: &ClusterHealth) -> Vec<ReasonKind> {
 }
 
 #[test]
-fn a_departure_is_dated_and_ends_by_expiry_return_or_an_operator() {
+fn a_departed_node_is_remembered_until_it_expires_returns_or_is_forgotten() {
     let world = World::default();
     let [a, b, c, keeper] = ["a", "b", "c", "keeper"].map(|name| world.server(name));
     assert_eq!(departed(&world), []);
@@ -46,6 +46,7 @@ fn a_departure_is_dated_and_ends_by_expiry_return_or_an_operator() {
     world.must(|view| nodes::mark_stopped(view, &a.me, 6));
     assert_eq!(departed(&world)[..2], [("a".into(), false, None), ("b".into(), true, Some(5))]);
 
+    // `settle_departures` records when the lost nodes left. A node that has returned is no longer listed.
     let late = nodes::settle_departures(&world.view(), keeper.lease, 7).unwrap();
     world.server("c");
     assert!(world.commit(late).is_none(), "c has returned since the plan was made");
@@ -53,10 +54,11 @@ fn a_departure_is_dated_and_ends_by_expiry_return_or_an_operator() {
     assert_eq!(departed(&world), [("a".into(), false, Some(9)), ("b".into(), true, Some(5))]);
     assert!(nodes::settle_departures(&world.view(), keeper.lease, 10).unwrap().is_empty());
 
-    assert_eq!(world.refused(|view| nodes::forget(view, "c")).class, Class::WrongState);
+    // An operator can forget a departed node, but not a live one.
+    assert_eq!(world.rejection_of(|view| nodes::forget(view, "c")).class, Class::WrongState);
     assert!(world.must(|view| nodes::forget(view, "a")));
     assert!(!world.must(|view| nodes::forget(view, "a")));
-    // The keeper's lease stands in for the retention lease.
+    // The lease of the node `keeper` stands in for the retention lease.
     world.kill(&keeper);
     assert_eq!(departed(&world), [("keeper".into(), false, None)]);
 }
@@ -66,8 +68,15 @@ fn a_process_of_an_earlier_release_is_not_mistaken_for_its_predecessor() {
     let world = World::default();
     let (first, keeper) = (world.server("a"), world.server("keeper"));
     world.kill(&first);
-    let (key, released) = (NodeKey::new(&"a".into()), node(&[Role::Jobmaster], 1, "released"));
-    world.commit(Steps::new().absent(&key).put_leased(&key, &released, keeper.lease).answer(())).unwrap();
+    let (key, old_release_record) = (NodeKey::new(&"a".into()), node(&[Role::Jobmaster], 1, "released"));
+    world
+        .commit(
+            TxnBuilder::new()
+                .if_absent(&key)
+                .put_leased(&key, &old_release_record, keeper.lease)
+                .returning(()),
+        )
+        .unwrap();
     world.must(|view| nodes::settle_departures(view, keeper.lease, 1));
     world.kill(&keeper);
     assert_eq!(departed(&world), [("keeper".into(), false, None)]);
@@ -75,7 +84,7 @@ fn a_process_of_an_earlier_release_is_not_mistaken_for_its_predecessor() {
 
 #[test]
 fn departures_and_reasons_are_bounded() {
-    let world = World { sparse: 10_000, ..World::default() };
+    let world = World { skipped_checks: 10_000, ..World::default() };
     let keeper = world.server("keeper");
     for number in 0..MAX_DEPARTED as u64 {
         stop(&world, &world.server(&format!("stopped-{number:03}")), 100 + number);
@@ -103,27 +112,30 @@ fn the_stored_form_of_a_departed_node_is_read() {
 }
 
 #[test]
-fn the_store_decides_between_the_verdicts() {
+fn the_state_of_the_replicas_determines_the_verdict() {
     use ReasonKind::{Quorum, ReplicaDown};
     let view = World::default().view();
-    let judge = |observed: &Observed, serves: bool| {
+    let verdict_of = |observed: &Observed, serves: bool| {
         let health = assess(observed, serves.then_some(&view)).unwrap();
         (health.verdict, kinds(&health))
     };
-    assert_eq!(judge(&store(3), true), (ClusterVerdict::Healthy, vec![]));
-    assert_eq!(judge(&store(2), true), (ClusterVerdict::Degraded, vec![Quorum, ReplicaDown]));
-    assert_eq!(judge(&store(1), false), (ClusterVerdict::NoQuorum, vec![Quorum, ReplicaDown, ReplicaDown]));
-    assert_eq!(judge(&store(3), false), (ClusterVerdict::Unavailable, vec![Quorum]));
+    assert_eq!(verdict_of(&store(3), true), (ClusterVerdict::Healthy, vec![]));
+    assert_eq!(verdict_of(&store(2), true), (ClusterVerdict::Degraded, vec![Quorum, ReplicaDown]));
+    assert_eq!(
+        verdict_of(&store(1), false),
+        (ClusterVerdict::NoQuorum, vec![Quorum, ReplicaDown, ReplicaDown])
+    );
+    assert_eq!(verdict_of(&store(3), false), (ClusterVerdict::Unavailable, vec![Quorum]));
     let mut observed = store(3);
     observed.replicas.push(Replica::new("learner", false, Some("refused".into())));
     observed.alarms.push((Alarm::NoSpace, "r1".into()));
-    assert_eq!(judge(&observed, true), (ClusterVerdict::Degraded, vec![ReplicaDown, ReasonKind::Alarm]));
+    assert_eq!(verdict_of(&observed, true), (ClusterVerdict::Degraded, vec![ReplicaDown, ReasonKind::Alarm]));
     let mut observed = store(3);
     observed.alarms_error = Some("the request timed out".into());
-    assert_eq!(judge(&observed, true), (ClusterVerdict::Degraded, vec![ReasonKind::Alarm]));
+    assert_eq!(verdict_of(&observed, true), (ClusterVerdict::Degraded, vec![ReasonKind::Alarm]));
     let mut observed = store(3);
     observed.alarms.push((Alarm::Corrupt, "r1".into()));
-    assert_eq!(judge(&observed, false), (ClusterVerdict::Unavailable, vec![ReasonKind::Alarm]));
+    assert_eq!(verdict_of(&observed, false), (ClusterVerdict::Unavailable, vec![ReasonKind::Alarm]));
     assert!(Alarm::NoSpace.describe("r1").contains("free space on its disk, or delete keys"));
     assert!(Alarm::Corrupt.describe("r1").ends_with("see metactl alarm --help"));
     assert_eq!(json!(assess(&store(1), None).unwrap())["verdict"], "no quorum");
@@ -148,7 +160,7 @@ fn lost_nodes_and_packages_degrade_a_cluster_and_a_clean_stop_does_not() {
 
     let (key, marker) =
         (FrozenKey::new(&"1".into()), from_bytes(br#"{"v":1,"since_ms":1,"snapshot_revision":1}"#).unwrap());
-    world.as_admin().commit(Steps::new().absent(&key).put(&key, &marker).answer(())).unwrap();
+    world.as_admin().commit(TxnBuilder::new().if_absent(&key).put(&key, &marker).returning(())).unwrap();
     assert_eq!(kinds(&health()), [ReasonKind::Frozen]);
 }
 

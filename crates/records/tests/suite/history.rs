@@ -11,44 +11,47 @@ use records::packages::{self, BeginUse};
 use records::record::{
     Exit, Job, JobState, OutputTail, Repeat, Repeats, RestartStrategy, StreamTail, display_wait_reason,
 };
-use records::{Steps, View};
+use records::{TxnBuilder, View};
 
 use crate::failover::{Setup, setup};
-use crate::world::{Proc, admit_wish, begin, drive_wish, job, spec, trigger};
+use crate::world::{Proc, admit_request, begin, drive_request, job, spec, trigger};
 
 const ALWAYS: RestartStrategy = RestartStrategy::FixedDelay { attempts: 1000, delay_ms: 5 };
 
 fn restarting() -> Setup {
-    let mut s = setup(|wish| wish.spec.restart = ALWAYS);
-    s.world.sparse = 20;
-    s
+    let mut cluster = setup(|request| request.spec.restart = ALWAYS);
+    cluster.world.skipped_checks = 20;
+    cluster
 }
 
-fn timeline(s: &Setup) -> Timeline {
-    history::timeline(&s.world.view(), &job(1)).unwrap().unwrap()
+fn timeline(cluster: &Setup) -> Timeline {
+    history::timeline(&cluster.world.view(), &job(1)).unwrap().unwrap()
 }
 
 fn lines(timeline: &Timeline) -> Vec<String> {
     timeline.events.iter().map(|event| format!("{} {}", event.at, event.kind.as_str())).collect()
 }
 
-fn record(s: &Setup) -> Job {
-    s.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value
+fn record(cluster: &Setup) -> Job {
+    cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value
 }
 
-fn drive(s: &Setup, now_ms: u64) -> Driven {
-    s.world.must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, now_ms, ..drive_wish(&job(1)) }))
+fn drive(cluster: &Setup, now_ms: u64) -> Driven {
+    cluster
+        .world
+        .must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, now_ms, ..drive_request(&job(1)) }))
 }
 
-/// Places the job at `now_ms`, starts it 1 ms later, and creates it after another.
-fn start(s: &Setup, now_ms: u64) -> (&Proc, i64) {
-    drive(s, now_ms);
-    let (id, node) = (job(1), s.place());
-    let epoch = s.world.must(|view| jobs::claim(view, &id, &node.me, node.lease));
-    let used = BeginUse { epoch: Some(epoch), ..begin(&record(s).spec.program, &id, node) };
-    s.world.must(|view| packages::begin_use(view, &used));
-    s.world.must(|view| jobs::start_attempt(view, &id, epoch, now_ms + 1));
-    s.world.must(|view| jobs::created(view, &id, epoch, now_ms + 2));
+/// Places the job at `now_ms`, starts it 1 ms later, and reports it as created after another 1 ms. Returns its node and
+/// epoch.
+fn start(cluster: &Setup, now_ms: u64) -> (&Proc, i64) {
+    drive(cluster, now_ms);
+    let (id, node) = (job(1), cluster.place());
+    let epoch = cluster.world.must(|view| jobs::claim(view, &id, &node.me, node.lease));
+    let used = BeginUse { epoch: Some(epoch), ..begin(&record(cluster).spec.program, &id, node) };
+    cluster.world.must(|view| packages::begin_use(view, &used));
+    cluster.world.must(|view| jobs::start_attempt(view, &id, epoch, now_ms + 1));
+    cluster.world.must(|view| jobs::created(view, &id, epoch, now_ms + 2));
     (node, epoch)
 }
 
@@ -59,25 +62,29 @@ fn failure(now_ms: u64) -> MainFailed {
     MainFailed { ending, ran_ms: 1, dice: 0 }
 }
 
-fn fail(s: &Setup, epoch: i64, now_ms: u64) {
-    s.world.must(|view| jobs::main_failed(view, &job(1), epoch, &failure(now_ms)));
+fn fail(cluster: &Setup, epoch: i64, now_ms: u64) {
+    cluster.world.must(|view| jobs::main_failed(view, &job(1), epoch, &failure(now_ms)));
 }
 
-/// Removes the fields that a released writer would not have stored.
-fn as_if_released(s: &Setup) {
-    let mut released = record(s);
-    released.extra.clear();
-    s.world.kv.apply_txn(Steps::new().put(&JobKey::new(&job(1)), &released).answer(()).txn()).unwrap();
+/// Removes the fields that an older release would not have stored.
+fn rewrite_as_older_release(cluster: &Setup) {
+    let mut stripped = record(cluster);
+    stripped.extra.clear();
+    cluster
+        .world
+        .kv
+        .apply_txn(TxnBuilder::new().put(&JobKey::new(&job(1)), &stripped).returning(()).txn())
+        .unwrap();
 }
 
 #[test]
 fn a_job_that_starts_once_stores_no_event() {
-    let s = setup(|wish| wish.now_ms = 5);
-    let (node, epoch) = start(&s, 10);
-    assert_eq!(timeline(&s).attempts[0].outcome, AttemptOutcome::Running);
-    fail(&s, epoch, 20);
-    assert!(!record(&s).extra.contains_key("history"));
-    let shown = timeline(&s);
+    let cluster = setup(|request| request.now_ms = 5);
+    let (node, epoch) = start(&cluster, 10);
+    assert_eq!(timeline(&cluster).attempts[0].outcome, AttemptOutcome::Running);
+    fail(&cluster, epoch, 20);
+    assert!(!record(&cluster).extra.contains_key("history"));
+    let shown = timeline(&cluster);
     assert_eq!(
         lines(&shown),
         ["5 accepted", "10 placed", "11 fetched", "11 started", "12 created", "20 attempt-ended", "20 ended"]
@@ -91,30 +98,35 @@ fn a_job_that_starts_once_stores_no_event() {
     );
     assert_eq!(shown.failure.as_ref().unwrap().summary, "exit code 3: no such file");
     assert_eq!(serde_json::from_value::<Timeline>(serde_json::json!(shown)).unwrap(), shown);
-    as_if_released(&s);
-    assert_eq!(timeline(&s), shown, "the run names the dispatcher");
+    rewrite_as_older_release(&cluster);
+    assert_eq!(timeline(&cluster), shown, "the run names the dispatcher");
 }
 
 #[test]
 fn each_attempt_keeps_its_cause() {
-    let s = restarting();
-    fail(&s, start(&s, 10).1, 15);
-    let (_, epoch) = start(&s, 20);
-    s.world.must(|view| {
+    let cluster = restarting();
+    fail(&cluster, start(&cluster, 10).1, 15);
+    let (_, epoch) = start(&cluster, 20);
+    cluster.world.must(|view| {
         jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node x is being drained", 25))
     });
-    let (lost, _) = start(&s, 30);
-    s.world.kill(lost);
-    assert_eq!(timeline(&s).attempts[2].outcome, AttemptOutcome::Lost, "before any write");
-    let (last, _) = start(&s, 40);
-    s.world.kill(last);
+    let (lost, _) = start(&cluster, 30);
+    cluster.world.kill(lost);
+    assert_eq!(
+        timeline(&cluster).attempts[2].outcome,
+        AttemptOutcome::Lost,
+        "the loss is visible before any write records it"
+    );
+    let (last, _) = start(&cluster, 40);
+    cluster.world.kill(last);
     let cancel = Cancel { job: job(1), reason: "cancelled by alice".into(), retention: 0, now_ms: 50 };
-    s.world.must(|view| jobs::request_cancel(view, &cancel));
+    cluster.world.must(|view| jobs::request_cancel(view, &cancel));
 
-    let shown = timeline(&s);
-    let ends: Vec<_> = shown.attempts.iter().map(|it| (it.outcome.as_str(), it.ended.unwrap())).collect();
+    let shown = timeline(&cluster);
+    let ends: Vec<_> =
+        shown.attempts.iter().map(|attempt| (attempt.outcome.as_str(), attempt.ended.unwrap())).collect();
     assert_eq!(ends, [("failed", 15), ("stopped", 25), ("lost", 40), ("lost", 50)]);
-    let causes: Vec<_> = shown.attempts.iter().map(|it| it.cause.clone().unwrap()).collect();
+    let causes: Vec<_> = shown.attempts.iter().map(|attempt| attempt.cause.clone().unwrap()).collect();
     assert_eq!(causes[..2], ["exit code 3: no such file", "node x is being drained"]);
     assert_eq!(causes[2], format!("node {} died or lost its lease", lost.me.node));
     assert_eq!(
@@ -128,62 +140,62 @@ fn each_attempt_keeps_its_cause() {
 }
 
 #[test]
-fn the_next_writer_records_what_a_released_one_left_out() {
-    let s = restarting();
-    fail(&s, start(&s, 10).1, 15);
-    as_if_released(&s);
-    let attempt = timeline(&s).attempts.remove(0);
+fn the_next_write_records_the_events_that_an_older_release_omitted() {
+    let cluster = restarting();
+    fail(&cluster, start(&cluster, 10).1, 15);
+    rewrite_as_older_release(&cluster);
+    let attempt = timeline(&cluster).attempts.remove(0);
     assert_eq!((attempt.exit_code, attempt.ended), (Some(3), None));
-    fail(&s, start(&s, 20).1, 25);
-    let attempt = timeline(&s).attempts.remove(0);
+    fail(&cluster, start(&cluster, 20).1, 25);
+    let attempt = timeline(&cluster).attempts.remove(0);
     assert_eq!((attempt.exit_code, attempt.ended), (Some(3), Some(20)));
 }
 
 #[test]
 fn a_wait_is_one_event_while_only_its_numbers_change() {
-    let s = setup(|wish| wish.spec.parallelism = 8);
-    drive(&s, 10);
-    s.world.start("c", &[records::record::Role::Jobmaster], 5);
-    assert_eq!(drive(&s, 20), Driven::Waiting("needs 8 slots, largest node has 5".into()));
-    let revision = s.world.view().revision();
-    drive(&s, 25);
-    assert_eq!(s.world.view().revision(), revision);
-    s.world.start("e", &[records::record::Role::Jobmaster], 8);
-    drive(&s, 30);
-    assert_eq!(lines(&timeline(&s)), ["0 accepted", "10 waiting", "30 placed"]);
+    let cluster = setup(|request| request.spec.parallelism = 8);
+    drive(&cluster, 10);
+    cluster.world.start("c", &[records::record::Role::Jobmaster], 5);
+    assert_eq!(drive(&cluster, 20), Driven::Waiting("needs 8 slots, largest node has 5".into()));
+    let revision = cluster.world.view().revision();
+    drive(&cluster, 25);
+    assert_eq!(cluster.world.view().revision(), revision);
+    cluster.world.start("e", &[records::record::Role::Jobmaster], 8);
+    drive(&cluster, 30);
+    assert_eq!(lines(&timeline(&cluster)), ["0 accepted", "10 waiting", "30 placed"]);
 }
 
 #[test]
 fn stored_wait_reasons_are_reworded_for_display() {
-    let s = setup(|wish| wish.spec.parallelism = 3);
-    let program = record(&s).spec.program;
+    let cluster = setup(|request| request.spec.parallelism = 3);
+    let program = record(&cluster).spec.program;
     for number in [2, 3] {
-        let mut other = admit_wish(&format!("t{number}"), number, &program, &s.d);
+        let mut other = admit_request(&format!("t{number}"), number, &program, &cluster.d);
         other.spec = spec(&program, 3, RestartStrategy::None);
-        s.world.admit(&other);
-        s.world.must(|view| jobs::drive(view, &drive_wish(&job(number))));
+        cluster.world.admit(&other);
+        cluster.world.must(|view| jobs::drive(view, &drive_request(&job(number))));
     }
     let shown = |view: &View| jobs::job(view, &job(1)).unwrap().unwrap().wait_reason(0).unwrap();
-    drive(&s, 10);
+    drive(&cluster, 10);
     let full = "the nodes are busy: not enough free slots: the job needs 3, and the most on one node is 1";
-    assert_eq!(shown(&s.world.view()), full);
-    s.world.kill(&s.a);
-    s.world.kill(&s.b);
-    drive(&s, 20);
+    assert_eq!(shown(&cluster.world.view()), full);
+    cluster.world.kill(&cluster.a);
+    cluster.world.kill(&cluster.b);
+    drive(&cluster, 20);
     let none = "no node is registered: see metactl cluster status";
-    assert_eq!(shown(&s.world.view()), none);
-    let texts: Vec<_> = timeline(&s).events.into_iter().skip(1).map(|event| event.text).collect();
+    assert_eq!(shown(&cluster.world.view()), none);
+    let texts: Vec<_> = timeline(&cluster).events.into_iter().skip(1).map(|event| event.text).collect();
     assert_eq!(texts, [full, none]);
     assert_eq!(display_wait_reason("node a is stopping"), "node a is stopping");
 }
 
 #[test]
 fn a_long_history_keeps_its_first_and_last_events() {
-    let s = restarting();
+    let cluster = restarting();
     for round in 1..=25 {
-        fail(&s, start(&s, round * 10).1, round * 10 + 5);
+        fail(&cluster, start(&cluster, round * 10).1, round * 10 + 5);
     }
-    let shown = timeline(&s);
+    let shown = timeline(&cluster);
     let kept = shown.events.iter().filter(|event| event.kind != EventKind::Dropped).count() as u64;
     // Accepted and created, and five events for each attempt.
     assert_eq!(kept + shown.dropped, 2 + 25 * 5);
@@ -192,67 +204,72 @@ fn a_long_history_keeps_its_first_and_last_events() {
     assert_eq!(lines(&shown)[80], "255 attempt-ended");
     let outcomes = [shown.attempts[0].outcome, shown.attempts[19].outcome];
     assert_eq!(outcomes, [AttemptOutcome::Unknown, AttemptOutcome::Failed]);
-    assert!(record(&s).extra["history"].to_string().len() < 6500);
+    assert!(record(&cluster).extra["history"].to_string().len() < 6500);
 }
 
 #[test]
-fn repeats_are_bounded_and_leave_the_job_alone() {
-    let s = setup(|_| {});
-    let (_, epoch) = start(&s, 10);
-    let [early, late] = [100, 200].map(|ttl| s.world.kv.grant(Duration::from_secs(ttl)).id);
+fn repeated_requests_are_bounded_and_do_not_write_the_job_record() {
+    let cluster = setup(|_| {});
+    let (_, epoch) = start(&cluster, 10);
+    let [early, late] = [100, 200].map(|ttl| cluster.world.kv.grant(Duration::from_secs(ttl)).id);
     let repeat = |id: u32, at_ms| {
         let request =
             RepeatedRequest::new(trigger("t"), job(1), Repeat::new(id, at_ms, "d2", Some("bob")), early);
-        s.world.must(|view| history::record_repeat(view, &request));
+        cluster.world.must(|view| history::record_repeat(view, &request));
     };
     let ending = Ending { retention: late, ..failure(20).ending };
-    let end = jobs::ended(&s.world.view(), &job(1), epoch, &ending).unwrap();
+    let end = jobs::ended(&cluster.world.view(), &job(1), epoch, &ending).unwrap();
     repeat(0, 15);
     repeat(0, 15);
-    assert!(s.world.commit(end).is_some(), "the owner's plan is still valid");
-    let shown = timeline(&s);
+    assert!(cluster.world.commit(end).is_some(), "the owner's plan is still valid");
+    let shown = timeline(&cluster);
     assert_eq!(lines(&shown)[4..7], ["12 created", "15 repeated", "20 attempt-ended"]);
     assert_eq!(shown.events[5].text, "dispatcher d2 answered a repeated request from user bob");
-    let revision = s.world.view().revision();
+    let revision = cluster.world.view().revision();
     (1..40).for_each(|id| repeat(id, 30));
-    assert_eq!(s.world.view().revision() - revision, Repeats::MAX_KEPT as i64 - 1);
-    assert!(timeline(&s).events.last().unwrap().text.ends_with("further repeats are not recorded"));
-    s.world.kv.revoke(late);
-    assert_eq!(s.world.view().count("/job-repeat/"), Ok(1), "the record is on the node's lease");
-    s.world.kv.revoke(early);
-    assert_eq!(s.world.view().count("/job-repeat/"), Ok(0));
+    assert_eq!(cluster.world.view().revision() - revision, Repeats::MAX_KEPT as i64 - 1);
+    assert!(timeline(&cluster).events.last().unwrap().text.ends_with("further repeats are not recorded"));
+    cluster.world.kv.revoke(late);
+    assert_eq!(
+        cluster.world.view().count("/job-repeat/"),
+        Ok(1),
+        "the repeat record is attached to its own lease, not the job's"
+    );
+    cluster.world.kv.revoke(early);
+    assert_eq!(cluster.world.view().count("/job-repeat/"), Ok(0));
 }
 
 #[test]
 fn the_output_of_the_first_and_the_last_three_attempts_is_kept() {
-    let s = restarting();
-    let lease = s.world.kv.grant(Duration::from_secs(100)).id;
+    let cluster = restarting();
+    let lease = cluster.world.kv.grant(Duration::from_secs(100)).id;
     for round in 1..=6 {
-        let (_, epoch) = start(&s, round * 10);
+        let (_, epoch) = start(&cluster, round * 10);
         let output =
             OutputTail::new(epoch, StreamTail::new(&[round as u8; 5000], 9000), StreamTail::new(b"", 0));
-        s.world.must(|view| {
+        cluster.world.must(|view| {
             let plan = jobs::main_failed(view, &job(1), epoch, &failure(round * 10 + 5))?;
             Ok(history::with_output(view, &job(1), epoch, plan, Some(&output), lease))
         });
     }
-    let view = s.world.view();
+    let view = cluster.world.view();
     let stored = |attempt: &_| history::stored_output(&view, &job(1), attempt).unwrap();
-    let kept: Vec<_> = record(&s).attempts.iter().filter_map(stored).map(|it| it.stdout.bytes()).collect();
+    let kept: Vec<_> =
+        record(&cluster).attempts.iter().filter_map(stored).map(|output| output.stdout.bytes()).collect();
     assert_eq!(kept, [1, 4, 5, 6].map(|round| vec![round; 4096]));
-    s.world.kv.revoke(lease);
-    assert_eq!(s.world.view().count("/job-output/"), Ok(0));
+    cluster.world.kv.revoke(lease);
+    assert_eq!(cluster.world.view().count("/job-output/"), Ok(0));
 }
 
 #[test]
 fn stored_forms_load() {
-    let s = setup(|_| {});
+    let cluster = setup(|_| {});
     let put = |key: String, bytes: &'static [u8]| {
         let txn = meta_types::Txn { success: vec![meta_types::Op::put(key, bytes)], ..Default::default() };
-        s.world.kv.apply_txn(&txn).unwrap();
+        cluster.world.kv.apply_txn(&txn).unwrap();
     };
     put(JobKey::new(&job(1)).encode(), include_bytes!("../../testdata/job-with-history.json"));
-    let shown = timeline(&s);
+    let shown = timeline(&cluster);
     assert_eq!(
         lines(&shown).join(", "),
         "5 accepted, 6 waiting, 10 placed, 11 fetched, 11 started, 12 created, 12 dropped, 15 attempt-ended, \

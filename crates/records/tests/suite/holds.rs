@@ -1,4 +1,5 @@
-//! Tests that a run's trigger id stays used while its job lives, and the stored form of a held run.
+//! Tests that a run's trigger id stays reserved while its job is active. The run is *held*: its record and its token
+//! (the idempotency record of the trigger id) do not start to expire until the job ends.
 
 use std::time::Duration;
 
@@ -6,15 +7,15 @@ use meta_client::record::{from_bytes, to_bytes};
 use records::keys::{RunKey, RunOwnerKey, RunTokenKey};
 use records::record::{RunToken, StatedRequest};
 use records::runs::{Advance, advance, hold, release};
-use records::{Class, Steps, jobs};
+use records::{Class, TxnBuilder, jobs};
 
 use crate::world::*;
 
 /// Completes the run `t` of a running job, with leases of 2 s. Returns the job's epoch.
 fn completed(world: &World) -> i64 {
     let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
-    world.admit(&admit_wish("t", 1, &world.package("p:1", &server, "p"), &dispatcher));
-    world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    world.admit(&admit_request("t", 1, &world.package("p:1", &server, "p"), &dispatcher));
+    world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let job_epoch = world.launch(&job(1), &server);
     world.must(|view| jobs::created(view, &job(1), job_epoch, 1));
     let epoch = world.view().created_at(&RunOwnerKey::new(&trigger("t"))).unwrap().unwrap();
@@ -35,7 +36,10 @@ fn a_run_expires_only_after_its_job_has_ended() {
     let epoch = completed(&world);
     world.kv.advance(Duration::from_secs(3));
     let lease = world.kv.grant(Duration::from_secs(2)).id;
-    assert!(world.must(|view| release(view, &trigger("t"), lease, lease)), "the job lives");
+    assert!(
+        world.must(|view| release(view, &trigger("t"), lease, lease)),
+        "the run stays held while its job is active"
+    );
     assert!(world.view().get(&RunKey::new(&trigger("t"))).unwrap().is_some());
 
     let state = records::record::JobState::Finished;
@@ -52,9 +56,12 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
     let world = World::default();
     completed(&world);
     let (run, token) = (RunKey::new(&trigger("t")), RunTokenKey::new(&trigger("t")));
-    let expire =
-        Steps::new().as_in(&world.view(), &run).delete(&run).delete(&token).delete_prefix("/run-index/");
-    world.commit(expire.answer(()));
+    let expire = TxnBuilder::new()
+        .if_unchanged_since(&world.view(), &run)
+        .delete(&run)
+        .delete(&token)
+        .delete_prefix("/run-index/");
+    world.commit(expire.returning(()));
     assert!(world.must(|view| hold(view, &job(1), 5)));
     assert!(is_used(&world, &stated("d")));
     let other = StatedRequest { program_args: Some(vec!["other".into()]), ..stated("d") };
@@ -71,16 +78,18 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
 fn a_rebuilt_token_has_the_options_of_its_job() {
     let world = World::default();
     let package = world.package("p:1", &world.server("n"), "x");
-    let mut request = crate::world::admit_wish("t", 1, &package, &world.dispatcher("d"));
+    let mut request = crate::world::admit_request("t", 1, &package, &world.dispatcher("d"));
     request.options.labels.insert("team".into(), "ads".into());
     world.admit(&request);
     let (run, owner) = (RunKey::new(&trigger("t")), RunOwnerKey::new(&trigger("t")));
     assert_eq!(world.view().get(&run).unwrap().unwrap().options(), request.options);
     let mut other = request.clone();
     other.options = Default::default();
-    assert!(world.refused(|view| records::runs::admit_run(view, &other)).text.ends_with("differ: labels"));
+    assert!(
+        world.rejection_of(|view| records::runs::admit_run(view, &other)).text.ends_with("differ: labels")
+    );
 
-    let expire = Steps::new().delete(&run).delete(&owner).answer(());
+    let expire = TxnBuilder::new().delete(&run).delete(&owner).returning(());
     world.kv.apply_txn(expire.txn()).unwrap();
     world.kv.apply_txn(hold(&world.view(), &job(1), 5).unwrap().txn()).unwrap();
     let token = world.view().get(&RunTokenKey::new(&trigger("t"))).unwrap().unwrap();

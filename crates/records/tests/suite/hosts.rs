@@ -1,12 +1,13 @@
-//! Gives each host of a model a wall clock of its own, and runs the leader's real tally over them.
+//! Gives each host of a model its own wall clock, and runs the real vote on the cluster's time (`cluster_clock::Tally`)
+//! over them.
 
 use cluster_clock::{Ballot, Query, Role, Tally, Voter};
 use proptest::prelude::Strategy;
 
 pub const HOSTS: usize = 3;
 
-/// Offsets from 30 s to years, in both directions, and no offset. They are not round, so that no two dates are equal by
-/// chance.
+/// Generates clock offsets: zero, or from 30 s to years in either direction. They are not round, so that no two
+/// timestamps are equal by accident.
 pub fn skews() -> impl Strategy<Value = i64> {
     let sizes = vec![0, 30_137, 900_271, 3_000_419, 86_400_563, 7_776_000_691, 157_680_000_827];
     (proptest::sample::select(sizes), proptest::bool::ANY)

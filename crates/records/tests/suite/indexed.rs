@@ -1,4 +1,5 @@
-//! A cluster whose processes maintain the indexes, and writes in the manner of a release that does not.
+//! A fixture for tests of the job and run indexes: a cluster that maintains them, but can also write as an older
+//! release without indexes would.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use records::record::{Capability, Exit, JobState, PackageRef, Role};
 use records::runs::{self, Advance};
 use records::{Plan, Rejection, View, invariants};
 
-use crate::world::{Proc, World, admit_wish, drive_wish, job, node, trigger};
+use crate::world::{Proc, World, admit_request, drive_request, job, node, trigger};
 
 pub struct Indexed {
     pub world: World,
@@ -21,8 +22,8 @@ pub struct Indexed {
     pub retention: LeaseId,
     /// The retention lease of tokens.
     pub token_retention: LeaseId,
-    /// True to drop the index entries from each transaction.
-    pub as_released: bool,
+    /// True to write as an older release does, by dropping the index entries from each transaction.
+    pub as_older_release: bool,
 }
 
 impl Indexed {
@@ -35,7 +36,7 @@ impl Indexed {
         let host = Proc { me: world.must(|view| register(view, &request)), lease: request.lease };
         let package = world.package("p:1", &host, "x");
         let (retention, token_retention) = (lease(), lease());
-        Self { world, host, package, retention, token_retention, as_released: false }
+        Self { world, host, package, retention, token_retention, as_older_release: false }
     }
 
     /// Commits a plan without checking the invariants, which is slow with many records.
@@ -46,8 +47,8 @@ impl Indexed {
             prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
         };
         txn.success.retain(|op| match op {
-            Op::Put(put) => !(self.as_released && is_entry(&put.key)),
-            Op::DeleteRange(delete) => !(self.as_released && is_entry(&delete.range.key)),
+            Op::Put(put) => !(self.as_older_release && is_entry(&put.key)),
+            Op::DeleteRange(delete) => !(self.as_older_release && is_entry(&delete.range.key)),
             Op::Range(_) | Op::Txn(_) => true,
         });
         assert!(self.world.kv.apply_txn(&txn).unwrap().value.succeeded);
@@ -59,13 +60,13 @@ impl Indexed {
 
     /// Admits run `t<number>` with job `number`.
     pub fn admit(&self, number: u128) {
-        let mut request = admit_wish(&format!("t{number}"), number, &self.package, &self.host);
+        let mut request = admit_request(&format!("t{number}"), number, &self.package, &self.host);
         request.now_ms = number as u64;
         self.write(|view| runs::admit_run(view, &request));
     }
 
     pub fn place(&self, number: u128) {
-        self.write(|view| jobs::drive(view, &drive_wish(&job(number))));
+        self.write(|view| jobs::drive(view, &drive_request(&job(number))));
     }
 
     /// Ends a job that has no owner. Its run will fail with `text`.
@@ -83,7 +84,7 @@ impl Indexed {
         });
     }
 
-    /// Leaves an ended job, a completed run and a token.
+    /// Admits and cancels a run, which leaves an ended job, a completed run and a token.
     pub fn finish(&self, number: u128, text: &str) {
         self.admit(number);
         self.cancel(number, text);

@@ -1,4 +1,6 @@
-//! The indexer: upgrades, writes of earlier releases, lost entries, and invariant I19.
+//! Tests the indexer, which repairs the job and run indexes after an upgrade, after writes by an older release, and
+//! after entries are lost. Readers *trust* the indexes only once the indexer has verified them. Invariant I19 says that
+//! trusted indexes match the records.
 
 use meta_client::record::from_bytes;
 use meta_types::Op;
@@ -12,7 +14,7 @@ use crate::world::{job, trigger};
 
 const STATUS: &str = "/job-index-status/v1";
 
-/// A trusted cluster with a finished run 1 and a placed job 2.
+/// Returns a cluster with trusted indexes, a finished run 1 and a placed job 2.
 async fn trusted() -> (Indexed, Indexer) {
     let (cluster, mut indexer) = (Indexed::new(), Indexer::default());
     cluster.finish(1, "");
@@ -25,10 +27,10 @@ async fn trusted() -> (Indexed, Indexer) {
 }
 
 #[tokio::test]
-async fn released_records_are_indexed_and_trusted_once_the_last_released_process_has_left() {
+async fn old_records_are_indexed_and_trusted_once_the_last_process_of_an_older_release_has_left() {
     let (mut cluster, mut indexer) = (Indexed::new(), Indexer::default());
-    let released = cluster.world.dispatcher("old");
-    cluster.as_released = true;
+    let old_process = cluster.world.dispatcher("old");
+    cluster.as_older_release = true;
     (1..=70).for_each(|number| cluster.finish(number, ""));
     cluster.admit(71);
     assert_eq!(cluster.check(&mut indexer).await.repaired, 142);
@@ -36,8 +38,11 @@ async fn released_records_are_indexed_and_trusted_once_the_last_released_process
     assert!(cluster.keys(STATUS).is_empty());
 
     cluster.place(71);
-    cluster.world.kill(&released);
-    assert!(!cluster.check(&mut indexer).await.is_trusted, "it had something to repair");
+    cluster.world.kill(&old_process);
+    assert!(
+        !cluster.check(&mut indexer).await.is_trusted,
+        "a check that repairs entries does not establish trust"
+    );
     assert!(cluster.check(&mut indexer).await.is_trusted);
     cluster.assert_consistent();
     assert_eq!(cluster.keys("/job-assigned/"), [format!("/job-assigned/h/{}", job(71))]);
@@ -48,22 +53,22 @@ async fn released_records_are_indexed_and_trusted_once_the_last_released_process
 }
 
 #[tokio::test]
-async fn a_released_process_withdraws_the_trust() {
+async fn a_process_of_an_older_release_makes_the_indexes_untrusted() {
     let (cluster, mut indexer) = trusted().await;
     let planned = index::publish(&cluster.world.view(), 1).unwrap();
-    let released = cluster.world.server("old");
+    let old_process = cluster.world.server("old");
     assert_eq!(cluster.world.commit(planned), None);
     assert!(!cluster.check(&mut indexer).await.is_trusted);
-    cluster.world.kill(&released);
+    cluster.world.kill(&old_process);
     assert!(!cluster.is_trusted(), "the status is gone");
     cluster.check(&mut indexer).await;
     cluster.assert_consistent();
 }
 
 #[tokio::test]
-async fn a_new_indexer_finds_what_an_unregistered_writer_did_since_the_watermark() {
+async fn a_new_indexer_repairs_the_writes_of_an_unregistered_process_since_the_watermark() {
     let (mut cluster, _) = trusted().await;
-    cluster.as_released = true;
+    cluster.as_older_release = true;
     cluster.cancel(2, "");
     cluster.admit(3);
     let delete = Delete { trigger: trigger("t1"), token_retention: 0, job_retention: 0, now_ms: 0 };
@@ -81,9 +86,9 @@ async fn a_new_indexer_finds_what_an_unregistered_writer_did_since_the_watermark
 }
 
 #[tokio::test]
-async fn many_missing_entries_withdraw_the_trust_until_they_are_repaired() {
+async fn many_missing_entries_make_the_indexes_untrusted_until_they_are_repaired() {
     let (mut cluster, mut indexer) = trusted().await;
-    cluster.as_released = true;
+    cluster.as_older_release = true;
     (10..70).for_each(|number| cluster.admit(number));
     assert!(!cluster.check(&mut indexer).await.is_trusted && !cluster.is_trusted());
     cluster.check(&mut indexer).await;
@@ -91,7 +96,7 @@ async fn many_missing_entries_withdraw_the_trust_until_they_are_repaired() {
 }
 
 #[tokio::test]
-async fn every_deleted_entry_of_live_work_comes_back() {
+async fn every_deleted_entry_of_active_work_is_restored() {
     let (cluster, mut indexer) = trusted().await;
     for key in
         ["/job-live/", "/job-assigned/", "/run-live/"].into_iter().flat_map(|prefix| cluster.keys(prefix))
@@ -142,7 +147,7 @@ async fn an_unreadable_record_is_examined_once_and_does_not_prevent_trust() {
 async fn a_watermark_beyond_the_revision_of_a_restored_store_is_ignored() {
     let (mut cluster, _) = trusted().await;
     cluster.apply(Op::put_leased(STATUS, r#"{"v":1,"verified":1000000}"#, 0));
-    cluster.as_released = true;
+    cluster.as_older_release = true;
     cluster.cancel(2, "");
     cluster.check(&mut Indexer::default()).await;
     cluster.assert_consistent();
@@ -151,7 +156,7 @@ async fn a_watermark_beyond_the_revision_of_a_restored_store_is_ignored() {
 #[test]
 fn a_repair_conflicts_with_a_write_of_its_record() {
     let mut cluster = Indexed::new();
-    cluster.as_released = true;
+    cluster.as_older_release = true;
     cluster.admit(1);
     let keys = cluster.keys("/job/");
     let planned = index::repair(&cluster.world.view(), &keys).unwrap();

@@ -1,40 +1,43 @@
-//! Random interleavings. A failing seed is printed; `SEED=N` runs that one alone, and `ROUNDS=N` runs N seeds.
+//! Runs the cluster simulation in `sim` with random interleavings of all planners, and checks the invariants.
+//!
+//! A failure prints its seed. `SEED=N` runs only that seed, and `ROUNDS=N` runs N seeds.
 
 use std::collections::BTreeMap;
 
 use crate::sim::Sim;
 
 const STEPS: usize = 150;
-/// From so many seeds on each planner must have been reached: even the rarest several times on the average.
-const MANY: usize = 40;
+/// With at least this many seeds, every planner must have committed. Even the rarest then commits several times on
+/// average.
+const SEEDS_FOR_COVERAGE: usize = 40;
 
 #[test]
-fn campaign_random_interleavings_keep_every_invariant_and_come_to_an_end() {
+fn campaign_random_interleavings_keep_every_invariant_and_settle() {
     let seeds = match testkit::seed() {
         Some(seed) => seed..seed + 1,
         None => 0..testkit::rounds(testkit::campaign_size(1, 4)),
     };
-    let many = seeds.clone().count() >= MANY;
-    let mut carried: BTreeMap<&'static str, u32> = BTreeMap::new();
+    let checks_coverage = seeds.clone().count() >= SEEDS_FOR_COVERAGE;
+    let mut commits: BTreeMap<&'static str, u32> = BTreeMap::new();
     for seed in seeds {
         let mut sim = Sim::new(seed);
         let run = std::panic::AssertUnwindSafe(|| {
             for _ in 0..STEPS {
                 sim.step();
             }
-            sim.calm_down();
+            sim.settle();
         });
         if let Err(panic) = std::panic::catch_unwind(run) {
             eprintln!("repeat with: SEED={seed} cargo test -p records --test suite interleav");
             std::panic::resume_unwind(panic);
         }
-        for (what, count) in sim.carried {
-            *carried.entry(what).or_default() += count;
+        for (planner, count) in sim.commits {
+            *commits.entry(planner).or_default() += count;
         }
     }
-    println!("{carried:?}");
-    // The storm must reach every planner, or it proves nothing about it.
-    for what in [
+    println!("{commits:?}");
+    // The simulation proves nothing about a planner that it never reaches.
+    for planner in [
         "admit",
         "adopt",
         "advance",
@@ -72,6 +75,6 @@ fn campaign_random_interleavings_keep_every_invariant_and_come_to_an_end() {
         "finish",
         "sweep_private",
     ] {
-        assert!(!many || carried.contains_key(what), "never carried out: {what}; {carried:?}");
+        assert!(!checks_coverage || commits.contains_key(planner), "never committed: {planner}; {commits:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Jobs that are kept while their node is away: nobody else starts them, and only who knows what became of them says so.
+//! Tests jobs with `OnLostStore::Keep`, which keep running while their node has lost the store. No other node may start
+//! such a job. Only its own node, once it returns, or a forced cancel can resolve it.
 
 use std::collections::BTreeMap;
 
@@ -7,74 +8,81 @@ use records::record::{Exit, JobOwner, JobSpec, JobState, OnLostStore, Role};
 use records::{Class, keys, packages};
 
 use crate::failover::{Setup, setup};
-use crate::world::{Proc, begin, drive_wish, job, node, report};
+use crate::world::{Proc, begin, drive_request, job, node, report};
 
-/// A job that is kept, started on one of two nodes that is gone since; its epoch and the other node.
-fn lost() -> (Setup, Proc, Proc, i64) {
-    let s = setup(|wish| wish.spec.on_lost_store = OnLostStore::Keep);
-    let first = s.place().clone();
-    let second = if first.me == s.a.me { s.b.clone() } else { s.a.clone() };
-    let epoch = s.world.launch(&job(1), &first);
-    s.world.must(|view| jobs::created(view, &job(1), epoch, 1));
-    s.world.kill(&first);
-    (s, first, second, epoch)
+/// Starts a kept job and kills its node. Returns the cluster, that node, the other node and the job's epoch.
+fn kept_job_on_lost_node() -> (Setup, Proc, Proc, i64) {
+    let cluster = setup(|request| request.spec.on_lost_store = OnLostStore::Keep);
+    let first = cluster.place().clone();
+    let second = if first.me == cluster.a.me { cluster.b.clone() } else { cluster.a.clone() };
+    let epoch = cluster.world.launch(&job(1), &first);
+    cluster.world.must(|view| jobs::created(view, &job(1), epoch, 1));
+    cluster.world.kill(&first);
+    (cluster, first, second, epoch)
 }
 
-fn waits(s: &Setup) -> Option<String> {
-    let view = s.world.view();
+/// Returns why the job is waiting for its lost node, if it is.
+fn wait_reason(cluster: &Setup) -> Option<String> {
+    let view = cluster.world.view();
     jobs::lost_host(&view, &jobs::job(&view, &job(1)).unwrap().unwrap()).unwrap()
 }
 
-fn force() -> Cancel {
+fn cancel() -> Cancel {
     Cancel { job: job(1), reason: "cancelled".into(), retention: 0, now_ms: 0 }
 }
 
-/// What the next boot does before it goes on.
-fn use_again(s: &Setup, back: &Proc, epoch: i64) {
-    let program = jobs::job(&s.world.view(), &job(1)).unwrap().unwrap().job.spec.program.clone();
-    s.world.must(|view| packages::present(view, &report(&program.unit, &program.op, back), 3));
-    let wish = packages::BeginUse { epoch: Some(epoch), ..begin(&program, &job(1), back) };
-    s.world.must(|view| packages::begin_use(view, &wish));
+/// Reports the node's copy and records the package use again, as a returning node does before it resumes the job.
+fn use_again(cluster: &Setup, returned: &Proc, epoch: i64) {
+    let program = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap().job.spec.program.clone();
+    cluster.world.must(|view| packages::present(view, &report(&program.unit, &program.op, returned), 3));
+    let request = packages::BeginUse { epoch: Some(epoch), ..begin(&program, &job(1), returned) };
+    cluster.world.must(|view| packages::begin_use(view, &request));
 }
 
 #[test]
-fn it_goes_nowhere_while_its_node_is_away_and_on_when_that_is_back() {
-    let (s, first, second, epoch) = lost();
+fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
+    let (cluster, first, second, epoch) = kept_job_on_lost_node();
     for _ in 0..3 {
-        assert_eq!(s.world.must(|view| jobs::drive(view, &drive_wish(&job(1)))), Driven::Settled);
+        assert_eq!(cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1)))), Driven::Settled);
     }
-    let refusal = s.world.refused(|view| jobs::claim(view, &job(1), &second.me, second.lease));
-    assert_eq!(refusal.class, Class::Fenced);
-    let says = waits(&s).expect("it waits");
+    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &job(1), &second.me, second.lease));
+    assert_eq!(rejection.class, Class::Fenced);
+    let reason = wait_reason(&cluster).expect("the job waits for its node");
     for word in [first.me.node.as_str(), "cancel --force"] {
-        assert!(says.contains(word), "{says}");
+        assert!(reason.contains(word), "{reason}");
     }
-    // No other node goes on with it, nor one of the same name on another work directory.
-    assert_eq!(s.world.refused(|view| jobs::resume(view, &job(1), epoch, &second.me)).class, Class::Fenced);
-    let lease = s.world.kv.grant(std::time::Duration::from_secs(15)).id;
-    let wish = records::nodes::Register {
+    // No other node may resume the job, not even one with the same name but another work directory.
+    assert_eq!(
+        cluster.world.rejection_of(|view| jobs::resume(view, &job(1), epoch, &second.me)).class,
+        Class::Fenced
+    );
+    let lease = cluster.world.kv.grant(std::time::Duration::from_secs(15)).id;
+    let request = records::nodes::Register {
         name: first.me.node.clone(),
         node: node(&[Role::Jobmaster], 4, "another-1"),
         lease,
     };
-    let other = s.world.must(|view| records::nodes::register(view, &wish));
-    assert_eq!(s.world.refused(|view| jobs::resume(view, &job(1), epoch, &other)).class, Class::Fenced);
-    s.world.kill(&Proc { me: other, lease });
-    // The node is back. What it kept takes slots of it before it goes on with it.
-    let back = s.world.server(&first.me.node);
-    let free = jobs::free_slots(&s.world.view(), None).unwrap()[&back.me].free;
+    let other = cluster.world.must(|view| records::nodes::register(view, &request));
+    assert_eq!(
+        cluster.world.rejection_of(|view| jobs::resume(view, &job(1), epoch, &other)).class,
+        Class::Fenced
+    );
+    cluster.world.kill(&Proc { me: other, lease });
+    // The node returns. The kept job occupies a slot even before it is resumed.
+    let returned = cluster.world.server(&first.me.node);
+    let free = jobs::free_slots(&cluster.world.view(), None).unwrap()[&returned.me].free;
     assert_eq!(free, 3);
     assert_eq!(
-        s.world.refused(|view| jobs::resume(view, &job(1), epoch, &back.me)).class,
+        cluster.world.rejection_of(|view| jobs::resume(view, &job(1), epoch, &returned.me)).class,
         Class::UnitNotReady
     );
-    use_again(&s, &back, epoch);
+    use_again(&cluster, &returned, epoch);
     for _ in 0..2 {
-        s.world.must(|view| jobs::resume(view, &job(1), epoch, &back.me));
+        cluster.world.must(|view| jobs::resume(view, &job(1), epoch, &returned.me));
     }
-    assert_eq!(waits(&s), None);
-    // Under the same epoch, through the loss of another lease.
-    s.world.kill(&back);
+    assert_eq!(wait_reason(&cluster), None);
+    // The job can still end in the same epoch after the node has lost another lease.
+    cluster.world.kill(&returned);
     let end = Ending {
         state: JobState::Finished,
         exit: Exit { code: Some(0), ..Exit::default() },
@@ -82,89 +90,95 @@ fn it_goes_nowhere_while_its_node_is_away_and_on_when_that_is_back() {
         retention: 0,
         now_ms: 9,
     };
-    s.world.must(|view| jobs::ended(view, &job(1), epoch, &end));
-    let done = jobs::job(&s.world.view(), &job(1)).unwrap().unwrap();
+    cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &end));
+    let done = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap();
     assert_eq!((done.state(), done.job.attempt, done.owner), (JobState::Finished, 1, None));
 }
 
 #[test]
-fn when_nothing_of_it_is_left_it_moves_and_that_is_no_failure() {
-    let (s, first, _, epoch) = lost();
-    s.world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "nothing is left", 0)));
-    let next = s.place().clone();
+fn a_kept_job_whose_process_is_gone_moves_without_counting_a_failure() {
+    let (cluster, first, _, epoch) = kept_job_on_lost_node();
+    cluster
+        .world
+        .must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "nothing is left", 0)));
+    let next = cluster.place().clone();
     assert_ne!(next.me, first.me);
-    let second = s.world.launch(&job(1), &next);
-    let record = jobs::job(&s.world.view(), &job(1)).unwrap().unwrap().job.value.clone();
+    let second = cluster.world.launch(&job(1), &next);
+    let record = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap().job.value.clone();
     assert!(second > epoch);
     assert_eq!((record.attempt, record.failures), (2, 0));
 }
 
 #[test]
-fn by_force_it_is_over_at_once_and_its_epoch_is_too() {
-    let (s, first, _, epoch) = lost();
-    // Without force it waits for the node.
-    assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelResponse::Asked);
-    assert_eq!(s.state(), JobState::Cancelling);
-    // A node that is back and goes on with it just then, and an operator who saw it away: one of them is refused.
-    let back = s.world.server(&first.me.node);
-    use_again(&s, &back, epoch);
-    let resumed = jobs::resume(&s.world.view(), &job(1), epoch, &back.me).unwrap();
-    let forced = jobs::cancel_by_force(&s.world.view(), &force()).unwrap();
-    assert_eq!(s.world.commit(forced), Some(CancelResponse::Canceled));
-    assert!(s.world.commit(resumed).is_none(), "its epoch is over");
-    let refusal = s.world.refused(|view| jobs::resume(view, &job(1), epoch, &back.me));
-    assert_eq!(refusal.class, Class::Fenced);
-    let done = jobs::job(&s.world.view(), &job(1)).unwrap().unwrap();
+fn a_forced_cancel_ends_a_kept_job_at_once_and_fences_its_node() {
+    let (cluster, first, _, epoch) = kept_job_on_lost_node();
+    // A plain cancel waits for the node.
+    assert_eq!(cluster.world.must(|view| jobs::request_cancel(view, &cancel())), CancelResponse::Asked);
+    assert_eq!(cluster.state(), JobState::Cancelling);
+    // The returning node's resume races with the operator's forced cancel. Only one of them may commit.
+    let returned = cluster.world.server(&first.me.node);
+    use_again(&cluster, &returned, epoch);
+    let resumed = jobs::resume(&cluster.world.view(), &job(1), epoch, &returned.me).unwrap();
+    let forced = jobs::cancel_by_force(&cluster.world.view(), &cancel()).unwrap();
+    assert_eq!(cluster.world.commit(forced), Some(CancelResponse::Canceled));
+    assert!(cluster.world.commit(resumed).is_none(), "the forced cancel has ended the epoch");
+    let rejection = cluster.world.rejection_of(|view| jobs::resume(view, &job(1), epoch, &returned.me));
+    assert_eq!(rejection.class, Class::Fenced);
+    let done = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap();
     assert_eq!((done.state(), done.job.attempt), (JobState::Canceled, 1));
     let text = done.job.exit.clone().unwrap().text;
     assert!(text.contains(&first.me.node) && text.contains("by force"), "{text}");
-    assert_eq!(s.world.view().count("/icp/use/").unwrap() + s.world.view().count("/icp/pin/").unwrap(), 0);
-    assert_eq!(s.world.must(|view| jobs::cancel_by_force(view, &force())), CancelResponse::Canceled);
+    assert_eq!(
+        cluster.world.view().count("/icp/use/").unwrap() + cluster.world.view().count("/icp/pin/").unwrap(),
+        0
+    );
+    assert_eq!(cluster.world.must(|view| jobs::cancel_by_force(view, &cancel())), CancelResponse::Canceled);
 }
 
 #[test]
-fn force_is_a_plain_cancel_for_a_job_whose_node_lives_or_that_is_not_kept() {
+fn a_forced_cancel_is_a_plain_cancel_while_the_node_is_alive() {
     for keep in [OnLostStore::Keep, OnLostStore::Kill] {
-        let s = setup(|wish| wish.spec.on_lost_store = keep);
-        let first = s.place().clone();
-        let epoch = s.world.launch(&job(1), &first);
-        let owner = s.world.view().get(&keys::JobOwnerKey::new(&job(1))).unwrap().unwrap();
+        let cluster = setup(|request| request.spec.on_lost_store = keep);
+        let first = cluster.place().clone();
+        let epoch = cluster.world.launch(&job(1), &first);
+        let owner = cluster.world.view().get(&keys::JobOwnerKey::new(&job(1))).unwrap().unwrap();
         assert_eq!(owner.lease == 0, keep == OnLostStore::Keep);
         assert_eq!(owner.create_revision, epoch, "the same epoch as before main() was started");
-        // Of two wishes the stronger one stays, for a host that is away later.
-        let is_forced = || s.world.view().get(&keys::JobCancelKey::new(&job(1))).unwrap().unwrap().force;
-        assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelResponse::Asked);
+        // A later plain cancel does not clear the force flag, which matters if the node is lost afterwards.
+        let is_forced =
+            || cluster.world.view().get(&keys::JobCancelKey::new(&job(1))).unwrap().unwrap().force;
+        assert_eq!(cluster.world.must(|view| jobs::request_cancel(view, &cancel())), CancelResponse::Asked);
         assert!(!is_forced());
-        assert_eq!(s.world.must(|view| jobs::cancel_by_force(view, &force())), CancelResponse::Asked);
-        assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelResponse::Asked);
+        assert_eq!(cluster.world.must(|view| jobs::cancel_by_force(view, &cancel())), CancelResponse::Asked);
+        assert_eq!(cluster.world.must(|view| jobs::request_cancel(view, &cancel())), CancelResponse::Asked);
         assert!(is_forced());
-        assert_eq!(s.state(), JobState::Cancelling);
+        assert_eq!(cluster.state(), JobState::Cancelling);
     }
 }
 
-/// A claim alone has started nothing: the job moves as any other.
+/// A claim starts no process, so the job moves like any other.
 #[test]
-fn before_main_is_started_it_moves_with_its_nodes_lease() {
-    let s = setup(|wish| wish.spec.on_lost_store = OnLostStore::Keep);
-    let first = s.place().clone();
-    s.world.must(|view| jobs::claim(view, &job(1), &first.me, first.lease));
-    s.world.kill(&first);
-    assert_ne!(s.place().me, first.me);
+fn a_kept_job_that_has_not_started_moves_when_its_nodes_lease_expires() {
+    let cluster = setup(|request| request.spec.on_lost_store = OnLostStore::Keep);
+    let first = cluster.place().clone();
+    cluster.world.must(|view| jobs::claim(view, &job(1), &first.me, first.lease));
+    cluster.world.kill(&first);
+    assert_ne!(cluster.place().me, first.me);
 }
 
 #[test]
-fn its_setting_is_kill_or_keep_and_older_records_say_kill() {
+fn on_lost_store_accepts_kill_or_keep_and_defaults_to_kill_in_old_records() {
     let with = |value: &str| BTreeMap::from([(ON_LOST_STORE.to_owned(), value.to_owned())]);
     assert_eq!(on_lost_store(&BTreeMap::new(), "kill").unwrap(), OnLostStore::Kill);
     assert_eq!(on_lost_store(&BTreeMap::new(), "keep").unwrap(), OnLostStore::Keep);
     assert_eq!(on_lost_store(&with(" kill "), "keep").unwrap(), OnLostStore::Kill);
     assert_eq!(on_lost_store(&with("keep"), "kill").unwrap(), OnLostStore::Keep);
-    let refusal = on_lost_store(&with("Kept"), "kill").unwrap_err();
-    assert_eq!(refusal.class, Class::BadRequest);
-    assert_eq!(refusal.text, "on-lost-store = \"Kept\": expected kill or keep");
+    let rejection = on_lost_store(&with("Kept"), "kill").unwrap_err();
+    assert_eq!(rejection.class, Class::BadRequest);
+    assert_eq!(rejection.text, "on-lost-store = \"Kept\": expected kill or keep");
 
-    let s = setup(|wish| wish.spec.on_lost_store = OnLostStore::Keep);
-    let spec = jobs::job(&s.world.view(), &job(1)).unwrap().unwrap().job.spec.clone();
+    let cluster = setup(|request| request.spec.on_lost_store = OnLostStore::Keep);
+    let spec = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap().job.spec.clone();
     let mut json = serde_json::to_value(&spec).unwrap();
     assert_eq!(json["on_lost_store"], "keep");
     json.as_object_mut().unwrap().remove("on_lost_store");

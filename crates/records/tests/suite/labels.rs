@@ -4,7 +4,7 @@ use meta_client::record::from_bytes;
 use records::keys::RunTokenKey;
 use records::ownership::Actor;
 use records::record::{Labels, RunToken};
-use records::{Class, Steps, runs};
+use records::{Class, TxnBuilder, runs};
 
 use crate::world::{World, stated, trigger};
 
@@ -34,10 +34,10 @@ fn invalid_labels_are_rejected_with_their_cause() {
 }
 
 #[test]
-fn a_token_that_a_released_dispatcher_wrote_matches_any_labels() {
+fn a_token_from_an_older_release_matches_any_labels() {
     let world = World::default();
     let retry = |token: &RunToken, items: &[&str]| {
-        let put = Steps::new().put(&RunTokenKey::new(&trigger("t")), token).answer(());
+        let put = TxnBuilder::new().put(&RunTokenKey::new(&trigger("t")), token).returning(());
         world.kv.apply_txn(put.txn()).unwrap();
         let (id, request, options) = (trigger("t"), stated("d"), labels(items).unwrap().into());
         let found =

@@ -1,7 +1,8 @@
-//! Tests that a rewrite keeps the fields that a later release has added to the nested values of a record.
+//! Tests forward compatibility: rewriting a record preserves the unknown fields that a newer release has added to its
+//! nested values.
 
 use meta_client::record::{from_bytes, to_bytes};
-use records::Steps;
+use records::TxnBuilder;
 use records::deployments::Change;
 use records::record::{Application, Deployment, Membership, Overlap, Schedule, Snapshots, TaskManager};
 use records::schedules::ScheduleChange;
@@ -11,10 +12,11 @@ use serde_json::{Value, json};
 
 use crate::{deployments, due_times};
 
+/// The JSON pointers of the objects within a run template.
 const TEMPLATE: [&str; 5] = ["", "/stated", "/options", "/spec", "/spec/program"];
 
-/// Adds a field to each of these objects, and to each part of the template at `run`.
-fn with_later(mut stored: Value, objects: &[&str], run: Option<&str>) -> Value {
+/// Adds an unknown field to each of these objects, and to each object of the run template at the pointer `run`.
+fn with_unknown_fields(mut stored: Value, objects: &[&str], run: Option<&str>) -> Value {
     let parts = run.into_iter().flat_map(|run| TEMPLATE.map(|part| format!("{run}{part}")));
     for pointer in objects.iter().map(ToString::to_string).chain(parts) {
         stored.pointer_mut(&pointer).expect(&pointer)["later"] = json!({ "at": pointer });
@@ -24,12 +26,13 @@ fn with_later(mut stored: Value, objects: &[&str], run: Option<&str>) -> Value {
 
 fn assert_kept<T: Serialize + DeserializeOwned>(stored: Value, objects: &[&str], run: Option<&str>) {
     let known = json!(serde_json::from_value::<T>(stored).unwrap());
-    let later = with_later(known, objects, run);
+    let later = with_unknown_fields(known, objects, run);
     assert_eq!(json!(serde_json::from_value::<T>(later.clone()).unwrap()), later);
 }
 
 fn of_a_later_release<T: meta_client::Record>(record: &T, run: &str) -> T {
-    let stored = with_later(serde_json::from_slice(&to_bytes(record)).unwrap(), &["/policy"], Some(run));
+    let stored =
+        with_unknown_fields(serde_json::from_slice(&to_bytes(record)).unwrap(), &["/policy"], Some(run));
     from_bytes(stored.to_string().as_bytes()).unwrap()
 }
 
@@ -54,16 +57,18 @@ fn nested_values_keep_unknown_fields() {
 }
 
 #[test]
-fn an_equal_apply_changes_nothing_in_a_later_schedule() {
+fn reapplying_a_schedule_keeps_the_fields_of_a_newer_release() {
     let mut model = due_times::model::Model::new(Overlap::Skip);
     let later = of_a_later_release(&model.record(), "/run");
     let key = due_times::model::key();
-    model.world.must(|view| Ok(Steps::new().as_in(view, &key).put(&key, &later).answer(())));
+    model
+        .world
+        .must(|view| Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &later).returning(())));
     assert!(model.apply().unwrap().differences.is_empty());
     assert_eq!(model.record(), later);
 
     model.request(ScheduleChange::Trigger(None)).unwrap();
-    model.at(1);
+    model.run_at_minute(1);
     model.policy.overlap = Overlap::Queue;
     assert_eq!(model.apply().unwrap().differences.len(), 1);
     assert_eq!(model.record().run, later.run);
@@ -71,11 +76,13 @@ fn an_equal_apply_changes_nothing_in_a_later_schedule() {
 }
 
 #[test]
-fn an_equal_apply_changes_nothing_in_a_later_deployment() {
+fn reapplying_a_deployment_keeps_the_fields_of_a_newer_release() {
     let mut model = deployments::model::Model::running();
     let later = of_a_later_release(&model.record(), "/generations/0/run");
     let key = deployments::model::key();
-    model.world.must(|view| Ok(Steps::new().as_in(view, &key).put(&key, &later).answer(())));
+    model
+        .world
+        .must(|view| Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &later).returning(())));
     assert!(model.apply("v1").differences.is_empty());
     assert_eq!(model.record(), later);
 

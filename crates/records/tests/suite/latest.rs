@@ -1,4 +1,4 @@
-//! What `NAME` and `NAME:latest` mean: the newest release that is READY, by the rules of SemVer.
+//! Tests that `NAME` and `NAME:latest` resolve to the highest READY version by SemVer, excluding pre-releases.
 
 use records::packages::{self, resolve_for};
 
@@ -14,13 +14,13 @@ fn latest_is_the_newest_release_that_is_ready() {
         world.package(&format!("lib:{version}"), &node, name);
     }
     world.package("library:9.0.0", &node, "u");
-    // A newer one that is not READY yet.
+    // A newer version that is not READY yet.
     world.must(|view| packages::reserve_package(view, &reserve("lib:3.0.0", "t", &node)));
     for text in ["lib", "lib:latest"] {
         assert_eq!(resolve(&world.view(), text).unwrap().unit.to_string(), "lib:1.10.0", "{text}");
     }
     assert_eq!(resolve(&world.view(), "lib:2.0.0-rc.1").unwrap().unit.version, "2.0.0-rc.1");
-    assert!(resolve(&world.view(), "lib:3.0.0").is_err(), "it is not READY");
+    assert!(resolve(&world.view(), "lib:3.0.0").is_err(), "version 3.0.0 is not READY");
     assert!(resolve(&world.view(), "other").is_err());
 }
 

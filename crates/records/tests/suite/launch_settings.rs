@@ -5,11 +5,11 @@ use records::record::Engine;
 
 fn read(engine: Engine, pairs: &[(&str, &str)]) -> Result<LaunchSettings, String> {
     let configuration = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-    LaunchSettings::of(&configuration, engine).map_err(|refusal| refusal.text)
+    LaunchSettings::of(&configuration, engine).map_err(|rejection| rejection.text)
 }
 
 #[test]
-fn jvm_options_are_split_as_people_write_them() {
+fn jvm_options_are_split_at_whitespace_and_respect_quotes() {
     for (text, expected) in [
         ("  -Xmx1g\n\t-ea ", &["-Xmx1g", "-ea"][..]),
         ("\"-Xmx1g -ea\"", &["-Xmx1g", "-ea"]),

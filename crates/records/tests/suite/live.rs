@@ -1,4 +1,5 @@
-//! Tests `records::live`: what is held, what is read for it, and the counts.
+//! Tests `records::live`, the watch cache of active jobs and runs: which records it holds, how many it reads to load,
+//! and its job counts.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,7 +12,7 @@ use records::record::{Engine, JobState, PackageRef, RunResult};
 use records::runs::{self, Advance, Advanced};
 use records::{Class, Failure, Reader, Scope, View};
 
-use crate::world::{Proc, World, admit_wish, job, trigger};
+use crate::world::{Proc, World, admit_request, job, trigger};
 
 struct Setup {
     world: World,
@@ -20,7 +21,7 @@ struct Setup {
 }
 
 impl Setup {
-    /// Its processes do not advertise the indexes, so these are not trusted.
+    /// Returns a cluster whose indexes are untrusted, because its processes do not advertise the capability.
     fn new() -> Self {
         let world = World::default();
         let (node, dispatcher) = (world.server("a"), world.dispatcher("d"));
@@ -33,6 +34,7 @@ impl Setup {
         self.world.kv.apply_txn(&Txn { success: vec![op], ..Txn::default() }).unwrap();
     }
 
+    /// Removes the processes that lack the capability, and marks the indexes as verified.
     fn trust_index(&self) {
         self.world.kill(&self.dispatcher);
         self.write(Op::delete("/node/a"));
@@ -40,7 +42,7 @@ impl Setup {
     }
 
     fn admit(&self, number: u128) {
-        self.world.admit(&admit_wish(&format!("t{number}"), number, &self.package, &self.dispatcher));
+        self.world.admit(&admit_request(&format!("t{number}"), number, &self.package, &self.dispatcher));
     }
 
     fn cancel(&self, number: u128) {
@@ -56,7 +58,7 @@ impl Setup {
         let plan = runs::advance(view, &request).unwrap();
         let revision = self.world.kv.apply_txn(plan.txn()).unwrap();
         assert!(revision.value.succeeded);
-        match plan.answer(revision.revision) {
+        match plan.into_result(revision.revision) {
             Advanced::Completed(result) => result,
             other => panic!("{other:?}"),
         }
@@ -79,7 +81,8 @@ fn key(number: u128) -> String {
     JobKey::new(&job(number)).encode()
 }
 
-fn held(view: &View) -> (Vec<String>, Vec<String>) {
+/// Returns the job keys and the trigger ids of the runs in a view.
+fn cached(view: &View) -> (Vec<String>, Vec<String>) {
     let jobs = view.all::<JobKey>().unwrap().into_iter().map(|(key, _)| key.encode());
     let runs = view.all::<RunKey>().unwrap().into_iter().map(|(key, _)| key.trigger.to_string());
     (jobs.collect(), runs.collect())
@@ -115,7 +118,7 @@ impl<F: Fn(usize) + Sync> Reader for Observed<'_, F> {
     }
 }
 
-/// A cache that catches up on request.
+/// A watch cache that applies the store's changes only when `view` is called.
 struct Cache {
     work: LiveWork,
     snapshot: Snapshot,
@@ -132,10 +135,10 @@ impl Cache {
     async fn view(&mut self, setup: &Setup) -> View {
         let store = setup.world.kv.snapshot();
         let revision = store.revision();
-        let events = store.differences(&self.store, b"").into_iter().map(|(was, is)| match is {
+        let events = store.differences(&self.store, b"").into_iter().map(|(old, new)| match new {
             Some(kv) => Event { kind: EventKind::Put, kv: kv.clone(), prev: None },
             None => {
-                let (key, mod_revision) = (was.unwrap().key.clone(), revision);
+                let (key, mod_revision) = (old.unwrap().key.clone(), revision);
                 let kv = meta_types::KeyValue { key, mod_revision, ..Default::default() };
                 Event { kind: EventKind::Delete, kv: kv.into(), prev: None }
             }
@@ -148,15 +151,18 @@ impl Cache {
 }
 
 #[tokio::test]
-async fn an_ended_job_is_held_until_its_run_completes_and_is_then_unknown() {
+async fn an_ended_job_stays_cached_until_its_run_completes() {
     let setup = Setup::new();
     let mut cache = Cache::load(&setup).await;
     let at_start = cache.snapshot.iter().count();
     setup.admit(1);
-    assert_eq!(held(&cache.view(&setup).await), (vec![key(1)], vec!["t1".to_owned()]));
+    assert_eq!(cached(&cache.view(&setup).await), (vec![key(1)], vec!["t1".to_owned()]));
     setup.cancel(1);
     let view = cache.view(&setup).await;
-    assert!(view.snapshot().is_same_as(&Cache::load(&setup).await.snapshot), "a reload holds the same");
+    assert!(
+        view.snapshot().is_same_as(&Cache::load(&setup).await.snapshot),
+        "a reload caches the same records"
+    );
     let RunResult::FailureCause(cause) = setup.complete(&view, 1) else { panic!("the job was cancelled") };
     assert_eq!(cause.class, "CANCELED");
 
@@ -181,15 +187,15 @@ async fn the_missing_job_of_a_run_in_progress_is_known_to_be_absent() {
 }
 
 #[tokio::test]
-async fn a_dropped_job_is_read_again_when_a_record_names_it() {
+async fn an_evicted_job_is_read_again_when_a_record_refers_to_it() {
     let setup = Setup::new();
     setup.finish(1);
     let mut cache = Cache::load(&setup).await;
     let cancel = format!("/job-cancel/{}", job(1));
     setup.write(Op::put_leased(cancel.clone(), r#"{"v":1,"reason":"late"}"#, 0));
-    assert_eq!(held(&cache.view(&setup).await).0, [key(1)]);
+    assert_eq!(cached(&cache.view(&setup).await).0, [key(1)]);
     setup.write(Op::delete(cancel));
-    assert!(held(&cache.view(&setup).await).0.is_empty());
+    assert!(cached(&cache.view(&setup).await).0.is_empty());
 }
 
 #[tokio::test]
@@ -200,14 +206,14 @@ async fn with_a_trusted_index_no_finished_job_is_read() {
     setup.trust_index();
     let source = observed(&setup, |_| ());
     let view = live::load(&source, Scope::default()).await.unwrap();
-    assert_eq!(held(&view), (vec![key(4)], vec!["t4".to_owned()]));
+    assert_eq!(cached(&view), (vec![key(4)], vec!["t4".to_owned()]));
     let (totals, counts) = (live::totals(&source).await.unwrap(), live::count_jobs(&source).await.unwrap());
     assert_eq!((totals.runs, totals.jobs, counts.active(), counts.ended(JobState::Canceled)), (4, 4, 1, 3));
     assert_eq!(source.jobs.into_inner(), 1);
 }
 
 #[tokio::test]
-async fn a_live_job_without_an_entry_is_found_despite_a_stale_status() {
+async fn an_active_job_without_an_index_entry_is_found_despite_a_stale_index_status() {
     let setup = Setup::new();
     setup.finish(1);
     setup.admit(2);
@@ -216,18 +222,18 @@ async fn a_live_job_without_an_entry_is_found_despite_a_stale_status() {
     for key in [entry.as_str(), "/run/t2", "/run-live/t2"] {
         setup.write(Op::delete(key.to_owned()));
     }
-    assert_eq!(held(&Cache::load(&setup).await.snapshot.into()).0, [key(2)]);
+    assert_eq!(cached(&Cache::load(&setup).await.snapshot.into()).0, [key(2)]);
 
     // A leftover entry makes the numbers agree, so only the repair of the index reveals the job.
     setup.write(Op::put_leased(format!("/job-live/{}", job(9)), r#"{"v":1}"#, 0));
     let mut cache = Cache::load(&setup).await;
-    assert!(held(&cache.view(&setup).await).0.is_empty());
+    assert!(cached(&cache.view(&setup).await).0.is_empty());
     setup.write(Op::put_leased(entry, r#"{"v":1}"#, 0));
-    assert_eq!(held(&cache.view(&setup).await).0, [key(2)]);
+    assert_eq!(cached(&cache.view(&setup).await).0, [key(2)]);
 }
 
 #[tokio::test]
-async fn a_scan_is_paged_and_includes_what_changes_meanwhile() {
+async fn a_scan_is_paged_and_includes_concurrent_changes() {
     let setup = Setup::new();
     setup.finish(1);
     setup.admit(2);
@@ -242,7 +248,7 @@ async fn a_scan_is_paged_and_includes_what_changes_meanwhile() {
         }
     });
     let view = live::load(&source, Scope::default()).await.unwrap();
-    assert_eq!((held(&view).0, view.revision()), (vec![key(0), key(2)], setup.world.kv.revision()));
+    assert_eq!((cached(&view).0, view.revision()), (vec![key(0), key(2)], setup.world.kv.revision()));
     let counts = live::count_jobs(&source).await.unwrap();
     assert_eq!((counts.active(), counts.ended(JobState::Canceled)), (2, 1092));
     assert_eq!(source.largest.into_inner(), 500);
@@ -252,7 +258,7 @@ async fn a_scan_is_paged_and_includes_what_changes_meanwhile() {
 async fn the_index_and_the_scan_count_flink_jobs_alike() {
     let setup = Setup::new();
     setup.finish(1);
-    let mut request = admit_wish("t2", 2, &setup.package, &setup.dispatcher);
+    let mut request = admit_request("t2", 2, &setup.package, &setup.dispatcher);
     request.spec.engine = Engine::Flink;
     setup.world.admit(&request);
     setup.cancel(2);

@@ -1,5 +1,8 @@
-//! The planners over `MemKv`: the shortest counterexamples of the literal proposal, one trigger from two
-//! dispatchers, and random interleavings with crashes, late and lost transactions.
+//! Tests the planners against an in-memory store (`MemKv`). A planner is a pure function that turns a view of the
+//! records and a request into a transaction.
+//!
+//! `world` is the shared fixture. `sim` simulates a cluster with crashes and with delayed or lost transactions;
+//! `interleave` and `package_campaign` run it.
 
 mod budget;
 mod cancel;
@@ -10,7 +13,6 @@ mod counterexamples;
 mod deployments;
 mod drain;
 mod drained_copies;
-mod drive_sim;
 mod due_times;
 mod failover;
 mod fencing;
@@ -35,6 +37,8 @@ mod live;
 mod manifests;
 mod many;
 mod ownership;
+mod package_campaign;
+mod package_inspection;
 mod placement;
 mod progress;
 mod register;
@@ -42,7 +46,6 @@ mod restart;
 mod resume;
 mod retention;
 mod scaling;
-mod schedules;
 mod settings;
 mod shared_jars;
 mod sim;
@@ -51,10 +54,10 @@ mod sim_jobs;
 mod sim_literal;
 mod sim_packages;
 mod sim_register;
+mod sim_steps;
 mod spread;
 mod templates;
 mod tokens;
-mod upkeep;
 mod world;
 
 /// The campaigns parse millions of small records, which takes less time with jemalloc than with glibc.

@@ -1,19 +1,20 @@
-//! Manifests that nobody refers to, and creates that want them at the same moment.
+//! Tests the garbage collection of manifests that no package references, and its race with a create of the same
+//! content.
 
 use records::keys::{ManifestKey, UnitKey};
 use records::packages::{self, collect_manifest, manifest_scope, unreferenced_manifests};
 use records::record::Manifest;
-use records::{Plan, Steps, invariants};
+use records::{Plan, TxnBuilder, invariants};
 
 use crate::world::{Proc, World, content, reserve, unit};
 
 const DIGEST: &str = "digest-x";
 
-/// A manifest that names these packages, whether they are there or not.
-fn leave(world: &World, holders: &[&str]) {
+/// Stores a manifest that lists these packages as its holders, whether or not they exist.
+fn put_manifest(world: &World, holders: &[&str]) {
     let (digest, mut manifest) = content("x");
     manifest.holders = holders.iter().map(|holder| (*holder).to_owned()).collect();
-    let plan: Plan<()> = Steps::new().put(&ManifestKey { digest }, &manifest).answer(());
+    let plan: Plan<()> = TxnBuilder::new().put(&ManifestKey { digest }, &manifest).returning(());
     world.kv.apply_txn(plan.txn()).unwrap();
 }
 
@@ -28,55 +29,64 @@ fn world() -> (World, Proc) {
 }
 
 #[test]
-fn what_no_package_names_is_found_and_collected_once() {
+fn an_unreferenced_manifest_is_found_and_collected_once() {
     let (world, node) = world();
-    leave(&world, &["gone:1", "not a package"]);
-    world.kv.apply_txn(world_create(&world, &node, "other:1", "y").txn()).unwrap();
+    put_manifest(&world, &["gone:1", "not a package"]);
+    world.kv.apply_txn(plan_create(&world, &node, "other:1", "y").txn()).unwrap();
     let view = world.view();
-    let named = view.all::<UnitKey>().unwrap();
-    let named = named.iter().filter_map(|(_, unit)| unit.manifest.as_deref()).collect();
-    assert_eq!(unreferenced_manifests(&view, &named).unwrap(), [DIGEST]);
-    // The scope says all that the planner looks at.
+    let referenced = view.all::<UnitKey>().unwrap();
+    let referenced = referenced.iter().filter_map(|(_, unit)| unit.manifest.as_deref()).collect();
+    assert_eq!(unreferenced_manifests(&view, &referenced).unwrap(), [DIGEST]);
+    // The scope covers every key that the planner reads.
     let scope = manifest_scope(&view, DIGEST).unwrap();
     assert_eq!(scope.ranges().len(), 2, "the manifest and gone:1");
     world.must(|view| collect_manifest(view, DIGEST));
     assert_eq!((manifest(&world), invariants(&world.view())), (None, vec![]));
-    assert!(collect_manifest(&world.view(), DIGEST).unwrap().is_empty(), "it is gone");
-    assert!(collect_manifest(&world.view(), "digest-y").unwrap().is_empty(), "other:1 has it");
+    assert!(collect_manifest(&world.view(), DIGEST).unwrap().is_empty(), "the manifest is already deleted");
+    assert!(
+        collect_manifest(&world.view(), "digest-y").unwrap().is_empty(),
+        "other:1 still references this manifest"
+    );
 }
 
-fn world_create(world: &World, node: &Proc, id: &str, name: &str) -> Plan<packages::Reserved> {
+fn plan_create(world: &World, node: &Proc, id: &str, name: &str) -> Plan<packages::Reserved> {
     packages::reserve_package(&world.view(), &reserve(id, name, node)).unwrap()
 }
 
 #[test]
-fn a_package_that_has_it_stays_on_it_when_others_are_taken_off() {
+fn collection_removes_stale_holders_and_keeps_the_existing_one() {
     let (world, node) = world();
     let package = world.package("lib:1", &node, "x");
-    leave(&world, &["lib:1", "gone:1"]);
+    put_manifest(&world, &["lib:1", "gone:1"]);
     world.must(|view| collect_manifest(view, DIGEST));
     assert_eq!(manifest(&world).unwrap().holders, [package.unit.to_string()]);
     assert_eq!(invariants(&world.view()), []);
 }
 
-/// Whoever is first, the package that was just created has its manifest.
+/// Whichever transaction commits first, the new package ends up with a manifest.
 #[test]
 fn a_create_of_the_same_content_and_the_collection_exclude_each_other() {
     for (id, holders) in [("lib:1", vec!["lib:1"]), ("new:1", vec![]), ("new:1", vec!["new:1", "?"])] {
         let (world, node) = world();
-        leave(&world, &holders);
+        put_manifest(&world, &holders);
+        // The create commits first.
         let collect = collect_manifest(&world.view(), DIGEST).unwrap();
-        let create = world_create(&world, &node, id, "x");
+        let create = plan_create(&world, &node, id, "x");
         assert!(world.kv.apply_txn(create.txn()).unwrap().value.succeeded);
-        assert_eq!(world.commit(collect), None, "{id} {holders:?}: it was created meanwhile");
+        assert_eq!(
+            world.commit(collect),
+            None,
+            "{id} {holders:?}: the collection must fail after the create"
+        );
         assert!(manifest(&world).unwrap().holders.contains(&id.to_owned()));
 
+        // The collection commits first, and the create is planned again.
         let (world, node) = self::world();
-        leave(&world, &holders);
-        let create = world_create(&world, &node, id, "x");
+        put_manifest(&world, &holders);
+        let create = plan_create(&world, &node, id, "x");
         world.must(|view| collect_manifest(view, DIGEST));
-        assert_eq!(world.commit(create), None, "{id} {holders:?}: what it wanted to hold is gone");
-        let again = world_create(&world, &node, id, "x");
+        assert_eq!(world.commit(create), None, "{id} {holders:?}: the create must fail after the collection");
+        let again = plan_create(&world, &node, id, "x");
         assert!(world.commit(again).is_some());
         assert_eq!(manifest(&world).unwrap().holders, [unit(id).to_string()]);
     }

@@ -1,15 +1,16 @@
-//! Very many of something: no transaction grows with them beyond what the store takes.
+//! Tests that transactions stay within the store's limit on operations when a node has many jobs or a manifest has many
+//! holders.
 
 use meta_client::TypedKey;
 use records::jobs;
 use records::keys::{JobKey, ManifestKey};
 use records::packages::{collect_manifest, manifest_scope};
 use records::record::{Placed, Role};
-use records::{Class, Failure, Plan, Scope, Steps, View, carry_out};
+use records::{Class, Failure, Plan, Scope, TxnBuilder, View, commit};
 
-use crate::world::{World, admit_wish, content, drive_wish, job};
+use crate::world::{World, admit_request, content, drive_request, job};
 
-/// More than a transaction may have operations.
+/// More than the maximum number of operations in a transaction.
 const MANY: u32 = 150;
 
 #[tokio::test]
@@ -20,31 +21,30 @@ async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
     let dispatcher = world.dispatcher("d1");
     let program = world.package("p:1", &node, "x");
     let place = |number| {
-        world.admit(&admit_wish(&format!("t{number}"), number, &program, &dispatcher));
-        world.must(|view| jobs::drive(view, &drive_wish(&job(number))))
+        world.admit(&admit_request(&format!("t{number}"), number, &program, &dispatcher));
+        world.must(|view| jobs::drive(view, &drive_request(&job(number))))
     };
     let (me, lease) = (&node.me, node.lease);
     for number in 1..=u128::from(slots) {
         let (id, placed) = (job(number), place(number));
         assert_eq!(placed, jobs::Driven::Placed(me.clone()));
-        let claimed =
-            carry_out(&world.kv, &Scope::claim(&id), |view| jobs::claim(view, &id, me, lease)).await;
+        let claimed = commit(&world.kv, &Scope::claim(&id), |view| jobs::claim(view, &id, me, lease)).await;
         assert!(claimed.unwrap().wrote, "job {number}");
     }
-    // Not one more, placed by a dispatcher that had not seen them all.
+    // The node rejects one more job, even if a dispatcher with a stale view places it there.
     let id = job(0);
-    world.admit(&admit_wish("t0", 0, &program, &dispatcher));
-    let waits = world.must(|view| jobs::drive(view, &drive_wish(&id)));
-    assert!(matches!(waits, jobs::Driven::Waiting(_)), "{waits:?}");
+    world.admit(&admit_request("t0", 0, &program, &dispatcher));
+    let driven = world.must(|view| jobs::drive(view, &drive_request(&id)));
+    assert!(matches!(driven, jobs::Driven::Waiting(_)), "{driven:?}");
     let mut record = world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
     record.placed = Some(Placed { node: me.node.clone(), incarnation: me.incarnation, at_ms: 0 });
     put(&world, &JobKey::new(&id), &record);
-    let late = carry_out(&world.kv, &Scope::claim(&id), |view| jobs::claim(view, &id, me, lease)).await;
-    assert!(matches!(late, Err(Failure::Refused(refusal)) if refusal.class == Class::NotYet));
+    let extra_claim = commit(&world.kv, &Scope::claim(&id), |view| jobs::claim(view, &id, me, lease)).await;
+    assert!(matches!(extra_claim, Err(Failure::Refused(rejection)) if rejection.class == Class::NotYet));
 }
 
 #[tokio::test]
-async fn a_manifest_is_collected_however_many_held_it() {
+async fn a_manifest_with_many_stale_holders_is_collected_in_batches() {
     let world = World::default();
     let (digest, mut manifest) = content("x");
     manifest.holders = (0..2 * MANY).map(|number| format!("gone:{number}")).collect();
@@ -55,14 +55,14 @@ async fn a_manifest_is_collected_however_many_held_it() {
         if view.get(&key).unwrap().is_none() {
             return;
         }
-        assert!(round < 10, "it does not become less");
+        assert!(round < 10, "the collection makes no progress");
         let scope = manifest_scope(&view, &key.digest).unwrap();
-        carry_out(&world.kv, &scope, |view| collect_manifest(view, &key.digest)).await.unwrap();
+        commit(&world.kv, &scope, |view| collect_manifest(view, &key.digest)).await.unwrap();
     }
 }
 
-/// As somebody else left it.
+/// Writes a record directly, bypassing the planners and the invariant checks.
 fn put<K: TypedKey>(world: &World, key: &K, record: &K::Value) {
-    let plan: Plan<()> = Steps::new().put(key, record).answer(());
+    let plan: Plan<()> = TxnBuilder::new().put(key, record).returning(());
     world.kv.apply_txn(plan.txn()).unwrap();
 }

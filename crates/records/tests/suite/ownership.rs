@@ -8,7 +8,7 @@ use records::packages::{self, Remove, Reservation, content_version, force_remove
 use records::record::{FlinkJob, PackageRef, Unit};
 use records::runs::{self, Advance, Delete};
 
-use crate::world::{Proc, World, admit_wish, job, report, reserve, trigger};
+use crate::world::{Proc, World, admit_request, job, report, reserve, trigger};
 
 fn users() -> (Actor, Actor) {
     (Actor::restricted("alice"), Actor::restricted("bob"))
@@ -25,7 +25,8 @@ fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef
 #[test]
 fn the_creator_of_a_run_survives_its_completion_and_deletion() {
     let (world, (alice, bob)) = (World::default(), users());
-    let request = admit_wish("t", 1, &world.package("p:1", &world.server("n"), "x"), &world.dispatcher("d"));
+    let request =
+        admit_request("t", 1, &world.package("p:1", &world.server("n"), "x"), &world.dispatcher("d"));
     let admit_as = |view: &records::View, actor: &Actor| {
         let mut request = request.clone();
         request.actor = actor.clone();
@@ -34,7 +35,7 @@ fn the_creator_of_a_run_survives_its_completion_and_deletion() {
     let racing = admit_as(&world.view(), &bob).unwrap();
     world.must(|view| admit_as(view, &alice));
     assert_eq!(world.commit(racing), None);
-    assert!(world.refused(|view| admit_as(view, &bob)).text.contains("belongs to user alice"));
+    assert!(world.rejection_of(|view| admit_as(view, &bob)).text.contains("belongs to user alice"));
 
     let cancel = Cancel { job: job(1), reason: String::new(), retention: 0, now_ms: 0 };
     world.must(|view| jobs::request_cancel(view, &cancel));
@@ -58,8 +59,9 @@ fn a_record_without_a_creator_needs_an_admin() {
     let node = world.server("n");
     let key = UnitKey::new(&world.package("p:1", &node, "x").unit);
     assert!(users().0.check(&world.view(), &key).unwrap_err().text.contains("no recorded owner"));
-    world
-        .refused(|view| reserve_package(view, Reservation::from(&reserve("p:2", "y", &node)).by(&users().0)));
+    world.rejection_of(|view| {
+        reserve_package(view, Reservation::from(&reserve("p:2", "y", &node)).by(&users().0))
+    });
     assert_eq!(Actor::admin("root").check(&world.view(), &key), Ok(()));
 }
 
@@ -71,9 +73,10 @@ fn two_users_cannot_both_get_a_version_of_a_new_name() {
         reserve_package(&world.view(), Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob)).unwrap();
     package_of(&world, &alice, "p:1.0.0", &node);
     assert_eq!(world.commit(racing), None);
-    let refusal = world
-        .refused(|view| reserve_package(view, Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob)));
-    assert!(refusal.text.contains("name p belongs to user alice"), "{refusal}");
+    let rejection = world.rejection_of(|view| {
+        reserve_package(view, Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob))
+    });
+    assert!(rejection.text.contains("name p belongs to user alice"), "{rejection}");
 }
 
 #[test]
@@ -82,25 +85,26 @@ fn users_share_a_name_whose_versions_hash_their_content() {
     let node = world.server("n");
     let id = |content| format!("cp-app.jar:{}", content_version("app.jar", content));
     package_of(&world, &alice, &id("x"), &node);
-    let forged = world
-        .refused(|view| reserve_package(view, Reservation::from(&reserve(&id("y"), "z", &node)).by(&bob)));
+    let forged = world.rejection_of(|view| {
+        reserve_package(view, Reservation::from(&reserve(&id("y"), "z", &node)).by(&bob))
+    });
     assert!(forged.text.contains("is reserved"), "{forged}");
     world.must(|view| reserve_package(view, Reservation::from(&reserve(&id("y"), "y", &node)).by(&bob)));
 }
 
 #[test]
-fn an_owners_forced_removal_loses_against_an_admission() {
+fn an_owners_forced_removal_fails_if_a_run_is_admitted_first() {
     let (world, (alice, _)) = (World::default(), users());
     let package = package_of(&world, &alice, "p:1", &world.server("n"));
     let remove = Remove { unit: package.unit.clone(), op: None, reason: String::new() };
     let racing = force_remove_as(&world.view(), &remove, &alice).unwrap();
-    world.admit(&admit_wish("t", 1, &package, &world.dispatcher("d")));
+    world.admit(&admit_request("t", 1, &package, &world.dispatcher("d")));
     assert!(world.commit(racing).is_none());
-    world.refused(|view| force_remove_as(view, &remove, &alice));
+    world.rejection_of(|view| force_remove_as(view, &remove, &alice));
 }
 
 #[test]
-fn the_stored_forms_are_read() {
+fn stored_records_with_a_creator_are_parsed() {
     let unit: Unit = from_bytes(include_bytes!("../../testdata/package-with-creator.json")).unwrap();
     let job: FlinkJob = from_bytes(include_bytes!("../../testdata/flink-job.json")).unwrap();
     assert_eq!(

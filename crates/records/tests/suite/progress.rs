@@ -1,10 +1,12 @@
-//! Tests the rates and the verdicts that are derived from readings of a Flink job.
+//! Tests the rates and the problems (stalled checkpoints, restart loops, growing lag) that are derived from a Flink
+//! job's metrics. A *reading* is one poll of those metrics.
 
 use records::progress::{CheckpointReading, Judge, Meter, Reading, Totals, VertexReading};
 use records::record::ProblemKind::{self, GrowingLag, Restarts, StalledCheckpoints};
 use records::record::root_cause;
 
-/// A vertex of two subtasks that have run for `seconds`, at 100 records a second and with these shares of time.
+/// Returns a vertex whose two subtasks have run for `seconds`, at 100 records a second, with these shares of busy and
+/// backpressured time.
 fn vertex(id: &str, inputs: &[&str], seconds: f64, (busy, backpressured): (f64, f64)) -> VertexReading {
     let (records, ms) = (Some(seconds * 100.0), |share: f64| Some(seconds * 2000.0 * share));
     VertexReading {
@@ -23,6 +25,7 @@ fn vertex(id: &str, inputs: &[&str], seconds: f64, (busy, backpressured): (f64, 
     }
 }
 
+/// Returns the reading of a source, a map and a sink at the time `now_s`, with counters that cover `run_s` seconds.
 fn pipeline(now_s: u64, run_s: f64, shares: [(f64, f64); 3]) -> Reading {
     let vertices = vec![
         vertex("source", &[], run_s, shares[0]),
@@ -35,7 +38,7 @@ fn pipeline(now_s: u64, run_s: f64, shares: [(f64, f64); 3]) -> Reading {
 const IDLE: [(f64, f64); 3] = [(0.1, 0.0); 3];
 
 #[test]
-fn rates_are_exact_although_the_counters_are_of_another_time_than_the_reading() {
+fn rates_are_exact_although_flink_reports_stale_counters() {
     let mut meter = Meter::default();
     assert_eq!(meter.measure(&pipeline(100, 5.0, IDLE), 0).totals.records_in_per_second, None);
     for (now_s, run_s) in [(110, 7.0), (120, 25.0), (130, 25.0), (140, 44.0)] {
@@ -79,7 +82,7 @@ fn the_bottleneck_is_the_vertex_that_holds_up_the_others() {
 }
 
 /// Samples a job every 10 seconds for an hour, and returns the first and the last second at which it has the problem.
-fn judged(kind: ProblemKind, job: impl Fn(u64, &mut Reading, &mut Totals)) -> Option<(u64, u64)> {
+fn problem_period(kind: ProblemKind, job: impl Fn(u64, &mut Reading, &mut Totals)) -> Option<(u64, u64)> {
     let mut judge = Judge::default();
     let mut has_problem = |second: &u64| {
         let checkpoints = CheckpointReading {
@@ -121,9 +124,9 @@ fn checkpoints_that_wait_for_the_store_are_not_stalled() {
 }
 
 #[test]
-fn checkpoints_are_stalled_after_three_of_their_own_cycles() {
+fn checkpoints_are_stalled_after_three_missed_checkpoint_cycles() {
     let outage = |change: fn(&mut CheckpointReading)| {
-        judged(StalledCheckpoints, |second, reading, _| {
+        problem_period(StalledCheckpoints, |second, reading, _| {
             if (100..460).contains(&second) {
                 reading.checkpoints.latest_id = Some(101);
             }
@@ -147,11 +150,12 @@ fn checkpoints_are_stalled_after_three_of_their_own_cycles() {
 #[test]
 fn a_restore_and_the_first_checkpoint_may_take_long() {
     let first = |has_failed: bool| {
-        judged(StalledCheckpoints, |second, reading, _| {
+        problem_period(StalledCheckpoints, |second, reading, _| {
             reading.is_running = second >= 1000;
             if second < 1500 {
                 let checkpoints = &mut reading.checkpoints;
-                (checkpoints.latest_id, checkpoints.completed_at_ms) = (None, None);
+                checkpoints.latest_id = None;
+                checkpoints.completed_at_ms = None;
                 checkpoints.in_progress = reading.is_running.then_some(1);
                 // Flink counts the triggers that it skips during the restore as failures, without a message.
                 checkpoints.failed = Some(25);
@@ -163,12 +167,13 @@ fn a_restore_and_the_first_checkpoint_may_take_long() {
 }
 
 #[test]
-fn three_failures_are_a_loop_whatever_the_backoff() {
+fn three_failures_in_close_succession_are_a_restart_loop() {
     let failures = |every: u64, until: u64| {
-        judged(Restarts, |second, reading, _| {
+        problem_period(Restarts, |second, reading, _| {
             reading.new_failures = (second % every == 0 && second <= until).into()
         })
     };
+    // `failures(every, until)` fails the job every `every` seconds until the second `until`.
     assert_eq!(failures(10, 10), None);
     assert_eq!(failures(10, 300), Some((20, 350)));
     assert_eq!(failures(300, 1500), Some((600, 2090)));
@@ -177,22 +182,24 @@ fn three_failures_are_a_loop_whatever_the_backoff() {
 
 #[test]
 fn only_a_large_lag_that_keeps_growing_is_a_problem() {
-    let lag =
-        |of: fn(u64) -> u64| judged(GrowingLag, |second, _, totals| totals.lag_records = Some(of(second)));
+    let lag = |of: fn(u64) -> u64| {
+        problem_period(GrowingLag, |second, _, totals| totals.lag_records = Some(of(second)))
+    };
     // It grows for 20 minutes, and shrinks as fast.
     let (from, until) = lag(|second| 50 * second.min(2400_u64.saturating_sub(second))).unwrap();
     assert!(from == 180 && (1200..1400).contains(&until), "{from} {until}");
-    assert_eq!(lag(|second| 1_000_000 - 100 * second), None, "it is catching up");
-    assert_eq!(lag(|second| second), None, "it is less than a minute of work");
+    assert_eq!(lag(|second| 1_000_000 - 100 * second), None, "the job is catching up");
+    assert_eq!(lag(|second| second), None, "the lag is less than a minute of work");
     assert_eq!(lag(|second| 50_000 + second % 50 * 1000), None, "the input comes in bursts");
 }
 
 #[test]
 fn a_job_that_reads_nothing_is_stuck_unless_it_is_idle() {
     let silent = |busy, backpressured| {
-        judged(GrowingLag, |second, _, totals| {
+        problem_period(GrowingLag, |second, _, totals| {
             if (100..1000).contains(&second) {
-                (totals.records_in_per_second, totals.backpressured) = (Some(0.0), Some(backpressured));
+                totals.records_in_per_second = Some(0.0);
+                totals.backpressured = Some(backpressured);
                 totals.busy = Some(busy);
             }
         })

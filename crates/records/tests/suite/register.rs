@@ -1,4 +1,5 @@
-//! Registers: READY only when every live target holds the same, and never proof of anything that was not READY.
+//! Tests *register*, which creates a package from files that a user has already put on the nodes. The package becomes
+//! READY only if every live target has the same files, and nodes may delete the user's files only if it was READY.
 
 use records::packages::{self, Progress, Remove, Reserve, Targets, was_ready};
 use records::record::{CopyState, Unit, UnitOrigin, UnitState};
@@ -6,6 +7,7 @@ use records::{Class, UnitId};
 
 use crate::world::{Proc, World, content, report, reserve, unit};
 
+/// Starts to register `p:1` on all live nodes. Returns the package and the operation id.
 fn begin(world: &World, coordinator: &Proc) -> (UnitId, String) {
     let intent = Reserve {
         origin: UnitOrigin::Register,
@@ -15,7 +17,11 @@ fn begin(world: &World, coordinator: &Proc) -> (UnitId, String) {
         ..reserve("p:1", "x", coordinator)
     };
     world.must(|view| packages::reserve_package(view, &intent));
-    assert_eq!(stored(world, &intent.unit).from.as_deref(), Some("/opt/libs"), "carried to the targets");
+    assert_eq!(
+        stored(world, &intent.unit).from.as_deref(),
+        Some("/opt/libs"),
+        "the targets read the source directory from the record"
+    );
     (intent.unit, intent.op)
 }
 
@@ -30,44 +36,45 @@ fn announce(world: &World, unit: &UnitId, op: &str) -> String {
 }
 
 #[test]
-fn a_register_is_ready_when_every_live_target_took_the_announced_files_over() {
+fn a_register_is_ready_once_every_live_target_has_adopted_the_announced_files() {
     let world = World::default();
     let nodes = [world.server("a"), world.server("b"), world.server("c")];
     let (unit, op) = begin(&world, &nodes[0]);
     for node in &nodes[..2] {
         world.must(|view| packages::inspected(view, &report(&unit, &op, node), "digest-x", 3));
     }
-    let said = packages::inspections(&world.view(), &unit, &op).unwrap();
-    assert_eq!(said.waiting, ["c"]);
-    assert_eq!(said.found, [("a".into(), "digest-x".into()), ("b".into(), "digest-x".into())]);
-    // Found is not held.
-    let rows = packages::package_status(&world.view(), &unit).unwrap();
-    assert!(rows.nodes[..2].iter().all(|row| row.status == "FETCHING"));
-    let early = world.refused(|view| packages::adopted(view, &report(&unit, &op, &nodes[0]), "digest-x", 3));
-    assert_eq!(early.class, Class::WrongState, "nothing was announced");
+    let inspections = packages::inspections(&world.view(), &unit, &op).unwrap();
+    assert_eq!(inspections.waiting, ["c"]);
+    assert_eq!(inspections.found, [("a".into(), "digest-x".into()), ("b".into(), "digest-x".into())]);
+    // Inspected files do not count as a copy until they are adopted.
+    let status = packages::package_status(&world.view(), &unit).unwrap();
+    assert!(status.nodes[..2].iter().all(|copy| copy.status == "FETCHING"));
+    let early =
+        world.rejection_of(|view| packages::adopted(view, &report(&unit, &op, &nodes[0]), "digest-x", 3));
+    assert_eq!(early.class, Class::WrongState, "the manifest has not been announced yet");
 
-    // A target that dies is dropped, and what its former boot said does not count when it is back.
+    // A dead target is ignored. When it returns, the report of its previous incarnation does not count.
     world.must(|view| packages::inspected(view, &report(&unit, &op, &nodes[2]), "digest-y", 3));
     world.kill(&nodes[2]);
     assert_eq!(packages::inspections(&world.view(), &unit, &op).unwrap().found.len(), 2);
-    let again = world.server("c");
+    let restarted = world.server("c");
     assert_eq!(packages::inspections(&world.view(), &unit, &op).unwrap().waiting, ["c"]);
-    world.must(|view| packages::failed(view, &report(&unit, &op, &again), "it is empty"));
-    let said = packages::inspections(&world.view(), &unit, &op).unwrap();
-    assert_eq!(said.failed, [("c".into(), "it is empty".into())]);
-    world.kill(&again);
+    world.must(|view| packages::failed(view, &report(&unit, &op, &restarted), "it is empty"));
+    let inspections = packages::inspections(&world.view(), &unit, &op).unwrap();
+    assert_eq!(inspections.failed, [("c".into(), "it is empty".into())]);
+    world.kill(&restarted);
 
     let digest = announce(&world, &unit, &op);
     world.must(|view| packages::adopted(view, &report(&unit, &op, &nodes[0]), &digest, 3));
-    let refusal = world.refused(|view| packages::ready(view, &unit, &op, 1));
-    assert_eq!(refusal.class, Class::NotYet, "two of two are needed");
+    let rejection = world.rejection_of(|view| packages::ready(view, &unit, &op, 1));
+    assert_eq!(rejection.class, Class::NotYet, "both live targets must adopt the files");
     world.must(|view| packages::adopted(view, &report(&unit, &op, &nodes[1]), &digest, 3));
     assert_eq!(packages::progress(&world.view(), &unit, &op).unwrap(), Progress::Enough);
     world.must(|view| packages::ready(view, &unit, &op, 1));
 }
 
 #[test]
-fn a_target_that_holds_something_else_fails_the_register() {
+fn a_target_with_different_files_fails_the_register() {
     let world = World::default();
     let nodes = [world.server("a"), world.server("b"), world.server("c")];
     let (unit, op) = begin(&world, &nodes[0]);
@@ -75,9 +82,10 @@ fn a_target_that_holds_something_else_fails_the_register() {
     for node in &nodes[..2] {
         world.must(|view| packages::adopted(view, &report(&unit, &op, node), &digest, 3));
     }
-    let other = world.refused(|view| packages::adopted(view, &report(&unit, &op, &nodes[2]), "digest-y", 3));
+    let other =
+        world.rejection_of(|view| packages::adopted(view, &report(&unit, &op, &nodes[2]), "digest-y", 3));
     assert_eq!(other.class, Class::WrongState);
-    // A copy that does not say which files it is counts for nothing, however many others there are.
+    // A copy that is reported without a digest fails the register, however many other copies match.
     world.must(|view| packages::present(view, &report(&unit, &op, &nodes[2]), 3));
     let progress = packages::progress(&world.view(), &unit, &op).unwrap();
     assert_eq!(
@@ -87,33 +95,34 @@ fn a_target_that_holds_something_else_fails_the_register() {
             disk_full: false
         }
     );
-    assert_eq!(world.refused(|view| packages::ready(view, &unit, &op, 1)).class, Class::NotYet);
+    assert_eq!(world.rejection_of(|view| packages::ready(view, &unit, &op, 1)).class, Class::NotYet);
 }
 
 #[test]
-fn only_targets_of_a_register_that_goes_on_report_about_it() {
+fn only_a_target_of_a_register_in_progress_may_report_an_inspection() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let created = reserve("q:1", "y", &a);
     world.must(|view| packages::reserve_package(view, &created));
-    let refusal =
-        world.refused(|view| packages::inspected(view, &report(&created.unit, &created.op, &a), "d", 3));
-    assert_eq!(refusal.class, Class::UnitNotReady, "a create is no register");
+    let rejection =
+        world.rejection_of(|view| packages::inspected(view, &report(&created.unit, &created.op, &a), "d", 3));
+    assert_eq!(rejection.class, Class::UnitNotReady, "the operation is a create, not a register");
 
     let (unit, op) = begin(&world, &a);
     world.must(|view| packages::inspected(view, &report(&unit, &op, &b), "digest-x", 3));
-    let stranger = world.server("late");
-    let refusal = world.refused(|view| packages::inspected(view, &report(&unit, &op, &stranger), "d", 3));
-    assert_eq!(refusal.class, Class::UnitNotReady, "not a target");
+    let non_target = world.server("late");
+    let rejection =
+        world.rejection_of(|view| packages::inspected(view, &report(&unit, &op, &non_target), "d", 3));
+    assert_eq!(rejection.class, Class::UnitNotReady, "the node is not a target");
     world.must(|view| packages::abort(view, &unit, &op, 1, "they differ"));
-    let late = world.refused(|view| packages::inspected(view, &report(&unit, &op, &a), "digest-x", 3));
+    let late = world.rejection_of(|view| packages::inspected(view, &report(&unit, &op, &a), "digest-x", 3));
     assert_eq!(late.class, Class::UnitNotReady);
     assert_eq!(packages::inspections(&world.view(), &unit, &op).unwrap_err().class, Class::Fenced);
     world.must(|view| packages::dropped(view, &report(&unit, &op, &b)));
     world.must(|view| packages::finish(view, &unit, &op));
 }
 
-/// The word of the records on which nodes delete what users had put there.
+/// Nodes consult `was_ready` before they delete files that a user put there.
 #[test]
 fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
     let removal = |unit: &UnitId| Remove { unit: unit.clone(), op: None, reason: "removed".into() };
@@ -121,10 +130,11 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
     let a = world.server("a");
     let (id, op) = begin(&world, &a);
     assert!(!was_ready(&stored(&world, &id)), "CREATING");
+    // Force-removed while CREATING.
     let forced = World::clone(&world);
     forced.must(|view| packages::force_remove_as(view, &removal(&id), &records::ownership::Actor::ANONYMOUS));
     assert_eq!(stored(&forced, &id).state, UnitState::Purging);
-    assert!(!was_ready(&stored(&forced, &id)), "forced away while CREATING");
+    assert!(!was_ready(&stored(&forced, &id)), "force-removed while CREATING");
     forced.must(|view| packages::finish(view, &id, &op));
 
     let (id, op) = begin(&world, &a);
@@ -146,7 +156,7 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
 }
 
 #[test]
-fn records_from_before_there_were_registers_are_read_and_written_as_they_were() {
+fn a_copy_record_without_a_digest_round_trips_unchanged() {
     let old = r#"{"v":1,"op":"o","state":"PRESENT","incarnation":5,"bytes_done":3,"uses":0}"#;
     let copy: records::record::Copy = serde_json::from_str(old).unwrap();
     assert_eq!((copy.state, copy.digest.as_deref()), (CopyState::Present, None));

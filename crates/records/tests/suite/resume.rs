@@ -8,7 +8,7 @@ use records::record::UnitOrigin;
 use crate::world::{World, content, report, reserve};
 
 #[test]
-fn a_resumed_create_fences_its_old_coordinator_and_forgets_failed_fetches() {
+fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
     let world = World::default();
     let (a, b, c) = (world.server("a"), world.server("b"), world.server("c"));
     let request = Reserve { targets: Targets::Live, ..reserve("p:1", "x", &a) };
@@ -16,9 +16,13 @@ fn a_resumed_create_fences_its_old_coordinator_and_forgets_failed_fetches() {
     world.must(|view| packages::reserve_package(view, &request));
     world.must(|view| packages::present(view, &report(unit, "op-x", &a), 3));
     world.must(|view| packages::failed(view, &report(unit, "op-x", &c), "no source"));
-    assert_eq!(world.refused(|view| packages::resume(view, unit, "op-x", &b.me)).class, Class::WrongState);
+    assert_eq!(
+        world.rejection_of(|view| packages::resume(view, unit, "op-x", &b.me)).class,
+        Class::WrongState
+    );
 
     world.kill(&a);
+    // Two nodes race to resume the create. Resuming is idempotent, and raises the epoch to 2.
     let rival = packages::resume(&world.view(), unit, "op-x", &c.me).unwrap();
     for _ in 0..2 {
         assert_eq!(world.must(|view| packages::resume(view, unit, "op-x", &b.me)), 2);
@@ -26,11 +30,14 @@ fn a_resumed_create_fences_its_old_coordinator_and_forgets_failed_fetches() {
     assert!(world.commit(rival).is_none());
     assert!(world.view().get(&CopyKey::new(unit, &c.me.node)).unwrap().is_none());
     assert!(matches!(packages::progress(&world.view(), unit, "op-x"), Ok(Progress::Waiting { .. })));
-    assert_eq!(world.refused(|view| packages::abort(view, unit, "op-x", 1, "late")).class, Class::Fenced);
-    // Nothing is fetched or READY until the new coordinator has the files.
-    assert_eq!(world.refused(|view| packages::ready(view, unit, "op-x", 2)).class, Class::WrongState);
     assert_eq!(
-        world.refused(|view| packages::fetching(view, &report(unit, "op-x", &c), 0)).class,
+        world.rejection_of(|view| packages::abort(view, unit, "op-x", 1, "late")).class,
+        Class::Fenced
+    );
+    // Nothing is fetched or READY until the new coordinator has the files.
+    assert_eq!(world.rejection_of(|view| packages::ready(view, unit, "op-x", 2)).class, Class::WrongState);
+    assert_eq!(
+        world.rejection_of(|view| packages::fetching(view, &report(unit, "op-x", &c), 0)).class,
         Class::NotYet
     );
 
@@ -39,30 +46,33 @@ fn a_resumed_create_fences_its_old_coordinator_and_forgets_failed_fetches() {
     world.must(|view| packages::present(view, &report(unit, "op-x", &c), 3));
     world.kill(&b);
     assert!(packages::stalled(&world.view(), unit).unwrap().is_none(), "c can finish without the client");
-    assert_eq!(world.refused(|view| packages::resume(view, unit, "op-x", &c.me)).class, Class::WrongState);
+    assert_eq!(
+        world.rejection_of(|view| packages::resume(view, unit, "op-x", &c.me)).class,
+        Class::WrongState
+    );
 }
 
 #[test]
-fn only_the_same_request_is_a_repetition() {
+fn only_an_identical_request_counts_as_a_retry() {
     let world = World::default();
     let (a, _b) = (world.server("a"), world.server("b"));
     let create = Reserve { request: Some(("r".into(), 0)), ..reserve("p:1", "x", &a) };
     let on_all = Reserve { targets: Targets::Live, ..reserve("q:1", "y", &a) };
     let register = Reserve { origin: UnitOrigin::Register, manifest: None, ..on_all };
-    let repeats = |first: &Reserve, second: Reserve, id| {
+    let is_retry = |first: &Reserve, second: Reserve, id| {
         world.must(|view| packages::reserve_package(view, first));
         let view = world.view();
         packages::is_repeated(&view, &view.get(&UnitKey::new(&first.unit)).unwrap().unwrap(), &second, id)
             .unwrap()
     };
-    assert!(repeats(&create, create.clone(), Some("r")));
-    assert!(!repeats(&create, create.clone(), Some("other")));
-    assert!(!repeats(&create, create.clone(), None));
-    assert!(!repeats(&create, reserve("p:1", "other content", &a), Some("r")));
-    assert!(!repeats(&create, register.clone(), Some("r")));
-    assert!(repeats(&register, register.clone(), None));
-    assert!(!repeats(&register, Reserve { from: Some("/opt".into()), ..register.clone() }, None));
-    assert!(!repeats(
+    assert!(is_retry(&create, create.clone(), Some("r")));
+    assert!(!is_retry(&create, create.clone(), Some("other")));
+    assert!(!is_retry(&create, create.clone(), None));
+    assert!(!is_retry(&create, reserve("p:1", "other content", &a), Some("r")));
+    assert!(!is_retry(&create, register.clone(), Some("r")));
+    assert!(is_retry(&register, register.clone(), None));
+    assert!(!is_retry(&register, Reserve { from: Some("/opt".into()), ..register.clone() }, None));
+    assert!(!is_retry(
         &register,
         Reserve { targets: Targets::Named(vec!["b".into()]), ..register.clone() },
         None

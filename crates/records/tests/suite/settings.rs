@@ -1,4 +1,4 @@
-//! Tests which process is named when cluster-wide settings differ.
+//! Tests which process the health report names when processes disagree on a cluster-wide setting.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use records::record::{Node, Role, Settings};
 
 use crate::world::{Proc, World, node};
 
-/// The key, its value and its caution.
+/// A key, its value, and the value's *caution* rank. If the values differ, the one with the highest rank is in effect.
 type Setting<'a> = (&'a str, &'a str, Option<u64>);
 
 const WEEK: Setting = ("job.retention", "7d", Some(7));
@@ -31,11 +31,13 @@ fn start(world: &World, name: &str, values: &[Setting]) -> Proc {
 }
 
 /// Returns each reason's subject, and its text up to the remedy.
-fn named(world: &World, observed: &Observed) -> Vec<String> {
+fn reported(world: &World, observed: &Observed) -> Vec<String> {
     let reasons = assess(observed, Some(&world.view())).unwrap().reasons.into_iter();
     let reasons = reasons.filter(|reason| reason.kind == ReasonKind::SettingDiffers);
     reasons
-        .map(|it| format!("{}: {}", it.subject.unwrap_or_default(), it.text.split(':').next().unwrap()))
+        .map(|reason| {
+            format!("{}: {}", reason.subject.unwrap_or_default(), reason.text.split(':').next().unwrap())
+        })
         .collect()
 }
 
@@ -44,14 +46,14 @@ fn the_minority_is_named_even_if_its_value_is_in_effect() {
     let (world, observed) = (World::default(), Observed::default());
     world.server("released");
     start(&world, "a", &[DAY]);
-    assert_eq!(named(&world, &observed), [""; 0]);
+    assert_eq!(reported(&world, &observed), [""; 0]);
     start(&world, "b", &[WEEK]);
     let tie = "a: node a has job.retention = 1d, but b has 7d, and 7d decides what is deleted";
-    assert_eq!(named(&world, &observed), [tie]);
+    assert_eq!(reported(&world, &observed), [tie]);
     start(&world, "c", &[DAY]);
     let minority =
         "b: node b has job.retention = 7d, but a and 1 more have 1d, and 7d decides what is deleted";
-    assert_eq!(named(&world, &observed), [minority]);
+    assert_eq!(reported(&world, &observed), [minority]);
 }
 
 #[test]
@@ -62,9 +64,9 @@ fn a_process_that_has_left_is_named_only_while_its_value_is_in_effect() {
     world.kill(&start(&world, "longer", &[WEEK]));
     let text = "longer: process longer has left with job.retention = 7d, but a has 1d, and 7d decides what is deleted for a \
                 day after it left";
-    assert_eq!(named(&world, &observed), [text]);
+    assert_eq!(reported(&world, &observed), [text]);
     world.must(|view| nodes::forget(view, "longer"));
-    assert_eq!(named(&world, &observed), [""; 0]);
+    assert_eq!(reported(&world, &observed), [""; 0]);
 }
 
 #[test]
@@ -78,18 +80,18 @@ fn earlier_releases_are_compared_by_their_quota_and_their_mode() {
     }
     let mode = "d1: dispatcher d1 has jobmanager.jobmaster.single.enable = false, but d2 has true, and each uses its own value";
     let quota = "r2: replica r2 has quota = 2GiB, but r1 has 4MiB, and each uses its own value";
-    assert_eq!(named(&world, &observed), [mode, quota]);
+    assert_eq!(reported(&world, &observed), [mode, quota]);
 }
 
 #[test]
-fn a_process_with_many_odd_settings_does_not_hide_another() {
+fn a_process_with_many_differing_settings_does_not_hide_another() {
     let world = World::default();
     let keys: Vec<_> = (0..2 * MAX_REASONS_PER_KIND).map(|number| format!("a{number}")).collect();
     for (name, value, retention) in [("a", "x", WEEK), ("b", "y", WEEK), ("c", "x", DAY)] {
         let values: Vec<_> = keys.iter().map(|key| (key.as_str(), value, None)).chain([retention]).collect();
         start(&world, name, &values);
     }
-    let reasons = named(&world, &Observed::default());
+    let reasons = reported(&world, &Observed::default());
     assert_eq!(reasons.len(), MAX_REASONS_PER_KIND + 1);
     assert!(reasons[1].starts_with("c: "), "{reasons:?}");
 }

@@ -4,7 +4,7 @@ use records::ownership::Actor;
 use records::packages::{self, Remove, Reserve, shared_jar};
 use records::record::{PackageRef, UnitOrigin};
 
-use crate::world::{World, admit_wish, report, reserve};
+use crate::world::{World, admit_request, report, reserve};
 
 #[test]
 fn only_a_pinned_and_replicated_package_of_the_same_owner_is_shared() {
@@ -18,7 +18,7 @@ fn only_a_pinned_and_replicated_package_of_the_same_owner_is_shared() {
     let shared = |actor: &Actor| shared_jar(&world.view(), "digest-x", actor, 2).unwrap();
     assert_eq!(shared(&Actor::ANONYMOUS), None, "no run has pinned it");
 
-    world.admit(&admit_wish("t", 1, &package, &dispatcher));
+    world.admit(&admit_request("t", 1, &package, &dispatcher));
     assert_eq!(shared(&Actor::ANONYMOUS).as_ref(), Some(&package));
     assert_eq!(shared(&Actor::restricted("bob")), None, "it has another owner");
 

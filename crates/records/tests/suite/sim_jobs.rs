@@ -1,4 +1,4 @@
-//! What dispatchers and nodes do about runs and jobs, one random step at a time.
+//! The simulation's actions on runs and jobs. Each public method is one step of a client, a dispatcher or a node.
 
 use records::jobs::{self, Cancel, Ending};
 use records::keys::{CopyKey, JobKey, JobOwnerKey, RunKey, UnitKey, UseKey};
@@ -9,9 +9,9 @@ use records::runs::{self, Advance, Delete};
 use records::{JobId, View};
 
 use crate::sim::{DISPATCHERS, Effect, Main, SERVERS, Sim};
-use crate::world::{Proc, admit_wish, begin, job, spec, stated, trigger};
+use crate::world::{Proc, admit_request, begin, job, spec, stated, trigger};
 
-/// Strategies of the jobs: few restarts, so that budgets are used up.
+/// The jobs' restart strategies. They allow few restarts, so that some jobs exhaust them.
 const STRATEGIES: [RestartStrategy; 4] = [
     RestartStrategy::None,
     RestartStrategy::OnContainerLoss,
@@ -26,40 +26,43 @@ const STRATEGIES: [RestartStrategy; 4] = [
     }),
 ];
 const PAUSE_MS: u64 = 1000;
-/// How a main() ended that its node stopped to give the job back.
-const GIVEN_BACK: JobState = JobState::Restarting;
+/// Marks a main() that its node stopped in order to release the job.
+const STOPPED_FOR_RELEASE: JobState = JobState::Restarting;
 
 impl Sim {
-    /// An operator drains a node, or takes that back.
+    /// An operator drains a random node, or cancels its drain.
     pub fn drain_node(&mut self) {
-        let (Some(by), name) = (self.alive(&DISPATCHERS), SERVERS[self.roll(3)]) else { return };
+        let (Some(by), name) = (self.alive(&DISPATCHERS), SERVERS[self.random_below(3)]) else { return };
         let view = self.view();
         let is_drained = nodes::is_draining(&view, name).unwrap();
-        if is_drained || self.calm {
+        if is_drained || self.faults_disabled {
             self.send("cancel_drain", &by, nodes::cancel_drain(&view, name), Effect::None);
         } else {
             self.send("drain", &by, nodes::drain(&view, name, 0), Effect::None);
         }
     }
 
-    /// Nobody drains any more.
+    /// Cancels all drains.
     pub fn end_drains(&mut self) {
         for name in SERVERS {
             let plan = nodes::cancel_drain(&self.world.view(), name).unwrap();
-            self.world.commit(plan).expect("nobody else writes");
+            self.world.commit(plan).expect("there is no concurrent writer");
         }
     }
 
-    /// A node begins to stop: it says so, and gives back what it runs. It is gone when it crashes.
+    /// A node begins a graceful shutdown: it reports that it is stopping, and stops its jobs. It stays registered until
+    /// it crashes.
     pub fn stop_node(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         let plan = nodes::say_stopping(&self.world.view(), &node.me);
         self.send_now("say_stopping", &node, plan);
-        let running = self.mains.values_mut().filter(|main| main.node == node.me && main.over.is_none());
-        running.for_each(|main| main.over = Some(GIVEN_BACK));
+        let running =
+            self.mains.values_mut().filter(|main| main.node == node.me && main.exit_state.is_none());
+        running.for_each(|main| main.exit_state = Some(STOPPED_FOR_RELEASE));
     }
 
-    /// A client submits: few triggers, so that they meet; sometimes a different request.
+    /// A client submits a run. There are few triggers, so that submissions collide. Some use another jar or reuse a job
+    /// id.
     pub fn submit(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
@@ -70,66 +73,67 @@ impl Sim {
             .filter_map(|unit| packages::ready_package(&view, &unit).ok())
             .collect();
         let Some(program) = self.pick(&ready) else { return };
-        let id = format!("t{}", self.roll(40));
+        let id = format!("t{}", self.random_below(40));
         self.next += 1;
-        let mut wish = admit_wish(&id, self.next, &program, &dispatcher);
-        let restart = STRATEGIES[self.roll(STRATEGIES.len())];
-        wish.spec = spec(&program, 1 + self.roll(2) as u32, restart);
-        wish.spec.on_lost_store = if self.roll(3) == 0 { OnLostStore::Keep } else { OnLostStore::Kill };
-        if self.roll(8) == 0 {
-            wish.stated = stated("other");
+        let mut request = admit_request(&id, self.next, &program, &dispatcher);
+        let restart = STRATEGIES[self.random_below(STRATEGIES.len())];
+        request.spec = spec(&program, 1 + self.random_below(2) as u32, restart);
+        request.spec.on_lost_store =
+            if self.random_below(3) == 0 { OnLostStore::Keep } else { OnLostStore::Kill };
+        if self.random_below(8) == 0 {
+            request.stated = stated("other");
         }
-        if self.roll(8) == 0 {
-            wish.job = job(1);
+        if self.random_below(8) == 0 {
+            request.job = job(1);
         }
-        self.send("admit", &dispatcher, runs::admit_run(&view, &wish), Effect::None);
+        self.send("admit", &dispatcher, runs::admit_run(&view, &request), Effect::None);
     }
 
     pub fn delete_run(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
-        // Mostly runs that there are.
+        // Usually pick a run that exists.
         let runs = view.all::<RunKey>().unwrap().into_iter().map(|(key, _)| key.trigger).collect::<Vec<_>>();
-        let any = trigger(&format!("t{}", self.roll(40)));
-        let known = self.pick(&runs).filter(|_| self.roll(4) > 0);
+        let any = trigger(&format!("t{}", self.random_below(40)));
+        let known = self.pick(&runs).filter(|_| self.random_below(4) > 0);
         let trigger = known.unwrap_or(any);
-        let wish = Delete { trigger, token_retention: 0, job_retention: 0, now_ms: 0 };
-        self.send("delete", &dispatcher, runs::delete(&view, &wish), Effect::None);
+        let request = Delete { trigger, token_retention: 0, job_retention: 0, now_ms: 0 };
+        self.send("delete", &dispatcher, runs::delete(&view, &request), Effect::None);
     }
 
     pub fn cancel_job(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
-        // Mostly jobs that somebody runs.
+        // Usually pick a job that has an owner.
         let owned =
             view.all::<JobOwnerKey>().unwrap().into_iter().map(|(key, _)| key.job).collect::<Vec<_>>();
         let all = view.all::<JobKey>().unwrap().into_iter().map(|(key, _)| key.job).collect::<Vec<_>>();
-        let any = self.roll(4) == 0;
+        let any = self.random_below(4) == 0;
         let Some(job) = self.pick(if any { &all } else { &owned }) else { return };
-        let wish = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
-        self.send("cancel", &dispatcher, jobs::request_cancel(&view, &wish), Effect::None);
+        let request = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
+        self.send("cancel", &dispatcher, jobs::request_cancel(&view, &request), Effect::None);
     }
 
-    /// A job whose main() runs, and its node.
+    /// Returns a random job whose main() is running, and its node.
     fn some_running(&mut self) -> Option<(JobId, Proc)> {
-        let running = self.mains.iter().filter(|(_, main)| main.over.is_none());
+        let running = self.mains.iter().filter(|(_, main)| main.exit_state.is_none());
         let node = |main: &Main| self.procs.values().flatten().find(|proc| proc.me == main.node).cloned();
         let running: Vec<_> = running.filter_map(|(job, main)| Some((job.clone(), node(main)?))).collect();
         self.pick(&running)
     }
 
-    /// Somebody wants a job gone whose main() runs, and its node hears of it before main() ends.
+    /// A client cancels a running job, and the job's node sees the request before main() exits.
     pub fn cancel_running(&mut self) {
         let (Some(dispatcher), Some((job, node))) = (self.alive(&DISPATCHERS), self.some_running()) else {
             return;
         };
-        let wish = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
-        let plan = jobs::request_cancel(&self.world.view(), &wish);
+        let request = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
+        let plan = jobs::request_cancel(&self.world.view(), &request);
         self.send("cancel", &dispatcher, plan, Effect::None);
         self.work_of(&node);
     }
 
-    /// A node that runs something is drained for a moment.
+    /// An operator briefly drains a node that runs a job.
     pub fn drain_running(&mut self) {
         let (Some(by), Some((_, node))) = (self.alive(&DISPATCHERS), self.some_running()) else { return };
         let name = &node.me.node;
@@ -140,7 +144,7 @@ impl Sim {
         self.send_now("cancel_drain", &by, nodes::cancel_drain(&self.world.view(), name));
     }
 
-    /// An operator does not wait for a node that is away.
+    /// An operator force-cancels a job that is waiting for its lost node.
     pub fn cancel_waiting(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
@@ -148,17 +152,18 @@ impl Sim {
         let waiting = all.into_iter().filter(|job| jobs::lost_host(&view, job).unwrap().is_some());
         let waiting: Vec<_> = waiting.map(|found| found.id).collect();
         let Some(job) = self.pick(&waiting) else { return };
-        let wish = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
-        self.send("cancel_by_force", &dispatcher, jobs::cancel_by_force(&view, &wish), Effect::None);
+        let request = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
+        self.send("cancel_by_force", &dispatcher, jobs::cancel_by_force(&view, &request), Effect::None);
     }
 
-    /// A boot answers for what earlier ones kept: main() goes on, its end is told, or nothing of it is left.
-    fn answer_for(&mut self, view: &View, node: &Proc) {
-        // What was cancelled by force meanwhile is killed: its epoch is over.
+    /// Handles the attempts that earlier incarnations of this node kept running. The node resumes each one, reports its
+    /// exit, or releases the job if its process is gone.
+    fn recover_kept_attempts(&mut self, view: &View, node: &Proc) {
+        // Kill the processes of jobs that were force-cancelled in the meantime, because their epoch has ended.
         let now = self.world.view();
         let epoch = |job: &JobId| now.get(&JobOwnerKey::new(job)).unwrap().map(|owner| owner.create_revision);
         self.mains.retain(|job, main| {
-            main.node != node.me || main.over.is_some() || epoch(job) == Some(main.epoch)
+            main.node != node.me || main.exit_state.is_some() || epoch(job) == Some(main.epoch)
         });
         for (key, owner) in view.all::<JobOwnerKey>().unwrap() {
             if owner.node != node.me.node
@@ -170,9 +175,9 @@ impl Sim {
             let (job, epoch) = (key.job, owner.create_revision);
             let main = self.mains.get(&job).filter(|main| main.node == node.me && main.epoch == epoch);
             match main.cloned() {
-                Some(main) if main.over.is_none() => self.go_on(view, node, &job, &main),
+                Some(main) if main.exit_state.is_none() => self.resume_attempt(view, node, &job, &main),
                 Some(_) => self.watch_main(view, node, &job, epoch),
-                // What the process knows is not old: nothing of it runs here, or it was given back already.
+                // The node's own knowledge is never stale: the job has no process here, or has already been released.
                 None => {
                     self.given_up.insert((job.clone(), epoch));
                     self.send(
@@ -186,23 +191,24 @@ impl Sim {
         }
     }
 
-    fn go_on(&mut self, view: &View, node: &Proc, job: &JobId, main: &Main) {
+    /// Records the package uses of a kept attempt again, and resumes the attempt under the node's new incarnation.
+    fn resume_attempt(&mut self, view: &View, node: &Proc, job: &JobId, main: &Main) {
         for package in &main.packages {
-            self.ensure(node, &package.unit, &package.op, Some(job.clone()));
-            let wish = BeginUse { epoch: Some(main.epoch), ..begin(package, job, node) };
-            let begun = packages::begin_use(&self.world.view(), &wish);
-            if begun.as_ref().is_err_and(|refusal| refusal.class == records::Class::UnitNotReady) {
+            self.ensure_copy(node, &package.unit, &package.op, Some(job.clone()));
+            let request = BeginUse { epoch: Some(main.epoch), ..begin(package, job, node) };
+            let begun = packages::begin_use(&self.world.view(), &request);
+            if begun.as_ref().is_err_and(|rejection| rejection.class == records::Class::UnitNotReady) {
                 self.end_main(job, JobState::Failed);
                 return;
             }
             self.send("begin_use", node, begun, Effect::None);
         }
-        let view = if self.roll(2) == 0 { view.clone() } else { self.world.view() };
+        let view = if self.random_below(2) == 0 { view.clone() } else { self.world.view() };
         let resumed = jobs::resume(&view, job, main.epoch, &node.me);
         self.send("resume", node, resumed, Effect::None);
     }
 
-    /// A dispatcher adopts an orphan, or takes one of its runs a step on.
+    /// A dispatcher adopts an orphaned run, and advances one of its own runs by a step.
     pub fn drive_run(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
@@ -218,16 +224,18 @@ impl Sim {
         self.send("advance", &dispatcher, runs::advance(&view, &step), Effect::None);
     }
 
+    /// A dispatcher takes the scheduler's next step for a job that has no owner.
     pub fn drive_job(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let Some((job, found)) = self.pick(&jobs::ownerless(&view).unwrap()) else { return };
-        let give_up_on = found.placed.as_ref().filter(|_| self.roll(4) == 0).map(|placed| {
+        let give_up_on = found.placed.as_ref().filter(|_| self.random_below(4) == 0).map(|placed| {
             records::record::NodeRef { node: placed.node.clone(), incarnation: placed.incarnation }
         });
-        let waited_ms = if self.calm || self.roll(2) == 0 { 2 * PAUSE_MS } else { PAUSE_MS / 2 };
-        let wish = jobs::Drive { job, waited_ms, give_up_on, retention: 0, now_ms: 0 };
-        self.send("drive", &dispatcher, jobs::drive(&view, &wish), Effect::None);
+        let waited_ms =
+            if self.faults_disabled || self.random_below(2) == 0 { 2 * PAUSE_MS } else { PAUSE_MS / 2 };
+        let request = jobs::Drive { job, waited_ms, give_up_on, retention: 0, now_ms: 0 };
+        self.send("drive", &dispatcher, jobs::drive(&view, &request), Effect::None);
     }
 
     pub fn claim(&mut self) {
@@ -240,7 +248,7 @@ impl Sim {
         }
     }
 
-    /// A node takes one of its jobs a step on.
+    /// A random node advances each of its jobs by a step.
     pub fn work(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         self.work_of(&node);
@@ -248,7 +256,7 @@ impl Sim {
 
     pub fn work_of(&mut self, node: &Proc) {
         let view = self.view();
-        self.answer_for(&view, node);
+        self.recover_kept_attempts(&view, node);
         for (job, epoch) in owned(&view, node) {
             self.work_on(&view, node, job, epoch);
         }
@@ -262,7 +270,8 @@ impl Sim {
         }
     }
 
-    /// Before main(): fetch, use, start; or kill, or give up, if it may not.
+    /// Takes the next step towards starting main(): fetches the package, records its use, or starts the attempt. Ends
+    /// or releases the job if it cannot start.
     fn prepare(&mut self, view: &View, node: &Proc, job: &JobId, epoch: i64) {
         let found = jobs::job(view, job).unwrap().unwrap();
         let given_up = self.given_up.contains(&(job.clone(), epoch));
@@ -275,7 +284,7 @@ impl Sim {
         let program = found.job.spec.program.clone();
         let used = view.get(&UseKey::new(&program.unit, &node.me.node, &job.to_string())).unwrap();
         if used.is_some_and(|used| used.op == program.op && used.incarnation == node.me.incarnation) {
-            // A use that is written is what the start goes by; nobody looks at the disk again.
+            // Once the use is recorded, the node starts the job without checking its disk again.
             let plan = jobs::start_attempt(view, job, epoch, 0);
             return self.send("start_attempt", node, plan, Effect::Start(job.clone(), epoch));
         }
@@ -291,8 +300,8 @@ impl Sim {
                 let plan = jobs::ended(view, job, epoch, &ending(JobState::Failed, false));
                 return self.send("ended", node, plan, Effect::None);
             }
-            let row = view.get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
-            if row.is_some_and(|row| row.state == CopyState::Failed) && self.roll(2) == 0 {
+            let copy = view.get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
+            if copy.is_some_and(|copy| copy.state == CopyState::Failed) && self.random_below(2) == 0 {
                 self.given_up.insert((job.clone(), epoch));
                 return self.send(
                     "release",
@@ -301,26 +310,26 @@ impl Sim {
                     Effect::None,
                 );
             }
-            return self.ensure(node, &program.unit, &program.op, Some(job.clone()));
+            return self.ensure_copy(node, &program.unit, &program.op, Some(job.clone()));
         }
-        // What the disk has and the row does not say is said first, as for every start.
-        let row = self.world.view().get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
-        let says = row.is_some_and(|row| {
-            row.op == program.op
-                && row.incarnation == node.me.incarnation
-                && matches!(row.state, CopyState::Present | CopyState::Draining)
+        // As before every start, the node first reports a copy that is on disk but not in its copy record.
+        let copy = self.world.view().get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
+        let is_recorded = copy.is_some_and(|copy| {
+            copy.op == program.op
+                && copy.incarnation == node.me.incarnation
+                && matches!(copy.state, CopyState::Present | CopyState::Draining)
         });
-        if !says {
-            return self.ensure(node, &program.unit, &program.op, Some(job.clone()));
+        if !is_recorded {
+            return self.ensure_copy(node, &program.unit, &program.op, Some(job.clone()));
         }
         if self.is_leaving(view, node) {
             self.given_up.insert((job.clone(), epoch));
             let plan = jobs::release_job(view, jobs::Release::new(job, epoch, "leaving", 0).unstarted(None));
             return self.send("release_unstarted", node, plan, Effect::None);
         }
-        if !self.literal.remove && self.roll(3) == 0 {
+        if !self.literal.remove && self.random_below(3) == 0 {
             let plan = jobs::start_with_uses(view, job, epoch, node.lease, 0);
-            if self.roll(8) == 0 {
+            if self.random_below(8) == 0 {
                 self.remove_in_between(node, &program);
             }
             return self.send("start_with_uses", node, plan, Effect::Start(job.clone(), epoch));
@@ -331,7 +340,7 @@ impl Sim {
                 packages::begin_use(view, &BeginUse { epoch: Some(epoch), ..begin(&program, job, node) })
             }
         };
-        if begun.is_err() || self.roll(12) == 0 {
+        if begun.is_err() || self.random_below(12) == 0 {
             self.given_up.insert((job.clone(), epoch));
             let plan = jobs::release_job(
                 view,
@@ -339,7 +348,7 @@ impl Sim {
             );
             return self.send("release_unstarted", node, plan, Effect::None);
         }
-        if self.roll(8) == 0 {
+        if self.random_below(8) == 0 {
             self.remove_in_between(node, &program);
         }
         self.send("begin_use", node, begun, Effect::None);
@@ -348,39 +357,39 @@ impl Sim {
         self.send("start_attempt", node, plan, Effect::Start(job.clone(), epoch));
     }
 
-    /// The worst moment: a removal, as far as this node goes with it, between the look and the write.
+    /// Injects a race: between the node's read and its write, a package is removed and the node reacts to the removal.
     fn remove_in_between(&mut self, node: &Proc, program: &PackageRef) {
         self.remove_package();
         let now = self.world.view();
         let found = now.get(&UnitKey::new(&program.unit)).unwrap();
         if let Some(found) = found.filter(|found| found.op == program.op) {
-            self.tend_one(&now, node, &program.unit, &found);
+            self.sync_copy_of(&now, node, &program.unit, &found);
         }
     }
 
-    /// main() runs, or ended and the store has to be told.
+    /// Advances a running main() by a step, or reports its exit to the store.
     fn watch_main(&mut self, view: &View, node: &Proc, job: &JobId, epoch: i64) {
         let found = jobs::job(view, job).unwrap().unwrap();
-        let Some(over) = self.mains[job].over else {
+        let Some(exit_state) = self.mains[job].exit_state else {
             if found.cancel_wished {
                 self.send("cancelling", node, jobs::cancelling(view, job, epoch), Effect::None);
                 self.end_main(job, JobState::Canceled);
             } else if self.is_leaving(view, node) && found.job.spec.restart != RestartStrategy::None {
-                self.end_main(job, GIVEN_BACK);
+                self.end_main(job, STOPPED_FOR_RELEASE);
             } else if !found.job.is_created() || found.job.state == JobState::Restarting {
                 self.send("created", node, jobs::created(view, job, epoch, 0), Effect::None);
-            } else if self.roll(match found.job.spec.on_lost_store {
+            } else if self.random_below(match found.job.spec.on_lost_store {
                 OnLostStore::Keep => 4,
-                OnLostStore::Kill if self.calm => 1,
+                OnLostStore::Kill if self.faults_disabled => 1,
                 OnLostStore::Kill => 3,
             }) == 0
             {
-                let state = if self.roll(2) == 0 { JobState::Finished } else { JobState::Failed };
+                let state = if self.random_below(2) == 0 { JobState::Finished } else { JobState::Failed };
                 self.end_main(job, state);
             }
             return;
         };
-        if over == GIVEN_BACK {
+        if exit_state == STOPPED_FOR_RELEASE {
             return self.send(
                 "release",
                 node,
@@ -388,36 +397,37 @@ impl Sim {
                 Effect::None,
             );
         }
-        let created = over == JobState::Finished;
-        if over == JobState::Failed {
-            let dice = self.roll(usize::MAX) as u32;
-            let ran_ms = self.roll(20) as u64;
-            let wish = jobs::MainFailed { ending: ending(over, created), ran_ms, dice };
-            let plan = jobs::main_failed(view, job, epoch, &wish);
+        let created = exit_state == JobState::Finished;
+        if exit_state == JobState::Failed {
+            let dice = self.random_below(usize::MAX) as u32;
+            let ran_ms = self.random_below(20) as u64;
+            let request = jobs::MainFailed { ending: ending(exit_state, created), ran_ms, dice };
+            let plan = jobs::main_failed(view, job, epoch, &request);
             return self.send("main_failed", node, plan, Effect::None);
         }
-        self.send("ended", node, jobs::ended(view, job, epoch, &ending(over, created)), Effect::None);
+        self.send("ended", node, jobs::ended(view, job, epoch, &ending(exit_state, created)), Effect::None);
     }
 
-    /// The node is drained or stopping.
+    /// Returns true if the node is draining or stopping.
     fn is_leaving(&self, view: &View, node: &Proc) -> bool {
         nodes::is_draining(view, &node.me.node).unwrap() || nodes::is_leaving(view, &node.me).unwrap()
     }
 
     fn end_main(&mut self, job: &JobId, state: JobState) {
         if let Some(main) = self.mains.get_mut(job) {
-            main.over = Some(state);
+            main.exit_state = Some(state);
         }
     }
 
-    /// Forgets mains whose end the store knows.
+    /// Forgets the main() processes whose exit the store has recorded.
     pub fn reap(&mut self) {
         let view = self.world.view();
         let owner_of = |job: &JobId| view.get(&JobOwnerKey::new(job)).unwrap().map(|o| o.create_revision);
-        let known = |(job, main): &(&JobId, &Main)| main.over.is_some() && owner_of(job) != Some(main.epoch);
+        let known =
+            |(job, main): &(&JobId, &Main)| main.exit_state.is_some() && owner_of(job) != Some(main.epoch);
         let ended: Vec<_> =
             self.mains.iter().filter(known).map(|(job, main)| (job.clone(), main.epoch)).collect();
-        // However old the view is that an owner looks at: it knows itself what it has ended.
+        // An owner remembers which attempts it has ended, however stale its view is.
         for (job, epoch) in ended {
             self.mains.remove(&job);
             self.given_up.insert((job, epoch));
@@ -425,6 +435,7 @@ impl Sim {
     }
 }
 
+/// Returns the jobs that this incarnation of the node owns, with their epochs.
 fn owned(view: &View, node: &Proc) -> Vec<(JobId, i64)> {
     let owners = view.all::<JobOwnerKey>().unwrap();
     let mine = owners

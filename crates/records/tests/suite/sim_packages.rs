@@ -1,5 +1,7 @@
-//! What coordinators, nodes and reconcilers do about packages, one random step at a time. A node decides on what it
-//! saw last; before it touches its disk it looks anew, as the real one does.
+//! The simulation's actions on packages. Each action is one step of a client, a coordinator, a node or a reconciler.
+//!
+//! A node decides on a view that may be stale. Like a real node, it reads the current records before it changes its
+//! disk.
 
 use meta_client::{Stored, TypedKey};
 use records::keys::{CopyKey, PinKey, UnitKey, below};
@@ -16,23 +18,25 @@ impl Sim {
         let Some(node) = self.alive(&SERVERS) else { return };
         let view = self.view();
         self.next += 1;
-        let id = self.units[self.roll(self.units.len())];
+        let id = self.units[self.random_below(self.units.len())];
         let mut intent = reserve(id, &format!("{}", self.next), &node);
-        let files = format!("c{}", self.roll(2));
-        intent.manifest = Some(content(&files)).filter(|_| self.roll(2) == 0);
-        intent.uploading = intent.manifest.is_some() && self.roll(2) == 0;
-        intent.targets =
-            [Targets::Live, Targets::Some(2), Targets::Named(vec!["n1".into()])][self.roll(3)].clone();
-        intent.policy = [Policy::All, Policy::Majority, Policy::Copies(2)][self.roll(3)];
-        // Of the whole domain's packages more, so that some are swept.
+        let files = format!("c{}", self.random_below(2));
+        intent.manifest = Some(content(&files)).filter(|_| self.random_below(2) == 0);
+        intent.uploading = intent.manifest.is_some() && self.random_below(2) == 0;
+        intent.targets = [Targets::Live, Targets::Some(2), Targets::Named(vec!["n1".into()])]
+            [self.random_below(3)]
+        .clone();
+        intent.policy = [Policy::All, Policy::Majority, Policy::Copies(2)][self.random_below(3)];
+        // The full simulation creates more private packages, so that some of them are garbage-collected.
         let one_in = if self.units.len() > 2 { 2 } else { 4 };
-        intent.origin = if self.roll(one_in) == 0 { UnitOrigin::Private } else { UnitOrigin::Icp };
-        intent.request = Some((format!("r{}", self.roll(30)), 0)).filter(|_| self.roll(2) == 0);
+        intent.origin = if self.random_below(one_in) == 0 { UnitOrigin::Private } else { UnitOrigin::Icp };
+        intent.request =
+            Some((format!("r{}", self.random_below(30)), 0)).filter(|_| self.random_below(2) == 0);
         let plan = match self.literal.create {
             true => Ok(crate::sim_literal::create(&view, intent.clone(), &files)),
             false => packages::reserve_package(&view, &intent).map(|plan| plan.map(drop)),
         };
-        self.send("reserve", &node, plan, Effect::Carry(intent.op, files));
+        self.send("reserve", &node, plan, Effect::RunCreate(intent.op, files));
     }
 
     fn some_unit(&mut self) -> Option<(View, UnitId, Stored<Unit>)> {
@@ -47,7 +51,8 @@ impl Sim {
         self.coordinate_one(&view, &node, &unit, &found);
     }
 
-    /// The coordinator of a create goes on with it; a node that has all of it takes a lost one's over.
+    /// The coordinator advances its create by a step. A node with a complete copy takes over if the coordinator is
+    /// lost.
     pub fn coordinate_one(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
         if found.state != UnitState::Creating {
             return;
@@ -57,7 +62,7 @@ impl Sim {
             let holds = self.holds(&node.me.node, unit, &op) && found.origin != UnitOrigin::Register;
             if let (true, Ok(plan)) = (holds, packages::take_over(view, unit, &op, &node.me)) {
                 let files = found.manifest.as_deref().map(content_of).unwrap_or_default();
-                self.send("take_over", node, Ok(plan), Effect::Carry(op, files));
+                self.send("take_over", node, Ok(plan), Effect::RunCreate(op, files));
             }
             return;
         }
@@ -72,16 +77,17 @@ impl Sim {
             );
         };
         match (&found.manifest, found.origin) {
-            (None, UnitOrigin::Register) => self.compare_found(view, node, unit, found),
+            (None, UnitOrigin::Register) => self.compare_inspections(view, node, unit, found),
             (Some(_), _) if !found.uploading => self.wait_for_targets(view, node, unit, found),
             _ => self.announce(view, node, unit, found, &files),
         }
     }
 
-    /// What was received is published here and announced; or the client went away.
+    /// The coordinator stores the uploaded files and announces their manifest, or aborts because the client
+    /// disconnected.
     fn announce(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>, files: &str) {
         let (op, epoch) = (&found.op, found.epoch);
-        if !self.calm && self.roll(10) == 0 {
+        if !self.faults_disabled && self.random_below(10) == 0 {
             return self.send(
                 "abort",
                 node,
@@ -89,7 +95,7 @@ impl Sim {
                 Effect::None,
             );
         }
-        if found.targets.contains(&node.me.node) && self.place(&node.me.node, unit).is_none() {
+        if found.targets.contains(&node.me.node) && self.dir(&node.me.node, unit).is_none() {
             self.publish(&node.me.node, unit, op, files);
         }
         let (digest, manifest) = content(files);
@@ -97,16 +103,16 @@ impl Sim {
         self.send(if found.uploading { "uploaded" } else { "announce" }, node, plan, Effect::None);
     }
 
-    /// A client goes away, or time is up: a coordinator undoes what it carries.
-    pub fn break_off(&mut self) {
+    /// A coordinator aborts a create that it is running, as after a disconnect or a timeout.
+    pub fn abort_create(&mut self) {
         let view = self.view();
         let creating = view.all::<UnitKey>().unwrap();
         let creating: Vec<_> =
             creating.into_iter().filter(|(_, found)| found.state == UnitState::Creating).collect();
         let Some((UnitKey { unit }, found)) = self.pick(&creating) else { return };
-        let carries = self.creates.get(&found.op).is_some_and(|(by, _)| *by == found.coordinator);
-        let lives = self.procs.values().flatten().find(|proc| proc.me == found.coordinator).cloned();
-        if let Some(node) = lives.filter(|_| carries) {
+        let is_running = self.creates.get(&found.op).is_some_and(|(by, _)| *by == found.coordinator);
+        let coordinator = self.procs.values().flatten().find(|proc| proc.me == found.coordinator).cloned();
+        if let Some(node) = coordinator.filter(|_| is_running) {
             let plan = packages::abort(&view, &unit, &found.op, found.epoch, "broken off");
             self.send("abort", &node, plan, Effect::None);
         }
@@ -141,41 +147,41 @@ impl Sim {
         }
     }
 
-    /// A node follows a package.
-    pub fn tend(&mut self) {
+    /// A random node updates its copy of a random package to match the package's record.
+    pub fn sync_copy(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
-        if self.roll(8) == 0 {
-            return self.forget(&node);
+        if self.random_below(8) == 0 {
+            return self.discard_orphans(&node);
         }
         let Some((view, unit, found)) = self.some_unit() else { return };
-        self.tend_one(&view, &node, &unit, &found);
+        self.sync_copy_of(&view, &node, &unit, &found);
     }
 
-    pub fn tend_one(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
+    pub fn sync_copy_of(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
         let op = &found.op;
         let target = found.targets.contains(&node.me.node);
-        let row = view.get(&CopyKey::new(unit, &node.me.node)).unwrap().filter(|row| row.op == *op);
-        let mine = row.as_ref().filter(|row| row.incarnation == node.me.incarnation).map(|row| row.state);
-        let here = self.place(&node.me.node, unit).filter(|place| place.op.as_ref() == Some(op)).cloned();
+        let copy = view.get(&CopyKey::new(unit, &node.me.node)).unwrap().filter(|copy| copy.op == *op);
+        let own = copy.as_ref().filter(|copy| copy.incarnation == node.me.incarnation).map(|copy| copy.state);
+        let here = self.dir(&node.me.node, unit).filter(|dir| dir.op.as_ref() == Some(op)).cloned();
         match found.state {
             UnitState::Creating if found.origin == UnitOrigin::Register && target => {
-                self.take_part(node, unit, op)
+                self.register_on_target(node, unit, op)
             }
             UnitState::Creating => {
                 let known = found.manifest.is_some() && !found.uploading;
-                if known && target && mine.is_none_or(|state| state == CopyState::Fetching) {
-                    self.ensure(node, unit, op, None);
+                if known && target && own.is_none_or(|state| state == CopyState::Fetching) {
+                    self.ensure_copy(node, unit, op, None);
                 }
             }
-            UnitState::Ready if mine == Some(CopyState::Present) => match here {
-                Some(place) if place.adopted && !place.confirmed => self.confirm(&node.me.node, unit, op),
-                Some(place) if place.damaged => self.ensure(node, unit, op, None),
+            UnitState::Ready if own == Some(CopyState::Present) => match here {
+                Some(dir) if dir.adopted && !dir.confirmed => self.confirm(&node.me.node, unit, op),
+                Some(dir) if dir.damaged => self.ensure_copy(node, unit, op, None),
                 _ => {}
             },
             UnitState::Ready => {
                 let substitute = || packages::substitutes(view, unit, found).unwrap().contains(&node.me.node);
-                if row.is_some() || here.is_some() || target || substitute() {
-                    self.ensure(node, unit, op, None);
+                if copy.is_some() || here.is_some() || target || substitute() {
+                    self.ensure_copy(node, unit, op, None);
                 }
             }
             UnitState::Removing | UnitState::Purging => {
@@ -184,15 +190,15 @@ impl Sim {
                 if forced {
                     self.kill_mains(node, unit, op);
                 }
-                // The proposal counts what runs, and knows no pins.
+                // The naive protocol counts running jobs and ignores pins.
                 match pins.first().filter(|_| !forced && !self.literal.remove) {
-                    Some((pin, _)) if here.is_some() && mine.is_none() => {
-                        self.ensure(node, unit, op, Some(pin.job.clone()));
+                    Some((pin, _)) if here.is_some() && own.is_none() => {
+                        self.ensure_copy(node, unit, op, Some(pin.job.clone()));
                     }
                     None if (self.literal.remove || !self.runs_on(node, unit, op))
-                        && (self.calm || self.roll(3) > 0) =>
+                        && (self.faults_disabled || self.random_below(3) > 0) =>
                     {
-                        self.let_go(node, unit, op);
+                        self.drop_copy(node, unit, op);
                     }
                     _ => {
                         let plan = packages::draining(view, &report(node, unit, op), 0);
@@ -203,8 +209,9 @@ impl Sim {
         }
     }
 
-    /// N3: asks the records, takes the files out of sight, deletes the row; it may die in between.
-    fn let_go(&mut self, node: &Proc, unit: &UnitId, op: &str) {
+    /// Drops a node's copy: checks the records, removes the files, and then deletes the copy record. The last step is
+    /// sometimes skipped, as after a crash.
+    fn drop_copy(&mut self, node: &Proc, unit: &UnitId, op: &str) {
         let now = self.world.view();
         let report = report(node, unit, op);
         let plan = match self.literal.remove {
@@ -216,44 +223,44 @@ impl Sim {
         if found.is_some_and(|found| packages::was_ready(&found)) {
             self.confirm(&node.me.node, unit, op);
         }
-        self.give_up(node, unit, op);
-        if self.calm || self.roll(4) > 0 {
+        self.discard_copy(node, unit, op);
+        if self.faults_disabled || self.random_below(4) > 0 {
             self.send("dropped", node, Ok(plan), Effect::None);
         }
     }
 
-    /// What the records do not know any more is given up.
-    pub fn forget(&mut self, node: &Proc) {
+    /// The node discards the copies whose operation no longer has a record.
+    pub fn discard_orphans(&mut self, node: &Proc) {
         let now = self.world.view();
-        let mine = self.disk.iter().filter(|((on, _), _)| *on == node.me.node);
+        let own = self.disk.iter().filter(|((on, _), _)| *on == node.me.node);
         let marked: Vec<_> =
-            mine.filter_map(|((_, unit), place)| Some((unit.clone(), place.op.clone()?))).collect();
+            own.filter_map(|((_, unit), dir)| Some((unit.clone(), dir.op.clone()?))).collect();
         for (unit, op) in marked {
             let known = now.get(&UnitKey::new(&unit)).unwrap().is_some_and(|found| found.op == op);
             if !known && !self.runs_on(node, &unit, &op) {
-                self.give_up(node, &unit, &op);
+                self.discard_copy(node, &unit, &op);
             }
         }
     }
 
-    /// A copy goes bad. Not the last good one: nobody promised anything for that.
+    /// Corrupts a random copy, but never the last intact one, because no guarantee covers that case.
     pub fn damage(&mut self) {
         let view = self.world.view();
         let Some((key, found)) = self.pick(&view.all::<UnitKey>().unwrap()) else { return };
-        if found.state != UnitState::Ready || self.true_copies(&key.unit, &found) < 2 {
+        if found.state != UnitState::Ready || self.intact_copies(&key.unit, &found) < 2 {
             return;
         }
-        let node = SERVERS[self.roll(3)];
+        let node = SERVERS[self.random_below(3)];
         if self.holds(node, &key.unit, &found.op) && self.procs[node].is_some() {
             self.disk.get_mut(&(node.to_owned(), key.unit)).expect("held").damaged = true;
         }
     }
 
-    /// Forced: whatever runs on it is killed.
+    /// Kills the node's jobs that use a force-removed package.
     fn kill_mains(&mut self, node: &Proc, unit: &UnitId, op: &str) {
         for main in self.mains.values_mut().filter(|main| main.node == node.me) {
             if main.packages.iter().any(|package| package.unit == *unit && package.op == op) {
-                main.over = main.over.or(Some(records::record::JobState::Failed));
+                main.exit_state = main.exit_state.or(Some(records::record::JobState::Failed));
             }
         }
     }
@@ -261,9 +268,9 @@ impl Sim {
     pub fn remove_package(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
-        let id = self.units[self.roll(self.units.len())];
+        let id = self.units[self.random_below(self.units.len())];
         let intent = Remove { unit: unit(id), op: None, reason: "removed".into() };
-        if self.roll(4) == 0 {
+        if self.random_below(4) == 0 {
             self.send(
                 "force_remove",
                 &dispatcher,
@@ -275,7 +282,7 @@ impl Sim {
         }
     }
 
-    /// A private package that nobody came for goes.
+    /// A dispatcher garbage-collects a private package that no job uses.
     pub fn sweep(&mut self) {
         let Some(by) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
@@ -295,10 +302,12 @@ impl Sim {
         self.reconcile_one(&view, &proc, &unit, &found);
     }
 
-    /// Any process reconciles: lost coordinators, dead rows, the last step of a removal, private packages nobody came
-    /// for. A node that has all of a create may be about to take it over: sometimes it is given the time.
+    /// Does the cleanup that any process may do: aborts a create whose coordinator is lost, deletes the copy records of
+    /// dead nodes, finishes a removal, and garbage-collects a private package.
+    ///
+    /// It skips the abort half of the time, so that another node can take the create over.
     pub fn reconcile_one(&mut self, view: &View, proc: &Proc, unit: &UnitId, found: &Stored<Unit>) {
-        if self.roll(2) == 0 {
+        if self.random_below(2) == 0 {
             let plan = packages::coordinator_lost(view, unit, &found.op);
             self.send("coordinator_lost", proc, plan, Effect::None);
         }
@@ -309,7 +318,7 @@ impl Sim {
             }
         }
         self.send("finish", proc, packages::finish(view, unit, &found.op), Effect::None);
-        if self.calm || self.roll(4) == 0 {
+        if self.faults_disabled || self.random_below(4) == 0 {
             self.send("sweep_private", proc, packages::sweep_private(view, unit), Effect::None);
         }
     }

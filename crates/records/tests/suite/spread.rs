@@ -1,4 +1,5 @@
-//! Tests the rule for the copies of what a submission brings, on random clusters of hosts and zones.
+//! Tests how many copies of a submitted package are made, and how they are spread over hosts and zones, on random
+//! clusters.
 
 use std::collections::BTreeSet;
 
@@ -35,9 +36,10 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// The first node coordinates.
+    /// Starts the nodes and reserves the package, with the first node as its coordinator. Each member is a host index
+    /// and an outcome. `voters` is the size of the store, which determines the number of copies.
     fn new(zones: &[Option<usize>], members: &[(usize, Outcome)], voters: usize, seed: u32) -> Self {
-        let world = World { sparse: 63, ..World::default() };
+        let world = World { skipped_checks: 63, ..World::default() };
         let start = |(number, &(host, outcome)): (usize, &(usize, Outcome))| {
             let (name, host) = (format!("n{number}"), host % zones.len());
             let process = world.server(&name);
@@ -79,14 +81,15 @@ impl Cluster {
         }
     }
 
-    /// Acts as the coordinator, which sets READY at the first moment at which it may. The targets report one by one.
+    /// Acts as the coordinator, which marks the package READY as early as it may. The targets report one at a time, in
+    /// an order that `order` determines.
     fn create(&mut self, mut order: usize) {
         let (unit, op) = (self.request.unit.clone(), self.request.op.clone());
         self.fetch("n0");
         for _ in 0..100 {
             let progress = packages::progress(&self.world.view(), &unit, &op).unwrap();
             if progress != Progress::Enough {
-                self.world.refused(|view| packages::ready(view, &unit, &op, 1));
+                self.world.rejection_of(|view| packages::ready(view, &unit, &op, 1));
             }
             match progress {
                 Progress::Enough => return self.world.must(|view| packages::ready(view, &unit, &op, 1)),
@@ -113,7 +116,7 @@ impl Cluster {
             let Some(next) = found.targets.iter().chain(&substitutes).find(is_due) else { return };
             self.fetch(next);
         }
-        panic!("the copies do not come to rest");
+        panic!("the replication does not settle");
     }
 
     fn lose(&mut self, is_lost: impl Fn(usize) -> bool) {
@@ -135,12 +138,14 @@ impl Cluster {
 
     /// Returns the numbers of nodes, hosts and zones among the selected members.
     fn spread(&self, is_selected: impl Fn(&Member) -> bool) -> [usize; 3] {
-        let hosts: Vec<usize> = self.members.iter().filter(|it| is_selected(it)).map(|it| it.host).collect();
+        let hosts: Vec<usize> =
+            self.members.iter().filter(|member| is_selected(member)).map(|member| member.host).collect();
         let zones: BTreeSet<usize> = hosts.iter().filter_map(|host| self.zones[*host]).collect();
         [hosts.len(), BTreeSet::from_iter(&hosts).len(), zones.len()]
     }
 
-    /// Asserts that the holders reach `copies` nodes and hosts and two zones, as far as the working nodes do.
+    /// Asserts that the copies cover `copies` nodes, `copies` hosts and two zones, or as many as the working nodes
+    /// allow.
     fn assert_spread(&self, copies: usize, when: &str) {
         let holders = self.status().holders();
         let held = self.spread(|member| holders.contains(&member.process.me.node));
@@ -197,7 +202,7 @@ fn plain_cluster(nodes: usize, voters: usize) -> Cluster {
 }
 
 #[test]
-fn a_wide_cluster_gets_four_copies_and_waits_only_for_those_that_it_needs() {
+fn a_large_cluster_gets_four_copies_but_the_create_waits_only_for_the_required_ones() {
     for (voters, needed) in [(3, 2), (5, 3)] {
         let mut cluster = plain_cluster(40, voters);
         cluster.create(0);
@@ -221,7 +226,7 @@ fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
 }
 
 #[test]
-fn a_further_submission_needs_its_own_number_of_live_holders() {
+fn reusing_a_package_requires_enough_live_holders_for_the_new_submission() {
     let mut cluster = plain_cluster(8, 1);
     cluster.create(0);
     cluster.settle();
@@ -243,7 +248,7 @@ fn the_stored_form_of_a_reused_file_is_read() {
 }
 
 #[test]
-fn a_lost_package_is_not_sought_by_ever_more_nodes() {
+fn a_lost_package_gets_no_further_substitutes() {
     let mut cluster = plain_cluster(8, 3);
     cluster.create(0);
     cluster.settle();
@@ -251,8 +256,8 @@ fn a_lost_package_is_not_sought_by_ever_more_nodes() {
     cluster.lose(|host| holders.contains(&format!("n{host}")));
     cluster.forget_lost_copies();
     let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
-    let seeker = cluster.members.iter().find(|member| member.is_alive).unwrap();
-    world.must(|view| packages::fetching(view, &report(unit, op, &seeker.process), 0));
+    let fetcher = cluster.members.iter().find(|member| member.is_alive).unwrap();
+    world.must(|view| packages::fetching(view, &report(unit, op, &fetcher.process), 0));
     let found = world.view().get(&UnitKey::new(unit)).unwrap().unwrap();
     assert!(packages::substitutes(&world.view(), unit, &found).unwrap().is_empty());
 }

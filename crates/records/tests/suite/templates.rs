@@ -8,13 +8,19 @@ use crate::world::World;
 use crate::{deployments, due_times};
 
 fn with_lib(mut run: RunTemplate, named: &str, package: &PackageRef) -> RunTemplate {
-    (run.stated.packages, run.spec.class_path) = (Some(vec![named.into()]), vec![package.clone()]);
+    run.stated.packages = Some(vec![named.into()]);
+    run.spec.class_path = vec![package.clone()];
     run
 }
 
 fn listed(differences: &[Difference]) -> Vec<String> {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    differences.iter().map(|it| format!("{}: {} -> {}", it.field, text(&it.old), text(&it.new))).collect()
+    differences
+        .iter()
+        .map(|difference| {
+            format!("{}: {} -> {}", difference.field, text(&difference.old), text(&difference.new))
+        })
+        .collect()
 }
 
 fn pinned_libs(world: &World) -> Vec<String> {
@@ -23,13 +29,17 @@ fn pinned_libs(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn a_run_has_the_field_names_of_a_file() {
+fn run_fields_are_named_as_in_a_spec_file() {
     let model = due_times::model::Model::new(Overlap::Skip);
     let mut run = with_lib(model.run, "p:latest", &model.program);
-    (run.stated.jar_id, run.stated.jar_digest) = (Some("id".into()), Some("d".repeat(64)));
-    (run.stated.entry_class, run.stated.parallelism) = (Some("A".into()), Some(2));
-    (run.stated.program_args, run.stated.savepoint_path) = (Some(vec!["x".into()]), Some("/s".into()));
-    (run.stated.restore_mode, run.spec.allow_non_restored_state) = (Some(RestoreMode::Claim), true);
+    run.stated.jar_id = Some("id".into());
+    run.stated.jar_digest = Some("d".repeat(64));
+    run.stated.entry_class = Some("A".into());
+    run.stated.parallelism = Some(2);
+    run.stated.program_args = Some(vec!["x".into()]);
+    run.stated.savepoint_path = Some("/s".into());
+    run.stated.restore_mode = Some(RestoreMode::Claim);
+    run.spec.allow_non_restored_state = true;
     let config = [("engine", "process"), ("aB_c", ""), (&format!("{ENV_PREFIX}TZ"), "UTC")];
     run.stated.flink_configuration = Some(config.map(|(key, value)| (key.into(), value.into())).into());
     run.options.time_limit = Some("1m".parse().unwrap());
@@ -56,7 +66,7 @@ fn a_run_has_the_field_names_of_a_file() {
 }
 
 #[test]
-fn every_option_makes_another_run() {
+fn every_option_counts_as_a_difference_between_runs() {
     let run = due_times::model::Model::new(Overlap::Skip).run;
     let values = serde_json::json!([{ "a": "b" }, 2, "1GiB", "1m", "session", ["a:1"]]);
     for name in RunOptions::default().fields().keys() {
@@ -68,7 +78,7 @@ fn every_option_makes_another_run() {
 }
 
 #[test]
-fn a_schedule_stores_what_it_reports() {
+fn a_schedule_stores_a_new_template_only_if_apply_reports_a_difference() {
     let mut model = due_times::model::Model::new(Overlap::Skip);
     model.run = with_lib(model.run, "lib", &model.world.package("lib:1.0.0", &model.node, "l1"));
     model.apply().unwrap();
@@ -76,16 +86,19 @@ fn a_schedule_stores_what_it_reports() {
     assert_eq!(listed(&model.apply().unwrap().differences), ["run.classpath.lib: 1.0.0 -> 2.0.0"]);
     assert_eq!((model.record().run, pinned_libs(&model.world)), (model.run.clone(), vec!["2.0.0".into()]));
 
-    // Another copy of the JAR, and another default of the dispatcher.
+    // Neither another copy of the same JAR nor another default parallelism of the dispatcher is a difference.
     model.run.spec.program = model.world.package("copy:1", &model.node, "c");
     model.run.spec.parallelism = 2;
     let revision = model.world.view().revision();
     assert!(model.apply().unwrap().differences.is_empty());
     assert_eq!(model.world.view().revision(), revision);
 
+    // The other copy does count once the stored package has lost its pin.
     let pins = model.world.view().keys::<PinKey>().unwrap();
     let pin = pins.iter().find(|pin| pin.unit == model.program.unit).unwrap();
-    model.world.must(|view| Ok(records::Steps::new().as_in(view, pin).delete(pin).answer(())));
+    model
+        .world
+        .must(|view| Ok(records::TxnBuilder::new().if_unchanged_since(view, pin).delete(pin).returning(())));
     assert_eq!(listed(&model.apply().unwrap().differences), ["run.jar: d (p:1 was removed) -> d"]);
     assert_eq!(model.record().run, model.run);
 }

@@ -1,4 +1,4 @@
-//! Tests creating, rotating and revoking tokens, and their stored form.
+//! Tests creating, rotating and revoking API tokens and login sessions, and their stored form.
 
 use meta_client::record::{from_bytes, to_bytes};
 use meta_types::{Op, Txn};
@@ -22,7 +22,8 @@ fn additional(byte: u8) -> NewToken {
 #[test]
 fn the_stored_form_holds_only_a_hash() {
     let (world, mut request) = (World::default().as_admin(), request(1, "alice"));
-    (request.expires_at_ms, request.created_by) = (Some(2000), "root".into());
+    request.expires_at_ms = Some(2000);
+    request.created_by = "root".into();
     world.must(|view| tokens::create(view, &request));
     let golden = include_str!("../../testdata/token.json").trim_end();
     let (key, stored) = tokens::list(&world.view()).unwrap().remove(0);
@@ -41,18 +42,19 @@ fn a_name_gets_a_second_token_only_on_request() {
         world.must(|view| tokens::create(view, &request(1, "alice")));
     }
     assert_eq!(world.commit(racing), None);
-    assert_eq!(world.refused(|view| tokens::create(view, &request(2, "alice"))).class, Class::Exists);
+    assert_eq!(world.rejection_of(|view| tokens::create(view, &request(2, "alice"))).class, Class::Exists);
     for byte in 2..=MAX_TOKENS_PER_USER as u8 {
         world.must(|view| tokens::create(view, &additional(byte)));
     }
-    assert!(world.refused(|view| tokens::create(view, &additional(0))).text.contains("limit"));
+    assert!(world.rejection_of(|view| tokens::create(view, &additional(0))).text.contains("limit"));
 
+    // Revoke one token, which works only under its user's name, and then all of them.
     let old = request(1, "alice").secret.key().id;
     assert!(world.must(|view| tokens::revoke(view, "bob", Some(&old))).is_empty());
     assert_eq!(world.must(|view| tokens::revoke(view, "alice", Some(&old))), [old]);
     let incomplete = tokens::revoke(&world.view(), "alice", None).unwrap();
     world.must(|view| tokens::create(view, &additional(0)));
-    assert_eq!(world.commit(incomplete), None, "it would miss the new token");
+    assert_eq!(world.commit(incomplete), None, "the stale revocation would miss the new token");
     assert_eq!(world.must(|view| tokens::revoke(view, "alice", None)).len(), MAX_TOKENS_PER_USER);
 }
 
@@ -105,6 +107,7 @@ fn teams_and_logins_keep_their_stored_form() {
     assert_eq!(read::<NameHolder>(4).team(), Some("payments"));
     assert!(read::<LoginRule>(7).settings.keys.is_some());
 
+    // Check the rights of stored sessions before and after their login provider is rewritten.
     use records::keys::SessionKey;
     use records::logins;
     let (world, old, new) =
@@ -116,7 +119,7 @@ fn teams_and_logins_keep_their_stored_form() {
     let put_provider = || put("/login/provider/oidc", 1);
     let rights = |key| {
         logins::rights_of(&world.view(), &world.view().get(key).unwrap().unwrap())
-            .map(|it| (it.role, it.groups))
+            .map(|rights| (rights.role, rights.groups))
     };
     put_provider();
     put("/login/user/ben%40example.com", 5);

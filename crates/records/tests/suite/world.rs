@@ -1,4 +1,5 @@
-//! A store, processes on leases, and a commit that checks every invariant after every transaction.
+//! The shared test fixture: an in-memory store, processes that register under leases, and a commit function that checks
+//! the invariants after every transaction.
 
 use std::time::Duration;
 
@@ -26,14 +27,16 @@ pub struct Proc {
 #[derive(Clone, Default)]
 pub struct World {
     pub kv: MemKv,
-    /// Transactions without a guard are let pass: of the literal protocol.
-    pub unguarded: bool,
-    /// Invariants are looked at after each `sparse + 1`th transaction only: parsing every record is what costs.
-    pub sparse: i64,
+    /// Skips the check that a transaction cannot be applied twice. The naive protocol in `sim_literal` needs this,
+    /// because its transactions have no preconditions.
+    pub allows_replay: bool,
+    /// How many revisions to skip between two full checks of the invariants. A full check is slow, because it parses
+    /// every record.
+    pub skipped_checks: i64,
     pub writer: Writer,
 }
 
-/// Whose permissions a world's planners and transactions have.
+/// The identity whose permissions apply to a world's planners and transactions.
 #[derive(Clone)]
 pub enum Writer {
     Admin,
@@ -58,12 +61,13 @@ pub fn job(number: u128) -> JobId {
     JobId::from_random(number)
 }
 
-/// A manifest of one file; its digest is the content's name.
+/// Returns the digest and the manifest of a package with one file. The digest is `digest-{name}`.
 pub fn content(name: &str) -> (String, Manifest) {
     let file = ManifestFile { path: "app.jar".into(), size: 3, hash: name.into(), executable: false };
     (format!("digest-{name}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
 }
 
+/// Returns the spec of a job that runs `app.jar` from the package `program`.
 pub fn spec(program: &PackageRef, parallelism: u32, restart: RestartStrategy) -> JobSpec {
     JobSpec {
         engine: Default::default(),
@@ -83,6 +87,7 @@ pub fn spec(program: &PackageRef, parallelism: u32, restart: RestartStrategy) ->
     }
 }
 
+/// Returns a client's request that specifies only the digest of its jar.
 pub fn stated(digest: &str) -> StatedRequest {
     StatedRequest { jar_digest: Some(digest.into()), ..StatedRequest::default() }
 }
@@ -115,13 +120,15 @@ impl World {
         }
     }
 
-    /// Applies a transaction and checks everything. Sent again at once it must not take place again: that is what
-    /// makes resending after an unknown outcome safe.
+    /// Applies a transaction and checks the invariants. Returns its revision, or `None` if it did not commit.
+    ///
+    /// Also checks that the same transaction fails if it is sent again, which makes a retry after an unknown outcome
+    /// safe.
     pub fn apply(&self, txn: &Txn) -> Option<i64> {
-        self.try_apply(txn).unwrap_or_else(|wrong| panic!("{wrong}"))
+        self.try_apply(txn).unwrap_or_else(|violations| panic!("{violations}"))
     }
 
-    /// The same; what is wrong is handed back.
+    /// Like `apply`, but returns a violation instead of panicking.
     pub fn try_apply(&self, txn: &Txn) -> Result<Option<i64>, String> {
         let txn = &match &self.writer {
             Writer::Admin => txn.clone(),
@@ -132,53 +139,55 @@ impl World {
         let before = self.view();
         let reply = match self.kv.apply_txn(txn) {
             Ok(reply) if reply.value.succeeded => reply,
-            // A failed guard, or a lease that ran out.
+            // A precondition failed, or a lease has expired.
             Ok(_) | Err(_) => return Ok(None),
         };
         let after = self.view();
-        let mut wrong = step_violations(&before, &after);
-        if after.revision() % (self.sparse + 1) == 0 {
-            wrong.extend(invariants(&after));
+        let mut violations = step_violations(&before, &after);
+        if after.revision() % (self.skipped_checks + 1) == 0 {
+            violations.extend(invariants(&after));
         }
-        if !wrong.is_empty() {
-            return Err(format!("{wrong:#?}\nafter {txn:#?}"));
+        if !violations.is_empty() {
+            return Err(format!("{violations:#?}\nafter {txn:#?}"));
         }
-        if self.unguarded {
+        if self.allows_replay {
             return Ok(Some(reply.revision));
         }
         let again = self.kv.apply_txn(txn).map(|reply| reply.value.succeeded);
         if matches!(again, Ok(true)) {
-            return Err(format!("took place twice: {txn:#?}"));
+            return Err(format!("the transaction was applied twice: {txn:#?}"));
         }
         Ok(Some(reply.revision))
     }
 
-    /// Commits a plan; `None` if a guard failed.
+    /// Commits a plan and returns its result, or `None` if a precondition failed.
     pub fn commit<T>(&self, plan: Plan<T>) -> Option<T> {
         if plan.is_empty() {
-            return Some(plan.answer(self.view().revision()));
+            return Some(plan.into_result(self.view().revision()));
         }
         let revision = self.apply(plan.txn())?;
-        Some(plan.answer(revision))
+        Some(plan.into_result(revision))
     }
 
-    /// Plans on a fresh view and commits.
+    /// Runs the planner on the current view and commits its plan. Panics if either step fails.
     pub fn must<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> T {
-        let plan = planner(&self.readable()).unwrap_or_else(|refusal| panic!("refused: {refusal}"));
+        let plan = planner(&self.readable())
+            .unwrap_or_else(|rejection| panic!("the planner rejected the request: {rejection}"));
         let before = self.view();
-        let result = self.commit(plan).expect("nobody else writes");
+        let result = self.commit(plan).expect("there is no concurrent writer");
         assert_notified(&before, &self.view());
         result
     }
 
-    /// Plans on a fresh view and expects a refusal.
-    pub fn refused<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> Rejection {
+    /// Runs the planner on the current view and returns its rejection. Panics if the planner accepts the request.
+    pub fn rejection_of<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> Rejection {
         match planner(&self.view()) {
-            Err(refusal) => refusal,
-            Ok(plan) => panic!("not refused: {plan:?}"),
+            Err(rejection) => rejection,
+            Ok(plan) => panic!("expected a rejection, got {plan:?}"),
         }
     }
 
+    /// Registers a process under a new lease.
     pub fn start(&self, name: &str, roles: &[Role], slots: u32) -> Proc {
         let lease = self.kv.grant(Duration::from_secs(15)).id;
         let node = node(roles, slots, &format!("{name}-{lease}"));
@@ -186,6 +195,7 @@ impl World {
         Proc { me, lease }
     }
 
+    /// Registers a node that runs jobs and has four slots.
     pub fn server(&self, name: &str) -> Proc {
         self.start(name, &[Role::Jobmaster], 4)
     }
@@ -194,14 +204,14 @@ impl World {
         self.start(name, &[Role::Dispatcher], 0)
     }
 
-    /// The process is dead and its lease ran out.
+    /// Revokes the lease of a process, as if the process had died and its lease had expired.
     pub fn kill(&self, proc: &Proc) {
         assert!(self.kv.revoke(proc.lease));
-        let wrong = invariants(&self.view());
-        assert!(wrong.is_empty(), "{wrong:#?}");
+        let violations = invariants(&self.view());
+        assert!(violations.is_empty(), "{violations:#?}");
     }
 
-    /// Creates a package on one node, READY.
+    /// Creates a READY package with one copy, on `coordinator`. `name` determines its content and its operation id.
     pub fn package(&self, id: &str, coordinator: &Proc, name: &str) -> PackageRef {
         let intent = reserve(id, name, coordinator);
         let node = self.on(coordinator);
@@ -211,7 +221,8 @@ impl World {
         PackageRef { unit: intent.unit, op: intent.op }
     }
 
-    /// Claims, fetches, begins uses and starts: what a node does for a job that is placed on it.
+    /// Does what a node does for a job that is placed on it: claims the job, records the use of its package and starts
+    /// an attempt. Returns the owner's epoch.
     pub fn launch(&self, id: &JobId, node: &Proc) -> i64 {
         let world = self.on(node);
         let epoch = world.must(|view| jobs::claim(view, id, &node.me, node.lease));
@@ -228,6 +239,7 @@ impl World {
     }
 }
 
+/// Returns a node record. Its work directory is the part of `boot` before the first hyphen.
 pub fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
     Node {
         roles: roles.to_vec(),
@@ -247,6 +259,7 @@ pub fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
     }
 }
 
+/// Returns a request to create the package `id` on one node, with the operation id `op-{name}`.
 pub fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
     Reserve {
         unit: unit(id),
@@ -263,10 +276,12 @@ pub fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
     }
 }
 
+/// Returns the report that `proc` sends about its copy of a package.
 pub fn report(unit: &UnitId, op: &str, proc: &Proc) -> CopyReport {
     CopyReport { unit: unit.clone(), op: op.into(), me: proc.me.clone(), for_job: None }
 }
 
+/// Returns a request to record that `job` uses `package` on `proc`.
 pub fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
     BeginUse {
         unit: package.unit.clone(),
@@ -281,12 +296,14 @@ pub fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
     }
 }
 
-pub fn admit_wish(id: &str, number: u128, program: &PackageRef, dispatcher: &Proc) -> Admission {
+/// Returns a request to admit a run with the trigger `id` and the job `job(number)`.
+pub fn admit_request(id: &str, number: u128, program: &PackageRef, dispatcher: &Proc) -> Admission {
     let spec = spec(program, 1, RestartStrategy::OnContainerLoss);
     Admission::new(trigger(id), stated("d"), job(number), spec, dispatcher.me.clone(), dispatcher.lease)
 }
 
-pub fn drive_wish(id: &JobId) -> jobs::Drive {
+/// Returns a request for the scheduler's next step on a job, such as placing or restarting it.
+pub fn drive_request(id: &JobId) -> jobs::Drive {
     jobs::Drive { job: id.clone(), waited_ms: 0, give_up_on: None, retention: 0, now_ms: 0 }
 }
 
@@ -305,31 +322,31 @@ fn assert_notified(before: &View, after: &View) {
     use meta_client::TypedKey as _;
     use records::keys::{CopyKey, UnitKey, below};
 
-    for (was, is) in after.snapshot().differences(before.snapshot(), UnitKey::PREFIX.as_bytes()) {
-        let key = UnitKey::decode(std::str::from_utf8(&was.or(is).unwrap().key).unwrap()).unwrap();
-        let [was, is] = [before, after].map(|view| view.readable(&key).unwrap().map(|unit| unit.value));
+    for (old, new) in after.snapshot().differences(before.snapshot(), UnitKey::PREFIX.as_bytes()) {
+        let key = UnitKey::decode(std::str::from_utf8(&old.or(new).unwrap().key).unwrap()).unwrap();
+        let [old, new] = [before, after].map(|view| view.readable(&key).unwrap().map(|unit| unit.value));
         let phase = |unit: &Option<records::record::Unit>| {
-            unit.as_ref()
-                .map(|it| (it.state, it.epoch, it.uploading, it.manifest.clone(), it.targets.clone()))
+            unit.as_ref().map(|unit| {
+                (unit.state, unit.epoch, unit.uploading, unit.manifest.clone(), unit.targets.clone())
+            })
         };
-        if phase(&was) == phase(&is) {
+        if phase(&old) == phase(&new) {
             continue;
         }
-        let named = was
+        let named = old
             .into_iter()
-            .chain(is)
+            .chain(new)
             .flat_map(|unit| unit.targets.into_iter().chain([unit.coordinator.node]));
         let holders = after.under::<CopyKey>(&below(CopyKey::PREFIX, &key.unit)).unwrap();
         for node in named.chain(holders.into_iter().map(|(key, _)| key.node)) {
             let is_notified =
                 [packages::notice_key(&node), packages::shared_notice_key()].iter().any(|notice| {
-                    after
-                        .get(notice)
-                        .unwrap()
-                        .is_some_and(|it| it.mod_revision == after.revision() && it.unit == key.unit)
+                    after.get(notice).unwrap().is_some_and(|notice| {
+                        notice.mod_revision == after.revision() && notice.unit == key.unit
+                    })
                 });
             let is_alive = records::nodes::current(after, &node).unwrap().is_some();
-            assert!(is_notified || !is_alive, "{node} is not told about {}", key.unit);
+            assert!(is_notified || !is_alive, "{node} was not notified about {}", key.unit);
         }
     }
 }

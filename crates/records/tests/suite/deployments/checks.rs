@@ -1,4 +1,7 @@
-//! Tests what keeps a bad generation from stopping a healthy job, the first time and every later time.
+//! Tests that a bad generation does not stop a healthy job, however often it is applied.
+//!
+//! If the cluster has no capacity to start the new generation early, the deployment runs a *check*: a JobManager that
+//! runs main() but starts no job. `model` lists the special versions, such as `throws` and `hangs`.
 
 use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, Status};
@@ -8,7 +11,7 @@ use records::record::{Caps, Deployment, GenerationVerdict, Job, JobRole, JobStat
 
 use super::model::{Config, Model};
 
-/// Only a JobManager fits beside the running job.
+/// Returns a running deployment whose quota leaves capacity for only one more JobManager.
 fn on_a_full_cluster() -> Model {
     let mut model = Model::running_with(Config::starting_early());
     let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "4GiB" })).unwrap();
@@ -17,6 +20,7 @@ fn on_a_full_cluster() -> Model {
     model
 }
 
+/// Steps until the deployment has admitted its next job, and returns that job.
 fn until_check(model: &mut Model) -> Job {
     model.until(|model| model.record().next_job().is_some());
     model.world.view().get(&JobKey::new(model.record().next_job().unwrap())).unwrap().unwrap().value
@@ -58,7 +62,7 @@ fn an_early_start_that_loses_its_capacity_is_followed_by_a_check() {
 }
 
 #[test]
-fn the_file_of_the_running_job_withdraws_an_upgrade_that_waits() {
+fn reapplying_the_running_spec_cancels_a_pending_upgrade() {
     let mut model = on_a_full_cluster();
     for version in ["huge", "hangs"] {
         model.apply(version);
@@ -101,7 +105,7 @@ fn a_check_never_becomes_the_job() {
 }
 
 #[test]
-fn a_file_whose_generation_has_failed_is_tried_again_only_on_request() {
+fn a_failed_spec_is_retried_only_on_request() {
     let mut model = on_a_full_cluster();
     model.retries = Some(false);
     model.apply("throws");
@@ -114,7 +118,7 @@ fn a_file_whose_generation_has_failed_is_tried_again_only_on_request() {
     assert_eq!(model.record(), before);
 
     model.policy.health_timeout = "31s".parse().unwrap();
-    assert!(model.apply("throws").is_new, "another setting is another file");
+    assert!(model.apply("throws").is_new, "a changed setting makes it a different spec");
     model.settle(Status::Running);
     assert!(!model.apply("throws").is_new);
     model.retries = Some(true);

@@ -1,4 +1,5 @@
-//! Tests that no wall clock changes what a deployment does (P12). Each dispatcher and the node have their own.
+//! Tests that wrong wall clocks do not change what a deployment does (guarantee P12). Each dispatcher and the node have
+//! their own clock.
 
 use proptest::collection::vec;
 use proptest::test_runner::{self, RngSeed, TestRunner};
@@ -11,7 +12,7 @@ use crate::hosts::{HOSTS, skews};
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 86_400_000;
 
-/// A healthy deployment with three dispatchers.
+/// Returns a healthy deployment with three dispatchers.
 fn running(config: Config) -> Model {
     let mut model = Model::running_with(config);
     model.clocks.dispatchers_ms = vec![0; HOSTS];
@@ -22,12 +23,12 @@ fn events(model: &Model) -> Vec<String> {
     model.record().events.into_iter().map(|event| event.text).collect()
 }
 
-fn seconds(model: &mut Model, count: u64) {
+fn step_seconds(model: &mut Model, count: u64) {
     (0..count).for_each(|_| model.step());
 }
 
 #[test]
-fn a_wrong_dispatcher_kills_no_job_that_is_taking_its_savepoint() {
+fn a_dispatcher_with_a_skewed_clock_does_not_kill_a_job_during_its_savepoint() {
     for offsets_ms in [[0, 0, 15 * MINUTE], [-15 * MINUTE, 0, 0]] {
         let mut model = running(Config { has_checkpoints: false, ..Config::application() });
         model.clocks.dispatchers_ms = offsets_ms.to_vec();
@@ -48,7 +49,7 @@ fn a_job_is_healthy_only_after_it_has_really_run_for_healthy_after() {
         model.clocks.dispatchers_ms = offsets_ms.map(|offset_ms| offset_ms % DAY).to_vec();
         model.apply("v2");
         model.until(|model| model.flink.starts.len() == 2);
-        seconds(&mut model, 5);
+        step_seconds(&mut model, 5);
         model.clocks.dispatchers_ms = offsets_ms.to_vec();
         for _ in 0..20 {
             // A timeout survives any number of restarts.
@@ -56,13 +57,13 @@ fn a_job_is_healthy_only_after_it_has_really_run_for_healthy_after() {
             model.step();
             assert_eq!(model.record().stable, Some(1), "{offsets_ms:?}");
         }
-        seconds(&mut model, 15);
+        step_seconds(&mut model, 15);
         assert_eq!(model.record().stable, Some(2), "{offsets_ms:?}");
     }
 }
 
 #[test]
-fn a_backoff_that_an_earlier_release_has_dated_in_the_future_has_its_usual_length() {
+fn a_future_dated_backoff_from_an_older_release_has_its_normal_length() {
     let mut model = running(Config::application());
     model.clocks.has_steady_time = false;
     model.clocks.dispatchers_ms = vec![90 * DAY];
@@ -70,12 +71,12 @@ fn a_backoff_that_an_earlier_release_has_dated_in_the_future_has_its_usual_lengt
     model.until(|model| model.record().job().is_none());
     model.clocks.dispatchers_ms = vec![0];
     model.upgrade_dispatchers();
-    seconds(&mut model, 3);
+    step_seconds(&mut model, 3);
     assert!(model.record().job().is_some(), "{:#?}", events(&model));
 }
 
 #[test]
-fn periodic_savepoints_go_on_after_one_that_an_earlier_release_has_dated_in_the_future() {
+fn periodic_savepoints_continue_after_a_future_dated_one_from_an_older_release() {
     let mut model = running(Config::application());
     model.clocks.has_steady_time = false;
     model.policy.savepoint_interval = "10s".parse().ok();
@@ -84,12 +85,12 @@ fn periodic_savepoints_go_on_after_one_that_an_earlier_release_has_dated_in_the_
     model.until(|model| model.record().savepoints.len() == 1);
     model.clocks.dispatchers_ms = vec![0];
     model.upgrade_dispatchers();
-    seconds(&mut model, 40);
+    step_seconds(&mut model, 40);
     assert!((3..=5).contains(&model.record().savepoints.len()), "{:#?}", model.record().savepoints);
 }
 
 #[test]
-fn an_upgrade_from_a_release_without_timers_keeps_the_rhythm_of_savepoints_and_finds_no_restart_loop() {
+fn upgrading_from_a_release_without_timers_keeps_the_savepoint_interval_and_reports_no_restart_loop() {
     let mut model = running(Config::application());
     model.clocks.has_steady_time = false;
     for _ in 0..3 {
@@ -104,18 +105,18 @@ fn an_upgrade_from_a_release_without_timers_keeps_the_rhythm_of_savepoints_and_f
     model.until(|model| model.record().savepoints.len() == 1);
     model.flink.now_ms += (DAY - MINUTE) as u64;
     model.upgrade_dispatchers();
-    seconds(&mut model, 70);
+    step_seconds(&mut model, 70);
     assert_eq!(model.record().savepoints.len(), 2);
     assert!(!events(&model).iter().any(|event| event.contains(ProblemKind::Restarts.summary())));
 }
 
 #[test]
-fn a_job_is_confirmed_after_a_restore_whatever_its_node_dates_its_attempt() {
+fn a_job_is_confirmed_after_a_restore_despite_clock_skew_on_its_node() {
     for node_ms in [-DAY, DAY] {
         let mut model = running(Config::default());
         model.clocks.node_ms = node_ms;
         model.restore(&model.world.view());
-        seconds(&mut model, 20);
+        step_seconds(&mut model, 20);
         assert!(
             events(&model).last().unwrap().ends_with("has kept running through the restore"),
             "{node_ms}"
@@ -123,7 +124,8 @@ fn a_job_is_confirmed_after_a_restore_whatever_its_node_dates_its_attempt() {
     }
 }
 
-/// What happens to the deployment, how many seconds pass, and which clock steps to which offset after the first of them.
+/// An action code (see `history`), the number of seconds to run afterwards, and a clock jump `(clock, offset_ms)` that
+/// happens after the first second.
 type Event = (u8, u64, (usize, i64));
 
 /// Returns what the deployment has done after each second.
@@ -165,7 +167,7 @@ fn history(config: Config, events: &[Event], has_wrong_clocks: bool) -> Vec<Stri
 }
 
 #[test]
-fn campaign_a_deployment_does_the_same_whatever_the_clocks_show() {
+fn campaign_clock_skew_does_not_change_what_a_deployment_does() {
     let cases = testkit::campaign_size(6, 40);
     let config = test_runner::Config {
         cases,

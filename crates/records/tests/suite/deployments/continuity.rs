@@ -1,4 +1,4 @@
-//! One test for each path on which Flink, left to itself, would continue from the wrong state.
+//! Tests that a deployment never continues from the wrong state. Each test covers a case in which Flink alone would.
 
 use records::deployments::{Change, Status};
 use records::jobs::{Observed, TakeSavepoint, request_savepoint};
@@ -27,8 +27,9 @@ fn until_replaced(model: &mut Model) {
 #[test]
 fn a_job_without_checkpoints_continues_from_its_savepoint_or_is_blocked() {
     let faults: [fn(&mut Model); 2] = [Model::kill_job_manager, |model| model.flink.kill_task_manager()];
-    for (config, fault) in
-        [Config::default(), Config::application()].into_iter().flat_map(|it| faults.map(|f| (it, f)))
+    for (config, fault) in [Config::default(), Config::application()]
+        .into_iter()
+        .flat_map(|config| faults.map(|fault| (config, fault)))
     {
         let mut model = without_checkpoints(config);
         let state = savepoint(&mut model);
@@ -53,6 +54,7 @@ fn the_savepoint_of_a_job_that_has_just_restarted_empty_is_not_used() {
 
 #[test]
 fn only_a_job_with_checkpoints_is_rescaled_or_drained_in_place() {
+    // Without checkpoints, the rescale and the drain each replace the job, which makes three jobs in total.
     for (has_checkpoints, jobs) in [(true, 1), (false, 3)] {
         let mut model =
             Model::running_with(Config { has_checkpoints, is_adaptive: true, ..Config::application() });
@@ -83,7 +85,7 @@ fn a_job_that_flink_has_started_from_other_state_is_rolled_back() {
 }
 
 #[test]
-fn a_checkpoint_that_only_the_next_job_manager_reports_makes_its_generation_healthy() {
+fn a_generation_becomes_healthy_by_a_checkpoint_that_only_the_next_job_manager_reports() {
     let mut model = Model::running_with(Config::application());
     model.apply("v2");
     model.until(|model| model.flink.starts.len() == 2);
@@ -96,7 +98,7 @@ fn a_checkpoint_that_only_the_next_job_manager_reports_makes_its_generation_heal
 
 #[test]
 fn a_lost_job_continues_only_from_a_checkpoint_that_is_known_to_be_its_newest() {
-    for (has_local_files, checkpoints_kept, unseen, blocked_by) in [
+    for (has_local_files, checkpoints_kept, unseen_checkpoints, blocked_by) in [
         (true, 3, 2, None),
         (false, 1, 0, None),
         (false, 1, 1, Some("Flink cannot find s3://c/")),
@@ -104,7 +106,7 @@ fn a_lost_job_continues_only_from_a_checkpoint_that_is_known_to_be_its_newest() 
     ] {
         let mut model =
             Model::running_with(Config { has_local_files, checkpoints_kept, ..Config::default() });
-        (0..unseen).for_each(|_| model.flink.checkpoint());
+        (0..unseen_checkpoints).for_each(|_| model.flink.checkpoint());
         model.kill_job_manager();
         match blocked_by {
             Some(reason) => assert_blocked(&mut model, reason),
@@ -130,7 +132,7 @@ fn a_savepoint_that_did_not_stop_the_job_does_not_win_over_its_checkpoint() {
 }
 
 #[test]
-fn a_stop_on_flink_that_may_have_drained_the_job_blocks() {
+fn a_stop_outside_the_deployment_blocks_it_because_the_job_may_be_drained() {
     let mut model = Model::running();
     model.flink.savepoint(&model.job().unwrap().0, true).unwrap();
     assert_blocked(&mut model, "if that drained it");
@@ -159,24 +161,25 @@ fn after_a_restore_an_application_continues_from_its_newest_checkpoint() {
 }
 
 #[test]
-fn after_a_restore_only_a_session_job_that_still_runs_goes_on() {
-    for has_moved_on in [false, true] {
+fn after_a_restore_a_session_deployment_is_blocked_unless_its_job_still_runs() {
+    for was_upgraded in [false, true] {
         let mut model = Model::running();
         let backup = model.world.view();
-        if has_moved_on {
+        if was_upgraded {
             model.apply("v2");
             model.settle(Status::Running);
         }
         model.restore(&backup);
         model.apply("v3");
-        model.settle(if has_moved_on { Status::Blocked } else { Status::Running });
+        model.settle(if was_upgraded { Status::Blocked } else { Status::Running });
     }
 }
 
 #[test]
-fn the_settings_of_a_failed_apply_do_not_stay() {
+fn a_rollback_reverts_the_settings_of_the_failed_apply() {
     let mut model = Model::running();
-    (model.policy.upgrade_mode, model.flink.config.mode) = (UpgradeMode::Stateless, UpgradeMode::Stateless);
+    model.policy.upgrade_mode = UpgradeMode::Stateless;
+    model.flink.config.mode = UpgradeMode::Stateless;
     model.apply("broken");
     model.settle(Status::RollingBack);
     model.flink.config.mode = UpgradeMode::Savepoint;

@@ -1,4 +1,5 @@
-//! Crashes processes at every step of an upgrade, and at random in a random configuration. The model's Flink checks P9.
+//! Crashes processes at every step of an upgrade, and at random in random configurations. The Flink model checks that
+//! no job ever continues from older state than its predecessor reached (guarantee P9).
 
 use proptest::collection::vec;
 use proptest::prelude::{Strategy, any};
@@ -13,9 +14,9 @@ use super::model::{Config, Model};
 const STEPS: usize = 30;
 
 fn is_settled(model: &Model) -> bool {
-    let is_sound = |id: &_| model.flink.live() == [Clone::clone(id)] && !model.flink.jobs[id].is_wrong;
+    let runs_correctly = |id: &_| model.flink.live() == [Clone::clone(id)] && !model.flink.jobs[id].is_wrong;
     match model.record().status() {
-        Status::Running => model.job().is_some_and(|(id, _)| is_sound(&id)),
+        Status::Running => model.job().is_some_and(|(id, _)| runs_correctly(&id)),
         status => matches!(status, Status::Blocked | Status::Suspended),
     }
 }
@@ -30,23 +31,24 @@ fn campaign_a_crash_at_any_step_of_an_upgrade_loses_no_state() {
         [(UpgradeMode::Savepoint, "v2"), (UpgradeMode::Savepoint, "broken"), (UpgradeMode::LastState, "v2")];
     for (base, (mode, version)) in [Config::default(), Config::application(), Config::starting_early()]
         .into_iter()
-        .flat_map(|it| upgrades.map(|up| (it, up)))
+        .flat_map(|config| upgrades.map(|upgrade| (config, upgrade)))
     {
         let cases = (0..crashes.len()).flat_map(|kind| (0..STEPS).map(move |step| (kind, step)));
         for (kind, step) in cases.step_by(stride) {
             let mut model = Model::running_with(Config { mode, ..base });
             model.apply(version);
             (0..step).for_each(|_| model.step());
-            let late = model.plan();
+            let stale_plan = model.plan();
             crashes[kind](&mut model);
             model.step();
-            model.world.commit(late);
+            model.world.commit(stale_plan);
             model.until(is_settled);
             if model.record().status() == Status::Blocked {
+                // Crash 2 kills the JobManager.
                 let is_expected = kind == 2 && !base.is_application;
                 assert!(
                     is_expected,
-                    "only a session cluster can hide the state: {:#?}",
+                    "only the loss of a session cluster's JobManager may block the deployment: {:#?}",
                     model.record().events
                 );
                 blocked += 1;
@@ -73,14 +75,16 @@ fn configs() -> impl Strategy<Value = Config> {
     })
 }
 
-/// Does what an operator does for a blocked deployment: names the newest sound state, or gives the state up.
+/// Resumes a blocked deployment as an operator would: from the newest valid snapshot, or from empty state if there is
+/// none.
 fn unblock(model: &mut Model) {
     for id in model.flink.live() {
         model.flink.end(&id, JobState::Canceled);
     }
-    let sound = model.flink.files.iter().filter(|(path, _)| !model.flink.tainted.contains(*path));
-    let newest = sound.max_by_key(|(_, state)| **state).map(|(path, state)| (path.clone(), *state));
-    (model.flink.floor, model.flink.committed) = (newest.as_ref().map_or(0, |(_, state)| *state), 0);
+    let valid = model.flink.files.iter().filter(|(path, _)| !model.flink.tainted.contains(*path));
+    let newest = valid.max_by_key(|(_, state)| **state).map(|(path, state)| (path.clone(), *state));
+    model.flink.floor = newest.as_ref().map_or(0, |(_, state)| *state);
+    model.flink.committed = 0;
     model
         .request(
             Change::Resume,
@@ -89,7 +93,7 @@ fn unblock(model: &mut Model) {
         .unwrap();
 }
 
-/// Does what the next job asks of an operator, if a session cluster runs a job that the restored store does not know.
+/// Cancels the jobs on the session cluster that the restored store does not know, as an operator would have to.
 fn stop_unknown_jobs(model: &mut Model) {
     for id in model.flink.live() {
         if model.world.view().get(&JobKey::new(&id)).unwrap().is_none() {
@@ -101,20 +105,21 @@ fn stop_unknown_jobs(model: &mut Model) {
 /// Applies random requests and faults to a deployment that runs, and then lets it settle.
 fn run_events(config: Config, events: Vec<(usize, usize)>) {
     let mut model = Model::running_with(config);
-    // From now on, an empty start is a loss.
+    // From now on, a start from empty state counts as lost state.
     model.flink.floor = 1;
-    (model.policy.savepoint_interval, model.policy.savepoint_keep) = ("15s".parse().ok(), Some(1));
+    model.policy.savepoint_interval = "15s".parse().ok();
+    model.policy.savepoint_keep = Some(1);
     model.policy.restart_after_stall = "2s".parse().ok();
     model.apply("v1");
-    let (mut late, mut backup, mut was_restored) = (model.plan(), model.world.view(), false);
+    let (mut stale_plan, mut backup, mut was_restored) = (model.plan(), model.world.view(), false);
     for (number, (event, steps)) in events.into_iter().enumerate() {
         model.prune();
         let changes = [Change::Suspend, Change::Resume, Change::Restart, Change::Rollback(None)];
         let (record, job) = (model.record(), model.job().map(|(id, _)| id));
         match event {
             _ if record.status() == Status::Blocked => {
-                let is_excused = was_restored || !(config.is_application && config.has_checkpoints);
-                assert!(is_excused, "an application with checkpoints is blocked: {:#?}", record.events);
+                let may_block = was_restored || !(config.is_application && config.has_checkpoints);
+                assert!(may_block, "an application with checkpoints is blocked: {:#?}", record.events);
                 unblock(&mut model);
             }
             0..4 => drop(model.request(changes[event].clone(), None)),
@@ -130,7 +135,7 @@ fn run_events(config: Config, events: Vec<(usize, usize)>) {
             10 => model.flink.kill_task_manager(),
             11 => model.flink.live().iter().for_each(|id| model.flink.end(id, JobState::Failed)),
             12 => (model.flink.savepoints_fail, model.flink.stops_fail) = (steps == 0, steps == 1),
-            13 => drop(model.world.commit(std::mem::replace(&mut late, model.plan()))),
+            13 => drop(model.world.commit(std::mem::replace(&mut stale_plan, model.plan()))),
             14 => model.draining = job.filter(|_| config.is_application),
             15 if steps < 6 => backup = model.world.view(),
             15 => {
@@ -143,7 +148,8 @@ fn run_events(config: Config, events: Vec<(usize, usize)>) {
         }
         (0..steps).for_each(|_| model.step());
     }
-    (model.flink.savepoints_fail, model.flink.stops_fail) = (false, false);
+    model.flink.savepoints_fail = false;
+    model.flink.stops_fail = false;
     if !config.is_stateful() {
         stop_unknown_jobs(&mut model);
     }

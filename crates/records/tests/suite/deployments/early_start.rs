@@ -1,4 +1,5 @@
-//! Tests that the next application starts beside the current one, and that only its job waits.
+//! Tests the *early start* of an upgrade: the next application's processes start while the current one still runs, and
+//! only its Flink job waits for the current job to stop.
 
 use records::deployments::{Change, Status};
 use records::keys::{FlinkApplicationKey, JobKey};
@@ -16,7 +17,7 @@ fn live_jobs(model: &Model) -> usize {
 }
 
 #[test]
-fn the_job_stops_when_the_next_is_ready_which_starts_when_its_processes_are_gone() {
+fn the_old_job_stops_once_the_new_one_is_ready_and_the_new_one_starts_after_it_exits() {
     for mode in [UpgradeMode::Savepoint, UpgradeMode::LastState, UpgradeMode::Stateless] {
         let mut model = Model::running_with(Config { mode, ..Config::starting_early() });
         let (old, _) = model.job().unwrap();
@@ -47,7 +48,7 @@ fn a_generation_that_cannot_start_never_stops_the_job() {
 }
 
 #[test]
-fn without_capacity_or_consent_the_job_stops_first() {
+fn the_old_job_stops_first_if_early_start_is_disabled_or_lacks_capacity() {
     for lacks_capacity in [true, false] {
         let mut model = Model::running_with(Config::starting_early());
         if lacks_capacity {
@@ -66,7 +67,7 @@ fn without_capacity_or_consent_the_job_stops_first() {
 }
 
 #[test]
-fn a_corrected_upgrade_waits_for_the_capacity_of_the_first_try() {
+fn a_corrected_upgrade_waits_for_the_first_try_to_free_its_capacity() {
     let mut model = Model::running_with(Config::starting_early());
     let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "5GiB" })).unwrap();
     model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));

@@ -1,4 +1,5 @@
-//! Models Flink with our plugin, and its storage. It checks P9 whenever Metastore starts or restarts a job.
+//! Models Flink, our Flink plugin and the checkpoint storage. Whenever Metastore starts or restarts a job, the model
+//! checks guarantee P9: one job runs at a time, and it continues from the newest state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -28,21 +29,22 @@ pub struct FlinkJob {
     pub parallelism: u32,
     /// True while an application has no JobManager.
     pub is_down: bool,
-    /// True if its JobManager started after its end.
+    /// True if its JobManager started after the job ended, and so knows only the job's result.
     pub is_result_only: bool,
     /// True if Flink has started it from the wrong state, which only a session cluster can.
     pub is_wrong: bool,
-    /// A session job completes no checkpoint before its owner has seen it once.
+    /// True once its owner has polled it. Until then, a job on a session cluster completes no checkpoint.
     pub is_seen: bool,
     pub restoring_until_ms: u64,
     pub operations: BTreeMap<String, Result<String, String>>,
+    /// The snapshot that the job started from.
     origin: Option<String>,
-    /// Where it writes, if it is sandboxed.
+    /// The directory that it writes to, if it is sandboxed.
     directory: String,
     /// The completed checkpoints that Flink keeps, oldest first.
     checkpoints: Vec<StateSnapshot>,
     running_since_ms: u64,
-    /// What its present JobManager knows.
+    /// The checkpoint statistics of its current JobManager.
     statistics: Report,
 }
 
@@ -56,7 +58,8 @@ pub struct Flink {
     pub files: BTreeMap<String, u64>,
     /// The files that descend from the wrong state.
     pub tainted: BTreeSet<String>,
-    /// The state of the last savepoint that a job stopped with, or that a user was told of.
+    /// The state of the last savepoint that a job stopped with, or that was reported to a user. No job may continue
+    /// from less.
     pub floor: u64,
     /// The state up to which output is committed.
     pub committed: u64,
@@ -72,13 +75,14 @@ pub struct Flink {
     pub discards_checkpoints: bool,
     /// The checkpoint id of each file.
     ids: BTreeMap<String, u64>,
-    /// The plugin's index, and its key for each job.
+    /// The path of the deployment's newest snapshot, as the plugin's index records it.
     index: Option<String>,
+    /// The value of the plugin's `NewestStateKey` for each job.
     newest: BTreeMap<JobId, NewestState>,
 }
 
 impl FlinkJob {
-    fn works(&self, now_ms: u64) -> bool {
+    fn is_processing(&self, now_ms: u64) -> bool {
         self.ended.is_none() && !self.is_down && self.version != "crash" && self.restoring_until_ms <= now_ms
     }
 }
@@ -93,11 +97,11 @@ impl Flink {
         live.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Every job that works processes a record, and completes a checkpoint if it takes any.
+    /// Lets every running job process a record, and complete a checkpoint if checkpoints are enabled.
     pub fn checkpoint(&mut self) {
         for id in self.live() {
             let job = self.jobs.get_mut(&id).unwrap();
-            if job.works(self.now_ms) && (job.is_seen || self.config.is_application) {
+            if job.is_processing(self.now_ms) && (job.is_seen || self.config.is_application) {
                 job.state += 1;
                 self.complete_checkpoint(&id);
             }
@@ -197,7 +201,8 @@ impl Flink {
         self.starts.push((id.clone(), version.clone(), origin.as_ref().map_or(0, |path| self.files[path])));
         self.index = origin.clone().filter(|_| self.config.has_checkpoints);
         self.record(id, NewestState::default());
-        // The plugin overrides the program.
+        // In an application, the plugin overrides the savepoint that the program names. A session cluster has no
+        // plugin.
         let is_wrong =
             version == "names-savepoint" && !self.config.is_application && self.config.is_stateful();
         if is_wrong {
@@ -246,7 +251,7 @@ impl Flink {
         self.start_tasks(id);
     }
 
-    /// Flink restarts the job by itself, unless the plugin has told it not to.
+    /// Kills a TaskManager. Flink restarts the job by itself, unless the plugin has disabled restarts.
     pub fn kill_task_manager(&mut self) {
         for id in self.live() {
             if !self.config.has_checkpoints && self.config.is_application && self.config.is_stateful() {
@@ -259,7 +264,7 @@ impl Flink {
         }
     }
 
-    /// A session cluster has no high availability and forgets its jobs. Their files stay.
+    /// Kills the JobManager. A session cluster has no high availability and forgets its jobs, but their files remain.
     pub fn kill_job_manager(&mut self) {
         if self.config.is_application {
             // A JobManager that is killed leaves its leader key behind.
@@ -278,27 +283,33 @@ impl Flink {
     /// Starts the next JobManager of an application.
     pub fn recover(&mut self, id: &JobId) {
         let job = self.jobs.get_mut(id).unwrap();
-        (job.is_down, job.is_result_only, job.statistics) = (false, job.ended.is_some(), Report::default());
+        job.is_down = false;
+        job.is_result_only = job.ended.is_some();
+        job.statistics = Report::default();
         job.operations.clear();
         if job.ended.is_none() {
             self.restart(id, false);
         }
     }
 
-    /// Does what the plugin does in the JobManager after one that died during a stop.
+    /// Does what the plugin does in a new JobManager if the previous one died during a stop: records the newest
+    /// savepoint.
     pub fn settle_stop(&mut self, id: &JobId) {
         let mut state = NewestState { is_stop_settled: true, ..self.newest[id].clone() };
         let own = self.files.keys().filter(|path| path.contains(&format!("savepoint-{id}")));
         if let Some(path) = own.max_by_key(|path| self.ids[*path]).filter(|path| self.ids[*path] > state.id) {
-            (state.id, state.path, state.is_savepoint) = (self.ids[path], Some(path.clone()), true);
+            state.id = self.ids[path];
+            state.path = Some(path.clone());
+            state.is_savepoint = true;
             self.index = Some(path.clone());
         }
         self.record(id, state);
     }
 
-    /// A savepoint that does not stop the job is followed by a checkpoint, as its owner asks for one.
+    /// Takes a savepoint. One that does not stop the job is followed by a checkpoint, because the job's owner triggers
+    /// one.
     pub fn savepoint(&mut self, id: &JobId, stops: bool) -> Result<String, String> {
-        if self.savepoints_fail || !self.jobs[id].works(self.now_ms) {
+        if self.savepoints_fail || !self.jobs[id].is_processing(self.now_ms) {
             return Err("the savepoint failed".into());
         }
         self.jobs.get_mut(id).unwrap().state += 1;
@@ -327,14 +338,16 @@ impl Flink {
         }
     }
 
-    /// With `has_waited`, the reader has waited for the cache.
+    /// Returns the job's checkpoint statistics. `has_waited` means that the caller has waited for Flink's REST cache to
+    /// expire.
     pub fn report(&self, id: &JobId, has_waited: bool) -> Report {
         let job = &self.jobs[id];
         let is_settled = has_waited || job.running_since_ms + CACHE_MS < self.now_ms;
         Report { running_since_ms: is_settled.then_some(job.running_since_ms), ..job.statistics.clone() }
     }
 
-    /// Returns what a node finds in the job's checkpoint directory, if it can read that.
+    /// Returns the newest checkpoint in the job's directory, if any. The outer `None` means that the node cannot read
+    /// the directory.
     pub fn on_disk(&self, id: &JobId) -> Option<Option<StateSnapshot>> {
         let own = self.files.keys().filter(|path| path.contains(&format!("c/{id}/")));
         let newest = own.max_by_key(|path| self.ids[*path]);

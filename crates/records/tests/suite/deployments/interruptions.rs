@@ -1,4 +1,4 @@
-//! Tests what a deployment says when a node interrupts its job.
+//! Tests the events and problems that a deployment reports when a lost, stopping or draining node interrupts its job.
 
 use records::deployments::Status;
 use records::jobs::{self, Release};
@@ -7,7 +7,7 @@ use records::record::{Job, ProblemKind};
 use records::{JobId, applications, nodes};
 
 use super::model::{Config, Model};
-use crate::world::drive_wish;
+use crate::world::drive_request;
 
 fn events(model: &Model, part: &str) -> Vec<String> {
     model.record().events.into_iter().map(|event| event.text).filter(|text| text.contains(part)).collect()
@@ -28,12 +28,12 @@ fn reconcile(model: &mut Model, seconds: u64) {
 }
 
 fn drive(model: &Model, id: &JobId) {
-    let request = jobs::Drive { waited_ms: u64::MAX, now_ms: model.flink.now_ms, ..drive_wish(id) };
+    let request = jobs::Drive { waited_ms: u64::MAX, now_ms: model.flink.now_ms, ..drive_request(id) };
     model.world.must(|view| jobs::drive(view, &request));
 }
 
 #[test]
-fn a_lost_node_is_named_once_with_its_host_and_its_processes() {
+fn a_lost_node_is_reported_once_with_its_host_and_its_processes() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     let own_epoch = epoch(&model, &id);
@@ -59,7 +59,7 @@ fn a_lost_node_is_named_once_with_its_host_and_its_processes() {
 }
 
 #[test]
-fn a_shutdown_is_named_with_its_reason() {
+fn a_node_shutdown_is_reported_with_its_reason() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     let release = || Release::new(&id, epoch(&model, &id), "node n is stopping", model.flink.now_ms);
@@ -71,7 +71,7 @@ fn a_shutdown_is_named_with_its_reason() {
 }
 
 #[test]
-fn drains_are_no_restart_loop() {
+fn restarts_for_a_drain_do_not_count_as_a_restart_loop() {
     for (reason, is_loop) in [("node n is being drained", false), ("node n is stopping", true)] {
         let mut model = Model::running_with(Config::application());
         let (id, _) = model.job().unwrap();
@@ -87,7 +87,7 @@ fn drains_are_no_restart_loop() {
 }
 
 #[test]
-fn the_owner_of_a_job_on_a_session_cluster_interrupts_nothing() {
+fn losing_the_owner_of_a_session_job_reports_no_interruption() {
     let mut model = Model::running();
     model.kill_node();
     model.run_for(20);
@@ -111,7 +111,7 @@ fn a_lost_node_is_not_blamed_on_an_earlier_failure() {
 }
 
 #[test]
-fn the_cause_of_an_outage_ends_with_the_wait_for_a_node() {
+fn the_cause_of_an_outage_is_updated_once_a_node_is_available() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     model.world.kill(&model.node);
@@ -133,7 +133,7 @@ fn the_cause_of_an_outage_ends_with_the_wait_for_a_node() {
 }
 
 #[test]
-fn dispatchers_of_two_versions_leave_a_cause_as_it_is_worded() {
+fn a_cause_is_not_rewritten_while_dispatchers_run_different_versions() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     model.world.kill(&model.node);
@@ -146,7 +146,7 @@ fn dispatchers_of_two_versions_leave_a_cause_as_it_is_worded() {
         node.version = version.into();
         model.world.must(|view| nodes::update(view, &me, &node));
     }
-    // As in the test above, this changes the text.
+    // With dispatchers of one version, these steps would change the cause, as in the test above.
     model.node = model.world.server("n");
     model.kill_node();
     drive(&model, &id);

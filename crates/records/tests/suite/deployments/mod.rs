@@ -1,4 +1,6 @@
-//! Tests deployments against a model of Flink.
+//! Tests deployments against a model of Flink. A deployment keeps one long-lived job running, and each applied change
+//! of its run is a new *generation*. `model` has the fixture, and lists the special versions such as `broken` and
+//! `crash`.
 
 mod checks;
 mod clocks;
@@ -26,11 +28,11 @@ use self::model::{Model, key};
 
 fn verdicts(model: &Model) -> Vec<&'static str> {
     let record = model.record();
-    record.generations.iter().map(|it| record.verdict_of(it)).collect()
+    record.generations.iter().map(|generation| record.verdict_of(generation)).collect()
 }
 
 #[test]
-fn an_equal_run_changes_nothing_and_a_setting_restarts_nothing() {
+fn reapplying_the_same_run_writes_nothing_and_a_policy_change_restarts_nothing() {
     let mut model = Model::running();
     let revision = model.world.view().revision();
     assert!(!model.apply("v1").is_new && model.world.view().revision() == revision);
@@ -56,7 +58,7 @@ fn a_generation_that_fails_or_keeps_crashing_is_rolled_back() {
 }
 
 #[test]
-fn a_rollback_prefers_another_node_than_the_failed_generation_had() {
+fn a_rollback_avoids_the_node_of_the_failed_generation() {
     let mut model = Model::running();
     for version in ["broken", "crash"] {
         model.apply(version);
@@ -101,7 +103,7 @@ fn the_old_job_runs_until_the_new_one_can_start() {
 }
 
 #[test]
-fn a_rollback_has_its_package_after_a_removal_and_many_failed_generations() {
+fn a_rollback_keeps_its_package_despite_a_removal_and_many_failed_generations() {
     let mut model = Model::running();
     let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
     model.world.must(|view| packages::remove(view, &removal));
@@ -113,9 +115,10 @@ fn a_rollback_has_its_package_after_a_removal_and_many_failed_generations() {
 }
 
 #[test]
-fn only_a_stateless_deployment_starts_empty_and_a_finished_one_not_again() {
+fn a_stateless_upgrade_starts_empty_and_a_finished_job_is_not_restarted() {
     let mut model = Model::running();
-    (model.policy.upgrade_mode, model.flink.config.mode) = (UpgradeMode::Stateless, UpgradeMode::Stateless);
+    model.policy.upgrade_mode = UpgradeMode::Stateless;
+    model.flink.config.mode = UpgradeMode::Stateless;
     model.apply("v2");
     model.settle(Status::Running);
     model.flink.end(&model.job().unwrap().0, JobState::Finished);
@@ -141,7 +144,7 @@ fn the_stored_forms_are_pinned() {
 }
 
 #[test]
-fn later_fields_are_pinned_and_survive_the_first_release() {
+fn newer_fields_are_pinned_and_survive_a_rewrite_by_the_first_release() {
     let stored = [
         include_str!("../../../testdata/deployment-with-events.json"),
         include_str!("../../../testdata/job-with-tracking.json"),

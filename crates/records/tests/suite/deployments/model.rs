@@ -1,5 +1,16 @@
-//! Runs the planners of one deployment against models of Flink and of a job's owner. Every call takes one step, so a
-//! test can crash any process between any two.
+//! Runs the planners of one deployment against models of Flink (`flink`) and of the node that owns its job (`owner`).
+//! Each call takes one step, so a test can crash any process between any two steps.
+//!
+//! A *version* is the program's only argument. Most versions, such as `v1`, run normally. These do not:
+//!
+//! - `broken` cannot restore its state;
+//! - `crash` starts, and then keeps restarting;
+//! - `slow` takes ten minutes to restore its state;
+//! - `huge` fits on no node;
+//! - `names-savepoint` sets its own, outdated savepoint path;
+//! - `throws` fails in main(), and `hangs` never submits its job, during an early start or a check;
+//! - `wide` reports to a check that it needs nine slots;
+//! - `elsewhere` reports that it needs a savepoint, because it cannot read the current job's checkpoints.
 
 use std::cell::Cell;
 
@@ -19,19 +30,20 @@ use records::{JobId, Plan, Rejection, View, frozen, jobs, nodes};
 use super::flink::Flink;
 use crate::world::{Proc, World, node, spec, stated};
 
-/// The choices with which a deployment can run.
+/// The configuration of a modelled deployment and of its Flink.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
     pub has_checkpoints: bool,
     pub checkpoints_kept: u64,
     pub is_application: bool,
     pub is_adaptive: bool,
-    /// Otherwise the plugin is of an earlier release.
+    /// True if the plugin can hold a job back for an early start. The plugin of an earlier release cannot.
     pub holds_jobs: bool,
     pub mode: UpgradeMode,
-    /// Otherwise the state is in object storage, which no node can read.
+    /// True if the state is on a file system. Otherwise it is in object storage, which no node can read.
     pub has_local_files: bool,
-    /// An application then writes into its directory below `/state`, and reads only that and its `readable_state`.
+    /// True if an application writes only to its directory below `/state`, and reads only that and its
+    /// `readable_state`.
     pub is_sandboxed: bool,
 }
 
@@ -64,13 +76,14 @@ impl Config {
     }
 }
 
-/// By how much the processes' dates are ahead of the real time, which is Flink's `now_ms`. The cluster's calendar would
-/// make them agree, but no timeout may depend on that.
+/// The offsets of the processes' wall clocks from the real time, which is Flink's `now_ms`. In a real cluster the
+/// shared calendar corrects them, but no timeout may depend on that.
 pub struct Clocks {
-    /// Each dispatcher takes a step in turn. The first one also handles requests.
+    /// One offset for each dispatcher. The dispatchers take their steps in turn, and the first one also handles
+    /// requests.
     pub dispatchers_ms: Vec<i64>,
     pub node_ms: i64,
-    /// Otherwise the dispatchers are of 0.5.0, or their store is.
+    /// False if the dispatchers or their store run release 0.5.0, which has no steady (monotonic) cluster time.
     pub has_steady_time: bool,
 }
 
@@ -86,9 +99,9 @@ pub struct Model {
     pub parallelism: u32,
     pub retries: Option<bool>,
     pub program: PackageRef,
-    /// The node's lines of Flink, with its default first.
+    /// The Flink release lines that the node offers, such as `1.20`, with the default first.
     pub lines: Vec<&'static str>,
-    /// The job whose JobManagers exit before they serve.
+    /// The job whose JobManagers exit during startup.
     pub crashing: Option<JobId>,
     /// The job whose node is being drained.
     pub draining: Option<JobId>,
@@ -125,7 +138,8 @@ fn flink_node(world: &World, lines: &[&str], config: Config) -> Proc {
         capabilities.insert(Capability::HELD_JOBS);
         capabilities.insert(Capability::CHECKS);
     }
-    (record.flink, offer.memory_bytes) = (Some("flink:8081".into()), 8 << 30);
+    record.flink = Some("flink:8081".into());
+    offer.memory_bytes = 8 << 30;
     record.advertise(capabilities);
     record.set_offer(&offer);
     record.set_flink_line(lines.first().copied());
@@ -149,7 +163,7 @@ impl Model {
     }
 
     pub fn of(config: Config) -> Self {
-        let (world, lines) = (World { sparse: 31, ..World::default() }, vec!["1.20"]);
+        let (world, lines) = (World { skipped_checks: 31, ..World::default() }, vec!["1.20"]);
         let (node, dispatcher) = (flink_node(&world, &lines, config), dispatcher(&world));
         let (program, mut policy) = (world.package("p:1", &node, "x"), DeploymentPolicy::default());
         policy.upgrade_mode = config.mode;
@@ -176,7 +190,7 @@ impl Model {
         }
     }
 
-    /// A deployment whose version `v1` is healthy.
+    /// Returns a deployment whose version `v1` is running and healthy.
     pub fn running() -> Self {
         Self::running_with(Config::default())
     }
@@ -188,12 +202,14 @@ impl Model {
         model
     }
 
-    /// Version `huge` fits no node. `Flink` knows the other special versions.
+    /// Returns the run template of a version. The module comment lists the special versions.
     pub fn run(&self, version: &str) -> RunTemplate {
         let (mut spec, mut stated) =
             (spec(&self.program, self.parallelism, RestartStrategy::default()), stated("d"));
-        (spec.engine, spec.args) = (Engine::Flink, vec![version.into()]);
-        (stated.program_args, stated.parallelism) = (Some(spec.args.clone()), Some(self.parallelism));
+        spec.engine = Engine::Flink;
+        spec.args = vec![version.into()];
+        stated.program_args = Some(spec.args.clone());
+        stated.parallelism = Some(self.parallelism);
         if self.flink.config.is_adaptive {
             spec.configuration.insert("jobmanager.scheduler".into(), "adaptive".into());
         }
@@ -257,7 +273,7 @@ impl Model {
         self.flink.now_ms.saturating_add_signed(self.clocks.node_ms)
     }
 
-    /// Replaces dispatchers of 0.5.0.
+    /// Upgrades the dispatchers from release 0.5.0.
     pub fn upgrade_dispatchers(&mut self) {
         self.clocks.has_steady_time = true;
         self.asleep.set(None);
@@ -270,19 +286,19 @@ impl Model {
         let tick = Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, self.time_of(dispatcher));
         let plan = deployments::step(&view, &key(), &tick, Some(&all)).unwrap();
         if plan.is_empty() {
-            let stepped = plan.answer(all.revision());
+            let stepped = plan.into_result(all.revision());
             let due_ms = stepped
                 .due_ms
                 .map_or(u64::MAX, |due_ms| self.flink.now_ms.saturating_add(due_ms - tick.now_ms));
             self.asleep.set(self.clocks.has_steady_time.then_some((all.revision(), due_ms)));
             return Plan::already(stepped);
         }
-        // A real dispatcher would not have taken this step.
+        // A real dispatcher sleeps until a record changes or its wake-up time comes, so it would have missed this step.
         let is_asleep = self
             .asleep
             .get()
             .is_some_and(|(revision, due_ms)| revision == all.revision() && self.flink.now_ms < due_ms);
-        assert!(!is_asleep, "no wake-up was asked for: {:?}", plan.txn());
+        assert!(!is_asleep, "the previous step requested no wake-up for this write: {:?}", plan.txn());
         plan
     }
 
@@ -321,11 +337,11 @@ impl Model {
             let request = jobs::Cancel { job, reason: "restored".into(), retention: 0, now_ms };
             self.world.must(|view| frozen::give_up(view, &request));
         }
-        (self.node, self.dispatcher) =
-            (flink_node(&self.world, &self.lines, self.flink.config), dispatcher(&self.world));
+        self.node = flink_node(&self.world, &self.lines, self.flink.config);
+        self.dispatcher = dispatcher(&self.world);
     }
 
-    /// One step of each of the dispatcher's reconcilers, and one of the owner.
+    /// Advances time by a second, and takes one step of each reconciler and one of the job's owner.
     pub fn step(&mut self) {
         self.flink.now_ms += 1000;
         if self.flink.config.is_application {
@@ -358,10 +374,11 @@ impl Model {
         }
     }
 
+    /// Takes steps, with a checkpoint after every fourth, until the condition holds. Panics after 2,000 steps.
     #[track_caller]
-    pub fn until(&mut self, holds: impl Fn(&Self) -> bool) {
+    pub fn until(&mut self, condition: impl Fn(&Self) -> bool) {
         for number in 0..2000 {
-            if holds(self) {
+            if condition(self) {
                 return;
             }
             self.step();
@@ -376,6 +393,7 @@ impl Model {
         panic!("no progress: {:#?}\n{:#?}", self.record(), self.job());
     }
 
+    /// Takes steps until the deployment has this status.
     #[track_caller]
     pub fn settle(&mut self, status: Status) {
         self.until(|model| model.record().status() == status);
@@ -387,7 +405,7 @@ impl Model {
         self.until(|model| model.flink.now_ms >= end_ms);
     }
 
-    /// The version and the initial state of the last job.
+    /// Returns the version and the initial state of the job that started last.
     pub fn last_start(&self) -> (&str, u64) {
         let (_, version, state) = self.flink.starts.last().unwrap();
         (version, *state)

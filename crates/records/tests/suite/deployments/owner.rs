@@ -9,9 +9,9 @@ use records::{JobId, deployments, packages};
 
 use super::flink::FlinkJob;
 use super::model::Model;
-use crate::world::{World, begin, drive_wish, report};
+use crate::world::{World, begin, drive_request, report};
 
-/// A job that its owner takes a step for.
+/// A job and the epoch of its owner.
 struct Owned {
     id: JobId,
     job: Job,
@@ -27,7 +27,8 @@ impl Model {
         self.world.on(&self.node)
     }
 
-    /// Takes a step for each job that is held back. The main() of version `throws` fails, and that of `hangs` never submits.
+    /// Takes a step for each job that is held back for an early start or a check. The main() of version `throws` fails,
+    /// and that of `hangs` never submits its job.
     pub fn held_steps(&mut self) {
         for (JobKey { job: id }, job) in self.world.view().all::<JobKey>().unwrap() {
             let Some(hold) = job.hold().filter(|_| !job.state.is_terminal()) else { continue };
@@ -46,9 +47,9 @@ impl Model {
                 version if version != "hangs" && owned.job.role() == JobRole::Check => {
                     let slots = if version == "wide" { 9 } else { 0 };
                     self.on_node().must(|view| {
-                        applications::report(view, &owned.id, epoch, |it| {
-                            it.graph_slots = slots;
-                            it.needs_savepoint = version == "elsewhere";
+                        applications::report(view, &owned.id, epoch, |application| {
+                            application.graph_slots = slots;
+                            application.needs_savepoint = version == "elsewhere";
                         })
                     });
                     let ending = jobs::Ending {
@@ -59,9 +60,9 @@ impl Model {
                 }
                 version if version != "hangs" && hold == Hold::Starting => {
                     self.on_node().must(|view| {
-                        applications::report(view, &owned.id, epoch, |it| {
-                            it.hold = Some(Hold::Ready);
-                            it.needs_savepoint = version == "elsewhere";
+                        applications::report(view, &owned.id, epoch, |application| {
+                            application.hold = Some(Hold::Ready);
+                            application.needs_savepoint = version == "elsewhere";
                         })
                     });
                 }
@@ -70,7 +71,8 @@ impl Model {
         }
     }
 
-    /// Returns the epoch of a job's owner, or else takes the scheduler's or the node's next step towards one.
+    /// Returns the epoch of the job's owner. If the job has no owner, takes the next step to place or claim it and
+    /// returns `None`.
     fn place(&self, id: &JobId, job: &Job) -> Option<i64> {
         let (view, me) = (self.world.view(), &self.node);
         let epoch = view.created_at(&JobOwnerKey::new(id)).unwrap();
@@ -80,7 +82,7 @@ impl Model {
         if jobs::is_claimable(job, &me.me) && view.get(&JobCancelKey::new(id)).unwrap().is_none() {
             self.on_node().must(|view| jobs::claim(view, id, &me.me, me.lease));
         } else {
-            self.world.must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, ..drive_wish(id) }));
+            self.world.must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, ..drive_request(id) }));
         }
         None
     }
@@ -174,7 +176,8 @@ impl Model {
         }
     }
 
-    /// Each attempt counts as a long one, so the restart strategy never ends the job.
+    /// Reports that the JobManager has exited. The attempt counts as long-running, so the restart strategy never ends
+    /// the job.
     fn job_manager_failed(&self, owned: &Owned) {
         let ending = self.ending(owned, JobState::Failed, failure(None, "the JobManager has exited"));
         let failed = MainFailed { ending, ran_ms: u64::MAX / 2, dice: 0 };
@@ -185,6 +188,7 @@ impl Model {
         self.on_node().must(|view| jobs::observe(view, &owned.id, owned.epoch, &seen)).unwrap()
     }
 
+    /// Polls a running job: reports its health and checkpoints, and advances its pending snapshot request.
     fn track(&mut self, owned: &Owned, live: &FlinkJob) {
         let Owned { id, job, epoch } = owned;
         let is_restoring = self.flink.now_ms < live.restoring_until_ms;
@@ -212,8 +216,8 @@ impl Model {
         }
         if let Some(result) = live.operations.get(&request.flink_trigger()) {
             let seen = Observed::Completed(request.number, result.clone(), self.flink.report(id, true));
-            let told = self.observe(owned, seen).snapshots().requests.pop().unwrap().savepoint;
-            if let Some(path) = told.filter(|_| request.action == SnapshotAction::Savepoint) {
+            let reported = self.observe(owned, seen).snapshots().requests.pop().unwrap().savepoint;
+            if let Some(path) = reported.filter(|_| request.action == SnapshotAction::Savepoint) {
                 // A savepoint from before a wrong restart may be reported after it.
                 self.flink.floor = self.flink.floor.max(self.flink.files[&path]);
                 let job = self.flink.jobs.get_mut(id).unwrap();
@@ -240,9 +244,14 @@ impl Model {
             self.flink.restart(id, true);
             self.flink.jobs.get_mut(id).unwrap().parallelism = job.spec.parallelism;
         }
-        if job.application().is_some_and(|it| it.running_parallelism != job.spec.parallelism) {
+        if job
+            .application()
+            .is_some_and(|application| application.running_parallelism != job.spec.parallelism)
+        {
             self.on_node().must(|view| {
-                applications::report(view, id, epoch, |it| it.running_parallelism = job.spec.parallelism)
+                applications::report(view, id, epoch, |application| {
+                    application.running_parallelism = job.spec.parallelism
+                })
             });
         }
         if self.draining.as_ref() != Some(id) || job.state != JobState::Running {
@@ -258,7 +267,7 @@ impl Model {
             .must(|view| jobs::release_job(view, Release::new(id, epoch, "drained", self.node_ms())));
     }
 
-    /// Records the last snapshots, and in the next step the end.
+    /// Records the job's last snapshots, and on the next call its end.
     fn finish(&mut self, owned: &Owned, state: JobState, exit: Exit) {
         let Owned { id, job, .. } = owned;
         match self.flink.jobs.get(id).filter(|ended| !ended.is_down && !ended.is_result_only) {

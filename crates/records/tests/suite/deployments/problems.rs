@@ -1,4 +1,5 @@
-//! Tests how a deployment judges its job after that has been healthy.
+//! Tests the problems that a deployment reports once its job has been healthy: stalled checkpoints, restart loops,
+//! outages and failing savepoints.
 
 use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, DeploymentHealth, Status};
@@ -27,7 +28,7 @@ pub fn report_stall(model: &Model) {
     report(model, &[Problem::new(ProblemKind::StalledCheckpoints, model.node_ms(), cause)]);
 }
 
-/// Returns the start of the stall.
+/// Reports stalled checkpoints, lets the deployment see them, and returns the time at which the stall began.
 fn stall(model: &mut Model) -> u64 {
     let since = model.flink.now_ms;
     report_stall(model);
@@ -61,7 +62,7 @@ fn a_stall_is_shown_until_the_owner_withdraws_it_and_restarts_nothing() {
 }
 
 #[test]
-fn a_stalled_job_is_restarted_from_its_checkpoint_and_stays_unhealthy_until_the_next() {
+fn a_stalled_job_restarts_from_its_checkpoint_and_stays_unhealthy_until_it_completes_another() {
     for config in [Config::default(), Config::application()] {
         let mut model = Model::running_with(config);
         model.policy.restart_after_stall = "2m".parse().ok();
@@ -92,11 +93,11 @@ fn a_stalled_job_is_restarted_without_a_checkpoint_only_if_it_is_stateless() {
         model.apply("v1");
         stall(&mut model);
         steps(&mut model, 60);
-        let refusals =
+        let skipped_restarts =
             model.record().events.iter().filter(|event| event.text.contains("is not restarted")).count();
-        assert_eq!((model.flink.starts.len(), refusals), (starts, 2 - starts));
+        assert_eq!((model.flink.starts.len(), skipped_restarts), (starts, 2 - starts));
         let stored = serde_json::json!(model.record());
-        assert_eq!(stored["health"]["unrestartable_job"].is_string(), refusals == 1);
+        assert_eq!(stored["health"]["unrestartable_job"].is_string(), skipped_restarts == 1);
     }
 }
 
@@ -105,7 +106,7 @@ fn a_failed_stop_cancels_only_a_job_that_is_reported_as_stalled() {
     for (is_stalled, starts) in [(true, 2), (false, 1)] {
         let mut model = Model::running_with(Config::default());
         model.flink.savepoints_fail = true;
-        // Without a report, this is within the job's `stall-timeout`.
+        // Ten minutes is within the job's `stall-timeout`, so only a report can mark the job as stalled.
         steps(&mut model, 600);
         if is_stalled {
             stall(&mut model);
@@ -117,7 +118,7 @@ fn a_failed_stop_cancels_only_a_job_that_is_reported_as_stalled() {
 }
 
 #[test]
-fn jobs_that_keep_failing_are_a_problem_until_one_lasts() {
+fn repeated_job_failures_are_a_problem_until_a_job_keeps_running() {
     let mut model = Model::running();
     for number in 1..=3 {
         assert_eq!(kinds(&model), []);
@@ -132,7 +133,7 @@ fn jobs_that_keep_failing_are_a_problem_until_one_lasts() {
 }
 
 #[test]
-fn a_job_manager_that_cannot_start_again_is_a_problem_and_a_suspension_is_none() {
+fn a_crash_looping_job_manager_is_a_problem_until_the_deployment_is_suspended() {
     let mut model = Model::running_with(Config::application());
     model.crashing = model.job().map(|(id, _)| id);
     model.kill_job_manager();
@@ -172,8 +173,8 @@ fn failing_savepoints_are_a_problem_until_one_succeeds() {
 #[test]
 fn a_stalled_job_is_not_restarted_from_before_its_last_savepoint() {
     let mut model = Model::running();
-    (model.policy.restart_after_stall, model.policy.savepoint_interval) =
-        ("30s".parse().ok(), "10s".parse().ok());
+    model.policy.restart_after_stall = "30s".parse().ok();
+    model.policy.savepoint_interval = "10s".parse().ok();
     model.apply("v1");
     stall(&mut model);
     steps(&mut model, 120);

@@ -12,8 +12,9 @@ use records::record::{JobState, StartFrom, UpgradeMode};
 use records::{Class, View};
 
 use super::model::{Config, Model, key};
-use crate::world::admit_wish;
+use crate::world::admit_request;
 
+/// The id of a job that the store does not know.
 const FOREIGN: &str = "ffffffff00000001ffffffffffffffff";
 
 fn entry(path: &str) -> StateEntry {
@@ -29,17 +30,18 @@ fn checkpoints(job: impl std::fmt::Display) -> StateEntry {
 /// Selects everything, at any age.
 fn everything(orphans: bool) -> Selection {
     let mut selection = Selection::default();
-    (selection.others, selection.orphans) = (Some(Duration::ZERO.into()), orphans);
+    selection.others = Some(Duration::ZERO.into());
+    selection.orphans = orphans;
     selection
 }
 
-/// Returns the first letter of each status.
+/// Returns the first letter of each entry's status: `N`eeded, `U`nused (to be deleted), `K`ept or `O`rphaned.
 fn letters(rows: &[StateRow]) -> String {
     rows.iter().map(|row| format!("{:?}", row.status).remove(0)).collect()
 }
 
 impl Model {
-    /// The checkpoint directory of each job so far.
+    /// Returns the checkpoint directory of each job so far, oldest first.
     fn entries(&self) -> Vec<StateEntry> {
         self.flink.starts.iter().map(|(job, ..)| checkpoints(job)).collect()
     }
@@ -48,7 +50,7 @@ impl Model {
         letters(&decide(&[self.world.view()], entries, selection).unwrap())
     }
 
-    /// Deletes every checkpoint that the widest prune would.
+    /// Deletes every checkpoint that a prune with the widest selection would delete.
     pub fn prune(&mut self) {
         for row in decide(&[self.world.view()], &self.entries(), &everything(true)).unwrap() {
             let job = format!("/{}/", row.path.rsplit('/').next().unwrap());
@@ -69,7 +71,7 @@ impl Model {
     }
 }
 
-/// A deployment that has had four jobs, each of which has left a checkpoint.
+/// Returns a deployment that has run four jobs, each of which has left a checkpoint.
 fn upgraded() -> Model {
     let mut model = Model::running_with(Config { mode: UpgradeMode::LastState, ..Config::application() });
     for version in ["v2", "v3", "v4"] {
@@ -96,10 +98,11 @@ fn a_path_belongs_to_the_entry_of_its_job_or_savepoint() {
         ("backups/a/checkpoints/JOB", None, false),
         ("/deployments/a/checkpoints/JOB", None, false),
     ] {
-        let (path, expected) = (path.replace("JOB", FOREIGN), expected.map(|it| it.replace("JOB", FOREIGN)));
+        let (path, expected) =
+            (path.replace("JOB", FOREIGN), expected.map(|entry| entry.replace("JOB", FOREIGN)));
         let place = Place::of(&path);
-        assert_eq!(place.map(|it| it.path()), expected.as_deref());
-        assert_eq!(place.is_some_and(|it| it.is_known()), is_known, "{path}");
+        assert_eq!(place.map(|place| place.path()), expected.as_deref());
+        assert_eq!(place.is_some_and(|place| place.is_known()), is_known, "{path}");
     }
 }
 
@@ -122,15 +125,15 @@ fn the_live_job_and_its_origin_are_needed_through_a_rollback_and_a_suspension() 
 }
 
 #[test]
-fn a_checkpoint_that_anything_names_is_needed_in_any_spelling() {
+fn a_checkpoint_that_any_record_mentions_is_needed_however_its_path_is_spelled() {
     let mut model = upgraded();
     let (before, entries) = (model.world.view(), model.entries());
-    let mut run = admit_wish("other", 7, &model.program, &model.world.dispatcher("e"));
+    let mut run = admit_request("other", 7, &model.program, &model.world.dispatcher("e"));
     run.spec.args = vec![format!("--from=/mnt/./{}//chk-1/_metadata", model.flink.starts[0].0)];
     model.world.admit(&run);
     model.request(Change::Restart, Some(StartFrom::Savepoint(model.checkpoint_of(1)))).unwrap();
     assert_eq!(model.statuses(&entries, &everything(true)), "NNNN");
-    // What was needed before the listing may have written to the storage during it.
+    // A job that was needed before the listing may have written files during it, so both views count.
     assert_eq!(letters(&decide(&[model.world.view(), before], &entries, &everything(true)).unwrap()), "NNNN");
 }
 
@@ -145,10 +148,10 @@ fn files_that_a_remaining_checkpoint_shares_are_needed() {
     entries[4].references.insert(id(1));
     assert_eq!(model.statuses(&entries, &everything(false)), "NNNNO");
     assert_eq!(model.statuses(&entries, &everything(true)), "UUNNU");
-    let mut one = Selection::default();
-    one.orphans = true;
-    one.deployments.insert(key().name, Duration::ZERO.into());
-    assert_eq!(model.statuses(&entries, &one), "NNNN", "an entry outside the selection remains");
+    let mut one_deployment = Selection::default();
+    one_deployment.orphans = true;
+    one_deployment.deployments.insert(key().name, Duration::ZERO.into());
+    assert_eq!(model.statuses(&entries, &one_deployment), "NNNN", "an entry outside the selection remains");
 }
 
 #[test]
@@ -166,14 +169,15 @@ fn savepoints_and_unknown_files_are_never_pruned() {
 }
 
 #[test]
-fn orphans_need_a_request_and_are_as_recent_as_the_newest_beside_them() {
+fn orphans_are_pruned_only_on_request_and_count_as_recent_as_their_newest_sibling() {
     let model = upgraded();
     let ha = entry(&format!("deployments/app/ha/{FOREIGN}"));
     let mut entries =
         vec![model.entries().remove(0), checkpoints(FOREIGN), ha, entry(&format!("runs/{FOREIGN}/ha"))];
     assert_eq!(model.statuses(&entries, &everything(false)), "UOOO");
     let mut selection = everything(true);
-    (selection.others, selection.now_ms) = (Some(Duration::from_secs(60).into()), 100_000);
+    selection.others = Some(Duration::from_secs(60).into());
+    selection.now_ms = 100_000;
     assert_eq!(model.statuses(&entries, &selection), "UUUU");
     entries[1].modified_ms = 40_001;
     assert_eq!(model.statuses(&entries, &selection), "UKKU");
@@ -183,7 +187,7 @@ fn orphans_need_a_request_and_are_as_recent_as_the_newest_beside_them() {
 }
 
 #[test]
-fn state_is_aged_from_the_end_of_its_job_whatever_the_dispatchers_or_the_storage_date() {
+fn state_ages_from_the_end_of_its_job_despite_skewed_dispatcher_or_storage_clocks() {
     const HOUR: u64 = 3_600_000;
     for (dispatcher_ms, storage_ms) in
         [(0, 0), (400 * HOUR as i64, 0), (0, -400 * HOUR as i64), (0, 400 * HOUR as i64)]
@@ -196,7 +200,8 @@ fn state_is_aged_from_the_end_of_its_job_whatever_the_dispatchers_or_the_storage
                 .iter_mut()
                 .for_each(|entry| entry.modified_ms = written_ms.saturating_add_signed(storage_ms));
             selection.others = Some(Duration::from_millis(24 * HOUR).into());
-            (selection.now_ms, selection.steady_ms) = (model.time_of(0).date_ms, model.time_of(0).steady_ms);
+            selection.now_ms = model.time_of(0).date_ms;
+            selection.steady_ms = model.time_of(0).steady_ms;
             model.statuses(&entries, &selection)
         };
         let written_ms = model.flink.now_ms;
@@ -263,10 +268,11 @@ fn a_store_that_is_older_than_the_storage_prunes_nothing() {
 }
 
 #[test]
-fn a_frozen_store_is_rejected_and_doubt_keeps_a_directory() {
+fn unreadable_entries_and_records_keep_their_directory_and_a_frozen_store_rejects_a_prune() {
     let model = upgraded();
     let mut entries = model.entries();
     entries.push(entry(&format!("runs/{FOREIGN}/ha")));
+    // An unreadable entry might refer to the older checkpoints, so they are kept.
     entries[3].problem = Some("unreadable".into());
     assert_eq!(model.statuses(&entries, &everything(true)), "KKNNU");
     entries[3].problem = None;
@@ -278,7 +284,7 @@ fn a_frozen_store_is_rejected_and_doubt_keeps_a_directory() {
 }
 
 #[test]
-fn one_prune_has_a_limit() {
+fn one_prune_deletes_a_limited_number_of_entries() {
     let entries: Vec<_> = (0..=MAX_DELETIONS).map(|job| entry(&format!("runs/{job:032x}/ha"))).collect();
     assert_eq!(Model::new().statuses(&entries, &everything(true)), "U".repeat(MAX_DELETIONS) + "K");
 }

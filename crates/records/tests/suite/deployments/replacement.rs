@@ -1,4 +1,4 @@
-//! Tests that a sick job can always be replaced, and that a healthy one makes way only for one that can start.
+//! Tests that an unhealthy job can always be replaced, and that a healthy job is stopped only for one that can start.
 
 use records::deployments::{Change, Status};
 use records::quotas;
@@ -39,7 +39,7 @@ fn the_old_job_releases_its_share_of_the_quota_to_the_next() {
 }
 
 #[test]
-fn an_obstacle_counts_from_when_it_appears() {
+fn the_timeout_of_a_start_that_cannot_proceed_excludes_the_time_spent_suspended() {
     let mut model = Model::running_with(Config::application());
     model.request(Change::Suspend, None).unwrap();
     model.apply("v2");
@@ -55,7 +55,7 @@ fn an_obstacle_counts_from_when_it_appears() {
 }
 
 #[test]
-fn a_job_whose_job_managers_never_serve_is_replaced_from_its_newest_checkpoint() {
+fn a_job_whose_job_managers_crash_on_startup_is_replaced_from_its_newest_checkpoint() {
     let mut model = Model::running_with(Config::application());
     (0..2).for_each(|_| model.flink.checkpoint());
     let committed = model.flink.committed;
@@ -92,7 +92,7 @@ fn a_restore_counts_against_its_own_timeout() {
 }
 
 #[test]
-fn a_generation_keeps_the_flink_that_it_was_created_with() {
+fn a_generation_keeps_the_flink_version_that_it_was_created_with() {
     let version = |model: &Model| model.job().unwrap().1.options().flink_version.unwrap();
     let mut model = Model::running_with(Config { mode: UpgradeMode::LastState, ..Config::application() });
     model.lines = vec!["2.3", "1.20"];
@@ -102,7 +102,7 @@ fn a_generation_keeps_the_flink_that_it_was_created_with() {
     model.settle(Status::Running);
     let record = model.record();
     assert!(matches!(record.generations[1].verdict, GenerationVerdict::Failed(_)));
-    // Only a savepoint is portable between the two.
+    // The upgrade took a savepoint, because a checkpoint is not portable between Flink versions.
     assert_eq!(
         (record.generations[1].flink(), record.savepoints.len(), &*version(&model)),
         (Some("2.3"), 1, "1.20")

@@ -1,4 +1,5 @@
-//! Tests that each application of a deployment may read the state that it starts from, and no longer than it needs to.
+//! Tests that each sandboxed application of a deployment may read the state that it starts from, and only while it
+//! needs it.
 
 use std::collections::BTreeSet;
 
@@ -25,6 +26,7 @@ fn apply(model: &Model, version: &str) -> Change {
     Change::Apply(model.policy.clone(), Box::new(model.run(version)))
 }
 
+/// Returns the state whose access must be checked before the request is accepted, if any.
 fn to_check(view: &View, request: &ChangeRequest) -> Option<NextState> {
     deployments::state_to_check(view, request).unwrap().map(|(_, state)| state)
 }
@@ -33,6 +35,7 @@ fn readable(model: &Model) -> Vec<String> {
     Vec::from_iter(model.job().unwrap().1.readable_state())
 }
 
+/// Starts a single run, and lets a new deployment adopt its job. Returns that job's id too.
 fn with_adopted_application(mode: UpgradeMode, holds_jobs: bool) -> (Model, JobId) {
     let (mut model, id) = (sandboxed(mode, holds_jobs), JobId::from_random(u128::MAX));
     model.submit_single("v1", &id);
@@ -51,7 +54,7 @@ fn the_state_of_an_adopted_application_survives_an_upgrade_and_its_rollback() {
                 assert_eq!(
                     model.job().unwrap().1.state_deployment(),
                     None,
-                    "it stays in its run's directory"
+                    "the adopted job keeps its run's directory"
                 );
                 model.apply(version);
                 model.until(|model| model.flink.starts.len() == 2);
@@ -96,7 +99,7 @@ fn a_named_savepoint_is_checked_once_and_stays_readable_until_the_deployment_has
         assert_eq!(to_check(&model.world.view(), &named), Some(NextState::Named(path.clone())));
         named.grant = Some((path, BTreeSet::from([FOREIGN.to_owned()])));
         model.world.must(|view| deployments::change(view, &named));
-        assert_eq!(to_check(&model.world.view(), &named), None, "a retry");
+        assert_eq!(to_check(&model.world.view(), &named), None, "a retry needs no second check");
         model.settle(Status::Running);
         assert_eq!((model.last_start().1, readable(&model)), (1000, vec![FOREIGN.to_owned()]));
         for _ in 0..2 {

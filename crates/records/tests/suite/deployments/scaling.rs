@@ -1,4 +1,4 @@
-//! Tests how a deployment passes on, gates and keeps the rescales of its jobs.
+//! Tests when a deployment allows its job to rescale, and that later jobs inherit the scaled parallelism.
 
 use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, Status};
@@ -12,7 +12,8 @@ use super::model::{Config, Model};
 
 fn autoscale(mode: AutoscaleMode) -> Option<Autoscale> {
     let mut policy = Autoscale::default();
-    (policy.max_parallelism, policy.mode) = (24, mode);
+    policy.max_parallelism = 24;
+    policy.mode = mode;
     Some(policy)
 }
 
@@ -54,9 +55,9 @@ fn next_start(model: &mut Model) -> (Option<u32>, u32) {
     (job.scaling().status.parallelism.get("a").copied(), job.application().unwrap().slots)
 }
 
-/// FLINK-32589.
+/// Flink's Kubernetes operator lost its parallelism overrides on a spec change (FLINK-32589).
 #[test]
-fn scaled_values_survive_the_same_file_an_upgrade_a_rollback_and_a_failover() {
+fn scaled_parallelism_survives_a_reapply_an_upgrade_a_rollback_and_a_failover() {
     let mut model = autoscaled(Config::application());
     scale(&mut model, 3);
     assert_eq!((model.record().scaling().rescales, model.record().scaling().slots), (1, 3));
@@ -97,7 +98,7 @@ fn a_reset_or_the_removal_of_the_autoscaler_returns_to_the_programs_parallelism(
 }
 
 #[test]
-fn scaled_values_survive_the_mode_recommend_and_a_rollback_to_before_the_autoscaler() {
+fn scaled_parallelism_survives_recommend_mode_and_a_rollback_to_before_autoscaling() {
     let mut model = Model::running_with(Config::application());
     model.policy.autoscale = autoscale(AutoscaleMode::Apply);
     model.apply("v2");
@@ -126,7 +127,7 @@ fn a_job_starts_with_at_least_the_runs_slots_and_at_most_those_that_exist() {
 }
 
 #[test]
-fn recommending_restarts_nothing() {
+fn switching_to_recommend_mode_neither_restarts_nor_rescales_the_job() {
     for first in [None, autoscale(AutoscaleMode::Apply)] {
         let mut model = Model::of(Config::application());
         model.policy.autoscale = first;

@@ -1,4 +1,5 @@
-//! One test for each window in which a controller of Flink jobs can lose state or run two copies.
+//! Tests the failure windows in which a controller of Flink jobs can lose state or run a job twice. Each numbered test
+//! injects one such failure, and the Flink model checks that no state is lost.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +20,7 @@ fn assert_runs_from_last_savepoint(model: &mut Model, version: &str) {
     assert_eq!(model.last_start(), (version, model.flink.floor));
 }
 
+/// Checks that the deployment blocks for this reason, and that neither an apply nor a plain resume starts a job.
 #[track_caller]
 pub fn assert_blocked(model: &mut Model, reason: &str) {
     model.settle(Status::Blocked);
@@ -30,7 +32,7 @@ pub fn assert_blocked(model: &mut Model, reason: &str) {
 }
 
 #[test]
-fn w01_everything_of_ours_dies_before_the_savepoint_is_recorded() {
+fn w01_an_upgrade_survives_a_node_and_dispatcher_crash_before_the_savepoint_is_recorded() {
     let mut model = stopped(Model::running());
     model.kill_node();
     model.kill_dispatcher();
@@ -38,14 +40,14 @@ fn w01_everything_of_ours_dies_before_the_savepoint_is_recorded() {
 }
 
 #[test]
-fn w02_the_savepoint_completes_but_the_stop_fails() {
+fn w02_an_upgrade_uses_a_savepoint_that_completed_although_the_stop_failed() {
     let mut model = Model::running();
     model.flink.stops_fail = true;
     assert_runs_from_last_savepoint(&mut stopped(model), "v2");
 }
 
 #[test]
-fn w03_the_response_to_a_submission_is_lost() {
+fn w03_a_lost_response_to_a_submission_starts_no_second_job() {
     let mut model = stopped(Model::running());
     model.until(|model| model.flink.starts.len() == 2);
     model.kill_node();
@@ -54,9 +56,10 @@ fn w03_the_response_to_a_submission_is_lost() {
 }
 
 #[test]
-fn w04_a_cancellation_is_pending() {
+fn w04_no_new_job_starts_while_a_cancellation_is_pending() {
     let mut model = Model::running();
-    (model.policy.upgrade_mode, model.flink.cancels_slowly) = (UpgradeMode::LastState, true);
+    model.policy.upgrade_mode = UpgradeMode::LastState;
+    model.flink.cancels_slowly = true;
     let (old, _) = model.job().unwrap();
     model.apply("v2");
     (0..10).for_each(|_| model.step());
@@ -69,7 +72,7 @@ fn w04_a_cancellation_is_pending() {
 }
 
 #[test]
-fn w05_a_slow_job_manager_recovers_a_job_that_was_given_up() {
+fn w05_a_lost_job_that_flink_recovers_late_is_cancelled_and_blocks_the_deployment() {
     let mut model = Model::running();
     let (old, _) = model.job().unwrap();
     let recovered = std::mem::take(&mut model.flink.jobs);
@@ -81,7 +84,7 @@ fn w05_a_slow_job_manager_recovers_a_job_that_was_given_up() {
 }
 
 #[test]
-fn w06_the_state_vanishes() {
+fn w06_missing_state_blocks_the_deployment() {
     let mut model = Model::running();
     model.flink.end(&model.job().unwrap().0, JobState::Failed);
     model.flink.files.clear();
@@ -94,7 +97,8 @@ fn w06_the_state_vanishes() {
 #[test]
 fn w07_no_cleanup_removes_the_checkpoint_of_a_last_state_upgrade() {
     let mut model = Model::running();
-    (model.policy.upgrade_mode, model.policy.savepoint_keep) = (UpgradeMode::LastState, Some(1));
+    model.policy.upgrade_mode = UpgradeMode::LastState;
+    model.policy.savepoint_keep = Some(1);
     model.apply("broken");
     model.settle(Status::Running);
     let (_, job) = model.job().unwrap();
@@ -119,7 +123,8 @@ fn w09_the_result_of_an_old_job_blocks_no_new_one() {
     let mut model = Model::running();
     model.request(Change::Delete, None).unwrap();
     model.until(|model| model.world.view().get(&super::model::key()).unwrap().is_none());
-    (model.flink.floor, model.flink.committed) = (0, 0);
+    model.flink.floor = 0;
+    model.flink.committed = 0;
     // Even with the same random bits, the new deployment skips the ids that the old runs still have.
     model.apply("v1");
     model.settle(Status::Running);
@@ -127,17 +132,18 @@ fn w09_the_result_of_an_old_job_blocks_no_new_one() {
 }
 
 #[test]
-fn w10_the_first_generation_fails() {
+fn w10_the_initial_savepoint_survives_a_failed_first_generation() {
     let mut model = Model::new();
     model.flink.floor = *model.flink.files.entry("s3://first".into()).or_insert(7);
     let mut run = model.run("broken");
     run.stated.savepoint_path = Some("s3://first".into());
     model.request(Change::Apply(model.policy.clone(), Box::new(run.clone())), None).unwrap();
     model.until(|model| model.record().failures == 3);
-    (run.spec.args, run.stated.program_args) = (vec!["v1".into()], None);
+    run.spec.args = vec!["v1".into()];
+    run.stated.program_args = None;
     model.request(Change::Apply(model.policy.clone(), Box::new(run.clone())), None).unwrap();
     assert_runs_from_last_savepoint(&mut model, "v1");
-    // It stays in the file, and applies no more.
+    // The savepoint path is still in the spec, but later upgrades ignore it.
     run.stated.parallelism = Some(2);
     model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap();
     assert_runs_from_last_savepoint(&mut model, "v1");
@@ -149,7 +155,7 @@ fn w11_a_failed_job_restarts_from_its_last_checkpoint_with_backoff() {
     let (mut model, mut delays) = (Model::running(), Vec::new());
     for _ in 0..4 {
         let ((id, _), failed_ms) = (model.job().unwrap(), model.flink.now_ms);
-        // The owner has not seen this one.
+        // The job fails before its owner has seen this checkpoint.
         model.flink.checkpoint();
         model.flink.end(&id, JobState::Failed);
         model.until(|model| model.job().is_some_and(|(next, _)| next != id));
@@ -162,7 +168,8 @@ fn w11_a_failed_job_restarts_from_its_last_checkpoint_with_backoff() {
 
 fn with_retention() -> Model {
     let mut model = Model::running();
-    (model.policy.savepoint_interval, model.policy.savepoint_keep) = ("10s".parse().ok(), Some(2));
+    model.policy.savepoint_interval = "10s".parse().ok();
+    model.policy.savepoint_keep = Some(2);
     stopped(model)
 }
 
@@ -193,7 +200,7 @@ fn w13_a_savepoint_whose_deletion_fails_is_not_forgotten() {
 }
 
 #[test]
-fn w14_the_job_is_missing_or_its_checkpoint_has_no_path() {
+fn w14_a_missing_job_or_an_unretained_checkpoint_blocks_the_deployment() {
     let mut model = stopped(Model::running());
     model.kill_job_manager();
     assert_blocked(&mut model, "while it was stopping");

@@ -1,4 +1,4 @@
-//! Tests schedules with a dispatcher on each of three hosts, whose clocks differ and step (P12).
+//! Tests schedules with one dispatcher on each of three hosts, whose wall clocks are skewed and jump (guarantee P12).
 
 use proptest::collection::vec;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -9,7 +9,7 @@ use records::schedules::ScheduleChange;
 use super::model::{MINUTE, Model, START};
 use crate::hosts::{HOSTS, Hosts, skews};
 
-/// Has each host's dispatcher take its steps at the model's time, and returns what they have recorded.
+/// Runs each host's dispatcher at the model's time, finishes the jobs, and returns the new history entries.
 fn take_steps(model: &mut Model, hosts: &mut Hosts) -> Vec<ScheduleEntry> {
     let mut entries = Vec::new();
     for host in 0..HOSTS {
@@ -27,7 +27,7 @@ fn take_steps(model: &mut Model, hosts: &mut Hosts) -> Vec<ScheduleEntry> {
     entries
 }
 
-fn check(cases: u32) -> TestRunner {
+fn runner(cases: u32) -> TestRunner {
     TestRunner::new(Config {
         cases,
         rng_seed: RngSeed::Fixed(58),
@@ -37,11 +37,11 @@ fn check(cases: u32) -> TestRunner {
 }
 
 #[test]
-fn campaign_one_wrong_host_changes_no_due_time_and_no_date() {
-    let outcome = check(testkit::campaign_size(4, 20)).run(&vec((0..HOSTS, skews()), 12), |steps| {
+fn campaign_one_skewed_host_changes_no_due_time_or_timestamp() {
+    let outcome = runner(testkit::campaign_size(4, 20)).run(&vec((0..HOSTS, skews()), 12), |steps| {
         let (mut model, mut hosts) = (Model::new(Overlap::Allow), Hosts::default());
-        for (wrong, offset_ms) in steps {
-            hosts.offsets_ms = std::array::from_fn(|host| if host == wrong { offset_ms } else { 0 });
+        for (skewed_host, offset_ms) in steps {
+            hosts.offsets_ms = std::array::from_fn(|host| if host == skewed_host { offset_ms } else { 0 });
             model.now_ms += MINUTE;
             let entries = take_steps(&mut model, &mut hosts);
             let runs: Vec<_> =
@@ -55,7 +55,7 @@ fn campaign_one_wrong_host_changes_no_due_time_and_no_date() {
 
 #[test]
 fn campaign_a_schedule_follows_the_correction_of_all_clocks_and_runs_nothing_twice() {
-    let outcome = check(testkit::campaign_size(4, 20)).run(&vec(skews(), 1..5), |steps| {
+    let outcome = runner(testkit::campaign_size(4, 20)).run(&vec(skews(), 1..5), |steps| {
         let (mut model, mut hosts, mut started) = (Model::new(Overlap::Allow), Hosts::default(), Vec::new());
         for offset_ms in steps.into_iter().chain([0; 3]) {
             hosts.offsets_ms = [offset_ms; HOSTS];
@@ -74,16 +74,16 @@ fn campaign_a_schedule_follows_the_correction_of_all_clocks_and_runs_nothing_twi
 }
 
 #[test]
-fn a_schedule_that_an_earlier_release_has_advanced_or_applied_in_the_future_runs_again() {
+fn a_schedule_that_an_older_release_dated_in_the_future_runs_again() {
     for minutes_ahead in [50, 90 * 1440] {
         let mut advanced = Model::new(Overlap::Allow);
-        advanced.at(minutes_ahead);
+        advanced.run_at_minute(minutes_ahead);
         let mut applied = Model::new(Overlap::Allow);
         applied.now_ms += minutes_ahead * MINUTE;
         applied.policy.cron = "*/1 * * * *".into();
         applied.apply().unwrap();
         for mut model in [advanced, applied] {
-            (1..=2).for_each(|minute| model.at(minute));
+            (1..=2).for_each(|minute| model.run_at_minute(minute));
             assert!(model.history().ends_with(", 2 active"), "{}", model.history());
             assert_eq!(model.record().problem("s", model.now_ms), None);
         }
@@ -91,17 +91,17 @@ fn a_schedule_that_an_earlier_release_has_advanced_or_applied_in_the_future_runs
 }
 
 #[test]
-fn the_correction_of_clocks_that_were_behind_catches_up_nothing_and_cancels_no_run() {
+fn correcting_slow_clocks_starts_no_catch_up_and_cancels_no_run() {
     for (overlap, minutes_behind) in [(Overlap::Allow, [50, 20]), (Overlap::Replace, [4320, 9000])] {
         let mut model = Model::new(overlap);
         model.now_ms += 10_000 * MINUTE;
         model.policy.cron = "0 * * * *".into();
         model.apply().unwrap();
         model.request(ScheduleChange::Trigger(None)).unwrap();
-        model.at(10_000);
+        model.run_at_minute(10_000);
         let before = (model.live(), model.record().next_due());
-        minutes_behind.into_iter().for_each(|minutes| model.at(10_000 - minutes));
-        model.at(10_000);
+        minutes_behind.into_iter().for_each(|minutes| model.run_at_minute(10_000 - minutes));
+        model.run_at_minute(10_000);
         assert_eq!((model.live(), model.record().next_due()), before, "{}", model.history());
         assert!(!model.history().contains("stopping") && model.record().problem("s", model.now_ms).is_none());
     }
@@ -110,21 +110,21 @@ fn the_correction_of_clocks_that_were_behind_catches_up_nothing_and_cancels_no_r
 #[test]
 fn a_due_time_that_has_run_already_replaces_no_run() {
     let mut model = Model::new(Overlap::Replace);
-    model.at(1);
+    model.run_at_minute(1);
     model.end(JobState::Finished);
     for minute in [2, 0, 1] {
-        model.at(minute);
+        model.run_at_minute(minute);
     }
     assert_eq!(model.history(), "1 finished, 2 active, 1 duplicate");
 }
 
 #[test]
-fn a_schedule_is_not_rewound_beside_a_dispatcher_that_would_advance_it_again() {
+fn a_schedule_is_not_rewound_while_an_older_dispatcher_would_advance_it_again() {
     let mut model = Model::new(Overlap::Allow);
-    model.at(50);
+    model.run_at_minute(50);
     model.may_rewind = false;
     let before = model.record();
-    model.at(1);
+    model.run_at_minute(1);
     assert_eq!(model.record(), before);
     assert!(before.problem("s", model.now_ms).unwrap().contains("metactl schedule resume s"));
 }
@@ -132,7 +132,7 @@ fn a_schedule_is_not_rewound_beside_a_dispatcher_that_would_advance_it_again() {
 #[test]
 fn a_paused_schedule_that_is_ahead_resumes_in_the_present() {
     let mut model = Model::new(Overlap::Allow);
-    model.at(50);
+    model.run_at_minute(50);
     model.request(ScheduleChange::Pause).unwrap();
     model.now_ms = START + MINUTE;
     assert_eq!(model.request(ScheduleChange::Resume).unwrap().next_due, Some(START + 2 * MINUTE));

@@ -1,4 +1,8 @@
-//! Tests the overlap rules, the catch-up limits and the requests of schedules, and that no due time runs twice.
+//! Tests cron schedules: overlap rules, catch-up limits, manual triggers and backfills, and that no due time runs
+//! twice.
+//!
+//! In the expected histories, `1 active, 2-3 overlap` means that the run due at minute 1 is active, and that minutes 2
+//! to 3 were skipped because of an overlap.
 
 mod clocks;
 pub mod model;
@@ -24,15 +28,16 @@ fn backfill(from: &str, to: &str) -> ScheduleChange {
 #[test]
 fn a_run_has_its_due_time_in_its_id_arguments_and_environment() {
     let mut model = Model::new(Overlap::Skip);
-    (model.policy.cron, model.policy.time_zone) = ("0 20 * * *".into(), "America/New_York".into());
+    model.policy.cron = "0 20 * * *".into();
+    model.policy.time_zone = "America/New_York".into();
     model.run.spec.args = vec!["${date}".into(), "t=${time},${timestamp}".into()];
     assert_eq!(model.apply().unwrap().next_due, Some(START + 60 * MINUTE));
     let revision = model.world.view().revision();
     assert!(model.apply().unwrap().differences.is_empty() && model.world.view().revision() == revision);
     // A dispatcher that takes over uses the schedule's zone too.
-    model.at(59);
+    model.run_at_minute(59);
     assert!(model.live().is_empty());
-    model.at(60);
+    model.run_at_minute(60);
     let (_, job) = model.live().remove(0);
     assert_eq!(
         (job.trigger.as_str(), job.options().labels["schedule"].as_str()),
@@ -47,7 +52,7 @@ fn a_run_on_flink_needs_no_client_for_its_variables() {
     let mut model = Model::new(Overlap::Skip);
     model.run.spec.engine = Engine::Flink;
     model.apply().unwrap();
-    model.at(1);
+    model.run_at_minute(1);
     assert!(!model.live()[0].1.requirements().contains(Capability::FLINK_CLIENT));
 }
 
@@ -60,10 +65,10 @@ fn each_overlap_rule_holds() {
         (Overlap::Replace, "1 stopping, 2 overlap", "1 canceled, 2 overlap, 3 active"),
     ] {
         let mut model = Model::new(overlap);
-        (1..=3).for_each(|minute| model.at(minute));
+        (1..=3).for_each(|minute| model.run_at_minute(minute));
         assert_eq!(model.history(), while_active);
         model.end(JobState::Finished);
-        model.at(3);
+        model.run_at_minute(3);
         assert_eq!(model.history(), after_its_end);
     }
 }
@@ -71,24 +76,25 @@ fn each_overlap_rule_holds() {
 #[test]
 fn a_run_blocks_the_next_also_after_its_node_and_its_dispatcher_died() {
     let mut model = Model::new(Overlap::Skip);
-    model.at(1);
+    model.run_at_minute(1);
     model.launch(&model.live()[0].0);
     model.world.kill(&model.node);
     model.world.kill(&model.dispatcher);
     model.dispatcher = model.world.dispatcher("other");
-    model.at(2);
+    model.run_at_minute(2);
     assert_eq!(model.history(), "1 active, 2 overlap");
 }
 
 #[test]
-fn the_spring_change_starts_one_run_on_each_day() {
+fn the_start_of_daylight_saving_time_still_gives_one_run_a_day() {
     for zone in ["America/New_York", "UTC"] {
         let mut model = Model::new(Overlap::Allow);
         let march_13 = 71 * 1440;
         model.now_ms += march_13 * MINUTE;
-        (model.policy.cron, model.policy.time_zone) = ("0 2 * * *".into(), zone.into());
+        model.policy.cron = "0 2 * * *".into();
+        model.policy.time_zone = zone.into();
         model.apply().unwrap();
-        (0..3 * 48).for_each(|half_hour| model.at(march_13 + half_hour * 30));
+        (0..3 * 48).for_each(|half_hour| model.run_at_minute(march_13 + half_hour * 30));
         assert_eq!(model.live().len(), 3, "{zone}: {}", model.history());
     }
 }
@@ -102,27 +108,29 @@ fn catch_up_is_bounded_by_its_runs_and_its_window() {
         (Overlap::Skip, "1h", "1-99 missed, 100 active"),
     ] {
         let mut model = Model::new(overlap);
-        (model.policy.catch_up_runs, model.policy.catch_up_window) = (3, window.parse().unwrap());
+        model.policy.catch_up_runs = 3;
+        model.policy.catch_up_window = window.parse().unwrap();
         model.apply().unwrap();
-        model.at(100);
+        model.run_at_minute(100);
         assert_eq!(model.history(), expected);
         assert!(model.record().problem("s", model.now_ms).unwrap().contains("missed"));
     }
     let mut model = Model::new(Overlap::Skip);
-    (model.policy.cron, model.policy.catch_up_window) = ("@hourly".into(), "10m".parse().unwrap());
+    model.policy.cron = "@hourly".into();
+    model.policy.catch_up_window = "10m".parse().unwrap();
     model.apply().unwrap();
-    model.at(2000 * 60 + 11);
+    model.run_at_minute(2000 * 60 + 11);
     assert_eq!((model.history().as_str(), model.record().history[0].count), ("60-120000 missed", None));
 }
 
 #[test]
 fn a_schedule_has_at_most_fifty_active_runs() {
     let mut model = Model::new(Overlap::Allow);
-    model.world.sparse = 50;
-    (1..=52).for_each(|minute| model.at(minute));
+    model.world.skipped_checks = 50;
+    (1..=52).for_each(|minute| model.run_at_minute(minute));
     assert_eq!(model.live().len(), 50);
     model.end(JobState::Finished);
-    model.at(52);
+    model.run_at_minute(52);
     assert!(model.history().ends_with("50 active, 51 active"));
 }
 
@@ -130,13 +138,13 @@ fn a_schedule_has_at_most_fifty_active_runs() {
 fn a_due_time_waits_while_the_cluster_admits_nothing() {
     let mut model = Model::new(Overlap::Skip);
     model.obstacle = Some("full".into());
-    (1..=2).for_each(|minute| model.at(minute));
+    (1..=2).for_each(|minute| model.run_at_minute(minute));
     assert_eq!(
         (model.record().status(), model.record().history[0].note.as_deref()),
         (ScheduleStatus::Blocked, Some("full"))
     );
     model.obstacle = None;
-    model.at(2);
+    model.run_at_minute(2);
     assert_eq!(
         (model.record().status(), model.history().as_str()),
         (ScheduleStatus::Scheduled, "1 missed, 2 active")
@@ -146,7 +154,7 @@ fn a_due_time_waits_while_the_cluster_admits_nothing() {
 #[test]
 fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
     let mut model = Model::new(Overlap::Skip);
-    model.at(1);
+    model.run_at_minute(1);
     assert!(
         model
             .request(ScheduleChange::Trigger(None))
@@ -159,7 +167,7 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
         let changed =
             model.request_as("again", ScheduleChange::Trigger(Some("2027-01-01T00:01:00Z".into()))).unwrap();
         assert_eq!(changed.trigger_id.unwrap().as_str(), "s-20270101T000100Z-m1");
-        model.at(1);
+        model.run_at_minute(1);
     }
     assert_eq!(
         (model.history().as_str(), model.record().status()),
@@ -167,23 +175,23 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
     );
     for (overlap, expected) in [(Overlap::Queue, "1 active"), (Overlap::Replace, "1 stopping")] {
         let mut model = Model::new(overlap);
-        model.at(1);
+        model.run_at_minute(1);
         model.request(ScheduleChange::Trigger(None)).unwrap();
-        model.at(1);
+        model.run_at_minute(1);
         assert_eq!(model.history(), expected);
         model.end(JobState::Finished);
-        model.at(1);
+        model.run_at_minute(1);
         assert!(model.live()[0].1.trigger.as_str().ends_with("-m1"));
     }
 }
 
 #[test]
-fn a_backfill_runs_only_the_gaps_and_costs_no_due_time() {
+fn a_backfill_runs_only_the_gaps_and_skips_no_regular_due_time() {
     let mut model = Model::new(Overlap::Skip);
-    model.at(1);
+    model.run_at_minute(1);
     model.end(JobState::Finished);
     model.request(ScheduleChange::Pause).unwrap();
-    model.at(3);
+    model.run_at_minute(3);
     model.request(ScheduleChange::Resume).unwrap();
     assert!(model.request(backfill("2026-01-01", "2027-01-01")).unwrap_err().text.contains("more than 1000"));
     assert!(
@@ -194,8 +202,8 @@ fn a_backfill_runs_only_the_gaps_and_costs_no_due_time() {
         model.request(backfill("2027-01-01", "2027-01-01")).unwrap_err().text.contains("still backfilling")
     );
     for minute in [3, 4, 4, 4] {
-        model.at(minute);
-        model.at(4);
+        model.run_at_minute(minute);
+        model.run_at_minute(4);
         model.end(JobState::Finished);
     }
     assert_eq!(model.history(), "1 finished, 2-3 paused, 1 duplicate, 2 finished, 4 finished, 3 finished");
@@ -207,7 +215,7 @@ fn a_schedule_holds_its_package_until_it_is_deleted_even_if_damaged() {
         let mut model = Model::new(Overlap::Skip);
         let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
         model.world.must(|view| packages::remove(view, &removal));
-        model.at(1);
+        model.run_at_minute(1);
         model.end(JobState::Finished);
         if is_damaged {
             model
@@ -229,13 +237,13 @@ async fn a_restore_skips_what_may_have_run_unless_the_schedule_catches_up() {
         model.policy.catch_up_after_restore = catches_up;
         model.apply().unwrap();
         mark_all_restored(&model.world.kv, START + 2 * MINUTE).await.unwrap();
-        model.at(2);
+        model.run_at_minute(2);
         assert_eq!(model.history(), expected);
     }
 }
 
 #[test]
-fn campaign_each_due_time_has_one_run_or_skip_whatever_dies() {
+fn campaign_each_due_time_is_run_or_skipped_exactly_once_despite_crashes() {
     let cases = testkit::campaign_size(12, 60);
     let config =
         Config { cases, rng_seed: RngSeed::Fixed(56), failure_persistence: None, ..Config::default() };
@@ -243,13 +251,13 @@ fn campaign_each_due_time_has_one_run_or_skip_whatever_dies() {
         TestRunner::new(config).run(&(0..4_usize, vec((0..12_u8, 0..200_u64), 50)), |(rule, events)| {
             let overlap = [Overlap::Skip, Overlap::Allow, Overlap::Queue, Overlap::Replace][rule];
             let (mut model, mut handled, mut runs) = (Model::new(overlap), Vec::new(), 0);
-            let mut late = model.plan(START);
+            let mut stale_plan = model.plan(START);
             for (event, seconds) in events {
-                // Each step is that of a dispatcher whose calendar is up to 2 s off.
+                // Each step is taken by a dispatcher whose clock is off by up to 2 s.
                 let clock_ms = model.now_ms + seconds * 20 - 2_000;
                 let plan = match event {
                     0..3 => Some(model.plan(clock_ms)),
-                    3 | 4 => Some(std::mem::replace(&mut late, model.plan(clock_ms))),
+                    3 | 4 => Some(std::mem::replace(&mut stale_plan, model.plan(clock_ms))),
                     _ => None,
                 };
                 let entries = plan
@@ -284,7 +292,7 @@ fn campaign_each_due_time_has_one_run_or_skip_whatever_dies() {
 #[test]
 fn the_stored_form_is_pinned() {
     let mut model = Model::new(Overlap::Queue);
-    model.at(12);
+    model.run_at_minute(12);
     model.request(ScheduleChange::Trigger(None)).unwrap();
     model.request(backfill("2027-01-01", "2027-01-01")).unwrap();
     let stored = include_str!("../../../testdata/schedule.json").trim_end();
@@ -299,11 +307,11 @@ fn a_read_outside_the_scope_is_a_lost_race_only_if_the_record_has_changed() {
     let plan = |model: &Model, class| {
         let planner = || Err::<Plan<()>, _>(Rejection::new(class, "why"));
         unless_stale(&model.world.view(), (&key(), &known), planner)
-            .map(|plan| plan.answer(0))
+            .map(|plan| plan.into_result(0))
             .map_err(|error| error.class)
     };
     assert_eq!(plan(&model, Class::Internal), Err(Class::Internal));
-    model.at(1);
+    model.run_at_minute(1);
     assert_eq!(plan(&model, Class::Internal), Ok(None));
     assert_eq!(plan(&model, Class::Unreadable), Err(Class::Unreadable));
 }

@@ -11,7 +11,7 @@ use records::record::{
 use records::schedules::{self, Advance, Advanced, ScheduleChange, ScheduleChanged, ScheduleRequest};
 use records::{JobId, Plan, Rejection, View, nodes};
 
-use crate::world::{Proc, World, drive_wish, job, spec, stated};
+use crate::world::{Proc, World, drive_request, job, spec, stated};
 
 pub const MINUTE: u64 = 60_000;
 /// 2027-01-01T00:00:00Z.
@@ -23,7 +23,9 @@ pub struct Model {
     pub policy: SchedulePolicy,
     pub run: RunTemplate,
     pub program: PackageRef,
+    /// The reason why the cluster admits no runs, if any.
     pub obstacle: Option<String>,
+    /// False while a dispatcher of an earlier release may advance the schedule again by its own clock.
     pub may_rewind: bool,
     pub dispatcher: Proc,
     pub node: Proc,
@@ -35,15 +37,16 @@ pub fn key() -> ScheduleKey {
 }
 
 impl Model {
-    /// A schedule that is due every minute, from one minute after [`START`].
+    /// Returns a schedule that is due every minute, from one minute after [`START`].
     pub fn new(overlap: Overlap) -> Self {
-        let world = World { sparse: 7, ..World::default() };
+        let world = World { skipped_checks: 7, ..World::default() };
         let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
         let mut record = crate::world::node(&[Role::Jobmaster], 4, &format!("n-{}", node.lease));
         record.advertise(Capability::ENVIRONMENT);
         world.must(|view| nodes::update(view, &node.me, &record));
         let (program, mut policy) = (world.package("p:1", &node, "x"), SchedulePolicy::default());
-        (policy.cron, policy.overlap) = ("* * * * *".into(), overlap);
+        policy.cron = "* * * * *".into();
+        policy.overlap = overlap;
         let spec = spec(&program, 1, RestartStrategy::OnContainerLoss);
         let run =
             RunTemplate::new(stated("d"), Default::default(), spec, Default::default(), "app.jar".into());
@@ -96,7 +99,7 @@ impl Model {
     }
 
     /// Sets the clock to some minutes after [`START`], and takes every step that is due.
-    pub fn at(&mut self, minutes: u64) {
+    pub fn run_at_minute(&mut self, minutes: u64) {
         self.now_ms = START + minutes * MINUTE;
         for _ in 0..200 {
             let plan = self.plan(self.now_ms);
@@ -115,11 +118,11 @@ impl Model {
 
     /// Places a job and starts it, and returns its owner's epoch.
     pub fn launch(&self, id: &JobId) -> i64 {
-        self.world.must(|view| jobs::drive(view, &drive_wish(id)));
+        self.world.must(|view| jobs::drive(view, &drive_request(id)));
         self.world.launch(id, &self.node)
     }
 
-    /// Ends the oldest live job, if there is one. One that is asked to stop is cancelled.
+    /// Ends the oldest live job, if there is one. A job with a cancel request ends as cancelled.
     pub fn end(&self, state: JobState) {
         let Some((id, _)) = self.live().into_iter().next() else { return };
         if self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some() {
@@ -136,13 +139,16 @@ impl Model {
     /// Summarizes the history, with due times in minutes after [`START`].
     pub fn history(&self) -> String {
         let minute = |ms: u64| (ms as i64 - START as i64) / MINUTE as i64;
-        let entries = self.record().history.into_iter().map(|it| {
-            let last =
-                if it.last_due == it.due { String::new() } else { format!("-{}", minute(it.last_due)) };
+        let entries = self.record().history.into_iter().map(|entry| {
+            let last = if entry.last_due == entry.due {
+                String::new()
+            } else {
+                format!("-{}", minute(entry.last_due))
+            };
             format!(
                 "{}{last} {}",
-                minute(it.due),
-                it.reason.map_or(it.outcome.as_str(), |reason| reason.as_str())
+                minute(entry.due),
+                entry.reason.map_or(entry.outcome.as_str(), |reason| reason.as_str())
             )
         });
         entries.collect::<Vec<_>>().join(", ")

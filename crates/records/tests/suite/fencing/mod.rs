@@ -1,4 +1,8 @@
-//! Checks that a job is dead before it loses its owner (P5), and that it outlives restarts and outages (P10).
+//! Tests job fencing in the simulation of `sim`. A job's process must be dead before the job loses its owner (guarantee
+//! P5), and the job must survive process restarts and store outages (P10).
+//!
+//! A node may keep a job running while it renews its lease, or while all its *witnesses* (dispatchers) *promise* not to
+//! evict the job. The job's *fence* names that lease and those witnesses. `records::fencing` describes the protocol.
 
 mod plans;
 mod sim;
@@ -10,7 +14,7 @@ use self::sim::{Bug, NODE, PROCESSES, STORE, Sim, TTL_MS};
 const HALF_AN_HOUR_MS: u64 = 1_800_000;
 const DISPATCHERS: [usize; 3] = [NODE + 1, NODE + 2, NODE + 3];
 
-/// Applies random faults until the job is dead and evicted.
+/// Injects up to twelve rounds of random faults, and stops once the job is evicted.
 fn run_seed(seed: u64, bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = Sim::new(seed, 1 + (seed % 3) as usize, 4 * TTL_MS, bug);
     sim.slow_one_in = [0, 30, 4][(seed / 3 % 3) as usize];
@@ -19,35 +23,36 @@ fn run_seed(seed: u64, bug: Option<Bug>) -> Result<Sim, String> {
         if sim.evicted_ms.is_some() {
             break;
         }
-        for _ in 0..=sim.below(3) {
+        for _ in 0..=sim.random_below(3) {
             inject_fault(&mut sim);
         }
-        let longest_ms = [TTL_MS / 3, TTL_MS, 2 * TTL_MS, 6 * TTL_MS][sim.below(4) as usize];
-        let ms = sim.below(longest_ms);
+        let longest_ms = [TTL_MS / 3, TTL_MS, 2 * TTL_MS, 6 * TTL_MS][sim.random_below(4) as usize];
+        let ms = sim.random_below(longest_ms);
         sim.run(ms)?;
     }
     Ok(sim)
 }
 
 fn inject_fault(sim: &mut Sim) {
-    let (any, other) = (sim.below(PROCESSES as u64) as usize, sim.below(PROCESSES as u64) as usize);
-    let dispatcher = DISPATCHERS[sim.below(3) as usize];
-    match sim.below(14) {
+    let (any, other) =
+        (sim.random_below(PROCESSES as u64) as usize, sim.random_below(PROCESSES as u64) as usize);
+    let dispatcher = DISPATCHERS[sim.random_below(3) as usize];
+    match sim.random_below(14) {
         0..=2 => {
-            sim.cut(&[]);
+            sim.partition(&[]);
             sim.has_quorum = true;
         }
         3 => sim.has_quorum = false,
-        4 => sim.cut(&[STORE]),
+        4 => sim.partition(&[STORE]),
         5 => {
-            let side: Vec<_> = (0..PROCESSES).filter(|_| sim.below(2) == 0).collect();
-            sim.cut(&side);
+            let side: Vec<_> = (0..PROCESSES).filter(|_| sim.random_below(2) == 0).collect();
+            sim.partition(&side);
         }
         6 => sim.links[any][other] = false,
         7 => sim.links[NODE][STORE] = false,
         8 => sim.links[STORE][NODE] = false,
         9 => {
-            let ms = sim.below(2 * TTL_MS);
+            let ms = sim.random_below(2 * TTL_MS);
             sim.freeze(any.max(NODE), ms);
         }
         10 => sim.start(NODE),
@@ -67,36 +72,36 @@ fn campaign_a_job_is_dead_before_it_loses_its_owner() {
     assert!(evictions > seeds / 4, "only {evictions} of {seeds} seeds reached an eviction");
 }
 
-/// A schedule of faults. Its number is a seed, or a time offset that the test varies.
-type Schedule = fn(u64, Option<Bug>) -> Result<Sim, String>;
+/// A fault scenario. Its first argument is a seed, or a time offset that the test varies.
+type Scenario = fn(u64, Option<Bug>) -> Result<Sim, String>;
 
 /// A dispatcher joins, and the node and its old witness are cut off while the node is writing the new fence.
 fn cut_during_a_change(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = with_one_witness(bug)?;
     sim.replace(DISPATCHERS[1]);
     sim.run(offset * 100)?;
-    sim.cut(&[NODE, DISPATCHERS[0]]);
+    sim.partition(&[NODE, DISPATCHERS[0]]);
     sim.run(7 * TTL_MS).map(|()| sim)
 }
 
-/// The node lives on promises, and reaches the store just long enough to add a witness, but not to renew its lease.
+/// The job runs on promises alone. The node reaches the store long enough to add a witness, but not to renew its lease.
 fn change_between_renewals(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = with_one_witness(bug)?;
-    sim.cut(&[NODE, DISPATCHERS[0]]);
+    sim.partition(&[NODE, DISPATCHERS[0]]);
     sim.replace(DISPATCHERS[1]);
     sim.run(TTL_MS * 2 / 3 + offset * 100)?;
-    sim.cut(&[]);
+    sim.partition(&[]);
     sim.run(1_200)?;
-    sim.cut(&[NODE]);
+    sim.partition(&[NODE]);
     sim.run(2 * TTL_MS).map(|()| sim)
 }
 
 /// The witness evicts the job, restarts without the store, and promises again.
 fn promise_after_an_eviction(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = with_one_witness(bug)?;
-    sim.cut(&[NODE]);
+    sim.partition(&[NODE]);
     sim.run(TTL_MS + offset * 100)?;
-    sim.cut(&[STORE]);
+    sim.partition(&[STORE]);
     sim.start(DISPATCHERS[0]);
     sim.run(TTL_MS).map(|()| sim)
 }
@@ -120,14 +125,14 @@ fn races_that_random_faults_seldom_produce_keep_the_job_fenced() {
     }
 }
 
-/// The number that caught a bug last is tried first, which only saves time.
+/// Injects each bug, and checks that some scenario detects it. The number beside each bug is tried first, to save time.
 #[test]
-fn breaking_any_rule_is_caught() {
-    let bugs: [(Bug, Schedule, u64); 11] = [
+fn the_simulation_detects_every_injected_fencing_bug() {
+    let bugs: [(Bug, Scenario, u64); 11] = [
         (Bug::OneWitnessSuffices, run_seed, 0),
         (Bug::PromiseCountsFromItsReceipt, run_seed, 453),
         (Bug::NoOutageTimeout, cut_during_a_change, 0),
-        (Bug::ObeysOnlyTheOldFenceInDoubt, cut_during_a_change, 0),
+        (Bug::ObeysOnlyTheOldFenceDuringAChange, cut_during_a_change, 0),
         (Bug::ChangesFenceWithoutWaiting, change_between_renewals, 0),
         (Bug::EvictsWhileTheLeaseLives, run_seed, 10),
         (Bug::EvictsDespiteItsPromise, run_seed, 22),
@@ -136,23 +141,25 @@ fn breaking_any_rule_is_caught() {
         (Bug::EvictsAChangedKey, run_seed, 240),
         (Bug::GuardAcceptsLateDeadline, promise_after_an_eviction, 0),
     ];
-    for (bug, schedule, likely) in bugs {
+    for (bug, scenario, first_try) in bugs {
         let caught =
-            [likely].into_iter().chain(0..1_000).find(|number| schedule(*number, Some(bug)).is_err());
+            [first_try].into_iter().chain(0..1_000).find(|number| scenario(*number, Some(bug)).is_err());
         let number = caught.unwrap_or_else(|| panic!("no schedule catches {bug:?}"));
         println!("{bug:?} is caught by {number}");
-        assert!(schedule(number, None).is_ok(), "{number} fails without {bug:?} too");
+        assert!(scenario(number, None).is_ok(), "{number} fails without {bug:?} too");
     }
 }
 
+/// Returns a simulation with two dispatchers that has run for two lease TTLs without faults.
 fn settled() -> Sim {
     let mut sim = Sim::new(1, 2, HALF_AN_HOUR_MS, None);
     sim.run(2 * TTL_MS).unwrap();
     sim
 }
 
+/// Heals all faults, and checks that the job is neither killed nor evicted.
 fn assert_survives(mut sim: Sim) {
-    sim.cut(&[]);
+    sim.partition(&[]);
     sim.has_quorum = true;
     sim.run(4 * TTL_MS).unwrap();
     assert_eq!((sim.killed_ms, sim.evicted_ms), (None, None));
@@ -174,7 +181,7 @@ fn a_job_outlives_ten_minutes_without_a_quorum_in_which_every_process_restarts()
 #[test]
 fn a_job_outlives_a_partition_from_the_whole_store_in_which_all_leases_expire() {
     let mut sim = settled();
-    sim.cut(&[STORE]);
+    sim.partition(&[STORE]);
     sim.run(600_000).unwrap();
     assert_survives(sim);
 }
@@ -200,11 +207,11 @@ fn an_outage_ends_a_job_after_the_outage_timeout() {
 }
 
 #[test]
-fn the_job_of_a_node_that_is_cut_off_moves_within_one_lease_or_two_if_it_reaches_the_dispatchers() {
+fn a_partitioned_nodes_job_moves_within_one_lease_or_two_if_the_node_still_reaches_the_dispatchers() {
     for leases in [1, 2] {
         let mut sim = settled();
         if leases == 1 {
-            sim.cut(&[NODE])
+            sim.partition(&[NODE])
         } else {
             sim.links[NODE][STORE] = false
         }
@@ -217,7 +224,7 @@ fn the_job_of_a_node_that_is_cut_off_moves_within_one_lease_or_two_if_it_reaches
 fn dispatchers_that_the_node_never_knew_move_its_job_after_the_outage_timeout() {
     let mut sim = settled();
     sim.kill(NODE);
-    DISPATCHERS.into_iter().for_each(|at| sim.replace(at));
+    DISPATCHERS.into_iter().for_each(|dispatcher| sim.replace(dispatcher));
     sim.run(HALF_AN_HOUR_MS * 98 / 100).unwrap();
     assert_eq!(sim.evicted_ms, None);
     sim.run(HALF_AN_HOUR_MS / 20).unwrap();

@@ -1,4 +1,5 @@
-//! Checks the planners of fences, restarts and maintenance, with all invariants after each transaction.
+//! Tests the planners for job fences, node restarts, cordons and drains. See the parent module for the terms of
+//! fencing.
 
 use std::time::Duration;
 
@@ -15,55 +16,58 @@ use crate::world::{Proc, begin, job, node, trigger};
 
 fn fence(of: &Proc) -> Fence {
     let mut fence = Fence::leased(of.lease, 15_000, 3_000);
-    (fence.witnesses, fence.outage_ms) = (vec![Witness::new("d/1".into(), "http://d".into())], 60_000);
+    fence.witnesses = vec![Witness::new("d/1".into(), "http://d".into())];
+    fence.outage_ms = 60_000;
     fence
 }
 
+/// Starts job 1 with a fence that has one witness. Returns the cluster, the job's node and the owner's epoch.
 fn running() -> (Setup, Proc, i64) {
-    let s = setup(|_| {});
-    let first = s.place().clone();
-    let epoch = s.world.launch(&job(1), &first);
-    s.world.must(|view| set_fence(view, &job(1), epoch, &first.me, &fence(&first)));
-    (s, first, epoch)
+    let cluster = setup(|_| {});
+    let first = cluster.place().clone();
+    let epoch = cluster.world.launch(&job(1), &first);
+    cluster.world.must(|view| set_fence(view, &job(1), epoch, &first.me, &fence(&first)));
+    (cluster, first, epoch)
 }
 
-fn register(s: &Setup, name: &str, boot: &str) -> Proc {
-    let (lease, mut node) = (s.world.kv.grant(Duration::from_secs(15)).id, node(&[Role::Jobmaster], 4, boot));
+fn register(cluster: &Setup, name: &str, boot: &str) -> Proc {
+    let (lease, mut node) =
+        (cluster.world.kv.grant(Duration::from_secs(15)).id, node(&[Role::Jobmaster], 4, boot));
     node.advertise(Capability::CORDON);
     let request = Register { name: name.into(), node, lease };
-    Proc { me: s.world.must(|view| nodes::register(view, &request)), lease }
+    Proc { me: cluster.world.must(|view| nodes::register(view, &request)), lease }
 }
 
 #[test]
 fn a_fenced_job_waits_for_its_eviction_and_is_not_kept() {
-    let (s, first, _) = running();
-    s.world.kill(&first);
-    let view = s.world.view();
+    let (cluster, first, _) = running();
+    cluster.world.kill(&first);
+    let view = cluster.world.view();
     let waiting = jobs::job(&view, &job(1)).unwrap().unwrap();
     assert_eq!((waiting.is_kept, jobs::lost_host(&view, &waiting)), (false, Ok(None)));
     assert!(waiting.waits_for(&view, 0).unwrap().contains("moves after 60 s (node.outage-timeout)"));
     let owner = view.get(&JobOwnerKey::new(&job(1))).unwrap().unwrap();
-    assert!(s.world.must(|view| evict(view, &job(1), &owner)));
-    assert!(!s.world.must(|view| evict(view, &job(1), &owner)));
-    assert_ne!(s.place().me, first.me);
+    assert!(cluster.world.must(|view| evict(view, &job(1), &owner)));
+    assert!(!cluster.world.must(|view| evict(view, &job(1), &owner)));
+    assert_ne!(cluster.place().me, first.me);
 }
 
 #[test]
 fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
-    let (s, first, epoch) = running();
-    s.world.must(|view| jobs::created(view, &job(1), epoch, 1));
-    let owner = || s.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap();
-    let shown = || jobs::job(&s.world.view(), &job(1)).unwrap().unwrap();
+    let (cluster, first, epoch) = running();
+    cluster.world.must(|view| jobs::created(view, &job(1), epoch, 1));
+    let owner = || cluster.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap();
+    let shown = || jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap();
     let read = owner();
-    assert!(!s.world.must(|view| declare_dead(view, &job(1), &read)), "the node is registered");
-    s.world.kill(&first);
+    assert!(!cluster.world.must(|view| declare_dead(view, &job(1), &read)), "the node is registered");
+    cluster.world.kill(&first);
     assert_eq!(shown().state(), JobState::Running);
-    s.world.must(|view| Ok(note_stranded(view, &job(1), &read, 600_000)));
+    cluster.world.must(|view| Ok(note_stranded(view, &job(1), &read, 600_000)));
     assert_eq!(shown().state(), JobState::Restarting);
-    assert!(shown().waits_for(&s.world.view(), 200_000).unwrap().starts_with("moves in 7 min"));
+    assert!(shown().waits_for(&cluster.world.view(), 200_000).unwrap().starts_with("moves in 7 min"));
     let read = owner();
-    assert!(s.world.must(|view| declare_dead(view, &job(1), &read)));
-    assert_ne!(s.place().me, first.me);
+    assert!(cluster.world.must(|view| declare_dead(view, &job(1), &read)));
+    assert_ne!(cluster.place().me, first.me);
 }
 
 #[test]
@@ -81,7 +85,7 @@ fn witnesses_need_not_promise_in_the_same_round() {
 }
 
 #[test]
-fn a_departed_witness_stays_for_a_while_if_the_others_would_die_with_the_node() {
+fn a_departed_witness_is_kept_for_ten_minutes_if_all_others_are_on_the_nodes_own_host() {
     let mut choice = WitnessChoice::after(Vec::new());
     let mut chosen = |hosts: &str, now_ms| {
         let dispatcher = |host| {
@@ -103,36 +107,36 @@ fn a_departed_witness_stays_for_a_while_if_the_others_would_die_with_the_node() 
 
 #[test]
 fn only_a_process_on_the_same_work_directory_takes_an_attempt_over() {
-    let (s, first, epoch) = running();
+    let (cluster, first, epoch) = running();
     let (name, before) =
-        (first.me.node.as_str(), s.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap());
-    s.world.must(|view| nodes::end_registration(view, &first.me));
-    let stranger = register(&s, name, "elsewhere-1");
+        (first.me.node.as_str(), cluster.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap());
+    cluster.world.must(|view| nodes::end_registration(view, &first.me));
+    let stranger = register(&cluster, name, "elsewhere-1");
     let take = |view: &records::View, by: &Proc| set_fence(view, &job(1), epoch, &by.me, &fence(by));
-    assert_eq!(s.world.refused(|view| take(view, &stranger)).class, Class::Fenced);
-    s.world.kill(&stranger);
-    let next = register(&s, name, &format!("{name}-next"));
-    assert_eq!(s.world.refused(|view| take(view, &next)).class, Class::UnitNotReady);
-    let program = s.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().spec.program.clone();
-    s.world.must(|view| packages::begin_use(view, &begin(&program, &job(1), &next)));
-    s.world.must(|view| take(view, &next));
-    s.world.kill(&first);
+    assert_eq!(cluster.world.rejection_of(|view| take(view, &stranger)).class, Class::Fenced);
+    cluster.world.kill(&stranger);
+    let next = register(&cluster, name, &format!("{name}-next"));
+    assert_eq!(cluster.world.rejection_of(|view| take(view, &next)).class, Class::UnitNotReady);
+    let program = cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().spec.program.clone();
+    cluster.world.must(|view| packages::begin_use(view, &begin(&program, &job(1), &next)));
+    cluster.world.must(|view| take(view, &next));
+    cluster.world.kill(&first);
     assert!(
-        !s.world.must(|view| evict(view, &job(1), &before)),
+        !cluster.world.must(|view| evict(view, &job(1), &before)),
         "the eviction was decided before the takeover"
     );
-    assert_eq!(jobs::job(&s.world.view(), &job(1)).unwrap().unwrap().epoch, Some(epoch));
+    assert_eq!(jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap().epoch, Some(epoch));
 }
 
 #[test]
-fn a_reserved_name_goes_to_another_work_directory_only_after_that_lease() {
-    let (s, first, _) = running();
+fn another_work_directory_gets_a_reserved_name_only_after_the_reserving_lease_has_ended() {
+    let (cluster, first, _) = running();
     let name = first.me.node.as_str();
-    s.world.must(|view| nodes::reserve_name(view, &first.me, first.lease));
-    s.world.must(|view| nodes::end_registration(view, &first.me));
+    cluster.world.must(|view| nodes::reserve_name(view, &first.me, first.lease));
+    cluster.world.must(|view| nodes::end_registration(view, &first.me));
     let is_admitted = |boot: &str, ended| {
         let request = Register { name: name.into(), node: node(&[Role::Jobmaster], 4, boot), lease: 0 };
-        nodes::register_unless_reserved(&s.world.view(), &request, ended).is_ok()
+        nodes::register_unless_reserved(&cluster.world.view(), &request, ended).is_ok()
     };
     assert!(is_admitted(&format!("{name}-next"), None));
     assert!(!is_admitted("elsewhere-1", None) && !is_admitted("elsewhere-1", Some(first.lease + 1)));
@@ -141,12 +145,12 @@ fn a_reserved_name_goes_to_another_work_directory_only_after_that_lease() {
 
 #[test]
 fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
-    let s = setup(|_| {});
-    assert!(!s.world.must(|view| nodes::end_registration(view, &s.d.me)));
-    let view = s.world.view();
+    let cluster = setup(|_| {});
+    assert!(!cluster.world.must(|view| nodes::end_registration(view, &cluster.d.me)));
+    let view = cluster.world.view();
     assert_eq!(view.created_at(&RunOwnerKey::new(&trigger("t"))), Ok(None));
-    assert_eq!(view.created_at(&NodeKey::new(&s.d.me.node)), Ok(None));
-    assert!(s.world.kv.keep_alive(s.d.lease));
+    assert_eq!(view.created_at(&NodeKey::new(&cluster.d.me.node)), Ok(None));
+    assert!(cluster.world.kv.keep_alive(cluster.d.lease));
 }
 
 #[test]
@@ -156,41 +160,46 @@ fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
     newer.set_rest_url("d");
     assert_eq!(witnesses([&newer].into_iter()).map(|all| all.len()), Some(1));
     assert_eq!(witnesses([&newer, &older].into_iter()), Some(Vec::new()));
-    let (s, first, epoch) = running();
-    s.world
+    let (cluster, first, epoch) = running();
+    cluster
+        .world
         .must(|view| set_fence(view, &job(1), epoch, &first.me, &Fence::leased(first.lease, 15_000, 3_000)));
-    s.world.kill(&first);
-    assert_eq!(s.world.view().created_at(&JobOwnerKey::new(&job(1))), Ok(None));
+    cluster.world.kill(&first);
+    assert_eq!(cluster.world.view().created_at(&JobOwnerKey::new(&job(1))), Ok(None));
 }
 
 #[test]
-fn a_cordon_keeps_jobs_and_a_deadline_keeps_batch_jobs() {
-    let s = setup(|_| {});
+fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() {
+    let cluster = setup(|_| {});
     assert_eq!(
-        s.world.refused(|view| nodes::cordon(view, "a", 1)).class,
+        cluster.world.rejection_of(|view| nodes::cordon(view, "a", 1)).class,
         Class::WrongState,
-        "it lacks the capability"
+        "node a lacks the cordon capability"
     );
-    register(&s, "c", "c-1");
-    let batch = s.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value;
+    register(&cluster, "c", "c-1");
+    let batch = cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value;
     let mut on_flink = batch.clone();
     on_flink.spec.engine = records::record::Engine::Flink;
+    // When the batch job and the Flink job must leave node c: `None` is never, and `Some(0)` is at once.
     let leave = || {
         [&batch, &on_flink]
-            .map(|job| nodes::leaves_at(&s.world.view(), "c", job).unwrap().map(|at| at.date_ms))
+            .map(|job| nodes::leaves_at(&cluster.world.view(), "c", job).unwrap().map(|at| at.date_ms))
     };
-    s.world.must(|view| nodes::cordon(view, "c", 1));
-    assert_eq!((leave(), nodes::is_draining(&s.world.view(), "c")), ([None, None], Ok(true)));
-    s.world.must(|view| nodes::drain_until(view, "c", 1, 900));
-    s.world.must(|view| nodes::cordon(view, "c", 2));
+    cluster.world.must(|view| nodes::cordon(view, "c", 1));
+    assert_eq!((leave(), nodes::is_draining(&cluster.world.view(), "c")), ([None, None], Ok(true)));
+    cluster.world.must(|view| nodes::drain_until(view, "c", 1, 900));
+    cluster.world.must(|view| nodes::cordon(view, "c", 2));
     assert_eq!(leave(), [Some(900), Some(0)]);
-    s.world.must(|view| nodes::drain(view, "c", 3));
+    cluster.world.must(|view| nodes::drain(view, "c", 3));
     assert_eq!(leave(), [Some(0), Some(0)]);
 
     let at = |date_ms, steady_ms| records::time::Now { date_ms, steady_ms: Some(steady_ms) };
-    s.world.must(|view| nodes::drain_within(view, "c", at(5_000, 100), 900));
-    let must_leave = |now| nodes::must_leave(&s.world.view(), "c", &batch, now);
-    assert!(!must_leave(at(u64::MAX, 999)) && must_leave(at(0, 1_000)), "no date moves the deadline");
+    cluster.world.must(|view| nodes::drain_within(view, "c", at(5_000, 100), 900));
+    let must_leave = |now| nodes::must_leave(&cluster.world.view(), "c", &batch, now);
+    assert!(
+        !must_leave(at(u64::MAX, 999)) && must_leave(at(0, 1_000)),
+        "the deadline follows steady time, not the wall clock"
+    );
 }
 
 #[test]

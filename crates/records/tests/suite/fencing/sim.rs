@@ -1,5 +1,6 @@
-//! Simulates one running job: its guard, its node, the dispatchers and the store, each on a clock of its own, over a network
-//! that delays and drops messages. The permit, the promises and the planners are the product's.
+//! Simulates the fencing of one running job. The actors are the job guard (the supervisor that kills the job at its
+//! deadline), the node, the dispatchers and the store. Each has its own clock, and the network delays and drops
+//! messages. `Permit`, `Promises` and the planners are the real implementations.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
@@ -11,10 +12,10 @@ use records::nodes::{Register, end_registration, register};
 use records::record::{Fence, Node as NodeRecord, PackageRef, Role, Witness};
 use records::{View, nodes, packages};
 
-use crate::world::{Proc, World, admit_wish, begin, drive_wish, job, node};
+use crate::world::{Proc, World, admit_request, begin, drive_request, job, node};
 
 pub const TTL_MS: u64 = 15_000;
-/// The least that a node accepts.
+/// The smallest safety margin that a node accepts.
 const MARGIN_MS: u64 = TTL_MS / 50;
 const STEP_MS: u64 = 100;
 
@@ -23,13 +24,13 @@ pub const STORE: usize = 0;
 pub const NODE: usize = 1;
 pub const PROCESSES: usize = 5;
 
-/// A violation of one rule of `records::fencing`.
+/// An injected bug, which breaks one rule of `records::fencing`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     OneWitnessSuffices,
     PromiseCountsFromItsReceipt,
     NoOutageTimeout,
-    ObeysOnlyTheOldFenceInDoubt,
+    ObeysOnlyTheOldFenceDuringAChange,
     ChangesFenceWithoutWaiting,
     EvictsWhileTheLeaseLives,
     EvictsDespiteItsPromise,
@@ -74,11 +75,11 @@ enum Message {
 /// What a process has in memory.
 #[derive(Default)]
 struct Process {
-    /// Responses to an earlier process are dropped, like those on a closed connection.
+    /// Counts the starts of the process. Responses to an earlier start are dropped, like those on a closed connection.
     boot: u64,
     is_up: bool,
     frozen_until_ms: u64,
-    /// Thousandths of a clock's tick for each real one.
+    /// The speed of its clock, where 1000 is real time.
     rate: u64,
     started_ms: u64,
     session: Option<Proc>,
@@ -98,7 +99,7 @@ pub struct Sim {
     epoch: i64,
     bug: Option<Bug>,
     outage_ms: u64,
-    random: u64,
+    rng_state: u64,
     pub now_ms: u64,
     /// Whether messages from the first process reach the second.
     pub links: [[bool; PROCESSES]; PROCESSES],
@@ -106,14 +107,17 @@ pub struct Sim {
     /// One message in this many is delayed by up to two TTLs. 0 delays none.
     pub slow_one_in: u64,
     processes: Vec<Process>,
-    /// The ids of the dispatchers, which follow their directories.
+    /// The witness id of each dispatcher. It belongs to the work directory, so it survives a restart.
     ids: Vec<String>,
-    /// By the time of delivery: sender, receiver, the boot of whichever is not the server, and the message.
-    flights: BTreeMap<(u64, u64), (usize, usize, u64, Message)>,
-    numbers: u64,
-    lease_time_ms: u64,
+    /// The messages in flight, by delivery time and sequence number: the sender, the receiver, the `boot` of the
+    /// requesting process, and the message.
+    in_flight: BTreeMap<(u64, u64), (usize, usize, u64, Message)>,
+    /// A counter for unique ids and sequence numbers.
+    sequence: u64,
+    /// The store's lease clock, which stops without a quorum. It counts thousandths of a millisecond.
+    lease_time_us: u64,
     expiries: BTreeMap<LeaseId, u64>,
-    /// The handover file, which outlives the node's process.
+    /// The node's permission to run the job. It is stored in the handover file, so it outlives the node's process.
     permit: Permit,
     /// When the guard killed the attempt.
     pub killed_ms: Option<u64>,
@@ -122,11 +126,11 @@ pub struct Sim {
 
 impl Sim {
     pub fn new(seed: u64, dispatchers: usize, outage_ms: u64, bug: Option<Bug>) -> Self {
-        let world = World { sparse: i64::MAX - 1, unguarded: true, ..World::default() };
+        let world = World { skipped_checks: i64::MAX - 1, allows_replay: true, ..World::default() };
         let (owner, admitting) = (world.server("n"), world.dispatcher("admitting"));
         let program = world.package("p:1", &owner, "x");
-        world.admit(&admit_wish("t", 1, &program, &admitting));
-        world.must(|view| records::jobs::drive(view, &drive_wish(&job(1))));
+        world.admit(&admit_request("t", 1, &program, &admitting));
+        world.must(|view| records::jobs::drive(view, &drive_request(&job(1))));
         let epoch = world.launch(&job(1), &owner);
         world.kv.revoke(admitting.lease);
         let mut sim = Self {
@@ -135,23 +139,23 @@ impl Sim {
             epoch,
             bug,
             outage_ms,
-            random: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
+            rng_state: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
             now_ms: 0,
             links: [[true; PROCESSES]; PROCESSES],
             has_quorum: true,
             slow_one_in: 0,
             processes: (0..PROCESSES).map(|_| Process::default()).collect(),
             ids: (0..PROCESSES).map(|at| format!("d{at}")).collect(),
-            flights: BTreeMap::new(),
-            numbers: 0,
-            lease_time_ms: 0,
+            in_flight: BTreeMap::new(),
+            sequence: 0,
+            lease_time_us: 0,
             expiries: BTreeMap::from([(owner.lease, TTL_MS * 1000)]),
             permit: Permit::new(Fence::leased(owner.lease, TTL_MS, MARGIN_MS), 0),
             killed_ms: None,
             evicted_ms: None,
         };
         for at in 0..PROCESSES {
-            sim.processes[at].rate = 995 + 10 * sim.below(2);
+            sim.processes[at].rate = 995 + 10 * sim.random_below(2);
             if at < NODE + 1 + dispatchers {
                 sim.start(at);
             }
@@ -160,14 +164,15 @@ impl Sim {
         sim
     }
 
-    pub fn below(&mut self, limit: u64) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        (self.random >> 8) % limit
+    /// Returns a random number below `limit`.
+    pub fn random_below(&mut self, limit: u64) -> u64 {
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        (self.rng_state >> 8) % limit
     }
 
-    /// Starts a process on its directory, after killing the one that runs there.
+    /// Starts or restarts a process in its existing work directory.
     pub fn start(&mut self, at: usize) {
         let Process { boot, rate, .. } = self.processes[at];
         let (started_ms, promises) = (self.clock(at), Some(Promises::new(self.ids[at].clone())));
@@ -181,8 +186,8 @@ impl Sim {
 
     /// Starts a dispatcher that has never been in the cluster.
     pub fn replace(&mut self, at: usize) {
-        self.numbers += 1;
-        self.ids[at] = format!("d{at}-{}", self.numbers);
+        self.sequence += 1;
+        self.ids[at] = format!("d{at}-{}", self.sequence);
         self.start(at);
     }
 
@@ -190,8 +195,8 @@ impl Sim {
         self.processes[at].frozen_until_ms = self.now_ms + ms;
     }
 
-    /// Drops all messages between `side` and the other processes.
-    pub fn cut(&mut self, side: &[usize]) {
+    /// Partitions `side` from the other processes. An empty `side` heals the network.
+    pub fn partition(&mut self, side: &[usize]) {
         for (from, row) in self.links.iter_mut().enumerate() {
             for (to, link) in row.iter_mut().enumerate() {
                 *link = side.contains(&from) == side.contains(&to);
@@ -199,13 +204,13 @@ impl Sim {
         }
     }
 
-    /// Advances time. The error describes a violation of P5.
+    /// Advances time. Fails if the job still runs after it has lost its owner, which violates P5.
     pub fn run(&mut self, ms: u64) -> Result<(), String> {
         let end_ms = self.now_ms + ms;
         while self.now_ms < end_ms {
             self.now_ms += STEP_MS;
             self.guard();
-            while let Some(entry) = self.flights.first_entry().filter(|it| it.key().0 <= self.now_ms) {
+            while let Some(entry) = self.in_flight.first_entry().filter(|next| next.key().0 <= self.now_ms) {
                 let flight = entry.remove();
                 self.deliver(flight);
             }
@@ -229,12 +234,13 @@ impl Sim {
         self.now_ms * self.processes[at].rate / 1000
     }
 
-    /// The time of a dispatcher's promises.
+    /// Returns the clock that a dispatcher uses for its promises: the time since its start.
     fn uptime(&self, at: usize) -> u64 {
         let skipped_ms = if self.has(Bug::ForgetsPromisesAtStart) { TTL_MS } else { 0 };
         self.clock(at) - self.processes[at].started_ms + skipped_ms
     }
 
+    /// Kills the job once the permit's deadline has passed, as the job guard does.
     fn guard(&mut self) {
         if self.clock(NODE) >= self.permit.deadline_ms() {
             self.killed_ms.get_or_insert(self.now_ms);
@@ -244,11 +250,11 @@ impl Sim {
     }
 
     fn send(&mut self, from: usize, to: usize, boot: u64, message: Message) {
-        let is_slow = self.slow_one_in > 0 && self.below(self.slow_one_in) == 0;
-        let delay_ms = if is_slow { self.below(2 * TTL_MS) } else { 0 };
-        self.numbers += 1;
+        let is_slow = self.slow_one_in > 0 && self.random_below(self.slow_one_in) == 0;
+        let delay_ms = if is_slow { self.random_below(2 * TTL_MS) } else { 0 };
+        self.sequence += 1;
         if self.links[from][to] {
-            self.flights.insert((self.now_ms + delay_ms, self.numbers), (from, to, boot, message));
+            self.in_flight.insert((self.now_ms + delay_ms, self.sequence), (from, to, boot, message));
         }
     }
 
@@ -259,8 +265,8 @@ impl Sim {
     fn deliver(&mut self, (from, to, boot, message): (usize, usize, u64, Message)) {
         let receiver = &self.processes[to];
         if receiver.frozen_until_ms > self.now_ms {
-            self.numbers += 1;
-            self.flights.insert((receiver.frozen_until_ms, self.numbers), (from, to, boot, message));
+            self.sequence += 1;
+            self.in_flight.insert((receiver.frozen_until_ms, self.sequence), (from, to, boot, message));
         } else if to == STORE && self.has_quorum {
             if let Some(response) = self.serve(from, message) {
                 self.send(STORE, from, boot, response);
@@ -284,8 +290,9 @@ impl Sim {
         }
     }
 
+    /// Handles a request in the store, and returns the response, if any.
     fn serve(&mut self, from: usize, message: Message) -> Option<Message> {
-        let expiry = self.lease_time_ms + TTL_MS * 1000;
+        let expiry = self.lease_time_us + TTL_MS * 1000;
         Some(match message {
             Message::Renew { lease, sent_ms } => {
                 let is_alive = self.expiries.get_mut(&lease).map(|at| *at = expiry).is_some();
@@ -320,7 +327,8 @@ impl Sim {
                 if process.session.as_ref().is_some_and(|session| session.lease == lease) {
                     process.renewed_ms = process.renewed_ms.max(sent_ms);
                     if !is_alive {
-                        (process.session, process.change) = (None, None);
+                        process.session = None;
+                        process.change = None;
                     }
                 }
                 if at == NODE && is_alive {
@@ -328,17 +336,19 @@ impl Sim {
                 }
             }
             Message::Registered(session, sent_ms) => {
-                (process.session, process.renewed_ms, process.change) = (Some(session), sent_ms, None);
+                process.session = Some(session);
+                process.renewed_ms = sent_ms;
+                process.change = None;
             }
             Message::Records(view)
                 if process.view.as_ref().is_none_or(|old| old.revision() < view.revision()) =>
             {
                 let live = nodes::live(&view).unwrap();
                 process.witnesses =
-                    witnesses(live.iter().map(|(_, it)| &it.value)).unwrap_or(process.witnesses.clone());
+                    witnesses(live.iter().map(|(_, node)| &node.value)).unwrap_or(process.witnesses.clone());
                 let fence = view.get(&JobOwnerKey::new(&job(1))).unwrap().and_then(|owner| owner.fence());
                 let leases: HashSet<_> =
-                    live.iter().map(|(_, it)| it.lease).chain(fence.map(|it| it.lease)).collect();
+                    live.iter().map(|(_, node)| node.lease).chain(fence.map(|fence| fence.lease)).collect();
                 process.promises.as_mut().unwrap().set_known(leases, uptime_ms);
                 process.view = Some(view);
             }
@@ -364,6 +374,7 @@ impl Sim {
         }
     }
 
+    /// Returns the fence as the node enforces it, which differs only with `Bug::NoOutageTimeout`.
     fn as_obeyed(&self, fence: &Fence) -> Fence {
         let mut obeyed = fence.clone();
         obeyed.outage_ms *= if self.has(Bug::NoOutageTimeout) { 1000 } else { 1 };
@@ -399,8 +410,8 @@ impl Sim {
     }
 
     fn expire_leases(&mut self) {
-        self.lease_time_ms += if self.has_quorum { STEP_MS * self.processes[STORE].rate } else { 0 };
-        let now_ms = self.lease_time_ms;
+        self.lease_time_us += if self.has_quorum { STEP_MS * self.processes[STORE].rate } else { 0 };
+        let now_ms = self.lease_time_us;
         for (lease, _) in self.expiries.clone().into_iter().filter(|(_, at_ms)| *at_ms <= now_ms) {
             self.expiries.remove(&lease);
             self.world.kv.revoke(lease);
@@ -409,18 +420,19 @@ impl Sim {
     }
 
     fn register(&mut self, at: usize) {
-        self.numbers += 1;
+        self.sequence += 1;
         let (name, role) = if at == NODE {
             ("n".to_owned(), Role::Jobmaster)
         } else {
             (self.ids[at].clone(), Role::Dispatcher)
         };
-        let mut record = node(&[role], 4, &format!("{name}-{}", self.numbers));
+        let mut record = node(&[role], 4, &format!("{name}-{}", self.sequence));
         record.set_witness_id(Some(&name));
         record.set_rest_url(&at.to_string());
         self.request(at, STORE, Message::Register(Box::new(record), name, self.clock(at)));
     }
 
+    /// Asks the witnesses for promises on the leases whose renewal is overdue.
     fn ask(&mut self, now_ms: u64) {
         let fences: Vec<Fence> = self.permit.overdue(now_ms).cloned().collect();
         let leases: BTreeSet<_> = fences.iter().map(|fence| fence.lease).collect();
@@ -437,16 +449,17 @@ impl Sim {
     fn change_fence(&mut self, session: &Proc, view: &View) {
         let process = &mut self.processes[NODE];
         let mut wanted = Fence::leased(session.lease, TTL_MS, MARGIN_MS);
-        (wanted.witnesses, wanted.outage_ms) = (process.witnesses.clone(), self.outage_ms);
+        wanted.witnesses = process.witnesses.clone();
+        wanted.outage_ms = self.outage_ms;
         let (renewed_ms, change) = (process.renewed_ms, process.change.clone());
         if change.is_none() && self.permit.fences().eq([&self.as_obeyed(&wanted)]) {
             return;
         }
-        self.numbers += 1;
-        let (fence, number) = self.processes[NODE].change.get_or_insert((wanted, self.numbers)).clone();
+        self.sequence += 1;
+        let (fence, number) = self.processes[NODE].change.get_or_insert((wanted, self.sequence)).clone();
         let obeyed = self.as_obeyed(&fence);
         let may_write = match self.bug {
-            Some(Bug::ObeysOnlyTheOldFenceInDoubt) => self.permit.clone().propose(&obeyed, renewed_ms),
+            Some(Bug::ObeysOnlyTheOldFenceDuringAChange) => self.permit.clone().propose(&obeyed, renewed_ms),
             bug => self.permit.propose(&obeyed, renewed_ms) || bug == Some(Bug::ChangesFenceWithoutWaiting),
         };
         if let Some(Ok(plan)) = may_write.then(|| set_fence(view, &job(1), self.epoch, &session.me, &fence)) {

@@ -8,7 +8,7 @@ use records::index::{NewestFirst, facets};
 use records::keys::{JobIndexKey, JobKey, RunIndexKey, RunKey};
 use records::listing::{Kind, Order, Page, Query, Reader, page};
 use records::record::{IndexEntry, JobState, Phase};
-use records::{Failure, Steps};
+use records::{Failure, TxnBuilder};
 
 use super::workload::Workload;
 use crate::world::{job, trigger};
@@ -42,18 +42,22 @@ fn history(count: u64) -> MemKv {
     let workload = Workload::new(0);
     for at_ms in 1..=count {
         let (id, time, entry) = (job(at_ms.into()), NewestFirst::of(at_ms), IndexEntry::default());
-        (record.trigger, record.admitted_at_ms) = (trigger(&format!("t{at_ms}")), at_ms);
+        record.trigger = trigger(&format!("t{at_ms}"));
+        record.admitted_at_ms = at_ms;
         record.state = if at_ms <= 105 { JobState::Failed } else { JobState::Finished };
-        (run.job, run.accepted_at_ms, run.phase, run.hidden) = (id.clone(), at_ms, Phase::Completed, false);
-        let mut steps = Steps::new().put(&JobKey::new(&id), &record);
+        run.job = id.clone();
+        run.accepted_at_ms = at_ms;
+        run.phase = Phase::Completed;
+        run.hidden = false;
+        let mut txn = TxnBuilder::new().put(&JobKey::new(&id), &record);
         for facet in facets(&record) {
-            steps = steps.put(&JobIndexKey::new(&facet, &time, &id), &entry);
+            txn = txn.put(&JobIndexKey::new(&facet, &time, &id), &entry);
         }
         if at_ms > 100 {
-            steps = steps.put(&RunKey::new(&record.trigger), &run);
-            steps = steps.put(&RunIndexKey::new(&time, &record.trigger), &entry);
+            txn = txn.put(&RunKey::new(&record.trigger), &run);
+            txn = txn.put(&RunIndexKey::new(&time, &record.trigger), &entry);
         }
-        workload.write(steps);
+        workload.write(txn);
     }
     workload.world.kv
 }

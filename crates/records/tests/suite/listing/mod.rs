@@ -1,4 +1,5 @@
-//! Tests the filtered lists: the indexes and the scan against a model, concurrent changes, and the cost of a page.
+//! Tests filtered lists of runs and jobs. Both the index path and the scan path must match a reference model, also
+//! while the records change.
 
 mod cost;
 mod workload;
@@ -13,7 +14,7 @@ use records::keys::{JobKey, RunKey, encode_segment};
 use records::listing::{AllJobs, Filter, Kind, Order, Page, Query, Reader, Row, page};
 use records::ownership::Owned as _;
 use records::record::{Exit, JobState, Phase};
-use records::{Failure, Steps, View};
+use records::{Failure, TxnBuilder, View};
 
 use self::workload::{LABELS, NODES, USERS, Workload};
 
@@ -68,7 +69,7 @@ fn job_matches(filter: &Filter, job: Option<&JobView>) -> bool {
 }
 
 /// Computes a list from all records, without the code under test.
-fn model(view: &View, query: &Query) -> Vec<String> {
+fn expected_ids(view: &View, query: &Query) -> Vec<String> {
     let filter = &query.filter;
     let mut rows = Vec::new();
     if query.kind == Kind::Runs {
@@ -94,11 +95,11 @@ fn model(view: &View, query: &Query) -> Vec<String> {
 
 fn random_query(workload: &mut Workload) -> Query {
     use JobState::{Canceled, Cancelling, Failed, Finished, Initializing, Running};
-    let kind = [Kind::Runs, Kind::Runs, Kind::Jobs][workload.below(3)];
+    let kind = [Kind::Runs, Kind::Runs, Kind::Jobs][workload.random_below(3)];
     let mut query =
         Query::new(kind, workload.sometimes(3, &[Order::Id, Order::Any]).unwrap_or(Order::Newest));
-    query.limit = [1, 3, 7, 1000][workload.below(4)];
-    query.max_examined = [2, 9, 5000][workload.below(3)];
+    query.limit = [1, 3, 7, 1000][workload.random_below(4)];
+    query.max_examined = [2, 9, 5000][workload.random_below(3)];
     let filter = &mut query.filter;
     filter.state = workload.sometimes(3, &[Initializing, Running, Cancelling, Finished, Failed, Canceled]);
     let labels = [workload.sometimes(3, &LABELS), workload.sometimes(6, &LABELS)].into_iter().flatten();
@@ -120,7 +121,7 @@ async fn campaign_the_indexes_and_the_scan_list_the_same_rows() {
             (0..70).for_each(|_| workload.step());
             for _ in 0..12 {
                 let query = random_query(&mut workload);
-                let expected = model(&workload.world.view(), &query);
+                let expected = expected_ids(&workload.world.view(), &query);
                 listed += expected.len();
                 for is_trusted in [true, false] {
                     workload.trust_indexes(is_trusted);
@@ -136,10 +137,10 @@ async fn campaign_the_indexes_and_the_scan_list_the_same_rows() {
     assert!(listed > 300, "the queries matched only {listed} rows");
 }
 
-/// Changes runs and jobs before each read.
-struct Busy(Mutex<Workload>);
+/// A store reader that advances some runs and jobs before each read.
+struct ChangingStore(Mutex<Workload>);
 
-impl Reader for Busy {
+impl Reader for ChangingStore {
     type Error = Failure;
 
     async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
@@ -155,12 +156,16 @@ async fn campaign_a_row_that_ends_during_a_list_is_neither_lost_nor_repeated() {
         let mut workload = Workload::new(seed);
         (0..8).for_each(|_| workload.admit());
         (0..seed % 20).for_each(|_| workload.progress());
-        let mut query = Query::new([Kind::Runs, Kind::Jobs][workload.below(2)], Order::Newest);
-        query.limit = [2, 100][workload.below(2)];
+        let mut query = Query::new([Kind::Runs, Kind::Jobs][workload.random_below(2)], Order::Newest);
+        query.limit = [2, 100][workload.random_below(2)];
         query.set("label", workload.sometimes(2, &["team=a"]).unwrap_or_default()).unwrap();
         workload.trust_indexes(seed % 4 > 0);
-        let expected = model(&workload.world.view(), &query);
-        assert_eq!(list(&Busy(Mutex::new(workload)), &query).await, expected, "seed {seed}, {query:?}");
+        let expected = expected_ids(&workload.world.view(), &query);
+        assert_eq!(
+            list(&ChangingStore(Mutex::new(workload)), &query).await,
+            expected,
+            "seed {seed}, {query:?}"
+        );
     }
 }
 
@@ -192,7 +197,7 @@ async fn an_unreadable_record_is_reported_and_hides_no_other() {
         let found = page(kv, &Query::new(Kind::Runs, order)).await.unwrap();
         assert_eq!(found.rows.len(), rows.len() - 1);
         assert_eq!(found.rows.iter().filter(|row| row.state() == Some("UNREADABLE")).count(), 1);
-        assert_eq!(found.unreadable().into_iter().map(|it| it.key).collect::<Vec<_>>(), damaged);
+        assert_eq!(found.unreadable().into_iter().map(|record| record.key).collect::<Vec<_>>(), damaged);
     }
 }
 
@@ -208,7 +213,7 @@ async fn the_reason_of_a_failure_is_its_root_cause_in_one_line() {
     ] {
         job.value.state = JobState::Failed;
         job.value.exit = Some(Exit { code, signal: None, class: Some("OWNER_LOST".into()), text });
-        workload.write(Steps::new().put::<JobKey>(&key, &job.value));
+        workload.write(TxnBuilder::new().put::<JobKey>(&key, &job.value));
         let found = page(&workload.world.kv, &Query::new(Kind::Jobs, Order::Id)).await.unwrap();
         assert_eq!(found.rows[0].reason(&found.view, 0), Some(expected));
     }

@@ -1,4 +1,5 @@
-//! Tests the placement and the life cycle of Flink applications.
+//! Tests the placement and the life cycle of Flink applications. An application is a JobManager job plus one job for
+//! each TaskManager, and they are placed together.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 use super::read;
 use super::site::{GIB, Site};
 
-/// Nodes with 4 GiB, each with this line of Flink.
+/// Returns a cluster with one 4 GiB node for each of these Flink versions.
 pub fn with_nodes(lines: &[&str]) -> Site {
     let mut site = Site::new(2);
     for (number, line) in lines.iter().enumerate() {
@@ -96,7 +97,7 @@ fn only_empty_task_managers_leave_an_application_that_has_shrunk() {
 }
 
 #[test]
-fn no_process_starts_until_all_fit_and_later_jobs_do_not_pass() {
+fn no_process_starts_until_all_fit_and_later_jobs_do_not_overtake() {
     let mut site = with_nodes(&["2.3"; 2]);
     let other = site.submit("u", 1, json!({ "memory": "3GiB" }));
     site.tick();
@@ -109,7 +110,7 @@ fn no_process_starts_until_all_fit_and_later_jobs_do_not_pass() {
 }
 
 #[test]
-fn an_application_that_can_never_fit_says_so_and_blocks_no_other_job() {
+fn an_application_that_can_never_fit_reports_why_and_blocks_no_other_job() {
     let mut site = with_nodes(&["2.3"; 2]);
     let id = submit(&mut site, 4);
     site.assert_waits(&id, "the nodes are too small");
@@ -118,7 +119,7 @@ fn an_application_that_can_never_fit_says_so_and_blocks_no_other_job() {
 }
 
 #[test]
-fn all_processes_get_one_version() {
+fn all_processes_get_the_same_flink_version() {
     let mut site = with_nodes(&["1.20", "2.3", "1.20", "2.3"]);
     let id = submit(&mut site, 2);
     let (started, version) = (site.tick(), site.record(&id).application().unwrap().version.unwrap());
@@ -152,8 +153,8 @@ fn an_ended_task_manager_is_replaced_and_nothing_outlives_the_application() {
     }
 }
 
-/// Reports that the JobManager was killed without having run its job.
-pub fn kill_job_manager(site: &Site, id: &JobId, class: &str, created: bool) -> AfterFailure {
+/// Reports that a JobManager or TaskManager was killed by signal 9. `created` is true if it had started its job.
+pub fn kill_process(site: &Site, id: &JobId, class: &str, created: bool) -> AfterFailure {
     let epoch = site.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
     let exit = Exit { signal: Some(9), class: Some(class.into()), ..Exit::default() };
     let ending = Ending { state: JobState::Failed, exit, created, retention: 0, now_ms: site.now_ms };
@@ -185,7 +186,7 @@ fn a_dead_task_manager_is_reported_and_returns_to_its_node_until_it_keeps_failin
     let first = site.owner(own);
     assert_eq!(reports(&site), 0);
     for failures in 1..=4 {
-        kill_job_manager(&site, own, "KILLED", true);
+        kill_process(&site, own, "KILLED", true);
         assert!((0..60).any(|_| site.tick().contains(own)));
         assert_eq!(
             (site.owner(own) == first, reports(&site)),
@@ -208,7 +209,7 @@ fn a_job_manager_that_never_starts_its_job_is_replaced_ten_times() {
             (failures, JobState::Initializing, false)
         );
         let class = ["KILLED", "UNRESPONSIVE"][failures as usize % 2];
-        let after = kill_job_manager(&site, &id, class, false);
+        let after = kill_process(&site, &id, class, false);
         assert_eq!(after == AfterFailure::Over(JobState::Failed), failures == 10);
     }
 }
@@ -218,7 +219,7 @@ fn a_crash_of_the_job_manager_is_a_failed_attempt() {
     let mut site = with_nodes(&["2.3"; 2]);
     let id = submit(&mut site, 1);
     site.tick();
-    kill_job_manager(&site, &id, "MAIN_FAILED", true);
+    kill_process(&site, &id, "MAIN_FAILED", true);
     let record = site.record(&id);
     assert!(
         record
@@ -234,7 +235,7 @@ fn a_crash_of_the_job_manager_is_a_failed_attempt() {
 }
 
 #[test]
-fn a_ticket_opens_one_application_until_it_expires() {
+fn a_ui_ticket_is_valid_for_one_application_until_it_expires() {
     let mut site = with_nodes(&[]);
     let key = FlinkApplicationKey { job: submit(&mut site, 1) };
     let record = site.world.view().get(&key).unwrap().unwrap().value;
@@ -249,7 +250,7 @@ fn a_ticket_opens_one_application_until_it_expires() {
 }
 
 #[test]
-fn the_stored_forms_are_read() {
+fn stored_application_records_round_trip() {
     let stored: Value =
         serde_json::from_str(include_str!("../../../testdata/flink-application.json")).unwrap();
     let (job, task_manager) = (read::<Job>(&stored["job"]), read::<Job>(&stored["task-manager"]));

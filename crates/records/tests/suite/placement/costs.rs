@@ -1,4 +1,4 @@
-//! Counts the records that are parsed beside a queue of waiting jobs.
+//! Tests that a queue of waiting jobs does not increase the number of records that the scheduler has to parse.
 
 use meta_client::testing::memo::count_decodes;
 use records::Parsed;
@@ -13,6 +13,7 @@ use super::site::{GIB, Plain, Site};
 
 const WAITING: usize = 40;
 
+/// Submits jobs that no node can run, so that they stay in the queue.
 fn queue(site: &mut Site) {
     for _ in 0..WAITING {
         site.submit("u", 1, json!({ "require": { "gpu": "yes" } }));
@@ -20,7 +21,7 @@ fn queue(site: &mut Site) {
 }
 
 #[test]
-fn the_scheduler_parses_no_job_that_its_process_has_parsed() {
+fn the_scheduler_reuses_the_jobs_that_its_process_has_already_parsed() {
     let mut site = Site::new(1);
     site.start("a", Resources::new(1, GIB, 1000), "x");
     queue(&mut site);

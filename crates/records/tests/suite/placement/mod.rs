@@ -17,12 +17,12 @@ use records::record::{
     Encrypted, Job, JobOwner, JobState, Node, Placed, Quota, Resources, SealedSecrets, Secret, SecretGrant,
 };
 use records::secrets::{self, PutSecret};
-use records::{Class, Steps};
+use records::{Class, TxnBuilder};
 use serde_json::{Value, json};
 
 use self::site::{GIB, Site};
 
-/// One dispatcher, and the node `a` in zone `x`, with 4 GiB and 4 CPUs.
+/// Returns a cluster with one dispatcher and the node `a` in zone `x`, which has 4 GiB and 4 CPUs.
 fn with_slots(slots: u64) -> Site {
     let mut site = Site::new(1);
     site.start("a", Resources::new(slots, 4 * GIB, 4000), "x");
@@ -41,7 +41,7 @@ fn jobs_start_by_priority_and_then_by_age() {
 }
 
 #[test]
-fn a_later_job_passes_a_blocked_one_only_if_it_does_not_delay_it() {
+fn a_later_job_is_backfilled_only_if_it_does_not_delay_a_blocked_one() {
     let mut site = with_slots(4);
     let running = site.submit("u", 2, json!({ "timeLimit": "60s" }));
     site.tick();
@@ -52,7 +52,7 @@ fn a_later_job_passes_a_blocked_one_only_if_it_does_not_delay_it() {
     assert_eq!(
         site.tick(),
         [short.clone(), spare],
-        "one ends in time, and the wide job does not need the other's slot"
+        "the short job ends in time, and the wide job does not need the spare job's slot"
     );
     site.finish(&short);
     let late = site.submit("u", 1, json!({}));
@@ -62,7 +62,7 @@ fn a_later_job_passes_a_blocked_one_only_if_it_does_not_delay_it() {
 }
 
 #[test]
-fn a_drained_job_prefers_a_node_that_has_had_its_reboot() {
+fn a_drained_job_prefers_a_recently_rebooted_node() {
     for (hours_ago, expected) in [(1, "rebooted"), (25, "waiting")] {
         let mut site = with_slots(1);
         let id = site.submit("u", 1, json!({}));
@@ -82,7 +82,7 @@ fn a_drained_job_prefers_a_node_that_has_had_its_reboot() {
 }
 
 #[test]
-fn a_job_that_fits_no_node_says_why_and_blocks_nothing() {
+fn a_job_that_fits_no_node_reports_why_and_blocks_nothing() {
     let mut site = with_slots(2);
     site.start("b", Resources::new(2, GIB, 8000), "y");
     for (options, reason) in [
@@ -112,13 +112,13 @@ fn the_claim_rejects_a_placement_that_would_overcommit() {
     let stored = site.world.view().get(&key).unwrap().unwrap();
     let placed = Some(Placed { node: "a".into(), incarnation: server.me.incarnation, at_ms: 0 });
     let misplaced = Job { placed, ..stored.value.clone() };
-    site.world.kv.apply_txn(Steps::new().put(&key, &misplaced).answer(()).txn()).unwrap();
-    let rejection = site.world.refused(|view| jobs::claim(view, &second, &server.me, server.lease));
+    site.world.kv.apply_txn(TxnBuilder::new().put(&key, &misplaced).returning(()).txn()).unwrap();
+    let rejection = site.world.rejection_of(|view| jobs::claim(view, &second, &server.me, server.lease));
     assert!(rejection.class == Class::NotYet && rejection.text.contains("3GiB"), "{rejection}");
 }
 
 #[test]
-fn the_time_for_a_claim_doubles_with_each_move() {
+fn the_claim_timeout_doubles_with_each_new_placement() {
     let mut site = with_slots(1);
     site.start("b", Resources::new(1, 4 * GIB, 4000), "x");
     let id = site.submit("u", 1, json!({}));
@@ -165,7 +165,7 @@ fn a_time_limit_counts_from_the_first_start_across_a_failover() {
 }
 
 #[test]
-fn no_step_of_the_calendar_moves_a_time_limit() {
+fn a_wall_clock_jump_does_not_change_a_time_limit() {
     for skew_ms in [-86_400_000, 86_400_000] {
         let mut site = with_slots(1);
         let id = site.submit("u", 1, json!({ "timeLimit": "10s" }));
@@ -180,7 +180,7 @@ fn no_step_of_the_calendar_moves_a_time_limit() {
 }
 
 #[test]
-fn a_time_limit_that_an_earlier_release_has_dated_keeps_its_end_unless_that_cannot_be_right() {
+fn a_time_limit_from_an_older_release_keeps_its_deadline_unless_it_is_implausible() {
     for (node_skew_ms, left_ms) in [(0, 900_000), (-1_800_000, 1_200_000), (7_776_000_000, 1_200_000)] {
         let mut site = with_slots(1);
         let id = site.submit("u", 1, json!({ "timeLimit": "20m" }));
@@ -204,7 +204,7 @@ fn a_node_of_an_earlier_release_gets_no_job_with_a_requirement() {
 }
 
 #[test]
-fn each_placement_checks_the_right_to_a_secret_and_seals_its_current_value() {
+fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
     let mut site = with_slots(1);
     let put = |site: &Site, key: &str, value: &str, allowed: &[&str]| {
         let value = Encrypted::new(key.into(), value.into());
@@ -214,7 +214,7 @@ fn each_placement_checks_the_right_to_a_secret_and_seals_its_current_value() {
     };
     let id = site.submit("u", 1, json!({ "secretEnv": { "DB": "db" } }));
     let sealed = |site: &Site| {
-        site.world.view().get(&SealedSecretsKey::new(&id)).unwrap().map(|it| it.values["db"].clone())
+        site.world.view().get(&SealedSecretsKey::new(&id)).unwrap().map(|sealed| sealed.values["db"].clone())
     };
     site.assert_waits(&id, "secret db does not exist");
     put(&site, "k", "one", &[]);
@@ -225,14 +225,14 @@ fn each_placement_checks_the_right_to_a_secret_and_seals_its_current_value() {
     assert_eq!((site.tick().len(), sealed(&site)), (1, Some("three for a".into())));
     put(&site, "k", "four", &["u"]);
     site.start("a", Resources::new(1, GIB, 1000), "x");
-    assert_eq!(sealed(&site), None, "it goes with the node's lease");
+    assert_eq!(sealed(&site), None, "the sealed secret expires with the node's lease");
     assert_eq!((site.tick().len(), sealed(&site)), (1, Some("four for a".into())));
     site.finish(&id);
     assert_eq!((sealed(&site), site.world.view().count(SecretGrantKey::PREFIX)), (None, Ok(0)));
 }
 
 #[test]
-fn a_replaced_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
+fn an_old_secret_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     let mut site = with_slots(1);
     let put = |site: &Site, value: &str| {
         let request =
@@ -241,7 +241,8 @@ fn a_replaced_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     };
     let sweep = |site: &Site| {
         for key in secrets::unused_values(&site.world.view()).unwrap() {
-            site.world.must(|view| Ok(Steps::new().as_in(view, &key).delete(&key).answer(())));
+            site.world
+                .must(|view| Ok(TxnBuilder::new().if_unchanged_since(view, &key).delete(&key).returning(())));
         }
         site.world.view().count(SecretKey::PREFIX).unwrap()
     };
@@ -265,8 +266,10 @@ fn a_replaced_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     assert!(secrets::hidden_values(&site.world.view(), &id, &job, 0, &site::Plain).is_err());
 }
 
+/// When main() submits further jobs, Flink derives their ids by adding one 32-bit offset to both halves of the first
+/// id.
 #[test]
-fn a_further_job_has_the_secrets_of_the_first() {
+fn a_further_job_of_one_main_inherits_the_secrets_of_the_first() {
     let mut site = with_slots(1);
     let id = site.submit("u", 1, json!({}));
     let origin = |high: i64, low: i64| {
@@ -282,7 +285,7 @@ fn a_further_job_has_the_secrets_of_the_first() {
     assert_eq!((origin(1, 2), origin(1 << 31, 1 << 31)), (None, None));
 }
 
-/// Reads a stored record, and checks that writing it gives the same JSON.
+/// Parses a stored record, and checks that it serializes to the same JSON.
 fn read<T: meta_client::Record>(stored: &Value) -> T {
     let record = from_bytes(stored.to_string().as_bytes()).unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&to_bytes(&record)).unwrap(), *stored);
@@ -290,7 +293,7 @@ fn read<T: meta_client::Record>(stored: &Value) -> T {
 }
 
 #[test]
-fn the_stored_forms_are_read() {
+fn stored_scheduling_records_round_trip() {
     let stored: Value = serde_json::from_str(include_str!("../../../testdata/shared-cluster.json")).unwrap();
     let (node, job) = (read::<Node>(&stored["node"]), read::<Job>(&stored["job"]));
     assert_eq!((node.capacity(), &node.labels()["zone"][..]), (Resources::new(1, 4 * GIB, 4000), "x"));
@@ -304,9 +307,9 @@ fn the_stored_forms_are_read() {
 }
 
 #[test]
-fn a_burst_delays_only_its_own_wait_reasons_and_only_while_it_lasts() {
+fn a_burst_of_submissions_delays_only_its_own_wait_reasons_and_only_temporarily() {
     let mut site = Site::new(1);
-    site.world.sparse = 255;
+    site.world.skipped_checks = 255;
     let nowhere = || json!({ "require": { "zone": "none" } });
     let burst: Vec<_> = (0..300).map(|_| site.submit("alice", 1, nowhere())).collect();
     let other = site.submit("bob", 1, nowhere());

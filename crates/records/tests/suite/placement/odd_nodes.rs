@@ -1,4 +1,5 @@
-//! Tests placement beside a node that is alive and cannot start its jobs.
+//! Tests placement when a node is alive but cannot start its jobs. Nodes test themselves and report *faults*, such as a
+//! broken Java. The scheduler also avoids the nodes on which a job has just failed.
 
 use meta_client::record::to_bytes;
 use records::health::{Observed, ReasonKind, odd_hosts};
@@ -38,7 +39,7 @@ fn next_node(site: &mut Site, id: &JobId) -> String {
 }
 
 #[test]
-fn a_job_that_fails_quickly_takes_the_nodes_in_turn_until_an_attempt_lasts() {
+fn a_job_that_fails_quickly_rotates_through_the_nodes_until_an_attempt_runs_long_enough() {
     let mut site = with_slots(&[9, 8, 1]);
     let id = site.submit("u", 1, json!({}));
     for (node, ran_ms) in [("0", 5), ("1", 5), ("2", 5), ("0", 5), ("1", 29_999), ("2", 30_000), ("0", 5)] {
@@ -51,7 +52,7 @@ fn a_job_that_fails_quickly_takes_the_nodes_in_turn_until_an_attempt_lasts() {
         json!([{ "node": "0", "incarnation": site.servers["0"].me.incarnation }])
     );
     let other = site.submit("u", 1, json!({}));
-    assert_eq!(next_node(&mut site, &other), "0", "one job's failures close no node");
+    assert_eq!(next_node(&mut site, &other), "0", "one job's failures do not close the node to other jobs");
 }
 
 #[test]
@@ -59,16 +60,16 @@ fn a_task_manager_leaves_its_node_only_if_it_has_never_registered() {
     let mut site = with_nodes(&["2.3"; 4]);
     let id = submit(&mut site, 1);
     site.tick();
-    let own = &task_managers(&site, &id)[0];
-    let first = site.owner(own).unwrap();
-    site.fail(own, 2_000);
-    assert_eq!(next_node(&mut site, own), first);
-    site.fail(own, 0);
-    assert_ne!(next_node(&mut site, own), first);
+    let task_manager = &task_managers(&site, &id)[0];
+    let first = site.owner(task_manager).unwrap();
+    site.fail(task_manager, 2_000);
+    assert_eq!(next_node(&mut site, task_manager), first);
+    site.fail(task_manager, 0);
+    assert_ne!(next_node(&mut site, task_manager), first);
 }
 
 #[test]
-fn a_failed_test_closes_a_node_only_to_the_jobs_that_need_it() {
+fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     let mut site = with_nodes(&["2.3"]);
     set_java(&site, "n0", Some("/bin/java"));
     report(&site, "n0", &Fault::old_plugin("2.3"), Some("has an old plugin"));
@@ -90,7 +91,7 @@ fn a_failed_test_closes_a_node_only_to_the_jobs_that_need_it() {
 }
 
 #[test]
-fn an_application_with_its_own_java_uses_a_node_with_a_failed_test_last() {
+fn an_application_with_its_own_java_uses_a_faulty_node_only_as_a_last_resort() {
     let mut site = with_nodes(&["2.3"]);
     report(&site, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
     site.configuration.insert("containerized.master.env.JAVA_HOME".into(), "/opt/java".into());
@@ -117,29 +118,33 @@ fn a_broken_node_claims_no_job_that_is_placed_on_it() {
     (0..2).for_each(|dispatcher| site.place(dispatcher, &site.world.view()));
     report(&site, "0", &Fault::JAVA, Some("cannot start Java"));
     let server = &site.servers["0"];
-    let rejection = site.world.refused(|view| jobs::claim(view, &id, &server.me, server.lease));
+    let rejection = site.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
     assert_eq!((rejection.class, &*rejection.text), (Class::NotYet, "node 0 cannot start Java"));
 }
 
 #[test]
-fn a_missing_java_is_odd_only_beside_a_node_that_has_one() {
+fn missing_java_is_reported_only_if_another_node_has_java() {
     let mut site = with_slots(&[9, 1]);
-    let named = |site: &Site| {
+    let reported = |site: &Site| {
         let reasons = odd_hosts(&Observed::default(), &site.world.view()).unwrap();
         Vec::from_iter(reasons.into_iter().map(|reason| (reason.kind, reason.text)))
     };
     set_java(&site, "0", None);
     report(&site, "0", &Fault::JAVA, Some("cannot start Java"));
-    assert_eq!(named(&site), [(ReasonKind::HostFault, "node 0 cannot start Java".to_owned())]);
+    assert_eq!(reported(&site), [(ReasonKind::HostFault, "node 0 cannot start Java".to_owned())]);
     let stored = site.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
     assert_eq!(stored.extra["faults"], json!({ "java": "cannot start Java" }));
     let id = site.submit("u", 1, json!({}));
     assert_eq!(next_node(&mut site, &id), "1");
 
     set_java(&site, "1", None);
-    assert_eq!(named(&site), []);
+    assert_eq!(reported(&site), []);
     let id = site.submit("u", 1, json!({}));
-    assert_eq!(next_node(&mut site, &id), "0", "it is to fail there with a message");
+    assert_eq!(
+        next_node(&mut site, &id),
+        "0",
+        "if no node has Java, the job is placed so that it fails with a clear error"
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
-//! Checks on random clusters that no node or quota is overcommitted, and that every job that fits starts, although small
-//! jobs keep arriving, a node restarts, one of two dispatchers plans on stale views, and a node fails every job.
+//! Checks on random clusters that no node or quota is overcommitted, and that every job that fits starts eventually.
+//! Meanwhile small jobs keep arriving, a node restarts, one of two dispatchers plans on stale views, and a faulty node
+//! may fail every job.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +14,16 @@ use serde_json::json;
 use super::site::{GIB, Site};
 
 const ZONES: [&str; 2] = ["x", "y"];
-const ODD: &str = "odd";
+const FAULTY_NODE: &str = "odd";
 const USERS: [&str; 2] = ["capped", "free"];
 /// The quota of the user `capped`.
 const CAP_CPUS: u64 = 4;
 /// Enough for every job to run twice, one at a time.
 const MAX_TICKS: u64 = 250;
 
+/// A generated job. `arrives` and `lasts` are in ticks.
 #[derive(Debug, Clone)]
-struct Wanted {
+struct TestJob {
     demand: Resources,
     zone: Option<usize>,
     user: usize,
@@ -34,12 +36,13 @@ struct Wanted {
 #[derive(Debug, Clone)]
 struct Case {
     nodes: Vec<(Resources, usize)>,
-    jobs: Vec<Wanted>,
-    /// When the first node restarts, and how many ticks the second dispatcher's view lags.
+    jobs: Vec<TestJob>,
+    /// The tick at which the first node restarts.
     restart_at: u64,
+    /// How many ticks the second dispatcher's view lags behind.
     lag: usize,
     /// True if a further node, which has the most slots, fails every job at once and reports no fault.
-    has_odd_node: bool,
+    has_faulty_node: bool,
 }
 
 fn resources(least: u64) -> impl Strategy<Value = Resources> {
@@ -50,7 +53,7 @@ fn resources(least: u64) -> impl Strategy<Value = Resources> {
 fn cases() -> impl Strategy<Value = Case> {
     let zone = prop::option::weighted(0.3, 0..2_usize);
     let job = (resources(0), zone, 0..2_usize, any::<[bool; 2]>(), 0..8_u64, 1..5_u64).prop_map(
-        |(demand, zone, user, [is_urgent, has_limit], arrives, lasts)| Wanted {
+        |(demand, zone, user, [is_urgent, has_limit], arrives, lasts)| TestJob {
             demand,
             zone,
             user,
@@ -61,14 +64,21 @@ fn cases() -> impl Strategy<Value = Case> {
         },
     );
     (vec((resources(2), 0..2_usize), 1..4), vec(job, 1..10), 0..20_u64, 0..3_usize, any::<bool>()).prop_map(
-        |(nodes, jobs, restart_at, lag, has_odd_node)| Case { nodes, jobs, restart_at, lag, has_odd_node },
+        |(nodes, jobs, restart_at, lag, has_faulty_node)| Case {
+            nodes,
+            jobs,
+            restart_at,
+            lag,
+            has_faulty_node,
+        },
     )
 }
 
-impl Wanted {
-    /// A time limit would count from the start on the odd node, and end the job before its turn.
+impl TestJob {
+    /// Submits the job. It gets no time limit if there is a faulty node, because the limit would count from its first
+    /// start there and expire before the job's turn.
     fn submit(&self, site: &mut Site) -> JobId {
-        let has_limit = self.has_limit && !site.servers.contains_key(ODD);
+        let has_limit = self.has_limit && !site.servers.contains_key(FAULTY_NODE);
         let Resources { slots, memory_bytes, cpu_millis, .. } = self.demand;
         let options = json!({
             "memory": (memory_bytes > 0).then_some(memory_bytes),
@@ -85,8 +95,8 @@ impl Wanted {
     }
 }
 
-/// Checks the running jobs against the test's own figures.
-fn check_load(case: &Case, site: &Site, running: &BTreeMap<JobId, u64>, all: &BTreeMap<JobId, Wanted>) {
+/// Checks that the running jobs exceed neither a node's capacity nor the quota, by the test's own accounting.
+fn check_load(case: &Case, site: &Site, running: &BTreeMap<JobId, u64>, all: &BTreeMap<JobId, TestJob>) {
     let (mut loads, mut charged) = (vec![Resources::default(); case.nodes.len()], 0);
     for id in running.keys() {
         let (job, node) = (&all[id], site.owner(id).unwrap().parse::<usize>().unwrap());
@@ -109,27 +119,28 @@ fn run(case: &Case) {
     };
     (0..case.nodes.len()).for_each(|node| start(&mut site, node));
     site.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
-    if case.has_odd_node {
-        site.start(ODD, Resources::new(8, 4 * GIB, 4000), ZONES[0]);
+    if case.has_faulty_node {
+        site.start(FAULTY_NODE, Resources::new(8, 4 * GIB, 4000), ZONES[0]);
     }
     let (mut all, mut running, mut views) = (BTreeMap::new(), BTreeMap::<JobId, u64>::new(), Vec::new());
     let (mut pending, mut small) = (Vec::new(), Vec::new());
     for tick in 0..MAX_TICKS {
         for job in case.jobs.iter().filter(|job| job.arrives == tick) {
             let fits = case.nodes.iter().any(|node| job.fits(node));
-            // It would restart on the odd node for ever, and keep its user's quota.
-            if !fits && case.has_odd_node {
+            // A job that fits only the faulty node would restart there forever, and use up its user's quota.
+            if !fits && case.has_faulty_node {
                 continue;
             }
             let id = job.submit(&mut site);
             pending.extend(fits.then(|| id.clone()));
             all.insert(id, job.clone());
         }
-        // Small jobs are always waiting, and their ends are staggered, so a node never drains by chance.
-        // A job returns to the odd node instead of reserving a busy one, so beside that node they end.
-        while small.len() < 2 && !(case.has_odd_node && tick > 20) {
+        // Small jobs are always waiting, and they end at different times, so a node never becomes empty by chance. With
+        // a faulty node they stop arriving after tick 20, because a job returns to that node instead of reserving a
+        // busy one.
+        while small.len() < 2 && !(case.has_faulty_node && tick > 20) {
             let (demand, user, lasts) = (Resources::new(1, 0, 0), all.len() % 2, 2 + all.len() as u64 % 3);
-            let job = Wanted {
+            let job = TestJob {
                 demand,
                 zone: None,
                 user,
@@ -152,7 +163,7 @@ fn run(case: &Case) {
         site.place(0, &views[views.len() - 1]);
         site.place(1, &views[(views.len() - 1).saturating_sub(case.lag)]);
         for id in site.claim() {
-            if site.owner(&id).unwrap() == ODD {
+            if site.owner(&id).unwrap() == FAULTY_NODE {
                 site.fail(&id, 0);
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Tests the placement of standby JobManagers, and of the replacements for a drain.
+//! Tests the placement of standby JobManagers, and of the replacement TaskManagers that start before a drain stops the
+//! old ones.
 
 use records::applications::{self, Readiness, Tracker};
 use records::jobs::{self, Release};
@@ -7,16 +8,18 @@ use records::record::{Capability, Job, JobRole};
 use records::{JobId, nodes};
 use serde_json::{Value, json};
 
-use super::applications::{kill_job_manager, reconcile, task_managers, with_nodes};
+use super::applications::{kill_process, reconcile, task_managers, with_nodes};
 use super::read;
 use super::site::Site;
 
+/// Returns a cluster with `count` nodes, in which every process supports standbys and replacements.
 fn upgraded(count: usize) -> Site {
     let site = with_nodes(&vec!["2.3"; count]);
     upgrade(&site);
     site
 }
 
+/// Advertises the capabilities for standbys and replacements on every live process.
 pub fn upgrade(site: &Site) {
     for (id, mut node) in nodes::live(&site.world.view()).unwrap() {
         node.value.advertise(Capability::YIELDING_STANDBYS);
@@ -31,7 +34,7 @@ pub fn epoch(site: &Site, id: &JobId) -> i64 {
     site.world.view().created_at(&JobOwnerKey::new(id)).unwrap().unwrap()
 }
 
-/// Lets the dispatchers take their steps, and every job run that gets a node.
+/// Runs five rounds of the dispatchers, and starts every job that is placed.
 fn settle(site: &mut Site) {
     for _ in 0..5 {
         for (id, due) in Tracker::default().replacements(&site.world.view()).unwrap() {
@@ -45,7 +48,7 @@ fn settle(site: &mut Site) {
     }
 }
 
-/// Its JobManager takes 1600 MiB.
+/// Starts an application with 1 GiB TaskManagers. Its JobManager takes 1600 MiB.
 fn run(site: &mut Site, standby: u32) -> JobId {
     let id = site.submit("u", 1, json!({ "mode": "application", "memory": "1GiB", "standby": standby }));
     settle(site);
@@ -78,7 +81,7 @@ fn a_job_manager_moves_to_its_standby_even_if_the_quota_is_used_up() {
     let node = site.owner(&site.record(&id).standby_job(&id).unwrap()).unwrap();
     assert_ne!(site.owner(&id).unwrap(), node);
     site.set_quota("u", json!({ "memory": "4GiB" }));
-    kill_job_manager(&site, &id, "KILLED", true);
+    kill_process(&site, &id, "KILLED", true);
     settle(&mut site);
     assert_eq!(site.record(&id).placed.unwrap().node, node);
 }
@@ -148,7 +151,7 @@ fn a_job_prefers_a_node_on_which_no_standby_must_end() {
 }
 
 #[test]
-fn a_standby_keeps_its_room_while_its_job_manager_is_being_drained() {
+fn a_standby_keeps_its_capacity_while_its_job_manager_is_being_drained() {
     let mut site = upgraded(2);
     let id = run(&mut site, 1);
     let standby = site.record(&id).standby_job(&id).unwrap();
@@ -170,7 +173,7 @@ fn no_standby_is_added_that_an_earlier_dispatcher_would_remove() {
     node.advertise(Capability::REPLACEMENTS);
     site.world.must(|view| nodes::update(view, &earlier, &node));
     site.set_quota("u", json!({ "memory": "3GiB" }));
-    kill_job_manager(&site, &task_managers(&site, &id)[0], "KILLED", true);
+    kill_process(&site, &task_managers(&site, &id)[0], "KILLED", true);
     site.finish(&site.record(&id).standby_job(&id).unwrap());
     settle(&mut site);
     assert_eq!(site.record(&id).standby_job(&id), None);
@@ -186,7 +189,7 @@ fn a_stale_dispatcher_does_not_cancel_the_standby_of_a_dead_job_manager() {
     let standby = site.record(&id).standby_job(&id).unwrap();
     site.set_quota("u", json!({ "memory": "4GiB" }));
     let stale = site.world.view();
-    kill_job_manager(&site, &id, "KILLED", true);
+    kill_process(&site, &id, "KILLED", true);
     site.place(0, &stale);
     assert!(!is_cancelled(&site, &standby));
 }
@@ -216,7 +219,7 @@ fn a_standby_never_shares_the_node_of_its_job_manager() {
 }
 
 #[test]
-fn nothing_is_replaced_first_beside_a_process_of_an_earlier_release() {
+fn no_standby_or_replacement_starts_while_a_process_of_an_older_release_is_registered() {
     let mut site = upgraded(4);
     site.world.dispatcher("earlier");
     let id = run(&mut site, 1);
@@ -225,7 +228,7 @@ fn nothing_is_replaced_first_beside_a_process_of_an_earlier_release() {
 }
 
 #[test]
-fn a_replacement_takes_the_place_of_a_drained_task_manager() {
+fn a_replacement_succeeds_a_drained_task_manager() {
     let mut site = upgraded(3);
     let id = run(&mut site, 0);
     let old = drain(&mut site, &id);
@@ -242,7 +245,7 @@ fn a_leaving_task_manager_that_crashes_is_reported() {
     let mut site = upgraded(3);
     let id = run(&mut site, 0);
     let old = drain(&mut site, &id);
-    kill_job_manager(&site, &old, "KILLED", true);
+    kill_process(&site, &old, "KILLED", true);
     settle(&mut site);
     assert_eq!(site.world.view().snapshot().scan(format!("/flink-ha/{id}/dead/").as_bytes()).count(), 1);
 }
@@ -259,7 +262,7 @@ fn a_drain_that_becomes_a_cordon_removes_the_replacement() {
 }
 
 #[test]
-fn a_task_manager_without_quota_for_a_replacement_keeps_its_place_in_the_queue() {
+fn a_task_manager_without_quota_for_a_replacement_keeps_its_queue_position() {
     let mut site = upgraded(3);
     site.set_quota("u", json!({ "memory": "3GiB" }));
     let id = run(&mut site, 0);
@@ -293,7 +296,7 @@ fn a_setting_chooses_a_standby_job_manager() {
 }
 
 #[test]
-fn the_stored_forms_are_read() {
+fn stored_standby_and_replacement_records_round_trip() {
     let stored: Value =
         serde_json::from_str(include_str!("../../../testdata/flink-replacements.json")).unwrap();
     let (job, standby) = (read::<Job>(&stored["job"]), read::<Job>(&stored["standby"]));

@@ -1,4 +1,4 @@
-//! Runs schedulers, nodes and a clock over a [`World`].
+//! The fixture of the placement tests: `Site` runs the real schedulers, simulated nodes and a clock over a [`World`].
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use records::time::Now;
 use records::{JobId, View, nodes};
 use serde_json::Value;
 
-use crate::world::{Proc, World, admit_wish, job, node};
+use crate::world::{Proc, World, admit_request, job, node};
 
 pub const GIB: u64 = 1 << 30;
 
@@ -34,23 +34,23 @@ impl Cipher for Plain {
 
 pub struct Site {
     pub world: World,
-    /// The real time, which is also steady time.
+    /// The real time, which is also the cluster's steady (monotonic) time.
     pub now_ms: u64,
-    /// By how much the calendar is ahead of it.
+    /// How far the cluster's wall clock is ahead of the real time.
     pub skew_ms: i64,
     /// The configuration of the next runs.
     pub configuration: BTreeMap<String, String>,
     pub restart: RestartStrategy,
     pub servers: BTreeMap<String, Proc>,
     dispatchers: Vec<(Proc, Scheduler)>,
-    /// Holds the package, and has no slots.
+    /// The package of every job. It is stored on the node `holder`, which has no slots.
     program: PackageRef,
     admitted: u128,
 }
 
 impl Site {
     pub fn new(dispatchers: usize) -> Self {
-        let world = World { sparse: 15, ..World::default() };
+        let world = World { skipped_checks: 15, ..World::default() };
         let program = world.package("p:1", &world.start("holder", &[Role::Jobmaster], 0), "x");
         let dispatchers =
             (0..dispatchers).map(|n| (world.dispatcher(&format!("d{n}")), Scheduler::default()));
@@ -68,14 +68,15 @@ impl Site {
         }
     }
 
-    /// Starts a node. One of the same name dies first.
+    /// Starts a node, after killing any node of the same name.
     pub fn start(&mut self, name: &str, capacity: Resources, zone: &str) {
         self.servers.remove(name).inspect(|old| self.world.kill(old));
         let slots = u32::try_from(capacity.slots).unwrap();
         let server = self.world.start(name, &[Role::Jobmaster], slots);
         let mut record = node(&[Role::Jobmaster], slots, &format!("{name}-{}", server.lease));
         let mut offer = Offer::default();
-        (offer.memory_bytes, offer.cpu_millis) = (capacity.memory_bytes, capacity.cpu_millis);
+        offer.memory_bytes = capacity.memory_bytes;
+        offer.cpu_millis = capacity.cpu_millis;
         record.set_offer(&offer);
         record.started_at_ms = self.now_ms;
         record.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
@@ -83,7 +84,7 @@ impl Site {
         record.advertise(Capability::RESOURCES);
         record.advertise(Capability::SECRETS);
         record.advertise(Capability::STANDBY);
-        // The name of a zone such as `1.20` is also the line of Flink that its nodes have.
+        // A zone name such as `1.20` also gives the node that Flink version.
         if zone.contains('.') {
             let mut capabilities = records::record::Capabilities::default();
             capabilities.insert_flink(zone);
@@ -108,10 +109,11 @@ impl Site {
         self.admitted += 1;
         let (dispatcher, _) = &self.dispatchers[self.admitted as usize % self.dispatchers.len()];
         let mut request =
-            admit_wish(&format!("t{}", self.admitted), self.admitted, &self.program, dispatcher);
+            admit_request(&format!("t{}", self.admitted), self.admitted, &self.program, dispatcher);
         request.options = serde_json::from_value::<RunOptions>(options).unwrap();
-        (request.actor, request.spec.parallelism, request.now_ms) =
-            (Actor::restricted(user), slots, self.now_ms);
+        request.actor = Actor::restricted(user);
+        request.spec.parallelism = slots;
+        request.now_ms = self.now_ms;
         if request.options.is_application() {
             request.spec.engine = records::record::Engine::Flink;
         }
@@ -131,8 +133,8 @@ impl Site {
         assert!(scheduled.skipped.is_empty(), "{:?}", scheduled.skipped);
         let mut fences = Fences::default();
         for planned in scheduled.steps {
-            let fence = planned.quota.as_ref().map(|key| fences.steps(view, key)).unwrap_or_default();
-            let committed = self.world.apply(planned.step.writes.and(fence).answer(()).txn());
+            let fence = planned.quota.as_ref().map(|key| fences.txn(view, key)).unwrap_or_default();
+            let committed = self.world.apply(planned.step.writes.and(fence).returning(()).txn());
             planned.quota.zip(committed).inspect(|(key, revision)| fences.committed(key, *revision));
         }
     }
@@ -214,7 +216,7 @@ impl Site {
         self.world.view().get(&JobOwnerKey::new(id)).unwrap().map(|owner| owner.value.node)
     }
 
-    /// Lets the reasons settle, checks that no job starts, and that the job's reason contains `text`.
+    /// Runs two ticks, and checks that no job starts and that this job's wait reason contains `text`.
     #[track_caller]
     pub fn assert_waits(&mut self, id: &JobId, text: &str) {
         assert_eq!([self.tick(), self.tick()].concat(), []);

@@ -1,7 +1,8 @@
-//! Runs random histories twice on nodes and a quota that are nearly full: with standby JobManagers, and without.
+//! Checks that standby JobManagers never displace a needed process. Each random history runs twice, with and without
+//! standbys, on nodes and a quota that are nearly full.
 //!
 //! The two runs place processes on different nodes, so a lost host may hit different applications. All processes
-//! therefore have one size, and the runs are compared whenever everything runs in the one without standbys.
+//! therefore have the same size, and the runs are compared only when everything is running in the one without standbys.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use records::record::{JobRole, Resources};
 use records::{JobId, nodes};
 use serde_json::json;
 
-use super::applications::{kill_job_manager, reconcile, task_managers};
+use super::applications::{kill_process, reconcile, task_managers};
 use super::replacements::{epoch, upgrade};
 use super::site::{GIB, Site};
 
@@ -25,7 +26,7 @@ const APPLICATIONS: usize = 2;
 /// A job that its node cannot claim is placed again after two ticks.
 const QUIET_TICKS: usize = 3;
 
-/// The number is that of an application or of a node.
+/// A change or a fault. Its number is the index of an application or of a node.
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Upgrade(usize),
@@ -63,7 +64,7 @@ struct Cluster {
 impl Cluster {
     fn new(quota: u32, standby: &str) -> Self {
         let mut site = Site::new(1);
-        site.world.sparse = 63;
+        site.world.skipped_checks = 63;
         site.configuration.insert("jobmanager.standby".into(), standby.into());
         site.configuration.insert("jobmanager.memory.process.size".into(), "1g".into());
         site.set_quota("u", json!({ "memory": format!("{quota}GiB") }));
@@ -112,7 +113,7 @@ impl Cluster {
                 let (job, parallelism) = self.applications[application].clone();
                 let cancel = jobs::Cancel { job, reason: String::new(), retention: 0, now_ms: 0 };
                 world.must(|view| jobs::request_cancel(view, &cancel));
-                // A waiting standby has the time to take what the old job frees.
+                // Give a waiting standby time to take the capacity that the old job frees.
                 self.settle();
                 self.applications[application] = (self.submit(parallelism), parallelism);
             }
@@ -150,7 +151,7 @@ impl Cluster {
 
     fn crash(&self, id: &JobId) {
         if self.site.owner(id).is_some() {
-            kill_job_manager(&self.site, id, "KILLED", true);
+            kill_process(&self.site, id, "KILLED", true);
         }
     }
 
@@ -228,7 +229,7 @@ impl Cluster {
         needed.map(|(key, owner)| (key.job, owner.create_revision)).collect()
     }
 
-    /// Returns each application that has a running standby, with the node of that.
+    /// Returns each application that has a running standby, with the standby's node.
     fn standby_nodes(&self) -> Vec<(JobId, String)> {
         let node = |id: &JobId| self.site.owner(&self.site.record(id).standby_job(id)?);
         self.applications.iter().filter_map(|(id, _)| Some((id.clone(), node(id)?))).collect()
@@ -241,14 +242,15 @@ impl Cluster {
         })
     }
 
-    /// A cordoned node holds whatever happened to be there, so the two runs then differ in their usable capacity.
+    /// Returns true if a node is cordoned. It keeps the processes that it had, so the two runs then differ in usable
+    /// capacity.
     fn has_cordon(&self) -> bool {
         self.site.servers.keys().any(|node| nodes::is_cordoned(&self.site.world.view(), node).unwrap())
     }
 }
 
 #[test]
-fn campaign_whatever_runs_without_standbys_also_runs_with_them() {
+fn campaign_standbys_never_displace_a_needed_process() {
     let config = Config {
         cases: testkit::campaign_size(4, 48),
         rng_seed: RngSeed::Fixed(96),
@@ -266,7 +268,7 @@ fn campaign_whatever_runs_without_standbys_also_runs_with_them() {
             if without.runs_everything() && !without.has_cordon() {
                 prop_assert!(
                     with.runs_everything(),
-                    "a standby has cost a process its place after {event:?}"
+                    "a standby has displaced a needed process after {event:?}"
                 );
             }
         }

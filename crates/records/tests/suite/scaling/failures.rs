@@ -1,10 +1,11 @@
-//! Tests one case for each failure that is known from the autoscaler of Flink's Kubernetes operator.
+//! Tests that the autoscaler avoids the known bugs of the autoscaler in Flink's Kubernetes operator. Each test cites
+//! the upstream report.
 
 use super::model::{Operator, Stream};
 
 /// FLINK-36018.
 #[test]
-fn a_load_that_comes_and_goes_does_not_rescale_the_job_all_day() {
+fn an_oscillating_load_does_not_cause_repeated_rescales() {
     let mut stream = Stream::pipeline(2, 0.0);
     for period in 0..144 {
         stream.rate = [100.0, 20.0][period % 2];
@@ -63,7 +64,7 @@ fn a_job_with_few_or_no_records_shrinks_and_never_grows() {
 
 /// FLINK-31299.
 #[test]
-fn a_source_without_a_lag_is_scaled_by_busy_time_and_a_late_lag_is_no_rise() {
+fn a_source_without_a_lag_metric_scales_by_busy_time_and_a_late_lag_metric_is_not_a_load_increase() {
     let mut stream = Stream::pipeline(1, 100.0);
     stream.run_with(1800, |reading| {
         (reading.vertices[0].lag_records, reading.vertices[0].busy_ms) = (None, None)
@@ -78,7 +79,7 @@ fn a_source_without_a_lag_is_scaled_by_busy_time_and_a_late_lag_is_no_rise() {
 
 /// FLINK-33764.
 #[test]
-fn a_job_that_collects_garbage_asks_for_memory_and_does_not_grow() {
+fn a_job_under_gc_pressure_reports_a_lack_of_memory_and_does_not_grow() {
     let mut stream = Stream::pipeline(4, 50.0);
     stream.operators[1].capacity /= 2.0;
     stream.run_with(3600, |reading| reading.garbage_collection = Some(0.5));
@@ -88,7 +89,7 @@ fn a_job_that_collects_garbage_asks_for_memory_and_does_not_grow() {
 
 /// Pull request 586 of the operator.
 #[test]
-fn a_capacity_that_is_too_high_at_low_load_does_not_make_the_job_swing() {
+fn a_capacity_that_is_overestimated_at_low_load_causes_no_oscillation() {
     for rate in [60.0, 100.0, 150.0] {
         let mut stream = Stream::pipeline(24, rate);
         stream.operators[1].contention = 4.0;

@@ -10,7 +10,7 @@ mod settling;
 use self::model::{Operator, Stream};
 
 #[test]
-fn a_fivefold_rise_takes_at_most_two_steps_and_its_lag_is_gone_in_time() {
+fn a_fivefold_load_increase_takes_at_most_two_rescales_and_its_lag_clears_in_ten_minutes() {
     for offset in 0..6 {
         let mut stream = Stream::pipeline(2, 24.0);
         stream.run(120 + 10 * offset);
@@ -31,16 +31,19 @@ fn a_reason_names_the_lag_the_operator_and_the_change() {
 }
 
 #[test]
-fn campaign_growth_stops_at_a_hot_key_and_goes_on_when_it_is_gone() {
+fn campaign_growth_stops_at_a_hot_key_and_resumes_when_it_is_gone() {
     let cases = [(0.6, 50.0), (0.3, 100.0), (0.9, 25.0)];
     for (hot_share, rate) in cases.into_iter().take(testkit::campaign_size(1, cases.len())) {
         let mut stream = Stream::pipeline(2, rate);
-        (stream.operators[1].hot_share, stream.policy.max_parallelism) = (hot_share, 100);
+        stream.operators[1].hot_share = hot_share;
+        stream.policy.max_parallelism = 100;
         stream.run(26 * 3600);
         assert!(stream.rescales.len() <= 2, "{:?}", stream.rescales);
         assert!(stream.limit().contains("skewed"), "{}", stream.limit());
 
-        (stream.operators[1].hot_share, stream.lag, stream.rate) = (0.0, 0.0, 1000.0);
+        stream.operators[1].hot_share = 0.0;
+        stream.lag = 0.0;
+        stream.rate = 1000.0;
         stream.run(1800);
         assert!(stream.lag < 1.0 && stream.limit().is_empty(), "{:?}", stream.rescales);
     }
@@ -60,7 +63,7 @@ fn growth_stops_at_a_slow_sink_and_leaves_the_other_operators_alone() {
 }
 
 #[test]
-fn an_operator_that_is_fixed_at_one_stays_and_is_named() {
+fn an_operator_with_a_fixed_parallelism_is_not_scaled_and_is_reported_as_the_limit() {
     let mut stream = Stream::pipeline(1, 100.0);
     stream.operators[2].capacity = 40.0;
     stream.fixed.insert("sink".into());
@@ -93,15 +96,17 @@ fn operators_with_a_forward_connection_keep_one_parallelism() {
 #[test]
 fn a_job_does_not_shrink_while_it_works_off_a_lag() {
     let mut stream = Stream::pipeline(4, 5.0);
-    (stream.lag, stream.policy.scale_down_after) = (15_000.0, "30s".parse().unwrap());
+    stream.lag = 15_000.0;
+    stream.policy.scale_down_after = "30s".parse().unwrap();
     stream.run(190);
     assert!(stream.lag > 0.0 && stream.rescales.is_empty(), "{:?}", stream.rescales);
 }
 
 #[test]
-fn a_forecast_for_an_operator_that_is_not_busy_is_no_limit() {
+fn an_operator_that_is_not_yet_busy_is_not_reported_as_a_limit() {
     let mut stream = Stream::pipeline(1, 100.0);
-    (stream.operators[2].capacity, stream.available_slots) = (80.0, 1);
+    stream.operators[2].capacity = 80.0;
+    stream.available_slots = 1;
     stream.fixed.insert("sink".into());
     stream.run(120);
     assert_eq!(stream.limit(), "");

@@ -21,21 +21,22 @@ fn graphs() -> impl Strategy<Value = Vec<Operator>> {
     let parts = select(vec![None, Some(12), Some(128)]);
     let operator =
         (vec(any::<Index>(), 0..3), any::<Index>(), 1..12_u32, parts, 0..2_u8, 0.2..2.0, 0.05..0.8_f64);
-    vec(operator, 1..7).prop_filter_map("its operators take turns, and are too slow together", |all| {
+    vec(operator, 1..7).prop_filter_map("the graph does not keep up with the rate", |all| {
         let mut stream = Stream::new(Vec::new(), RATE);
-        for (at, (inputs, kind, parallelism, parts, sharing_group, selectivity, load)) in
+        for (index, (inputs, kind, parallelism, parts, sharing_group, selectivity, load)) in
             all.into_iter().enumerate()
         {
-            let senders: Vec<_> =
-                (0..at).filter(|at| !matches!(stream.operators[*at].work, Work::Windows(_))).collect();
+            let senders: Vec<_> = (0..index)
+                .filter(|index| !matches!(stream.operators[*index].work, Work::Windows(_)))
+                .collect();
             let inputs: BTreeSet<_> =
-                inputs.iter().filter(|_| at > 0).map(|input| *input.get(&senders)).collect();
-            let (kinds, partitions, key_groups) = match at {
+                inputs.iter().filter(|_| index > 0).map(|input| *input.get(&senders)).collect();
+            let (kinds, partitions, key_groups) = match index {
                 0 => (&SOURCES[..2], parts, None),
                 _ if inputs.is_empty() => (&SOURCES[..], None, None),
                 _ => (&OTHERS[..], None, parts),
             };
-            let base = Operator::new(&at.to_string(), &Vec::from_iter(inputs), 1.0);
+            let base = Operator::new(&index.to_string(), &Vec::from_iter(inputs), 1.0);
             let work = *kind.get(kinds);
             let key_groups = key_groups.or(matches!(work, Work::Timers | Work::Windows(_)).then_some(720));
             stream.operators.push(Operator {
@@ -47,9 +48,10 @@ fn graphs() -> impl Strategy<Value = Vec<Operator>> {
                 selectivity,
                 ..base
             });
-            // The model makes this source catch up with the others, which it has no reason to.
+            // The model makes all sources read in step. Give this one ample capacity, so that it never limits the
+            // others.
             let load = if work == Work::OneSplit { 0.001 } else { load };
-            stream.operators[at].capacity = (RATE / load / stream.limits()[at]).max(0.01);
+            stream.operators[index].capacity = (RATE / load / stream.limits()[index]).max(0.01);
         }
         stream.keeps_up(1.1 * RATE).then_some(stream.operators)
     })
@@ -70,8 +72,9 @@ fn check(test: impl Fn(Stream, usize)) {
             let mut stream = Stream::new(operators, RATE);
             stream.slots_per_step = slots;
             stream.policy.scale_down_after = "5m".parse().unwrap();
-            let is_working =
-                |at: &usize| stream.volumes()[*at] > 0.0 && stream.operators[*at].work != Work::OneSplit;
+            let is_working = |index: &usize| {
+                stream.volumes()[*index] > 0.0 && stream.operators[*index].work != Work::OneSplit
+            };
             let chosen = *chosen.get(&Vec::from_iter((0..stream.operators.len()).filter(is_working)));
             test(stream, chosen);
             Ok(())
@@ -80,7 +83,7 @@ fn check(test: impl Fn(Stream, usize)) {
 }
 
 #[test]
-fn campaign_in_which_a_job_that_kept_up_does_so_again_within_two_decisions() {
+fn campaign_a_job_that_kept_up_recovers_from_a_bad_rescale_within_two_decisions() {
     check(|mut stream, _| {
         let (mut kept_up_after, mut behind_for) = (0, 0);
         for _ in 0..3 * READINGS_PER_HOUR {
@@ -90,7 +93,7 @@ fn campaign_in_which_a_job_that_kept_up_does_so_again_within_two_decisions() {
                 kept_up_after = stream.rescales.len();
             }
             behind_for = if stream.rescales.len() == kept_up_after { 0 } else { behind_for + 10 };
-            // The rescale that made it too slow, and the first of the two decisions.
+            // At most two rescales may leave the job behind: the one that made it too slow, and the first correction.
             assert!(
                 stream.rescales.len() <= kept_up_after + 2 && behind_for <= 600,
                 "{behind_for} s: {:#?}",
@@ -101,32 +104,32 @@ fn campaign_in_which_a_job_that_kept_up_does_so_again_within_two_decisions() {
         stream.run(1800);
         assert!(
             stream.rescales.len() == count && stream.lag < 30.0 * RATE,
-            "it comes to rest: {:#?}",
+            "the autoscaler must settle: {:#?}",
             stream.rescales
         );
     });
 }
 
 #[test]
-fn campaign_in_which_no_growth_is_repeated_that_did_not_help() {
+fn campaign_a_scale_up_that_did_not_help_is_not_repeated() {
     check(|mut stream, limited| {
         stream.operators[limited].shared_limit = 0.7 * RATE * stream.volumes()[limited];
         let first = stream.operators[limited].parallelism;
-        let mut is_known = false;
+        let mut has_tried_growth = false;
         for _ in 0..2 * READINGS_PER_HOUR {
             let before = stream.operators[limited].parallelism;
             stream.run(10);
             let after = stream.operators[limited].parallelism;
-            assert!(!is_known || after <= before, "{:#?}", stream.rescales);
+            assert!(!has_tried_growth || after <= before, "{:#?}", stream.rescales);
             // A smaller growth is lost in the noise, and is judged together with the next.
-            is_known |= 4 * after >= 5 * first;
+            has_tried_growth |= 4 * after >= 5 * first;
         }
         assert!(stream.rescales.len() <= 5, "{:#?}", stream.rescales);
     });
 }
 
 #[test]
-fn campaign_in_which_a_job_keeps_its_size_while_an_operator_is_down() {
+fn campaign_a_job_keeps_its_size_while_an_operator_is_down() {
     check(|mut stream, down| {
         stream.policy.scale_down_after = "10m".parse().unwrap();
         stream.run(480);
@@ -146,7 +149,7 @@ fn campaign_in_which_a_job_keeps_its_size_while_an_operator_is_down() {
 }
 
 #[test]
-fn campaign_in_which_a_healthy_job_gets_no_problem() {
+fn campaign_a_healthy_job_reports_no_problem() {
     check(|mut stream, _| {
         let (mut meter, mut judge) = (Meter::default(), Judge::default());
         for _ in 0..READINGS_PER_HOUR {

@@ -1,8 +1,9 @@
-//! Tests jobs whose busy time does not show their load.
+//! Tests the autoscaler on jobs whose busy time does not show their load, so that it must judge a rescale by its
+//! outcome.
 
 use super::model::{Operator, Stream, Work};
 
-/// A source whose subtasks each fetch 12 records a second.
+/// Returns a job with one source, whose subtasks each fetch 12 records a second and always look idle.
 fn fetching(parallelism: u32, rate: f64) -> Stream {
     Stream::new(
         vec![Operator { parallelism, work: Work::Fetches, ..Operator::new("source", &[], 12.0) }],
@@ -19,14 +20,15 @@ fn a_shrink_after_which_the_lag_grows_is_undone_and_not_repeated() {
 }
 
 #[test]
-fn a_throttled_source_gets_one_trial_and_grows_when_the_limit_is_lifted() {
+fn a_throttled_source_is_scaled_up_once_as_a_trial_and_grows_when_the_throttle_is_lifted() {
     let mut stream = fetching(4, 100.0);
     stream.throttle = 30.0;
     stream.run(20 * 3600);
     assert_eq!(stream.slots(), [8, 4]);
     assert!(stream.limit().contains("more subtasks do not fetch more"), "{}", stream.limit());
 
-    (stream.throttle, stream.lag) = (f64::INFINITY, 0.0);
+    stream.throttle = f64::INFINITY;
+    stream.lag = 0.0;
     stream.run(1200);
     assert!(stream.lag < 1.0, "{:?}", stream.rescales);
 }
@@ -53,7 +55,8 @@ fn a_job_does_not_shrink_while_its_lag_grows() {
 #[test]
 fn a_job_with_a_blocked_sink_keeps_its_size_and_catches_up_afterwards() {
     let mut stream = Stream::pipeline(4, 50.0);
-    (stream.operators[2].capacity, stream.policy.scale_down_after) = (60.0, "1m".parse().unwrap());
+    stream.operators[2].capacity = 60.0;
+    stream.policy.scale_down_after = "1m".parse().unwrap();
     stream.run(300);
     stream.operators[2].shared_limit = 0.0;
     stream.run(300);

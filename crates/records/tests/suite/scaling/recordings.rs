@@ -12,12 +12,13 @@ use super::model::{Operator, Stream, Work};
 
 const KINDS: [&str; 6] = ["quota", "lookups", "timers", "windows", "sink", "bounded"];
 
+/// Returns the readings of a recorded job, each with the name of its phase.
 fn recording(kind: &str) -> Vec<(String, Reading)> {
     let path = format!("{}/testdata/readings/{kind}.jsonl", env!("CARGO_MANIFEST_DIR"));
     std::fs::read_to_string(path).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Returns the outcomes during one phase.
+/// Replays a recording through the autoscaler, and returns its outcomes during one phase.
 fn replay(kind: &str, phase: &str) -> Vec<Outcome> {
     let (policy, fixed, baselines) = (&model(kind).policy, &BTreeSet::new(), &BTreeMap::new());
     let (mut autoscaler, mut outcomes) = (Autoscaler::default(), Vec::new());
@@ -133,7 +134,7 @@ fn an_overloaded_job_grows_where_it_is_limited() {
 }
 
 #[test]
-fn a_sink_that_is_down_is_blocked() {
+fn a_sink_that_is_down_is_reported_as_blocked() {
     let outcomes = replay("sink", "down");
     // The sink was too slow before it went down.
     assert!(outcomes[2..].iter().all(|outcome| outcome.proposal.is_none()));

@@ -1,4 +1,4 @@
-//! Checks on generated graphs that the autoscaler comes to rest, within its limits and with enough capacity.
+//! Checks on generated graphs that the autoscaler converges, within its limits and with enough capacity.
 
 use proptest::collection::vec;
 use proptest::prelude::{Strategy, any};
@@ -11,16 +11,17 @@ fn graphs() -> impl Strategy<Value = Vec<Operator>> {
     let parts = select(vec![None, Some(7), Some(12), Some(128), Some(720)]);
     let operator = (vec(any::<Index>(), 0..3), 5.0..500.0, 0.05..3.0, parts, 1..8_u32, 0..8_u8);
     vec(operator, 1..8).prop_map(|all| {
-        let operator = |(at, (inputs, capacity, selectivity, parts, parallelism, kind)): (
+        let operator = |(index, (inputs, capacity, selectivity, parts, parallelism, kind)): (
             usize,
             (Vec<Index>, _, _, _, u32, _),
         )| {
-            let mut inputs: Vec<_> = inputs.iter().filter(|_| at > 0).map(|input| input.index(at)).collect();
+            let mut inputs: Vec<_> =
+                inputs.iter().filter(|_| index > 0).map(|input| input.index(index)).collect();
             inputs.sort_unstable();
             inputs.dedup();
             let (partitions, key_groups) = if inputs.is_empty() { (parts, None) } else { (None, parts) };
             let hot_share = if kind == 0 && key_groups.is_some() { 0.3 } else { 0.0 };
-            let base = Operator::new(&at.to_string(), &inputs, capacity);
+            let base = Operator::new(&index.to_string(), &inputs, capacity);
             Operator { selectivity, partitions, key_groups, parallelism, hot_share, ..base }
         };
         all.into_iter().enumerate().map(operator).collect()
@@ -28,7 +29,7 @@ fn graphs() -> impl Strategy<Value = Vec<Operator>> {
 }
 
 #[test]
-fn campaign_in_which_it_settles_on_generated_graphs() {
+fn campaign_the_autoscaler_converges_on_generated_graphs() {
     let cases = testkit::campaign_size(10, 150);
     let config =
         Config { cases, rng_seed: RngSeed::Fixed(69), failure_persistence: None, ..Config::default() };
@@ -36,7 +37,9 @@ fn campaign_in_which_it_settles_on_generated_graphs() {
         let mut stream = Stream::new(operators, 0.0);
         stream.policy.scale_down_after = "5m".parse().unwrap();
         for rate in rates {
-            (stream.rate, stream.lag, stream.rescales) = (rate, 0.0, Vec::new());
+            stream.rate = rate;
+            stream.lag = 0.0;
+            stream.rescales = Vec::new();
             stream.run(3 * 3600);
             let count = stream.rescales.len();
             stream.run(1800);
@@ -48,8 +51,9 @@ fn campaign_in_which_it_settles_on_generated_graphs() {
                 stream.lag,
                 stream.rescales
             );
-            let is_allowed =
-                |it: &Operator| it.parallelism <= it.key_groups.or(it.partitions).unwrap_or(24).min(24);
+            let is_allowed = |operator: &Operator| {
+                operator.parallelism <= operator.key_groups.or(operator.partitions).unwrap_or(24).min(24)
+            };
             assert!(stream.operators.iter().all(is_allowed));
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Models a streaming job: each source gets `rate` records a second, and the slowest operator holds up all of them.
-//! `recordings` checks that each kind of operator reports what it does on a real Flink.
+//! Models a streaming job: each source receives `rate` records a second, and the slowest operator backpressures all
+//! sources. `recordings` checks that each kind of operator reports the same metrics as on a real Flink.
 
 mod operator;
 
@@ -13,6 +13,7 @@ use self::operator::Step;
 pub use self::operator::{Operator, Work};
 
 const STEP_SECONDS: u32 = 10;
+/// How long a restart stops the job.
 const PAUSE_SECONDS: f64 = 20.0;
 
 pub struct Stream {
@@ -22,13 +23,14 @@ pub struct Stream {
     /// The most records that a source reads in a second.
     pub throttle: f64,
     pub policy: Autoscale,
+    /// The operators whose parallelism the program has fixed.
     pub fixed: BTreeSet<String>,
     pub slots_per_step: u32,
     pub available_slots: u32,
     /// The slots and the reason of each rescale.
     pub rescales: Vec<(u32, String)>,
     pub outcome: Option<Outcome>,
-    /// A source knows its lag as of its last fetch.
+    /// The lag that a source reports, which is the lag at its last fetch.
     fetched_lag: f64,
     pub baselines: BTreeMap<String, Baseline>,
     autoscaler: Autoscaler,
@@ -58,7 +60,8 @@ impl Stream {
         }
     }
 
-    /// A fast source, a keyed operator of 20 records a second and this parallelism, and a fast sink.
+    /// Returns a job with a fast source, a keyed operator `enrich` with this parallelism, and a fast sink. Each subtask
+    /// of `enrich` processes 20 records a second.
     pub fn pipeline(parallelism: u32, rate: f64) -> Self {
         let enrich = Operator { parallelism, key_groups: Some(720), ..Operator::new("enrich", &[0], 20.0) };
         Self::new(vec![Operator::new("source", &[], 1e5), enrich, Operator::new("sink", &[1], 1e5)], rate)
@@ -68,10 +71,12 @@ impl Stream {
         self.operators.iter().map(|operator| operator.parallelism).collect()
     }
 
+    /// Returns the job's slot count after each rescale so far.
     pub fn slots(&self) -> Vec<u32> {
         self.rescales.iter().map(|(slots, _)| *slots).collect()
     }
 
+    /// Returns the autoscaler's explanation of what limits the job, or an empty string.
     pub fn limit(&self) -> String {
         self.outcome.as_ref().and_then(|outcome| outcome.limit.clone()).unwrap_or_default()
     }
@@ -87,7 +92,7 @@ impl Stream {
         self.run_with(seconds, |_| {});
     }
 
-    /// `distort` changes what Flink reports of each reading.
+    /// Runs the job with the autoscaler. `distort` edits each reading before the autoscaler sees it.
     pub fn run_with(&mut self, seconds: u64, mut distort: impl FnMut(&mut Reading)) {
         let end_ms = self.reading.now_ms + seconds * 1000;
         while self.reading.now_ms < end_ms {
@@ -103,7 +108,10 @@ impl Stream {
             let granted = outcome.proposal.map(|proposal| proposal.within(self.available_slots));
             if let Some(granted) = granted.filter(|granted| granted.changes().next().is_some()) {
                 granted.note_baselines(&mut self.baselines, now_ms);
-                self.operators.iter_mut().zip(&granted.parallelism).for_each(|(it, to)| it.parallelism = *to);
+                self.operators
+                    .iter_mut()
+                    .zip(&granted.parallelism)
+                    .for_each(|(operator, to)| operator.parallelism = *to);
                 self.rescales.push((granted.slots(), granted.reason()));
                 self.restart();
             }
@@ -114,7 +122,8 @@ impl Stream {
     pub fn volumes(&self) -> Vec<f64> {
         let mut volumes: Vec<f64> = Vec::new();
         for operator in &self.operators {
-            let inputs = operator.inputs.iter().map(|at| volumes[*at] * self.operators[*at].selectivity);
+            let inputs =
+                operator.inputs.iter().map(|index| volumes[*index] * self.operators[*index].selectivity);
             volumes.push(if operator.inputs.is_empty() && operator.work != Work::Ended {
                 1.0
             } else {
@@ -124,7 +133,7 @@ impl Stream {
         volumes
     }
 
-    /// Returns the records a second that each operator lets the sources read.
+    /// Returns, for each operator, the highest source rate that it can sustain.
     pub fn limits(&self) -> Vec<f64> {
         let limit = |(operator, volume): (&Operator, f64)| {
             if volume > 0.0 { operator.throughput() / volume } else { f64::INFINITY }
@@ -165,10 +174,12 @@ impl Stream {
         self.reading.now_ms += 1000;
         let second = self.reading.now_ms / 1000;
         let (mut read, mut slowest) = (self.throttle.min(self.rate + self.lag), None);
-        for (at, operator) in self.operators.iter().enumerate().filter(|(at, _)| volumes[*at] > 0.0) {
-            let limit = operator.intake(second) / volumes[at];
+        for (index, operator) in self.operators.iter().enumerate().filter(|(index, _)| volumes[*index] > 0.0)
+        {
+            let limit = operator.intake(second) / volumes[index];
             if limit < read {
-                (read, slowest) = (limit, Some(at));
+                read = limit;
+                slowest = Some(index);
             }
         }
         self.lag += self.rate - read;
@@ -177,12 +188,14 @@ impl Stream {
         }
         // All sources read in step, as if their watermarks were aligned. The wait shows as backpressure on the others.
         let mut is_held_up: Vec<_> = (0..steps.len())
-            .map(|at| slowest.is_some_and(|slowest| slowest != at) && self.operators[at].inputs.is_empty())
+            .map(|index| {
+                slowest.is_some_and(|slowest| slowest != index) && self.operators[index].inputs.is_empty()
+            })
             .collect();
-        for (at, operator) in self.operators.iter_mut().enumerate().rev() {
-            let busy = operator.process(read * volumes[at], second, &mut steps[at]);
-            steps[at].backpressured += if is_held_up[at] { 1.0 - busy } else { 0.0 };
-            if is_held_up[at] || slowest == Some(at) {
+        for (index, operator) in self.operators.iter_mut().enumerate().rev() {
+            let busy = operator.process(read * volumes[index], second, &mut steps[index]);
+            steps[index].backpressured += if is_held_up[index] { 1.0 - busy } else { 0.0 };
+            if is_held_up[index] || slowest == Some(index) {
                 operator.inputs.iter().for_each(|input| is_held_up[*input] = true);
             }
         }

@@ -1,14 +1,15 @@
-//! Models one operator: how many records it takes, and what Flink reports of that.
+//! Models one operator: how many records it processes, and which metrics Flink reports for it.
 
 use records::progress::VertexReading;
 
 use super::STEP_SECONDS;
 
-/// The busy time of a task that only passes records on.
+/// The busy share of a task that only forwards records.
 const LOOKS_IDLE: f64 = 0.02;
-/// The records that a task can be sent while it takes none.
+/// The number of records that fit into a task's network buffers while it reads none.
 const NETWORK_BUFFERS: f64 = 70.0;
-/// The waves in which overloaded timers let records in: their length in seconds, and their height.
+/// A task that is overloaded by timers reads its input in waves. These are their period in seconds and their relative
+/// amplitude.
 const WAVE: (u64, f64) = (34, 0.4);
 
 /// Where an operator works, which decides what Flink reports as its busy time.
@@ -41,7 +42,7 @@ pub struct Operator {
     pub key_groups: Option<u32>,
     pub partitions: Option<u32>,
     pub is_forward: bool,
-    /// The share of the records that has one key.
+    /// The share of the records that belongs to one hot key.
     pub hot_share: f64,
     /// The records a second that all subtasks together can process.
     pub shared_limit: f64,
@@ -49,9 +50,11 @@ pub struct Operator {
     pub contention: f64,
     pub work: Work,
     pub sharing_group: u8,
-    /// The records in its network buffers, in its open windows, and in those that are firing.
+    /// The records in its network buffers.
     pub buffered: f64,
+    /// The records in its open windows.
     pub collected: f64,
+    /// The records in the windows that are firing.
     pub firing: f64,
     /// True if it has taken all the records that it could in the last second.
     pub is_saturated: bool,

@@ -1,4 +1,5 @@
-//! One random step, and the calm after the storm in which everything must come to an end.
+//! Drives the simulation: picks each random step, and at the end stops injecting faults and checks that all work
+//! completes.
 
 use records::keys::{
     CopyKey, JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey,
@@ -9,16 +10,18 @@ use records::{Plan, Rejection, View};
 use crate::sim::{DISPATCHERS, Effect, SERVERS, Sim};
 use crate::world::Proc;
 
-/// Rounds after which nothing may be left to do, once everybody lives and nothing is lost any more.
-const CALM_ROUNDS: usize = 60;
+/// The usual number of rounds in which all work completes after the faults stop. `settle` fails after four times as
+/// many.
+const SETTLE_ROUNDS: usize = 60;
 
 impl Sim {
+    /// Takes one random action on jobs, packages or processes.
     pub fn step(&mut self) {
-        match self.roll(40) {
+        match self.random_below(40) {
             0 | 1 | 12 => self.create(),
             2..=5 => self.submit(),
             6 => self.delete_or_cancel(),
-            7 => match self.roll(4) {
+            7 => match self.random_below(4) {
                 0 => self.remove_package(),
                 1 | 2 => self.drain_node(),
                 _ => self.stop_node(),
@@ -28,13 +31,13 @@ impl Sim {
                 self.server_down_or_up(name);
             }
             9 => {
-                let name = DISPATCHERS[self.roll(2)];
-                if self.roll(3) == 0 { self.crash(name) } else { self.boot_if_down(name) }
+                let name = DISPATCHERS[self.random_below(2)];
+                if self.random_below(3) == 0 { self.crash(name) } else { self.boot_if_down(name) }
             }
-            10 => self.pass(),
-            11 | 13 => self.arrive(),
-            15 => match self.roll(4) {
-                0 => self.break_off(),
+            10 => self.advance_time(),
+            11 | 13 => self.deliver_delayed(),
+            15 => match self.random_below(4) {
+                0 => self.abort_create(),
                 1 => self.lose_server(),
                 2 => self.drain_running(),
                 _ => self.sweep(),
@@ -50,68 +53,70 @@ impl Sim {
     }
 
     fn delete_or_cancel(&mut self) {
-        match self.roll(3) {
+        match self.random_below(3) {
             0 => self.delete_run(),
             1 => self.cancel_job(),
             _ => self.cancel_waiting(),
         }
     }
 
-    /// A node that runs what is kept is away until its lease ran out, or was started anew; some jobs are not waited for.
-    fn cut_off_kept(&mut self) {
+    /// Partitions or crashes a node, preferably one with a kept job, and restarts it after its lease expires. A job
+    /// that waits for it is sometimes force-cancelled.
+    fn partition_node_with_kept_job(&mut self) {
         let name = self.some_server();
-        if self.roll(4) == 0 {
+        if self.random_below(4) == 0 {
             self.crash(name)
         } else {
-            self.cut_off(name)
+            self.partition(name)
         }
-        self.pass();
-        self.pass();
-        if self.roll(4) == 0 {
+        self.advance_time();
+        self.advance_time();
+        if self.random_below(4) == 0 {
             self.cancel_waiting();
         }
         self.boot_if_down(name);
     }
 
-    /// A server dies, and what it had is cleared away before it is back.
+    /// Crashes a node, expires its lease, and reconciles its packages before it returns.
     fn lose_server(&mut self) {
         let name = self.some_server();
         self.crash(name);
-        self.pass();
-        self.pass();
+        self.advance_time();
+        self.advance_time();
         for _ in 0..3 {
             self.reconcile();
         }
     }
 
-    /// Any, or one that runs something that is kept.
+    /// Returns a node that runs a job with `OnLostStore::Keep`, or a random node if there is none.
     fn some_server(&mut self) -> &'static str {
-        let any = SERVERS[self.roll(3)];
+        let any = SERVERS[self.random_below(3)];
         let view = self.world.view();
         let job = |job| view.get(&JobKey::new(job)).unwrap();
         let is_kept = |id| job(id).is_some_and(|job| job.spec.on_lost_store == OnLostStore::Keep);
-        let kept = self.mains.iter().find(|(id, main)| main.over.is_none() && is_kept(id));
-        let keeps = kept.and_then(|(_, main)| SERVERS.into_iter().find(|name| *name == main.node.node));
-        keeps.unwrap_or(any)
+        let kept = self.mains.iter().find(|(id, main)| main.exit_state.is_none() && is_kept(id));
+        let keeper = kept.and_then(|(_, main)| SERVERS.into_iter().find(|name| *name == main.node.node));
+        keeper.unwrap_or(any)
     }
 
     fn server_down_or_up(&mut self, name: &'static str) {
-        match self.roll(6) {
+        match self.random_below(6) {
             0 => self.crash(name),
-            1 => self.cut_off(name),
+            1 => self.partition(name),
             _ => return self.boot_if_down(name),
         }
-        // Some are back as soon as their lease ran out, and some are not waited for.
-        match self.roll(3) {
+        // Some nodes return as soon as their lease has expired. Sometimes a job that waits for the node is
+        // force-cancelled first.
+        match self.random_below(3) {
             0 => {
-                self.pass();
-                self.pass();
+                self.advance_time();
+                self.advance_time();
                 self.cancel_waiting();
                 self.boot_if_down(name);
             }
             1 => {
-                self.pass();
-                self.pass();
+                self.advance_time();
+                self.advance_time();
                 self.boot_if_down(name);
             }
             _ => {}
@@ -125,9 +130,9 @@ impl Sim {
     }
 
     fn work_step(&mut self) {
-        match self.roll(9) {
+        match self.random_below(9) {
             0 => self.coordinate(),
-            1 | 2 => self.tend(),
+            1 | 2 => self.sync_copy(),
             3 => self.reconcile(),
             4 => self.drive_run(),
             5 => self.drive_job(),
@@ -137,20 +142,20 @@ impl Sim {
         self.reap();
     }
 
-    /// Sends a plan at once and knows its outcome.
-    pub fn send_now<T>(&mut self, what: &'static str, from: &Proc, plan: Result<Plan<T>, Rejection>) {
-        let calm = std::mem::replace(&mut self.calm, true);
-        self.send(what, from, plan, Effect::None);
-        self.calm = calm;
+    /// Sends a plan without any fault: it is applied at once, and the response arrives.
+    pub fn send_now<T>(&mut self, planner: &'static str, from: &Proc, plan: Result<Plan<T>, Rejection>) {
+        let faults_disabled = std::mem::replace(&mut self.faults_disabled, true);
+        self.send(planner, from, plan, Effect::None);
+        self.faults_disabled = faults_disabled;
     }
 
-    /// Packages above all: every operation on them, crashes of everybody, and the jobs that run on them.
+    /// Like `step`, but weighted towards package operations. Also checks the copy records against the disks.
     pub fn package_step(&mut self) {
-        match self.roll(48) {
+        match self.random_below(48) {
             0 | 1 => self.create(),
             2 => self.register(),
-            3 if self.roll(8) == 0 => self.lay_files("b:1"),
-            3 | 4 if self.roll(2) == 0 => self.create(),
+            3 if self.random_below(8) == 0 => self.put_user_files("b:1"),
+            3 | 4 if self.random_below(2) == 0 => self.create(),
             3..=5 => self.remove_package(),
             6..=8 => self.submit(),
             9 => self.delete_or_cancel(),
@@ -158,15 +163,15 @@ impl Sim {
                 let name = self.some_server();
                 self.server_down_or_up(name);
             }
-            13 if self.roll(2) == 0 => {
-                let name = DISPATCHERS[self.roll(2)];
-                if self.roll(3) == 0 { self.crash(name) } else { self.boot_if_down(name) }
+            13 if self.random_below(2) == 0 => {
+                let name = DISPATCHERS[self.random_below(2)];
+                if self.random_below(3) == 0 { self.crash(name) } else { self.boot_if_down(name) }
             }
-            13 | 14 => self.pass(),
-            15 | 16 => self.arrive(),
+            13 | 14 => self.advance_time(),
+            15 | 16 => self.deliver_delayed(),
             17 => self.damage(),
             18..=23 => self.coordinate(),
-            24..=33 => self.tend(),
+            24..=33 => self.sync_copy(),
             34..=36 => self.reconcile(),
             37 => self.drive_run(),
             38 | 39 => self.drive_job(),
@@ -180,9 +185,10 @@ impl Sim {
         }
     }
 
-    /// Everybody lives, nothing is lost: all that is in progress comes to an end, and nothing is left behind.
-    pub fn calm_down(&mut self) {
-        self.calm = true;
+    /// Restarts all processes and stops losing messages. Panics unless all work in progress completes and leaves
+    /// nothing behind.
+    pub fn settle(&mut self) {
+        self.faults_disabled = true;
         self.end_drains();
         for name in SERVERS {
             let me = self.procs[name].clone().map(|proc| proc.me);
@@ -191,49 +197,49 @@ impl Sim {
             }
         }
         for name in SERVERS.iter().chain(&DISPATCHERS) {
-            self.pass();
-            self.pass();
+            self.advance_time();
+            self.advance_time();
             self.boot_if_down(name);
         }
-        while !self.flights.is_empty() {
-            self.arrive();
+        while !self.in_flight.is_empty() {
+            self.deliver_delayed();
         }
-        // One that was under way.
+        // A delayed transaction may have started another drain.
         self.end_drains();
-        self.world.sparse = 7;
+        self.world.skipped_checks = 7;
         // A job whose restart budget resets ends only by chance, which can take several restarts.
-        for round in 0..4 * CALM_ROUNDS {
-            // Users move away what is in the way of a package.
-            if round == CALM_ROUNDS / 3 {
-                self.disk.retain(|_, place| place.op.is_some());
+        for round in 0..4 * SETTLE_ROUNDS {
+            // Users remove their files that block a package's directory.
+            if round == SETTLE_ROUNDS / 3 {
+                self.disk.retain(|_, dir| dir.op.is_some());
             }
-            if round < CALM_ROUNDS / 3 && self.roll(4) == 0 {
-                self.cut_off_kept();
+            if round < SETTLE_ROUNDS / 3 && self.random_below(4) == 0 {
+                self.partition_node_with_kept_job();
             }
-            // In a storm few main()s live long enough to be told.
-            match self.roll(8) {
-                0 if round < CALM_ROUNDS / 3 => self.cancel_running(),
-                1 if round < CALM_ROUNDS / 3 => self.drain_running(),
+            // While faults are injected, few jobs run long enough to be cancelled or drained, so cover that here.
+            match self.random_below(8) {
+                0 if round < SETTLE_ROUNDS / 3 => self.cancel_running(),
+                1 if round < SETTLE_ROUNDS / 3 => self.drain_running(),
                 _ => {}
             }
             self.round();
-            if unsettled(&self.world.view()).is_empty() && self.left_over().is_empty() {
-                let wrong = records::invariants(&self.world.view());
-                assert!(wrong.is_empty(), "{wrong:#?}\n{:#?}", self.log);
+            if unsettled(&self.world.view()).is_empty() && self.disk_problems().is_empty() {
+                let violations = records::invariants(&self.world.view());
+                assert!(violations.is_empty(), "{violations:#?}\n{:#?}", self.log);
                 return;
             }
         }
-        let left = (unsettled(&self.world.view()), self.left_over());
-        panic!("still going on: {left:#?}\n{:#?}", self.log);
+        let left = (unsettled(&self.world.view()), self.disk_problems());
+        panic!("the cluster did not settle: {left:#?}\n{:#?}", self.log);
     }
 
-    /// Everybody does what there is to do.
+    /// Lets every process do its pending work once.
     fn round(&mut self) {
         for name in SERVERS {
-            let node = self.procs[name].clone().expect("everybody lives");
-            self.forget(&node);
+            let node = self.procs[name].clone().expect("all nodes are running");
+            self.discard_orphans(&node);
             for (key, _) in self.world.view().all::<UnitKey>().unwrap() {
-                for step in [Self::tend_one, Self::coordinate_one, Self::reconcile_one] {
+                for step in [Self::sync_copy_of, Self::coordinate_one, Self::reconcile_one] {
                     let view = self.world.view();
                     if let Some(found) = view.get(&key).unwrap() {
                         step(self, &view, &node, &key.unit, &found);
@@ -253,36 +259,36 @@ impl Sim {
         self.check_copies();
     }
 
-    /// What is on disk and belongs to nothing, and what is not where it is to be.
-    fn left_over(&self) -> Vec<String> {
+    /// Lists the files on disk that are orphaned, damaged or unconfirmed, and the copies that are missing.
+    fn disk_problems(&self) -> Vec<String> {
         let view = self.world.view();
         let units = view.all::<UnitKey>().unwrap();
         let known =
             |at: &records::UnitId, op| units.iter().find(|(key, unit)| key.unit == *at && unit.op == op);
         let mut left = Vec::new();
-        for ((node, unit), place) in &self.disk {
-            let Some(op) = &place.op else { continue };
-            if known(unit, op.as_str()).is_none() || place.damaged || (place.adopted && !place.confirmed) {
-                left.push(format!("{unit} on {node}: {place:?}"));
+        for ((node, unit), dir) in &self.disk {
+            let Some(op) = &dir.op else { continue };
+            if known(unit, op.as_str()).is_none() || dir.damaged || (dir.adopted && !dir.confirmed) {
+                left.push(format!("{unit} on {node}: {dir:?}"));
             }
         }
         for (key, found) in &units {
             for node in &found.targets {
-                let says = view.get(&CopyKey::new(&key.unit, node)).unwrap();
-                let in_the_way = self.place(node, &key.unit).is_some_and(|place| place.op.is_none());
-                if says.is_none_or(|row| row.state != CopyState::Present) && !in_the_way {
-                    left.push(format!("{} is not on {node}: {:?}", key.unit, self.place(node, &key.unit)));
+                let copy = view.get(&CopyKey::new(&key.unit, node)).unwrap();
+                let in_the_way = self.dir(node, &key.unit).is_some_and(|dir| dir.op.is_none());
+                if copy.is_none_or(|copy| copy.state != CopyState::Present) && !in_the_way {
+                    left.push(format!("{} is not on {node}: {:?}", key.unit, self.dir(node, &key.unit)));
                 }
             }
-            if self.true_copies(&key.unit, found) == 0 {
-                left.push(format!("{} is nowhere", key.unit));
+            if self.intact_copies(&key.unit, found) == 0 {
+                left.push(format!("{} has no intact copy", key.unit));
             }
         }
         left
     }
 }
 
-/// What is in progress.
+/// Lists the records of unfinished work, and the records that finished work should have deleted.
 fn unsettled(view: &View) -> Vec<String> {
     let mut left = Vec::new();
     for (key, run) in view.all::<RunKey>().unwrap() {
