@@ -1,4 +1,4 @@
-//! A cluster in process: start, stop, restart, damage; every wait is bounded.
+//! Helpers that start, stop and restart the replicas of an in-process cluster. Every wait has a timeout.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use tokio::sync::watch;
 
 use crate::cut_net::CutNet;
 
-/// Bound of every wait.
-pub const SOON: Duration = Duration::from_secs(30);
+/// The timeout of every wait and request that is expected to succeed.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct RealClock(Instant);
 
@@ -39,7 +39,7 @@ impl Rng for RealRng {
     }
 }
 
-/// The real world.
+/// Returns the production clock, randomness, disk, network and threads.
 pub fn seams() -> Seams {
     Seams {
         clock: Arc::new(RealClock(Instant::now())),
@@ -50,23 +50,24 @@ pub fn seams() -> Seams {
     }
 }
 
-/// One replica.
+/// A replica's configuration, and its handle while it runs.
 pub struct Node {
     pub options: RaftOptions,
     pub join: JoinOptions,
     pub seams: Seams,
     pub handle: Option<RaftHandle>,
+    /// The peer port, bound in advance so that no other test takes it. The next start consumes it.
     port: Option<Box<dyn Listener>>,
 }
 
-/// All replicas, and the directories they live in.
+/// The replicas of a test, and the temporary directory that holds their data directories.
 pub struct Cluster {
     pub nodes: Vec<Node>,
     dir: TempDir,
 }
 
-/// Short times, for tests that wait for elections.
-pub fn quick() -> Timing {
+/// Returns short heartbeat and election timeouts, so that elections finish quickly.
+pub fn fast_timing() -> Timing {
     Timing {
         heartbeat: Duration::from_millis(50),
         election_min: Duration::from_millis(250),
@@ -75,15 +76,15 @@ pub fn quick() -> Timing {
     }
 }
 
-/// A disk in memory for one replica; checkpoints go through it too.
+/// Stores the replica's log and checkpoints on an in-memory disk.
 pub fn on_mem_disk(node: &mut Node, disk: MemDisk) {
     node.seams.disk = Arc::new(disk);
     node.options.checkpoints.kind = CheckpointKind::Disk;
     node.options.wal = WalOptions { segment_bytes: 64 * 1024, prewrite_bytes: 0, ..WalOptions::default() };
 }
 
-/// A log that is purged and checkpointed after a few entries.
-pub fn tiny(options: &mut RaftOptions) {
+/// Makes the replica write a checkpoint and purge its log after a few entries.
+pub fn small_log(options: &mut RaftOptions) {
     options.checkpoints =
         CheckpointOptions { min_log_bytes: 8 * 1024, kind: CheckpointKind::Sled, ..Default::default() };
     options.wal = WalOptions {
@@ -95,7 +96,7 @@ pub fn tiny(options: &mut RaftOptions) {
 }
 
 impl Cluster {
-    /// `n` replicas with open ports, none started.
+    /// Configures `n` replicas and binds their ports, but does not start them.
     pub async fn prepare(n: usize, adjust: impl Fn(&mut RaftOptions)) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -125,7 +126,7 @@ impl Cluster {
                 initial: initial.clone(),
                 force_new_cluster: false,
                 max_learners: 1,
-                timing: quick(),
+                timing: fast_timing(),
                 checkpoints: CheckpointOptions::default(),
                 proposer: Default::default(),
                 // A replica allocates two segments, and about 40 replicas run at once.
@@ -137,16 +138,16 @@ impl Cluster {
         Self { nodes: nodes.collect(), dir }
     }
 
-    /// `n` replicas that form a cluster and serve.
+    /// Starts `n` replicas and waits until they have formed a cluster and serve requests.
     pub async fn start(n: usize, adjust: impl Fn(&mut RaftOptions)) -> Self {
         let mut cluster = Self::prepare(n, adjust).await;
         futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-        cluster.serving().await;
+        cluster.wait_until_serving().await;
         cluster
     }
 
-    /// A replica that is none of the founders, with an open port and an empty directory; not started.
-    pub async fn newcomer(&mut self, name: &str) -> &mut Node {
+    /// Configures one more replica, with a bound port and an empty directory. Neither starts it nor makes it a member.
+    pub async fn add_node(&mut self, name: &str) -> &mut Node {
         let port = TcpNet.bind(&format!("{}:0", testkit::own_address())).await.unwrap();
         let mut options = self.nodes[0].options.clone();
         options.node_name = name.into();
@@ -161,11 +162,11 @@ impl Cluster {
             handle: None,
             port: Some(port),
         });
-        self.nodes.last_mut().expect("it was just added")
+        self.nodes.last_mut().expect("the node was just added")
     }
 
-    /// Waits until all that run serve.
-    pub async fn serving(&self) {
+    /// Waits until every running replica serves requests.
+    pub async fn wait_until_serving(&self) {
         for node in &self.nodes {
             if let Some(handle) = &node.handle {
                 wait_for(handle, |status| status.serving).await;
@@ -173,19 +174,19 @@ impl Cluster {
         }
     }
 
-    /// The handle of replica `i`.
+    /// Returns the handle of replica `i`, which must be running.
     pub fn at(&self, i: usize) -> &RaftHandle {
-        self.nodes[i].handle.as_ref().expect("it runs")
+        self.nodes[i].handle.as_ref().expect("the replica is running")
     }
 
-    /// The replica that leads, as those that run agree.
+    /// Waits until all running replicas agree on a running leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let running: Vec<usize> = (0..self.nodes.len()).filter(|i| self.nodes[*i].handle.is_some()).collect();
         let found = async {
-            let mut told: Vec<_> = running.iter().map(|i| self.at(*i).status()).collect();
+            let mut receivers: Vec<_> = running.iter().map(|i| self.at(*i).status()).collect();
             loop {
                 let views: Vec<RaftStatus> =
-                    told.iter_mut().map(|status| status.borrow_and_update().clone()).collect();
+                    receivers.iter_mut().map(|status| status.borrow_and_update().clone()).collect();
                 let leader = views[0].leader;
                 if let Some(leader) = leader
                     && views.iter().all(|view| view.leader == Some(leader))
@@ -193,13 +194,13 @@ impl Cluster {
                 {
                     return running[at];
                 }
-                news(&mut told).await;
+                any_changed(&mut receivers).await;
             }
         };
-        tokio::time::timeout(SOON, found).await.expect("a leader in time")
+        tokio::time::timeout(TIMEOUT, found).await.expect("the replicas agree on a leader in time")
     }
 
-    /// Stops everything.
+    /// Stops all replicas.
     pub async fn stop(&mut self) {
         for node in &mut self.nodes {
             node.stop().await;
@@ -208,49 +209,49 @@ impl Cluster {
 }
 
 impl Node {
-    /// Starts it.
+    /// Starts the replica, and panics if that fails.
     pub async fn start(&mut self) {
-        self.try_start().await.expect("it starts");
+        self.try_start().await.expect("the replica starts");
     }
 
-    /// Starts it, or says why not.
+    /// Starts the replica, or returns the startup error.
     pub async fn try_start(&mut self) -> Result<(), StartError> {
         self.try_start_with(Arc::new(NoHook)).await
     }
 
-    /// Starts it with a hook.
+    /// Starts the replica with a hook that observes the applied entries.
     pub async fn start_with(&mut self, hook: Arc<dyn ApplyHook>) {
-        self.try_start_with(hook).await.expect("it starts");
+        self.try_start_with(hook).await.expect("the replica starts");
     }
 
     async fn try_start_with(&mut self, hook: Arc<dyn ApplyHook>) -> Result<(), StartError> {
         let port = match self.port.take() {
             Some(port) => port,
-            None => TcpNet.bind(&self.options.peer_addr).await.expect("its own port is free again"),
+            None => TcpNet.bind(&self.options.peer_addr).await.expect("the replica's port is free again"),
         };
         let mut startup = Startup::new(self.options.clone(), self.seams.clone(), port, hook);
         startup.join = self.join;
         let starting = start_member(startup);
-        let handle = tokio::time::timeout(SOON, starting).await.expect("it starts in time")?;
+        let handle = tokio::time::timeout(TIMEOUT, starting).await.expect("the replica starts in time")?;
         self.handle = Some(handle);
         Ok(())
     }
 
-    /// A second process on the same directory.
-    pub async fn try_start_beside(&self) -> Result<RaftHandle, StartError> {
+    /// Tries to start a second replica on this replica's data directory.
+    pub async fn try_start_duplicate(&self) -> Result<RaftHandle, StartError> {
         let port = TcpNet.bind("127.0.0.1:0").await.unwrap();
         start_member(Startup::new(self.options.clone(), self.seams.clone(), port, Arc::new(NoHook))).await
     }
 
-    /// Puts it behind a network that can be cut. Before it starts.
-    pub async fn behind_cut_net(&mut self) -> CutNet {
-        self.behind(CutNet::new()).await
+    /// Gives the replica a network that the test can cut. Call it before the replica starts.
+    pub async fn use_cut_net(&mut self) -> CutNet {
+        self.use_net(CutNet::new()).await
     }
 
-    /// Puts it behind this network. Before it starts.
-    pub async fn behind<N: Net + Clone>(&mut self, net: N) -> N {
+    /// Makes the replica use `net`, and returns `net`. Call it before the replica starts.
+    pub async fn use_net<N: Net + Clone>(&mut self, net: N) -> N {
         self.port = None;
-        self.port = Some(net.bind(&self.options.peer_addr).await.expect("its own port is free again"));
+        self.port = Some(net.bind(&self.options.peer_addr).await.expect("the replica's port is free again"));
         self.seams.net = Arc::new(net.clone());
         net
     }
@@ -260,93 +261,95 @@ impl Node {
         self.port = None;
     }
 
-    /// Stops it.
+    /// Shuts the replica down if it is running.
     pub async fn stop(&mut self) {
         if let Some(handle) = self.handle.take() {
             handle.shutdown().await;
         }
     }
 
-    /// Takes a directory of it away, everything if `name` is empty. Nothing may be written there after `stop`.
-    pub fn lose(&self, name: &str) {
+    /// Deletes the subdirectory `name`, or the whole data directory if `name` is empty. This can fail if the replica
+    /// still writes there after `stop`, which would be a bug.
+    pub fn remove_dir(&self, name: &str) {
         let directory = self.path(name);
         std::fs::remove_dir_all(&directory)
             .unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     }
 
-    /// A directory of it.
+    /// Returns the path of `name` in the replica's data directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.options.data_dir.join(name)
     }
 }
 
-/// Waits until a replica's status is as wanted.
+/// Waits until the replica's status satisfies `wanted`, and returns that status.
 pub async fn wait_for(handle: &RaftHandle, wanted: impl Fn(&RaftStatus) -> bool) -> RaftStatus {
     let mut status = handle.status();
-    let found = tokio::time::timeout(SOON, status.wait_for(|status| wanted(status))).await;
+    let found = tokio::time::timeout(TIMEOUT, status.wait_for(|status| wanted(status))).await;
     match found {
-        Ok(found) => found.expect("it runs").clone(),
-        Err(_) => panic!("not in time: {:?}", handle.status().borrow()),
+        Ok(found) => found.expect("the replica is running").clone(),
+        Err(_) => panic!("timed out waiting for a status; the last was {:?}", handle.status().borrow()),
     }
 }
 
-/// Waits until a replica's state has the cluster's description, which a leader writes some time after it began to serve.
-pub async fn described(handle: &RaftHandle) {
+/// Waits until the replica has applied the cluster info (id, name and current feature level). The leader writes it
+/// shortly after it starts to serve.
+pub async fn wait_for_cluster_info(handle: &RaftHandle) {
     let mut applied = handle.applied();
-    let described = async {
+    let has_info = async {
         while handle.core().read().cluster().is_none_or(|cluster| cluster.feature_level < FEATURE_LEVEL) {
             applied.changed().await.expect("the replica runs");
         }
     };
-    tokio::time::timeout(SOON, described).await.expect("the cluster is described in the state");
+    tokio::time::timeout(TIMEOUT, has_info).await.expect("the replica applies the cluster info in time");
 }
 
-/// A put.
+/// Builds a put command.
 pub fn put(key: impl Into<String>, value: impl Into<String>) -> Command {
     let (key, value) = (key.into().into_bytes().into(), value.into().into_bytes().into());
     Command::Put(PutRequest { key, value, ..PutRequest::default() })
 }
 
-/// Puts and expects success.
+/// Puts a key and asserts that the put succeeds.
 pub async fn write(handle: &RaftHandle, key: &str, value: &str) -> Outcome {
-    let outcome = handle.propose(&put(key, value), SOON).await.expect("it is written");
+    let outcome = handle.propose(&put(key, value), TIMEOUT).await.expect("the put commits");
     assert!(outcome.result.is_ok(), "{outcome:?}");
     outcome
 }
 
-/// Puts and reports.
+/// Puts the value "v" and returns the outcome or the error.
 pub async fn try_write(handle: &RaftHandle, key: &str, timeout: Duration) -> Result<Outcome, ProposeError> {
     handle.propose(&put(key, "v"), timeout).await
 }
 
-/// A linearizable read.
+/// Reads a key linearizably.
 pub async fn read(handle: &RaftHandle, key: &str) -> Option<String> {
-    handle.read_index(SOON).await.expect("a read");
-    local(handle, key)
+    handle.read_index(TIMEOUT).await.expect("a read");
+    read_local(handle, key)
 }
 
-/// What the replica's own state says.
-pub fn local(handle: &RaftHandle, key: &str) -> Option<String> {
+/// Reads a key from the replica's local state, which may be stale.
+pub fn read_local(handle: &RaftHandle, key: &str) -> Option<String> {
     let core = handle.core();
     let reply = core.read().range(&RangeRequest::get(key.to_owned())).unwrap();
     reply.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
-/// How often a key was written.
+/// Returns the key's version in the local state: the number of puts applied to it, or 0 if it does not exist.
 pub fn version(handle: &RaftHandle, key: &str) -> i64 {
     let core = handle.core();
     let reply = core.read().range(&RangeRequest::get(key.to_owned())).unwrap();
     reply.kvs.first().map_or(0, |kv| kv.version)
 }
 
-/// Waits until one of the replicas has something new to tell.
-async fn news<T>(told: &mut [watch::Receiver<T>]) {
-    let changes = told.iter_mut().map(|one| Box::pin(one.changed()));
-    select_all(changes).await.0.expect("a replica that runs tells what is new");
+/// Waits until any of the receivers sees a new value.
+async fn any_changed<T>(receivers: &mut [watch::Receiver<T>]) {
+    let changes = receivers.iter_mut().map(|receiver| Box::pin(receiver.changed()));
+    select_all(changes).await.0.expect("a running replica keeps its channel open");
 }
 
-/// Waits until all that run have the same state.
-pub async fn same_state(cluster: &Cluster) {
+/// Waits until all running replicas have the same applied position, revision and state hash.
+pub async fn wait_for_same_state(cluster: &Cluster) {
     let running: Vec<&RaftHandle> = cluster.nodes.iter().filter_map(|node| node.handle.as_ref()).collect();
     let same = async {
         let mut applied: Vec<_> = running.iter().map(|handle| handle.applied()).collect();
@@ -363,8 +366,8 @@ pub async fn same_state(cluster: &Cluster) {
             if states.windows(2).all(|pair| pair[0] == pair[1]) {
                 return;
             }
-            news(&mut applied).await;
+            any_changed(&mut applied).await;
         }
     };
-    tokio::time::timeout(SOON, same).await.expect("all replicas reach the same state");
+    tokio::time::timeout(TIMEOUT, same).await.expect("all replicas reach the same state");
 }

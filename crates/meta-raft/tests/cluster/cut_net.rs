@@ -1,4 +1,4 @@
-//! A network that can be cut around one replica: its connections break, and no new ones are made.
+//! A network that can partition one replica from all others. While it is cut, open connections break and new ones fail.
 
 use std::future::Future;
 use std::io;
@@ -10,18 +10,18 @@ use meta_raft::{BoxFuture, Connection, Listener, Net, TcpNet};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-/// The replica's own network; clones cut together.
+/// One replica's network. Clones share their state.
 #[derive(Clone)]
 pub struct CutNet {
     cut: watch::Sender<bool>,
-    /// An address that refuses this replica, and how often it did.
+    /// An address that refuses this replica's connections, and the number of refused attempts.
     refused: watch::Sender<(String, usize)>,
-    /// The address from which the last beacon came.
+    /// The sender of the last beacon, the one-byte liveness signal that a leader sends to its followers.
     beacon: watch::Sender<String>,
 }
 
 impl CutNet {
-    /// Whole.
+    /// Returns a network that is not cut.
     pub fn new() -> Self {
         Self {
             cut: watch::Sender::new(false),
@@ -35,18 +35,19 @@ impl CutNet {
         self.refused.send_replace((addr.to_owned(), 0));
     }
 
-    /// Waits until one was.
-    pub async fn has_refused(&self) {
+    /// Waits until a connection has been refused.
+    pub async fn wait_for_refused_connection(&self) {
         let mut refused = self.refused.subscribe();
-        refused.wait_for(|(_, times)| *times > 0).await.expect("the net is there");
+        refused.wait_for(|(_, times)| *times > 0).await.expect("`self` holds the sender");
     }
 
     /// Waits for the next beacon from this address.
-    pub async fn has_beacon_from(&self, addr: &str) {
+    pub async fn wait_for_beacon_from(&self, addr: &str) {
         self.beacon.send_replace(String::new());
-        self.beacon.subscribe().wait_for(|from| from == addr).await.expect("the net is there");
+        self.beacon.subscribe().wait_for(|from| from == addr).await.expect("`self` holds the sender");
     }
 
+    /// Returns whether `addr` refuses connections, and counts the attempt if so.
     fn refuses(&self, addr: &str) -> bool {
         self.refused.send_if_modified(|(refused, times)| {
             let refuses = refused == addr;
@@ -55,12 +56,13 @@ impl CutNet {
         })
     }
 
-    /// Cuts the replica off, or lets it back.
+    /// Partitions the replica (`true`) or reconnects it (`false`).
     pub fn set_cut(&self, cut: bool) {
         self.cut.send_replace(cut);
     }
 
-    fn guard(&self, inner: Box<dyn Connection>, addr: &str) -> io::Result<Box<dyn Connection>> {
+    /// Wraps a connection so that it breaks at the next cut. Fails if the network is cut already.
+    fn wrap(&self, inner: Box<dyn Connection>, addr: &str) -> io::Result<Box<dyn Connection>> {
         if *self.cut.borrow() {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
@@ -68,7 +70,7 @@ impl CutNet {
         let broken = Box::pin(async move {
             let _ = cut.wait_for(|cut| *cut).await;
         });
-        Ok(Box::new(Guarded {
+        Ok(Box::new(CutConnection {
             inner,
             broken,
             is_broken: false,
@@ -91,7 +93,7 @@ impl Net for CutNet {
             if self.refuses(addr) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            self.guard(TcpNet.connect(addr).await?, addr)
+            self.wrap(TcpNet.connect(addr).await?, addr)
         })
     }
 }
@@ -105,9 +107,9 @@ impl Listener for CutListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
             loop {
-                // One that comes while it is cut off is closed at once.
-                if let Ok(guarded) = self.net.guard(self.port.accept().await?, "") {
-                    return Ok(guarded);
+                // A connection that arrives during a cut is closed at once.
+                if let Ok(connection) = self.net.wrap(self.port.accept().await?, "") {
+                    return Ok(connection);
                 }
             }
         })
@@ -118,23 +120,23 @@ impl Listener for CutListener {
     }
 }
 
-struct Guarded {
+struct CutConnection {
     inner: Box<dyn Connection>,
     broken: Pin<Box<dyn Future<Output = ()> + Send>>,
     is_broken: bool,
-    /// Empty for an accepted connection.
+    /// The remote address. Empty for an accepted connection.
     addr: String,
     beacon: watch::Sender<String>,
 }
 
-impl Guarded {
+impl CutConnection {
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.is_broken = self.is_broken || self.broken.as_mut().poll(cx).is_ready();
         if self.is_broken { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(()) }
     }
 }
 
-impl AsyncRead for Guarded {
+impl AsyncRead for CutConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -142,7 +144,7 @@ impl AsyncRead for Guarded {
     ) -> Poll<io::Result<()>> {
         self.check(cx)?;
         let read = Pin::new(&mut self.inner).poll_read(cx, buf);
-        // Every other message is a frame of several bytes.
+        // A beacon is a single zero byte. Every other message is a frame of several bytes.
         if buf.filled() == [0] {
             self.beacon.send_replace(self.addr.clone());
         }
@@ -150,7 +152,7 @@ impl AsyncRead for Guarded {
     }
 }
 
-impl AsyncWrite for Guarded {
+impl AsyncWrite for CutConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;
         Pin::new(&mut self.inner).poll_write(cx, buf)

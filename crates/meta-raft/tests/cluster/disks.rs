@@ -1,4 +1,4 @@
-//! Disks that lose power or fail, in memory.
+//! Tests power cuts and `fsync` failures, which an in-memory disk simulates.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use crate::common::*;
 
-/// Elections of one alone need no patience.
-fn alone() -> Timing {
+/// A single voter can use a very short election timeout.
+fn single_voter_timing() -> Timing {
     Timing {
         heartbeat: Duration::from_millis(10),
         election_min: Duration::from_millis(20),
@@ -19,8 +19,8 @@ fn alone() -> Timing {
     }
 }
 
-/// Keeps eight writes of different sizes under way; notes what was acknowledged.
-fn writers(
+/// Keeps eight writes of different sizes in flight, and appends each acknowledged key to `acknowledged`.
+fn spawn_writers(
     handle: meta_raft::RaftHandle,
     round: u64,
     acknowledged: watch::Sender<Vec<String>>,
@@ -32,8 +32,8 @@ fn writers(
             for n in 0.. {
                 let key = format!("c{round}w{w}n{n}");
                 let value = "x".repeat((n * 37 * (w + 1)) % 5000);
-                match handle.propose(&put(&key, value), SOON).await {
-                    Ok(outcome) => outcome.result.map(drop).expect("a put is not refused"),
+                match handle.propose(&put(&key, value), TIMEOUT).await {
+                    Ok(outcome) => outcome.result.map(drop).expect("the put succeeds"),
                     Err(_) => return,
                 }
                 acknowledged.send_modify(|keys| keys.push(key));
@@ -44,9 +44,9 @@ fn writers(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn power_cuts_lose_nothing_acknowledged() {
+async fn power_cuts_lose_no_acknowledged_write() {
     let mut cluster = Cluster::prepare(1, |options| {
-        options.timing = alone();
+        options.timing = single_voter_timing();
         options.checkpoints.min_log_bytes = 100_000;
     })
     .await;
@@ -55,32 +55,36 @@ async fn power_cuts_lose_nothing_acknowledged() {
     let acknowledged = watch::Sender::new(Vec::<String>::new());
     for cut in 0..15u64 {
         cluster.nodes[0].start().await;
-        cluster.serving().await;
+        cluster.wait_until_serving().await;
         for key in acknowledged.borrow().iter() {
             assert_eq!(version(cluster.at(0), key), 1, "{key} after cut {cut}");
         }
-        let mut writing = writers(cluster.at(0).clone(), cut, acknowledged.clone());
+        let mut writing = spawn_writers(cluster.at(0).clone(), cut, acknowledged.clone());
         let enough = acknowledged.borrow().len() + 50 + 7 * cut as usize;
-        let mut news = acknowledged.subscribe();
-        let reached = news.wait_for(|keys| keys.len() >= enough);
-        tokio::time::timeout(SOON, reached).await.expect("writes go on").expect("the sender is here");
-        // What was acknowledged by now, and the disk as it would be found.
-        let known = acknowledged.borrow().clone();
-        let found = disk.power_off(cut);
+        let mut progress = acknowledged.subscribe();
+        let reached = progress.wait_for(|keys| keys.len() >= enough);
+        tokio::time::timeout(TIMEOUT, reached)
+            .await
+            .expect("the writers make progress")
+            .expect("the test holds the sender");
+        // Record the acknowledged keys and then cut the power. Each of these keys must survive.
+        let before_cut = acknowledged.borrow().clone();
+        let surviving_disk = disk.power_off(cut);
         cluster.nodes[0].stop().await;
         writing.shutdown().await;
-        acknowledged.send_replace(known);
-        disk = found;
+        acknowledged.send_replace(before_cut);
+        disk = surviving_disk;
         on_mem_disk(&mut cluster.nodes[0], disk.clone());
     }
     cluster.stop().await;
 }
 
-/// Only deletes have the newest revisions, and a compaction leaves nothing of them but the number.
+/// The newest revisions belong to deletes. After a compaction no key carries them, so only the stored revision counter
+/// preserves them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn no_power_cut_in_a_compaction_takes_the_revision_back() {
+async fn a_power_cut_during_a_compaction_never_decreases_the_revision() {
     let mut cluster = Cluster::prepare(1, |options| {
-        options.timing = alone();
+        options.timing = single_voter_timing();
         options.checkpoints.min_log_bytes = 1_000;
     })
     .await;
@@ -89,10 +93,10 @@ async fn no_power_cut_in_a_compaction_takes_the_revision_back() {
     let mut returned = 1;
     for cut in 0..40u64 {
         cluster.nodes[0].start().await;
-        cluster.serving().await;
+        cluster.wait_until_serving().await;
         let handle = cluster.at(0).clone();
         let revision = handle.core().read().revision();
-        assert!(revision >= returned, "{revision} where {returned} was returned before, cut {cut}");
+        assert!(revision >= returned, "cut {cut}: the revision fell from {returned} to {revision}");
         for i in 0..10 {
             write(&handle, &format!("k{i}"), "v").await;
         }
@@ -101,12 +105,13 @@ async fn no_power_cut_in_a_compaction_takes_the_revision_back() {
                 range: KeyRange::one(format!("k{i}")),
                 prev_kv: false,
             });
-            returned = handle.propose(&delete, SOON).await.unwrap().revision;
+            returned = handle.propose(&delete, TIMEOUT).await.unwrap().revision;
         }
         let power_off_at = Some(disk.operations() + cut);
         disk.set_faults(MemDiskFaults { power_off_at, ..MemDiskFaults::default() });
-        // All but the first are refused, and are entries all the same: the log grows until a checkpoint is due.
-        while handle.propose(&Command::Compact(returned), SOON).await.is_ok() {}
+        // Compact until the power fails. Every compaction after the first is rejected but still appends an entry, so
+        // the log grows until it triggers a checkpoint.
+        while handle.propose(&Command::Compact(returned), TIMEOUT).await.is_ok() {}
         cluster.nodes[0].stop().await;
         disk = disk.crash(cut);
         on_mem_disk(&mut cluster.nodes[0], disk.clone());
@@ -114,19 +119,20 @@ async fn no_power_cut_in_a_compaction_takes_the_revision_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_member_whose_disk_fails_leaves_and_the_others_go_on() {
+async fn a_member_whose_disk_fails_stops_and_the_others_keep_serving() {
     let mut cluster = Cluster::prepare(3, |_| {}).await;
     let disk = MemDisk::new();
     on_mem_disk(&mut cluster.nodes[0], disk.clone());
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     write(cluster.at(0), "before", "v").await;
     disk.set_faults(MemDiskFaults {
         fail_sync_at: Some(disk.syncs()),
         fail_syncs_after: true,
         ..MemDiskFaults::default()
     });
-    // Its own clients hear that it stopped or do not know; it says so itself.
+    // If a write through the failing replica fails, the error is `Stopped` or `Unknown`. The replica's status reports
+    // the failure.
     let outcome = try_write(cluster.at(0), "on-a-dead-disk", Duration::from_secs(5)).await;
     if let Err(error) = &outcome {
         assert!(matches!(error, ProposeError::Unknown | ProposeError::Stopped), "{error:?}");
@@ -141,25 +147,25 @@ async fn a_member_whose_disk_fails_leaves_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_of_three_loses_power_again_and_again() {
+async fn repeated_power_cuts_of_one_member_lose_no_write() {
     let mut cluster = Cluster::prepare(3, |options| options.checkpoints.min_log_bytes = 50_000).await;
     let mut disk = MemDisk::new();
     on_mem_disk(&mut cluster.nodes[0], disk.clone());
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     let value = "y".repeat(500);
     for cut in 0..5u64 {
         for n in 0..30 {
             write(cluster.at(n % 3), &format!("c{cut}n{n}"), &value).await;
         }
-        let found = disk.power_off(cut);
+        let surviving_disk = disk.power_off(cut);
         cluster.nodes[0].stop().await;
-        disk = found;
+        disk = surviving_disk;
         on_mem_disk(&mut cluster.nodes[0], disk.clone());
         write(cluster.at(1), &format!("while-{cut}"), "v").await;
         cluster.nodes[0].start().await;
-        cluster.serving().await;
-        same_state(&cluster).await;
+        cluster.wait_until_serving().await;
+        wait_for_same_state(&cluster).await;
     }
     for cut in 0..5u64 {
         for n in 0..30 {

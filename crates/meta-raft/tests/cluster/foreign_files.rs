@@ -1,4 +1,5 @@
-//! A data directory with files of another cluster or member is rejected, and its own files stay usable.
+//! Tests that a replica fails to start if its data directory has files of another cluster or member, and that the
+//! failed start leaves its own files usable.
 
 use std::path::Path;
 
@@ -7,19 +8,20 @@ use meta_raft::{CheckpointKind, RaftOptions, StartError};
 use crate::catch_up::write_until_purged;
 use crate::common::*;
 
-/// A stopped cluster. All have the same cluster name and member names.
-async fn stopped(members: usize, purged: bool) -> Cluster {
+/// Returns a stopped cluster, which has purged its log if `purged` is set. All such clusters have the same cluster name
+/// and member names.
+async fn stopped_cluster(members: usize, purged: bool) -> Cluster {
     let small = |options: &mut RaftOptions| {
-        tiny(options);
+        small_log(options);
         options.checkpoints.kind = CheckpointKind::Disk;
     };
     let mut cluster = Cluster::start(members, small).await;
-    described(cluster.at(0)).await;
+    wait_for_cluster_info(cluster.at(0)).await;
     write(cluster.at(0), "own", "v").await;
     if purged {
         write_until_purged(&cluster, 0, 5).await;
     }
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
     cluster
 }
@@ -35,8 +37,9 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Replaces `name` with a copy of `replacement`, or removes it. Expects two failed starts, then puts it back.
-async fn rejects(node: &mut Node, name: &str, replacement: Option<&Path>, cause: &str) {
+/// Replaces `name` with a copy of `replacement`, or removes it. Asserts that two starts fail with an error that
+/// contains `cause`, and then restores the original.
+async fn assert_start_fails(node: &mut Node, name: &str, replacement: Option<&Path>, cause: &str) {
     let (path, own) = (node.path(name), node.path("own"));
     std::fs::rename(&path, &own).unwrap();
     replacement.into_iter().for_each(|replacement| copy(replacement, &path));
@@ -45,24 +48,37 @@ async fn rejects(node: &mut Node, name: &str, replacement: Option<&Path>, cause:
         assert!(matches!(&error, StartError::Identity(why) if why.contains(cause)), "{name}: {error}");
     }
     if path.is_dir() {
-        node.lose(name);
+        node.remove_dir(name);
     }
     std::fs::rename(&own, &path).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_of_another_cluster_are_rejected() {
-    let (mut old, other_old, mut young, other_young) =
-        tokio::join!(stopped(1, true), stopped(1, true), stopped(1, false), stopped(1, false));
+    // The "old" clusters have checkpoints and a purged log. The "young" ones still have their whole log.
+    let (mut old, other_old, mut young, other_young) = tokio::join!(
+        stopped_cluster(1, true),
+        stopped_cluster(1, true),
+        stopped_cluster(1, false),
+        stopped_cluster(1, false)
+    );
     let (other_old, other_young) = (&other_old.nodes[0], &other_young.nodes[0]);
     for node in [&mut old.nodes[0], &mut young.nodes[0]] {
-        rejects(node, "checkpoints", Some(&other_old.path("checkpoints")), "belongs to cluster").await;
-        rejects(node, "identity", Some(&other_old.path("identity")), "the identity file belongs to").await;
-        rejects(node, "log", Some(&other_young.path("log")), "the log belongs to cluster").await;
-        rejects(node, "identity", None, "no identity file").await;
-        rejects(node, "log", None, "its Raft log is missing").await;
+        assert_start_fails(node, "checkpoints", Some(&other_old.path("checkpoints")), "belongs to cluster")
+            .await;
+        assert_start_fails(
+            node,
+            "identity",
+            Some(&other_old.path("identity")),
+            "the identity file belongs to",
+        )
+        .await;
+        assert_start_fails(node, "log", Some(&other_young.path("log")), "the log belongs to cluster").await;
+        assert_start_fails(node, "identity", None, "no identity file").await;
+        assert_start_fails(node, "log", None, "its Raft log is missing").await;
     }
-    rejects(&mut old.nodes[0], "log", Some(&other_old.path("log")), "belongs to another cluster").await;
+    assert_start_fails(&mut old.nodes[0], "log", Some(&other_old.path("log")), "belongs to another cluster")
+        .await;
     for mut cluster in [old, young] {
         cluster.nodes[0].start().await;
         assert_eq!(read(cluster.at(0), "own").await.as_deref(), Some("v"));
@@ -72,16 +88,17 @@ async fn files_of_another_cluster_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_of_another_member_is_rejected() {
-    let mut cluster = stopped(2, false).await;
+    let mut cluster = stopped_cluster(2, false).await;
     for name in ["log", "log/wal-0000000000000001.log"] {
         let other = cluster.nodes[1].path(name);
-        rejects(&mut cluster.nodes[0], name, Some(&other), "written by cluster member \"r2\"").await;
+        assert_start_fails(&mut cluster.nodes[0], name, Some(&other), "written by cluster member \"r2\"")
+            .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_voter_rejects_a_log_from_before_its_checkpoints_term() {
-    let mut cluster = stopped(1, false).await;
+    let mut cluster = stopped_cluster(1, false).await;
     let backup = cluster.nodes[0].path("backup");
     copy(&cluster.nodes[0].path("log"), &backup);
     cluster.nodes[0].start().await;
@@ -95,5 +112,5 @@ async fn a_sole_voter_rejects_a_log_from_before_its_checkpoints_term() {
     cluster.nodes[0].start().await;
     write(cluster.at(0), "only in the log", "v").await;
     cluster.stop().await;
-    rejects(&mut cluster.nodes[0], "log", Some(&backup), "an older copy").await;
+    assert_start_fails(&mut cluster.nodes[0], "log", Some(&backup), "an older copy").await;
 }

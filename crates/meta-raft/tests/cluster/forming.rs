@@ -1,4 +1,5 @@
-//! Forming a cluster, and what an empty or foreign directory is told.
+//! Tests cluster bootstrap and restarts, and the startup errors for an emptied data directory or one of another
+//! cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use meta_types::limits::FEATURE_LEVEL;
 use crate::common::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_form_one_cluster_and_each_takes_writes() {
+async fn three_replicas_form_a_cluster_and_each_accepts_writes() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     for i in 0..3 {
         write(cluster.at(i), &format!("from-{i}"), "x").await;
@@ -28,23 +29,23 @@ async fn three_form_one_cluster_and_each_takes_writes() {
             .iter()
             .all(|m| m.voter && m.member.client_addr == format!("client-of-{}", m.member.name))
     );
-    same_state(&cluster).await;
-    described(cluster.at(2)).await;
+    wait_for_same_state(&cluster).await;
+    wait_for_cluster_info(cluster.at(2)).await;
     let info = cluster.at(2).core().read().cluster().cloned().unwrap();
     assert_eq!(
         (info.cluster_id, &info.name[..], info.feature_level),
         (status.cluster_id, &b"test"[..], FEATURE_LEVEL)
     );
     for node in &cluster.nodes {
-        // The file's version follows a constant first byte.
+        // The second byte of the identity file is its format version, which equals the feature level.
         let is_marked = || u32::from(std::fs::read(node.path("identity")).unwrap()[1]) == FEATURE_LEVEL;
-        testkit::eventually_true(SOON, "the directory records the feature level", is_marked).await;
+        testkit::eventually_true(TIMEOUT, "the directory records the feature level", is_marked).await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_alone_is_a_cluster() {
+async fn a_single_replica_forms_a_cluster_and_restarts() {
     let mut cluster = Cluster::start(1, |_| {}).await;
     write(cluster.at(0), "k", "v").await;
     assert_eq!(read(cluster.at(0), "k").await.as_deref(), Some("v"));
@@ -54,7 +55,7 @@ async fn one_alone_is_a_cluster() {
     cluster.stop().await;
 }
 
-/// Threads with a disk that takes up to 50 ms a step.
+/// Worker threads that add a random latency of up to 50 ms to each disk operation.
 struct UnevenDisk;
 
 impl Workers for UnevenDisk {
@@ -67,21 +68,21 @@ impl Workers for UnevenDisk {
     }
 
     fn disk_time(&self) -> Option<BoxFuture<'static, ()>> {
-        let takes = Duration::from_millis(seams().rng.next_u64() % 50);
-        // Asked for by threads of their own only, which may block.
-        Some(Box::pin(async move { std::thread::sleep(takes) }))
+        let latency = Duration::from_millis(seams().rng.next_u64() % 50);
+        // Only dedicated threads await this future, so it may block.
+        Some(Box::pin(async move { std::thread::sleep(latency) }))
     }
 }
 
-/// The first entries of a log are written while the cluster is founded with them.
+/// Bootstrap races with the writing of the first log entries. Random latency varies their order.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_alone_is_a_cluster_however_uneven_its_disk_is() {
+async fn a_single_replica_forms_a_cluster_despite_random_disk_latency() {
     for _ in 0..4 {
         let forming = (0..10).map(|_| async {
             let mut cluster = Cluster::prepare(1, |_| {}).await;
             cluster.nodes[0].seams.workers = Arc::new(UnevenDisk);
             cluster.nodes[0].start().await;
-            cluster.serving().await;
+            cluster.wait_until_serving().await;
             write(cluster.at(0), "k", "v").await;
             cluster.stop().await;
         });
@@ -89,10 +90,10 @@ async fn one_alone_is_a_cluster_however_uneven_its_disk_is() {
     }
 }
 
-/// Threads whose work begins late.
+/// Worker threads that delay each blocking task by 300 ms.
 #[derive(Default)]
 struct LateWorkers {
-    given: AtomicUsize,
+    submitted: AtomicUsize,
     done: Arc<AtomicUsize>,
 }
 
@@ -102,7 +103,7 @@ impl Workers for LateWorkers {
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        self.given.fetch_add(1, Ordering::SeqCst);
+        self.submitted.fetch_add(1, Ordering::SeqCst);
         let done = self.done.clone();
         Threads.blocking(Box::new(move || {
             std::thread::sleep(Duration::from_millis(300));
@@ -112,9 +113,9 @@ impl Workers for LateWorkers {
     }
 }
 
-/// Its directory may have another owner as soon as a replica has stopped.
+/// Another process may open the directory as soon as the replica has stopped, so no write may still be pending.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_stops_waits_until_its_identity_is_written() {
+async fn shutdown_waits_for_a_pending_write_of_the_identity_file() {
     // On a busy machine, an attempt can stop the replica before the write is queued.
     for _ in 0..10 {
         if level_after_an_early_stop().await == FEATURE_LEVEL {
@@ -124,28 +125,33 @@ async fn a_replica_that_stops_waits_until_its_identity_is_written() {
     panic!("the feature level was never written");
 }
 
-/// Also asserts that the identity does not change after the stop.
+/// Stops a replica while a write of its identity file is pending, and returns the feature level in that file. Asserts
+/// that the file does not change after the stop.
 async fn level_after_an_early_stop() -> u32 {
     let mut cluster = Cluster::prepare(1, |_| {}).await;
     let workers = Arc::new(LateWorkers::default());
     cluster.nodes[0].seams.workers = workers.clone();
     cluster.nodes[0].start().await;
-    described(cluster.at(0)).await;
+    wait_for_cluster_info(cluster.at(0)).await;
     // The write is queued when the level is applied, and begins 300 ms later.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let begun = std::time::Instant::now();
     cluster.nodes[0].stop().await;
     let identity = std::fs::read(cluster.nodes[0].path("identity")).unwrap();
-    while workers.done.load(Ordering::SeqCst) < workers.given.load(Ordering::SeqCst) {
-        assert!(begun.elapsed() < SOON, "blocking work does not end");
+    while workers.done.load(Ordering::SeqCst) < workers.submitted.load(Ordering::SeqCst) {
+        assert!(begun.elapsed() < TIMEOUT, "the blocking tasks did not finish");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(std::fs::read(cluster.nodes[0].path("identity")).unwrap(), identity, "written after the stop");
+    assert_eq!(
+        std::fs::read(cluster.nodes[0].path("identity")).unwrap(),
+        identity,
+        "the file was written after the stop"
+    );
     u32::from(identity[1])
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_restart_and_nothing_is_lost() {
+async fn a_full_restart_keeps_the_cluster_id_and_all_keys() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     for i in 0..50 {
         write(cluster.at(i % 3), &format!("k{i}"), "v").await;
@@ -157,12 +163,12 @@ async fn all_restart_and_nothing_is_lost() {
     for i in 0..50 {
         assert_eq!(read(cluster.at(i % 3), &format!("k{i}")).await.as_deref(), Some("v"));
     }
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_another_cluster_with_the_same_names_is_refused() {
+async fn a_directory_of_another_cluster_with_the_same_names_is_rejected() {
     let (mut ours, mut theirs) = (Cluster::start(3, |_| {}).await, Cluster::start(3, |_| {}).await);
     ours.nodes[2].stop().await;
     theirs.nodes[2].stop().await;
@@ -170,7 +176,7 @@ async fn a_directory_of_another_cluster_with_the_same_names_is_refused() {
         std::mem::replace(&mut ours.nodes[2].options.data_dir, theirs.nodes[2].options.data_dir.clone());
     let error = ours.nodes[2].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("another cluster")), "{error}");
-    // With its own directory it comes back, and so does the other one at home.
+    // With their own directories, both replicas rejoin their clusters.
     ours.nodes[2].options.data_dir = own;
     ours.nodes[2].start().await;
     theirs.nodes[2].start().await;
@@ -181,14 +187,14 @@ async fn a_directory_of_another_cluster_with_the_same_names_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_emptied_directory_of_a_member_is_refused() {
+async fn a_member_with_an_emptied_directory_is_rejected() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     write(cluster.at(0), "k", "v").await;
     cluster.nodes[0].stop().await;
-    cluster.nodes[0].lose("");
+    cluster.nodes[0].remove_dir("");
     let error = cluster.nodes[0].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("re-add")), "{error}");
-    // The two others go on.
+    // The other two members still have a quorum.
     write(cluster.at(1), "k", "w").await;
     cluster.stop().await;
 }
@@ -198,18 +204,18 @@ async fn a_member_whose_log_is_gone_starts_only_with_an_empty_log_directory() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     write(cluster.at(0), "k", "v").await;
     cluster.nodes[1].stop().await;
-    cluster.nodes[1].lose("log");
+    cluster.nodes[1].remove_dir("log");
     let error = cluster.nodes[1].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Identity(why) if why.contains("create the empty")), "{error}");
     std::fs::create_dir(cluster.nodes[1].path("log")).unwrap();
     cluster.nodes[1].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     assert_eq!(read(cluster.at(1), "k").await.as_deref(), Some("v"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directories_of_others_are_refused() {
+async fn a_directory_that_has_other_names_or_is_in_use_is_rejected() {
     let mut cluster = Cluster::start(1, |_| {}).await;
     cluster.stop().await;
     let node = &mut cluster.nodes[0];
@@ -223,13 +229,13 @@ async fn directories_of_others_are_refused() {
     assert!(error.to_string().contains("belongs to replica \"r1\""), "{error}");
     node.options = good;
     node.start().await;
-    let second = node.try_start_beside().await.unwrap_err();
+    let second = node.try_start_duplicate().await.unwrap_err();
     assert!(second.to_string().contains("in use"), "{second}");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clusters_of_different_names_or_lists_never_mix() {
+async fn replicas_with_different_cluster_names_do_not_form_a_cluster() {
     let mut cluster = Cluster::prepare(2, |_| {}).await;
     cluster.nodes[1].options.cluster_name = "other".into();
     let mut nodes = cluster.nodes.iter_mut();
@@ -239,7 +245,7 @@ async fn clusters_of_different_names_or_lists_never_mix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_client_address_reaches_the_membership() {
+async fn a_changed_client_address_is_published_in_the_membership() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     cluster.nodes[1].stop().await;
     cluster.nodes[1].options.client_addr = "moved".into();

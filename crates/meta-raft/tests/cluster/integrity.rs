@@ -1,4 +1,4 @@
-//! Replicas whose states differ notice it.
+//! Tests that replicas detect diverged state by comparing hashes, and that a replica detects a running copy of itself.
 
 use std::time::Duration;
 
@@ -8,22 +8,23 @@ use meta_types::{AlarmKind, Batch, Command, Origin, Sequenced};
 
 use crate::common::*;
 
-/// Three replicas that have applied what they write by themselves at a start. One that lost the cluster's description
-/// would not compare itself, and one that lost a proposer's registration would refuse its alarm.
+/// Starts three replicas and waits until they have applied their startup entries, so that a test cannot skip one of
+/// those. A replica without the cluster info would not compare hashes, and one without a proposer's registration would
+/// reject that proposer's alarm.
 async fn settled_cluster() -> Cluster {
     let cluster = Cluster::start(3, |_| {}).await;
     for i in 0..3 {
-        described(cluster.at(i)).await;
+        wait_for_cluster_info(cluster.at(i)).await;
         write(cluster.at(i), "k", "v").await;
     }
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster
 }
 
-/// Lets a replica take an entry for applied: what was in it is missing from its state, and nothing else shows it.
-async fn lose_an_entry(cluster: &Cluster, i: usize) {
+/// Makes replica `i` skip a put: it marks the entry as applied without applying it. Only the state hash reveals this.
+async fn skip_an_entry(cluster: &Cluster, i: usize) {
     for attempt in 0..10 {
-        // The key of an attempt that missed is in the state.
+        // Each attempt needs a new key, because the put of a failed attempt was applied.
         let key = format!("lost by {i} in attempt {attempt}");
         {
             let core = cluster.at(i).core();
@@ -32,47 +33,49 @@ async fn lose_an_entry(cluster: &Cluster, i: usize) {
             core.skip(EntryPosition { index: applied.index + 1, term: applied.term });
         }
         write(cluster.at(0), &key, "v").await;
-        // The next entry may have been another: a new leader's, or one that this replica had yet to apply.
+        // The skipped entry may not have been this put, but a new leader's entry or one that was still pending. Then
+        // retry.
         if read(cluster.at(i), &key).await.is_none() {
             return;
         }
     }
-    panic!("it loses nothing");
+    panic!("the replica skipped no put in 10 attempts");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_that_differs_leaves_and_comes_back_healed() {
+async fn a_diverged_replica_stops_and_recovers_after_a_restart() {
     let mut cluster = settled_cluster().await;
-    lose_an_entry(&cluster, 1).await;
-    let left = wait_for(cluster.at(1), |status| status.failed.is_some()).await;
-    assert!(left.failed.unwrap().contains("differs from the majority"));
+    skip_an_entry(&cluster, 1).await;
+    let stopped = wait_for(cluster.at(1), |status| status.failed.is_some()).await;
+    assert!(stopped.failed.unwrap().contains("differs from the majority"));
     cluster.nodes[1].stop().await;
     write(cluster.at(2), "meanwhile", "v").await;
     cluster.nodes[1].start().await;
-    cluster.serving().await;
-    same_state(&cluster).await;
+    cluster.wait_until_serving().await;
+    wait_for_same_state(&cluster).await;
     assert!(cluster.at(0).core().read().alarms().is_empty());
     cluster.stop().await;
-    // Its state was proven equal, so its next start does not wait for the others.
+    // The replica's state has been verified, so its next start does not wait for the others.
     cluster.nodes[1].start().await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn without_a_majority_everything_stops() {
+async fn a_corrupt_alarm_is_raised_if_no_majority_has_the_same_state() {
     let mut cluster = settled_cluster().await;
-    // Each of the two misses another entry.
-    lose_an_entry(&cluster, 1).await;
-    lose_an_entry(&cluster, 2).await;
-    let corrupt = |i| cluster.at(i).core().read().alarms().iter().any(|it| it.kind == AlarmKind::Corrupt);
-    testkit::eventually_true(SOON, "an alarm", || (0..3).all(corrupt)).await;
+    // The two replicas skip different entries, so all three states differ.
+    skip_an_entry(&cluster, 1).await;
+    skip_an_entry(&cluster, 2).await;
+    let corrupt =
+        |i| cluster.at(i).core().read().alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
+    testkit::eventually_true(TIMEOUT, "every replica has the CORRUPT alarm", || (0..3).all(corrupt)).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_that_still_differs_after_a_restart_does_not_start() {
+async fn a_replica_that_still_diverges_after_a_restart_fails_to_start() {
     let mut cluster = settled_cluster().await;
-    // The other two change their states alike, so replica 1 cannot rebuild theirs from its log.
+    // Apply the same command to replicas 0 and 2, bypassing the log. Replica 1 then cannot reach their state by replay.
     {
         let cores = [0, 2].map(|i| cluster.at(i).core());
         for core in &mut cores.each_ref().map(|core| core.write()) {
@@ -86,11 +89,13 @@ async fn one_that_still_differs_after_a_restart_does_not_start() {
     let diverged = wait_for(cluster.at(1), |status| status.failed.is_some()).await.member_id;
     cluster.nodes[1].stop().await;
     for _ in 0..2 {
-        let error = cluster.nodes[1].try_start().await.expect_err("it must not serve").to_string();
+        let error =
+            cluster.nodes[1].try_start().await.expect_err("a diverged replica must not start").to_string();
         assert!(error.contains("replace this member"), "{error}");
     }
 
-    // Beside only one other replica, it waits. It neither raises an alarm nor takes the leadership.
+    // With only one peer there is no majority to compare with, so replica 1 waits. It neither raises an alarm nor
+    // accepts the leadership.
     cluster.nodes[2].stop().await;
     let healthy = cluster.at(0).clone();
     let observe = async {
@@ -98,7 +103,7 @@ async fn one_that_still_differs_after_a_restart_does_not_start() {
         healthy.transfer_leader(diverged).await;
         let mut status = healthy.status();
         let leads = status.wait_for(|status| status.leader == Some(diverged));
-        // Long enough for two comparisons.
+        // Five seconds are enough for two hash comparisons.
         assert!(tokio::time::timeout(Duration::from_secs(5), leads).await.is_err());
         assert!(healthy.core().read().alarms().is_empty());
     };
@@ -124,7 +129,7 @@ async fn a_replica_stops_if_a_copy_of_its_directory_has_started() {
     }
 
     let options = cluster.nodes[original].options.clone();
-    let copy = cluster.newcomer("copy").await;
+    let copy = cluster.add_node("copy").await;
     copy.options = options;
     on_mem_disk(copy, disks[original].crash(0));
     copy.start().await;

@@ -1,4 +1,4 @@
-//! Leaders that die under writes: nothing acknowledged is lost, nothing is carried out twice.
+//! Tests leader failure and leadership transfer. No acknowledged write may be lost, and no write may be applied twice.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,15 +9,15 @@ use tokio::sync::oneshot;
 
 use crate::common::*;
 
-/// What a writer knows of its writes.
+/// The keys that a writer has put, grouped by outcome.
 #[derive(Default)]
 struct Journal {
     acknowledged: Vec<String>,
     unknown: Vec<String>,
-    refused: Vec<String>,
+    not_sent: Vec<String>,
 }
 
-/// Writes keys of its own, one after the other, each once, until told to stop. Tells when the first is acknowledged.
+/// Puts distinct keys sequentially, each once, until `stop` is set. Signals `began` when the first put is acknowledged.
 async fn writer(
     handle: meta_raft::RaftHandle,
     name: String,
@@ -32,14 +32,14 @@ async fn writer(
         let key = format!("{name}-{i}");
         match try_write(&handle, &key, Duration::from_secs(10)).await {
             Ok(outcome) => {
-                outcome.result.expect("a put is not refused");
+                outcome.result.expect("the put succeeds");
                 journal.acknowledged.push(key);
                 if let Some(began) = began.take() {
                     let _ = began.send(());
                 }
             }
             Err(ProposeError::Unknown | ProposeError::Stopped) => journal.unknown.push(key),
-            Err(ProposeError::NotSent(_)) => journal.refused.push(key),
+            Err(ProposeError::NotSent(_)) => journal.not_sent.push(key),
         }
         if handle.status().borrow().failed.is_some() || journal.unknown.len() > 3 {
             break;
@@ -48,76 +48,80 @@ async fn writer(
     journal
 }
 
-fn check(handle: &meta_raft::RaftHandle, journal: &Journal) {
+/// Asserts that the version of each key is consistent with the outcome that its writer saw.
+fn assert_matches_journal(handle: &meta_raft::RaftHandle, journal: &Journal) {
     for key in &journal.acknowledged {
-        assert_eq!(version(handle, key), 1, "{key} was acknowledged once");
+        assert_eq!(version(handle, key), 1, "{key} was acknowledged, so it must be applied exactly once");
     }
     for key in &journal.unknown {
-        assert!(version(handle, key) <= 1, "{key} was carried out twice");
+        assert!(version(handle, key) <= 1, "{key} was applied twice");
     }
-    for key in &journal.refused {
-        assert_eq!(version(handle, key), 0, "{key} was said not to be carried out");
+    for key in &journal.not_sent {
+        assert_eq!(version(handle, key), 0, "{key} was reported as not sent, but was applied");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_leader_dies_under_writes() {
+async fn acknowledged_writes_are_applied_exactly_once_across_leader_failures() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let stop = Arc::new(AtomicBool::new(false));
-    let (mut writers, mut beginnings) = (Vec::new(), Vec::new());
+    let mut writers = Vec::new();
+    let mut first_acks = Vec::new();
     for i in 0..3 {
         for w in 0..4 {
             let handle = cluster.at(i).clone();
-            let (began, beginning) = oneshot::channel();
+            let (began, first_ack) = oneshot::channel();
             writers.push((i, tokio::spawn(writer(handle, format!("n{i}w{w}"), stop.clone(), Some(began)))));
-            beginnings.push(beginning);
+            first_acks.push(first_ack);
         }
     }
-    // Each is at work before anything happens: a writer of a replica that is stopped earlier would have written nothing.
-    for beginning in beginnings {
-        tokio::time::timeout(SOON, beginning).await.expect("each writer begins").unwrap();
+    // Wait for each writer's first acknowledgement. Otherwise its replica could be stopped before it has written
+    // anything.
+    for first_ack in first_acks {
+        tokio::time::timeout(TIMEOUT, first_ack).await.expect("each writer begins").unwrap();
     }
-    // A stopped replica's writers stop with it; after two there is still one whose writers saw it all.
+    // Stop and restart the leader twice. A replica's writers end when it stops, but at least one replica never stops.
     let mut killed = Vec::new();
     for _ in 0..2 {
         let before = committed(&cluster).await;
-        progress(&cluster, before + 50).await;
+        wait_for_commit(&cluster, before + 50).await;
         let leader = cluster.leader().await;
         cluster.nodes[leader].stop().await;
         killed.push(leader);
         let before = committed(&cluster).await;
-        progress(&cluster, before + 50).await;
+        wait_for_commit(&cluster, before + 50).await;
         cluster.nodes[leader].start().await;
-        cluster.serving().await;
+        cluster.wait_until_serving().await;
     }
     stop.store(true, Ordering::Relaxed);
     let mut journals = Vec::new();
     for (i, writer) in writers {
-        let journal = tokio::time::timeout(SOON, writer).await.expect("no writer hangs").unwrap();
+        let journal = tokio::time::timeout(TIMEOUT, writer).await.expect("no writer hangs").unwrap();
         assert!(!journal.acknowledged.is_empty());
         if !killed.contains(&i) {
             assert!(
-                journal.unknown.is_empty() && journal.refused.is_empty(),
-                "a survivor's writers see nothing of it"
+                journal.unknown.is_empty() && journal.not_sent.is_empty(),
+                "a write failed on a replica that was never stopped"
             );
         }
         journals.push(journal);
     }
     for i in 0..3 {
-        cluster.at(i).read_index(SOON).await.unwrap();
-        journals.iter().for_each(|journal| check(cluster.at(i), journal));
+        cluster.at(i).read_index(TIMEOUT).await.unwrap();
+        journals.iter().for_each(|journal| assert_matches_journal(cluster.at(i), journal));
     }
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
+/// Returns the highest commit index among the running replicas.
 async fn committed(cluster: &Cluster) -> u64 {
     running(cluster).map(|handle| handle.status().borrow().committed).max().unwrap()
 }
 
-async fn progress(cluster: &Cluster, beyond: u64) {
+async fn wait_for_commit(cluster: &Cluster, index: u64) {
     let handle = running(cluster).next().unwrap();
-    wait_for(handle, |status| status.committed >= beyond).await;
+    wait_for(handle, |status| status.committed >= index).await;
 }
 
 fn running(cluster: &Cluster) -> impl Iterator<Item = &meta_raft::RaftHandle> {
@@ -125,7 +129,7 @@ fn running(cluster: &Cluster) -> impl Iterator<Item = &meta_raft::RaftHandle> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_followers_proposals_survive_the_leader() {
+async fn a_followers_proposals_survive_a_leader_failure() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
@@ -133,25 +137,25 @@ async fn a_followers_proposals_survive_the_leader() {
     let mut proposals = Vec::new();
     for i in 0..200 {
         let handle = handle.clone();
-        proposals.push(tokio::spawn(async move { try_write(&handle, &format!("k{i}"), SOON).await }));
+        proposals.push(tokio::spawn(async move { try_write(&handle, &format!("k{i}"), TIMEOUT).await }));
         if i == 100 {
-            // In the middle of them; they are proposed again to whoever leads next.
+            // Stop the leader halfway. The follower resends the pending proposals to the next leader.
             cluster.nodes[leader].stop().await;
         }
     }
     for proposal in proposals {
-        proposal.await.unwrap().expect("proposed again").result.unwrap();
+        proposal.await.unwrap().expect("the resent proposal commits").result.unwrap();
     }
     for i in 0..200 {
         assert_eq!(version(&handle, &format!("k{i}")), 1);
     }
     cluster.nodes[leader].start().await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn without_a_quorum_a_write_ends_at_its_deadline_and_says_which_way() {
+async fn without_a_quorum_a_write_times_out_as_unknown_or_not_sent() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let leader = cluster.leader().await;
     write(cluster.at(leader), "before", "v").await;
@@ -159,11 +163,11 @@ async fn without_a_quorum_a_write_ends_at_its_deadline_and_says_which_way() {
     for i in &others {
         cluster.nodes[*i].stop().await;
     }
-    // The first may have been appended here before the quorum was missed.
+    // The leader may append this write before it notices the loss of its quorum. The outcome is then unknown.
     let deadline = Duration::from_millis(300);
     let first = try_write(cluster.at(leader), "lost", deadline).await.unwrap_err();
     assert!(matches!(first, ProposeError::Unknown | ProposeError::NotSent(NotSent::NoLeader)), "{first:?}");
-    assert!(cluster.at(leader).read_index(deadline).await.is_err(), "no quorum, no linearizable read");
+    assert!(cluster.at(leader).read_index(deadline).await.is_err(), "a linearizable read needs a quorum");
     for i in &others {
         cluster.nodes[*i].start().await;
     }
@@ -173,30 +177,30 @@ async fn without_a_quorum_a_write_ends_at_its_deadline_and_says_which_way() {
     if first == ProposeError::NotSent(NotSent::NoLeader) {
         assert_eq!(version(cluster.at(leader), "lost"), 0);
     }
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn leadership_is_handed_over_on_request() {
+async fn leadership_is_transferred_on_request() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let leader = cluster.leader().await;
     let to = cluster.at((leader + 1) % 3).status().borrow().member_id;
     write(cluster.at(leader), "k", "v").await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.at(leader).transfer_leader(to).await;
     wait_for(cluster.at(leader), |status| status.leader == Some(to)).await;
     write(cluster.at(leader), "k", "w").await;
     let leader = cluster.leader().await;
-    assert!(cluster.at(leader).hand_over(SOON).await, "another leads before a planned stop");
-    assert!(!cluster.at(leader).hand_over(SOON).await, "it does not lead any more");
+    assert!(cluster.at(leader).hand_over(TIMEOUT).await, "another member becomes the leader");
+    assert!(!cluster.at(leader).hand_over(TIMEOUT).await, "a follower has no leadership to transfer");
     cluster.nodes[leader].stop().await;
     write(cluster.at((leader + 1) % 3), "k", "x").await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_whose_process_is_gone_is_replaced_before_its_lease_ends() {
+async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
     let lease = Duration::from_secs(5);
     let mut cluster = Cluster::start(3, |options| {
         options.timing.election_min = lease / 2;
@@ -205,36 +209,36 @@ async fn a_leader_whose_process_is_gone_is_replaced_before_its_lease_ends() {
     .await;
     let leader = cluster.leader().await;
     write(cluster.at(leader), "k", "v").await;
-    same_state(&cluster).await;
-    let asked = tokio::time::Instant::now();
+    wait_for_same_state(&cluster).await;
+    let stopped_at = tokio::time::Instant::now();
     cluster.nodes[leader].stop().await;
     write(cluster.at((leader + 1) % 3), "k", "w").await;
-    assert!(asked.elapsed() < lease, "a write waited {:?}", asked.elapsed());
+    assert!(stopped_at.elapsed() < lease, "a write waited {:?}", stopped_at.elapsed());
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_idle_leader_does_not_hand_over_to_a_dead_follower() {
-    // No election may come between the steps.
+    // Long election timeouts prevent an election during the test.
     let mut cluster = Cluster::start(3, |options| {
         options.timing.election_min = Duration::from_secs(2);
         options.timing.election_max = Duration::from_secs(4);
     })
     .await;
     for i in 0..3 {
-        described(cluster.at(i)).await;
+        wait_for_cluster_info(cluster.at(i)).await;
         write(cluster.at(i), "k", "v").await;
     }
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     let leader = cluster.leader().await;
-    // Both followers have the whole log, and this one would win a tie.
+    // Both followers have the whole log. Stop the one with the higher id, which would win the tie as successor.
     let followers = (0..3).filter(|i| *i != leader);
     let dead = followers.max_by_key(|i| cluster.at(*i).status().borrow().member_id).unwrap();
-    tokio::time::sleep(4 * quick().heartbeat).await;
+    tokio::time::sleep(4 * fast_timing().heartbeat).await;
     cluster.nodes[dead].stop().await;
-    tokio::time::sleep(4 * quick().heartbeat).await;
+    tokio::time::sleep(4 * fast_timing().heartbeat).await;
     let leader = cluster.leader().await;
-    cluster.at(leader).read_index(SOON).await.unwrap();
-    assert!(cluster.at(leader).hand_over(SOON).await);
+    cluster.at(leader).read_index(TIMEOUT).await.unwrap();
+    assert!(cluster.at(leader).hand_over(TIMEOUT).await);
     cluster.stop().await;
 }

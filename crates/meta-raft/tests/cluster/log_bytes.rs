@@ -1,7 +1,8 @@
-//! What the log takes on disk is bounded, however much is written and whoever is away.
+//! Tests that the log's disk usage is bounded, regardless of the write volume and of stopped members.
 //!
-//! The entries since the older of two checkpoints are kept: two triggers' worth. Their files are whole segments, so that
-//! there is one more that begins before them and one that is not full yet; and one is kept in reserve for a full disk.
+//! A replica writes a checkpoint every `CHECKPOINT_INTERVAL` bytes of log, and keeps the entries since the older of its two
+//! checkpoints. That makes two intervals. The log consists of whole segments, which adds three segments: one that
+//! starts before those entries, one that is not full yet, and one that is reserved for a full disk.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,37 +13,42 @@ use meta_types::Command;
 
 use crate::common::*;
 
-const TRIGGER: u64 = 64 * 1024;
+const CHECKPOINT_INTERVAL: u64 = 64 * 1024;
 const SEGMENT: u64 = 16 * 1024;
-const BOUND: u64 = 2 * TRIGGER + 3 * SEGMENT;
+const BOUND: u64 = 2 * CHECKPOINT_INTERVAL + 3 * SEGMENT;
 /// Bytes of one value.
 const VALUE: usize = 2 * 1024;
-/// Time for the purge that follows a checkpoint.
-const PURGE: Duration = Duration::from_millis(50);
+/// How long to wait for the purge that follows a checkpoint.
+const PURGE_DELAY: Duration = Duration::from_millis(50);
 
 fn small(options: &mut RaftOptions) {
-    options.checkpoints =
-        CheckpointOptions { min_log_bytes: TRIGGER, kind: CheckpointKind::Disk, ..Default::default() };
+    options.checkpoints = CheckpointOptions {
+        min_log_bytes: CHECKPOINT_INTERVAL,
+        kind: CheckpointKind::Disk,
+        ..Default::default()
+    };
     options.wal = WalOptions { segment_bytes: SEGMENT, prewrite_bytes: 0, ..WalOptions::default() };
 }
 
-/// Bytes of the files in a directory. One that is removed meanwhile takes none.
+/// Returns the total size of the files in `dir`. A file that is deleted concurrently counts as empty.
 fn bytes_in(dir: &Path) -> u64 {
     let files = std::fs::read_dir(dir).unwrap().filter_map(Result::ok);
     files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
 }
 
-/// Puts a value. The state stays small, for a checkpoint is due by its size, too.
+/// Puts a value, and compacts after every eighth put. The state must stay small, because a larger state lengthens the
+/// checkpoint interval.
 async fn write_one(cluster: &Cluster, through: usize, n: usize) {
     let written = write(cluster.at(through), &format!("k{}", n % 4), &"x".repeat(VALUE)).await;
     if n.is_multiple_of(8) {
-        let compacted = cluster.at(through).propose(&Command::Compact(written.revision), SOON).await;
+        let compacted = cluster.at(through).propose(&Command::Compact(written.revision), TIMEOUT).await;
         assert!(compacted.is_ok_and(|outcome| outcome.result.is_ok()));
     }
 }
 
-/// Writes many times the bound; after each trigger's worth every log has to come back under it.
-async fn write_much(cluster: &Cluster, through: usize) {
+/// Writes several times `BOUND` bytes. After each checkpoint interval, asserts that every log shrinks to at most
+/// `BOUND`.
+async fn write_and_check_bound(cluster: &Cluster, through: usize) {
     let logs = || {
         let running = cluster.nodes.iter().filter(|node| node.handle.is_some());
         running.map(|node| bytes_in(&node.path("log"))).collect::<Vec<_>>()
@@ -53,16 +59,16 @@ async fn write_much(cluster: &Cluster, through: usize) {
     };
     for round in 0..testkit::campaign_size(5, 20) {
         let purged = async {
-            // A checkpoint that comes late leaves more log, and then the next one has to come. Writes pause until each
-            // replica has made one: otherwise the bound would depend on how fast this machine writes.
+            // A late checkpoint leaves a longer log, which only the next checkpoint purges. Writes pause until each
+            // replica has written a checkpoint: otherwise the bound would depend on this machine's write speed.
             loop {
                 let before = checkpoints();
-                for n in 0..TRIGGER as usize / VALUE {
+                for n in 0..CHECKPOINT_INTERVAL as usize / VALUE {
                     write_one(cluster, through, n).await;
                 }
                 loop {
                     let all_advanced = checkpoints().iter().zip(&before).all(|(now, before)| now > before);
-                    tokio::time::sleep(PURGE).await;
+                    tokio::time::sleep(PURGE_DELAY).await;
                     if logs().iter().all(|bytes| *bytes <= BOUND) {
                         return;
                     }
@@ -72,22 +78,22 @@ async fn write_much(cluster: &Cluster, through: usize) {
                 }
             }
         };
-        let in_time = tokio::time::timeout(SOON, purged).await.is_ok();
-        assert!(in_time, "round {round}: {:?} bytes where {BOUND} are allowed", logs());
+        let in_time = tokio::time::timeout(TIMEOUT, purged).await.is_ok();
+        assert!(in_time, "round {round}: the logs have {:?} bytes, the limit is {BOUND}", logs());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn campaign_the_log_takes_two_triggers_and_three_segments_whoever_is_away() {
+async fn campaign_the_log_size_is_bounded_even_while_a_member_is_down() {
     let mut cluster = Cluster::start(3, small).await;
-    write_much(&cluster, 0).await;
-    let away = (cluster.leader().await + 1) % 3;
-    cluster.nodes[away].stop().await;
-    write_much(&cluster, (away + 1) % 3).await;
-    // It gets a checkpoint, and its log is bounded as well.
-    cluster.nodes[away].start().await;
-    cluster.serving().await;
-    write_much(&cluster, away).await;
-    same_state(&cluster).await;
+    write_and_check_bound(&cluster, 0).await;
+    let lagging = (cluster.leader().await + 1) % 3;
+    cluster.nodes[lagging].stop().await;
+    write_and_check_bound(&cluster, (lagging + 1) % 3).await;
+    // The restarted replica catches up from a checkpoint, and its log is bounded as well.
+    cluster.nodes[lagging].start().await;
+    cluster.wait_until_serving().await;
+    write_and_check_bound(&cluster, lagging).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }

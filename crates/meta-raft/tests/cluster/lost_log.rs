@@ -1,4 +1,4 @@
-//! A replica whose log has lost acknowledged entries does not vote until it has them again.
+//! Tests that a replica whose log has lost acknowledged entries does not vote until it has them again.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +7,7 @@ use meta_raft::RaftOptions;
 
 use crate::common::*;
 
+/// The value of the first entry that a test destroys. It locates that entry in the log file.
 const MARK: &[u8] = b"first of the lost";
 
 fn small(options: &mut RaftOptions) {
@@ -17,7 +18,7 @@ fn segment(node: &Node) -> PathBuf {
     node.path("log").join("wal-0000000000000001.log")
 }
 
-/// Changes a file, given the offset of `MARK` in it.
+/// Rewrites a file with `change`, which receives the file's bytes and the offset of `MARK`.
 fn edit(path: &Path, change: fn(&mut Vec<u8>, usize)) {
     let mut bytes = std::fs::read(path).unwrap();
     let at = bytes.windows(MARK.len()).position(|bytes| bytes == MARK).unwrap();
@@ -30,29 +31,32 @@ async fn write_marked(cluster: &Cluster) {
     write(cluster.at(0), "last", "v").await;
 }
 
-/// A stopped cluster in which only the first two have the last writes.
-async fn on_two_of_three() -> Cluster {
+/// Returns a stopped cluster of three in which only replicas 0 and 1 have the last writes.
+async fn cluster_with_writes_on_two_replicas() -> Cluster {
     let mut cluster = Cluster::start(3, small).await;
-    described(cluster.at(0)).await;
-    same_state(&cluster).await;
+    wait_for_cluster_info(cluster.at(0)).await;
+    wait_for_same_state(&cluster).await;
     cluster.nodes[2].stop().await;
     write_marked(&cluster).await;
     cluster.stop().await;
     cluster
 }
 
-async fn survives(damage: fn(&Path)) {
-    let mut cluster = on_two_of_three().await;
+/// Applies `damage` to the log of replica 1, so that only replica 0 has the last writes. Asserts that they survive.
+async fn assert_writes_survive(damage: fn(&Path)) {
+    let mut cluster = cluster_with_writes_on_two_replicas().await;
     damage(&segment(&cluster.nodes[1]));
-    // The second start finds a log that looks whole.
+    // Start replica 1 twice. The second start finds a log that looks intact, and must still remember the loss.
     cluster.nodes[1].start().await;
     cluster.nodes[1].stop().await;
     cluster.nodes[1].start().await;
     cluster.nodes[2].start().await;
+    // Replicas 1 and 2 both lack the last writes, so they must not elect a leader.
     assert!(try_write(cluster.at(2), "without a quorum", Duration::from_secs(3)).await.is_err());
     assert_eq!(cluster.at(1).damage_report().unrepaired, 1);
+    // Replica 0 returns and resends the entries. Afterwards replica 1 votes again.
     cluster.nodes[0].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     let report = cluster.at(1).damage_report();
     assert_eq!((report.found, report.repaired, report.unrepaired), (1, 1, 0));
     cluster.nodes[0].stop().await;
@@ -64,43 +68,46 @@ async fn survives(damage: fn(&Path)) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_leader_is_elected_without_the_lost_entries() {
     tokio::join!(
-        survives(|path| edit(path, |bytes, at| bytes.truncate(at))),
-        survives(|path| edit(path, |bytes, at| bytes[at..].fill(0))),
-        survives(|path| edit(path, |bytes, at| bytes[at] ^= 1)),
-        survives(|path| std::fs::remove_file(path).unwrap()),
+        assert_writes_survive(|path| edit(path, |bytes, at| bytes.truncate(at))),
+        assert_writes_survive(|path| edit(path, |bytes, at| bytes[at..].fill(0))),
+        assert_writes_survive(|path| edit(path, |bytes, at| bytes[at] ^= 1)),
+        assert_writes_survive(|path| std::fs::remove_file(path).unwrap()),
     );
 }
 
+/// The watermark file records how far the log was synced. Without it, a replica cannot rule out that it lost entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_cluster_in_which_all_are_in_doubt_recovers() {
-    let mut cluster = on_two_of_three().await;
+async fn a_cluster_recovers_if_every_members_watermark_is_damaged() {
+    let mut cluster = cluster_with_writes_on_two_replicas().await;
     for node in &mut cluster.nodes {
         std::fs::write(node.path("watermark"), "damaged").unwrap();
         node.start().await;
     }
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     assert_eq!(read(cluster.at(2), "last").await.as_deref(), Some("v"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_replica_stops_if_the_cluster_has_lost_what_it_committed() {
+async fn a_replica_stops_if_the_cluster_has_lost_committed_entries() {
     let mut cluster = Cluster::start(3, small).await;
-    described(cluster.at(0)).await;
-    same_state(&cluster).await;
+    wait_for_cluster_info(cluster.at(0)).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
+    // Save replica 1's log and watermark. Restoring both later rolls it back without any sign of damage.
     let files = [segment(&cluster.nodes[1]), cluster.nodes[1].path("watermark")];
     let older = files.map(|path| (std::fs::read(&path).unwrap(), path));
     cluster.nodes[0].start().await;
     cluster.nodes[1].start().await;
-    // The older copy has also lost its votes, so the other history can use the same terms. The logs differ visibly
-    // only if it reaches a later term at an index of the lost entries.
+    // The rollback also loses replica 1's votes, so the second history can reuse the same terms. The logs differ
+    // visibly only if that history reaches a later term at the index of a lost entry, so write many entries.
     for _ in 0..50 {
         write(cluster.at(0), "lost", "v").await;
     }
     let status = cluster.at(0).status();
     cluster.stop().await;
     let lost_term = status.borrow().term;
+    // Roll replica 1 back, and let it build another history with replica 2, which never had the lost writes.
     older.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
     for _ in 0..=lost_term {
         cluster.stop().await;
@@ -119,7 +126,7 @@ async fn a_replica_stops_if_the_cluster_has_lost_what_it_committed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sole_member_leaves_its_damaged_log_as_it_is() {
+async fn a_sole_member_with_a_damaged_log_fails_to_start_and_does_not_modify_it() {
     let mut cluster = Cluster::start(1, small).await;
     write_marked(&cluster).await;
     cluster.stop().await;

@@ -1,4 +1,5 @@
-//! Replicas in one process over real TCP and real files: what happens when they are stopped, cut off, damaged.
+//! Tests Raft clusters whose replicas run in one process, over real TCP and mostly on real files. The tests stop
+//! replicas, partition them and corrupt their files.
 
 mod catch_up;
 mod common;

@@ -1,4 +1,4 @@
-//! Forming a cluster with a majority of its initial members.
+//! Tests `form_by_majority`, which bootstraps a cluster as soon as a majority of its initial members is up.
 
 use std::io;
 use std::time::Duration;
@@ -8,9 +8,11 @@ use meta_raft::{BoxFuture, Connection, Listener, MemberChange, Net, RaftStatus, 
 
 use crate::common::*;
 
+/// Configures replicas that bootstrap by majority. Their ports stay closed until they start.
 async fn prepare(members: usize) -> Cluster {
     // A majority waits twice this long for the others.
-    let mut cluster = Cluster::prepare(members, |it| it.timing.connect = Duration::from_millis(300)).await;
+    let mut cluster =
+        Cluster::prepare(members, |options| options.timing.connect = Duration::from_millis(300)).await;
     for node in &mut cluster.nodes {
         node.join.form_by_majority = true;
         node.close_port();
@@ -21,9 +23,10 @@ async fn prepare(members: usize) -> Cluster {
 async fn start(cluster: &mut Cluster, which: &[usize]) {
     let nodes = cluster.nodes.iter_mut().enumerate().filter(|(index, _)| which.contains(index));
     join_all(nodes.map(|(_, node)| node.start())).await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
 }
 
+/// Counts the member slots that no replica has claimed yet.
 fn vacant(status: &RaftStatus) -> usize {
     status.members.iter().filter(|listed| listed.member.is_vacant()).count()
 }
@@ -31,7 +34,8 @@ fn vacant(status: &RaftStatus) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_of_five_form_without_the_first_and_the_others_join_later() {
     let mut cluster = prepare(5).await;
-    // Its slot has the address of the list, not the one that it advertises.
+    // List the first member under another spelling of its address (a leading zero in the port). Its slot then has the
+    // listed address, not the advertised one.
     let alias = cluster.nodes[0].options.peer_addr.replace(':', ":0");
     cluster.nodes.iter_mut().for_each(|node| node.options.initial[0].peer_addr = alias.clone());
     start(&mut cluster, &[1, 3, 4]).await;
@@ -40,19 +44,21 @@ async fn three_of_five_form_without_the_first_and_the_others_join_later() {
     assert!(status.members.len() == 5 && status.members.iter().all(|member| member.voter), "{status:?}");
     assert_eq!(vacant(&status), 2);
     // Absent members hold back neither the feature level nor membership changes.
-    described(cluster.at(1)).await;
+    wait_for_cluster_info(cluster.at(1)).await;
     let add = MemberChange::Add { id: 7, peer_addr: "127.0.0.1:1".into(), learner: true };
-    cluster.at(1).change_members(add, SOON).await.unwrap();
-    cluster.at(1).change_members(MemberChange::Remove { id: 7 }, SOON).await.unwrap();
+    cluster.at(1).change_members(add, TIMEOUT).await.unwrap();
+    cluster.at(1).change_members(MemberChange::Remove { id: 7 }, TIMEOUT).await.unwrap();
 
+    // The two late members join. Two founders stop, so the quorum depends on the late members.
     start(&mut cluster, &[0, 2]).await;
     cluster.nodes[3].stop().await;
     cluster.nodes[4].stop().await;
     write(cluster.at(0), "after", "v").await;
     assert_eq!(read(cluster.at(2), "k").await.as_deref(), Some("v"));
 
+    // A slot can be claimed only once, so a late member that loses its directory is rejected.
     cluster.nodes[2].stop().await;
-    cluster.nodes[2].lose("");
+    cluster.nodes[2].remove_dir("");
     let error = cluster.nodes[2].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("re-add")), "{error}");
     cluster.stop().await;
@@ -65,7 +71,7 @@ async fn overlapping_majorities_form_one_cluster() {
     cluster.nodes.swap(1, 2);
     for (from, to) in [(0, 2), (2, 0)] {
         let blocked = cluster.nodes[to].options.peer_addr.clone();
-        cluster.nodes[from].seams.net = std::sync::Arc::new(Except(blocked));
+        cluster.nodes[from].seams.net = std::sync::Arc::new(UnresolvableNet(blocked));
     }
     join_all(cluster.nodes.iter_mut().map(Node::start)).await;
     let ids = [0, 1, 2].map(|index| cluster.at(index).status().borrow().cluster_id);
@@ -74,9 +80,9 @@ async fn overlapping_majorities_form_one_cluster() {
 }
 
 /// A network on which one address does not resolve.
-struct Except(String);
+struct UnresolvableNet(String);
 
-impl Net for Except {
+impl Net for UnresolvableNet {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         TcpNet.bind(addr)
     }
@@ -92,37 +98,39 @@ impl Net for Except {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_meets_a_second_formation_stops_and_the_quorum_continues() {
+async fn a_member_stops_if_its_peers_have_bootstrapped_a_second_cluster() {
     let mut cluster = prepare(3).await;
     start(&mut cluster, &[0, 1]).await;
     write(cluster.at(0), "k", "first").await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     let first = cluster.at(0).status().borrow().clone();
     cluster.stop().await;
-    cluster.nodes[0].lose("");
+    // Replica 0 loses its directory and bootstraps a second cluster with replica 2.
+    cluster.nodes[0].remove_dir("");
     start(&mut cluster, &[0, 2]).await;
     let second = cluster.at(0).status().borrow().clone();
     assert!(second.cluster_id != first.cluster_id && second.member(first.member_id).is_none());
 
+    // Replica 1 still belongs to the first cluster, so it stops. It can join once its directory is empty.
     cluster.nodes[1].start().await;
     let stopped = wait_for(cluster.at(1), |status| status.failed.is_some()).await;
     assert!(stopped.failed.as_ref().unwrap().contains("cluster ID mismatch"), "{stopped:?}");
     write(cluster.at(2), "k", "second").await;
     cluster.nodes[1].stop().await;
-    cluster.nodes[1].lose("");
+    cluster.nodes[1].remove_dir("");
     start(&mut cluster, &[1]).await;
     assert_eq!(read(cluster.at(1), "k").await.as_deref(), Some("second"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_with_and_without_the_option_form_one_cluster() {
+async fn members_with_and_without_form_by_majority_form_one_cluster() {
     let formed = [[false, true, true], [false, true, false]].map(|by_majority| async move {
         let mut cluster = prepare(3).await;
         cluster.nodes.iter_mut().zip(by_majority).for_each(|(node, on)| node.join.form_by_majority = on);
         start(&mut cluster, &[0, 1, 2]).await;
         write(cluster.at(0), "k", "v").await;
-        same_state(&cluster).await;
+        wait_for_same_state(&cluster).await;
         cluster.stop().await;
     });
     join_all(formed).await;
@@ -132,12 +140,12 @@ async fn members_with_and_without_the_option_form_one_cluster() {
 async fn a_founder_that_is_down_does_not_hold_back_the_feature_level() {
     let mut cluster = Cluster::prepare(3, |_| {}).await;
     let (survivors, lost) = cluster.nodes.split_at_mut(2);
-    // It stops before the first election has ended.
+    // The third founder stops before the first election has ended.
     let leaves = async {
         lost[0].start().await;
         lost[0].stop().await;
     };
     tokio::join!(join_all(survivors.iter_mut().map(Node::start)), leaves);
-    described(cluster.at(0)).await;
+    wait_for_cluster_info(cluster.at(0)).await;
     cluster.stop().await;
 }

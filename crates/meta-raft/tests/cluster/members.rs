@@ -1,37 +1,38 @@
-//! Members come and go while the cluster works.
+//! Tests adding, promoting and removing members while the cluster serves requests.
 
 use meta_raft::{ChangeError, ChangeRejection, MemberChange, StartError};
 
 use crate::common::*;
 
-/// Makes a place for a newcomer through replica `via`: its id.
+/// Adds a member slot for node `newcomer` through replica `via`, and returns the member id. If `learner` is false, the
+/// member becomes a voter once it has caught up.
 async fn add(cluster: &Cluster, via: usize, newcomer: usize, learner: bool) -> u64 {
     let id = seams().rng.next_u64() >> 1;
     let peer_addr = cluster.nodes[newcomer].options.peer_addr.clone();
     let change = MemberChange::Add { id, peer_addr, learner };
-    cluster.at(via).change_members(change, SOON).await.expect("it is added");
+    cluster.at(via).change_members(change, TIMEOUT).await.expect("it is added");
     id
 }
 
-/// Waits until a replica of the cluster sees so many voters.
-async fn voters(cluster: &Cluster, via: usize, count: usize) {
+/// Waits until replica `via` sees `count` voters.
+async fn wait_for_voters(cluster: &Cluster, via: usize, count: usize) {
     wait_for(cluster.at(via), |status| status.members.iter().filter(|member| member.voter).count() == count)
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_grows_to_three_and_outlives_the_first() {
-    let mut cluster = Cluster::start(1, tiny).await;
-    // Enough that a newcomer needs a checkpoint.
+async fn a_cluster_grows_from_one_member_to_three_and_survives_losing_the_first() {
+    let mut cluster = Cluster::start(1, small_log).await;
+    // Purge the log, so that a new member needs a checkpoint.
     crate::catch_up::write_until_purged(&cluster, 0, 20).await;
     write(cluster.at(0), "old", "v").await;
     for (newcomer, name) in [(1, "r2"), (2, "r3")] {
-        cluster.newcomer(name).await;
-        // Asked for through one that does not lead, where there is one.
+        cluster.add_node(name).await;
+        // The second request goes through a follower, which must forward it.
         let id = add(&cluster, newcomer - 1, newcomer, false).await;
         cluster.nodes[newcomer].start().await;
-        cluster.serving().await;
-        voters(&cluster, newcomer, newcomer + 1).await;
+        cluster.wait_until_serving().await;
+        wait_for_voters(&cluster, newcomer, newcomer + 1).await;
         let status = cluster.at(newcomer).status().borrow().clone();
         assert_eq!((status.member_id, status.member(id).unwrap().member.name.as_str()), (id, name));
         write(cluster.at(newcomer), name, "v").await;
@@ -41,113 +42,115 @@ async fn one_grows_to_three_and_outlives_the_first() {
         assert_eq!(read(cluster.at(2), key).await.as_deref(), Some("v"));
     }
     write(cluster.at(1), "after", "v").await;
-    // A second restart of one that joined.
+    // Restart a member that joined later.
     cluster.nodes[2].stop().await;
     cluster.nodes[0].start().await;
     cluster.nodes[2].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     assert_eq!(read(cluster.at(2), "after").await.as_deref(), Some("v"));
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_place_is_taken_by_one_directory_once() {
+async fn a_member_slot_can_be_claimed_only_once() {
     let mut cluster = Cluster::start(3, |_| {}).await;
-    cluster.newcomer("r4").await;
+    cluster.add_node("r4").await;
     add(&cluster, 0, 3, false).await;
     cluster.nodes[3].start().await;
-    voters(&cluster, 3, 4).await;
+    wait_for_voters(&cluster, 3, 4).await;
     cluster.nodes[3].stop().await;
+    // An empty directory cannot claim the slot again, under the same name or another. The error advises removing the
+    // member.
     for name in ["r4", "r5"] {
-        cluster.nodes[3].lose("");
+        cluster.nodes[3].remove_dir("");
         cluster.nodes[3].options.node_name = name.into();
         cluster.nodes[3].options.initial.last_mut().unwrap().name = name.into();
         let error = cluster.nodes[3].try_start().await.unwrap_err();
         assert!(matches!(&error, StartError::Refused(why) if why.contains("emove")), "{name}: {error}");
     }
-    cluster.nodes[3].lose("");
-    // Removed and added again, the empty directory is welcome.
-    let id = wait_for(cluster.at(0), |_| true).await;
-    let id = id.members.iter().find(|member| member.member.name == "r4").unwrap().id;
-    cluster.at(1).change_members(MemberChange::Remove { id }, SOON).await.unwrap();
+    cluster.nodes[3].remove_dir("");
+    // After the member is removed and added again, an empty directory can join.
+    let status = wait_for(cluster.at(0), |_| true).await;
+    let id = status.members.iter().find(|member| member.member.name == "r4").unwrap().id;
+    cluster.at(1).change_members(MemberChange::Remove { id }, TIMEOUT).await.unwrap();
     let again = add(&cluster, 0, 3, false).await;
     assert_ne!(again, id);
     cluster.nodes[3].start().await;
-    voters(&cluster, 3, 4).await;
+    wait_for_voters(&cluster, 3, 4).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_learner_stays_one_until_it_is_promoted() {
+async fn a_learner_becomes_a_voter_only_when_promoted() {
     let mut cluster = Cluster::start(3, |_| {}).await;
-    cluster.newcomer("r4").await;
+    cluster.add_node("r4").await;
     let id = add(&cluster, 1, 3, true).await;
     let promote = MemberChange::Promote { id };
-    let early = cluster.at(0).change_members(promote.clone(), SOON).await;
+    let early = cluster.at(0).change_members(promote.clone(), TIMEOUT).await;
     assert_eq!(early, Err(ChangeError::Refused(ChangeRejection::NotInSync)));
     cluster.nodes[3].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     write(cluster.at(0), "k", "v").await;
-    same_state(&cluster).await;
-    // To note the address that it has promotes nobody.
+    wait_for_same_state(&cluster).await;
+    // An update of the peer address does not promote the learner.
     let peer_addr = cluster.nodes[3].options.peer_addr.clone();
-    cluster.at(0).change_members(MemberChange::Update { id, peer_addr }, SOON).await.unwrap();
+    cluster.at(0).change_members(MemberChange::Update { id, peer_addr }, TIMEOUT).await.unwrap();
     assert!(cluster.at(3).status().borrow().is_learner());
     // The learner may not have acknowledged that update yet.
     let promoted = async {
         loop {
-            match cluster.at(3).change_members(promote.clone(), SOON).await {
+            match cluster.at(3).change_members(promote.clone(), TIMEOUT).await {
                 Err(ChangeError::Refused(ChangeRejection::NotInSync)) => tokio::task::yield_now().await,
                 outcome => break outcome,
             }
         }
     };
-    tokio::time::timeout(SOON, promoted).await.unwrap().unwrap();
-    voters(&cluster, 0, 4).await;
-    let again = cluster.at(2).change_members(promote, SOON).await;
+    tokio::time::timeout(TIMEOUT, promoted).await.unwrap().unwrap();
+    wait_for_voters(&cluster, 0, 4).await;
+    let again = cluster.at(2).change_members(promote, TIMEOUT).await;
     assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotLearner)));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_is_removed_hands_over_and_ends() {
+async fn a_removed_leader_transfers_leadership_and_stops() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let leader = cluster.leader().await;
     let id = cluster.at(leader).status().borrow().member_id;
-    cluster.at(leader).change_members(MemberChange::Remove { id }, SOON).await.unwrap();
+    cluster.at(leader).change_members(MemberChange::Remove { id }, TIMEOUT).await.unwrap();
     let gone = cluster.at(leader).clone();
     let other = (leader + 1) % 3;
-    voters(&cluster, other, 2).await;
+    wait_for_voters(&cluster, other, 2).await;
     write(cluster.at(other), "k", "v").await;
     let ended = wait_for(&gone, |status| status.failed.is_some()).await;
     assert!(ended.failed.unwrap().contains("removed"));
-    // Its directory is good for nothing any more.
+    // The removed member cannot start from its directory again.
     cluster.nodes[leader].stop().await;
     let error = cluster.nodes[leader].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("removed")), "{error}");
-    let again = cluster.at(other).change_members(MemberChange::Remove { id }, SOON).await;
+    let again = cluster.at(other).change_members(MemberChange::Remove { id }, TIMEOUT).await;
     assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotFound)));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_dead_member_is_replaced_and_the_last_majority_is_not_given_away() {
+async fn a_dead_member_can_be_replaced_but_a_removal_that_loses_quorum_is_rejected() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     write(cluster.at(0), "k", "v").await;
     let dead = (cluster.leader().await + 1) % 3;
     let (alive, other) = ((dead + 1) % 3, (dead + 2) % 3);
     let ids: Vec<u64> = (0..3).map(|i| cluster.at(i).status().borrow().member_id).collect();
     cluster.nodes[dead].stop().await;
-    // One of the two that are left cannot go, once the leader has noticed.
+    // Removing one of the two live members would lose the quorum.
     let change = MemberChange::Remove { id: ids[other] };
-    let refused = cluster.at(alive).change_members(change, SOON).await;
-    assert_eq!(refused, Err(ChangeError::Refused(ChangeRejection::LosesMajority)));
-    cluster.at(alive).change_members(MemberChange::Remove { id: ids[dead] }, SOON).await.unwrap();
-    cluster.newcomer("r4").await;
+    let rejected = cluster.at(alive).change_members(change, TIMEOUT).await;
+    assert_eq!(rejected, Err(ChangeError::Refused(ChangeRejection::LosesMajority)));
+    cluster.at(alive).change_members(MemberChange::Remove { id: ids[dead] }, TIMEOUT).await.unwrap();
+    cluster.add_node("r4").await;
     add(&cluster, other, 3, false).await;
     cluster.nodes[3].start().await;
-    voters(&cluster, 3, 3).await;
+    wait_for_voters(&cluster, 3, 3).await;
     assert_eq!(read(cluster.at(3), "k").await.as_deref(), Some("v"));
     cluster.stop().await;
 }
@@ -157,22 +160,24 @@ async fn a_lagging_peer_does_not_evict_a_new_member() {
     let mut cluster = Cluster::start(5, |_| {}).await;
     let (replaced, lagging, new) = (3, 4, 5);
     let id = cluster.at(replaced).status().borrow().member_id;
+    // Replace a member while `lagging` is down, so that `lagging` keeps the old membership.
     cluster.nodes[replaced].stop().await;
     cluster.nodes[lagging].stop().await;
     write(cluster.at(0), "k", "v").await;
-    cluster.at(0).change_members(MemberChange::Remove { id }, SOON).await.unwrap();
-    let options = &mut cluster.newcomer("r4").await.options;
+    cluster.at(0).change_members(MemberChange::Remove { id }, TIMEOUT).await.unwrap();
+    let options = &mut cluster.add_node("r4").await.options;
     options.data_dir.set_extension("new");
     options.initial.remove(replaced);
     add(&cluster, 0, new, false).await;
     cluster.nodes[new].start().await;
-    voters(&cluster, new, 5).await;
+    wait_for_voters(&cluster, new, 5).await;
     cluster.stop().await;
 
+    // Only the lagging peer is up, and it does not know the new member. The new member must still start.
     cluster.nodes[lagging].start().await;
-    voters(&cluster, lagging, 5).await;
+    wait_for_voters(&cluster, lagging, 5).await;
     cluster.nodes[new].start().await;
-    // The same holds if the lagging peer is the only one in its configuration.
+    // The new member also starts if the lagging peer is the only peer in its configuration.
     cluster.nodes[new].stop().await;
     cluster.nodes[new].options.initial.drain(..3);
     cluster.nodes[new].start().await;

@@ -1,4 +1,4 @@
-//! A leader that has lost its quorum gives no response that depends on an uncommitted or outdated membership.
+//! Tests that a leader without a quorum never responds on the basis of an uncommitted or outdated membership.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use meta_raft::{ChangeError, MemberChange, RaftHandle, RaftOptions};
 use tokio::time::{sleep, timeout};
 
 use crate::common::*;
-use crate::partitions::{new_leader, start_cut};
+use crate::partitions::{new_leader, start_with_cut_nets};
 
 /// The timeout of a request that cannot complete.
-const BRIEFLY: Duration = Duration::from_millis(300);
-const LEARNER: u64 = 7;
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
+const LEARNER_ID: u64 = 7;
 
 /// Lets the leader append entries for a while after it has lost its quorum.
 fn long_lease(options: &mut RaftOptions) {
@@ -29,19 +29,21 @@ fn unused_addr() -> String {
     format!("{}:1", testkit::own_address())
 }
 
+/// Asserts that `change` neither succeeds nor is rejected: it fails with an unknown outcome or for lack of a leader.
 async fn assert_undecided(leader: &RaftHandle, change: &MemberChange) {
-    let result = leader.change_members(change.clone(), BRIEFLY).await;
+    let result = leader.change_members(change.clone(), SHORT_TIMEOUT).await;
     assert!(matches!(result, Err(ChangeError::Unknown | ChangeError::NoLeader)), "{change:?}: {result:?}");
 }
 
+/// Adds a learner, partitions the leader, and requests `change` twice. Neither request may get a definite result.
 async fn retry_without_quorum(change: MemberChange) {
-    let (mut cluster, nets) = start_cut(long_lease).await;
+    let (mut cluster, nets) = start_with_cut_nets(long_lease).await;
     let leader = cluster.leader().await;
-    described(cluster.at(leader)).await;
-    let peer_addr = cluster.newcomer("r4").await.options.peer_addr.clone();
-    cluster.at(leader).change_members(add(LEARNER, &peer_addr), SOON).await.unwrap();
+    wait_for_cluster_info(cluster.at(leader)).await;
+    let peer_addr = cluster.add_node("r4").await.options.peer_addr.clone();
+    cluster.at(leader).change_members(add(LEARNER_ID, &peer_addr), TIMEOUT).await.unwrap();
     cluster.nodes[3].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     nets[leader].set_cut(true);
     // The first request appends the change. The second finds it in the leader's log.
     for _ in 0..2 {
@@ -52,56 +54,59 @@ async fn retry_without_quorum(change: MemberChange) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_uncommitted_removal_is_not_reported_as_applied() {
-    retry_without_quorum(MemberChange::Remove { id: LEARNER }).await;
+    retry_without_quorum(MemberChange::Remove { id: LEARNER_ID }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_uncommitted_promotion_is_not_reported_as_applied() {
-    retry_without_quorum(MemberChange::Promote { id: LEARNER }).await;
+    retry_without_quorum(MemberChange::Promote { id: LEARNER_ID }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_uncommitted_update_is_not_reported_as_applied() {
-    retry_without_quorum(MemberChange::Update { id: LEARNER, peer_addr: unused_addr() }).await;
+    retry_without_quorum(MemberChange::Update { id: LEARNER_ID, peer_addr: unused_addr() }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_uncommitted_addition_is_not_reported_as_applied() {
-    retry_without_quorum(add(LEARNER + 1, &unused_addr())).await;
+    retry_without_quorum(add(LEARNER_ID + 1, &unused_addr())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_deposed_leader_does_not_deny_a_member_that_its_successor_added() {
-    let (mut cluster, nets) = start_cut(|_| {}).await;
+    let (mut cluster, nets) = start_with_cut_nets(|_| {}).await;
     let old = cluster.leader().await;
-    join_all((0..3).map(|i| described(cluster.at(i)))).await;
+    join_all((0..3).map(|i| wait_for_cluster_info(cluster.at(i)))).await;
     nets[old].set_cut(true);
     let new = new_leader(&cluster, old).await;
-    cluster.at(new).change_members(add(LEARNER, &unused_addr()), SOON).await.unwrap();
-    let remove = MemberChange::Remove { id: LEARNER };
+    cluster.at(new).change_members(add(LEARNER_ID, &unused_addr()), TIMEOUT).await.unwrap();
+    let remove = MemberChange::Remove { id: LEARNER_ID };
     assert_undecided(cluster.at(old), &remove).await;
     nets[old].set_cut(false);
-    cluster.at(old).change_members(remove, SOON).await.unwrap();
+    cluster.at(old).change_members(remove, TIMEOUT).await.unwrap();
     cluster.stop().await;
 }
 
-/// If the claim were lost with the leader, a second directory could become the same member.
+/// A joining replica claims its member slot with a log entry. If it joined on an uncommitted claim and that entry were
+/// lost with the leader, a second directory could become the same member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_replica_does_not_join_on_an_uncommitted_claim() {
-    let (mut cluster, nets) = start_cut(long_lease).await;
+    let (mut cluster, nets) = start_with_cut_nets(long_lease).await;
     let leader = cluster.leader().await;
-    described(cluster.at(leader)).await;
-    let own_net = cluster.newcomer("r4").await.behind_cut_net().await;
-    let slot = add(LEARNER, &cluster.nodes[3].options.peer_addr);
-    cluster.at(leader).change_members(slot, SOON).await.unwrap();
+    wait_for_cluster_info(cluster.at(leader)).await;
+    let own_net = cluster.add_node("r4").await.use_cut_net().await;
+    let slot = add(LEARNER_ID, &cluster.nodes[3].options.peer_addr);
+    cluster.at(leader).change_members(slot, TIMEOUT).await.unwrap();
     let mut status = cluster.at(leader).status();
     let cut_followers = |cut| (1..3).for_each(|i| nets[(leader + i) % 3].set_cut(cut));
     cut_followers(true);
     let mut starting = Box::pin(cluster.nodes[3].start());
     let repeat_claim = async {
-        let appended = status.wait_for(|it| it.member(LEARNER).is_some_and(|it| !it.member.is_vacant()));
+        let appended =
+            status.wait_for(|status| status.member(LEARNER_ID).is_some_and(|slot| !slot.member.is_vacant()));
         // On a stalled machine the lease expires first, and nothing is appended.
         drop(timeout(Duration::from_secs(2), appended).await);
+        // Break the connection, so that the replica repeats its claim and the leader finds it in its log.
         own_net.set_cut(true);
         sleep(Duration::from_millis(50)).await;
         own_net.set_cut(false);
@@ -113,6 +118,6 @@ async fn a_replica_does_not_join_on_an_uncommitted_claim() {
     }
     cut_followers(false);
     starting.await;
-    assert_eq!(wait_for(cluster.at(3), |status| status.serving).await.member_id, LEARNER);
+    assert_eq!(wait_for(cluster.at(3), |status| status.serving).await.member_id, LEARNER_ID);
     cluster.stop().await;
 }

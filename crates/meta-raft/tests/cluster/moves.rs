@@ -1,4 +1,4 @@
-//! Members change their peer address while the cluster runs.
+//! Tests changing a member's peer address while the cluster runs.
 
 use meta_raft::{MemberChange, Net, RaftOptions, TcpNet, Timing};
 
@@ -6,7 +6,7 @@ use crate::common::*;
 
 /// Election timeouts long enough that a loaded machine causes no election, which would hide a stale address.
 fn stable(options: &mut RaftOptions) {
-    options.timing = Timing { heartbeat: quick().heartbeat, ..Timing::default() };
+    options.timing = Timing { heartbeat: fast_timing().heartbeat, ..Timing::default() };
 }
 
 /// An address on which no process listens.
@@ -17,7 +17,7 @@ async fn free_address() -> String {
 
 async fn update(cluster: &Cluster, via: usize, id: u64, peer_addr: &str) {
     let change = MemberChange::Update { id, peer_addr: peer_addr.into() };
-    cluster.at(via).change_members(change, SOON).await.expect("the update commits");
+    cluster.at(via).change_members(change, TIMEOUT).await.expect("the update commits");
 }
 
 fn id_of(cluster: &Cluster, node: usize) -> u64 {
@@ -28,12 +28,13 @@ fn id_of(cluster: &Cluster, node: usize) -> u64 {
 async fn the_leader_sends_log_and_checkpoint_to_the_new_address() {
     let mut cluster = Cluster::start(3, |options| {
         stable(options);
-        tiny(options);
+        small_log(options);
     })
     .await;
     let leader = cluster.leader().await;
-    described(cluster.at(leader)).await;
-    let (moved, address) = ((leader + 1) % 3, free_address().await);
+    wait_for_cluster_info(cluster.at(leader)).await;
+    let moved = (leader + 1) % 3;
+    let address = free_address().await;
     let id = id_of(&cluster, moved);
     cluster.nodes[moved].stop().await;
     update(&cluster, leader, id, &address).await;
@@ -53,13 +54,14 @@ async fn the_leader_sends_log_and_checkpoint_to_the_new_address() {
 async fn a_running_member_does_not_revert_an_update_of_its_address() {
     let mut cluster = Cluster::start(2, stable).await;
     let leader = cluster.leader().await;
-    described(cluster.at(leader)).await;
-    let (moved, address) = (1 - leader, free_address().await);
+    wait_for_cluster_info(cluster.at(leader)).await;
+    let moved = 1 - leader;
+    let address = free_address().await;
     let id = id_of(&cluster, moved);
     update(&cluster, leader, id, &address).await;
     let listed = |status: &meta_raft::RaftStatus| status.member(id).unwrap().member.peer_addr.clone();
     wait_for(cluster.at(moved), |status| listed(status) == address).await;
-    // Three polls of the task that announces addresses.
+    // 600 ms cover three polls of the task that publishes a member's own addresses.
     let mut status = cluster.at(leader).status();
     let reverted = status.wait_for(|status| listed(status) != address);
     assert!(tokio::time::timeout(std::time::Duration::from_millis(600), reverted).await.is_err());
@@ -75,20 +77,22 @@ async fn a_running_member_does_not_revert_an_update_of_its_address() {
 async fn a_member_that_starts_during_an_update_does_not_revert_it() {
     let mut cluster = Cluster::start(3, stable).await;
     let leader = cluster.leader().await;
-    described(cluster.at(leader)).await;
-    same_state(&cluster).await;
-    let (moved, other, address) = ((leader + 1) % 3, (leader + 2) % 3, free_address().await);
-    let (id, via) = (id_of(&cluster, moved), cluster.at(leader).clone());
+    wait_for_cluster_info(cluster.at(leader)).await;
+    wait_for_same_state(&cluster).await;
+    let (moved, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let address = free_address().await;
+    let id = id_of(&cluster, moved);
+    let via = cluster.at(leader).clone();
     let listed = |status: &meta_raft::RaftStatus| status.member(id).unwrap().member.peer_addr.clone();
     cluster.nodes[moved].stop().await;
-    // It has to catch up before it serves, and so receives the update first.
+    // The moved member must catch up before it serves, so it receives the update first.
     write(&via, "missed", "v").await;
     cluster.nodes[other].stop().await;
-    // It must not win an election: the others could not forward writes to its new address.
-    cluster.nodes[moved].options.timing.election_min = SOON;
-    cluster.nodes[moved].options.timing.election_max = SOON * 2;
+    // The moved member must not win an election: the others could not forward writes to its new address.
+    cluster.nodes[moved].options.timing.election_min = TIMEOUT;
+    cluster.nodes[moved].options.timing.election_max = TIMEOUT * 2;
     // The update cannot commit until the member is back, still at its old address.
-    let updated = via.change_members(MemberChange::Update { id, peer_addr: address.clone() }, SOON);
+    let updated = via.change_members(MemberChange::Update { id, peer_addr: address.clone() }, TIMEOUT);
     let restarted = async {
         wait_for(&via, |status| listed(status) == address).await;
         cluster.nodes[moved].start().await;

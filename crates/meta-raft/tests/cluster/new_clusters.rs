@@ -1,4 +1,4 @@
-//! Clusters made from a snapshot, and from what one member has left.
+//! Tests disaster recovery: restoring a cluster from a snapshot, and `force_new_cluster` on the last surviving member.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use meta_types::{Command, Op, Txn};
 use crate::common::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_on_one_replica_is_enough_for_three() {
+async fn restoring_a_snapshot_on_one_replica_bootstraps_a_cluster_of_three() {
     let mut old = Cluster::start(1, |_| {}).await;
     for i in 0..300 {
         write(old.at(0), &format!("k{i}"), "v").await;
@@ -20,6 +20,7 @@ async fn a_snapshot_on_one_replica_is_enough_for_three() {
     };
     old.stop().await;
 
+    // Restore the snapshot into the first replica's directory only.
     let mut cluster = Cluster::prepare(3, |_| {}).await;
     let initial: Vec<InitialMember> = cluster.nodes[0].options.initial.clone();
     let options = &cluster.nodes[0].options;
@@ -33,15 +34,16 @@ async fn a_snapshot_on_one_replica_is_enough_for_three() {
     };
     let records = std::iter::from_fn(|| Some(frozen.step(9_999)).filter(|step| !step.is_empty())).flatten();
     let first = Txn { success: vec![Op::put("first", "of the new cluster")], ..Txn::default() };
-    let (staging, rng) =
-        (|| Staging::new(&restore.data_dir, Default::default()), &*cluster.nodes[0].seams.rng);
+    let staging = || Staging::new(&restore.data_dir, Default::default());
+    let rng = &*cluster.nodes[0].seams.rng;
     let restored = restore.run_in(staging(), rng, records, |_, _| vec![Command::Txn(first)]).unwrap();
     assert_eq!(restored.revision, revision + REVISION_BUMP + 1);
     let again = restore.run_in(staging(), rng, std::iter::empty(), |_, _| vec![]).unwrap_err();
     assert!(again.to_string().contains("not empty"), "{again}");
 
+    // The other two replicas start empty and get the state from the first.
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     wait_for(cluster.at(2), |status| status.members.iter().filter(|member| member.voter).count() == 3).await;
     assert_eq!(cluster.at(0).status().borrow().cluster_id, restored.cluster_id);
     for i in 0..3 {
@@ -50,30 +52,30 @@ async fn a_snapshot_on_one_replica_is_enough_for_three() {
     }
     let next = write(cluster.at(1), "k", "w").await;
     assert_eq!(next.revision, restored.revision + 1);
-    // The one that was restored is a member like any other.
+    // The restored replica can stop and rejoin like any other member.
     cluster.nodes[0].stop().await;
     write(cluster.at(2), "k", "x").await;
     cluster.nodes[0].start().await;
-    cluster.serving().await;
-    same_state(&cluster).await;
+    cluster.wait_until_serving().await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_last_of_three_goes_on_alone_and_grows_again() {
-    let mut cluster = Cluster::start(3, tiny).await;
+async fn force_new_cluster_lets_the_last_member_serve_alone_and_add_members() {
+    let mut cluster = Cluster::start(3, small_log).await;
     crate::catch_up::write_until_purged(&cluster, 0, 20).await;
     write(cluster.at(0), "k", "v").await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     let old_id = cluster.at(2).status().borrow().cluster_id;
     cluster.stop().await;
-    // Without the others it waits.
+    // Without the option, the last member has no quorum.
     cluster.nodes[2].start().await;
     assert!(try_write(cluster.at(2), "k", Duration::from_secs(1)).await.is_err());
     cluster.nodes[2].stop().await;
     cluster.nodes[2].options.force_new_cluster = true;
     for _ in 0..2 {
-        // The second time the option was forgotten, which changes nothing more.
+        // The second start simulates an operator who left the option set. That must do no harm.
         cluster.nodes[2].start().await;
         assert_eq!(read(cluster.at(2), "k").await.as_deref(), Some("v"));
         write(cluster.at(2), "alone", "v").await;
@@ -83,16 +85,16 @@ async fn the_last_of_three_goes_on_alone_and_grows_again() {
     let status = wait_for(cluster.at(2), |status| status.serving).await;
     assert!(status.members.len() == 1 && status.cluster_id != old_id);
 
-    // An old member finds nobody of its cluster; with an empty directory and a place it is welcome.
-    cluster.nodes[0].lose("");
+    // A former member can join the new cluster with an empty directory and a new member slot.
+    cluster.nodes[0].remove_dir("");
     let peer_addr = cluster.nodes[0].options.peer_addr.clone();
     let add = MemberChange::Add { id: 7, peer_addr, learner: false };
-    cluster.at(2).change_members(add, SOON).await.unwrap();
+    cluster.at(2).change_members(add, TIMEOUT).await.unwrap();
     cluster.nodes[0].start().await;
     wait_for(cluster.at(0), |status| status.members.iter().filter(|member| member.voter).count() == 2).await;
     assert_eq!(read(cluster.at(0), "alone").await.as_deref(), Some("v"));
-    same_state(&cluster).await;
-    // The option is still there: it must not leave the new member behind.
+    wait_for_same_state(&cluster).await;
+    // The option is still set, but a restart must not drop the new member.
     cluster.nodes[2].stop().await;
     cluster.nodes[2].start().await;
     let again = wait_for(cluster.at(2), |status| status.serving).await;
@@ -108,7 +110,8 @@ async fn the_deprecated_adapters_restore_and_start_a_replica() {
     let mut old = Cluster::start(1, |_| {}).await;
     let records = old.at(0).core().read().freeze().step(usize::MAX);
     old.stop().await;
-    let (mut options, seams) = (old.nodes[0].options.clone(), old.nodes[0].seams.clone());
+    let mut options = old.nodes[0].options.clone();
+    let seams = old.nodes[0].seams.clone();
     let dir = tempfile::tempdir().unwrap();
     options.data_dir = dir.path().join("restored");
     let restore = Restore {
@@ -122,7 +125,7 @@ async fn the_deprecated_adapters_restore_and_start_a_replica() {
     let restored = restore.run(&*seams.rng, records.into_iter(), |_, _| vec![]).unwrap();
     let port = TcpNet.bind("127.0.0.1:0").await.unwrap();
     let starting = meta_raft::start(options, seams, port, std::sync::Arc::new(NoHook));
-    let handle = tokio::time::timeout(SOON, starting).await.unwrap().unwrap();
+    let handle = tokio::time::timeout(TIMEOUT, starting).await.unwrap().unwrap();
     write(&handle, "k", "v").await;
     assert_eq!(handle.core().read().revision(), restored.revision + 1);
     handle.shutdown().await;

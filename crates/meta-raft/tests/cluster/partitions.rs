@@ -1,4 +1,4 @@
-//! A replica that is cut off and comes back.
+//! Tests writes, reads and elections while one replica is partitioned from the others, and after it reconnects.
 
 use std::time::Duration;
 
@@ -8,19 +8,19 @@ use crate::catch_up::write_until_purged;
 use crate::common::*;
 use crate::cut_net::CutNet;
 
-/// Three replicas, each behind a network of its own that can be cut.
-pub async fn start_cut(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CutNet>) {
+/// Starts three replicas, and returns them with the networks that can partition each of them.
+pub async fn start_with_cut_nets(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CutNet>) {
     let mut cluster = Cluster::prepare(3, adjust).await;
     let mut nets = Vec::new();
     for node in &mut cluster.nodes {
-        nets.push(node.behind_cut_net().await);
+        nets.push(node.use_cut_net().await);
     }
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     (cluster, nets)
 }
 
-/// Waits until the two others have a leader among them.
+/// Waits until the other two replicas have elected a successor to the partitioned leader `cut`, and returns its index.
 pub async fn new_leader(cluster: &Cluster, cut: usize) -> usize {
     let old = cluster.at(cut).status().borrow().member_id;
     let other = (cut + 1) % 3;
@@ -31,44 +31,49 @@ pub async fn new_leader(cluster: &Cluster, cut: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn what_a_cut_off_leader_appended_is_discarded_and_proposed_again_once() {
-    let (mut cluster, nets) = start_cut(|_| {}).await;
+async fn a_partitioned_leaders_uncommitted_writes_are_retried_and_applied_once() {
+    let (mut cluster, nets) = start_with_cut_nets(|_| {}).await;
     let old = cluster.leader().await;
     let handle = cluster.at(old).clone();
     write(&handle, "before", "v").await;
     nets[old].set_cut(true);
-    // At once: it still believes that it leads, and appends to its own log.
+    // Propose immediately, while the old leader still considers itself the leader and appends to its own log.
     let proposals: Vec<_> = (0..20)
         .map(|i| {
             let handle = handle.clone();
-            tokio::spawn(async move { try_write(&handle, &format!("k{i}"), SOON).await })
+            tokio::spawn(async move { try_write(&handle, &format!("k{i}"), TIMEOUT).await })
         })
         .collect();
     let new = new_leader(&cluster, old).await;
     write(cluster.at(new), "meanwhile", "v").await;
     nets[old].set_cut(false);
     for proposal in proposals {
-        let outcome =
-            tokio::time::timeout(Duration::from_secs(15), proposal).await.expect("it does not hang").unwrap();
-        outcome.expect("proposed again under the same number").result.unwrap();
+        let outcome = tokio::time::timeout(Duration::from_secs(15), proposal)
+            .await
+            .expect("the proposal does not hang")
+            .unwrap();
+        outcome.expect("the resent proposal commits").result.unwrap();
     }
     for i in 0..20 {
         assert_eq!(version(&handle, &format!("k{i}")), 1);
     }
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_cut_off_leader_serves_no_stale_read() {
-    let (mut cluster, nets) = start_cut(|_| {}).await;
+async fn a_partitioned_leader_serves_no_stale_read() {
+    let (mut cluster, nets) = start_with_cut_nets(|_| {}).await;
     let old = cluster.leader().await;
     write(cluster.at(old), "k", "old").await;
     nets[old].set_cut(true);
     let new = new_leader(&cluster, old).await;
     write(cluster.at(new), "k", "new").await;
-    assert_eq!(local(cluster.at(old), "k").as_deref(), Some("old"), "it cannot know");
-    assert!(cluster.at(old).read_index(Duration::from_secs(1)).await.is_err(), "so it must not answer");
+    assert_eq!(read_local(cluster.at(old), "k").as_deref(), Some("old"), "the old leader's state is stale");
+    assert!(
+        cluster.at(old).read_index(Duration::from_secs(1)).await.is_err(),
+        "the old leader must not serve a linearizable read"
+    );
     let waiting = {
         let handle = cluster.at(old).clone();
         tokio::spawn(async move { read(&handle, "k").await })
@@ -79,11 +84,11 @@ async fn a_cut_off_leader_serves_no_stale_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_write_that_a_checkpoint_passed_by_is_unknown_before_its_deadline() {
-    let (mut cluster, nets) = start_cut(tiny).await;
-    let away = (cluster.leader().await + 1) % 3;
-    let other = (away + 1) % 3;
-    let handle = cluster.at(away).clone();
+async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline() {
+    let (mut cluster, nets) = start_with_cut_nets(small_log).await;
+    let partitioned = (cluster.leader().await + 1) % 3;
+    let other = (partitioned + 1) % 3;
+    let handle = cluster.at(partitioned).clone();
     let mut ended = 0;
     for round in 0..3 {
         let last = cluster.at(other).status().borrow().last_log;
@@ -93,25 +98,29 @@ async fn a_write_that_a_checkpoint_passed_by_is_unknown_before_its_deadline() {
                 tokio::spawn(async move { (try_write(&handle, &key, Duration::from_secs(60)).await, key) })
             })
             .collect();
-        // Some are on their way: the leader commits them, this replica does not see it.
+        // Partition the proposer while writes are in flight. The leader commits them, but the proposer does not learn
+        // that.
         wait_for(cluster.at(other), |status| status.last_log > last).await;
-        nets[away].set_cut(true);
+        nets[partitioned].set_cut(true);
         let last = cluster.at(other).status().borrow().last_log;
-        let wait = cluster.at(away).clone();
-        cluster.nodes[away].handle = None;
+        // Hide the partitioned replica from `write_until_purged`, because only the other two can purge.
+        let hidden = cluster.at(partitioned).clone();
+        cluster.nodes[partitioned].handle = None;
         write_until_purged(&cluster, other, last + 5).await;
-        cluster.nodes[away].handle = Some(wait);
-        nets[away].set_cut(false);
+        cluster.nodes[partitioned].handle = Some(hidden);
+        nets[partitioned].set_cut(false);
         for proposal in proposals {
-            let (outcome, key) =
-                tokio::time::timeout(Duration::from_secs(20), proposal).await.expect("it ends").unwrap();
+            let (outcome, key) = tokio::time::timeout(Duration::from_secs(20), proposal)
+                .await
+                .expect("the proposal returns before its deadline")
+                .unwrap();
             match outcome {
                 Ok(outcome) => assert!(outcome.result.is_ok()),
                 Err(error) => assert_eq!(error, ProposeError::Unknown, "{key}"),
             }
             ended += 1;
         }
-        same_state(&cluster).await;
+        wait_for_same_state(&cluster).await;
         for i in 0..50 {
             assert!(version(&handle, &format!("r{round}k{i}")) <= 1);
         }
@@ -120,10 +129,11 @@ async fn a_write_that_a_checkpoint_passed_by_is_unknown_before_its_deadline() {
     cluster.stop().await;
 }
 
-/// What it appended contradicts what the others committed at the same places, and those entries are gone when it is back.
+/// The old leader's uncommitted entries conflict with the entries that the others committed at the same indexes. The
+/// others have purged those entries by the time it reconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_cut_off_leader_that_a_checkpoint_passed_by_goes_on() {
-    let (mut cluster, nets) = start_cut(tiny).await;
+async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoint() {
+    let (mut cluster, nets) = start_with_cut_nets(small_log).await;
     let old = cluster.leader().await;
     let handle = cluster.at(old).clone();
     write(&handle, "before", "v").await;
@@ -137,42 +147,45 @@ async fn a_cut_off_leader_that_a_checkpoint_passed_by_goes_on() {
         .collect();
     let pending = wait_for(&handle, |status| status.last_log > last).await.last_log;
     let new = new_leader(&cluster, old).await;
-    // Only the two others purge.
-    let away = cluster.nodes[old].handle.take();
+    // Hide the old leader from `write_until_purged`, because only the other two can purge.
+    let hidden = cluster.nodes[old].handle.take();
     write_until_purged(&cluster, new, pending + 20).await;
-    cluster.nodes[old].handle = away;
+    cluster.nodes[old].handle = hidden;
     nets[old].set_cut(false);
     for (i, proposal) in proposals.into_iter().enumerate() {
         let ended = tokio::time::timeout(Duration::from_secs(20), proposal).await;
-        match ended.expect("it ends before its deadline").unwrap() {
+        match ended.expect("the proposal returns before its deadline").unwrap() {
             Ok(outcome) => assert!(outcome.result.is_ok()),
             Err(error) => assert_eq!(error, ProposeError::Unknown, "k{i}"),
         }
     }
     write(&handle, "after", "v").await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     assert!((0..20).all(|i| version(&handle, &format!("k{i}")) <= 1));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_replica_that_alone_is_refused_by_the_leader_deposes_nobody() {
-    let (mut cluster, nets) = start_cut(|options| {
+async fn one_follower_that_cannot_connect_to_the_leader_does_not_depose_it() {
+    let (mut cluster, nets) = start_with_cut_nets(|options| {
         options.timing.election_min = Duration::from_secs(2);
         options.timing.election_max = Duration::from_secs(4);
     })
     .await;
     let leader = cluster.leader().await;
-    let refused = (leader + 1) % 3;
+    let blocked = (leader + 1) % 3;
     let term = cluster.at(leader).status().borrow().term;
-    nets[refused].refuse(&cluster.nodes[leader].options.peer_addr);
-    // The leader's connections end everywhere, and come back.
+    nets[blocked].refuse(&cluster.nodes[leader].options.peer_addr);
+    // Break all of the leader's connections briefly. The blocked follower then gets "connection refused", as if the
+    // leader's process had exited.
     nets[leader].set_cut(true);
-    tokio::time::timeout(SOON, nets[refused].has_refused()).await.expect("it looks for the leader");
+    tokio::time::timeout(TIMEOUT, nets[blocked].wait_for_refused_connection())
+        .await
+        .expect("the follower tries to reconnect to the leader");
     nets[leader].set_cut(false);
     for i in 0..20 {
         write(cluster.at(leader), "k", &i.to_string()).await;
-        same_state(&cluster).await;
+        wait_for_same_state(&cluster).await;
     }
     assert_eq!(cluster.at(leader).status().borrow().term, term, "the leader was deposed");
     cluster.stop().await;

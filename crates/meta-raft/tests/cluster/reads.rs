@@ -1,13 +1,14 @@
-//! Linearizable reads from any replica.
+//! Tests that reads are linearizable on every replica.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::*;
 
-/// While one writer counts up, every read on any replica sees at least what was acknowledged when it began.
+/// One writer increments a counter. Every read, on any replica, must return at least the value that had been
+/// acknowledged when the read began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_read_never_misses_what_was_acknowledged_before_it() {
+async fn a_read_sees_every_write_acknowledged_before_it_began() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let leader = cluster.leader().await;
     let acknowledged = Arc::new(AtomicU64::new(0));
@@ -36,22 +37,22 @@ async fn a_read_never_misses_what_was_acknowledged_before_it() {
             }));
         }
     }
-    // On a busy machine nine readers leave the writer little.
-    tokio::time::timeout(4 * SOON, writer).await.expect("the writer ends").unwrap();
+    // On a busy machine the nine readers starve the writer, so it gets a longer timeout.
+    tokio::time::timeout(4 * TIMEOUT, writer).await.expect("the writer ends").unwrap();
     for reader in readers {
-        let reads: u32 = tokio::time::timeout(SOON, reader).await.expect("no reader hangs").unwrap();
+        let reads: u32 = tokio::time::timeout(TIMEOUT, reader).await.expect("no reader hangs").unwrap();
         assert!(reads > 0);
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_restarted_replica_serves_only_after_a_leader_confirmed() {
+async fn a_restarted_replica_serves_only_once_it_has_a_leader() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     write(cluster.at(0), "k", "v").await;
     cluster.stop().await;
     cluster.nodes[0].start().await;
-    // Alone it finds no leader: whatever it has in its log may be behind.
+    // Without a quorum there is no leader, and the replica's own log may be stale.
     let short = std::time::Duration::from_millis(500);
     assert!(cluster.at(0).read_index(short).await.is_err());
     assert!(!cluster.at(0).status().borrow().serving);
@@ -62,7 +63,7 @@ async fn a_restarted_replica_serves_only_after_a_leader_confirmed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn reads_survive_the_leader() {
+async fn a_follower_serves_reads_after_a_leader_failure() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     let leader = cluster.leader().await;
     write(cluster.at(leader), "k", "v").await;

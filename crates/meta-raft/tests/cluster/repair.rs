@@ -1,4 +1,5 @@
-//! Damaged tables are repaired record by record, and damage without a copy costs only its own records.
+//! Tests the repair of damaged tables (the files that hold a checkpoint's keys and values). A replica fetches each
+//! damaged record from a peer. If no peer has a copy, only that record is lost.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -32,7 +33,7 @@ pub fn overwrite(dir: &Path, text: &str, bytes: usize) {
     }
 }
 
-/// Returns a transaction that puts `compared` if the comparison of a key's value holds.
+/// Returns a transaction that puts the key "compared" if the comparison of `key`'s value with `operand` holds.
 pub fn put_if(key: &'static str, result: CompareResult, operand: &str) -> Command {
     let target = CompareTarget::Value(operand.to_owned().into());
     let put = PutRequest { key: "compared".into(), value: "v".into(), ..PutRequest::default() };
@@ -41,7 +42,7 @@ pub fn put_if(key: &'static str, result: CompareResult, operand: &str) -> Comman
 }
 
 /// Starts a replica that stops by itself, during or after the replay of its log. Returns the reason.
-pub async fn failure(node: &mut Node) -> String {
+pub async fn start_and_expect_failure(node: &mut Node) -> String {
     let reason = match node.try_start().await {
         Ok(()) => {
             wait_for(node.handle.as_ref().unwrap(), |status| status.failed.is_some()).await.failed.unwrap()
@@ -50,24 +51,28 @@ pub async fn failure(node: &mut Node) -> String {
     };
     node.stop().await;
     // The tasks of a failed start release the lock when they end.
-    until("the lock", || DirectoryLock::acquire(&RealDisk, &node.options.data_dir).is_ok()).await;
+    wait_until("the directory lock is released", || {
+        DirectoryLock::acquire(&RealDisk, &node.options.data_dir).is_ok()
+    })
+    .await;
     reason
 }
 
-async fn repaired(handle: &RaftHandle, records: u64) {
+/// Waits until the replica has repaired at least `records` records and has no damage left. Then checks all values.
+async fn wait_for_repair(handle: &RaftHandle, records: u64) {
     let is_repaired = || {
         let report = handle.damage_report();
         load_all(handle).is_ok() && report.repaired >= records && report.unrepaired == 0
     };
-    until("a repair", is_repaired).await;
+    wait_until("all damage is repaired", is_repaired).await;
     assert_values(handle);
-    assert_eq!(local(handle, "small").as_deref(), Some(SMALL));
+    assert_eq!(read_local(handle, "small").as_deref(), Some(SMALL));
     assert_eq!(handle.status().borrow().failed, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_short_and_missing_files_are_repaired_without_a_restart() {
-    let mut cluster = filled(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, on_disk).await;
     let broken = cluster.leader().await;
     let tables = cluster.nodes[broken].path("tables");
     overwrite(&tables, &value(3), 8);
@@ -76,12 +81,12 @@ async fn damaged_short_and_missing_files_are_repaired_without_a_restart() {
     }
     find(&tables, &value(80)).into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
     // Applying this entry needs the first of these values.
-    cluster.at(broken).propose(&put_if("big3", CompareResult::Greater, "0002"), SOON).await.unwrap();
-    assert_eq!(local(cluster.at(broken), "compared").as_deref(), Some("v"));
-    repaired(cluster.at(broken), 3).await;
-    same_state(&cluster).await;
+    cluster.at(broken).propose(&put_if("big3", CompareResult::Greater, "0002"), TIMEOUT).await.unwrap();
+    assert_eq!(read_local(cluster.at(broken), "compared").as_deref(), Some("v"));
+    wait_for_repair(cluster.at(broken), 3).await;
+    wait_for_same_state(&cluster).await;
 
-    // The repair is on disk.
+    // The repair is durable: the replica has all values after a restart without peers.
     cluster.stop().await;
     cluster.nodes[broken].start().await;
     assert_values(cluster.at(broken));
@@ -90,121 +95,126 @@ async fn damaged_short_and_missing_files_are_repaired_without_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_cannot_load_their_checkpoints_repair_each_other() {
-    let mut cluster = filled(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, on_disk).await;
     for replica in 0..3 {
         write(cluster.at(0), &format!("own{replica}"), &format!("damaged on replica {replica}")).await;
     }
     let last = cluster.at(0).core().read().applied().unwrap().index;
     crate::catch_up::write_until_purged(&cluster, 0, last).await;
     cluster.stop().await;
+    // Damage different records on each replica, so that every record has an intact copy somewhere.
     for (replica, node) in cluster.nodes.iter_mut().enumerate() {
         overwrite(&node.path("tables"), &format!("damaged on replica {replica}"), 8);
         overwrite(&node.path("tables"), &value(replica), 8);
         fs::remove_file(&find(&node.path("tables"), &value(30 * replica + 30))[0].0).unwrap();
-        // Only the stored membership names the peers.
+        // Remove the peers from the configuration, so that the replica must find them in its stored membership.
         let name = node.options.node_name.clone();
         node.options.initial.retain(|member| member.name == name);
     }
     join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     for replica in 0..3 {
-        repaired(cluster.at(replica), 2).await;
-        let own = local(cluster.at(replica), &format!("own{replica}"));
+        wait_for_repair(cluster.at(replica), 2).await;
+        let own = read_local(cluster.at(replica), &format!("own{replica}"));
         assert_eq!(own, Some(format!("damaged on replica {replica}")));
     }
     cluster.stop().await;
     join_all(cluster.nodes.iter_mut().map(Node::start)).await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_is_reported_until_a_member_with_a_copy_returns() {
-    let mut cluster = filled(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, on_disk).await;
     cluster.stop().await;
     for node in &mut cluster.nodes[..2] {
         overwrite(&node.path("tables"), &value(5), 8);
         node.start().await;
     }
-    cluster.serving().await;
-    // No request reads the value: the scrub finds it.
-    until("a report", || cluster.at(0).damage_report().unrepaired == 1).await;
+    cluster.wait_until_serving().await;
+    // No request reads the value, so the background scrub must find the damage.
+    wait_until("the damage is reported", || cluster.at(0).damage_report().unrepaired == 1).await;
     write(cluster.at(0), "meanwhile", "v").await;
     assert_eq!(read(cluster.at(0), "big6").await, Some(value(6)));
     cluster.nodes[2].start().await;
     for replica in 0..2 {
-        repaired(cluster.at(replica), 1).await;
+        wait_for_repair(cluster.at(replica), 1).await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_whose_value_the_peers_have_erased_is_skipped_with_their_checkpoint() {
-    let mut cluster = filled(3, on_disk).await;
-    // The entry must stay ahead of this replica's checkpoint.
+async fn a_replica_installs_a_peers_checkpoint_if_replay_needs_a_value_that_no_member_has() {
+    let mut cluster = cluster_with_values(3, on_disk).await;
+    // Prevent further checkpoints on replica 2, so that it must replay the transaction below at its next start.
     cluster.nodes[2].stop().await;
     cluster.nodes[2].options.checkpoints.min_log_bytes = 1 << 20;
     cluster.nodes[2].start().await;
-    cluster.serving().await;
-    cluster.at(2).propose(&put_if("big5", CompareResult::Greater, "0"), SOON).await.unwrap();
+    cluster.wait_until_serving().await;
+    cluster.at(2).propose(&put_if("big5", CompareResult::Greater, "0"), TIMEOUT).await.unwrap();
     write(cluster.at(2), "later", "v").await;
     cluster.nodes[2].stop().await;
     overwrite(&cluster.nodes[2].path("tables"), &value(5), 8);
+    // The peers overwrite the value, compact and defragment, so that no intact copy remains.
     let revision = write(cluster.at(0), "big5", "new").await.revision;
-    cluster.at(0).propose(&Command::Compact(revision), SOON).await.unwrap();
-    same_state(&cluster).await;
+    cluster.at(0).propose(&Command::Compact(revision), TIMEOUT).await.unwrap();
+    wait_for_same_state(&cluster).await;
     for replica in 0..2 {
         cluster.at(replica).defragment().await.unwrap();
     }
-    let reason = failure(&mut cluster.nodes[2]).await;
+    // The replay fails. At the next start, the replica fetches a peer's checkpoint that covers the entry.
+    let reason = start_and_expect_failure(&mut cluster.nodes[2]).await;
     assert!(reason.starts_with("log entry") && reason.ends_with("restart it"), "{reason}");
     cluster.nodes[2].start().await;
-    same_state(&cluster).await;
-    assert_eq!(local(cluster.at(2), "big6"), Some(value(6)));
+    wait_for_same_state(&cluster).await;
+    assert_eq!(read_local(cluster.at(2), "big6"), Some(value(6)));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_member_corrects_one_wrong_byte() {
-    let mut cluster = filled(1, on_disk).await;
+    let mut cluster = cluster_with_values(1, on_disk).await;
     cluster.stop().await;
     for text in [&value(5), SMALL] {
         overwrite(&cluster.nodes[0].path("tables"), text, 1);
     }
     cluster.nodes[0].start().await;
-    repaired(cluster.at(0), 2).await;
+    wait_for_repair(cluster.at(0), 2).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_value_costs_a_sole_member_only_that_value() {
-    let mut cluster = filled(1, on_disk).await;
+async fn a_sole_member_with_a_corrupt_value_loses_only_that_value() {
+    let mut cluster = cluster_with_values(1, on_disk).await;
     cluster.stop().await;
     overwrite(&cluster.nodes[0].path("tables"), &value(5), 8);
     cluster.nodes[0].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     let handle = cluster.at(0);
     assert!(handle.core().read().lookup(&RangeRequest::get("big5")).unwrap().load().is_err());
-    until("a report", || handle.damage_report().unrepaired == 1).await;
+    wait_until("the damage is reported", || handle.damage_report().unrepaired == 1).await;
     assert_eq!(read(handle, "big6").await, Some(value(6)));
+    // A comparison for equality still works without the value's bytes.
     for (operand, holds) in [("other".to_owned(), false), (value(5), true)] {
-        handle.propose(&put_if("big5", CompareResult::Equal, &operand), SOON).await.unwrap();
-        assert_eq!(local(handle, "compared").is_some(), holds);
+        handle.propose(&put_if("big5", CompareResult::Equal, &operand), TIMEOUT).await.unwrap();
+        assert_eq!(read_local(handle, "compared").is_some(), holds);
     }
 
+    // Overwriting the key and compacting clears the damage, as the report advises.
     assert!(handle.damage_report().description.unwrap().contains("overwrite or delete the keys"));
     let revision = write(handle, "big5", "new").await.revision;
-    handle.propose(&Command::Compact(revision), SOON).await.unwrap();
-    until("no damage", || handle.damage_report().unrepaired == 0).await;
+    handle.propose(&Command::Compact(revision), TIMEOUT).await.unwrap();
+    wait_until("the damage report is cleared", || handle.damage_report().unrepaired == 0).await;
     cluster.stop().await;
 
-    // A file may only have been moved, so its values are not given up.
+    // A missing file may only have been moved, so the replica fails to start instead of dropping the file's values.
     let (file, _) = find(&cluster.nodes[0].path("tables"), &value(50)).remove(0);
     fs::rename(&file, cluster.nodes[0].path("moved")).unwrap();
     let error = cluster.nodes[0].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Recovery(why) if why.contains("put back any file")), "{error}");
     fs::rename(cluster.nodes[0].path("moved"), &file).unwrap();
     cluster.nodes[0].start().await;
-    assert_eq!(local(cluster.at(0), "big50"), Some(value(50)));
+    assert_eq!(read_local(cluster.at(0), "big50"), Some(value(50)));
     cluster.stop().await;
 }

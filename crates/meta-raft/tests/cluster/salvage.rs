@@ -1,4 +1,5 @@
-//! A salvage keeps everything that is readable, lists the rest, and leaves the files as they are.
+//! Tests `Salvaged::read`, which recovers all readable data from a stopped replica's damaged directory, lists the
+//! losses, and modifies no file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,16 +10,17 @@ use meta_raft::{Loss, Salvaged};
 use meta_types::{Command, CompareResult, PutRequest, RangeRequest};
 
 use crate::common::*;
-use crate::repair::{failure, find, overwrite, put_if};
+use crate::repair::{find, overwrite, put_if, start_and_expect_failure};
 use crate::stored_values::*;
 
+/// Returns the contents of the replica's log, table and checkpoint files.
 fn files(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
     let dirs = ["log", "tables", "checkpoints"].map(|dir| node.path(dir).read_dir().unwrap());
     let paths = dirs.into_iter().flatten().map(|file| file.unwrap().path());
     paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-/// Returns the losses, and the state that an export of the result yields.
+/// Salvages the replica's directory. Returns the losses, and the salvaged state after an export and an import.
 fn salvage(node: &Node) -> (Vec<Loss>, Core) {
     let before = files(node);
     let salvaged = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).unwrap();
@@ -32,13 +34,15 @@ fn get(core: &Core, key: &str) -> Option<String> {
     kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
-/// Returns the keys of `filled` that are absent, after checking the values of the others.
+/// Returns the keys of `cluster_with_values` that are absent, after checking the values of the others.
 fn absent(core: &Core) -> Vec<String> {
-    let is_absent =
-        |key: &usize| get(core, &format!("big{key}")).inspect(|it| assert!(*it == value(*key))).is_none();
+    let is_absent = |key: &usize| {
+        get(core, &format!("big{key}")).inspect(|found| assert!(*found == value(*key))).is_none()
+    };
     (0..KEYS).filter(is_absent).map(|key| format!("big{key}")).collect()
 }
 
+/// Returns the keys whose values are reported as lost.
 fn dropped(losses: &[Loss]) -> Vec<String> {
     let key = |loss: &Loss| match loss {
         Loss::Value { key, .. } => Some(String::from_utf8(key.to_vec()).unwrap()),
@@ -48,18 +52,18 @@ fn dropped(losses: &[Loss]) -> Vec<String> {
 }
 
 /// Returns a sole member that will write no further checkpoint, so that its next writes stay in its log.
-async fn settled() -> Cluster {
-    let mut cluster = filled(1, on_disk).await;
+async fn sole_member_without_new_checkpoints() -> Cluster {
+    let mut cluster = cluster_with_values(1, on_disk).await;
     cluster.stop().await;
     cluster.nodes[0].options.checkpoints.min_log_bytes = 1 << 20;
     cluster.nodes[0].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_tables_cost_only_their_unreadable_records() {
-    let mut cluster = settled().await;
+async fn salvage_of_damaged_tables_loses_only_the_unreadable_records() {
+    let mut cluster = sole_member_without_new_checkpoints().await;
     write(cluster.at(0), "big9", &value(9)).await;
     let node = &cluster.nodes[0];
     let error = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).err().unwrap();
@@ -69,6 +73,7 @@ async fn damaged_tables_cost_only_their_unreadable_records() {
     let (losses, core) = salvage(node);
     assert_eq!((losses, absent(&core)), (Vec::new(), Vec::new()));
 
+    // One wrong byte (big4) can be corrected, and big9 is also in the log. Only big5 and "small" are lost.
     overwrite(&tables, &value(4), 1);
     overwrite(&tables, &value(5), 8);
     overwrite(&tables, &value(9), 8);
@@ -78,7 +83,8 @@ async fn damaged_tables_cost_only_their_unreadable_records() {
     assert_eq!((dropped(&losses), absent(&core)), (vec!["big5".to_owned()], vec!["big5".to_owned()]));
     assert_eq!(get(&core, "small"), None);
 
-    // This file loses its directory, but not its first records.
+    // Truncate one value file after big50, which removes its index but keeps its first records. Delete the file of
+    // big80.
     for (file, at) in find(&tables, &value(50)) {
         File::options().write(true).open(file).unwrap().set_len(at + value(50).len() as u64).unwrap();
     }
@@ -88,6 +94,7 @@ async fn damaged_tables_cost_only_their_unreadable_records() {
     assert_eq!(dropped(&losses), absent);
     assert!(absent.contains(&"big80".into()) && !absent.contains(&"big50".into()), "{absent:?}");
 
+    // Delete the table that holds the keys. A key that is also in the log survives.
     find(&tables, "big20").into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
     let (losses, core) = salvage(node);
     assert!(matches!(losses[0], Loss::Table(_)), "{losses:?}");
@@ -96,14 +103,14 @@ async fn damaged_tables_cost_only_their_unreadable_records() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_needs_a_lost_value_stops_a_sole_member_until_a_salvage() {
-    let mut cluster = settled().await;
-    cluster.at(0).propose(&put_if("big5", CompareResult::Greater, "0"), SOON).await.unwrap();
+    let mut cluster = sole_member_without_new_checkpoints().await;
+    cluster.at(0).propose(&put_if("big5", CompareResult::Greater, "0"), TIMEOUT).await.unwrap();
     let keep = PutRequest { key: "big5".into(), ignore_value: true, ..PutRequest::default() };
-    cluster.at(0).propose(&Command::Put(keep), SOON).await.unwrap();
+    cluster.at(0).propose(&Command::Put(keep), TIMEOUT).await.unwrap();
     write(cluster.at(0), "later", "v").await;
     cluster.stop().await;
     overwrite(&cluster.nodes[0].path("tables"), &value(5), 8);
-    let reason = failure(&mut cluster.nodes[0]).await;
+    let reason = start_and_expect_failure(&mut cluster.nodes[0]).await;
     assert!(reason.contains("\"big5\"") && reason.contains("metastored salvage"), "{reason}");
 
     let (losses, core) = salvage(&cluster.nodes[0]);
@@ -115,8 +122,8 @@ async fn an_entry_that_needs_a_lost_value_stops_a_sole_member_until_a_salvage() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_log_record_costs_only_its_entry() {
-    let mut cluster = settled().await;
+async fn salvage_of_a_damaged_log_record_loses_only_that_entry() {
+    let mut cluster = sole_member_without_new_checkpoints().await;
     write(cluster.at(0), "kept", "before the damage").await;
     write(cluster.at(0), "damaged", "the damaged entry").await;
     for n in 0..40 {
@@ -133,7 +140,8 @@ async fn a_damaged_log_record_costs_only_its_entry() {
     assert!(absent(&core).is_empty() && get(&core, "kept").is_some() && get(&core, "damaged").is_none());
     assert_eq!(get(&core, "after"), Some(format!("{:01000}", 39)));
 
-    node.lose("log");
+    // Without any log, the salvage still recovers the checkpoint.
+    node.remove_dir("log");
     fs::create_dir(node.path("log")).unwrap();
     let (losses, core) = salvage(node);
     assert!(matches!(&losses[..], [Loss::Entries { .. }]), "{losses:?}");

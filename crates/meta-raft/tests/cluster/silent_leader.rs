@@ -1,4 +1,5 @@
-//! Tests that followers replace a frozen leader without its lease, and keep one that is only busy.
+//! Tests that followers replace a frozen leader without waiting for its lease to expire, and keep a leader that is only
+//! busy. They tell the two apart by beacons: liveness signals that the leader sends from a dedicated thread.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -24,7 +25,8 @@ impl Workers for BeaconsOnRuntime {
     }
 }
 
-/// A cluster whose first replica leads, on a runtime of its own. The others' leases outlast the test.
+/// A cluster whose first replica is the leader and runs on its own Tokio runtime. The followers' election timeouts are
+/// longer than the test, so only missing beacons can trigger an election.
 struct Rig {
     cluster: Cluster,
     runtime: Option<Runtime>,
@@ -39,9 +41,9 @@ impl Rig {
         first.close_port();
         let mut nets = Vec::new();
         for node in &mut cluster.nodes {
-            nets.push(node.behind_cut_net().await);
+            nets.push(node.use_cut_net().await);
             let timing = &mut node.options.timing;
-            (timing.election_min, timing.election_max) = (10 * SOON, 20 * SOON);
+            (timing.election_min, timing.election_max) = (10 * TIMEOUT, 20 * TIMEOUT);
             timing.failure_timeout = Some(FAILURE_TIMEOUT);
         }
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -53,22 +55,23 @@ impl Rig {
         futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
         cluster.nodes.insert(0, first.await.unwrap());
         let mut rig = Self { cluster, runtime: Some(runtime), term: 0 };
-        rig.cluster.serving().await;
+        rig.cluster.wait_until_serving().await;
         for i in 0..replicas {
-            described(rig.cluster.at(i)).await;
+            wait_for_cluster_info(rig.cluster.at(i)).await;
         }
-        rig.lead_first().await;
+        rig.make_first_replica_leader().await;
         for net in nets {
-            let beacon = net.has_beacon_from(&rig.cluster.nodes[0].options.peer_addr);
-            tokio::time::timeout(SOON, beacon).await.expect("each follower subscribes to beacons");
+            let beacon = net.wait_for_beacon_from(&rig.cluster.nodes[0].options.peer_addr);
+            tokio::time::timeout(TIMEOUT, beacon).await.expect("each follower subscribes to beacons");
         }
         rig
     }
 
-    async fn lead_first(&mut self) {
+    /// Transfers the leadership to replica 0, and records the term.
+    async fn make_first_replica_leader(&mut self) {
         let first = self.cluster.at(0).status().borrow().member_id;
         for _ in 0..10 {
-            same_state(&self.cluster).await;
+            wait_for_same_state(&self.cluster).await;
             let leader = self.cluster.leader().await;
             if leader == 0 {
                 self.term = self.cluster.at(0).status().borrow().term;
@@ -102,18 +105,22 @@ impl Drop for Rig {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_leader_is_replaced_within_its_lease_and_serves_no_stale_read() {
     for replicas in [3, 5] {
-        // On a busy machine two voters' turns can overlap, and one deposes the other. The election timeout resolves that,
-        // but here it outlasts the test.
-        assert!(replaces(replicas).await || replaces(replicas).await || replaces(replicas).await);
+        // Try up to three times. On a busy machine two followers can campaign at once, and one deposes the other. The
+        // election timeout would resolve that, but here it is longer than the test.
+        assert!(
+            is_leader_replaced(replicas).await
+                || is_leader_replaced(replicas).await
+                || is_leader_replaced(replicas).await
+        );
     }
 }
 
-/// Freezes a leader, and returns false if no other one commits a write.
-async fn replaces(replicas: usize) -> bool {
+/// Freezes the leader, and returns whether a new leader commits a write.
+async fn is_leader_replaced(replicas: usize) -> bool {
     let mut rig = Rig::start(replicas, Arc::new(BeaconsOnRuntime)).await;
     write(rig.cluster.at(0), "k", "old").await;
     let frozen = rig.block_leader().await;
-    let is_replaced = rig.cluster.at(1).propose(&put("k", "new"), SOON / 2).await.is_ok();
+    let is_replaced = rig.cluster.at(1).propose(&put("k", "new"), TIMEOUT / 2).await.is_ok();
     drop(frozen);
     if is_replaced {
         assert_eq!(read(rig.cluster.at(0), "k").await.as_deref(), Some("new"));

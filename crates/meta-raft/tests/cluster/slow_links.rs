@@ -1,4 +1,5 @@
-//! Replicas that catch up over a link that is slow or breaks.
+//! Tests that a follower catches up over a slow or breaking link. In a *push* the leader sends its checkpoint. In a
+//! *fetch* a starting replica requests one from a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,38 +13,39 @@ use crate::slow_net::{Shape, SlowNet};
 
 const KB: usize = 1000;
 
-/// Timeouts far below what the transfers take.
+/// Sets timeouts that are much shorter than the transfers in these tests.
 fn short_timeouts(options: &mut RaftOptions) {
     options.checkpoints.min_log_bytes = 8 * 1024;
     options.checkpoints.kind = CheckpointKind::Disk;
     options.wal.segment_bytes = 64 * 1024;
     options.wal.prewrite_bytes = 0;
-    // An election would restart what the tests observe.
+    // Avoid elections, which would restart the transfer under test.
     options.timing.election_max = Duration::from_millis(800);
     options.timing.failure_timeout = Some(Duration::ZERO);
     options.timing.install = Duration::from_millis(500);
     options.timing.append_floor = Duration::from_millis(400);
 }
 
-/// A cluster, its leader, and a follower that is stopped.
+/// Starts a cluster and stops one follower. Returns the cluster and the indexes of the leader and of that follower.
 async fn with_stopped_follower(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, usize, usize) {
     let mut cluster = Cluster::start(3, adjust).await;
     let leader = cluster.leader().await;
-    described(cluster.at(leader)).await;
+    wait_for_cluster_info(cluster.at(leader)).await;
     let follower = (leader + 1) % 3;
     cluster.nodes[follower].stop().await;
     (cluster, leader, follower)
 }
 
-/// Writes this many new keys of 1 KB in one entry, and returns its index.
+/// Writes `keys` new keys of 1 KB each in one log entry, and returns the entry's index.
 async fn write_entry(cluster: &Cluster, through: usize, keys: usize) -> u64 {
     let success = (0..keys).map(|key| Op::put(format!("{keys}/{key}"), "x".repeat(KB))).collect();
     let handle = cluster.at(through);
-    handle.propose(&Command::Txn(Txn { success, ..Txn::default() }), SOON).await.unwrap().result.unwrap();
+    handle.propose(&Command::Txn(Txn { success, ..Txn::default() }), TIMEOUT).await.unwrap().result.unwrap();
     handle.core().read().applied().unwrap().index
 }
 
-/// Causes exactly one checkpoint for each size, which must exceed the state so far. Returns the entries' indexes.
+/// Writes one entry for each of `sizes` (in KB) and waits for the checkpoint that it triggers. Each size must exceed
+/// the size of the state so far. Returns the entries' indexes.
 async fn write_checkpoints(cluster: &Cluster, through: usize, sizes: &[usize]) -> Vec<u64> {
     let mut indexes = Vec::new();
     for keys in sizes {
@@ -56,7 +58,7 @@ async fn write_checkpoints(cluster: &Cluster, through: usize, sizes: &[usize]) -
     indexes
 }
 
-/// A cluster whose stopped follower needs a checkpoint of about 330 KB.
+/// Like [`with_stopped_follower`], but the log is purged, so the follower needs a checkpoint of about 330 KB.
 async fn with_follower_behind_the_log(incremental: bool) -> (Cluster, usize, usize) {
     let adjust = |options: &mut RaftOptions| {
         short_timeouts(options);
@@ -73,14 +75,14 @@ async fn with_follower_behind_the_log(incremental: bool) -> (Cluster, usize, usi
 /// Makes the follower fetch a checkpoint at its next start.
 async fn lose_checkpoints(cluster: &mut Cluster, follower: usize) {
     wait_for(cluster.at(follower), |status| status.purged.is_some()).await;
-    // Makes the purge durable.
+    // A later write makes the purge durable.
     write(cluster.at(follower), "k", "v").await;
     cluster.nodes[follower].stop().await;
-    cluster.nodes[follower].lose("checkpoints");
-    cluster.nodes[follower].lose("tables");
+    cluster.nodes[follower].remove_dir("checkpoints");
+    cluster.nodes[follower].remove_dir("tables");
 }
 
-/// The revisions of the installed checkpoints.
+/// Records the revision of each installed checkpoint.
 #[derive(Default)]
 struct Installs(Mutex<Vec<Revision>>);
 
@@ -101,21 +103,23 @@ async fn resume_a_push(incremental: bool) {
     let (mut cluster, leader, follower) = with_follower_behind_the_log(incremental).await;
     let revision = cluster.at(leader).core().read().revision();
     let shape = Shape { cut_after: Some(200 * KB), stays_cut: true, ..Shape::default() };
-    let net = cluster.nodes[follower].behind(SlowNet::new(shape)).await;
+    let net = cluster.nodes[follower].use_net(SlowNet::new(shape)).await;
     let installs = Arc::new(Installs::default());
     cluster.nodes[follower].start_with(installs.clone()).await;
-    tokio::time::timeout(SOON, net.0.subscribe().wait_for(|shape| shape.cuts > 0)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, net.0.subscribe().wait_for(|shape| shape.cuts > 0)).await.unwrap().unwrap();
 
-    // An entry that makes a checkpoint due can cause two: before and after it applies. The second one purges the log that the
-    // follower needs, if that is longer than the 128 KiB that this leader keeps for a receiver. So the entry is small for
-    // incremental checkpoints, and a full one becomes due only with two entries together.
+    // Trigger exactly one newer checkpoint while the link is down. A large entry can trigger two, before and after it
+    // is applied. The second would purge the entries that the follower needs, if they exceed the 128 KiB that the
+    // leader retains for a receiver. So the incremental case writes a small entry, and the full case reaches the
+    // threshold only with two entries together.
     let newer = write_entry(&cluster, leader, if incremental { 30 } else { 280 }).await;
     if !incremental {
         write_entry(&cluster, leader, 100).await;
     }
     wait_for(cluster.at(leader), |status| status.checkpoint >= Some(newer)).await;
     net.0.send_modify(|shape| shape.stays_cut = false);
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
+    // The follower installed only the first checkpoint, and the transfer did not start over.
     assert_eq!(*installs.0.lock(), [revision]);
     assert!(net.shape().transferred < 450 * KB, "{:?}", net.shape());
     cluster.stop().await;
@@ -128,15 +132,15 @@ async fn a_slow_push_completes_and_a_fetch_resumes() {
 
 async fn push_slowly_and_resume_a_fetch(incremental: bool) {
     let (mut cluster, _, follower) = with_follower_behind_the_log(incremental).await;
-    cluster.nodes[follower].behind(SlowNet::new(Shape { rate: Some(250 * KB), ..Shape::default() })).await;
+    cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(250 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
 
     lose_checkpoints(&mut cluster, follower).await;
     let shape = Shape { cut_after: Some(100 * KB), ..Shape::default() };
-    let net = cluster.nodes[follower].behind(SlowNet::new(shape)).await;
+    let net = cluster.nodes[follower].use_net(SlowNet::new(shape)).await;
     cluster.nodes[follower].start().await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     assert!(net.shape().cuts >= 3, "{:?}", net.shape());
     cluster.stop().await;
 }
@@ -145,14 +149,14 @@ async fn push_slowly_and_resume_a_fetch(incremental: bool) {
 async fn push_and_fetch_fall_back_to_protocol_1() {
     let (mut cluster, _, follower) = with_follower_behind_the_log(false).await;
     let net = SlowNet::new(Shape { legacy: true, ..Shape::default() });
-    cluster.nodes[follower].behind(net.clone()).await;
+    cluster.nodes[follower].use_net(net.clone()).await;
     cluster.nodes[follower].start().await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
 
     lose_checkpoints(&mut cluster, follower).await;
-    cluster.nodes[follower].behind(net.clone()).await;
+    cluster.nodes[follower].use_net(net.clone()).await;
     cluster.nodes[follower].start().await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     assert_eq!(net.shape().transferred, 0);
     cluster.stop().await;
 }
@@ -165,9 +169,9 @@ async fn entries_that_take_longer_than_the_append_timeout_commit() {
     };
     let (mut cluster, leader, follower) = with_stopped_follower(no_checkpoints).await;
     write_entry(&cluster, leader, 200).await;
-    cluster.nodes[follower].behind(SlowNet::new(Shape { rate: Some(200 * KB), ..Shape::default() })).await;
+    cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(200 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
 
     // From here on the quorum needs the slow follower's acknowledgements.
     cluster.nodes[3 - leader - follower].stop().await;
@@ -178,7 +182,7 @@ async fn entries_that_take_longer_than_the_append_timeout_commit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_slower_than_the_writes_does_not_block_the_purge() {
     let (mut cluster, leader, follower) = with_stopped_follower(short_timeouts).await;
-    let net = cluster.nodes[follower].behind(SlowNet::new(Shape::default())).await;
+    let net = cluster.nodes[follower].use_net(SlowNet::new(Shape::default())).await;
     cluster.nodes[follower].start().await;
     write(cluster.at(follower), "k", "v").await;
     net.0.send_modify(|shape| shape.rate = Some(2 * KB));
@@ -195,7 +199,7 @@ async fn a_follower_slower_than_the_writes_does_not_block_the_purge() {
         "the purge waited for the follower"
     );
     net.0.send_modify(|shape| shape.rate = None);
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
 
@@ -203,8 +207,8 @@ async fn a_follower_slower_than_the_writes_does_not_block_the_purge() {
 async fn round_trips_are_measured_while_a_large_entry_is_in_transit() {
     let (mut cluster, leader, follower) =
         with_stopped_follower(|options| options.timing.election_max = Duration::from_secs(2)).await;
-    // The entry needs more than `SOON` at this rate.
-    cluster.nodes[follower].behind(SlowNet::new(Shape { rate: Some(20 * KB), ..Shape::default() })).await;
+    // The entry needs more than `TIMEOUT` at this rate.
+    cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(20 * KB), ..Shape::default() })).await;
     write(cluster.at(leader), "large", &"x".repeat(1000 * KB)).await;
     cluster.nodes[follower].start().await;
     let receiver = cluster.at(follower).status();
@@ -215,7 +219,7 @@ async fn round_trips_are_measured_while_a_large_entry_is_in_transit() {
     };
     let before = probes();
     let measured = || probes().iter().zip(&before).all(|(now, before)| now != before);
-    testkit::eventually_true(SOON, "both other members complete a probe", measured).await;
+    testkit::eventually_true(TIMEOUT, "both other members complete a probe", measured).await;
     assert!(!receiver.borrow().serving, "the entry is still in transit");
     cluster.stop().await;
 }

@@ -8,14 +8,15 @@ use meta_raft::{BoxFuture, Connection, Listener, Net, TcpNet};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
 
-/// In a hello, the protocol number follows these bytes.
+/// In the hello message that opens a connection, the protocol number follows these bytes.
 const MAGIC: [u8; 4] = 0x4d53_5052u32.to_le_bytes();
-const PROTOCOL_OF_RESUME: u8 = 3;
+/// The protocol number of resumable checkpoint transfers.
+const RESUMABLE_PROTOCOL: u8 = 3;
 
-/// What the network does, and what it has carried.
+/// The network's traffic shaping, and counters of its traffic.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Shape {
-    /// Bytes per second of each connection.
+    /// The inbound bandwidth of each connection, in bytes per second.
     pub rate: Option<usize>,
     /// Resumable transfers break each time they have delivered this many bytes.
     pub cut_after: Option<usize>,
@@ -23,13 +24,13 @@ pub struct Shape {
     pub stays_cut: bool,
     /// Peers reject the resumable protocol, as replicas do that only know protocol 1.
     pub legacy: bool,
-    /// Connections that were broken.
+    /// The number of connections broken so far.
     pub cuts: usize,
     /// Bytes that resumable transfers delivered.
     pub transferred: usize,
 }
 
-/// The replica's own network; clones share the shape.
+/// One replica's network. Clones share the [`Shape`].
 #[derive(Clone)]
 pub struct SlowNet(pub watch::Sender<Shape>);
 
@@ -42,6 +43,7 @@ impl SlowNet {
         *self.0.borrow()
     }
 
+    /// Wraps `remote` in a relay that applies the shape. `accepted` is true if the peer opened the connection.
     fn relayed(&self, remote: Box<dyn Connection>, accepted: bool) -> Box<dyn Connection> {
         let (ours, local) = tokio::io::duplex(64 * 1024);
         tokio::spawn(self.clone().relay(remote, local, accepted));
@@ -88,7 +90,7 @@ impl SlowNet {
         }
     }
 
-    /// Returns whether the hello opens a resumable transfer.
+    /// Forwards the hello message, and returns whether it opens a resumable transfer.
     async fn relay_hello(
         &self,
         from: &mut (impl AsyncRead + Unpin),
@@ -97,12 +99,15 @@ impl SlowNet {
         let (length, _checksum) = (from.read_u32_le().await?, from.read_u32_le().await?);
         let mut body = vec![0; length as usize];
         from.read_exact(&mut body).await?;
-        let protocol = body.windows(4).position(|bytes| bytes == MAGIC).expect("a hello") + MAGIC.len();
+        let protocol =
+            body.windows(4).position(|bytes| bytes == MAGIC).expect("the first message is a hello")
+                + MAGIC.len();
         let shape = self.shape();
-        if body[protocol] == PROTOCOL_OF_RESUME && shape.legacy {
+        if body[protocol] == RESUMABLE_PROTOCOL && shape.legacy {
+            // The peer rejects this unknown protocol number, as an old release rejects the resumable one.
             body[protocol] = 99;
         }
-        let is_transfer = body[protocol] == PROTOCOL_OF_RESUME;
+        let is_transfer = body[protocol] == RESUMABLE_PROTOCOL;
         if is_transfer && shape.stays_cut && shape.cuts > 0 {
             return Err(io::ErrorKind::ConnectionReset.into());
         }

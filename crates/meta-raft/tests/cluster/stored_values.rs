@@ -1,4 +1,5 @@
-//! Values on disk: what checkpoints write and free, and what a transfer sends.
+//! Tests large values that are stored in value files instead of in memory: what a checkpoint writes and frees, and what
+//! a checkpoint transfer sends.
 
 use std::path::PathBuf;
 
@@ -9,36 +10,39 @@ use crate::catch_up::write_until_purged;
 use crate::common::*;
 use crate::slow_net::{Shape, SlowNet};
 
-const VALUE: usize = 4000;
+const VALUE_BYTES: usize = 4000;
+/// The number of large values, stored under the keys `big0`, `big1` and so on.
 pub const KEYS: usize = 100;
-/// The value of the key `small`, which is stored with its key.
+/// The value of the key `small`. It is short enough to be stored inline with its key.
 pub const SMALL: &str = "a value that stays in memory";
 
+/// Enables frequent checkpoints and disables the value cache, so that every read of a large value goes to disk.
 pub fn on_disk(options: &mut RaftOptions) {
-    tiny(options);
+    small_log(options);
     options.checkpoints.kind = CheckpointKind::Disk;
     options.checkpoints.cache_bytes = 0;
 }
 
+/// Returns the value of the key `big{key}`.
 pub fn value(key: usize) -> String {
-    format!("{key:04}").repeat(VALUE / 4)
+    format!("{key:04}").repeat(VALUE_BYTES / 4)
 }
 
-pub async fn until(what: &str, holds: impl Fn() -> bool) {
-    testkit::eventually_true(SOON * 2, what, holds).await;
+pub async fn wait_until(what: &str, holds: impl Fn() -> bool) {
+    testkit::eventually_true(TIMEOUT * 2, what, holds).await;
 }
 
-/// Starts a cluster whose replicas all have [`KEYS`] values on disk, and no log of them.
-pub async fn filled(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
+/// Starts a cluster and writes [`KEYS`] large values. Returns once every replica has purged them from its log.
+pub async fn cluster_with_values(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
     let cluster = Cluster::start(replicas, adjust).await;
-    described(cluster.at(0)).await;
+    wait_for_cluster_info(cluster.at(0)).await;
     write(cluster.at(0), "small", SMALL).await;
     for key in 0..KEYS {
         write(cluster.at(0), &format!("big{key}"), &value(key)).await;
     }
     let last = cluster.at(0).core().read().applied().unwrap().index;
     write_until_purged(&cluster, 0, last).await;
-    same_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
     cluster
 }
 
@@ -61,9 +65,10 @@ fn value_bytes(cluster: &Cluster, replica: usize) -> usize {
         .sum()
 }
 
+/// Loads all large values, after asserting that none of them is held in memory.
 pub fn load_all(handle: &RaftHandle) -> Result<meta_core::Found, meta_core::LoadError> {
     let lookup = handle.core().read().lookup(&RangeRequest::prefix("big")).unwrap();
-    assert_eq!(lookup.stored_bytes(), (KEYS * VALUE) as u64);
+    assert_eq!(lookup.stored_bytes(), (KEYS * VALUE_BYTES) as u64);
     lookup.load()
 }
 
@@ -77,51 +82,56 @@ pub fn assert_values(handle: &RaftHandle) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn checkpoints_share_value_files_and_an_idle_store_frees_them() {
-    let mut cluster = filled(1, on_disk).await;
+    let mut cluster = cluster_with_values(1, on_disk).await;
     let files = value_files(&cluster, 0);
     let last = cluster.at(0).core().read().applied().unwrap().index;
     write_until_purged(&cluster, 0, last).await;
     assert_eq!(value_files(&cluster, 0), files);
     cluster.nodes[0].stop().await;
     cluster.nodes[0].start().await;
-    cluster.serving().await;
+    cluster.wait_until_serving().await;
     assert_values(cluster.at(0));
 
+    // Begin a read, then delete most keys and compact. The space is freed without further writes.
     let reader = cluster.at(0).core().read().lookup(&RangeRequest::get("big1")).unwrap();
     let delete = DeleteRangeRequest { range: KeyRange::between("big1", "big9"), prev_kv: false };
-    let revision = cluster.at(0).propose(&Command::DeleteRange(delete), SOON).await.unwrap().revision;
-    cluster.at(0).propose(&Command::Compact(revision), SOON).await.unwrap().result.unwrap();
-    until("a checkpoint", || cluster.at(0).table_usage().live < (KEYS * VALUE) as u64 * 3 / 4).await;
-    assert!(reader.load().unwrap().reply().kvs[0].value == value(1), "a read outlasts a compaction");
-    until("free space", || value_bytes(&cluster, 0) < KEYS * VALUE / 3).await;
+    let revision = cluster.at(0).propose(&Command::DeleteRange(delete), TIMEOUT).await.unwrap().revision;
+    cluster.at(0).propose(&Command::Compact(revision), TIMEOUT).await.unwrap().result.unwrap();
+    wait_until("a checkpoint", || cluster.at(0).table_usage().live < (KEYS * VALUE_BYTES) as u64 * 3 / 4)
+        .await;
+    assert!(
+        reader.load().unwrap().reply().kvs[0].value == value(1),
+        "a read that began before the compaction still loads its value"
+    );
+    wait_until("the value files shrink", || value_bytes(&cluster, 0) < KEYS * VALUE_BYTES / 3).await;
     assert_eq!(read(cluster.at(0), "big99").await, Some(value(99)));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn puts_that_keep_a_value_cause_checkpoints_although_the_log_hardly_grows() {
+async fn puts_with_ignore_value_trigger_checkpoints_although_the_log_barely_grows() {
     let mut cluster = Cluster::start(1, |options| {
         on_disk(options);
         options.checkpoints.min_log_bytes = 100_000;
     })
     .await;
     let handle = cluster.at(0);
-    described(handle).await;
+    wait_for_cluster_info(handle).await;
     write(handle, "k", &"v".repeat(100_000)).await;
-    until("a first checkpoint", || handle.core().read().unsaved().is_increment).await;
+    wait_until("a first checkpoint", || handle.core().read().unsaved().is_increment).await;
     let keep = Command::Put(PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() });
     for _ in 0..10 {
-        let revision = handle.propose(&keep, SOON).await.unwrap().revision;
-        handle.propose(&Command::Compact(revision), SOON).await.unwrap();
+        let revision = handle.propose(&keep, TIMEOUT).await.unwrap().revision;
+        handle.propose(&Command::Compact(revision), TIMEOUT).await.unwrap();
     }
-    until("a checkpoint", || handle.core().read().unsaved().recent < 300_000).await;
+    wait_until("a checkpoint", || handle.core().read().unsaved().recent < 300_000).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_checkpoints_are_converted_without_further_writes() {
-    let mut cluster = filled(1, |options| {
-        tiny(options);
+async fn a_full_checkpoint_is_converted_to_an_incremental_one_without_further_writes() {
+    let mut cluster = cluster_with_values(1, |options| {
+        small_log(options);
         options.checkpoints.incremental = false;
     })
     .await;
@@ -130,26 +140,27 @@ async fn full_checkpoints_are_converted_without_further_writes() {
     cluster.nodes[0].options.checkpoints.incremental = true;
     cluster.nodes[0].start().await;
     let stored = || cluster.at(0).core().read().lookup(&RangeRequest::prefix("big")).unwrap().stored_bytes();
-    until("a conversion", || stored() == (KEYS * VALUE) as u64).await;
+    wait_until("all large values are in value files", || stored() == (KEYS * VALUE_BYTES) as u64).await;
     assert_values(cluster.at(0));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_member_receives_only_what_it_lacks() {
-    let mut cluster = filled(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, on_disk).await;
     let leader = cluster.leader().await;
-    let away = (leader + 1) % 3;
-    cluster.nodes[away].stop().await;
+    let lagging = (leader + 1) % 3;
+    cluster.nodes[lagging].stop().await;
     let last = cluster.at(leader).core().read().applied().unwrap().index;
     write_until_purged(&cluster, leader, last + 1).await;
+    // Each entry that the follower missed has a value of 1,000 bytes, plus overhead.
     let written = (cluster.at(leader).core().read().applied().unwrap().index - last) as usize * 1100;
-    let net = cluster.nodes[away].behind(SlowNet::new(Shape::default())).await;
-    cluster.nodes[away].start().await;
-    same_state(&cluster).await;
-    assert_values(cluster.at(away));
+    let net = cluster.nodes[lagging].use_net(SlowNet::new(Shape::default())).await;
+    cluster.nodes[lagging].start().await;
+    wait_for_same_state(&cluster).await;
+    assert_values(cluster.at(lagging));
     // The follower also lacks the versions that only its own log has.
-    let most = 2 * written + KEYS * VALUE / 2;
-    assert!((1..most).contains(&net.shape().transferred), "{:?} of at most {most}", net.shape());
+    let limit = 2 * written + KEYS * VALUE_BYTES / 2;
+    assert!((1..limit).contains(&net.shape().transferred), "{:?} of at most {limit}", net.shape());
     cluster.stop().await;
 }
