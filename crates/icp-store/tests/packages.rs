@@ -1,4 +1,8 @@
-//! What a package store promises: the same tree, every byte verified, nothing hostile, nothing lost in transfer.
+//! Tests the package store through its public API: publishing, verification, path validation, deduplication, and
+//! fetching from peers.
+//!
+//! An *operation* (`op1`, `op2`) is one upload of a package. Its files are staged and then published together. Each
+//! file's content is stored once, as a *blob* named by its hash, and is hard-linked into the packages that contain it.
 
 use std::collections::HashMap;
 use std::fs;
@@ -20,6 +24,7 @@ fn open(dir: &Path) -> PackageStore {
     PackageStore::open(dir, StoreOptions { min_free_bytes: 0 }).unwrap()
 }
 
+/// Stages `files` under the operation `op`, and publishes them as version 1.0.0 of `name`.
 fn publish(store: &PackageStore, op: &str, name: &str, files: &[(&str, &[u8])]) -> Manifest {
     let mut staging = store.stage(op).unwrap();
     for (path, bytes) in files {
@@ -34,7 +39,7 @@ fn publish(store: &PackageStore, op: &str, name: &str, files: &[(&str, &[u8])]) 
 }
 
 #[test]
-fn an_operation_cannot_publish_two_contents() {
+fn a_retried_operation_must_publish_the_same_content() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let first = publish(&store, "op1", "lib", &[("a", b"x")]);
@@ -58,7 +63,7 @@ fn nested_directories_are_kept_and_the_tree_is_read_only() {
         assert_eq!(fs::read(root.join(path)).unwrap(), bytes);
         assert_eq!(fs::metadata(root.join(path)).unwrap().permissions().mode() & 0o777, 0o444);
     }
-    assert_eq!(fs::read_dir(&root).unwrap().count(), 2, "exactly the user's tree");
+    assert_eq!(fs::read_dir(&root).unwrap().count(), 2, "the package holds only the uploaded tree");
     for sub in ["", "a", "a/b"] {
         assert_eq!(fs::metadata(root.join(sub)).unwrap().permissions().mode() & 0o777, 0o555, "{sub}");
     }
@@ -69,7 +74,7 @@ fn nested_directories_are_kept_and_the_tree_is_read_only() {
 }
 
 #[test]
-fn every_flipped_bit_a_missing_and_an_extra_file_are_found() {
+fn verify_detects_flipped_bits_missing_files_and_extra_files() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     publish(&store, "op1", "u", &[("a/x", b"hello"), ("y", b"there")]);
@@ -97,25 +102,29 @@ fn every_flipped_bit_a_missing_and_an_extra_file_are_found() {
 }
 
 #[test]
-fn hostile_paths_and_names_leave_nothing_behind() {
+fn unsafe_paths_and_names_are_rejected_and_leave_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir.path().join("work"));
     for bad in ["../x", "/etc/x", "a/../../x", "a\\b", "con", "a\0b", ""] {
         let mut staging = store.stage("op1").unwrap();
-        assert!(matches!(staging.create_file(bad), Err(StoreError::Path(_))), "{bad:?} was taken");
+        assert!(matches!(staging.create_file(bad), Err(StoreError::Path(_))), "{bad:?} was accepted");
         staging.discard().unwrap();
     }
     let mut staging = store.stage("op1").unwrap();
     let writer = staging.create_file("Lib/a").unwrap();
     staging.add(writer).unwrap();
+    // Each of these paths collides with "Lib/a", at least on a case-insensitive file system.
     for clash in ["lib/b", "Lib/a", "Lib/A", "Lib", "Lib/a/b"] {
-        assert!(matches!(staging.create_file(clash), Err(StoreError::Path(_))), "{clash} was taken");
+        assert!(matches!(staging.create_file(clash), Err(StoreError::Path(_))), "{clash} was accepted");
     }
     staging.discard().unwrap();
     for bad in ["..", "a/b", "", "x@y", ".hidden", "nul"] {
-        assert!(store.layout().package(bad, "1").is_err() && store.stage(bad).is_err(), "{bad:?} was taken");
+        assert!(
+            store.layout().package(bad, "1").is_err() && store.stage(bad).is_err(),
+            "{bad:?} was accepted"
+        );
     }
-    assert!(store.stage("empty").unwrap().seal().is_err(), "a package without files was taken");
+    assert!(store.stage("empty").unwrap().seal().is_err(), "a package without files was accepted");
     store.discard("empty").unwrap();
     assert_eq!(fs::read_dir(store.layout().staging()).unwrap().count(), 0);
     assert_eq!(
@@ -126,13 +135,13 @@ fn hostile_paths_and_names_leave_nothing_behind() {
 }
 
 #[test]
-fn equal_files_share_their_bytes_and_go_with_their_last_user() {
+fn identical_files_share_a_blob_that_is_deleted_with_its_last_package() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let manifest = publish(&store, "op1", "u", &[("lib.jar", b"shared"), ("copy.jar", b"shared")]);
     publish(&store, "op2", "v", &[("other.jar", b"shared")]);
     let blob = store.blob(&manifest.files()[0].blake3).unwrap();
-    assert_eq!(fs::metadata(&blob).unwrap().nlink(), 4, "three files and the blob");
+    assert_eq!(fs::metadata(&blob).unwrap().nlink(), 4, "the hard links are three files and the blob");
     assert!(store.retire("u", "1.0.0", "op1").unwrap());
     store.empty_trash("op1").unwrap();
     assert_eq!(fs::read(dir.path().join("icp/v/1.0.0/other.jar")).unwrap(), b"shared");
@@ -142,9 +151,9 @@ fn equal_files_share_their_bytes_and_go_with_their_last_user() {
     assert!(!blob.exists());
 }
 
-/// An operation that is tried again finds what its first try had verified, whatever is collected meanwhile.
+/// A retried operation reuses the files that its first attempt verified, even if garbage collection ran in between.
 #[test]
-fn what_an_operation_received_stays_as_long_as_it_goes_on() {
+fn the_blobs_of_an_unfinished_operation_are_not_collected() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let entry = {
@@ -154,21 +163,25 @@ fn what_an_operation_received_stays_as_long_as_it_goes_on() {
         staging.add(writer).unwrap()
     };
     let mut again = store.stage("op1").unwrap();
-    assert_eq!(store.collect_blobs().unwrap(), 0, "it is being received");
+    assert_eq!(store.collect_blobs().unwrap(), 0, "the unfinished operation still uses the blob");
     assert!(again.reuse(&entry).unwrap());
     again.seal().unwrap().publish("u", "1.0.0").unwrap();
     assert_eq!(store.unfinished().unwrap(), Default::default());
     assert!(store.retire("u", "1.0.0", "op1").unwrap());
-    assert_eq!(store.unfinished().unwrap().into_iter().collect::<Vec<_>>(), ["op1"], "in the trash");
+    assert_eq!(
+        store.unfinished().unwrap().into_iter().collect::<Vec<_>>(),
+        ["op1"],
+        "a retired package is unfinished until its trash is emptied"
+    );
     assert!(store.drop_unfinished("op1").unwrap() && !store.drop_unfinished("op1").unwrap());
     assert_eq!((store.collect_blobs().unwrap(), store.collect_blobs().unwrap()), (1, 0));
     assert_eq!(store.blob(&entry.blake3), None);
 }
 
-/// Two packages with one file: while one goes, the other comes. It must neither fail nor lose the file's hash, by
-/// which other nodes ask for it.
+/// Garbage collection races with a new package that reuses a deleted package's blob. The publish must succeed, and the
+/// blob must remain, because other nodes fetch the file by its hash.
 #[test]
-fn a_blob_that_is_being_taken_is_not_collected() {
+fn a_blob_that_is_being_reused_is_not_collected() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let digest = Digest::of(b"shared");
@@ -186,7 +199,7 @@ fn a_blob_that_is_being_taken_is_not_collected() {
                 staging.seal().unwrap().publish("v", "1.0.0").unwrap();
                 assert!(store.blob(&digest).is_some(), "round {i}: the blob is missing");
                 assert!(store.retire("v", "1.0.0", &op).unwrap());
-                // Without collecting: the other thread may, while the next round takes the blob.
+                // Leave the blob unreferenced, so that the other thread can collect it while the next round reuses it.
                 store.drop_unfinished(&op).unwrap();
             }
         });
@@ -197,30 +210,33 @@ fn a_blob_that_is_being_taken_is_not_collected() {
 }
 
 #[test]
-fn too_little_space_is_refused_before_a_byte_is_taken() {
+fn the_space_check_fails_with_enospc_below_the_free_space_limit() {
     let dir = tempfile::tempdir().unwrap();
     let store = PackageStore::open(dir.path(), StoreOptions { min_free_bytes: u64::MAX }).unwrap();
-    let refused = store.check_space(1).unwrap_err();
-    assert_eq!(refused.code(), "ENOSPC");
-    assert!(refused.to_string().contains("not enough disk space"), "{refused}");
+    let error = store.check_space(1).unwrap_err();
+    assert_eq!(error.code(), "ENOSPC");
+    assert!(error.to_string().contains("not enough disk space"), "{error}");
 }
 
-/// A peer that serves blobs; `cut` ends each answer after so many bytes, `lie` flips the first byte.
+/// An HTTP peer that serves blobs by hash.
 #[derive(Clone, Default)]
 struct FakePeer {
     blobs: Arc<HashMap<String, Vec<u8>>>,
+    /// Truncates each response to this many bytes.
     cut: Option<usize>,
-    lie: bool,
-    asked: Arc<AtomicUsize>,
+    /// Flips a bit in the first byte of each response.
+    corrupts: bool,
+    requests: Arc<AtomicUsize>,
 }
 
 async fn blob(State(peer): State<FakePeer>, UrlPath(hash): UrlPath<String>, headers: HeaderMap) -> Response {
-    peer.asked.fetch_add(1, Ordering::SeqCst);
+    peer.requests.fetch_add(1, Ordering::SeqCst);
     let Some(bytes) = peer.blobs.get(&hash) else { return StatusCode::NOT_FOUND.into_response() };
     let range = headers.get(header::RANGE).map(|r| r.to_str().unwrap().to_owned());
+    // The header has the form "bytes=N-".
     let from = range.map(|r| r[6..r.len() - 1].parse::<usize>().unwrap());
     let mut body = bytes[from.unwrap_or(0)..].to_vec();
-    if peer.lie {
+    if peer.corrupts {
         body[0] ^= 1;
     }
     body.truncate(peer.cut.unwrap_or(usize::MAX));
@@ -236,10 +252,11 @@ async fn serve(peer: FakePeer) -> String {
     address
 }
 
+/// A published package, a peer that serves its blobs, and the request that fetches it.
 struct Source {
     _dir: tempfile::TempDir,
     peer: FakePeer,
-    wanted: FetchRequest,
+    request: FetchRequest,
 }
 
 fn source() -> Source {
@@ -249,8 +266,8 @@ fn source() -> Source {
     let manifest = publish(&open(dir.path()), "op1", "u", &files);
     let blobs = files.iter().map(|(_, b)| (Digest::of(b).to_string(), b.to_vec())).collect();
     let peer = FakePeer { blobs: Arc::new(blobs), ..FakePeer::default() };
-    let wanted = FetchRequest { op: "op1".into(), name: "u".into(), version: "1.0.0".into(), manifest };
-    Source { _dir: dir, peer, wanted }
+    let request = FetchRequest { op: "op1".into(), name: "u".into(), version: "1.0.0".into(), manifest };
+    Source { _dir: dir, peer, request }
 }
 
 fn fetcher(dir: &Path) -> (PackageStore, Fetcher) {
@@ -267,60 +284,68 @@ async fn a_broken_transfer_is_resumed_at_the_next_source() {
     let dir = tempfile::tempdir().unwrap();
     let (store, fetcher) = fetcher(dir.path());
     let (a, b) = (serve(cut.clone()).await, serve(cut).await);
-    fetcher.fetch(&source.wanted, &[a, b]).await.unwrap();
+    fetcher.fetch(&source.request, &[a, b]).await.unwrap();
     assert!(store.verify("u", "1.0.0").unwrap().is_clean());
-    assert_eq!(source.peer.asked.load(Ordering::SeqCst), 3, "two for the big file, one for the small one");
+    assert_eq!(
+        source.peer.requests.load(Ordering::SeqCst),
+        3,
+        "the big file needs two requests, the small file one"
+    );
 }
 
 #[tokio::test]
-async fn wrong_bytes_go_to_the_next_source_and_are_never_published() {
+async fn a_corrupt_download_is_never_published_and_is_retried_at_the_next_source() {
     let source = source();
-    let liar = FakePeer { lie: true, asked: Arc::default(), ..source.peer.clone() };
+    let corrupting_peer = FakePeer { corrupts: true, requests: Arc::default(), ..source.peer.clone() };
     let dir = tempfile::tempdir().unwrap();
     let (store, fetcher) = fetcher(dir.path());
-    let lies = serve(liar.clone()).await;
-    let failure = fetcher.fetch(&source.wanted, std::slice::from_ref(&lies)).await.unwrap_err();
+    let bad_address = serve(corrupting_peer.clone()).await;
+    let failure = fetcher.fetch(&source.request, std::slice::from_ref(&bad_address)).await.unwrap_err();
     assert!(matches!(&*failure, FetchError::NoSource { .. }), "{failure}");
     assert!(failure.to_string().contains("failed checksum verification"), "{failure}");
     assert!(store.list().unwrap().is_empty());
-    let honest = serve(source.peer.clone()).await;
-    fetcher.fetch(&source.wanted, &[lies, honest]).await.unwrap();
+    let good_address = serve(source.peer.clone()).await;
+    fetcher.fetch(&source.request, &[bad_address, good_address]).await.unwrap();
     assert!(store.verify("u", "1.0.0").unwrap().is_clean());
-    assert_eq!(liar.asked.load(Ordering::SeqCst), 2, "once a fetch: then it is not asked again");
+    assert_eq!(
+        corrupting_peer.requests.load(Ordering::SeqCst),
+        2,
+        "each fetch tries the corrupt source only once"
+    );
 }
 
 #[tokio::test]
-async fn twenty_users_make_one_download() {
+async fn concurrent_fetches_of_a_package_share_one_download() {
     let source = source();
     let dir = tempfile::tempdir().unwrap();
     let (store, fetcher) = fetcher(dir.path());
     let from = [serve(source.peer.clone()).await];
-    let all = (0..20).map(|_| fetcher.fetch(&source.wanted, &from));
+    let all = (0..20).map(|_| fetcher.fetch(&source.request, &from));
     for outcome in futures_util::future::join_all(all).await {
         outcome.unwrap();
     }
-    assert_eq!(source.peer.asked.load(Ordering::SeqCst), 2, "the empty file needs no request");
+    assert_eq!(source.peer.requests.load(Ordering::SeqCst), 2, "the empty file needs no request");
     assert!(store.verify("u", "1.0.0").unwrap().is_clean());
 }
 
 #[tokio::test]
-async fn what_is_here_already_is_not_fetched_again() {
+async fn a_blob_that_is_already_stored_is_not_fetched_again() {
     let source = source();
     let dir = tempfile::tempdir().unwrap();
     let (store, fetcher) = fetcher(dir.path());
     publish(&store, "op0", "other", &[("s", b"s")]);
     let from = [serve(source.peer.clone()).await];
-    fetcher.fetch(&source.wanted, &from).await.unwrap();
-    assert_eq!(source.peer.asked.load(Ordering::SeqCst), 1, "only the big file");
-    fetcher.fetch(&source.wanted, &[]).await.unwrap();
+    fetcher.fetch(&source.request, &from).await.unwrap();
+    assert_eq!(source.peer.requests.load(Ordering::SeqCst), 1, "only the big file is requested");
+    fetcher.fetch(&source.request, &[]).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_dead_source_is_named() {
+async fn the_error_names_an_unreachable_source() {
     let source = source();
     let dir = tempfile::tempdir().unwrap();
     let (_store, fetcher) = fetcher(dir.path());
-    let failure = fetcher.fetch(&source.wanted, &["127.0.0.1:1".into()]).await.unwrap_err();
+    let failure = fetcher.fetch(&source.request, &["127.0.0.1:1".into()]).await.unwrap_err();
     assert_eq!(failure.code(), "NO_SOURCE");
     assert!(failure.to_string().contains("127.0.0.1:1"), "{failure}");
 }

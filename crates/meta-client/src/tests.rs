@@ -1,5 +1,5 @@
-//! The suite over `MemKv` and over the network client, and what only a network can do: lost answers, replicas that
-//! go away, watches that move.
+//! Tests the store client. The conformance suite runs on the in-memory store (`MemKv`) and on the network client. The
+//! other tests cover lost responses, watch failover, `commit`, and the watch cache that `follow` maintains.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ fn put(key: &str, value: &str) -> PutRequest {
 }
 
 #[tokio::test]
-async fn the_store_in_memory_passes_the_suite() {
+async fn the_in_memory_store_passes_the_suite() {
     suite::run(Arc::new(MemKv::new()), "/suite").await;
 }
 
@@ -52,9 +52,9 @@ async fn the_network_client_passes_the_suite() {
     suite::run(Arc::new(client(&[&server])), "/suite").await;
 }
 
-/// `METASTORE_TEST_ENDPOINTS=HOST:PORT,...` runs the suite against a store that is up (ours or a real etcd).
+/// `METASTORE_TEST_ENDPOINTS=HOST:PORT,...` runs the suite against a running store (ours or a real etcd).
 #[tokio::test]
-async fn a_store_that_is_up_passes_the_suite() {
+async fn an_external_store_passes_the_suite() {
     let Ok(endpoints) = std::env::var("METASTORE_TEST_ENDPOINTS") else {
         return testkit::skip(testkit::Missing::Service("METASTORE_TEST_ENDPOINTS"));
     };
@@ -63,7 +63,7 @@ async fn a_store_that_is_up_passes_the_suite() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_of_a_write_is_unknown_and_never_sent_again() {
+async fn a_put_whose_response_is_lost_has_an_unknown_outcome_and_is_not_retried() {
     let kv = MemKv::new();
     let server = TestServer::start(kv.clone());
     let client = client(&[&server]);
@@ -74,7 +74,7 @@ async fn a_lost_answer_of_a_write_is_unknown_and_never_sent_again() {
     let value = client.range(RangeRequest::get("/a")).await.unwrap().value;
     assert_eq!(value.kvs[0].version, 1);
 
-    // What can be told apart from its repetition is repeated.
+    // Lease grants and revocations are retried, because the client can recognize that its first attempt was applied.
     server.switches.lose_answers.store(1, Ordering::SeqCst);
     let lease = client.lease_grant(0, Duration::from_secs(30)).await.unwrap();
     assert_eq!(kv.lease_time_to_live(lease.id).await.unwrap(), Some(Duration::from_secs(30)));
@@ -98,18 +98,18 @@ async fn a_watch_moves_to_another_replica_without_gap_or_repeat() {
         let seen = next_events(&mut watcher, 5).await;
         let seen: Vec<i64> = seen.iter().map(|event| event.kv.mod_revision).collect();
         assert_eq!(seen, expected[round * 5..]);
-        // The replica it is at goes away; what is written meanwhile is owed.
+        // Stop the replica that serves the watch. The watch must still deliver the writes of the next round.
         let at = servers.iter().position(|server| server.address.to_string() == client.endpoint());
         servers.remove(at.unwrap_or(0));
     }
 }
 
 #[tokio::test]
-async fn a_watch_whose_history_is_gone_ends_with_compacted() {
+async fn a_watch_that_resumes_at_a_compacted_revision_fails_with_compacted() {
     let kv = MemKv::new();
     let (mut a, b) = (TestServer::start(kv.clone()), TestServer::start(kv.clone()));
     let client = client(&[&a, &b]);
-    // It opens at `a`, the only one that takes it; while nobody serves, the history it owes is compacted away.
+    // The watch opens on `a`, because `b` has no leader. While neither serves it, its undelivered events are compacted.
     b.switches.no_leader.store(true, Ordering::SeqCst);
     let request = WatchRequest { range: KeyRange::prefix("/w/"), ..WatchRequest::default() };
     let mut watcher = client.watch(request).await.unwrap();
@@ -119,19 +119,20 @@ async fn a_watch_whose_history_is_gone_ends_with_compacted() {
     }
     kv.compact(kv.revision()).await.unwrap();
     b.switches.no_leader.store(false, Ordering::SeqCst);
-    let mut words = Vec::new();
-    while let Some(word) =
-        tokio::time::timeout(TIMEOUT, watcher.batches.next()).await.expect("a word in time")
+    let mut items = Vec::new();
+    while let Some(item) =
+        tokio::time::timeout(TIMEOUT, watcher.batches.next()).await.expect("the watch ends in time")
     {
-        words.push(word);
+        items.push(item);
     }
-    // Nothing that is already delivered is missing, nothing behind the gap is shown.
-    let last = words.pop().expect("a last word");
+    // The error is the only item: the watch delivers no event from after the gap.
+    let last = items.pop().expect("the watch reports an error");
     assert!(matches!(last, Err(KvError::Compacted { .. })), "{last:?}");
-    assert!(words.is_empty(), "{words:?}");
+    assert!(items.is_empty(), "{items:?}");
 }
 
-fn guarded(value: &str) -> Txn {
+/// Returns a transaction that creates "/k" if it does not exist.
+fn create_if_absent(value: &str) -> Txn {
     Txn {
         compare: vec![Compare::absent("/k")],
         success: vec![Op::put("/k", value.to_owned())],
@@ -140,7 +141,7 @@ fn guarded(value: &str) -> Txn {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_guarded_transaction_takes_place_once_whatever_gets_lost() {
+async fn commit_applies_a_transaction_exactly_once_despite_lost_and_delayed_messages() {
     use Fault::{AnswerLost, Late, NotSent, RequestLost};
     let scripts: [&[Fault]; 7] = [
         &[],
@@ -154,38 +155,40 @@ async fn a_guarded_transaction_takes_place_once_whatever_gets_lost() {
     for script in scripts {
         let kv = MemKv::new();
         let faulty = Faulty::new(kv.clone(), script.iter().copied());
-        let outcome = commit(&faulty, &guarded("ours"), 1).await.unwrap();
+        let outcome = commit(&faulty, &create_if_absent("ours"), 1).await.unwrap();
         assert_eq!(outcome, Commit::Done(2), "{script:?}");
-        assert_eq!(faulty.arrive(), 0, "{script:?}: late copies find the guard broken");
+        assert_eq!(faulty.arrive(), 0, "{script:?}: a delayed duplicate must fail its compare");
         assert_eq!(kv.revision(), 2, "{script:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_lost_the_race_is_told_to_plan_again() {
+async fn commit_distinguishes_a_conflict_from_an_unsent_or_unknown_outcome() {
+    // Another writer created the key first.
     for script in [vec![Fault::RequestLost], vec![Fault::NotSent], vec![]] {
         let kv = MemKv::new();
         let faulty = Faulty::new(kv.clone(), script);
         kv.put(put("/k", "theirs")).await.unwrap();
-        assert_eq!(commit(&faulty, &guarded("ours"), 1).await.unwrap(), Commit::Conflict);
+        assert_eq!(commit(&faulty, &create_if_absent("ours"), 1).await.unwrap(), Commit::Conflict);
     }
-    // Equal bytes that were there before we planned are not ours.
+    // The key has our value, but had it already at the revision that we read. So it is not our write.
     let kv = MemKv::new();
     kv.put(put("/k", "ours")).await.unwrap();
     let faulty = Faulty::new(kv.clone(), [Fault::RequestLost]);
-    assert_eq!(commit(&faulty, &guarded("ours"), kv.revision()).await.unwrap(), Commit::Conflict);
-    // A store that stays away: unknown only if a copy may be on its way.
+    assert_eq!(commit(&faulty, &create_if_absent("ours"), kv.revision()).await.unwrap(), Commit::Conflict);
+    // If the store stays unavailable, the outcome is unknown only if some attempt may have reached it.
     let faulty = Faulty::new(MemKv::new(), [Fault::NotSent; 20]);
-    assert!(matches!(commit(&faulty, &guarded("ours"), 1).await, Err(KvError::NotSent(_))));
+    assert!(matches!(commit(&faulty, &create_if_absent("ours"), 1).await, Err(KvError::NotSent(_))));
     let mut script = vec![Fault::Late];
     script.extend([Fault::NotSent; 20]);
     for script in [script, vec![Fault::AnswerLost, Fault::Denied], vec![Fault::Late, Fault::NoSpace]] {
         let faulty = Faulty::new(MemKv::new(), script);
-        assert!(matches!(commit(&faulty, &guarded("ours"), 1).await, Err(KvError::Unknown(_))));
+        assert!(matches!(commit(&faulty, &create_if_absent("ours"), 1).await, Err(KvError::Unknown(_))));
     }
 }
 
-fn mirrored() -> FollowOptions {
+/// Options for a cache of "/m/" and "/z". Its one watch also covers the keys between them.
+fn cache_options() -> FollowOptions {
     FollowOptions {
         kept: vec![KeyRange::prefix("/m/"), KeyRange::one("/z")],
         watched: KeyRange::between("/m/", "/z\0"),
@@ -195,17 +198,17 @@ fn mirrored() -> FollowOptions {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mirror_shows_what_it_keeps_and_passes_over_the_rest() {
+async fn the_cache_holds_only_the_kept_ranges() {
     let kv = MemKv::new();
     kv.put(put("/m/a", "1")).await.unwrap();
-    let (shown, mut seen) = tokio::sync::watch::channel(Snapshot::default());
+    let (publisher, mut seen) = tokio::sync::watch::channel(Snapshot::default());
     let source = kv.clone();
     let following = tokio::spawn(async move {
-        let show = |snapshot: &Snapshot| {
-            shown.send_replace(snapshot.clone());
+        let on_update = |snapshot: &Snapshot| {
+            publisher.send_replace(snapshot.clone());
             if snapshot.get(b"/z").is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        follow(&source, &mirrored(), show).await
+        follow(&source, &cache_options(), on_update).await
     });
     let limit = Duration::from_secs(10);
     let wait = seen.wait_for(|s| s.get(b"/m/a").is_some());
@@ -214,30 +217,30 @@ async fn a_mirror_shows_what_it_keeps_and_passes_over_the_rest() {
     kv.delete_range(gone).await.unwrap();
     kv.put(put("/n/outside", "1")).await.unwrap();
     kv.put(put("/z", "1")).await.unwrap();
-    tokio::time::timeout(limit, following).await.expect("it ends when told to").unwrap().unwrap();
+    tokio::time::timeout(limit, following).await.expect("`follow` returns on `Break`").unwrap().unwrap();
     let last = seen.borrow().clone();
     assert!(last.get(b"/m/a").is_none() && last.get(b"/z").is_some() && last.get(b"/n/outside").is_none());
     assert!(!last.covers_key(b"/n/outside") && last.covers_prefix(b"/m/"));
-    assert!(first.get(b"/m/a").is_some(), "what was shown stays as it was");
+    assert!(first.get(b"/m/a").is_some(), "an earlier snapshot does not change");
 }
 
-/// Who waits for one change is not kept waiting; who is woken by each of a burst is woken seldom.
+/// A single change is published without delay. A burst of changes is published once per `coalesce` interval.
 #[tokio::test(start_paused = true)]
-async fn a_mirror_shows_the_first_change_at_once_and_a_burst_seldom() {
+async fn the_cache_publishes_the_first_change_at_once_and_coalesces_a_burst() {
     let kv = MemKv::new();
     let coalesce = Duration::from_secs(10);
-    let mirrored = FollowOptions { coalesce, ..mirrored() };
-    let (shown, mut states) = tokio::sync::mpsc::unbounded_channel();
+    let cache_options = FollowOptions { coalesce, ..cache_options() };
+    let (publisher, mut states) = tokio::sync::mpsc::unbounded_channel();
     let source = kv.clone();
     let following = tokio::spawn(async move {
-        let show = |snapshot: &Snapshot| {
-            let _ = shown.send((snapshot.revision(), tokio::time::Instant::now()));
+        let on_update = |snapshot: &Snapshot| {
+            let _ = publisher.send((snapshot.revision(), tokio::time::Instant::now()));
             ControlFlow::Continue(())
         };
-        follow(&source, &mirrored, show).await
+        follow(&source, &cache_options, on_update).await
     });
     states.recv().await.unwrap();
-    // A quiet time.
+    // Stay idle for longer than the interval.
     tokio::time::sleep(2 * coalesce).await;
     let begun = tokio::time::Instant::now();
     let first = kv.put(put("/m/a", "1")).await.unwrap().revision;
@@ -249,29 +252,29 @@ async fn a_mirror_shows_the_first_change_at_once_and_a_burst_seldom() {
     following.abort();
 }
 
-/// A mirror that is asked says how far the store is, though nothing of what it keeps changed; whoever follows many
-/// mirrors is not woken by it.
+/// On a progress request, the cache advances to the store's revision even if none of its keys changed. `is_same_as`
+/// lets a subscriber ignore such an update.
 #[tokio::test(start_paused = true)]
-async fn a_mirror_that_is_asked_catches_up_with_what_it_passes_over() {
+async fn a_progress_request_advances_the_cache_past_writes_to_other_keys() {
     let kv = MemKv::new();
     kv.put(put("/m/a", "1")).await.unwrap();
-    let mirrored = mirrored();
-    let progress = mirrored.progress.clone();
-    let (shown, mut states) = tokio::sync::mpsc::unbounded_channel();
+    let cache_options = cache_options();
+    let progress = cache_options.progress.clone();
+    let (publisher, mut states) = tokio::sync::mpsc::unbounded_channel();
     let source = kv.clone();
     let following = tokio::spawn(async move {
-        let show = |snapshot: &Snapshot| {
-            let _ = shown.send(snapshot.clone());
+        let on_update = |snapshot: &Snapshot| {
+            let _ = publisher.send(snapshot.clone());
             ControlFlow::Continue(())
         };
-        follow(&source, &mirrored, show).await
+        follow(&source, &cache_options, on_update).await
     });
     let first = states.recv().await.unwrap();
     let elsewhere = kv.put(put("/elsewhere", "1")).await.unwrap().revision;
     progress.ask();
     let second = states.recv().await.unwrap();
     assert_eq!(second.revision(), elsewhere);
-    assert!(second.is_same_as(&first), "nothing that it keeps changed");
+    assert!(second.is_same_as(&first), "no cached key changed");
     let here = kv.put(put("/m/a", "1")).await.unwrap().revision;
     progress.ask();
     let third = states.recv().await.unwrap();
@@ -280,11 +283,11 @@ async fn a_mirror_that_is_asked_catches_up_with_what_it_passes_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mirror_does_not_trust_silence() {
+async fn follow_returns_if_the_watch_stays_silent() {
     let kv = MemKv::new();
-    let mirrored = mirrored();
-    let following = follow(&kv, &mirrored, |_| ControlFlow::Continue(()));
-    tokio::time::timeout(2 * crate::mirror::MAX_SILENCE, following).await.expect("it comes back").unwrap();
+    let cache_options = cache_options();
+    let following = follow(&kv, &cache_options, |_| ControlFlow::Continue(()));
+    tokio::time::timeout(2 * crate::mirror::MAX_SILENCE, following).await.expect("`follow` returns").unwrap();
 }
 
 /// Counts how often the keys are loaded.
@@ -307,11 +310,12 @@ impl crate::Selection for CountedLoads {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mirror_of_a_selection_survives_silence_and_compaction_without_a_reload() {
+async fn follow_selected_survives_silence_and_compaction_without_a_reload() {
     let silence = crate::mirror::MAX_SILENCE;
     let store = MemKv::new();
     let kv = Faulty::new(store.clone(), []);
-    let (options, mut loads) = (mirrored(), CountedLoads(0));
+    let options = cache_options();
+    let mut loads = CountedLoads(0);
     let until_z = |snapshot: &Snapshot| match snapshot.get(b"/z") {
         Some(_) => ControlFlow::Break(()),
         None => ControlFlow::Continue(()),
@@ -332,7 +336,10 @@ async fn a_mirror_of_a_selection_survives_silence_and_compaction_without_a_reloa
         started.elapsed()
     };
     let (took, ()) = tokio::join!(biased; tokio::time::timeout(10 * silence, following), writes);
-    assert!(took.expect("the change arrives") >= 4 * silence, "it returned because of the silence");
+    assert!(
+        took.expect("the change arrives") >= 4 * silence,
+        "`follow_selected` returned before the change arrived"
+    );
     assert_eq!(loads.0, 1);
 }
 
@@ -346,7 +353,7 @@ impl meta_types::seams::Clock for StoreClock {
 
 #[tokio::test]
 #[allow(deprecated)]
-async fn a_lease_is_trusted_from_the_moment_its_renewal_was_sent() {
+async fn a_lease_is_held_for_its_ttl_from_the_time_its_renewal_was_sent() {
     let kv = MemKv::new();
     let clock = Arc::new(StoreClock(kv.clone()));
     let ttl = Duration::from_secs(15);
@@ -389,7 +396,7 @@ impl crate::TypedKey for CounterKey {
 
 #[tokio::test]
 #[allow(deprecated)]
-async fn reading_arms_the_guard_and_a_conflict_runs_the_closure_again() {
+async fn transact_reruns_the_closure_if_a_key_that_it_read_has_changed() {
     let kv = MemKv::new();
     let mut runs = 0;
     let add = |by: u32| Counter { count: by, extra: Default::default() };
@@ -397,7 +404,7 @@ async fn reading_arms_the_guard_and_a_conflict_runs_the_closure_again() {
         runs += 1;
         let was = tx.get(&CounterKey).await?.map_or(0, |counter| counter.count);
         if runs == 1 {
-            // Somebody else is faster.
+            // Another writer changes the key between the read and the commit.
             kv.put(PutRequest {
                 key: "/counter".into(),
                 value: crate::record::to_bytes(&add(10)),

@@ -2,7 +2,7 @@
 //! one scenario without and with its bug (a `Control`), and asserts that only the second result is wrong.
 
 #[path = "suite/rig.rs"]
-#[expect(dead_code, reason = "the suite uses more of it")]
+#[expect(dead_code, reason = "only the main suite uses all of the fixture")]
 mod rig;
 
 use std::sync::Mutex;
@@ -52,16 +52,16 @@ fn a_checkpoint_without_dedup_state_executes_a_duplicate() {
 fn leases_survive_invalid_expiries_unless_the_bug_skips_their_checks() {
     let lease_survives = || {
         let mut rig = Rig::new();
-        rig.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("granted");
+        rig.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("the grant succeeds");
         rig.set_lease_time(6_000);
-        rig.run(Command::LeaseKeepAlive { ids: vec![7] }).expect("renewed");
+        rig.run(Command::LeaseKeepAlive { ids: vec![7] }).expect("the renewal succeeds");
         // The current leader (term 1) proposed an expiry after the TTL of 5 s, but the renewal was applied first.
-        rig.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("done");
+        rig.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("the expiry is applied");
         let survived_first_expiry = rig.core.lease(7).is_some();
-        rig.run(Command::LeaseGrant { id: 8, ttl: 5 }).expect("granted");
+        rig.run(Command::LeaseGrant { id: 8, ttl: 5 }).expect("the grant succeeds");
         rig.set_lease_time(60_000);
         // The second lease's TTL has elapsed, but a deposed leader (term 0) proposed this expiry.
-        rig.run(Command::LeaseExpire { term: 0, ids: vec![8] }).expect("done");
+        rig.run(Command::LeaseExpire { term: 0, ids: vec![8] }).expect("the expiry is applied");
         (survived_first_expiry, rig.core.lease(8).is_some())
     };
     let (without, with) = without_and_with(Control::RevokeByDeposedLeader, lease_survives);

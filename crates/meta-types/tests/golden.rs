@@ -1,4 +1,5 @@
-//! The encoding of a batch as it lies in logs: positional, so these bytes must load for ever.
+//! Tests the encoding of a command batch in the Raft log against a golden file. Fields are encoded by position, and
+//! existing logs must stay readable, so these bytes must never change.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use meta_types::{
     Sequenced, SortOrder, SortTarget, Txn,
 };
 
-/// Every command, operation, compare and option at least once.
+/// Returns batches that use every command, operation, comparison and option at least once.
 fn batches() -> Vec<Batch> {
     let put = PutRequest {
         key: "k".into(),
@@ -119,7 +120,7 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_batch_is_encoded_as_ever() {
+fn the_batch_encoding_matches_its_golden_file() {
     let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata/batch-v1.hex");
     let batches = batches();
     let written: String = batches.iter().map(|batch| hex(&encode_body(batch).unwrap()) + "\n").collect();
@@ -127,13 +128,13 @@ fn a_batch_is_encoded_as_ever() {
         fs::write(&file, &written).unwrap();
     }
     let golden = fs::read_to_string(&file).unwrap();
-    assert_eq!(written, golden, "the encoding is frozen: append variants, add structs, change nothing");
+    assert_eq!(written, golden, "the encoding is frozen: only append enum variants or add new structs");
     let loaded: Vec<Batch> = golden.lines().map(|line| decode_body(&unhex(line)).unwrap()).collect();
     assert_eq!(loaded, batches);
 }
 
 #[test]
-fn a_batch_cut_anywhere_is_refused() {
+fn a_truncated_batch_is_rejected() {
     for batch in batches() {
         let bytes = encode_body(&batch).unwrap();
         for end in 0..bytes.len() {

@@ -1,4 +1,5 @@
-//! The four layers, from files and variables as an operator writes them.
+//! Tests config loading. The four sources are, by rising priority: defaults, the TOML file, environment variables and
+//! `--set` flags.
 
 use std::{io::Write as _, time::Duration};
 
@@ -8,7 +9,7 @@ use process_kit::{
 };
 
 process_kit::config! {
-    /// A role as the real ones are.
+    /// A config that resembles a real server's.
     struct RoleConfig {
         include { log: process_kit::telemetry::LogConfig }
         /// Name of the node.
@@ -17,11 +18,11 @@ process_kit::config! {
         "cluster.initial" => initial: Vec<String> = vec![],
         /// How long.
         "lease.ttl" => ttl: Duration = Duration::from_secs(15),
-        /// One whose name begins with that of another.
+        /// A key whose name starts with the name of another key.
         "lease.ttl.margin" => margin: Duration = Duration::from_secs(1),
-        /// How many.
+        /// An optional number.
         "slots" => slots: Option<u32> = None,
-        /// The proposal's switch.
+        /// A boolean with a deeply nested name.
         "jobmanager.jobmaster.single.enable" => single: bool = false,
     }
 }
@@ -36,15 +37,15 @@ process_kit::config! {
 process_kit::config! {
     /// Another section.
     struct OtherConfig {
-        /// The same key.
+        /// A key that `RoleConfig` also has.
         "node.name" => node_name: String = "n2".to_owned(),
-        /// One of its own.
+        /// A key that only this section has.
         "other" => other: u16 = 1,
     }
 }
 
 #[test]
-fn a_key_of_two_sections_is_one_key() {
+fn a_key_shared_by_two_sections_sets_both_and_is_listed_once() {
     let loaded = load::<BothConfig>(&sources(None, &[], &["node.name=x", "other=2"])).unwrap();
     assert_eq!((loaded.config.first.node_name.as_str(), loaded.config.second.node_name.as_str()), ("x", "x"));
     assert_eq!(loaded.config.second.other, 2);
@@ -57,6 +58,7 @@ fn file(text: &str) -> tempfile::NamedTempFile {
     file
 }
 
+/// Builds the config sources from a file, environment variables, and the arguments of `--set` flags.
 fn sources(file: Option<&tempfile::NamedTempFile>, env: &[(&str, &str)], sets: &[&str]) -> Sources {
     Sources {
         file: file.map(|file| file.path().to_owned()),
@@ -78,17 +80,17 @@ fn flag_beats_variable_beats_file_beats_default() {
     let source = |key| loaded.shown.iter().find(|shown| shown.key == key).unwrap().source.clone();
     assert_eq!(source("lease.ttl"), Source::File { path: file.path().to_owned(), line: 2 });
     assert_eq!(source("log.level"), Source::Default);
-    // Flag and variable together start the process, and one line says who won.
-    let winner = Note::Overridden {
+    // Setting a key by both a flag and a variable is not an error. A note reports which source was used.
+    let overridden = Note::Overridden {
         key: "slots".into(),
         winner: Source::Flag,
         loser: Source::Env("METASTORED_SLOTS".into()),
     };
-    assert_eq!(loaded.notes, vec![winner]);
+    assert_eq!(loaded.notes, vec![overridden]);
 }
 
 #[test]
-fn tables_dotted_keys_and_quoted_keys_are_one() {
+fn tables_dotted_keys_and_quoted_keys_are_equivalent() {
     for text in [
         "jobmanager.jobmaster.single.enable = true",
         "\"jobmanager.jobmaster.single.enable\" = true",
@@ -112,7 +114,7 @@ fn a_key_may_begin_with_the_name_of_another() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_file_line_and_nearest_name() {
+fn an_unknown_key_is_rejected_with_file_line_and_nearest_name() {
     let file = file("# a comment\n[node]\nname = \"a\"\nnmae = \"b\"\n");
     let error = load::<RoleConfig>(&sources(Some(&file), &[], &[])).unwrap_err().to_string();
     assert_eq!(error, format!("{}:4: unknown key node.nmae; did you mean node.name?", file.path().display()));
@@ -121,7 +123,7 @@ fn an_unknown_key_is_refused_with_file_line_and_nearest_name() {
 }
 
 #[test]
-fn a_bad_value_names_place_key_and_what_fits() {
+fn the_error_for_a_bad_value_names_its_source_key_and_expected_type() {
     let file = file("\nlease.ttl = 15\n");
     let error = load::<RoleConfig>(&sources(Some(&file), &[], &[])).unwrap_err().to_string();
     assert!(error.contains(":2: lease.ttl = 15: expected a duration such as 15s"), "{error}");
@@ -131,7 +133,7 @@ fn a_bad_value_names_place_key_and_what_fits() {
 }
 
 #[test]
-fn what_kubernetes_injects_is_never_config_and_a_near_miss_warns() {
+fn kubernetes_service_variables_are_ignored_and_a_misspelled_variable_warns() {
     let env = [
         ("METASTORED_PORT", "tcp://10.0.0.1:2379"),
         ("METASTORED_SERVICE_HOST", "10.0.0.1"),
@@ -141,33 +143,34 @@ fn what_kubernetes_injects_is_never_config_and_a_near_miss_warns() {
         ("HOME", "/nowhere"),
     ];
     let loaded = load::<RoleConfig>(&sources(None, &env, &[])).unwrap();
-    let near = Note::UnknownVariable {
+    let misspelled = Note::UnknownVariable {
         name: "METASTORED_NODE_NAEM".into(),
         nearest: Some("METASTORED_NODE_NAME".into()),
     };
-    assert_eq!(loaded.notes, vec![near]);
+    assert_eq!(loaded.notes, vec![misspelled]);
 }
 
 #[test]
-fn broken_toml_and_a_missing_file_say_where() {
+fn errors_name_the_line_of_invalid_toml_and_the_path_of_a_missing_file() {
     let broken = file("a = 1\nb = = 2\n");
     let error = load::<RoleConfig>(&sources(Some(&broken), &[], &[])).unwrap_err();
     assert!(matches!(error, ConfigError::Syntax { line: 2, .. }), "{error}");
-    let mut gone = sources(None, &[], &[]);
-    gone.file = Some("/nonexistent/x.toml".into());
-    let error = load::<RoleConfig>(&gone).unwrap_err().to_string();
+    let mut missing = sources(None, &[], &[]);
+    missing.file = Some("/nonexistent/x.toml".into());
+    let error = load::<RoleConfig>(&missing).unwrap_err().to_string();
     assert!(error.contains("/nonexistent/x.toml"), "{error}");
     assert!(load::<RoleConfig>(&sources(None, &[], &["slots"])).is_err());
 }
 
 #[test]
-fn what_is_printed_and_what_is_rendered_can_be_read_back() {
+fn a_printed_config_and_a_rendered_sample_file_load_again() {
     let sets = ["cluster.initial=a=1,b=2", "node.name=x\"y", "slots=7"];
     let first = load::<RoleConfig>(&sources(None, &[], &sets)).unwrap();
     let printed = file(&first.print());
     let again = load::<RoleConfig>(&sources(Some(&printed), &[], &[])).unwrap();
     assert_eq!(again.config.initial, ["a=1", "b=2"]);
     assert_eq!(again.config.node_name, "x\"y");
+    // `render` writes a sample file in which each key has its doc comment, and unset keys are commented out.
     let conf = ConfFile {
         head: "The role.\n\nSecond line.",
         rows: RoleConfig::rows(),
@@ -221,8 +224,8 @@ fn settings(sources: &Sources) -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn a_typed_value_equals_its_clean_form_in_every_layer() {
-    for (key, typed, clean) in [
+fn a_loosely_written_value_equals_its_canonical_form_in_every_source() {
+    for (key, loose, canonical) in [
         ("text", "3", "\"3\""),
         ("text", "1.10", "\"1.10\""),
         ("text", "'flink'", "\"flink\""),
@@ -240,21 +243,21 @@ fn a_typed_value_equals_its_clean_form_in_every_layer() {
         ("list", "'[a:1, b:1]'", "[\"a:1\", \"b:1\"]"),
     ] {
         let line = |value| format!("a.{key} = {value}");
-        let expected = settings(&sources(Some(&file(&line(clean))), &[], &[]));
+        let expected = settings(&sources(Some(&file(&line(canonical))), &[], &[]));
         let variable = format!("METASTORED_A_{}", key.to_uppercase());
-        let typed_file = file(&line(typed));
-        for typed_sources in [
-            sources(Some(&typed_file), &[], &[]),
-            sources(None, &[(&variable, &format!("{typed} \r"))], &[]),
-            sources(None, &[], &[&line(typed)]),
+        let loose_file = file(&line(loose));
+        for loose_sources in [
+            sources(Some(&loose_file), &[], &[]),
+            sources(None, &[(&variable, &format!("{loose} \r"))], &[]),
+            sources(None, &[], &[&line(loose)]),
         ] {
-            assert_eq!(settings(&typed_sources), expected, "{typed_sources:?}");
+            assert_eq!(settings(&loose_sources), expected, "{loose_sources:?}");
         }
     }
 }
 
 #[test]
-fn a_file_from_another_editor_equals_the_clean_one() {
+fn byte_order_marks_line_endings_and_utf16_do_not_change_the_config() {
     let expected = settings(&sources(Some(&file("a.text = 'é'")), &[], &[]));
     let text = "\u{FEFF}# comment\r\n[a]\r\n\u{A0}text = 'é '\u{A0}\r\ndir = ''\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -272,45 +275,46 @@ fn a_file_from_another_editor_equals_the_clean_one() {
 }
 
 #[test]
-fn no_log_level_hides_warnings_by_accident() {
+fn a_log_filter_defaults_to_warn_and_an_unknown_level_is_rejected() {
     let filter = |level: &str| {
         let config = process_kit::telemetry::LogConfig { level: level.to_owned(), ..Default::default() };
         config.filter().map(|filter| filter.to_string()).map_err(|error| error.to_string())
     };
-    for (typed, clean) in [
+    for (loose, canonical) in [
         ("Warning", "warn"),
         ("", "warn"),
         ("meta-raft = debug", "warn,meta_raft=debug"),
         ("info, dispatcher", "info,dispatcher=trace"),
     ] {
-        assert_eq!(filter(typed).unwrap(), filter(clean).unwrap());
+        assert_eq!(filter(loose).unwrap(), filter(canonical).unwrap());
     }
-    for typed in ["verbose", "inf", "info debug", "info,openraft=loud"] {
-        assert!(filter(typed).unwrap_err().contains("unknown level"), "{typed}");
+    for loose in ["verbose", "inf", "info debug", "info,openraft=loud"] {
+        assert!(filter(loose).unwrap_err().contains("unknown level"), "{loose}");
     }
 }
 
 process_kit::config! {
-    /// A role with a key for each rule.
-    struct MarkedConfig {
+    /// A config with one key for each rule by which processes combine a cluster-wide setting.
+    struct ClusterWideConfig {
         include { other: OtherConfig }
-        /// Kept.
+        /// The largest value applies, and zero means unlimited.
         #[cluster_wide(ZeroOrLargest)]
         "retention" => retention: Duration = Duration::ZERO,
-        /// Awaited.
+        /// The largest value applies.
         #[cluster_wide(Largest)]
         "grace" => grace: Duration = Duration::ZERO,
-        /// Shared.
+        /// All processes that set it must use the same value.
         #[cluster_wide(SameIfSet)]
         "url" => url: String = String::new(),
     }
 }
 
 #[test]
-fn marked_keys_are_published_and_described() {
+fn cluster_wide_keys_are_published_and_documented_as_such() {
     let published = |sets: &[&str]| {
-        serde_json::json!(load::<MarkedConfig>(&sources(None, &[], sets)).unwrap().config.cluster_wide())
+        serde_json::json!(load::<ClusterWideConfig>(&sources(None, &[], sets)).unwrap().config.cluster_wide())
     };
+    // "caution" is larger for a value that deletes less data, so that processes can pick the safest value.
     let defaults = serde_json::json!({
         "values": { "grace": "0ms", "retention": "0ms" }, "caution": { "grace": 0, "retention": u64::MAX },
     });
@@ -319,7 +323,7 @@ fn marked_keys_are_published_and_described() {
     assert_eq!(set["values"]["retention"], "1d");
     assert_eq!(set["caution"]["retention"], 86_400_000);
     assert_eq!(set["values"]["url"], "s3://key:******@bucket");
-    let rows = MarkedConfig::rows();
+    let rows = ClusterWideConfig::rows();
     let marked = rows.iter().filter(|row| row.text.concat().contains("Cluster-wide")).map(|row| row.key);
     assert_eq!(marked.collect::<Vec<_>>(), ["retention", "grace", "url"]);
 }

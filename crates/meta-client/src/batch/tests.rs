@@ -1,4 +1,5 @@
-//! Compares batched transactions with the same ones sent in turn.
+//! Tests `Batched`, which combines concurrent transactions (its *members*) into one request. Each member must get the
+//! same result as if it were sent alone.
 
 use meta_types::{Compare, Op};
 use rand::rngs::StdRng;
@@ -45,6 +46,7 @@ async fn a_batch_has_the_outcomes_of_its_members_in_order() {
 #[tokio::test]
 async fn a_rejected_member_fails_alone() {
     let batched = Batched::new(Arc::new(MemKv::new()));
+    // Lease 404 does not exist.
     let outcomes = join_all([create(1, 0), create(2, 404), create(3, 0)].map(|txn| batched.txn(txn))).await;
     assert!(matches!(outcomes[..], [Ok(_), Err(KvError::Rejected { .. }), Ok(_)]), "{outcomes:?}");
 }
@@ -54,12 +56,14 @@ async fn each_member_of_a_lost_batch_is_committed_once() {
     for fault in [Fault::NotSent, Fault::AnswerLost, Fault::RequestLost, Fault::Late] {
         let store = MemKv::new();
         let faulty = Arc::new(Faulty::new(store.clone(), [fault]));
-        let (batched, txns) = (Batched::new(faulty.clone()), [1, 2, 3].map(|key| create(key, 0)));
+        let batched = Batched::new(faulty.clone());
+        let txns = [1, 2, 3].map(|key| create(key, 0));
         let outcomes = join_all(txns.iter().map(|txn| commit(&batched, txn, 1))).await;
         assert!(
             outcomes.iter().all(|outcome| matches!(outcome, Ok(Commit::Done(_)))),
             "{fault:?}: {outcomes:?}"
         );
+        // Deliver the delayed requests. They must not create the keys a second time.
         faulty.arrive();
         assert_eq!(Vec::from_iter(store.snapshot().iter().map(|kv| kv.version)), [1; 3], "{fault:?}");
     }
@@ -76,5 +80,6 @@ async fn sixty_four_reads_and_writes_take_one_request_each() {
     };
     join_all((0..64).map(|key| batched.txn(read(key)))).await;
     join_all((0..64).map(|key| batched.txn(create(key, 0)))).await;
+    // The reads share the key "/shared", which the batch reads only once.
     assert_eq!(Vec::from_iter(store.take_requests().iter().map(|txn| txn.success.len())), [65, 64]);
 }

@@ -1,4 +1,5 @@
-//! The tree against `BTreeMap`.
+//! Compares the copy-on-write B-tree with `BTreeMap`. Each item has a weight, and a key's *rank* is the total weight of
+//! the items before it.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ impl Key for u16 {}
 
 type Naive = BTreeMap<u16, Item>;
 
+/// Asserts that the tree and the map agree on the total weight, and on lookups, ranks and scans at the key `probe`.
 fn check(tree: &Tree<u16, Item>, naive: &Naive, probe: u16) {
     let weight = |items: &mut dyn Iterator<Item = &Item>| items.map(Weigh::weight).sum::<u64>();
     assert_eq!(tree.weight(), weight(&mut naive.values()));
@@ -56,10 +58,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn it_is_a_map_with_ranks_and_frozen_clones(steps in steps()) {
+    fn the_tree_matches_a_btreemap_and_its_clones_do_not_change(steps in steps()) {
         let mut tree = Tree::new();
         let mut naive = Naive::new();
-        let mut kept = Vec::new();
+        let mut snapshots = Vec::new();
         for (n, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Insert(k, v) => {
@@ -67,8 +69,8 @@ proptest! {
                     assert_eq!(old, naive.insert(k, Item(v)).unwrap_or_default());
                 }
                 Step::Modify(k, v) => {
-                    let there = tree.modify(&k, |_, item| item.0 = v).is_some();
-                    assert_eq!(there, naive.get_mut(&k).map(|item| item.0 = v).is_some());
+                    let exists = tree.modify(&k, |_, item| item.0 = v).is_some();
+                    assert_eq!(exists, naive.get_mut(&k).map(|item| item.0 = v).is_some());
                 }
                 Step::Remove(k) => assert_eq!(tree.remove(&k), naive.remove(&k)),
                 Step::RemoveRange(k, n) => {
@@ -76,7 +78,7 @@ proptest! {
                         assert_eq!(tree.remove(&k), naive.remove(&k));
                     }
                 }
-                Step::Snapshot if kept.len() < 4 => kept.push((tree.clone(), naive.clone())),
+                Step::Snapshot if snapshots.len() < 4 => snapshots.push((tree.clone(), naive.clone())),
                 Step::Snapshot => {}
             }
             if n % 50 == 0 {
@@ -84,7 +86,7 @@ proptest! {
             }
         }
         check(&tree, &naive, 450);
-        for (tree, naive) in &kept {
+        for (tree, naive) in &snapshots {
             check(tree, naive, 333);
         }
         let built = Tree::from_sorted(naive.iter().map(|(k, v)| (*k, v.clone())));
@@ -92,20 +94,20 @@ proptest! {
     }
 }
 
-/// Entries that the leaves below a node have memory for.
-fn room(node: &Node<u16, Item>) -> usize {
+/// Returns the total allocated capacity, in entries, of the leaves below `node`.
+fn leaf_capacity(node: &Node<u16, Item>) -> usize {
     match node {
         Node::Leaf(entries) => entries.capacity(),
-        Node::Branch(children) => children.iter().map(|child| room(&child.node)).sum(),
+        Node::Branch(children) => children.iter().map(|child| leaf_capacity(&child.node)).sum(),
     }
 }
 
-/// As under any prefix but the last one.
+/// Ascending inserts before an existing key are common: they happen under every key prefix but the last.
 #[test]
-fn keys_that_come_in_order_before_another_leave_no_memory_idle() {
+fn ascending_inserts_before_an_existing_key_waste_little_leaf_capacity() {
     let mut tree = Tree::new();
     for key in [u16::MAX].into_iter().chain(0..10_000) {
         tree.alter(&key, |_, item| *item = Item(1));
     }
-    assert!(room(&tree.root) < 11_000, "room for {}", room(&tree.root));
+    assert!(leaf_capacity(&tree.root) < 11_000, "the capacity is {}", leaf_capacity(&tree.root));
 }

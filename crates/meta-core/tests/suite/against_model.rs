@@ -306,7 +306,8 @@ impl Harness {
     /// Applies the rest of the log to a state that was loaded from a checkpoint, and continues the test with it.
     fn continue_with(&mut self, mut restored: Core) {
         replay(&mut restored, &self.rig.log);
-        (self.rig.core, self.increment) = (restored, None);
+        self.rig.core = restored;
+        self.increment = None;
     }
 }
 

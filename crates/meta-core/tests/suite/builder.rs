@@ -33,7 +33,8 @@ fn reference_state() -> Core {
 
 /// Imports the reference state. `compact_revision` 0 means never compacted. `history_max_bytes` 0 means no limit.
 fn import_reference_state(compact_revision: Revision, history_max_bytes: u64) -> Core {
-    let (source, mut builder) = (reference_state(), Builder::new(compact_revision, history_max_bytes));
+    let source = reference_state();
+    let mut builder = Builder::new(compact_revision, history_max_bytes);
     for revision in source.history(1, usize::MAX).unwrap() {
         revision.events.iter().for_each(|event| builder.version((*event.kv).clone()).unwrap());
     }

@@ -234,7 +234,8 @@ fn a_restore_bumps_the_revision_and_keeps_leases() {
     let rig = sample();
     let cluster = ClusterInfo { cluster_id: 43, name: "again".into(), feature_level: 2 };
     let start = EntryPosition { index: 1, term: 1 };
-    let (before, lease) = (rig.core.range(&RangeRequest::prefix("")).unwrap(), rig.core.lease(7));
+    let before = rig.core.range(&RangeRequest::prefix("")).unwrap();
+    let lease = rig.core.lease(7);
     let old = rig.core.revision(); // The restore from a backup raises the revision by 1,000.
     let restored = Core::import(export(&rig.core, 99).into_iter()).unwrap().restored(cluster, start, 1_000);
     assert_eq!(restored.state_hash(), restored.recompute_hash());
@@ -283,7 +284,8 @@ fn a_checkpoint_during_a_sweep_equals_one_after_it() {
     }
     rig.run(Command::Compact(4_000)).unwrap();
     assert!(!rig.core.sweep(0), "one entry does not sweep 4,000 events");
-    let (before, bytes) = (export(&rig.core, 1_000), rig.core.history_bytes());
+    let before = export(&rig.core, 1_000);
+    let bytes = rig.core.history_bytes();
     assert_eq!(rig.core.compaction_for(0), None, "no compaction starts during a sweep");
     assert!(rig.core.sweep(usize::MAX));
     assert_eq!(export(&rig.core, 1_000), before);

@@ -35,6 +35,7 @@ fn txn_of(success: Vec<Op>) -> Txn {
     Txn { success, ..Txn::default() }
 }
 
+/// Returns a new store that has applied `commands`.
 fn store(commands: impl IntoIterator<Item = Command>) -> Rig {
     let mut rig = Rig::new();
     for command in commands {
@@ -163,7 +164,7 @@ fn validation_rejects_oversized_requests() {
 }
 
 #[test]
-fn a_key_is_written_once_in_a_transaction() {
+fn a_transaction_that_writes_a_key_twice_is_rejected() {
     let mut rig = store([put("cfg/a", "1"), put("cfg/b", "1")]);
     for branch in [
         vec![Op::put("k", "1"), Op::put("k", "2")],

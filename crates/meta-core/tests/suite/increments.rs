@@ -67,6 +67,7 @@ impl SavedCheckpoint {
         evicted.iter().for_each(|stored| core.evict(stored));
     }
 
+    /// Loads the state from this checkpoint. Returns `None` if nothing has been saved yet.
     pub fn load(&self) -> Option<Core> {
         self.records.first()?;
         let versions: Vec<_> = self.versions.values().map(|bytes| Version::decode(bytes).unwrap()).collect();
@@ -80,7 +81,8 @@ impl SavedCheckpoint {
 }
 
 fn save(core: &mut Core) -> SavedCheckpoint {
-    let (mut saved, frozen) = (SavedCheckpoint::default(), core.freeze_increment());
+    let mut saved = SavedCheckpoint::default();
+    let frozen = core.freeze_increment();
     saved.save(core, frozen);
     saved
 }
@@ -124,7 +126,8 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
 
     // A put that keeps the old value must load that value before it is applied, and that load fails.
     let keep_value = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
-    let (batch, mut loaded) = (rig.batch(vec![Command::Put(keep_value)], None), Default::default());
+    let batch = rig.batch(vec![Command::Put(keep_value)], None);
+    let mut loaded = Default::default();
     assert!(rig.core.needs(&batch, &mut loaded).unwrap().load(&mut loaded).is_err());
 
     // If only the response needs the value, the entry is applied without it, and loading the response fails.

@@ -39,7 +39,7 @@ fn a_revoke_deletes_the_keys_in_order_in_one_revision() {
 }
 
 #[test]
-fn a_put_without_the_lease_detaches() {
+fn a_put_without_a_lease_detaches_the_key_from_its_lease() {
     let mut rig = with_lease(777, 60, &["lk"]);
     rig.run(put("lk", 0)).unwrap();
     assert!(rig.core.lease(777).unwrap().keys.is_empty());
@@ -106,7 +106,7 @@ fn expiry_requires_an_elapsed_ttl_and_the_current_term() {
     // A renewal that precedes the expiry in the log keeps the lease alive.
     rig.run(Command::LeaseKeepAlive { ids: vec![1] }).unwrap();
     rig.run(expire(2)).unwrap();
-    assert_eq!(key_count(&rig), 1, "renewed");
+    assert_eq!(key_count(&rig), 1, "the lease was renewed");
     rig.set_lease_time(20_000);
     let revision = rig.outcome(expire(2)).revision;
     assert_eq!((key_count(&rig), revision), (0, 3));

@@ -1,4 +1,5 @@
-//! One suite that both kinds of generations pass, and damage to each kind's files.
+//! Tests the storage of *generations*, the immutable checkpoints of the state. One suite runs on both backends (a
+//! single file, and sled). The other tests corrupt each backend's files, cut the power, and load old formats.
 
 use std::fs;
 use std::sync::Arc;
@@ -29,21 +30,21 @@ fn listed(from: &dyn Generations) -> Vec<Generation> {
     from.list().unwrap().into_iter().map(Result::unwrap).collect()
 }
 
-/// `reopen` gives the same directory as after a restart.
+/// Runs the checks that both backends must pass. Each call of `reopen` opens the same directory, as after a restart.
 fn suite(reopen: &dyn Fn() -> Box<dyn Generations>) {
     let generations = reopen();
     assert!(generations.list().unwrap().is_empty());
-    what_is_built_is_read(&*generations);
+    check_round_trips(&*generations);
     let newest = listed(&*generations).remove(0);
     drop(generations);
 
     let generations = reopen();
     assert_eq!(listed(&*generations)[0], newest, "after a restart");
-    bad_sources_leave_nothing(&*generations);
-    two_are_kept(&*generations);
+    check_failed_builds_leave_no_generation(&*generations);
+    check_prune_and_remove(&*generations);
 }
 
-fn what_is_built_is_read(generations: &dyn Generations) {
+fn check_round_trips(generations: &dyn Generations) {
     let huge = vec![
         (b"a".to_vec(), vec![1; 10 * BLOCK_BYTES]),
         (vec![b'b'; 3 * BLOCK_BYTES], vec![]),
@@ -56,28 +57,28 @@ fn what_is_built_is_read(generations: &dyn Generations) {
         assert_eq!(listed(generations)[0], built);
         assert_eq!(read(generations, &built).unwrap(), content);
         generations.verify(&built).unwrap();
-        // A second reader beside the first.
+        // Two readers can be open at once.
         let mut first = generations.open(&built).unwrap();
         assert_eq!(first.next().transpose().unwrap(), content.first().cloned());
         assert_eq!(read(generations, &built).unwrap(), content);
     }
 }
 
-fn bad_sources_leave_nothing(generations: &dyn Generations) {
+fn check_failed_builds_leave_no_generation(generations: &dyn Generations) {
     let before = listed(generations);
     let mut broken = records(500).into_iter().map(Ok).chain([Err(io::ErrorKind::ConnectionReset.into())]);
-    let refused = generations.build(POSITION, &[], &mut broken);
-    assert!(matches!(refused, Err(GenerationError::Source(_))));
+    let result = generations.build(POSITION, &[], &mut broken);
+    assert!(matches!(result, Err(GenerationError::Source(_))));
     let twice = [record(0), record(1), record(1)];
-    let refused = generations.build(POSITION, &[], &mut twice.into_iter().map(Ok));
-    assert!(matches!(refused, Err(GenerationError::NotSorted(2))));
+    let result = generations.build(POSITION, &[], &mut twice.into_iter().map(Ok));
+    assert!(matches!(result, Err(GenerationError::NotSorted(2))));
     assert_eq!(listed(generations), before);
     assert!(generations.remove("../elsewhere").is_err());
 }
 
-fn two_are_kept(generations: &dyn Generations) {
+fn check_prune_and_remove(generations: &dyn Generations) {
     let older = build(generations, POSITION, &records(10));
-    // The same position again: after a received checkpoint another is built at once.
+    // Two generations may have the same position: a replica builds one right after it has received one.
     let newer = build(generations, POSITION, &records(10));
     assert!(newer.number > older.number);
     let stream = generations.open(&older).unwrap();
@@ -85,6 +86,7 @@ fn two_are_kept(generations: &dyn Generations) {
     assert_eq!(listed(generations), [newer.clone(), older.clone()]);
     generations.remove(&newer.name).unwrap();
     assert_eq!(listed(generations), [older]);
+    // A reader that was opened before the pruning still works.
     assert_eq!(stream.count(), 10);
 }
 
@@ -106,7 +108,7 @@ fn sled_generations_pass_the_suite() {
 }
 
 #[test]
-fn what_was_interrupted_is_removed_at_open() {
+fn open_removes_the_leftovers_of_interrupted_builds_and_reads() {
     let home = tempfile::tempdir().unwrap();
     let leftovers = ["generation-0000000000000007.building/sled", "generation-0000000000000006-0.reading"];
     for name in leftovers {
@@ -118,7 +120,7 @@ fn what_was_interrupted_is_removed_at_open() {
     assert_eq!(tree::names(home.path()).unwrap(), ["somebody-elses"]);
 }
 
-/// Every damage is reported by `list` or by reading, and the older generation is untouched.
+/// Asserts that listing or reading the newest generation fails, and that `older` is still intact.
 fn check_damaged(generations: &dyn Generations, older: &Generation, content: &[Record], what: &str) {
     let mut found = generations.list().unwrap();
     let newest = found.remove(0);
@@ -157,15 +159,17 @@ fn any_damaged_bit_of_a_disk_generation_is_reported() {
         check_damaged(&generations, &older, &content, &format!("cut to {len}"));
     }
     disk.put(&path, [good.clone(), vec![0]].concat());
-    check_damaged(&generations, &older, &content, "a byte more");
+    check_damaged(&generations, &older, &content, "an extra byte");
     disk.put(&path, good.clone());
     disk.put(&dir.join("generation-0000000000000009"), good);
     check_damaged(&generations, &older, &content, "renamed");
 }
 
-/// Writes the index of the blocks' positions that releases up to feature level 4 wrote.
+/// Writes the file `PLACES`, the index of block offsets that releases up to feature level 4 wrote.
 fn write_block_index(dir: &Path, content: &[Record]) {
-    let (file, mut gaps, mut at) = (fs::read(dir.join("sled/db")).unwrap(), Vec::new(), 0);
+    let file = fs::read(dir.join("sled/db")).unwrap();
+    let mut gaps = Vec::new();
+    let mut at = 0;
     let mut locate = |_, block: Vec<u8>| {
         let gap = file[at..].windows(block.len()).position(|found| found == block).unwrap();
         gaps.push(gap as u32);
@@ -178,9 +182,9 @@ fn write_block_index(dir: &Path, content: &[Record]) {
     fs::write(dir.join("PLACES"), codec::encode(1, &gaps).unwrap()).unwrap();
 }
 
-/// Without sled, damage that is none to a block does no harm.
+/// With a block index, the reader bypasses sled. Damage outside the blocks is then harmless.
 #[test]
-fn what_is_read_of_a_damaged_generation_is_right_or_reported() {
+fn a_damaged_generation_with_a_block_index_reads_correctly_or_fails() {
     let home = tempfile::tempdir().unwrap();
     let generations = SledGenerations::open_dir(home.path()).unwrap();
     let content = records(300);
@@ -209,7 +213,7 @@ fn what_is_read_of_a_damaged_generation_is_right_or_reported() {
     }
     assert!(reported > 0);
     fs::remove_file(dir.join("sled/conf")).unwrap();
-    assert!(read(&generations, &built).unwrap() == content, "the blocks are read where they lie");
+    assert!(read(&generations, &built).unwrap() == content, "the blocks are read without opening sled");
 }
 
 #[test]
@@ -220,8 +224,9 @@ fn any_damaged_file_of_a_generation_that_sled_reads_is_reported() {
     let older = build(&generations, POSITION, &content);
     let newer = build(&generations, POSITION, &content);
     let dir = home.path().join(&newer.name);
-    let noted = tree::names(&dir.join("sled")).unwrap().into_iter().find(|name| name.starts_with("snap."));
-    for name in ["DESCRIPTION", "sled/db", "sled/conf", &format!("sled/{}", noted.unwrap())] {
+    let snapshot_file =
+        tree::names(&dir.join("sled")).unwrap().into_iter().find(|name| name.starts_with("snap."));
+    for name in ["DESCRIPTION", "sled/db", "sled/conf", &format!("sled/{}", snapshot_file.unwrap())] {
         let path = dir.join(name);
         let good = fs::read(&path).unwrap();
         let step = (good.len() / 40).max(1);
@@ -243,7 +248,7 @@ fn any_damaged_file_of_a_generation_that_sled_reads_is_reported() {
 }
 
 #[test]
-fn reading_leaves_a_sled_generation_as_it_was() {
+fn reading_does_not_modify_a_sled_generation() {
     let home = tempfile::tempdir().unwrap();
     let generations = SledGenerations::open_dir(home.path()).unwrap();
     for count in [0, 1, 300, 3000, 7001] {
@@ -266,12 +271,12 @@ fn sled_writes_each_block_once() {
     let generations = SledGenerations::open_dir(home.path()).unwrap();
     let built = build(&generations, POSITION, &records(50_000));
     let file = fs::metadata(home.path().join(&built.name).join("sled/db")).unwrap().len();
-    // sled takes space in segments of half a MiB.
+    // Allow 10% of overhead plus 1 MiB, because sled allocates in segments of 512 KiB.
     assert!(file < built.bytes * 11 / 10 + (1 << 20), "{file} bytes for {} of records", built.bytes);
 }
 
 #[test]
-fn a_build_survives_power_cuts_whole_or_not_at_all() {
+fn a_build_is_atomic_under_power_cuts() {
     let dir = Path::new("/checkpoints");
     let content = records(200);
     for operation in 0.. {
@@ -290,7 +295,7 @@ fn a_build_survives_power_cuts_whole_or_not_at_all() {
                 assert_eq!(read(&generations, generation).unwrap(), expected, "cut at {operation}, {seed}");
             }
             assert_eq!(found.pop().unwrap(), older, "cut at {operation}, {seed}");
-            assert!(built.is_err() || found.len() == 1, "what was acknowledged is there");
+            assert!(built.is_err() || found.len() == 1, "a successful build must survive the power cut");
         }
         if built.is_ok() {
             return;
@@ -299,7 +304,7 @@ fn a_build_survives_power_cuts_whole_or_not_at_all() {
 }
 
 #[test]
-fn until_error_hands_over_what_went_wrong() {
+fn until_error_stops_at_the_first_error_and_stores_it() {
     let good: RecordStream = Box::new([Ok(record(1)), Ok(record(2))].into_iter());
     let mut error = None;
     assert_eq!(until_error(good, &mut error).count(), 2);
@@ -319,7 +324,7 @@ const SLED_V1: [(&str, &[u8]); 3] = [
 const GOLDEN_RECORDS: u64 = 60;
 
 #[test]
-fn version_1_of_a_disk_generation_loads_and_is_what_is_written() {
+fn a_disk_generation_matches_its_version_1_golden_file() {
     let disk = MemDisk::new();
     let path = Path::new("/checkpoints/generation-0000000000000001");
     disk.put(path, DISK_V1.to_vec());
@@ -344,7 +349,7 @@ fn version_1_of_a_sled_generation_loads() {
     let golden = listed(&generations).remove(0);
     assert_eq!((golden.position, &golden.extra[..]), (POSITION, &b"members"[..]));
     assert_eq!(read(&generations, &golden).unwrap(), records(GOLDEN_RECORDS));
-    // The same records, so the same blocks, whatever sled makes of them.
+    // The same records yield the same blocks, although sled's own files may differ.
     let again = build(&generations, POSITION, &records(GOLDEN_RECORDS));
     assert_eq!((again.checksum, again.blocks), (golden.checksum, golden.blocks));
 }

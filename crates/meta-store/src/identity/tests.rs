@@ -1,4 +1,4 @@
-//! Tests of the identity and the lock.
+//! Tests the identity file, which names the cluster and the member of a data directory, and the directory's lock.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn identity() -> Identity {
 }
 
 #[test]
-fn what_is_stored_is_loaded_and_checked() {
+fn a_stored_identity_loads_and_rejects_other_names() {
     let disk = MemDisk::new();
     let dir = Path::new("/data");
     let _lock = DirectoryLock::acquire(&disk, dir).unwrap();
@@ -33,7 +33,7 @@ fn what_is_stored_is_loaded_and_checked() {
 }
 
 #[test]
-fn version_1_loads_and_is_what_is_written() {
+fn the_identity_matches_its_version_1_golden_file() {
     let disk = MemDisk::new();
     disk.put(Path::new("/data/identity"), IDENTITY_V1.to_vec());
     assert_eq!(Identity::load(&disk, Path::new("/data")).unwrap(), Some(identity()));
@@ -41,9 +41,11 @@ fn version_1_loads_and_is_what_is_written() {
     assert_eq!(disk.contents(Path::new("/data/identity")).unwrap(), IDENTITY_V1);
 }
 
+/// `mark_level` stores the cluster's feature level as the file's format version, which prevents a downgrade below it.
 #[test]
-fn a_marked_directory_is_refused_by_older_binaries_only() {
-    let (disk, dir) = (MemDisk::new(), Path::new("/data"));
+fn a_directory_marked_with_a_feature_level_is_rejected_only_by_older_binaries() {
+    let disk = MemDisk::new();
+    let dir = Path::new("/data");
     let file = || disk.contents(Path::new("/data/identity")).unwrap();
     disk.create_dir_all(dir).unwrap();
     identity().store(&disk, dir).unwrap();
@@ -52,18 +54,18 @@ fn a_marked_directory_is_refused_by_older_binaries_only() {
 
     identity().mark_level(&disk, dir, 2).unwrap();
     assert_eq!(Identity::load(&disk, dir).unwrap(), Some(identity()));
-    // What binaries of feature level 1 do with it.
-    let refused = codec::decode::<Identity>(1, &file()).unwrap_err().to_string();
-    assert_eq!(refused, "unsupported format version 2 (this binary reads version 1): use a newer binary");
+    // Decode the file as a binary of feature level 1 would.
+    let error = codec::decode::<Identity>(1, &file()).unwrap_err().to_string();
+    assert_eq!(error, "unsupported format version 2 (this binary reads version 1): use a newer binary");
     identity().mark_level(&disk, dir, 1).unwrap();
     identity().store(&disk, dir).unwrap();
-    assert!(codec::decode::<Identity>(2, &file()).is_ok(), "it does not fall");
+    assert!(codec::decode::<Identity>(2, &file()).is_ok(), "the marked level never decreases");
 
     identity().mark_level(&disk, dir, FEATURE_LEVEL + 1).unwrap();
-    let refused = Identity::load(&disk, dir).unwrap_err();
-    assert!(matches!(refused, IdentityError::Newer { .. }), "{refused}");
+    let error = Identity::load(&disk, dir).unwrap_err();
+    assert!(matches!(error, IdentityError::Newer { .. }), "{error}");
     let numbers = format!("version {} (this binary reads version {FEATURE_LEVEL})", FEATURE_LEVEL + 1);
-    assert!(refused.to_string().contains(&numbers), "{refused}");
+    assert!(error.to_string().contains(&numbers), "{error}");
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn damage_is_an_error_and_not_a_fresh_directory() {
         disk.put(Path::new("/data/identity"), bad);
         match Identity::load(&disk, Path::new("/data")) {
             Err(IdentityError::Damaged { .. } | IdentityError::Newer { .. }) => {}
-            // The version says which binaries may read it, and changes nothing of what they read.
+            // Byte 1 is the version. It only says which binaries may read the file, so a flip there may go unnoticed.
             Ok(loaded) => assert!(bit / 8 == 1 && loaded == Some(identity()), "bit {bit}: {loaded:?}"),
             Err(other) => panic!("bit {bit}: {other}"),
         }
@@ -85,7 +87,7 @@ fn damage_is_an_error_and_not_a_fresh_directory() {
 }
 
 #[test]
-fn a_power_cut_leaves_the_identity_whole_or_absent() {
+fn a_power_cut_leaves_the_identity_complete_or_absent() {
     for power_off_at in 0.. {
         let disk =
             MemDisk::with_faults(MemDiskFaults { power_off_at: Some(power_off_at), ..Default::default() });
@@ -107,15 +109,15 @@ fn a_power_cut_leaves_the_identity_whole_or_absent() {
 }
 
 #[test]
-fn one_process_at_a_time() {
+fn the_directory_lock_is_exclusive_until_it_is_dropped() {
     let home = tempfile::tempdir().unwrap();
     let disks: [(Arc<dyn Disk>, PathBuf); 2] =
         [(Arc::new(MemDisk::new()), PathBuf::from("/data")), (Arc::new(RealDisk), home.path().join("a/b"))];
     for (disk, dir) in disks {
         let lock = DirectoryLock::acquire(&*disk, &dir).unwrap();
-        let refused = DirectoryLock::acquire(&*disk, &dir).err().unwrap();
-        assert!(matches!(refused, IdentityError::Locked(_)));
-        assert!(refused.to_string().contains("is in use by another process"));
+        let error = DirectoryLock::acquire(&*disk, &dir).err().unwrap();
+        assert!(matches!(error, IdentityError::Locked(_)));
+        assert!(error.to_string().contains("is in use by another process"));
         drop(lock);
         DirectoryLock::acquire(&*disk, &dir).unwrap();
     }

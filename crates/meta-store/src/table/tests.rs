@@ -1,4 +1,6 @@
-//! Tests tables on a disk in memory.
+//! Tests *tables*, the immutable files of records that incremental checkpoints share, on an in-memory disk. A record's
+//! id is a revision and a position within it. A table's *directory* is its index of records, and a `Selection` says
+//! which records of a table are live.
 
 use super::*;
 use crate::disk::{MemDisk, MemDiskFaults};
@@ -13,6 +15,7 @@ fn payload(revision: i64) -> Vec<u8> {
     vec![revision as u8; 10 + revision as usize % 7]
 }
 
+/// Writes one record for each revision, and starts a new table after about `table_bytes`.
 fn write(
     tables: &Arc<Tables>,
     revisions: impl IntoIterator<Item = i64>,
@@ -63,7 +66,8 @@ fn the_format_is_frozen() {
 fn every_flipped_bit_and_every_truncation_is_reported() {
     let disk = MemDisk::new();
     let set = write(&open(&disk), 1..4, 1000).unwrap();
-    let (name, encoded) = (set.selections()[0].table().name(), set.selections()[0].encode());
+    let name = set.selections()[0].table().name();
+    let encoded = set.selections()[0].encode();
     let path = Path::new(DIR).join(name.to_string());
     let good = disk.contents(&path).unwrap();
     let flipped = (0..good.len() * 8).map(|bit| {
@@ -110,13 +114,15 @@ fn a_table_is_deleted_only_after_its_last_reader() {
 }
 
 #[test]
-fn merges_take_the_emptiest_tables_within_their_budget() {
+fn a_merge_selects_the_emptiest_tables_within_its_byte_budget() {
     let tables = open(&MemDisk::new());
     let mut set = TableSet::default();
+    // Four tables of 70 records each, with 70, 30, 10 and 50 live records.
     for (first, dead) in [(0, 0), (70, 40), (140, 60), (210, 20)] {
         set.extend(write(&tables, first..first + 70, 1 << 20).unwrap().selections().to_vec());
         set.remove(&(first..first + dead).map(|revision| (revision, 1)).collect::<Vec<_>>());
     }
+    // Returns the live records of each table to merge. A table qualifies if at least 1/`one_in` of it is dead.
     let merged = |one_in, max_bytes| {
         let taken = set.clone().take_for_merge(one_in, 0, max_bytes);
         taken.iter().map(|selection| selection.live().count()).collect::<Vec<_>>()
@@ -127,10 +133,11 @@ fn merges_take_the_emptiest_tables_within_their_budget() {
 }
 
 #[test]
-fn one_wrong_byte_costs_at_most_one_record_and_a_rewrite_restores_the_file() {
+fn one_wrong_byte_damages_at_most_one_record_and_a_rewrite_restores_the_file() {
     let disk = MemDisk::new();
     let set = write(&open(&disk), 1..12, 1000).unwrap();
-    let (name, encoded) = (set.selections()[0].table().name(), set.selections()[0].encode());
+    let name = set.selections()[0].table().name();
+    let encoded = set.selections()[0].encode();
     let path = Path::new(DIR).join(name.to_string());
     let good = disk.contents(&path).unwrap();
     for (at, error) in (0..good.len()).flat_map(|at| [(at, 1), (at, 0xa7)]) {
@@ -139,13 +146,15 @@ fn one_wrong_byte_costs_at_most_one_record_and_a_rewrite_restores_the_file() {
         disk.put(&path, bad);
         let tables = open(&disk);
         let selection = Selection::open_tolerantly(&tables, name, &encoded).unwrap();
-        let (table, mut copies) = (selection.table(), BTreeMap::new());
+        let table = selection.table();
+        let mut copies = BTreeMap::new();
         for (index, read) in table.read_intact(&(0..11).collect::<Vec<_>>()).unwrap().into_iter().enumerate()
         {
             if read.is_none() {
                 copies.insert(table.ids()[index], table.read_corrected(index).unwrap().into());
             }
         }
+        // The byte damaged either exactly one record or the directory.
         assert_eq!(copies.len() + usize::from(table.verify_directory().is_err()), 1, "byte {at}");
         tables.rewrite(&selection, &copies).unwrap();
         assert_eq!(disk.contents(&path).unwrap(), good, "byte {at}");
@@ -153,10 +162,11 @@ fn one_wrong_byte_costs_at_most_one_record_and_a_rewrite_restores_the_file() {
 }
 
 #[test]
-fn a_short_file_yields_its_first_records_and_a_placeholder_takes_them() {
+fn the_first_records_of_a_truncated_table_are_recovered_into_a_placeholder() {
     let disk = MemDisk::new();
     let name = write(&open(&disk), [1, 3, 4, 6], 1000).unwrap().selections()[0].table().name();
     let path = Path::new(DIR).join(name.to_string());
+    // Truncate the file after its third record, which also removes its directory.
     disk.put(&path, disk.contents(&path).unwrap()[..70].to_vec());
     open(&disk).quarantine(name).unwrap();
     let tables = open(&disk);
@@ -165,6 +175,7 @@ fn a_short_file_yields_its_first_records_and_a_placeholder_takes_them() {
     let found: BTreeMap<_, _> = tables.scavenge(name, &records).into_iter().collect();
     assert!(found.keys().eq(&[(1, 1), (3, 1), (4, 1)]));
 
+    // A placeholder table stands for the lost revisions 3 to 6. The rewrite fills in the two that were recovered.
     let placeholder = Selection::all(tables.placeholder(Kind::Values, &records[2..]));
     tables.rewrite(&placeholder, &found).unwrap();
     let reopened = open(&disk).open(placeholder.table().name()).unwrap();

@@ -1,4 +1,5 @@
-//! Tests which chains are accepted from clients and from servers, by the table in `testdata/chains.txt`.
+//! Tests which certificate chains are accepted from clients and from servers. `testdata/chains.txt` lists the cases. An
+//! *anchor* is a trusted certificate in the CA file.
 
 use std::fs;
 use std::sync::Arc;
@@ -14,56 +15,59 @@ use tokio_rustls::TlsConnector;
 use super::openssl::Openssl;
 use super::*;
 
-/// An endpoint with a usual certificate that trusts the CA file of `files`.
-fn trusting(pki: &TestPki, files: &Openssl, version: Version) -> Tls {
+/// Returns an endpoint that has an ordinary certificate and trusts the CA file in `files`.
+fn verifier(pki: &TestPki, files: &Openssl, version: Version) -> Tls {
     let mut options = pki.options(Some(&pki.issue("verifier", None)));
     options.ca = Setting::new("ca", files.path("ca.crt"));
     options.protocol = Protocol::new(version, version, &[]).unwrap();
     Tls::load(options).unwrap()
 }
 
-/// An endpoint that presents the chain of `files`.
-fn holder(pki: &TestPki, files: &Openssl) -> Result<Tls, String> {
+/// Returns an endpoint that presents the chain in `files`.
+fn presenter(pki: &TestPki, files: &Openssl) -> Result<Tls, String> {
     let mut options =
         pki.options(Some(&TestCert { cert: files.path("tls.crt"), key: files.path("tls.key") }));
     options.allow_expired = true;
     Tls::load(options).map_err(|error| error.to_string())
 }
 
-/// Returns the name under which the client is served.
+/// Presents the chain as a client, and returns the common name that the server authenticates.
 async fn as_client(pki: &TestPki, files: &Openssl, version: Version) -> Result<String, String> {
     let (_, server) =
-        connect(&mutual(&trusting(pki, files, version)), &holder(pki, files)?.connector()).await?;
+        connect(&mutual(&verifier(pki, files, version)), &presenter(pki, files)?.connector()).await?;
     Ok(server.identity.unwrap().common_name.clone())
 }
 
+/// Presents the chain as a server, and returns the client's error if it rejects the chain.
 async fn as_server(pki: &TestPki, files: &Openssl, version: Version) -> Result<(), String> {
-    let acceptor = holder(pki, files)?.acceptor(AcceptPolicy::new("test", ClientAuth::None)).unwrap();
-    connect(&acceptor, &trusting(pki, files, version).connector()).await.map(drop)
+    let acceptor = presenter(pki, files)?.acceptor(AcceptPolicy::new("test", ClientAuth::None)).unwrap();
+    connect(&acceptor, &verifier(pki, files, version).connector()).await.map(drop)
 }
 
 #[tokio::test]
 async fn campaign_each_chain_is_accepted_or_rejected_with_its_cause() {
     let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     let rows = include_str!("../../testdata/chains.txt").lines();
-    // Each row starts openssl several times.
+    // Each row runs openssl several times, so a quick run checks only every eighth row.
     let stride = testkit::campaign_size(8, 1);
     for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')).step_by(stride) {
         let [name, chain, etcd, expected] = row.split(" | ").collect::<Vec<_>>()[..] else { panic!("{row}") };
         assert!(etcd == "accepts" || expected != "ok", "{name} must not be accepted if etcd rejects it");
         let leaf: Vec<_> = chain.rsplit('>').next().unwrap().split_whitespace().collect();
         let user = leaf.iter().find_map(|word| word.strip_prefix("cn=")).unwrap_or("root");
+        // In a row, THIS is the extended key usage of the side under test, and OTHER is that of the opposite side.
         files.write_chain(&chain.replace("THIS", "clientAuth").replace("OTHER", "serverAuth"));
         for version in [Version::Tls12, Version::Tls13] {
             let served = as_client(&pki, &files, version).await;
             if served.as_deref().ok() != (expected == "ok").then_some(user) {
-                wrong.push(format!("{name} as a client in {version:?}: {served:?}"));
+                mismatches.push(format!("{name} as a client in {version:?}: {served:?}"));
             }
         }
         if chain.contains("THIS") || chain.contains("OTHER") {
             files.write_chain(&chain.replace("THIS", "serverAuth").replace("OTHER", "clientAuth"));
         }
+        // A server certificate must also name the host, which a client certificate need not.
         let is_nameless = leaf.contains(&"v1") || leaf.contains(&"subjectAltName=DNS:a.example");
         let expected = if is_nameless && expected == "ok" { "no subject alternative name" } else { expected };
         for version in [Version::Tls12, Version::Tls13] {
@@ -72,15 +76,15 @@ async fn campaign_each_chain_is_accepted_or_rejected_with_its_cause() {
                 .as_ref()
                 .map_or_else(|error| expected != "ok" && error.contains(expected), |()| expected == "ok")
             {
-                wrong.push(format!("{name} as a server in {version:?}: {result:?}"));
+                mismatches.push(format!("{name} as a server in {version:?}: {result:?}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[tokio::test]
-async fn a_certificate_without_its_key_proves_nothing() {
+async fn a_client_without_the_private_key_of_its_certificate_is_rejected() {
     let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
     for chain in ["ca > v1", "ca >", "basicConstraints=CA:FALSE"] {
         files.write_chain(chain);
@@ -93,7 +97,8 @@ async fn a_certificate_without_its_key_proves_nothing() {
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
         let connector = TlsConnector::from(Arc::new(config));
         for version in [Version::Tls12, Version::Tls13] {
-            let (acceptor, (near, far)) = (mutual(&trusting(&pki, &files, version)), duplex(1 << 16));
+            let acceptor = mutual(&verifier(&pki, &files, version));
+            let (near, far) = duplex(1 << 16);
             let client = async {
                 let stream = connector.connect("localhost".try_into().unwrap(), near).await;
                 stream?.read_u8().await
@@ -111,11 +116,13 @@ async fn a_certificate_without_its_key_proves_nothing() {
 async fn a_reloaded_anchor_is_checked_and_a_v1_certificate_can_be_revoked() {
     let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
     files.write_chain("ca > v1");
-    let (authority, client) = (files.read("ca.crt"), holder(&pki, &files).unwrap().connector());
-    let mut options = trusting(&pki, &files, Version::Tls13).options().clone();
+    let authority = files.read("ca.crt");
+    let client = presenter(&pki, &files).unwrap().connector();
+    let mut options = verifier(&pki, &files, Version::Tls13).options().clone();
     options.crl = Setting::new("crl", pki.crl_file());
     let tls = Tls::load(options).unwrap();
     let acceptor = mutual(&tls);
+    // Reissue the anchor without the CA flag. After a reload, it must no longer validate the client.
     files.write("ext.cnf", "basicConstraints=CA:FALSE");
     let demoted = files.run("x509 -in 0.crt -key 0.key -clrext -extfile ext.cnf");
     for (bundle, is_accepted) in [(&demoted, false), (&authority, true)] {
@@ -130,7 +137,7 @@ async fn a_reloaded_anchor_is_checked_and_a_v1_certificate_can_be_revoked() {
     assert_fails(connect(&acceptor, &client).await, "is revoked");
 }
 
-/// A clock that stands still.
+/// A clock that always returns the same time.
 #[derive(Debug)]
 struct FixedTime(SystemTime);
 
@@ -146,8 +153,8 @@ async fn the_dates_of_an_anchor_are_checked_at_each_handshake() {
     files.write_chain("ca days=1 > days=3");
     let check = async |now, cause| {
         let acceptor =
-            holder(&pki, &files).unwrap().acceptor(AcceptPolicy::new("test", ClientAuth::None)).unwrap();
-        let mut config = trusting(&pki, &files, Version::Tls13).connector().config(&[]);
+            presenter(&pki, &files).unwrap().acceptor(AcceptPolicy::new("test", ClientAuth::None)).unwrap();
+        let mut config = verifier(&pki, &files, Version::Tls13).connector().config(&[]);
         config.time_provider = Arc::new(FixedTime(now));
         let (near, far) = duplex(1 << 16);
         let client = TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), near);
@@ -165,8 +172,9 @@ async fn the_dates_of_an_anchor_are_checked_at_each_handshake() {
 }
 
 #[test]
-fn java_gets_only_the_anchors_that_can_vouch_for_a_server() {
+fn the_java_trust_store_has_only_anchors_that_are_valid_for_servers() {
     let Some(files) = Openssl::new() else { return };
+    // Three anchors: an expired one, one that is only for clients, and a valid one.
     files.write_chain("ca trusted days=-1 > ca trusted self extendedKeyUsage=clientAuth > ca trusted self >");
     let store = files.load().unwrap().java_trust_store().unwrap();
     let has = |name: &str| {

@@ -1,4 +1,4 @@
-//! Tests files as people save them, and the errors for files that cannot be used.
+//! Tests that certificate and key files load in many encodings and layouts, and tests the errors for unusable files.
 
 use std::fs;
 
@@ -7,10 +7,11 @@ use tls_kit::pki::check_pair;
 use super::openssl::Openssl;
 use super::*;
 
+/// Rewrites the text of a PEM file, as an editor or another tool might.
 type Variant<'a> = &'a dyn Fn(&str) -> Vec<u8>;
 
 #[tokio::test]
-async fn pem_files_load_as_editors_and_cat_leave_them() {
+async fn pem_files_load_despite_other_encodings_whitespace_and_extra_text() {
     let (pki, other) = (TestPki::new(), TestPki::new());
     let cert = pki.issue("r1", None);
     let files =
@@ -39,7 +40,7 @@ fn read(path: &std::path::Path) -> String {
 }
 
 #[test]
-fn a_bad_file_is_one_line_with_the_file_and_the_remedy() {
+fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
     let pki = TestPki::new();
     let (good, second, expired) = (pki.issue("a", None), pki.issue("b", None), pki.issue_expired("c", None));
     let file = |name: &str, content: &str| {
@@ -81,7 +82,7 @@ async fn a_self_signed_certificate_from_openssl_is_its_own_ca() {
 }
 
 #[test]
-fn a_key_is_recognized_by_its_content() {
+fn a_key_is_recognized_by_its_content_not_its_pem_label() {
     let Some(files) = Openssl::new() else { return };
     for kind in ["rsa:2048", "P-256", "P-521", "ed25519"] {
         files.write_chain(&format!("key={kind}"));
@@ -99,7 +100,7 @@ fn a_key_is_recognized_by_its_content() {
         for form in forms {
             let label = form.lines().last().unwrap().trim_start_matches("-----END ").trim_end_matches('-');
             let relabelled = ["", "RSA ", "EC ", "ED25519 ", "ENCRYPTED "]
-                .map(|it| form.replace(label, &format!("{it}PRIVATE KEY")));
+                .map(|prefix| form.replace(label, &format!("{prefix}PRIVATE KEY")));
             let cut = &form[..60];
             let surrounded = [files.read("0.crt") + &form, format!("{form}{cut}"), format!("{cut}\n{form}")];
             for text in relabelled.into_iter().chain(surrounded) {
@@ -112,7 +113,7 @@ fn a_key_is_recognized_by_its_content() {
 }
 
 #[test]
-fn an_encrypted_key_is_named_as_such() {
+fn the_error_for_an_encrypted_key_says_that_it_is_encrypted() {
     let Some(files) = Openssl::new() else { return };
     files.write_chain("key=P-256");
     for form in ["", "-traditional"] {
@@ -126,8 +127,9 @@ fn an_rsa_key_may_lack_the_null_parameter() {
     let Some(files) = Openssl::new() else { return };
     files.write_chain("key=rsa:2048");
     let mut der = tls_kit::pki::private_key_der(files.read("0.key").as_bytes()).unwrap();
+    // Remove the ASN.1 NULL (bytes 5, 0) from the algorithm identifier.
     assert_eq!(der.drain(20..22).collect::<Vec<_>>(), [5, 0]);
-    // The lengths of the whole key and of its algorithm.
+    // Shorten the DER lengths of the whole key and of its algorithm identifier to match.
     let length = u16::from_be_bytes([der[2], der[3]]) - 2;
     der[2..4].copy_from_slice(&length.to_be_bytes());
     der[8] -= 2;
@@ -136,7 +138,7 @@ fn an_rsa_key_may_lack_the_null_parameter() {
 }
 
 #[test]
-fn a_pair_with_any_changed_byte_in_its_certificate_is_unusable_or_renamed() {
+fn a_corrupt_self_signed_certificate_is_rejected_unless_its_subject_or_issuer_changed() {
     let issued = TestPki::request("r1", None).self_signed().unwrap();
     let (options, key) = (tls_kit::TlsOptions::default(), issued.key_pem.as_bytes());
     let der = x509_parser::pem::parse_x509_pem(issued.cert_pem.as_bytes()).unwrap().1.contents;
@@ -144,9 +146,10 @@ fn a_pair_with_any_changed_byte_in_its_certificate_is_unusable_or_renamed() {
     for index in 0..der.len() {
         let mut damaged = der.clone();
         damaged[index] ^= 1;
-        // With another subject or issuer, it looks like a certificate from a CA.
+        // If subject and issuer differ, the certificate looks CA-issued, so its signature cannot be checked with its
+        // own key.
         let is_renamed = x509_parser::parse_x509_certificate(&damaged)
-            .is_ok_and(|(_, it)| it.subject().as_raw() != it.issuer().as_raw());
+            .is_ok_and(|(_, cert)| cert.subject().as_raw() != cert.issuer().as_raw());
         assert!(check_pair(&options, &damaged, key).is_err() || is_renamed, "byte {index}");
     }
 }

@@ -31,7 +31,7 @@ async fn a_listener_accepts_only_valid_certificates_of_its_ca() {
 }
 
 #[tokio::test]
-async fn a_client_believes_only_a_replica_that_its_certificate_is_revoked() {
+async fn a_client_trusts_a_revocation_alert_only_from_a_replica() {
     let pki = TestPki::new();
     let cert = pki.issue("n1", Some(Role::Node));
     let client = tls_kit::Tls::load(pki.options(Some(&cert))).unwrap();
@@ -41,6 +41,7 @@ async fn a_client_believes_only_a_replica_that_its_certificate_is_revoked() {
         assert_fails(connect(&mutual(&server), &client.connector()).await, "is revoked");
         assert_eq!(client.is_reported_revoked(std::time::Duration::MAX), role == Role::Replica);
     }
+    // Reissuing the certificate overwrites the client's files.
     pki.issue("n1", Some(Role::Node));
     client.reload();
     assert!(
@@ -70,7 +71,7 @@ async fn a_role_comes_from_the_certificate_or_else_from_the_config() {
     let mut options = pki.options(Some(&pki.issue("r1", None)));
     options.roles = vec![("r2".into(), Role::Replica), ("n1".into(), Role::Replica)];
     let policy =
-        AcceptPolicy::new("test", ClientAuth::Required).with_rule(|it| it.require_role(&[Role::Replica]));
+        AcceptPolicy::new("test", ClientAuth::Required).with_rule(|peer| peer.require_role(&[Role::Replica]));
     let acceptor = Tls::load(options).unwrap().acceptor(policy).unwrap();
     for (name, role, is_accepted) in [
         ("r2", None, true),
@@ -91,7 +92,8 @@ async fn versions_and_cipher_suites_restrict_the_handshake() {
     let cert = pki.issue_request(&request);
     let with = |min, max, suites: &[&str]| {
         let mut options = pki.options(Some(&cert));
-        options.protocol = Protocol::new(min, max, &suites.iter().map(|&it| it.into()).collect::<Vec<_>>())?;
+        options.protocol =
+            Protocol::new(min, max, &suites.iter().map(|&suite| suite.into()).collect::<Vec<_>>())?;
         Ok::<_, String>(Tls::load(options).unwrap())
     };
     let (old, new) = (Version::Tls12, Version::Tls13);

@@ -12,18 +12,20 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
 type Connection = (Stream<DuplexStream>, Accepted<DuplexStream>);
 
-/// An endpoint with `cert`, and the CA and CRL of `pki`.
+/// Returns an endpoint that presents `cert`, and uses the CA and CRL of `pki`.
 fn load(pki: &TestPki, cert: &TestCert) -> Tls {
     let mut options = pki.options(Some(cert));
     options.crl = Setting::new("crl", pki.crl_file());
     Tls::load(options).unwrap()
 }
 
+/// Returns an acceptor that requires a client certificate (mutual TLS).
 fn mutual(tls: &Tls) -> Acceptor {
     tls.acceptor(AcceptPolicy::new("test", ClientAuth::Required)).unwrap()
 }
 
-/// Connects to `host` and reads one byte. The error is what the client would report.
+/// Performs a handshake over an in-memory pipe, with `host` as the server name, and reads one byte. On failure, returns
+/// the error that the client would report.
 async fn connect_to(host: &str, acceptor: &Acceptor, connector: &Connector) -> Result<Connection, String> {
     let (near, far) = duplex(1 << 16);
     let client = async {
@@ -44,6 +46,7 @@ async fn connect(acceptor: &Acceptor, connector: &Connector) -> Result<Connectio
     connect_to("localhost", acceptor, connector).await
 }
 
+/// Asserts that `result` is a one-line error that contains `expected`.
 #[track_caller]
 fn assert_fails<T>(result: Result<T, impl ToString>, expected: &str) {
     let error = result.err().unwrap_or_else(|| panic!("no error; expected {expected:?}")).to_string();

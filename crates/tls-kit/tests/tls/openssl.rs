@@ -35,7 +35,7 @@ impl Openssl {
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
-    /// Returns the output.
+    /// Runs `openssl` with the arguments in `line`, and returns its stdout. Panics if it fails.
     pub fn run(&self, line: &str) -> String {
         self.try_run(line).unwrap_or_else(|error| panic!("openssl {line}: {error}"))
     }
@@ -49,7 +49,8 @@ impl Openssl {
         Tls::load(options)
     }
 
-    /// Writes the files of [`Self::load`] for a chain in the notation of `testdata/chains.txt`.
+    /// Writes the files that [`Self::load`] reads. `chain` lists certificates from the root to the leaf, separated by
+    /// `>`. `testdata/chains.txt` explains the words that describe each one.
     pub fn write_chain(&self, chain: &str) {
         let (mut trusted, mut presented) = (String::new(), String::new());
         let last = chain.matches('>').count();
@@ -70,10 +71,13 @@ impl Openssl {
         self.write("tls.key", self.read(&format!("{last}.key")));
     }
 
+    /// Writes `{index}.crt` and `{index}.key` as `words` describe them. The previous certificate is the default issuer.
     fn issue(&self, index: usize, words: &[&str], is_leaf: bool) {
         let mut name = if is_leaf { "root".to_owned() } else { format!("ca{index}") };
-        let (mut key, mut mask) = ("-newkey ec -pkeyopt ec_paramgen_curve:P-256".to_owned(), "utf8only");
-        let (mut days, mut flags) = ("2", String::new());
+        let mut key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256".to_owned();
+        let mut mask = "utf8only";
+        let mut days = "2";
+        let mut flags = String::new();
         let mut extensions = vec!["subjectKeyIdentifier=hash"];
         for &word in words {
             match word.split_once('=').unwrap_or((word, "")) {

@@ -19,7 +19,7 @@ async fn a_new_ca_and_certificate_take_effect_and_keep_connections_open() {
     for (from, to) in [(new.ca_file(), old.ca_file()), (next.cert, cert.cert), (next.key, cert.key)] {
         fs::copy(from, to).unwrap();
     }
-    // The reload thread does this, and not a call of `reload`.
+    // Wait for the background thread to reload the files. This test does not call `reload` itself.
     for _ in 0..600 {
         if connect(&acceptor, &new_client).await.is_ok() {
             client.write_u8(7).await.and(client.flush().await).unwrap();
@@ -34,10 +34,13 @@ async fn a_new_ca_and_certificate_take_effect_and_keep_connections_open() {
 async fn a_bad_file_keeps_the_previous_one_in_service() {
     let pki = TestPki::new();
     let role = Some(Role::Replica);
-    let (cert, client) = (pki.issue("r1", role), pki.connector(Some(&pki.issue("ann", None))));
+    let cert = pki.issue("r1", role);
+    let client = pki.connector(Some(&pki.issue("ann", None)));
     let tls = load(&pki, &cert);
-    let (acceptor, before) = (mutual(&tls), (tls.identity(), tls.expiries()));
+    let acceptor = mutual(&tls);
+    let before = (tls.identity(), tls.expiries());
     let other_key = TestCert { key: cert.key.clone(), ..pki.issue("r2", role) };
+    // A mismatched key, an expired certificate, and a certificate with another role.
     for bad in [other_key, pki.issue_expired("r3", role), pki.issue("n1", Some(Role::Node))] {
         let [new_cert, new_key] = [bad.cert, bad.key].map(|path| fs::read(path).unwrap());
         fs::write(&cert.cert, new_cert).and(fs::write(&cert.key, new_key)).unwrap();
@@ -52,8 +55,8 @@ async fn a_bad_file_keeps_the_previous_one_in_service() {
 #[tokio::test]
 async fn a_revocation_ends_established_connections_of_that_certificate_only() {
     let pki = TestPki::new();
-    let (tls, ann, bob) =
-        (load(&pki, &pki.issue("r1", None)), pki.issue("ann", None), pki.issue("bob", None));
+    let tls = load(&pki, &pki.issue("r1", None));
+    let (ann, bob) = (pki.issue("ann", None), pki.issue("bob", None));
     let mut connections = Vec::new();
     for cert in [&ann, &bob] {
         connections.push(connect(&mutual(&tls), &pki.connector(Some(cert))).await.unwrap());

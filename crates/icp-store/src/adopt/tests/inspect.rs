@@ -1,16 +1,18 @@
-//! What cannot be registered is refused by name, and a register from elsewhere only reads.
+//! Tests the inspection before a registration. It rejects unsuitable files and names them. A registration from another
+//! directory copies the files and does not modify the source.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use super::{inspect, open, picture, put_files};
+use super::{inspect, open, put_files, tree_state};
 use crate::adopt::Disposal;
 
 #[test]
-fn what_no_package_may_hold_is_refused_by_name() {
-    type Spoil = fn(&Path);
-    let spoils: [(&str, &str, Spoil); 7] = [
+fn links_sockets_and_unportable_names_are_rejected_with_their_path() {
+    type AddBadFile = fn(&Path);
+    // Each case is the expected error state, the path that the error must name, and the setup.
+    let cases: [(&str, &str, AddBadFile); 7] = [
         ("REFUSED", "a/link", |root| symlink("/etc/passwd", root.join("a/link")).unwrap()),
         ("REFUSED", "dirlink", |root| symlink("a", root.join("dirlink")).unwrap()),
         ("REFUSED", "socket", |root| {
@@ -24,21 +26,21 @@ fn what_no_package_may_hold_is_refused_by_name() {
             fs::write(root.join(name), "x").unwrap();
         }),
     ];
-    for (state, file, spoil) in spoils {
+    for (state, file, add_bad_file) in cases {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let root = put_files(&store);
-        spoil(&root);
-        let before = picture(&root);
-        let refused = inspect(&store).unwrap_err();
-        let named = refused.file().unwrap_or_default().to_lowercase();
-        assert_eq!((refused.state(), named), (state, file.to_lowercase()), "{refused}");
-        assert_eq!(picture(&root), before);
+        add_bad_file(&root);
+        let before = tree_state(&root);
+        let rejected = inspect(&store).unwrap_err();
+        let named = rejected.file().unwrap_or_default().to_lowercase();
+        assert_eq!((rejected.state(), named), (state, file.to_lowercase()), "{rejected}");
+        assert_eq!(tree_state(&root), before);
     }
 }
 
 #[test]
-fn a_missing_and_an_empty_directory_are_told_apart() {
+fn missing_empty_and_invalid_package_directories_have_distinct_errors() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     assert_eq!(inspect(&store).unwrap_err().state(), "MISSING");
@@ -51,17 +53,17 @@ fn a_missing_and_an_empty_directory_are_told_apart() {
     let name = store.layout().packages().join("app");
     fs::rename(&name, dir.path().join("aside")).unwrap();
     symlink(dir.path().join("aside"), &name).unwrap();
-    assert_eq!(inspect(&store).unwrap_err().state(), "REFUSED", "a name that is a link");
+    assert_eq!(inspect(&store).unwrap_err().state(), "REFUSED", "the parent directory is a symlink");
 }
 
 #[test]
-fn a_copy_leaves_its_source_alone_and_only_allowed_directories_are_read() {
+fn registering_a_copy_reads_only_allowed_directories_and_does_not_modify_the_source() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir.path().join("node"));
     let root = put_files(&open(&dir.path().join("elsewhere")));
-    let before = picture(&root);
+    let before = tree_state(&root);
     let allowed = dir.path().join("elsewhere");
-    let look = |from: &Path, roots: &[PathBuf]| store.inspect_elsewhere("app", "1.0.0", from, roots);
+    let inspect_from = |from: &Path, roots: &[PathBuf]| store.inspect_elsewhere("app", "1.0.0", from, roots);
     for (from, roots) in [
         (root.clone(), vec![]),
         (root.clone(), vec![dir.path().join("node")]),
@@ -69,34 +71,41 @@ fn a_copy_leaves_its_source_alone_and_only_allowed_directories_are_read() {
         (PathBuf::from("elsewhere"), vec![allowed.clone()]),
         (dir.path().join("nowhere"), vec![allowed.clone()]),
     ] {
-        let refused = look(&from, &roots).unwrap_err();
-        assert_eq!(refused.state(), "NOT_ALLOWED", "{from:?}: {refused}");
-        assert!(refused.to_string().contains("icp.register-from"), "{refused}");
+        let rejected = inspect_from(&from, &roots).unwrap_err();
+        assert_eq!(rejected.state(), "NOT_ALLOWED", "{from:?}: {rejected}");
+        assert!(rejected.to_string().contains("icp.register-from"), "{rejected}");
     }
-    // A link out of the allowed directory leads nowhere allowed; one into it does.
+    // Symlinks are resolved first: a link out of the allowed directory is rejected, and a link into it is accepted.
     symlink(dir.path().join("node"), allowed.join("out")).unwrap();
     symlink(&allowed, dir.path().join("in")).unwrap();
     assert_eq!(
-        look(&allowed.join("out"), std::slice::from_ref(&allowed)).unwrap_err().state(),
+        inspect_from(&allowed.join("out"), std::slice::from_ref(&allowed)).unwrap_err().state(),
         "NOT_ALLOWED"
     );
-    assert_eq!(look(&allowed.join("none"), std::slice::from_ref(&allowed)).unwrap_err().state(), "MISSING");
-    look(&dir.path().join("in/icp/app/1.0.0"), std::slice::from_ref(&allowed)).unwrap();
+    assert_eq!(
+        inspect_from(&allowed.join("none"), std::slice::from_ref(&allowed)).unwrap_err().state(),
+        "MISSING"
+    );
+    inspect_from(&dir.path().join("in/icp/app/1.0.0"), std::slice::from_ref(&allowed)).unwrap();
 
-    let found = look(&root, std::slice::from_ref(&allowed)).unwrap();
+    let found = inspect_from(&root, std::slice::from_ref(&allowed)).unwrap();
     store.adopt("app", "1.0.0", "op1", &found).unwrap();
     assert!(store.verify("app", "1.0.0").unwrap().is_clean());
-    assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), Disposal::Retired, "a copy is ours");
-    assert_eq!(picture(&root), before);
+    assert_eq!(
+        store.give_up("app", "1.0.0", "op1").unwrap(),
+        Disposal::Retired,
+        "the store owns a copy, and so deletes it"
+    );
+    assert_eq!(tree_state(&root), before);
 
-    // What changed since the look is not taken, and nothing stays of the try.
+    // A file that has changed since the inspection is rejected, and the attempt leaves no files behind.
     fs::write(root.join("d.jar"), "later").unwrap();
-    let refused = store.adopt("app", "1.0.0", "op2", &found).unwrap_err();
-    assert_eq!((refused.state(), refused.file()), ("CHANGED", Some("d.jar")));
+    let rejected = store.adopt("app", "1.0.0", "op2", &found).unwrap_err();
+    assert_eq!((rejected.state(), rejected.file()), ("CHANGED", Some("d.jar")));
     assert!(fs::read_dir(store.layout().staging()).unwrap().next().is_none());
     assert!(!store.layout().package("app", "1.0.0").unwrap().exists());
 
-    // Whatever lies in the package's place is not overwritten.
+    // An existing directory at the package's path is not overwritten.
     fs::create_dir_all(store.layout().package("app", "1.0.0").unwrap()).unwrap();
-    assert_eq!(look(&root, &[allowed]).unwrap_err().state(), "OCCUPIED");
+    assert_eq!(inspect_from(&root, &[allowed]).unwrap_err().state(), "OCCUPIED");
 }

@@ -1,5 +1,9 @@
-//! Registered files: taken over where they lie, given back as they were, never lost. Each row of the crash table of
-//! `adopt` is played by stopping after a step and starting again.
+//! Tests `icp register`, which *adopts* a user's directory as a package in place: it writes a descriptor (the package's
+//! metadata file) and makes the files read-only. The package is *tentative* until it is confirmed. Until then a
+//! rollback *releases* the files, with their original modes, and must never delete them.
+//!
+//! The crash tests cover each row of the table in the `adopt` module. They stop after a step, reopen the store, and run
+//! its startup recovery (`sweep`).
 
 mod inspect;
 
@@ -20,7 +24,7 @@ pub(crate) fn open(dir: &Path) -> PackageStore {
     PackageStore::open(dir, StoreOptions { min_free_bytes: 0 }).unwrap()
 }
 
-/// A user's tree with modes of all kinds.
+/// Creates a user's directory tree with various permission modes at the package's path, and returns its root.
 pub(crate) fn put_files(store: &PackageStore) -> PathBuf {
     let root = store.layout().package("app", "1.0.0").unwrap();
     fs::create_dir_all(root.join("a/b")).unwrap();
@@ -42,16 +46,16 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
-/// All that a user could miss: inodes, modes, times of change, bytes.
-pub(crate) type Picture = BTreeMap<PathBuf, (u64, u32, (i64, i64), Vec<u8>)>;
+/// The inode, mode, modification time and content of each path in a tree.
+pub(crate) type TreeState = BTreeMap<PathBuf, (u64, u32, (i64, i64), Vec<u8>)>;
 
-pub(crate) fn picture(at: &Path) -> Picture {
+pub(crate) fn tree_state(at: &Path) -> TreeState {
     let metadata = at.symlink_metadata().unwrap();
-    let mut found = Picture::new();
+    let mut found = TreeState::new();
     let mut bytes = Vec::new();
     if metadata.is_dir() {
         for entry in fs::read_dir(at).unwrap() {
-            found.extend(picture(&entry.unwrap().path()));
+            found.extend(tree_state(&entry.unwrap().path()));
         }
     } else if metadata.is_file() {
         bytes = fs::read(at).unwrap();
@@ -62,7 +66,7 @@ pub(crate) fn picture(at: &Path) -> Picture {
 }
 
 fn is_read_only(root: &Path) -> bool {
-    picture(root).values().all(|(_, mode, _, _)| mode & 0o222 == 0)
+    tree_state(root).values().all(|(_, mode, _, _)| mode & 0o222 == 0)
 }
 
 fn is_tentative(store: &PackageStore) -> bool {
@@ -85,13 +89,13 @@ fn adopted(dir: &Path) -> (PackageStore, PathBuf) {
 }
 
 #[test]
-fn a_crash_between_any_two_steps_of_adopting_loses_nothing_and_can_go_either_way() {
+fn an_adoption_that_crashes_at_any_step_can_be_rolled_back_or_completed() {
     for steps in 0..=4 {
-        for undone in [true, false] {
+        for rolls_back in [true, false] {
             let dir = tempfile::tempdir().unwrap();
             let store = open(dir.path());
             let root = put_files(&store);
-            let before = picture(&root);
+            let before = tree_state(&root);
             let found = inspect(&store).unwrap();
             let adopt = Adopt::new(&store, "app", "1.0.0", "op1", &found).unwrap().unwrap();
             let all: [Step<'_>; 4] = [
@@ -103,34 +107,34 @@ fn a_crash_between_any_two_steps_of_adopting_loses_nothing_and_can_go_either_way
             all.iter().take(steps).for_each(|step| step().unwrap());
 
             let store = open(dir.path());
-            let interrupted = picture(&root);
+            let interrupted = tree_state(&root);
             store.sweep(|_| false).unwrap();
-            assert_eq!(picture(&root), interrupted, "the sweep leaves it as it is, after {steps}");
+            assert_eq!(tree_state(&root), interrupted, "the sweep changed the tree after {steps} steps");
             assert!(steps == 0 || is_tentative(&store));
-            if undone {
+            if rolls_back {
                 let given_up = store.give_up("app", "1.0.0", "op1").unwrap();
                 assert_eq!(given_up, if steps == 0 { Disposal::Absent } else { Disposal::Released });
                 assert!(no_descriptor(&store), "after {steps}");
-                assert_eq!(picture(&root), before, "after {steps}");
+                assert_eq!(tree_state(&root), before, "after {steps}");
                 continue;
             }
-            // The create goes on: inspected and adopted anew, and what a later undoing gives back is still the
-            // first look's.
+            // The registration continues: it inspects and adopts again. A later release must still restore the modes
+            // that the first inspection recorded.
             store.adopt("app", "1.0.0", "op1", &inspect(&store).unwrap()).unwrap();
             assert!(is_read_only(&root) && is_tentative(&store));
             assert!(store.release("app", "1.0.0", "op1").unwrap());
-            assert_eq!(picture(&root), before, "after {steps}");
+            assert_eq!(tree_state(&root), before, "after {steps}");
         }
     }
 }
 
 #[test]
-fn a_crash_between_the_steps_of_giving_back_is_made_good() {
+fn a_release_that_crashes_at_any_step_can_be_completed() {
     for steps in 0..=2 {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let root = put_files(&store);
-        let before = picture(&root);
+        let before = tree_state(&root);
         store.adopt("app", "1.0.0", "op1", &inspect(&store).unwrap()).unwrap();
         let descriptor = Descriptor::read(store.layout(), "app", "1.0.0").unwrap().unwrap();
         let release = Release::new(&store, descriptor);
@@ -141,19 +145,19 @@ fn a_crash_between_the_steps_of_giving_back_is_made_good() {
         store.sweep(|_| false).unwrap();
         assert_eq!(store.release("app", "1.0.0", "op1").unwrap(), steps < 2);
         assert!(no_descriptor(&store));
-        assert_eq!(picture(&root), before, "after {steps}");
+        assert_eq!(tree_state(&root), before, "after {steps}");
     }
 }
 
 #[test]
-fn only_what_was_confirmed_is_ever_deleted() {
+fn only_a_confirmed_package_can_be_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let (store, root) = adopted(dir.path());
-    let before = picture(&root);
-    let refused = store.retire("app", "1.0.0", "op1");
-    assert!(matches!(refused, Err(StoreError::Tentative { .. })), "{refused:?}");
-    assert_eq!(picture(&root), before);
-    assert!(!store.confirm("app", "1.0.0", "op2").unwrap(), "another operation proves nothing");
+    let before = tree_state(&root);
+    let rejected = store.retire("app", "1.0.0", "op1");
+    assert!(matches!(rejected, Err(StoreError::Tentative { .. })), "{rejected:?}");
+    assert_eq!(tree_state(&root), before);
+    assert!(!store.confirm("app", "1.0.0", "op2").unwrap(), "another operation cannot confirm the package");
     assert!(store.retire("app", "1.0.0", "op1").is_err());
 
     assert!(store.confirm("app", "1.0.0", "op1").unwrap());
@@ -161,13 +165,14 @@ fn only_what_was_confirmed_is_ever_deleted() {
     let store = open(dir.path());
     store.sweep(|_| false).unwrap();
     assert!(!is_tentative(&store) && store.verify("app", "1.0.0").unwrap().is_clean());
-    assert!(!store.release("app", "1.0.0", "op1").unwrap(), "what is confirmed is not given back");
+    assert!(!store.release("app", "1.0.0", "op1").unwrap(), "a confirmed package is not released");
     assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), Disposal::Retired);
     store.empty_trash("op1").unwrap();
     assert!(!root.exists() && no_descriptor(&store));
 }
 
-/// A binary from before there were registers would take the directory for its own and delete it.
+/// A binary that predates `icp register` would treat the user's directory as its own and delete it. So a tentative
+/// descriptor has format version 2, which that binary rejects.
 #[test]
 fn an_older_binary_cannot_read_a_tentative_descriptor() {
     let dir = tempfile::tempdir().unwrap();
@@ -182,17 +187,18 @@ fn an_older_binary_cannot_read_a_tentative_descriptor() {
 }
 
 #[test]
-fn an_adopted_package_is_used_where_it_lies_and_shares_no_inode() {
+fn an_adopted_package_is_used_in_place_and_shares_no_inode() {
     let dir = tempfile::tempdir().unwrap();
     let (store, root) = adopted(dir.path());
     assert!(is_read_only(&root));
     let path = store.class_path("app", "1.0.0", "op1").unwrap();
     assert_eq!(path[0], root.join("a/b/c.jar"));
     let digest = Digest::of(b"nested");
-    assert_eq!(store.blob(&digest), Some(root.join("a/b/c.jar")), "served to other nodes");
-    assert_eq!(open(dir.path()).blob(&digest), Some(root.join("a/b/c.jar")), "after a start too");
+    assert_eq!(store.blob(&digest), Some(root.join("a/b/c.jar")), "the file is served to other nodes");
+    assert_eq!(open(dir.path()).blob(&digest), Some(root.join("a/b/c.jar")), "also after a restart");
 
-    // Another package with the same file copies it: what is given back later is nobody else's.
+    // Another package with the same file gets a copy, not a hard link, because the user may modify the file after a
+    // release.
     let entry = crate::FileEntry { path: "x.jar".into(), size: 6, blake3: digest };
     let mut staging = store.stage("op9").unwrap();
     assert!(staging.reuse(&entry).unwrap());
@@ -205,7 +211,7 @@ fn an_adopted_package_is_used_where_it_lies_and_shares_no_inode() {
 }
 
 #[test]
-fn what_changes_while_it_is_hashed_is_refused_by_name() {
+fn a_file_that_changes_during_or_after_the_inspection_is_rejected_with_its_path() {
     type Change = fn(&Path);
     let changes: [(&str, Change); 6] = [
         ("d.jar", |root| fs::write(root.join("d.jar"), "tOp").unwrap()),
@@ -213,7 +219,7 @@ fn what_changes_while_it_is_hashed_is_refused_by_name() {
         ("a/new", |root| fs::write(root.join("a/new"), "new").unwrap()),
         ("run.sh", |root| fs::remove_file(root.join("run.sh")).unwrap()),
         ("d.jar", |root| {
-            // The time of the change is set back: the inode's own time tells.
+            // Reset the mtime. The inode's ctime still reveals the change.
             let file = fs::File::options().write(true).open(root.join("d.jar")).unwrap();
             let was = file.metadata().unwrap().modified().unwrap();
             std::io::Write::write_all(&mut &file, b"tOp").unwrap();
@@ -225,8 +231,8 @@ fn what_changes_while_it_is_hashed_is_refused_by_name() {
             fs::remove_file(root.join("aside")).unwrap();
         }),
     ];
-    for (blamed, change) in changes {
-        // While it is hashed, after the first file.
+    for (changed_path, change) in changes {
+        // Make the change during the inspection, after the first file is hashed.
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let root = put_files(&store);
@@ -237,39 +243,40 @@ fn what_changes_while_it_is_hashed_is_refused_by_name() {
             }
         };
         let found = store.inspect_with("app", "1.0.0", "op1", hook);
-        let Err(InspectError::Changed { path }) = found else { panic!("{blamed}: {found:?}") };
-        assert_eq!(path, blamed);
+        let Err(InspectError::Changed { path }) = found else { panic!("{changed_path}: {found:?}") };
+        assert_eq!(path, changed_path);
         assert!(no_descriptor(&store));
 
-        // Between the look and the taking over.
+        // Make the change between the inspection and the adoption.
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let root = put_files(&store);
         let found = inspect(&store).unwrap();
         change(&root);
-        let changed = picture(&root);
-        let refused = store.adopt("app", "1.0.0", "op1", &found);
-        let Err(InspectError::Changed { path }) = refused else { panic!("{blamed}: {refused:?}") };
-        assert_eq!(path, blamed);
-        assert_eq!(picture(&root), changed, "not touched");
+        let changed = tree_state(&root);
+        let rejected = store.adopt("app", "1.0.0", "op1", &found);
+        let Err(InspectError::Changed { path }) = rejected else { panic!("{changed_path}: {rejected:?}") };
+        assert_eq!(path, changed_path);
+        assert_eq!(tree_state(&root), changed, "the failed adoption changed the tree");
         assert!(no_descriptor(&store));
     }
 }
 
-/// Between the last comparison and the last permission taken a writer may slip in: it is seen, and all goes back.
+/// A writer may change the tree while the adoption removes the write permissions. The final comparison detects that,
+/// and the original modes are restored.
 #[test]
-fn what_changes_while_it_is_taken_over_goes_back() {
-    type Slip = fn(&Path, &mut fs::File);
-    let slips: [(&str, Slip); 2] = [
+fn a_change_during_the_adoption_rolls_it_back() {
+    type LateWrite = fn(&Path, &mut fs::File);
+    let late_writes: [(&str, LateWrite); 2] = [
         ("d.jar", |_, open| std::io::Write::write_all(open, b"!").unwrap()),
         ("a/new", |root, _| fs::write(root.join("a/new"), "new").unwrap()),
     ];
-    for (blamed, slip) in slips {
+    for (changed_path, late_write) in late_writes {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let root = put_files(&store);
         let modes = || {
-            let all = picture(&root).into_iter().map(|(path, (inode, mode, ..))| (path, (inode, mode)));
+            let all = tree_state(&root).into_iter().map(|(path, (inode, mode, ..))| (path, (inode, mode)));
             all.filter(|(path, _)| !path.ends_with("new")).collect::<BTreeMap<_, _>>()
         };
         let before = modes();
@@ -277,17 +284,20 @@ fn what_changes_while_it_is_taken_over_goes_back() {
         let mut writer = fs::File::options().append(true).open(root.join("d.jar")).unwrap();
         let halfway = || {
             assert_ne!(modes(), before, "the files are read-only by now");
-            slip(&root, &mut writer);
+            late_write(&root, &mut writer);
         };
-        let refused = store.adopt_in_place("app", "1.0.0", "op1", &found, halfway);
-        assert!(matches!(&refused, Err(InspectError::Changed { path }) if path == blamed), "{refused:?}");
+        let rejected = store.adopt_in_place("app", "1.0.0", "op1", &found, halfway);
+        assert!(
+            matches!(&rejected, Err(InspectError::Changed { path }) if path == changed_path),
+            "{rejected:?}"
+        );
         assert_eq!(modes(), before);
         assert!(no_descriptor(&store));
     }
 }
 
 #[test]
-fn a_directory_that_was_replaced_meanwhile_is_not_ours() {
+fn the_sweep_disowns_a_tentative_directory_that_the_user_has_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (store, root) = adopted(dir.path());
     let aside = dir.path().join("aside");
@@ -295,17 +305,17 @@ fn a_directory_that_was_replaced_meanwhile_is_not_ours() {
     fs::rename(&root, &aside).unwrap();
     fs::create_dir_all(&root).unwrap();
     fs::write(root.join("precious"), "mine").unwrap();
-    let before = picture(&root);
+    let before = tree_state(&root);
     let report = open(dir.path()).sweep(|_| false).unwrap();
     assert_eq!(report.dropped, ["app:1.0.0"]);
-    assert_eq!(picture(&root), before);
+    assert_eq!(tree_state(&root), before);
     assert!(no_descriptor(&store));
     assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), Disposal::Absent);
     assert!(aside.join("d.jar").exists());
 }
 
 #[test]
-fn a_mode_that_somebody_set_meanwhile_stays_and_a_package_of_ours_is_not_inspected() {
+fn a_release_keeps_a_mode_set_by_the_user_and_an_existing_package_cannot_be_registered() {
     let dir = tempfile::tempdir().unwrap();
     let (store, root) = adopted(dir.path());
     set_mode(&root.join("d.jar"), 0o640);
@@ -315,5 +325,9 @@ fn a_mode_that_somebody_set_meanwhile_stays_and_a_package_of_ours_is_not_inspect
     store.adopt("app", "1.0.0", "op1", &inspect(&store).unwrap()).unwrap();
     assert_eq!(store.inspect("app", "1.0.0", "op2").unwrap_err().state(), "OTHER_OP");
     store.confirm("app", "1.0.0", "op1").unwrap();
-    assert_eq!(inspect(&store).unwrap_err().state(), "OTHER_OP", "confirmed: it is a package");
+    assert_eq!(
+        inspect(&store).unwrap_err().state(),
+        "OTHER_OP",
+        "a confirmed package cannot be inspected again"
+    );
 }

@@ -1,5 +1,5 @@
-//! Crashes between every two steps of publishing and retiring, played by stopping after each step and starting
-//! again.
+//! Tests crashes at each step of publishing, retiring (deleting) and replacing a package. A test stops after a step,
+//! reopens the store, and runs its startup recovery (`sweep`).
 
 use std::fs;
 use std::path::Path;
@@ -15,6 +15,7 @@ fn open(dir: &Path) -> PackageStore {
     PackageStore::open(dir, StoreOptions { min_free_bytes: 0 }).unwrap()
 }
 
+/// Stages `FILES` under the operation `op`, ready to be published.
 fn sealed(store: &PackageStore, op: &str) -> Sealed {
     let mut staging = store.stage(op).unwrap();
     for (path, bytes) in FILES {
@@ -25,8 +26,8 @@ fn sealed(store: &PackageStore, op: &str) -> Sealed {
     staging.seal().unwrap()
 }
 
-/// The two states a crash may leave: the whole package, or nothing of it.
-fn whole(store: &PackageStore) -> bool {
+/// Returns true if the package is complete, and false if no trace of it is left. Panics in any other state.
+fn is_installed(store: &PackageStore) -> bool {
     match store.list().unwrap().as_slice() {
         [] => {
             assert!(fs::read_dir(store.layout().descriptors()).unwrap().next().is_none());
@@ -61,11 +62,16 @@ fn a_crash_between_any_two_steps_of_publish_leaves_all_or_nothing() {
         }
         let store = open(dir.path());
         store.sweep(|_| false).unwrap();
-        assert_eq!(whole(&store), steps >= 3, "after {steps} steps");
-        assert_eq!(store.sweep(|_| false).unwrap(), SweepReport::default(), "the sweep is done at once");
-        // Whatever happened: the same op can be done (again).
+        // The third step, the rename, is the commit point.
+        assert_eq!(is_installed(&store), steps >= 3, "after {steps} steps");
+        assert_eq!(
+            store.sweep(|_| false).unwrap(),
+            SweepReport::default(),
+            "a second sweep has nothing to do"
+        );
+        // After any crash, the same operation can be retried.
         sealed(&store, "op1").publish("app", "1.0.0").unwrap();
-        assert!(whole(&store));
+        assert!(is_installed(&store));
         assert!(fs::read_dir(store.layout().staging()).unwrap().next().is_none());
     }
 }
@@ -82,24 +88,24 @@ fn a_crash_between_any_two_steps_of_retire_leaves_all_or_nothing() {
         all.iter().take(steps).for_each(|step| step().unwrap());
         let store = open(dir.path());
         store.sweep(|_| false).unwrap();
-        assert_eq!(whole(&store), steps < 2, "after {steps} steps");
+        assert_eq!(is_installed(&store), steps < 2, "after {steps} steps");
         assert_eq!(store.retire("app", "1.0.0", "op1").unwrap(), steps < 2);
         store.empty_trash("op1").unwrap();
-        assert!(!whole(&store));
+        assert!(!is_installed(&store));
         assert!(fs::read_dir(store.layout().packages()).unwrap().next().is_none());
     }
 }
 
-/// Flips a bit of a published file, which is its blob too.
+/// Corrupts a published file. This also corrupts its blob, which is a hard link to the same inode.
 fn damage(store: &PackageStore) {
     let file = store.layout().package("app", "1.0.0").unwrap().join("d.jar");
     crate::disk::fsx::set_mode(&file, 0o644).unwrap();
     fs::write(&file, b"tOp").unwrap();
 }
 
-/// A copy that is whole, beside the damaged one: what is good is taken from the blobs, `d.jar` comes from elsewhere.
-fn sealed_beside(store: &PackageStore) -> Sealed {
-    let files = sealed_files(store);
+/// Stages an intact copy of the damaged package. It reuses the intact blobs, and writes `d.jar` as a download would.
+fn stage_repaired_copy(store: &PackageStore) -> Sealed {
+    let files = installed_files(store);
     let mut staging = store.stage("op1").unwrap();
     for entry in files {
         let is_good = staging.reuse(&entry).unwrap();
@@ -112,21 +118,22 @@ fn sealed_beside(store: &PackageStore) -> Sealed {
     staging.seal().unwrap()
 }
 
-fn sealed_files(store: &PackageStore) -> Vec<crate::FileEntry> {
+fn installed_files(store: &PackageStore) -> Vec<crate::FileEntry> {
     store.installed("app", "1.0.0").unwrap().unwrap().manifest.files().to_vec()
 }
 
 #[test]
-fn a_good_copy_takes_the_place_of_a_damaged_one_and_a_crash_between_leaves_all_or_nothing() {
+fn a_crash_while_replacing_a_damaged_package_leaves_the_old_copy_the_new_one_or_none() {
     for steps in 0..=5 {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         sealed(&store, "op1").publish("app", "1.0.0").unwrap();
         let manifest = store.installed("app", "1.0.0").unwrap().unwrap().manifest;
         damage(&store);
-        let good = sealed_beside(&store);
+        let good = stage_repaired_copy(&store);
         let report = store.verify_against("app", "1.0.0", "op1", &manifest).unwrap().unwrap();
         assert_eq!(report.damage().collect::<Vec<_>>(), [("d.jar", crate::FileState::Corrupt)]);
+        // The last round completes the replacement. The others crash while the damaged copy is retired.
         if steps == 5 {
             good.replace("app", "1.0.0").unwrap();
         } else {
@@ -139,31 +146,31 @@ fn a_good_copy_takes_the_place_of_a_damaged_one_and_a_crash_between_leaves_all_o
         store.sweep(|op| op == "op1").unwrap();
         let found = store.verify_against("app", "1.0.0", "op1", &manifest).unwrap();
         match steps {
-            // The damaged one is still there, and still known to be damaged.
+            // The damaged copy is still installed, and still fails verification.
             0 | 1 => assert!(!found.unwrap().is_clean()),
             5 => {
-                assert!(found.unwrap().is_clean() && whole(&store));
+                assert!(found.unwrap().is_clean() && is_installed(&store));
                 assert!(fs::read_dir(store.layout().trash()).unwrap().next().is_none());
             }
-            // Nothing, and every file is a blob yet.
+            // No copy is installed, but every file still exists as a blob, so a retry downloads nothing.
             _ => {
                 assert_eq!(found, None, "after {steps} steps");
                 let mut again = store.stage("op1").unwrap();
                 assert!(manifest.files().iter().all(|entry| again.reuse(entry).unwrap()));
                 again.seal().unwrap().publish("app", "1.0.0").unwrap();
-                assert!(whole(&store));
+                assert!(is_installed(&store));
             }
         }
     }
 }
 
 #[test]
-fn a_copy_is_compared_with_the_manifest_that_is_given() {
+fn verify_against_uses_the_given_manifest_instead_of_the_local_one() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     sealed(&store, "op1").publish("app", "1.0.0").unwrap();
-    // The descriptor says that all is well; the cluster's manifest is another.
-    let mut files = sealed_files(&store);
+    // The files match the local descriptor, but not the cluster's manifest.
+    let mut files = installed_files(&store);
     files[0].blake3 = crate::Digest::of(b"other");
     let theirs = crate::Manifest::new(files).unwrap();
     assert!(store.verify("app", "1.0.0").unwrap().is_clean());
@@ -173,7 +180,7 @@ fn a_copy_is_compared_with_the_manifest_that_is_given() {
 }
 
 #[test]
-fn a_directory_put_there_after_a_crash_is_not_taken_for_ours() {
+fn a_directory_that_a_user_creates_after_a_crash_is_not_treated_as_the_package() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let publish = Publish::new(sealed(&store, "op1"), "app", "1.0.0").unwrap().unwrap();
@@ -191,7 +198,7 @@ fn a_directory_put_there_after_a_crash_is_not_taken_for_ours() {
 }
 
 #[test]
-fn a_restored_backup_is_ours_if_every_byte_is() {
+fn a_package_restored_from_a_backup_is_kept_only_if_its_content_matches() {
     for damage in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
@@ -213,7 +220,7 @@ fn a_restored_backup_is_ours_if_every_byte_is() {
 }
 
 #[test]
-fn the_sweep_keeps_what_goes_on_and_what_is_not_ours() {
+fn the_sweep_keeps_running_operations_and_unknown_directories() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     drop(sealed(&store, "going"));

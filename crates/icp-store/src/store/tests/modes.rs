@@ -23,7 +23,7 @@ fn with_modes() -> Manifest {
 }
 
 #[test]
-fn only_real_modes_change_the_digest() {
+fn only_executable_bits_and_empty_directories_change_the_digest() {
     let digest =
         |executables, directories| plain().with_modes(modes(executables, directories)).unwrap().digest();
     assert_eq!(digest(&[], &["bin"]), plain().digest());

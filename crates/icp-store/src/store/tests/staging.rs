@@ -1,4 +1,4 @@
-//! Operations that receive the same content at once, and one of them gives up.
+//! Tests concurrent operations that stage the same content and are then discarded.
 
 use crate::package::digest::Digest;
 use crate::package::manifest::FileEntry;
@@ -20,9 +20,10 @@ fn receive(store: &PackageStore, op: &str) -> Staging {
     staging
 }
 
-/// What ends collects the blobs that nobody links to, whoever is about to link to them.
+/// Discarding an operation deletes the unreferenced blobs, even one that another operation is about to link to. That
+/// other operation must not fail.
 #[test]
-fn one_operation_that_is_given_up_disturbs_no_other() {
+fn discarding_an_operation_does_not_fail_a_concurrent_one() {
     let directory = tempfile::tempdir().unwrap();
     let store = PackageStore::open(directory.path(), StoreOptions { min_free_bytes: 0 }).unwrap();
     std::thread::scope(|scope| {
@@ -31,6 +32,7 @@ fn one_operation_that_is_given_up_disturbs_no_other() {
             scope.spawn(move || {
                 for round in 0..ROUNDS {
                     let op = format!("op{thread}-{round}");
+                    // Two threads keep creating and deleting the blob, while thread 0 tries to reuse it.
                     if thread > 0 {
                         receive(store, &op).discard().unwrap();
                         continue;
@@ -46,5 +48,5 @@ fn one_operation_that_is_given_up_disturbs_no_other() {
         }
     });
     let left = std::fs::read_dir(store.layout().blobs()).unwrap().count();
-    assert_eq!(left, 0, "and nothing stays");
+    assert_eq!(left, 0, "a blob leaked");
 }

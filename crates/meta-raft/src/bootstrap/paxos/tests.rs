@@ -1,4 +1,5 @@
-//! Checks the agreement with a seeded model: proposers race and crash, and messages are lost, repeated and reordered.
+//! Tests the bootstrap's single-decree Paxos in a seeded simulation. Proposers race and crash, and messages are lost,
+//! duplicated and reordered. Exactly one formation (the new cluster's id and founders) must be chosen.
 
 use super::*;
 
@@ -21,10 +22,13 @@ enum Message {
 }
 
 struct Model {
+    /// Each member's durable acceptor state.
     ledgers: Vec<Ledger>,
     proposals: Vec<Option<Proposal>>,
     network: Vec<Message>,
+    /// The number of proposals so far, which gives each one a unique cluster id.
     proposed: u64,
+    /// The cluster ids that any proposer has seen chosen.
     chosen: BTreeSet<u64>,
 }
 
@@ -91,12 +95,15 @@ fn racing_and_crashing_proposers_choose_one_formation() {
         let members = 3 + random.below(3);
         let mut model = Model::new(members);
         for _ in 0..random.below(300) {
-            let (member, pending) = (random.below(members), model.network.len());
+            let member = random.below(members);
+            let pending = model.network.len();
             match random.below(20) {
                 // A crash loses the proposal and keeps the ledger.
                 0 => model.proposals[member] = None,
                 action if action == 1 || pending == 0 => model.propose(member),
+                // Lose a message.
                 2..=5 => drop(model.network.swap_remove(random.below(pending))),
+                // Deliver a message and keep a duplicate in flight.
                 6 => model.deliver(model.network[random.below(pending)].clone()),
                 _ => {
                     let message = model.network.swap_remove(random.below(pending));
@@ -104,7 +111,8 @@ fn racing_and_crashing_proposers_choose_one_formation() {
                 }
             }
         }
-        // Any majority then completes the choice: each member's proposal raises the round for the next.
+        // Without further faults, any majority must reach a decision. Each member proposes in turn, with a higher
+        // round.
         model.network.clear();
         let first = random.below(members);
         let alive: Vec<usize> = (0..quorum(members)).map(|offset| (first + offset) % members).collect();

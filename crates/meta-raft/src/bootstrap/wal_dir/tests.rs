@@ -1,4 +1,5 @@
-//! Tests the stored form of a link, and power failures while the directories are tied.
+//! Tests the link files that tie a separate log directory (`wal-dir`) to its data directory: their format, and power
+//! failures or a full disk while they are written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +25,8 @@ fn create_log(disk: &MemDisk) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// Takes the steps of a start that concern the two directories.
+/// Runs the startup steps that involve the two directories. `is_member` is true if the replica has already joined a
+/// cluster.
 fn start(disk: &MemDisk, is_member: bool) -> Result<(), String> {
     let dirs = Dirs { disk, data: Path::new("/data"), wal: Path::new("/wal") };
     disk.create_dir_all(dirs.data).unwrap();
@@ -43,10 +45,11 @@ fn the_stored_format_is_frozen() {
 
 #[test]
 fn a_start_that_loses_power_at_any_step_can_be_repeated() {
-    for (is_member, was_tied) in [(false, false), (true, false), (true, true)] {
+    // A new replica, a member whose log is not linked yet, and a member that has started with this `wal-dir` before.
+    for (is_member, is_linked) in [(false, false), (true, false), (true, true)] {
         for step in 0.. {
             let disk = MemDisk::new();
-            match (is_member, was_tied) {
+            match (is_member, is_linked) {
                 (_, true) => start(&disk, false).unwrap(),
                 (true, false) => create_log(&disk).unwrap(),
                 (false, false) => {}

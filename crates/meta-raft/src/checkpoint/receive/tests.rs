@@ -1,4 +1,5 @@
-//! Tests what a receiver keeps of an interrupted transfer, and when it removes it.
+//! Tests that the receiver of a checkpoint keeps an interrupted transfer so that it can resume, and when it deletes the
+//! partial file. `SILENCE` is the timeout for a peer that sends nothing.
 
 use std::path::Path;
 
@@ -29,7 +30,7 @@ impl Workers for Inline {
     }
 }
 
-/// Offers a checkpoint of three records.
+/// Returns the sender's first message, which announces a checkpoint of three records at `index`.
 fn offer(index: u64) -> Offer {
     let generation = Generation {
         name: String::new(),
@@ -69,6 +70,7 @@ impl Fixture {
         let offer = offer(index);
         let (mut sent, mut responses) = (Vec::new(), Vec::new());
         for key in keys {
+            // One record: the key length (1) and the value length (0) as 32-bit numbers, then the key.
             let block = vec![1, 0, 0, 0, 0, 0, 0, 0, *key];
             frame::write(&mut sent, &Outgoing::new(&SenderMessage::Records, vec![block.into()]).unwrap())
                 .await
@@ -90,7 +92,7 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_same_checkpoint_resumes() {
+async fn a_transfer_resumes_only_for_the_same_checkpoint() {
     let fixture = Fixture::new();
     assert_eq!(fixture.interrupt(7, b"a").await, 0);
     assert_eq!(fixture.interrupt(7, b"b").await, 1);
@@ -102,7 +104,8 @@ async fn only_the_same_checkpoint_resumes() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_sender_is_noticed_as_fast_as_a_silent_receiver() {
     let (mut silent, _sender) = tokio::io::duplex(16);
-    let (fixture, started) = (Fixture::new(), tokio::time::Instant::now());
+    let fixture = Fixture::new();
+    let started = tokio::time::Instant::now();
     let mut responses = Vec::new();
     let received = fixture.receiver.receive(&mut silent, &mut responses, offer(7), std::future::pending());
     assert!(received.await.is_err());
@@ -133,13 +136,14 @@ async fn a_partial_checkpoint_blocks_neither_local_work_nor_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cleanup_that_waited_for_a_transfer_keeps_what_it_received() {
+async fn a_cleanup_that_waited_for_a_transfer_keeps_the_partial_checkpoint() {
     let mut resumed_at = Vec::new();
     for releases_readers in [false, true] {
         let fixture = Fixture::new();
         let checkpoints = &fixture.receiver.checkpoints;
         fixture.interrupt(7, b"a").await;
-        let ((mut silent, _sender), mut responses) = (tokio::io::duplex(16), Vec::new());
+        let (mut silent, _sender) = tokio::io::duplex(16);
+        let mut responses = Vec::new();
         let transfer =
             fixture.receiver.receive(&mut silent, &mut responses, offer(7), std::future::pending());
         let cleanup = async {

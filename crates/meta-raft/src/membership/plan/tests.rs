@@ -1,4 +1,5 @@
-//! Tests each change on a three-member cluster, including a repeated request.
+//! Tests the planning of membership changes on a cluster of three, including retried requests. Adding a member creates
+//! a vacant *slot*, which a new replica then *claims* with the id of its data directory.
 
 use super::*;
 
@@ -16,11 +17,13 @@ fn three() -> Membership {
     Membership::new(vec![[1, 2, 3].into()], nodes).unwrap()
 }
 
+/// The view of leader 1 when every member is reachable and has the whole log.
 fn all_reachable() -> ReplicationStatus {
     let matched = (1..=9).map(|id| (id, 100)).collect();
     ReplicationStatus { me: 1, last_log: 100, matched, reachable: (1..=9).collect(), max_learners: 1 }
 }
 
+/// Returns the membership after `change`. Panics if the change is rejected.
 fn after(now: &Membership, change: &MemberChange) -> Membership {
     match step(now, change, &all_reachable()) {
         Ok(Step::Members(next)) => next,
@@ -38,10 +41,10 @@ fn add(id: u64, learner: bool) -> MemberChange {
 }
 
 #[test]
-fn a_member_is_added_takes_its_place_and_votes() {
+fn a_new_member_claims_its_slot_and_is_promoted_to_voter() {
     let added = after(&three(), &add(4, false));
     assert_eq!(voters(&added), [1, 2, 3].into());
-    assert_eq!(step(&added, &add(4, false), &all_reachable()), Ok(Step::Nothing), "asked again");
+    assert_eq!(step(&added, &add(4, false), &all_reachable()), Ok(Step::Nothing), "a retry changes nothing");
     assert_eq!(
         step(
             &added,
@@ -52,11 +55,11 @@ fn a_member_is_added_takes_its_place_and_votes() {
     );
 
     let advertised = MemberV1 { name: "d".into(), peer_addr: "new4:1".into(), client_addr: "d:2".into() };
-    let Claim::Free(4, details) = claim(&added, 77, &advertised) else { panic!("the place is free") };
+    let Claim::Free(4, details) = claim(&added, 77, &advertised) else { panic!("the slot must be vacant") };
     let mut nodes = nodes(&added);
     nodes.insert(4, details);
     let taken = Membership::new(vec![voters(&added)], nodes).unwrap();
-    assert_eq!(claim(&taken, 77, &advertised), Claim::Taken(4), "the same directory, asked again");
+    assert_eq!(claim(&taken, 77, &advertised), Claim::Taken(4), "the same directory may retry its claim");
     assert!(
         matches!(claim(&taken, 78, &advertised), Claim::Rejected(why) if why.contains("another data directory"))
     );
@@ -73,14 +76,14 @@ fn a_member_is_added_takes_its_place_and_votes() {
 }
 
 #[test]
-fn a_name_is_held_by_one_member() {
+fn a_claim_with_another_members_name_is_rejected() {
     let added = after(&three(), &add(4, false));
     let advertised = MemberV1 { name: "b".into(), peer_addr: "new4:1".into(), client_addr: "d:2".into() };
     assert!(matches!(claim(&added, 77, &advertised), Claim::Rejected(why) if why.contains("node.name")));
 }
 
 #[test]
-fn learners_wait_for_an_operator_one_at_a_time() {
+fn learners_are_limited_in_number_and_promoted_only_on_request_when_in_sync() {
     let one = after(&three(), &add(4, true));
     assert_eq!(step(&one, &add(5, true), &all_reachable()), Err(ChangeRejection::TooManyLearners));
     let behind = ReplicationStatus {
@@ -89,28 +92,36 @@ fn learners_wait_for_an_operator_one_at_a_time() {
         ..all_reachable()
     };
     assert_eq!(step(&one, &MemberChange::Promote { id: 4 }, &behind), Err(ChangeRejection::NotInSync));
-    // Another address does not make it a voter.
+    // An address update does not promote the learner.
     let moved = after(&one, &MemberChange::Update { id: 4, peer_addr: "moved:1".into() });
     assert_eq!(voters(&moved), [1, 2, 3].into());
     assert!(moved.get_node(&4).unwrap().stays_learner);
+    // After the promotion, another learner can be added.
     after(&after(&moved, &MemberChange::Promote { id: 4 }), &add(5, true));
 }
 
 #[test]
-fn nobody_is_removed_on_whom_the_majority_depends() {
+fn a_removal_that_would_lose_the_quorum_is_rejected() {
     let remove = |id| MemberChange::Remove { id };
     assert_eq!(voters(&after(&three(), &remove(3))), [1, 2].into());
     assert_eq!(step(&three(), &remove(9), &all_reachable()), Err(ChangeRejection::NotFound));
     let without_two = ReplicationStatus { reachable: [1, 3].into(), ..all_reachable() };
     assert_eq!(step(&three(), &remove(3), &without_two), Err(ChangeRejection::LosesMajority));
-    assert!(matches!(step(&three(), &remove(2), &without_two), Ok(Step::Members(_))), "the dead one may go");
-    assert_eq!(step(&three(), &remove(1), &all_reachable()), Ok(Step::HandOver), "the leader goes last");
+    assert!(
+        matches!(step(&three(), &remove(2), &without_two), Ok(Step::Members(_))),
+        "the unreachable member can be removed"
+    );
+    assert_eq!(
+        step(&three(), &remove(1), &all_reachable()),
+        Ok(Step::HandOver),
+        "the leader first transfers its leadership"
+    );
     let single_voter = Membership::new(vec![[1].into()], BTreeMap::from([(1, member("a"))])).unwrap();
     assert_eq!(step(&single_voter, &remove(1), &all_reachable()), Err(ChangeRejection::LosesMajority));
 }
 
 #[test]
-fn there_are_so_many_members_at_most() {
+fn an_addition_beyond_max_members_is_rejected() {
     let full = (4..=MAX_MEMBERS as u64).fold(three(), |now, id| after(&now, &add(id, false)));
     assert_eq!(step(&full, &add(99, false), &all_reachable()), Err(ChangeRejection::TooManyMembers));
 }

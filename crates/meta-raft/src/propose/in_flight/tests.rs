@@ -1,4 +1,8 @@
-//! Tests the batching and the bookkeeping of commands in flight.
+//! Tests how a replica batches its proposals and tracks them until they are applied.
+//!
+//! Each command gets a sequence number. Number 1 is the *registration* of this proposer, so the first client command
+//! has number 2. `take` returns the next batch to send, `settle` reports that a command was applied, and `abandon`
+//! means that its caller stopped waiting. A batch's `low_water` is the lowest number that is still pending.
 
 use std::time::Duration;
 
@@ -15,6 +19,7 @@ fn unregistered(max_batches: usize) -> InFlight {
     InFlight::new(limits, Bytes::from_static(b"register"))
 }
 
+/// Returns a proposer whose registration has been applied, with at most `max_batches` batches in flight.
 fn registered(max_batches: usize) -> InFlight {
     let mut in_flight = unregistered(max_batches);
     in_flight.take();
@@ -26,6 +31,7 @@ fn done() -> Outcome {
     Outcome { revision: 1, result: Ok(Applied::Done) }
 }
 
+/// Returns a caller. `flow` identifies a client for fair queuing, and is `None` for the replica's own commands.
 fn waiter(flow: Option<Flow>) -> Waiter {
     Waiter { flow, since: Instant::now(), deadline: Instant::now() + Duration::from_secs(7) }
 }
@@ -43,7 +49,7 @@ fn seqs(taken: &OutgoingBatch) -> Vec<u64> {
 }
 
 #[test]
-fn the_registration_goes_first_and_alone() {
+fn the_registration_is_sent_first_in_a_batch_of_its_own() {
     let mut in_flight = unregistered(2);
     let _waiting = add(&mut in_flight);
     let first = in_flight.take().unwrap();
@@ -152,17 +158,22 @@ fn a_requeued_command_keeps_its_number_and_is_unknown_only_if_maybe_appended() {
     let (first, _) = add(&mut in_flight);
     let (second, _) = add(&mut in_flight);
     let number = in_flight.take().unwrap().number;
+    // The second argument says whether a leader may have appended the batch.
     in_flight.requeue(number, false);
-    assert_eq!(in_flight.abandon(first, client()), Some(NO_LEADER), "certainly not appended");
+    assert_eq!(in_flight.abandon(first, client()), Some(NO_LEADER), "the command was not appended");
     let again = in_flight.take().unwrap();
     assert_eq!((seqs(&again), again.low_water), (vec![3], 3));
     in_flight.requeue(again.number, true);
-    assert_eq!(in_flight.abandon(second, client()), Some(ProposeError::Unknown), "some log may hold it");
+    assert_eq!(
+        in_flight.abandon(second, client()),
+        Some(ProposeError::Unknown),
+        "the command may have been appended"
+    );
     assert_eq!(in_flight.low_water(), 4);
 }
 
 #[test]
-fn a_checkpoint_fails_only_the_commands_already_sent() {
+fn installing_a_checkpoint_fails_only_the_commands_already_sent() {
     let mut in_flight = registered(1);
     let (_, mut sent) = add(&mut in_flight);
     in_flight.take();
@@ -174,7 +185,7 @@ fn a_checkpoint_fails_only_the_commands_already_sent() {
 }
 
 #[test]
-fn a_registration_that_a_checkpoint_skipped_is_made_again_under_a_new_number() {
+fn a_registration_pending_at_a_checkpoint_install_is_resent_with_a_new_number() {
     let mut in_flight = unregistered(1);
     in_flight.take();
     add(&mut in_flight);
@@ -190,18 +201,21 @@ fn a_registration_that_a_checkpoint_skipped_is_made_again_under_a_new_number() {
 fn the_byte_limit_rejects_the_caller_with_the_longest_backlog_and_never_the_replica() {
     let mut in_flight = registered(1);
     let mut add = |bytes: usize, waiter| in_flight.add(vec![0; bytes].into(), waiter).unwrap().1;
+    // The limit is 1,000 bytes, so the third command is rejected.
     let mut flood = [add(400, client()), add(400, client()), add(400, client())];
     assert_eq!(flood[2].try_recv().unwrap(), Err(OVERLOADED));
+    // Another client's command evicts the newest command of the flooding client.
     let mut light = add(400, waiter(Some(Flow::of("light"))));
     assert_eq!(flood[1].try_recv().unwrap(), Err(OVERLOADED));
     assert!(flood[0].try_recv().is_err() && light.try_recv().is_err());
+    // The replica's own command is accepted even above the limit.
     let mut own = add(2000, waiter(None));
     assert!(own.try_recv().is_err());
     assert_eq!(in_flight.take().unwrap().commands.len(), 1);
 }
 
 #[test]
-fn small_commands_do_not_keep_a_large_one_out_of_the_batches() {
+fn small_commands_do_not_starve_a_large_one() {
     let mut in_flight = registered(1);
     in_flight.limits.max_bytes = 64 << 20;
     for (bytes, expected) in [(MAX_BATCH_BYTES + 1, 2), (MAX_BATCH_ENTRY_BYTES - 1024, 1)] {

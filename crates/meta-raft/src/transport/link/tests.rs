@@ -9,7 +9,7 @@ use crate::transport::peers::LocalIdentity;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A link that is already connected, and the peer's end.
+/// Returns a link that is already connected, and the peer's end of the connection.
 async fn connected() -> (Link, DuplexStream) {
     let (ours, theirs) = tokio::io::duplex(1024);
     let me = LocalIdentity { cluster_id: 1, cluster_name: "test".into(), member_id: 1 };
@@ -30,7 +30,7 @@ async fn respond(peer: &mut DuplexStream, id: u64) {
     frame::write(peer, &response).await.unwrap();
 }
 
-/// How long a call took to time out.
+/// Makes a call that must fail, and returns how long it took.
 async fn time_to_fail(link: &Link) -> Duration {
     let start = Instant::now();
     link.call(Request::ReadIndex, vec![], TIMEOUT).await.unwrap_err();
@@ -45,7 +45,7 @@ async fn a_frozen_peer_is_noticed_after_one_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn responses_to_earlier_calls_extend_a_pipelined_call() {
+async fn responses_to_earlier_calls_extend_the_timeout_of_a_pipelined_call() {
     let (link, mut peer) = connected().await;
     let calls = (0..32).map(|_| link.call(Request::ReadIndex, vec![], TIMEOUT));
     let responses = async {
@@ -59,8 +59,9 @@ async fn responses_to_earlier_calls_extend_a_pipelined_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_reports_extend_only_calls_that_have_not_arrived() {
+async fn progress_reports_extend_the_timeout_only_of_calls_still_in_transit() {
     let (link, mut peer) = connected().await;
+    // The peer reports ten times that it has received call 1 and is still receiving call 2.
     let reports = async {
         tokio::time::sleep(TIMEOUT / 2).await;
         for _ in 0..10 {
@@ -70,6 +71,7 @@ async fn progress_reports_extend_only_calls_that_have_not_arrived() {
     };
     let (arrived, arriving, ()) = tokio::join!(biased; time_to_fail(&link), time_to_fail(&link), reports);
     assert_eq!(arrived, TIMEOUT);
+    // The second call fails `SILENT` after the last report.
     assert_eq!(arriving, TIMEOUT / 2 + 18 * TIMEOUT + SILENT);
 }
 

@@ -69,7 +69,7 @@ fn raft_messages_keep_their_released_bytes() {
 }
 
 #[test]
-fn a_transfer_overrides_only_the_lease_of_the_preceding_leader() {
+fn a_leadership_transfer_overrides_only_the_lease_of_the_preceding_leader() {
     let received = |current| {
         let Request::Vote(request) = decode_body(&golden("vote")).unwrap() else { panic!() };
         request.for_voter(current)

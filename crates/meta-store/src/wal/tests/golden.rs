@@ -1,5 +1,5 @@
-//! Old bytes load for ever, and today's writer still writes them. A new format version adds a file to
-//! `testdata/` beside the old ones, which stay.
+//! Tests the log's format against golden files. Every released format must still load, and the writer must still
+//! produce the same bytes. A new format version adds a file to `testdata/` and keeps the old ones.
 
 use super::damage::files;
 use super::format::{LogState, SegmentHeader};
@@ -9,9 +9,9 @@ use super::*;
 const WAL_V1: &[u8] = include_bytes!("../../../testdata/wal-v1.log");
 const WAL_V2: &[u8] = include_bytes!("../../../testdata/wal-v2.log");
 
-/// One record of each kind, in three syncs.
+/// Writes records of every kind, in three syncs.
 fn golden_log(disk: &MemDisk) -> Wal {
-    let (wal, _) = open(disk, WalOptions { salt: 0x0123_4567_89AB_CDEF, ..tiny(1024) }).unwrap();
+    let (wal, _) = open(disk, WalOptions { salt: 0x0123_4567_89AB_CDEF, ..small_options(1024) }).unwrap();
     wal.save_vote(Vote { term: 2, node_id: 0xA1, committed: false }).unwrap();
     wal.sync().unwrap();
     wal.append([entry(1, 2, "one"), entry(2, 2, ""), entry(3, 2, vec![0xFF; 21])]).unwrap();
@@ -30,7 +30,7 @@ fn golden_log(disk: &MemDisk) -> Wal {
 fn version_1_loads() {
     let disk = MemDisk::new();
     disk.put(&dir().join("wal-0000000000000001.log"), WAL_V1.to_vec());
-    let (wal, recovered) = open(&disk, tiny(1024)).unwrap();
+    let (wal, recovered) = open(&disk, small_options(1024)).unwrap();
     assert_eq!(recovered.torn_tail, None);
     assert_eq!(recovered.vote, Some(Vote { term: 3, node_id: 0xA2, committed: true }));
     assert_eq!(recovered.committed, Some(Position { term: 3, index: 4 }));
@@ -40,17 +40,17 @@ fn version_1_loads() {
 }
 
 #[test]
-fn version_1_is_what_is_written() {
+fn a_new_segment_matches_the_version_1_golden_file() {
     let disk = MemDisk::new();
     golden_log(&disk);
     let written = disk.contents(&dir().join("wal-0000000000000001.log")).unwrap();
     assert_eq!(written, WAL_V1);
 }
 
-/// The last segment of a log whose files were used again; all before it is purged.
+/// Returns the only remaining segment of a log that has recycled its files.
 fn reused_log() -> (PathBuf, Vec<u8>) {
     let disk = MemDisk::new();
-    let (wal, _) = open(&disk, WalOptions { salt: 0x0123_4567_89AB_CDEF, ..tiny(2048) }).unwrap();
+    let (wal, _) = open(&disk, WalOptions { salt: 0x0123_4567_89AB_CDEF, ..small_options(2048) }).unwrap();
     wal.reuse_segments();
     for index in 1..=58 {
         wal.append([entry(index, 1, vec![index as u8; 60])]).unwrap();
@@ -66,18 +66,18 @@ fn reused_log() -> (PathBuf, Vec<u8>) {
 }
 
 #[test]
-fn version_2_is_what_is_written_into_a_file_that_is_used_again() {
+fn a_recycled_segment_matches_the_version_2_golden_file_and_loads() {
     let (path, written) = reused_log();
     assert_eq!(written, WAL_V2);
     let disk = MemDisk::new();
     disk.put(&path, WAL_V2.to_vec());
-    let (wal, recovered) = open(&disk, tiny(2048)).unwrap();
+    let (wal, recovered) = open(&disk, small_options(2048)).unwrap();
     assert_eq!((recovered.purged, recovered.torn_tail), (Some(Position { term: 1, index: 55 }), None));
     assert_eq!(wal.read(56..59).unwrap(), [56, 57, 58].map(|index| entry(index, 1, vec![index as u8; 60])));
 }
 
 #[test]
-fn a_segment_header_keeps_everything() {
+fn a_segment_header_round_trips_and_detects_every_flipped_bit() {
     let position = |index| Some(Position { term: 9, index });
     let before = LogState {
         vote: Some(Vote { term: 1, node_id: 2, committed: true }),

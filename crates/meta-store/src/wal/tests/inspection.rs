@@ -1,4 +1,8 @@
-//! An inspection notices every loss of a synced entry, keeps what is intact, and accepts what a power failure leaves.
+//! Tests `Inspection`, which recovers a damaged log at startup. It must detect every loss of a synced entry, keep the
+//! intact entries, and not mistake a power failure for damage.
+//!
+//! The *watermark* is a separate file that records the vote and how far the log was synced. A log that falls short of
+//! it has a pending *refill*: the leader must resend the lost entries.
 
 use super::damage::files;
 use super::*;
@@ -14,13 +18,16 @@ fn data() -> &'static Path {
 
 fn inspect(disk: &MemDisk, checkpoints: &[Position]) -> (Inspection, Watermark) {
     let watermark = Watermark::read(Arc::new(disk.clone()), data(), true).unwrap();
-    (Inspection::of(Arc::new(disk.clone()), dir(), tiny(512), &watermark, checkpoints).unwrap(), watermark)
+    (
+        Inspection::of(Arc::new(disk.clone()), dir(), small_options(512), &watermark, checkpoints).unwrap(),
+        watermark,
+    )
 }
 
 /// Opens the log as a replica does.
 fn start(disk: &MemDisk, checkpoints: &[Position]) -> Result<Wal, WalError> {
     let mut watermark = Watermark::read(Arc::new(disk.clone()), data(), true)?;
-    let log = Inspection::of(Arc::new(disk.clone()), dir(), tiny(512), &watermark, checkpoints)?;
+    let log = Inspection::of(Arc::new(disk.clone()), dir(), small_options(512), &watermark, checkpoints)?;
     let (wal, _) = log.open(&mut watermark)?;
     wal.keep_watermark(watermark)?;
     Ok(wal)
@@ -34,10 +41,10 @@ fn numbered(index: u64) -> LogEntry {
     entry(index, 2, format!("entry {index:02} of this log"))
 }
 
-/// A log of several segments, with a sync for each entry.
-fn written() -> (MemDisk, Wal) {
+/// Writes a log of several segments, with a sync after each entry.
+fn written_log() -> (MemDisk, Wal) {
     let disk = MemDisk::new();
-    let (wal, _) = open(&disk, tiny(512)).unwrap();
+    let (wal, _) = open(&disk, small_options(512)).unwrap();
     wal.keep_watermark(Watermark::new(Arc::new(disk.clone()), data())).unwrap();
     wal.save_vote(VOTE).unwrap();
     for index in 0..ENTRIES {
@@ -59,7 +66,8 @@ fn flip_entry(disk: &MemDisk, index: u64) {
     }
 }
 
-/// The log is whole or awaits a refill, also after a restart. It has its vote, and no wrong entry.
+/// Asserts that the log is complete or has a pending refill, also after a second start. It must have kept its vote, and
+/// must contain no wrong entry.
 fn assert_no_silent_loss(disk: &MemDisk, what: &str) {
     for _ in 0..2 {
         let wal = start(disk, &[]).unwrap();
@@ -75,9 +83,9 @@ fn assert_no_silent_loss(disk: &MemDisk, what: &str) {
 
 #[test]
 fn no_damage_to_a_segment_loses_an_entry_unnoticed() {
-    let (whole, _) = written();
-    for (path, bytes) in files(&whole) {
-        let disk = whole.crash(0);
+    let (intact, _) = written_log();
+    for (path, bytes) in files(&intact) {
+        let disk = intact.crash(0);
         disk.lose(&path);
         assert_no_silent_loss(&disk, &format!("{path:?} missing"));
         for at in 0..bytes.len() {
@@ -85,7 +93,7 @@ fn no_damage_to_a_segment_loses_an_entry_unnoticed() {
             flipped[at] ^= 1 << (at % 8);
             zeroed[at..].fill(0);
             for (how, damaged) in [("flipped", flipped), ("zeroed", zeroed), ("cut", bytes[..at].to_vec())] {
-                let disk = whole.crash(0);
+                let disk = intact.crash(0);
                 disk.put(&path, damaged);
                 assert_no_silent_loss(&disk, &format!("{path:?} {how} at {at}"));
             }
@@ -96,7 +104,7 @@ fn no_damage_to_a_segment_loses_an_entry_unnoticed() {
 #[test]
 fn a_power_failure_needs_no_refill() {
     for (operations, seed) in (0..12).flat_map(|operations| (0..8).map(move |seed| (operations, seed))) {
-        let (disk, wal) = written();
+        let (disk, wal) = written_log();
         disk.set_faults(power_off_after(&disk, operations));
         let synced = (ENTRIES..ENTRIES + 8)
             .take_while(|index| wal.append([numbered(*index)]).and_then(|()| wal.sync()).is_ok())
@@ -109,10 +117,10 @@ fn a_power_failure_needs_no_refill() {
 
 #[test]
 fn a_vote_that_reached_only_the_watermark_is_kept() {
-    let (disk, wal) = written();
+    let (disk, wal) = written_log();
     let vote = Vote { term: 3, node_id: 8, committed: false };
     wal.mark_vote(vote).unwrap();
-    // This sync still has the old vote.
+    // This sync writes the log's old vote, which must not overwrite the newer one in the watermark.
     wal.append([numbered(ENTRIES)]).unwrap();
     wal.sync().unwrap();
     wal.sync_watermark().unwrap();
@@ -121,8 +129,8 @@ fn a_vote_that_reached_only_the_watermark_is_kept() {
 }
 
 #[test]
-fn an_interrupted_rewrite_loses_nothing_more() {
-    let (damaged, _) = written();
+fn a_power_cut_while_a_damaged_log_is_rewritten_loses_no_further_entry() {
+    let (damaged, _) = written_log();
     flip_entry(&damaged, 9);
     for operations in 0..1000 {
         let disk = damaged.crash(0);
@@ -140,7 +148,7 @@ fn an_interrupted_rewrite_loses_nothing_more() {
 
 #[test]
 fn a_checkpoint_after_the_damage_keeps_the_later_entries() {
-    let (disk, _) = written();
+    let (disk, _) = written_log();
     flip_entry(&disk, 3);
     assert_eq!(inspect(&disk, &[]).0.lost(), Some(3..=ENTRIES - 1));
     let checkpoint = numbered(5).position;
@@ -151,8 +159,8 @@ fn a_checkpoint_after_the_damage_keeps_the_later_entries() {
 }
 
 #[test]
-fn a_bridge_replaces_only_the_lost_entries() {
-    let (disk, _) = written();
+fn bridge_replaces_only_the_lost_entries_with_placeholders() {
+    let (disk, _) = written_log();
     [3, 4, 8].into_iter().for_each(|index| flip_entry(&disk, index));
     let (mut log, mut watermark) = inspect(&disk, &[]);
     assert_eq!(log.bridge(&Bytes::from_static(b"lost")), [3..=4, 8..=8]);
@@ -162,8 +170,8 @@ fn a_bridge_replaces_only_the_lost_entries() {
 }
 
 #[test]
-fn a_refill_lasts_until_it_is_ended() {
-    let (disk, _) = written();
+fn a_pending_refill_survives_restarts_until_end_refill() {
+    let (disk, _) = written_log();
     disk.lose(&Watermark::path_in(data()));
     assert!(start(&disk, &[]).unwrap().refill().is_some());
     let wal = start(&disk, &[]).unwrap();
@@ -174,7 +182,7 @@ fn a_refill_lasts_until_it_is_ended() {
 
 #[test]
 fn version_1_of_the_watermark_is_written_and_loads() {
-    let (disk, _) = written();
+    let (disk, _) = written_log();
     flip_entry(&disk, 9);
     start(&disk, &[]).unwrap();
     let path = Watermark::path_in(data());

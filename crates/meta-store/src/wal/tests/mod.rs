@@ -1,6 +1,6 @@
-//! Tests of the log: what it does (`basics`), what it refuses (`damage`), what power cuts leave (`crash`),
-//! that old bytes load (`golden`), what comes of files that are used again (`reuse`), and what a replica keeps of a
-//! damaged log (`inspection`).
+//! Tests the write-ahead log: normal operation (`basics`), power cuts (`crash`), detection of corruption (`damage`),
+//! old formats (`golden`), recovery of a corrupt log (`inspection`), recycled segment files (`reuse`), and forced
+//! rollovers (`roll`).
 
 mod basics;
 mod crash;
@@ -25,12 +25,12 @@ fn dir() -> &'static Path {
     Path::new(DIR)
 }
 
-/// Number of files of the log, finished or not.
+/// Counts the log's segment files, including unfinished ones.
 fn segments(disk: &MemDisk) -> usize {
     disk.list(dir()).unwrap().iter().filter(|name| name.starts_with("wal-")).count()
 }
 
-fn tiny(segment_bytes: u64) -> WalOptions {
+fn small_options(segment_bytes: u64) -> WalOptions {
     WalOptions { segment_bytes, prewrite_bytes: 256, cache_bytes: 512, salt: 7 }
 }
 
@@ -42,7 +42,7 @@ fn entry(index: u64, term: u64, payload: impl Into<Bytes>) -> LogEntry {
     LogEntry { position: Position { term, index }, payload: payload.into() }
 }
 
-/// What a log is supposed to hold.
+/// The logical content of a log, for comparison with the expected content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Model {
     vote: Option<Vote>,
@@ -52,6 +52,7 @@ struct Model {
 }
 
 impl Model {
+    /// Reads the whole content of `wal`.
     fn of(wal: &Wal) -> Self {
         let (first, last) = (wal.first_index(), wal.last());
         let range = match (first, last) {
@@ -67,7 +68,8 @@ impl Model {
         }
     }
 
-    fn follow(&mut self, record: &Record) {
+    /// Applies `record` as the log should.
+    fn apply(&mut self, record: &Record) {
         match record {
             Record::Entry { position, payload } => {
                 let entry = LogEntry { position: *position, payload: payload.clone() };
@@ -93,7 +95,7 @@ impl Model {
     }
 }
 
-/// Gives a record to the log through its public methods.
+/// Queues `record` through the log's public methods, without a sync.
 fn queue(wal: &Wal, record: &Record) -> Result<(), WalError> {
     match record {
         Record::Entry { position, payload } => {

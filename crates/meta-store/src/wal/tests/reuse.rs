@@ -1,14 +1,15 @@
-//! Files of purged segments that are used again: nothing of what was in them is taken for a record or for damage.
+//! Tests recycling the files of purged segments. The stale bytes in a recycled file must not be mistaken for records or
+//! for damage.
 
 use super::damage::{TINY_RECORD_BYTES, files};
 use super::*;
 
 const SEGMENT: u64 = 4096;
 
-/// A log whose last files were used before, and what it holds.
+/// Writes a log whose last segments are recycled files. Returns the disk and the log's content.
 fn reused() -> (MemDisk, Model) {
     let disk = MemDisk::new();
-    let (wal, _) = open(&disk, tiny(SEGMENT)).unwrap();
+    let (wal, _) = open(&disk, small_options(SEGMENT)).unwrap();
     wal.reuse_segments();
     for index in 0..600 {
         wal.append([entry(index, 1, vec![index as u8 | 1])]).unwrap();
@@ -21,36 +22,38 @@ fn reused() -> (MemDisk, Model) {
     (disk, model)
 }
 
+/// Returns whether a segment is a recycled file. Those have format version 2, in byte 8 of the header.
 pub(super) fn is_reused(bytes: &[u8]) -> bool {
     bytes[8] == 2
 }
 
 #[test]
-fn a_file_that_is_used_again_holds_what_was_written_since() {
-    let (disk, whole) = reused();
+fn a_recycled_file_yields_only_its_new_records() {
+    let (disk, intact) = reused();
     let files = files(&disk);
     let (path, last) = files.iter().rfind(|(path, _)| !path.to_string_lossy().ends_with("spare")).unwrap();
     assert!(is_reused(last), "{}", path.display());
-    assert!(last[last.len() - 100..].iter().any(|byte| *byte != 0), "there are remains");
-    let (wal, recovered) = open(&disk, tiny(SEGMENT)).unwrap();
-    assert_eq!((Model::of(&wal), recovered.torn_tail), (whole.clone(), None));
-    // It goes on in the middle of a file with remains, and the next open finds all of it.
-    let next = whole.next_index();
+    assert!(last[last.len() - 100..].iter().any(|byte| *byte != 0), "the file still has stale bytes");
+    let (wal, recovered) = open(&disk, small_options(SEGMENT)).unwrap();
+    assert_eq!((Model::of(&wal), recovered.torn_tail), (intact.clone(), None));
+    // Append in the middle of a file with stale bytes. The next open must find all new entries.
+    let next = intact.next_index();
     for index in next..next + 30 {
         wal.append([entry(index, 2, "more")]).unwrap();
         wal.sync().unwrap();
     }
     let longer = Model::of(&wal);
     drop(wal);
-    let (wal, recovered) = open(&disk.crash(0), tiny(SEGMENT)).unwrap();
+    let (wal, recovered) = open(&disk.crash(0), small_options(SEGMENT)).unwrap();
     assert_eq!((Model::of(&wal), recovered.torn_tail), (longer, None));
 }
 
-/// Each bit of the files, the remains and their checksums among them: refused, or nothing is lost but the last record.
+/// Flips each bit of the recycled files, including the stale bytes and their checksums. The open must either fail or
+/// lose at most the last record.
 #[test]
-fn campaign_every_bit_of_files_that_are_used_again() {
-    let (disk, whole) = reused();
-    let last = whole.entries.keys().next_back().copied();
+fn campaign_a_flipped_bit_in_a_recycled_file_silently_loses_at_most_the_last_record() {
+    let (disk, intact) = reused();
+    let last = intact.entries.keys().next_back().copied();
     // The small campaign flips one bit of each byte.
     let bits = testkit::campaign_size(1, 8);
     let mut short = 0;
@@ -60,8 +63,8 @@ fn campaign_every_bit_of_files_that_are_used_again() {
             bad[bit / 8] ^= 1 << (bit % 8);
             let disk = disk.crash(0);
             disk.put(&path, bad);
-            let Ok((wal, _)) = open(&disk, tiny(SEGMENT)) else { continue };
-            let mut expected = whole.clone();
+            let Ok((wal, _)) = open(&disk, small_options(SEGMENT)) else { continue };
+            let mut expected = intact.clone();
             if wal.last().map(|last| last.index) != last {
                 expected.entries.pop_last();
                 short += 1;
@@ -72,11 +75,11 @@ fn campaign_every_bit_of_files_that_are_used_again() {
     assert_eq!(short, TINY_RECORD_BYTES * bits);
 }
 
-/// What is read from a segment that is purged meanwhile is still what was written.
+/// A read that located its entry before a purge must still get the original bytes.
 #[test]
-fn a_reader_keeps_its_file() {
+fn a_file_is_not_recycled_while_a_reader_uses_it() {
     let disk = MemDisk::new();
-    let (wal, _) = open(&disk, WalOptions { cache_bytes: 0, ..tiny(SEGMENT) }).unwrap();
+    let (wal, _) = open(&disk, WalOptions { cache_bytes: 0, ..small_options(SEGMENT) }).unwrap();
     wal.reuse_segments();
     let fill = |range: Range<u64>| {
         for index in range {
@@ -94,9 +97,9 @@ fn a_reader_keeps_its_file() {
 }
 
 #[test]
-fn no_more_files_are_kept_than_there_were() {
+fn recycling_keeps_the_number_of_files_bounded() {
     let disk = MemDisk::new();
-    let (wal, _) = open(&disk, tiny(SEGMENT)).unwrap();
+    let (wal, _) = open(&disk, small_options(SEGMENT)).unwrap();
     wal.reuse_segments();
     let mut most = 0;
     for index in 0..2000 {
@@ -107,5 +110,6 @@ fn no_more_files_are_kept_than_there_were() {
             wal.purge(Position { term: 1, index: index - 50 }).unwrap();
         }
     }
-    assert!(most <= 9, "{most} files for 150 records of 144 bytes, 21 in each that is used again");
+    // At most 150 records of 144 bytes are live, and a recycled file holds 21 of them.
+    assert!(most <= 9, "the log had {most} files");
 }

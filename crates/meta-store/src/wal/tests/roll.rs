@@ -1,4 +1,5 @@
-//! Tests that a purge after a rollover removes the bytes of all earlier entries.
+//! Tests `roll_over`, which starts a new segment. A purge after it must erase the bytes of all earlier entries from the
+//! disk.
 
 use super::*;
 use crate::disk::MemDiskFaults;
@@ -14,7 +15,7 @@ fn has_secret(disk: &MemDisk) -> bool {
 fn no_file_keeps_a_purged_or_truncated_entry() {
     for segment_bytes in [SEGMENT, SEGMENT / 4] {
         let disk = MemDisk::new();
-        let (wal, _) = open(&disk, tiny(SEGMENT)).unwrap();
+        let (wal, _) = open(&disk, small_options(SEGMENT)).unwrap();
         wal.reuse_segments();
         for index in 0..500 {
             wal.append([entry(index, 1, "secret")]).unwrap();
@@ -27,7 +28,7 @@ fn no_file_keeps_a_purged_or_truncated_entry() {
         wal.sync().unwrap();
         let before = Model::of(&wal);
         assert!(wal.roll_over(segment_bytes).unwrap() && wal.roll_over(segment_bytes).unwrap());
-        assert_eq!(Model::of(&open(&disk.crash(0), tiny(SEGMENT)).unwrap().0), before);
+        assert_eq!(Model::of(&open(&disk.crash(0), small_options(SEGMENT)).unwrap().0), before);
 
         wal.purge(Position { term: 1, index: 490 }).unwrap();
         wal.sync().unwrap();
@@ -36,18 +37,18 @@ fn no_file_keeps_a_purged_or_truncated_entry() {
             wal.append([entry(index, 2, "public")]).unwrap();
             wal.sync().unwrap();
         }
-        assert_eq!(Model::of(&open(&disk.crash(0), tiny(SEGMENT)).unwrap().0), Model::of(&wal));
+        assert_eq!(Model::of(&open(&disk.crash(0), small_options(SEGMENT)).unwrap().0), Model::of(&wal));
     }
 }
 
 #[test]
 fn a_rollover_without_space_leaves_the_log_running() {
     let disk = MemDisk::new();
-    let (wal, _) = open(&disk, tiny(SEGMENT)).unwrap();
+    let (wal, _) = open(&disk, small_options(SEGMENT)).unwrap();
     wal.release_reserve();
     disk.set_faults(MemDiskFaults { capacity_bytes: Some(disk.used_bytes()), ..MemDiskFaults::default() });
     assert!(!wal.roll_over(SEGMENT).unwrap());
     wal.append([entry(0, 1, "next")]).unwrap();
     wal.sync().unwrap();
-    assert_eq!(Model::of(&open(&disk.crash(0), tiny(SEGMENT)).unwrap().0), Model::of(&wal));
+    assert_eq!(Model::of(&open(&disk.crash(0), small_options(SEGMENT)).unwrap().0), Model::of(&wal));
 }

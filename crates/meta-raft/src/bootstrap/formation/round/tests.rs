@@ -1,4 +1,6 @@
-//! Tests the decision after a round of probes, for a cluster of a, b and c.
+//! Tests what a replica without a cluster decides after it has probed its peers once. The initial members are a, b and
+//! c. By default, bootstrap needs all of them. With `by_majority`, a majority agrees on a *formation* (the cluster id
+//! and the founding members) through Paxos.
 
 use std::sync::LazyLock;
 
@@ -14,27 +16,30 @@ fn member(index: usize) -> Candidate {
     candidate(index as u64 + 1, NAMES[index], &NAMES)
 }
 
+/// The response of member `index` if its data directory is empty.
 fn empty(index: usize, by_majority: bool) -> Option<PeerView> {
     Some(PeerView { by_majority, ..DiscoveryResponse::Empty(member(index)).into() })
 }
 
+/// The response of a peer that already belongs to cluster 9.
 fn in_cluster(response: DiscoveryResponse) -> Option<PeerView> {
     Some(PeerView { cluster_id: 9, ..response.into() })
 }
 
-/// The decision of member `me`, given the responses of the two others; `None` is a timeout.
+/// Returns the decision of member `me`, given the responses of the other two. `None` is a timeout.
 fn decide_with(me: usize, local: &AcceptorState, others: [Option<PeerView>; 2]) -> Round<'static> {
     let peers = PEERS.iter().filter(|peer| peer.name != NAMES[me]);
     let views: Vec<_> = peers.zip(others.map(|view| view.ok_or(io::ErrorKind::TimedOut.into()))).collect();
     conclude(&member(me), local, &views)
 }
 
+/// Like [`decide_with`], for a member that has accepted no formation yet.
 fn decide(me: usize, by_majority: bool, others: [Option<PeerView>; 2]) -> Round<'static> {
     decide_with(me, &AcceptorState { by_majority, ..AcceptorState::default() }, others)
 }
 
 #[test]
-fn by_default_the_first_by_name_forms_once_all_are_empty() {
+fn by_default_the_first_member_by_name_bootstraps_once_all_members_are_empty() {
     let all = decide(0, false, [empty(1, false), empty(2, false)]);
     assert!(matches!(all, Round::FoundWithAll(founders) if founders.len() == 3));
     assert!(matches!(decide(1, false, [empty(0, false), empty(2, false)]), Round::Wait(_)));
@@ -45,14 +50,14 @@ fn by_default_the_first_by_name_forms_once_all_are_empty() {
 }
 
 #[test]
-fn any_majority_proposes() {
+fn with_by_majority_any_majority_proposes_a_formation() {
     let Round::Propose(majority) = decide(2, true, [None, empty(1, true)]) else { panic!() };
     assert_eq!((majority.founders.len(), majority.rank, majority.absent), (2, 1, vec![&PEERS[0]]));
     assert!(matches!(decide(0, true, [None, None]), Round::Wait(_)));
 }
 
 #[test]
-fn members_with_different_rules_use_one_of_them() {
+fn members_with_mixed_by_majority_settings_agree_on_one_bootstrap_rule() {
     assert!(matches!(decide(0, false, [empty(1, true), empty(2, true)]), Round::Wait(_)));
     let Round::Propose(majority) = decide(1, true, [empty(0, false), empty(2, true)]) else { panic!() };
     assert_eq!((majority.founders.len(), majority.acceptors.len(), majority.rank), (3, 1, 0));
@@ -82,18 +87,19 @@ fn a_founder_completes_the_formation_that_a_peer_has_started() {
     assert!(matches!(decide_with(0, &local, others()), Round::Wait(_)), "another formation was chosen");
 }
 
-/// The decision of the first of `names`, if each member knows only the addresses of the others.
+/// Returns the decision of the first of `names`, if each member knows only the addresses of the others. `order` assigns
+/// the host numbers.
 fn decide_unnamed(names: [&str; 3], order: [usize; 3]) -> String {
     let addr = |index: usize| format!("host{}:1", order[index]);
     let discovered = |index: usize| {
         let mut me = candidate(index as u64 + 1, names[index], &[]);
-        me.initial =
-            (0..3).map(|it| (if it == index { names[it].into() } else { addr(it) }, addr(it))).collect();
+        me.initial = (0..3).map(|i| (if i == index { names[i].into() } else { addr(i) }, addr(i))).collect();
         me
     };
     let peers = [1, 2].map(|index| (InitialMember::unnamed(addr(index)), discovered(index)));
-    let views =
-        peers.each_ref().map(|(peer, it)| (peer, Ok(PeerView::from(DiscoveryResponse::Empty(it.clone())))));
+    let views = peers
+        .each_ref()
+        .map(|(peer, found)| (peer, Ok(PeerView::from(DiscoveryResponse::Empty(found.clone())))));
     format!("{:?}", conclude(&discovered(0), &AcceptorState::default(), &views))
 }
 
@@ -105,7 +111,7 @@ fn members_that_know_only_addresses_agree_on_one_founder() {
 }
 
 #[test]
-fn lists_with_other_addresses_or_names_differ() {
+fn initial_member_lists_differ_if_an_address_or_a_known_name_differs() {
     let with = |initial: [(&str, &str); 2]| Candidate {
         initial: initial.map(|(name, addr)| (name.into(), addr.into())).into(),
         ..member(0)
