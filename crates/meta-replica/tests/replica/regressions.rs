@@ -151,7 +151,7 @@ async fn unread_responses_exhaust_the_response_budget_and_large_reads_are_reject
     let mut request = Request::new(pb::TxnRequest { success, ..Default::default() });
     request.set_timeout(Duration::from_secs(3));
     let status = within("the transaction to time out", other.txn(request)).await.unwrap_err();
-    assert_ne!(unanswered.code(), Code::ResourceExhausted, "{unanswered:?}");
+    assert_ne!(status.code(), Code::ResourceExhausted, "{status:?}");
     assert_eq!(get(&mut single.kv, "written").await.count, 1);
     // Canceling the slow read releases its share of the budget.
     drop(unread);

@@ -32,8 +32,8 @@ async fn the_config_check_and_the_start_fail_with_the_same_error() {
         (&|options| use_files(options, &pki, &other), "names \"r2\", but node.name is \"r1\""),
         (
             &|options| {
-                (options.tls.peer_cert_file, options.tls.peer_key_file) =
-                    (node.cert.clone(), node.key.clone())
+                options.tls.peer_cert_file = node.cert.clone();
+                options.tls.peer_key_file = node.key.clone();
             },
             "not replica",
         ),
