@@ -1,4 +1,5 @@
-//! Runs `examples/coordinator.py` as a store user of a secured cluster that loses its leader.
+//! Tests leader election and fencing in `examples/coordinator.py`. The example runs as a store user of a secured
+//! cluster, whose Raft leader is killed during the test.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use testkit::{Cluster, ClusterOptions, binaries, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A running `coordinator.py`, and the file with its stdout. Dropping it kills the process.
 struct Coordinator {
     process: Child,
     output: PathBuf,
@@ -54,6 +56,7 @@ fn a_paused_coordinator_is_replaced_and_fenced() {
     }
     let cluster = Cluster::start(&ClusterOptions::new(3, 1, 0));
     let ctl = |line: &str| cluster.ctl().ok(&line.split(' ').collect::<Vec<_>>());
+    // Enable store authentication, with a user `shop` that may use only the prefix `shop/`.
     for line in [
         "user add root --no-password",
         "user grant-role root root",
@@ -70,6 +73,7 @@ fn a_paused_coordinator_is_replaced_and_fenced() {
         ["cluster", "cert", "issue", "shop", "--role", "store-user", "--dir", directory.to_str().unwrap()];
     cluster.ctl().ok(&issue);
 
+    // The first coordinator is elected and then paused, so the second takes over with a higher epoch.
     let first = Coordinator::start(&cluster, "a");
     let epoch = first.epoch_of("elected");
     first.signal("STOP");
@@ -79,7 +83,8 @@ fn a_paused_coordinator_is_replaced_and_fenced() {
     let plan = || ctl("--command-timeout 30s get shop/plan --print-value-only");
     eventually(TIMEOUT, "the successor's write", || if plan() == "by b" { Ok(()) } else { Err(plan()) });
 
-    // Otherwise its next write would hide one of its predecessor.
+    // Resume the first coordinator, whose write must be rejected. The second is paused, because its next write would
+    // otherwise overwrite a stale one and hide it.
     second.signal("STOP");
     first.signal("CONT");
     assert_eq!(first.epoch_of("fenced"), epoch);

@@ -10,23 +10,24 @@ use testkit::{Cluster, ClusterOptions, OwnFaults, eventually};
 
 #[test]
 #[should_panic(expected = "did not pass in its own process")]
-fn a_name_that_matches_no_test_fails() {
+fn in_own_process_fails_if_its_name_matches_no_test() {
     testkit::in_own_process("harness::no_such_test", &[]);
 }
 
+/// CI runs a test at its full size only if its name starts with `campaign_`. A test's name is the name of its thread.
 #[test]
-fn a_scaled_test_that_ci_would_not_select_fails() {
-    let in_test = |name: &str| {
+fn only_a_test_named_as_a_campaign_may_scale_its_size() {
+    let call_from_test = |name: &str| {
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(|| testkit::campaign_size(1, 1)).unwrap().join()
     };
-    assert!(in_test("rounds::many_rounds").is_err());
-    assert!(in_test("rounds::campaign_many_rounds").is_ok());
+    assert!(call_from_test("rounds::many_rounds").is_err());
+    assert!(call_from_test("rounds::campaign_many_rounds").is_ok());
 }
 
-/// The lines come from real processes, so this also fails if their wording changes.
+/// The log lines come from real processes, so this test also fails if their wording changes.
 #[test]
-fn a_denied_process_and_a_failing_reconciler_fail_the_test_of_a_cluster() {
+fn dropping_a_cluster_fails_the_test_if_its_logs_have_an_undeclared_fault() {
     let cluster =
         Cluster::start(&ClusterOptions::new(1, 1, 1).java(testkit::fake_java::SCRIPT).set("quota", "1MiB"));
     let logs = || logs_in(cluster.path());
@@ -34,12 +35,12 @@ fn a_denied_process_and_a_failing_reconciler_fail_the_test_of_a_cluster() {
     let is_sandboxed = logs()["jobmaster-1.log"].contains("jobs run in a sandbox");
     assert!(is_sandboxed || testkit::sandbox::is_unavailable());
 
-    // A node may not write tokens.
+    // First fault: a node's request is denied, because nodes may not write tokens.
     let file = |name| cluster.files_of("jobmaster-1").join(name).display().to_string();
     let put =
         cluster.ctl().run(&["--cert", &file("tls.crt"), "--key", &file("tls.key"), "put", "/token/t", "v"]);
     assert!(!put.status.success());
-    // A schedule cannot start its runs in a full store.
+    // Second fault: a reconciler fails, because a schedule cannot start its runs in a full store.
     let (input, jar) = (cluster.path().join("input"), testkit::binaries::root().join("examples/hello.jar"));
     std::fs::write(&input, format!("name: tick\ncron: '@every 1s'\nrun: {{jar: {jar:?}}}\n")).unwrap();
     cluster.ctl().ok(&["schedule", "apply", "-f", input.to_str().unwrap()]);
@@ -53,30 +54,37 @@ fn a_denied_process_and_a_failing_reconciler_fail_the_test_of_a_cluster() {
         if injected.iter().all(|text| found.contains(text)) { Ok(()) } else { Err(found) }
     });
 
+    // Declare only the second fault. Dropping the cluster must then report the first.
     cluster.faults().injects(injected[1]);
     let directory = cluster.path().to_owned();
     let panic = catch_unwind(AssertUnwindSafe(|| drop(cluster))).expect_err("the denial was not declared");
     let message = panic.downcast_ref::<String>().unwrap();
     assert!(message.contains(injected[0]) && !message.contains(injected[1]), "{message}");
-    // Packages are read-only.
+    // Package files are read-only, so make them writable before the cleanup.
     assert!(Command::new("chmod").args(["-R", "u+w"]).arg(&directory).status().unwrap().success());
     std::fs::remove_dir_all(directory).expect("a failed test keeps its directory");
 }
 
 #[test]
-fn only_an_injected_outage_excuses_a_reconciler_that_keeps_finding_no_store() {
-    let round = |error: &str| {
+fn repeated_store_unavailable_errors_are_faults_unless_an_outage_was_declared() {
+    let failed_round = |error: &str| {
         format!("WARN reconciler round failed; retrying reconciler=\"runs\" error=\"{error}\"\n")
     };
     let passes = |faults: &OwnFaults, log: String| faults.check(&[("d1".to_owned(), log)].into()).is_ok();
-    let (faults, stalled) = (OwnFaults::default(), round("the metastore is unavailable (no leader)"));
-    assert!(passes(&faults, stalled.repeat(2)) && !passes(&faults, stalled.repeat(3)));
-    assert!(passes(&faults, stalled.repeat(3) + "ready dispatcher\n"));
+    let (faults, unavailable) =
+        (OwnFaults::default(), failed_round("the metastore is unavailable (no leader)"));
+    assert!(passes(&faults, unavailable.repeat(2)) && !passes(&faults, unavailable.repeat(3)));
+    assert!(passes(&faults, unavailable.repeat(3) + "ready dispatcher\n"));
     faults.injects_outage();
-    assert!(passes(&faults, stalled.repeat(3)) && !passes(&faults, round("etcdserver: permission denied")));
+    assert!(
+        passes(&faults, unavailable.repeat(3))
+            && !passes(&faults, failed_round("etcdserver: permission denied"))
+    );
 
+    // A denied request is a fault, unless the client has a user's role, such as viewer.
     let denial = |role: &str| format!(r#"{{"message":"request denied","user":"u","role":"{role}"}}"#);
     assert!(passes(&faults, denial("viewer")));
     assert!(["replica", "dispatcher", "node", "flink", ""].iter().all(|role| !passes(&faults, denial(role))));
+    // A node without a sandbox is a fault too.
     assert!(!passes(&faults, "WARN jobs are not fully isolated: job.sandbox.mode is off".to_owned()));
 }

@@ -7,7 +7,7 @@ use testkit::{Cluster, ClusterOptions, eventually};
 #[test]
 fn a_degraded_cluster_and_one_without_a_quorum_get_different_verdicts() {
     let cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
-    let says = |command: &str, code: i32, verdict: &str| {
+    let await_verdict = |command: &str, code: i32, verdict: &str| {
         let args: Vec<&str> = ["--command-timeout", "2s"].into_iter().chain(command.split(' ')).collect();
         // An election may be in progress at first.
         eventually(Duration::from_secs(15), verdict, || {
@@ -17,10 +17,10 @@ fn a_degraded_cluster_and_one_without_a_quorum_get_different_verdicts() {
         });
     };
     cluster.kill("replica-3");
-    says("endpoint health", 3, "degraded: 2 of 3");
-    says("cluster status", 0, "verdict: degraded\nreason: 2 of 3");
-    says("cluster status --check", 6, " is down: cannot reach ");
+    await_verdict("endpoint health", 3, "degraded: 2 of 3");
+    await_verdict("cluster status", 0, "verdict: degraded\nreason: 2 of 3");
+    await_verdict("cluster status --check", 6, " is down: cannot reach ");
     cluster.kill("replica-2");
-    says("endpoint health --cluster", 3, "no quorum: 1 of 3");
-    says("cluster status", 3, "verdict: no quorum\nreason: 1 of 3");
+    await_verdict("endpoint health --cluster", 3, "no quorum: 1 of 3");
+    await_verdict("cluster status", 3, "verdict: no quorum\nreason: 1 of 3");
 }

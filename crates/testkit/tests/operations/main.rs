@@ -1,4 +1,4 @@
-//! Tests the deployment scripts and the operator recipes against real processes.
+//! Tests the deployment scripts and the manual's procedures against real processes.
 
 mod coordinator;
 mod harness;

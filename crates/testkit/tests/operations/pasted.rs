@@ -1,10 +1,11 @@
 //! Runs the `sh` blocks of the README and the first guides in one shell, as a user pastes them.
 //!
-//! Two things differ from a user's shell: `target/debug` links to the binaries under test, as if the demo had built them, and
-//! servers get free addresses. Each line of a `text` block must appear in the output; `...` matches anything.
-//! The subject is the loopback default, so nothing is secured.
+//! Two things differ from a user's shell: `target/debug` links to the binaries under test, as if the demo had built them,
+//! and servers get free addresses. Each line of a `text` block must appear in the output; `...` matches anything.
+//! The pages describe the default setup on loopback, so the clusters are not secured.
 //!
-//! The user also has another cluster, in the default context and in variables. No command may connect to it.
+//! The simulated user also has another cluster, which the default context and environment variables name. No command may
+//! connect to it.
 
 use std::fs;
 use std::ops::Range;
@@ -17,6 +18,7 @@ use testkit::loopback::PortBlock;
 /// The ports of the README's cluster.
 const README_PORTS: Range<u16> = 12_000..12_012;
 
+/// Shell code that runs before the pasted blocks. It replaces `cargo`, and stops all servers on exit.
 const PRELUDE: &str = r#"
 set -e
 exec 2>&1
@@ -38,13 +40,15 @@ clean_up() {
 trap clean_up EXIT
 "#;
 
+/// Returns the contents of the page's fenced code blocks in `language`.
 fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
     page.split("\n```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
 }
 
-/// `files` are pages that continue each other.
-fn paste(files: &[&str], needs: &[&str]) -> Option<String> {
-    if needs.iter().copied().any(testkit::lacks_program) {
+/// Runs the `sh` blocks of `files` in order in one shell, checks the output against the `text` blocks, and returns the
+/// output. Returns `None` if the test is skipped because a program in `required_programs` is missing.
+fn paste(files: &[&str], required_programs: &[&str]) -> Option<String> {
+    if required_programs.iter().copied().any(testkit::lacks_program) {
         return None;
     }
     let file = files.join(", ");
@@ -54,16 +58,20 @@ fn paste(files: &[&str], needs: &[&str]) -> Option<String> {
     for (documented, free) in README_PORTS.zip(ports.first..) {
         page = page.replace(&documented.to_string(), &free.to_string());
     }
-    let clone = tempfile::tempdir().unwrap();
+    let checkout = tempfile::tempdir().unwrap();
     for folder in ["deploy", "examples", "conf"] {
-        symlink(binaries::root().join(folder), clone.path().join(folder)).unwrap();
+        symlink(binaries::root().join(folder), checkout.path().join(folder)).unwrap();
     }
+
+    // A listener stands in for the user's other cluster, and detects any connection to it.
     let host = testkit::loopback::own_address();
-    let context = clone.path().join(".config/metastore");
+    let context = checkout.path().join(".config/metastore");
     fs::create_dir_all(&context).unwrap();
     let other_cluster = std::net::TcpListener::bind((host, 0)).unwrap();
     let other = other_cluster.local_addr().unwrap().to_string();
     fs::write(context.join("context.toml"), format!("endpoints = [\"{other}\"]\n")).unwrap();
+
+    // Replace the documented addresses with free ones.
     let [client, peer, rest, node] = <[_; 4]>::try_from(testkit::closed_ports(4)).unwrap();
     let standalone = format!(
         "metastored standalone --set listen.client={client} --set listen.peer={peer} \
@@ -76,18 +84,20 @@ fn paste(files: &[&str], needs: &[&str]) -> Option<String> {
         .replace("127.0.0.1:2379", &client.to_string());
 
     let mut shell = Command::new("timeout");
-    shell.args(["300", "bash", "-c", &format!("{PRELUDE}{script}")]).current_dir(clone.path()).env_clear();
+    shell.args(["300", "bash", "-c", &format!("{PRELUDE}{script}")]).current_dir(checkout.path()).env_clear();
     shell.envs(std::env::vars().filter(|(name, _)| ["PATH", "JAVA_HOME", "TMPDIR"].contains(&name.as_str())));
     shell
         .env("METACTL_ENDPOINTS", &other)
         .env("METACTL_DISPATCHER", &other)
         .env("STANDALONE", client.to_string());
-    let done = shell.env("HOME", clone.path()).env("METASTORE_BIN", binaries::directory()).output().unwrap();
-    let output = String::from_utf8_lossy(&done.stdout).into_owned();
+    let finished =
+        shell.env("HOME", checkout.path()).env("METASTORE_BIN", binaries::directory()).output().unwrap();
+    let output = String::from_utf8_lossy(&finished.stdout).into_owned();
     other_cluster.set_nonblocking(true).unwrap();
     assert!(other_cluster.accept().is_err(), "{file} reaches the user's other cluster:\n{output}");
-    assert!(done.status.success(), "{file} ended with {}:\n{output}", done.status);
+    assert!(finished.status.success(), "{file} ended with {}:\n{output}", finished.status);
 
+    // The documented output must appear in the same order.
     let mut unread = output.as_str();
     for part in blocks(&page, "text").flat_map(str::lines).flat_map(|line| line.split("...")) {
         unread =

@@ -1,6 +1,7 @@
-//! Runs the procedures for a cluster that `cluster install` has not built: its configs are written by hand, and it is not secured.
+//! Runs the procedures for a cluster that `cluster install` has not built: its configs are written by hand, and it is
+//! not secured.
 
-use super::fits::fits;
+use super::output_pattern::output_matches;
 use super::site::{HOSTS, JAR, JAVA_SETTING, Site};
 use super::start_a_job;
 
@@ -11,7 +12,7 @@ pub fn unsecured_cluster() -> Option<Site> {
     for (number, host) in (1..).zip(HOSTS) {
         start_replica(&site, host, &format!("replica-{number}"), members);
     }
-    site.soon("metactl endpoint health --cluster");
+    site.retry_until_ok("metactl endpoint health --cluster");
     start_node(&site, "10.0.0.1", "dispatcher", "dispatcher-1");
     Some(site)
 }
@@ -44,51 +45,51 @@ security.insecure = true
     );
     site.write(host, &format!("/etc/metastore/{role}.toml"), &config);
     site.ok_on(host, &format!("systemctl start metastore-{role}"));
-    site.soon(&format!("metactl node list | grep {name}"));
+    site.retry_until_ok(&format!("metactl node list | grep {name}"));
 }
 
 /// Follows the procedure, with the steps that it gives only in prose. The node's work directory is lost too.
 fn restore_by_hand(site: &Site) {
-    let shows = |shown: &str, printed: String| assert!(fits(shown, &printed), "{printed}");
-    shows(
+    let assert_output = |shown: &str, printed: String| assert!(output_matches(shown, &printed), "{printed}");
+    assert_output(
         "/var/backups/metastore/backup-... saved: revision ..., ... keys, 1 packages, ...",
         site.ok_on("10.0.0.1", "metactl backup save /var/backups/metastore"),
     );
     site.ok_on("10.0.0.1", "systemctl stop metastore-dispatcher");
     site.ok_on("10.0.0.1", "mv /var/lib/metastore/dispatcher-1 /var/lib/metastore/dispatcher.old");
     site.follow("operate/restore.md#restore-by-hand");
-    shows(
+    assert_output(
         "warning: a node of the old cluster that was not stopped keeps its jobs running, ...
         ...
         metactl: 1 runs and jobs were unfinished at the snapshot's revision ...",
         site.ok("! metactl cluster unfreeze"),
     );
-    shows("...\nthe cluster is unfrozen: ...", site.ok("metactl cluster unfreeze --resume"));
+    assert_output("...\nthe cluster is unfrozen: ...", site.ok("metactl cluster unfreeze --resume"));
     site.ok_on("10.0.0.1", "systemctl start metastore-dispatcher");
-    shows(
+    assert_output(
         "PACKAGE STATUS ...\n... READY ...",
-        site.soon("list=$(metactl icp list --all); grep -q ' READY ' <<< $list; echo \"$list\""),
+        site.retry_until_ok("list=$(metactl icp list --all); grep -q ' READY ' <<< $list; echo \"$list\""),
     );
 }
 
 /// The restored job keeps running when authentication is enabled, and a new one starts.
 #[test]
-fn restore_by_hand_and_store_authentication() {
+fn jobs_run_after_a_manual_restore_and_with_store_authentication() {
     let Some(site) = unsecured_cluster() else { return };
     start_a_job(&site);
     restore_by_hand(&site);
-    site.soon("metactl job list | grep RUNNING");
+    site.retry_until_ok("metactl job list | grep RUNNING");
     let owners = "cd /var/lib/metastore; stat -c %U replica-1 replica-1/*/ dispatcher-1 dispatcher-1/work/{,lock,icp/*/*/*}";
     assert!(
         site.ok_on("10.0.0.1", owners).lines().all(|user| user == "metastore"),
-        "root has restored for itself"
+        "the restore left files that the service user does not own"
     );
 
     // A process has no token while authentication is disabled, and logs in after its first denial.
     site.faults().injects("user name is empty");
     site.follow("operate/archive.md#store-authentication-without-tls");
     let root = "export METACTL_USER='root:correct horse';";
-    site.soon(&format!("{root} metactl job list | grep RUNNING"));
+    site.retry_until_ok(&format!("{root} metactl job list | grep RUNNING"));
     site.ok(&format!("{root} metactl run submit --trigger-id after {JAR}"));
-    site.soon(&format!("{root} metactl job list | grep -c RUNNING | grep 2"));
+    site.retry_until_ok(&format!("{root} metactl job list | grep -c RUNNING | grep 2"));
 }

@@ -1,16 +1,18 @@
-//! Loses most or all hosts, and follows the manual and what the commands print.
+//! Tests recovery from the loss of most or all hosts, by following the manual and the advice that the commands print.
 
 use super::site::{CLUSTER_DIRECTORY, HOSTS, JAR, Site};
 use super::start_a_job;
 
+/// Edits a node's config on its host. The tests check that a recovery preserves the edit.
 const ADD_LABEL: &str = r#"printf '# ours\nnode.labels = ["rack=b"]\n' >> /etc/metastore/jobmaster.toml"#;
 
+/// Returns the line of `doctor --production` for one item.
 fn checklist_item(site: &Site, item: &str) -> String {
     site.ok(&format!("{{ metactl doctor --production || true; }} | grep -E '^[a-zA-Z]+ +{item}'"))
 }
 
 #[test]
-fn lost_majority() {
+fn a_cluster_recovers_from_quorum_loss_with_its_data_configs_and_jobs() {
     let Some(site) = Site::install() else { return };
     start_a_job(&site);
     site.ok_on("10.0.0.2", ADD_LABEL);
@@ -18,7 +20,7 @@ fn lost_majority() {
     site.ok("metactl cluster push; metactl put k v");
     assert!(checklist_item(&site, "configs").starts_with("ok"));
     site.ok("metactl user add root --no-password; metactl user grant-role root root; metactl auth enable");
-    // What is acknowledged is on a majority, perhaps without replica-1.
+    // An acknowledged write is on a majority, which may not include replica-1. This read waits until replica-1 has it.
     site.ok("metactl --endpoints 10.0.0.1:2379 get k");
     assert!(site.ok("! metactl cluster recover --force").contains("has a quorum"));
     // End the quorum first. Otherwise the job could fail over from the wiped host, and would resume as attempt 3.
@@ -26,7 +28,7 @@ fn lost_majority() {
         site.ok_on(host, "systemctl stop metastore-replica");
     }
     site.replace_with_empty("10.0.0.2");
-    // A replica that has started without its data has files, but no state.
+    // replica-3 restarts with an empty data directory, so it has files but no Raft state.
     site.ok_on("10.0.0.3", "rm -r /var/lib/metastore/replica-3/*");
     site.ok_on("10.0.0.3", "systemctl start --no-block metastore-replica");
     assert!(site.ok("! metactl cluster recover").contains("pass --force"));
@@ -35,12 +37,12 @@ fn lost_majority() {
     for endpoint in ["10.0.0.2:2379", "10.0.0.3:2379"] {
         assert_eq!(site.ok(&format!("metactl --endpoints {endpoint} get k --print-value-only")), "v");
     }
-    site.soon("metactl node list | grep 'jobmaster-2.*rack=b'");
-    site.soon("metactl run status nightly | grep 'attempt: 2'");
+    site.retry_until_ok("metactl node list | grep 'jobmaster-2.*rack=b'");
+    site.retry_until_ok("metactl run status nightly | grep 'attempt: 2'");
     site.ok_on("10.0.0.1", "test -s /var/lib/metastore/replica-1.replaced-*/data/identity");
 }
 
-/// Two hosts lose their power, are replaced, and boot again with all their units.
+/// Two hosts lose power and are replaced. Then they boot again, and systemd starts their old processes.
 #[test]
 fn replaced_hosts_that_return_serve_nothing() {
     let Some(site) = Site::install() else { return };
@@ -52,7 +54,7 @@ fn replaced_hosts_that_return_serve_nothing() {
     site.ok(&format!("cp -r {CLUSTER_DIRECTORY}/users/admin old"));
     let old_hosts = ["10.0.0.2", "10.0.0.3"];
     for (old, new) in old_hosts.into_iter().zip(["10.0.0.4", "10.0.0.5"]) {
-        site.cut(old);
+        site.cut_power(old);
         site.ok_on(new, "true");
     }
     site.ok("sudo ip neigh flush all");
@@ -60,16 +62,21 @@ fn replaced_hosts_that_return_serve_nothing() {
     assert!(printed.contains("replica-1 on 10.0.0.1 has revision"), "{printed}");
     site.ok("metactl cluster unfreeze --resume");
 
+    // The first command on an old host boots it. The cluster must report the host, and its replica must learn that it
+    // was replaced.
     site.faults().injects("certificate is revoked");
     let starts = |host| site.ok_on(host, "find /var/lib/metastore/jobmaster-*/work -name 'stdout*' | sort");
     let before = old_hosts.map(starts);
     for host in old_hosts {
-        site.soon(&format!("metactl cluster status | grep 'reason: the replaced replica-. on {host}'"));
-        site.soon(&format!(
+        site.retry_until_ok(&format!(
+            "metactl cluster status | grep 'reason: the replaced replica-. on {host}'"
+        ));
+        site.retry_until_ok(&format!(
             "ssh {host} sudo journalctl -u metastore-replica | grep 'was replaced in a recovery'"
         ));
     }
-    // The hosts remember it without the survivor.
+    // The two old replicas would be a quorum of the old cluster. They must not serve even while the surviving replica is
+    // down.
     site.ok_on("10.0.0.1", "systemctl stop metastore-replica");
     let old_client = "metactl --context '' --cacert old/ca.crt --cert old/tls.crt --key old/tls.key";
     site.ok(&format!(
@@ -79,10 +86,11 @@ fn replaced_hosts_that_return_serve_nothing() {
         site.ok_on(host, "! journalctl -b -u metastore-replica | grep 'replica started' && ! pgrep -x sleep");
         assert_eq!(starts(host), before, "{host} has started a job");
     }
-    site.soon("metactl job list | grep RUNNING");
+    site.retry_until_ok("metactl job list | grep RUNNING");
 }
 
-/// Each command that a restore or its list of rights can name for the time of the freeze, with arguments.
+/// The commands that `cluster restore` or `cluster unfreeze --dry-run` may suggest while the cluster is frozen, each
+/// with the arguments that this test passes.
 const WHILE_FROZEN: [(&str, &str); 13] = [
     ("cluster restart", "replica-2 dispatcher-1 jobmaster-2"),
     ("cluster cert renew", ""),
@@ -100,9 +108,10 @@ const WHILE_FROZEN: [(&str, &str); 13] = [
 ];
 
 #[test]
-fn what_a_restore_prints_works_while_the_cluster_is_frozen() {
+fn the_commands_that_a_restore_suggests_work_while_the_cluster_is_frozen() {
     let Some(site) = Site::install() else { return };
     start_a_job(&site);
+    // Grant each kind of access, save a backup, and lose all hosts.
     site.ok("metactl team create payments; metactl token create lee --role submitter; metactl sso link lee");
     site.ok(
         "metactl team add payments lee --role submitter; metactl secret put password --allow lee <<< first",
@@ -120,6 +129,7 @@ fn what_a_restore_prints_works_while_the_cluster_is_frozen() {
         "grep '# ours' /etc/metastore/jobmaster.toml; grep 20000-20999 /etc/metastore/jobmaster.toml",
     );
     assert!(checklist_item(&site, "ports").contains("not checked: the cluster is frozen"));
+    // Every suggested command must be in `WHILE_FROZEN`, and must succeed.
     let rights = site.ok(
         r#"metactl cluster unfreeze --dry-run -o json | grep -o '"withdraw":"[^"]*' | sed 's/.*"/metactl /'"#,
     );
@@ -133,5 +143,5 @@ fn what_a_restore_prints_works_while_the_cluster_is_frozen() {
     // An administrator without the cluster directory finds the dispatchers too.
     site.ok(&format!("METASTORE_SECURE_DIR=/absent metactl --context {CLUSTER_DIRECTORY}/users/admin/context.toml team list"));
     assert!(!site.ok("metactl cluster unfreeze --resume").contains("lee"));
-    site.soon("metactl node list | grep 'jobmaster-2.*rack=b'");
+    site.retry_until_ok("metactl node list | grep 'jobmaster-2.*rack=b'");
 }

@@ -1,4 +1,4 @@
-//! Runs hosts with a real systemd, sshd and sudo, through `raft-tests/hosts/hosts.sh`.
+//! Runs hosts with a real systemd, sshd and sudo, through `system-tests/hosts/hosts.sh`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -8,30 +8,32 @@ use std::sync::Mutex;
 
 use testkit::{Missing, OwnFaults, binaries};
 
-/// The hosts of one test. They end when this is dropped, or when its process dies.
+/// The hosts of one test. They shut down when this value is dropped, or when the test process dies.
 pub struct Hosts {
-    holder: Child,
+    /// The `hosts.sh serve` process. The hosts run until its stdin is closed.
+    supervisor: Child,
     booted: Mutex<BTreeSet<String>>,
     directory: tempfile::TempDir,
-    /// Checks the journals of the hosts at the end.
+    /// The faults that the test has declared. On drop, any other fault in a host's journal fails the test.
     pub faults: OwnFaults,
 }
 
 fn script() -> PathBuf {
-    binaries::root().join("raft-tests/hosts/hosts.sh")
+    binaries::root().join("system-tests/hosts/hosts.sh")
 }
 
 impl Hosts {
-    /// Every host will have each path of this machine at the second path. Returns `None` after a skip.
+    /// Prepares the hosts' environment. Each mount is a pair of a local path and its path on every host. Returns `None`
+    /// if the test is skipped because a prerequisite is missing.
     pub fn start(mounts: &[(&Path, &Path)]) -> Option<Self> {
-        let lacking = Command::new(script()).arg("lacking").output().unwrap().stdout;
-        match String::from_utf8_lossy(&lacking).trim() {
+        let missing = Command::new(script()).arg("lacking").output().unwrap().stdout;
+        match String::from_utf8_lossy(&missing).trim() {
             "" if testkit::lacks_namespaces(&["unshare", "--mount", "--net", "--pid", "--fork"]) => {
                 return None;
             }
             "" => {}
-            lacking => {
-                testkit::skip(if lacking == "root" { Missing::Root } else { Missing::Program(lacking) });
+            missing => {
+                testkit::skip(if missing == "root" { Missing::Root } else { Missing::Program(missing) });
                 return None;
             }
         }
@@ -39,15 +41,15 @@ impl Hosts {
         let mut serve = Command::new(script());
         serve.arg("serve").arg(directory.path());
         serve.args(mounts.iter().map(|(from, to)| format!("{}:{}", from.display(), to.display())));
-        let mut holder = serve.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut supervisor = serve.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
-        BufReader::new(holder.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let hosts = Self { holder, booted: Mutex::default(), directory, faults: OwnFaults::default() };
+        BufReader::new(supervisor.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let hosts = Self { supervisor, booted: Mutex::default(), directory, faults: OwnFaults::default() };
         assert_eq!(line, "ready\n", "hosts.sh has not started");
         Some(hosts)
     }
 
-    /// Boots a host unless it runs, and then runs `set_up` there as root.
+    /// Boots a host and runs `set_up` there as root. Does nothing if the host is already running.
     pub fn boot(&self, name: &str, address: &str, set_up: &str) {
         let mut booted = self.booted.lock().unwrap();
         if booted.insert(name.to_owned()) {
@@ -59,7 +61,7 @@ impl Hosts {
     }
 
     /// Cuts a host's power.
-    pub fn cut(&self, name: &str) {
+    pub fn cut_power(&self, name: &str) {
         assert!(self.run(&["cut", name]).status.success());
         self.booted.lock().unwrap().remove(name);
     }
@@ -70,7 +72,7 @@ impl Hosts {
         self.booted.lock().unwrap().remove(name);
     }
 
-    /// Runs a verb of `hosts.sh`.
+    /// Runs a subcommand of `hosts.sh`.
     pub fn run(&self, words: &[&str]) -> Output {
         let mut command = Command::new(script());
         command
@@ -95,8 +97,8 @@ impl Drop for Hosts {
             let lines: Vec<_> = journal.lines().collect();
             eprintln!("--- the journal of {name}\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));
         }
-        drop(self.holder.stdin.take());
-        let _ = self.holder.wait();
+        drop(self.supervisor.stdin.take());
+        let _ = self.supervisor.wait();
         self.faults.assert_none(&journals);
     }
 }

@@ -1,11 +1,11 @@
 //! Runs the manual's procedures under real systemd, as an operator would. Each test causes a problem, follows a section of a
-//! page, and checks the result. `page` has the conventions for writing a procedure, and `site` has the machines.
+//! page, and checks the result. `page` has the conventions for writing a procedure, and `site` runs the machines.
 
 mod archive;
 mod disasters;
-mod fits;
 mod hosts;
 mod installation;
+mod output_pattern;
 mod page;
 mod site;
 mod tls;
@@ -17,7 +17,7 @@ use site::{CLUSTER_DIRECTORY, HOSTS, JAR, Site};
 
 /// The second host has a small disk, which an unrelated file fills.
 #[test]
-fn full_disk() {
+fn a_replica_with_a_full_disk_serves_reads_and_deletes_and_recovers() {
     let Some(site) = Site::install() else { return };
     site.ok_on("10.0.0.2", SMALL_DISK);
     site.ok("for i in $(seq 10 19); do metactl put old/$i v; done; metactl put new v; metactl put gone v");
@@ -27,8 +27,8 @@ fn full_disk() {
     );
     site.ok_on("10.0.0.2", "systemctl start metastore-replica");
     site.ok("metactl endpoint health --cluster --wait 1m");
-    site.soon("! metactl put new w");
-    // Without replica-1, every write needs the full disk.
+    site.retry_until_ok("! metactl put new w");
+    // With replica-1 stopped, every commit needs the replica whose disk is full.
     site.ok_on("10.0.0.1", "systemctl stop metastore-replica");
     let through_full = "metactl --endpoints 10.0.0.2:2379";
     assert_eq!(site.ok(&format!("{through_full} get new --print-value-only")), "v");
@@ -39,6 +39,7 @@ fn full_disk() {
     site.follow("operate/disks.md#recover-from-a-full-disk");
 }
 
+/// Moves the second host's data to a file system of 256 MiB.
 const SMALL_DISK: &str = "
     systemctl stop metastore-{jobmaster,dispatcher,replica}
     mv /var/lib/metastore/*-2 /var/backups
@@ -46,9 +47,9 @@ const SMALL_DISK: &str = "
     mv /var/backups/*-2 /var/lib/metastore
     systemctl start metastore-{replica,dispatcher,jobmaster}";
 
-/// A job from before store authentication keeps running, and a new one starts.
+/// A job that started before store authentication was enabled keeps running, and a new job starts.
 #[test]
-fn users_and_roles() {
+fn users_are_added_and_revoked_and_store_authentication_is_enabled() {
     let Some(mut site) = Site::install() else { return };
     start_a_job(&site);
     site.follow("operate/secure-cluster.md#users");
@@ -60,18 +61,18 @@ fn users_and_roles() {
 
     installation::connect_an_application(&mut site);
     site.follow("operate/secure-cluster.md#enable-store-authentication");
-    site.soon("metactl job list | grep RUNNING");
+    site.retry_until_ok("metactl job list | grep RUNNING");
     site.ok(&format!("metactl run submit --trigger-id after {JAR}"));
-    site.soon("metactl job list | grep -c RUNNING | grep 2");
+    site.retry_until_ok("metactl job list | grep -c RUNNING | grep 2");
 }
 
 /// A replica stands in for etcd: it has the same API, and needs no download. `cargo xtask conformance` compares the two.
 #[test]
-fn moving_from_etcd_and_back() {
+fn data_moves_from_etcd_by_mirror_or_snapshot_and_back() {
     let Some(site) = Site::install() else { return };
     archive::start_replica(&site, "10.0.0.4", "old", "");
     let old = "metactl --endpoints 10.0.0.4:2379";
-    site.soon(&format!("{old} endpoint health"));
+    site.retry_until_ok(&format!("{old} endpoint health"));
     site.ok(&format!("for i in $(seq 10 29); do {old} put app/$i v$i; done"));
 
     start_a_job(&site);
@@ -90,7 +91,8 @@ fn moving_from_etcd_and_back() {
     assert_eq!(site.ok("od -An -tx1 -j16 -N4 metastore.db").trim(), "ed da 0c ed", "not a bbolt file");
 }
 
-/// `FLINK_REST` is where a Flink cluster serves, `FLINK_HOME` an installation of its version, `FLINK_JAR` a job without an end.
+/// Runs the procedure for a Flink session cluster. `FLINK_REST` is the address of a running Flink cluster, `FLINK_HOME`
+/// is an installation of the same version, and `FLINK_JAR` is a job that never ends.
 #[test]
 fn flink() {
     let [Ok(rest), Ok(home), Ok(jar)] = ["FLINK_REST", "FLINK_HOME", "FLINK_JAR"].map(std::env::var) else {
@@ -100,18 +102,20 @@ fn flink() {
     let mounts = [(Path::new(&home), Path::new("/opt/flink")), (shared.path(), shared.path())];
     let Some(mut site) = Site::install_with(&mounts) else { return };
     std::fs::copy(jar, shared.path().join("prices.jar")).unwrap();
-    // Flink is outside the machines' network, so a Unix socket leads to it.
+    // Flink is outside the machines' network, so its REST port is forwarded through a Unix socket.
     let (socket, proxy) =
         (shared.path().join("flink.sock").display().to_string(), "/lib/systemd/systemd-socket-proxyd");
-    let _outside =
-        Running(Command::new("systemd-socket-activate").args(["-l", &socket, proxy, &rest]).spawn().unwrap());
+    let _outer_proxy = KillOnDrop(
+        Command::new("systemd-socket-activate").args(["-l", &socket, proxy, &rest]).spawn().unwrap(),
+    );
     site.ok_on(
         "10.0.0.1",
         &format!("systemd-run systemd-socket-activate -l 10.0.0.1:18081 {proxy} {socket}"),
     );
-    site.is_at("flink-1:8081", "10.0.0.1:18081");
-    site.is_at("/var/backups/savepoints", &shared.path().join("savepoints").display().to_string());
+    site.substitute("flink-1:8081", "10.0.0.1:18081");
+    site.substitute("/var/backups/savepoints", &shared.path().join("savepoints").display().to_string());
     site.ok(&format!("sudo install -o admin {}/prices.jar .", shared.path().display()));
+    // Configure the session cluster on every host, as the manual says.
     let setting = page::block(&page::section("jobs/flink.md#connect-the-session-cluster"), "toml");
     for host in HOSTS {
         site.ok_on(host, &format!("echo '{setting}' | tee -a /etc/metastore/{{dispatcher,jobmaster}}.toml"));
@@ -120,62 +124,65 @@ fn flink() {
     site.ok("metactl cluster restart");
     site.follow("jobs/flink.md#run-and-upgrade-a-job");
     site.ok(&format!("cp -r {CLUSTER_DIRECTORY}/users/admin .; {WRITE_KEY_STORES}"));
-    site.soon(&format!("{FLINK_LIST} | grep '(RUNNING)'"));
+    site.retry_until_ok(&format!("{FLINK_LIST} | grep '(RUNNING)'"));
     site.ok("metactl deployment delete prices --force");
-    site.soon("metactl job list | grep CANCELED");
+    site.retry_until_ok("metactl job list | grep CANCELED");
 }
 
+/// Converts the administrator's certificate to the key stores that Flink's client needs.
 const WRITE_KEY_STORES: &str = "
     keytool -importcert -noprompt -alias metastore -file admin/ca.crt -keystore trust.p12 -storepass changeit
     openssl pkcs12 -export -in admin/tls.crt -inkey admin/tls.key -out admin.p12 -passout pass:changeit";
-/// Uses a dispatcher as if it were the JobManager. Every version of Flink can send a certificate.
+/// Runs `flink list` against a dispatcher instead of a JobManager. It authenticates with a client certificate, which
+/// every version of Flink can send.
 const FLINK_LIST: &str = "/opt/flink/bin/flink list -Drest.address=10.0.0.1 -Drest.port=8081 \
     -Dsecurity.ssl.rest.enabled=true -Dsecurity.ssl.rest.authentication-enabled=true \
     -Dsecurity.ssl.rest.truststore=trust.p12 -Dsecurity.ssl.rest.truststore-password=changeit \
     -Dsecurity.ssl.rest.keystore=admin.p12 -Dsecurity.ssl.rest.keystore-password=changeit \
     -Dsecurity.ssl.rest.key-password=changeit";
 
-/// A child process that ends with its test.
-struct Running(std::process::Child);
+/// A child process that is killed when it is dropped.
+struct KillOnDrop(std::process::Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = (self.0.kill(), self.0.wait());
     }
 }
 
 #[test]
-fn schedules() {
+fn a_schedule_is_created_and_backfilled() {
     let Some(site) = Site::install() else { return };
     site.ok(&format!("cp {JAR} report.jar"));
     site.follow("jobs/schedules.md#create-a-schedule");
     site.follow("jobs/schedules.md#run-past-due-times");
     // The triggered job never ends, and the backfill waits for it.
     site.ok("metactl run cancel $(metactl run list | grep -o '^nightly-[^ ]*-m1')");
-    site.soon("metactl schedule describe nightly | grep nightly-20260101T013000Z");
+    site.retry_until_ok("metactl schedule describe nightly | grep nightly-20260101T013000Z");
 }
 
 /// Submits a job that never ends, and waits until its run has recorded the start.
 fn start_a_job(site: &Site) {
     site.ok(&format!("metactl run submit --trigger-id nightly {JAR}"));
-    site.soon("metactl job list | grep RUNNING");
-    site.soon("metactl run list | grep STARTED");
+    site.retry_until_ok("metactl job list | grep RUNNING");
+    site.retry_until_ok("metactl run list | grep STARTED");
 }
 
 /// The first restore resumes the unfinished job, and the second fails it.
 #[test]
-fn backup_and_restore() {
+fn a_restore_resumes_or_fails_an_unfinished_job() {
     let Some(site) = Site::install() else { return };
     start_a_job(&site);
     site.follow("operate/backup.md#save-backups");
     site.ok("metactl put later v");
     site.follow("operate/restore.md#restore-a-backup");
     assert_eq!(site.ok("metactl get later --count-only"), "0");
-    site.soon("metactl run status nightly | grep 'attempt: 2'");
-    site.soon("metactl job list | grep RUNNING");
+    site.retry_until_ok("metactl run status nightly | grep 'attempt: 2'");
+    site.retry_until_ok("metactl job list | grep RUNNING");
 
-    site.follow_second_way("operate/restore.md#restore-a-backup");
-    site.soon("metactl job list | grep FAILED");
+    site.follow_alternative("operate/restore.md#restore-a-backup");
+    site.retry_until_ok("metactl job list | grep FAILED");
+    // The failed job's record has a lease of 30 days, which the procedure sets with `--job-retention`.
     let lease = site.ok(r#"metactl get /job/ --prefix -o json | grep -o '"lease":[0-9]*' | cut -d : -f 2"#);
     let lease = site.ok(&format!("metactl lease timetolive $(printf %x {lease})"));
     assert!(lease.contains("2592000"), "--job-retention was ignored: {lease}");

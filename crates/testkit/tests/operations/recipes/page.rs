@@ -1,6 +1,6 @@
 //! Reads a procedure of the manual as steps. A procedure is the text between two headings, with these conventions:
 //!
-//! - Each `$` command of a `console` block is a step. The lines after it are its whole output, in which `...` matches anything.
+//! - Each `$` command of a `console` block is a step. The lines after it are its whole output; `...` matches anything.
 //! - Each `sh` block is one step. Its output is checked only if a `text` block follows, after "You see:" or "Soon you see:".
 //! - An indented block is not run.
 //! - If the paragraph before a block ends with "on 10.0.0.1 and 10.0.0.2:" or "on all three hosts:", its steps run on those
@@ -14,26 +14,26 @@ use std::path::PathBuf;
 
 use super::site::HOSTS;
 
-/// Commands that are given together.
+/// Commands that run together in one shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// The machines, if it matters.
-    pub on: Vec<String>,
-    /// The commands.
+    /// The hosts to run on. If empty, the step runs on the administration machine.
+    pub hosts: Vec<String>,
+    /// The shell script.
     pub commands: String,
-    /// What they print, if the page shows it.
-    pub shows: Option<Shown>,
-    /// It can be done in the place of the step before.
-    pub instead: bool,
+    /// The expected output, if the page shows it.
+    pub expected: Option<ExpectedOutput>,
+    /// Whether this step is an alternative to the previous one.
+    pub is_alternative: bool,
 }
 
-/// What a page shows.
+/// The output that a page shows for a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shown {
-    /// The text.
+pub struct ExpectedOutput {
+    /// The pattern that the output must match.
     pub text: String,
-    /// Not at once.
-    pub soon: bool,
+    /// Whether the step is repeated until its output matches.
+    pub is_eventual: bool,
 }
 
 /// The folders of the manual that have procedures.
@@ -80,8 +80,8 @@ pub fn procedures() -> Vec<String> {
     });
     let is_marked = |link: &str, block: &Block| match block.kind.as_str() {
         "console" if FULLY_TESTED.iter().any(|page| link.starts_with(page)) => true,
-        "sh" | "console" => !machines(&block.lead).is_empty(),
-        _ => [SEE, SEE_SOON].contains(&block.lead.as_str()),
+        "sh" | "console" => !machines(&block.intro).is_empty(),
+        _ => [SEE, SEE_SOON].contains(&block.intro.as_str()),
     };
     let sections = pages.flat_map(|page| sections(&page));
     sections
@@ -90,34 +90,42 @@ pub fn procedures() -> Vec<String> {
         .collect()
 }
 
-/// The first block of a kind.
+/// Returns the text of the first fenced block whose language is `kind`.
 pub fn block(page: &str, kind: &str) -> String {
     let found = blocks(page).into_iter().find(|block| block.kind == kind);
     found.unwrap_or_else(|| panic!("no block of {kind}")).text
 }
 
-/// The steps of a section.
+/// Parses the steps of a section.
 pub fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    for Block { lead, kind, text } in blocks(page) {
-        let step =
-            |commands, shows| Step { on: machines(&lead), commands, shows, instead: lead.starts_with("Or ") };
+    for Block { intro, kind, text } in blocks(page) {
+        let step = |commands, expected| Step {
+            hosts: machines(&intro),
+            commands,
+            expected,
+            is_alternative: intro.starts_with("Or "),
+        };
         match kind.as_str() {
             "sh" => steps.push(step(text, None)),
             "console" => {
-                let soon = lead.contains("Wait until ");
+                let is_eventual = intro.contains("Wait until ");
                 for (command, text) in commands_with_output(&text) {
-                    steps.push(step(command, Some(Shown { text, soon })));
+                    steps.push(step(command, Some(ExpectedOutput { text, is_eventual })));
                 }
             }
             "text" => {
-                let soon = lead == SEE_SOON;
-                assert!(soon || lead == SEE, "what is shown after {lead:?}?");
-                let step = steps.last_mut().filter(|step| step.shows.is_none());
-                step.expect("commands come before what they print").shows = Some(Shown { text, soon });
+                let is_eventual = intro == SEE_SOON;
+                assert!(
+                    is_eventual || intro == SEE,
+                    "a text block follows {intro:?}, but must follow {SEE:?} or {SEE_SOON:?}"
+                );
+                let step = steps.last_mut().filter(|step| step.expected.is_none());
+                step.expect("a text block must follow an sh block").expected =
+                    Some(ExpectedOutput { text, is_eventual });
             }
             other => {
-                panic!("a block of {other:?} is neither commands (sh, console) nor what they print (text)")
+                panic!("a block of {other:?} is neither commands (sh, console) nor output (text)")
             }
         }
     }
@@ -131,36 +139,36 @@ fn commands_with_output(block: &str) -> Vec<(String, String)> {
     parts.map(|(command, output)| (command.to_owned(), output.to_owned())).collect()
 }
 
-/// Text between fences, and the paragraph before it.
+/// A fenced code block. `intro` is the paragraph before it, and `kind` is its language.
 struct Block {
-    lead: String,
+    intro: String,
     kind: String,
     text: String,
 }
 
 fn blocks(page: &str) -> Vec<Block> {
-    let (mut blocks, mut lead) = (Vec::new(), String::new());
+    let (mut blocks, mut intro) = (Vec::new(), String::new());
     let mut lines = page.lines().peekable();
     while let Some(line) = lines.next() {
         if let Some(kind) = line.strip_prefix("```") {
             let text: Vec<_> = lines.by_ref().take_while(|line| *line != "```").collect();
-            let lead = std::mem::take(&mut lead);
-            blocks.push(Block { lead, kind: kind.to_owned(), text: text.join("\n") });
+            let intro = std::mem::take(&mut intro);
+            blocks.push(Block { intro, kind: kind.to_owned(), text: text.join("\n") });
         } else if !line.is_empty() {
-            lead = if lead.is_empty() { line.to_owned() } else { format!("{lead} {line}") };
+            intro = if intro.is_empty() { line.to_owned() } else { format!("{intro} {line}") };
         } else if lines.peek().is_some_and(|next| !next.starts_with("```")) {
-            lead.clear();
+            intro.clear();
         }
     }
     blocks
 }
 
 /// Returns the addresses of the hosts that the end of a paragraph names.
-fn machines(lead: &str) -> Vec<String> {
-    let Some(lead) = lead.strip_suffix(':') else { return Vec::new() };
-    let lead = lead.replace("all three hosts", &HOSTS.join(", "));
+fn machines(intro: &str) -> Vec<String> {
+    let Some(intro) = intro.strip_suffix(':') else { return Vec::new() };
+    let intro = intro.replace("all three hosts", &HOSTS.join(", "));
     let is_machine = |word: &str| word.parse::<Ipv4Addr>().is_ok();
-    let mut words = lead.rsplit([' ', ',']).filter(|word| !["", "and"].contains(word)).peekable();
+    let mut words = intro.rsplit([' ', ',']).filter(|word| !["", "and"].contains(word)).peekable();
     let mut machines: Vec<_> = std::iter::from_fn(|| words.next_if(|word| is_machine(word))).collect();
     machines.reverse();
     match words.next() {
@@ -170,15 +178,15 @@ fn machines(lead: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_page_is_read_as_a_person_reads_it() {
+fn sh_blocks_are_parsed_with_their_hosts_output_and_alternatives() {
     let page = "Words.\n\nMore\nwords, on all three hosts:\n\n```sh\na\nb\n```\n\nYou see:\n\n```text\nc\n```\n\nOr d:\n\n```sh\nd\n```\n";
     let first = Step {
-        on: HOSTS.map(str::to_owned).to_vec(),
+        hosts: HOSTS.map(str::to_owned).to_vec(),
         commands: "a\nb".into(),
-        shows: Some(Shown { text: "c".into(), soon: false }),
-        instead: false,
+        expected: Some(ExpectedOutput { text: "c".into(), is_eventual: false }),
+        is_alternative: false,
     };
-    let second = Step { on: vec![], commands: "d".into(), shows: None, instead: true };
+    let second = Step { hosts: vec![], commands: "d".into(), expected: None, is_alternative: true };
     assert_eq!(steps(page), [first, second]);
 }
 
@@ -186,10 +194,10 @@ fn a_page_is_read_as_a_person_reads_it() {
 fn each_command_of_a_console_block_is_a_step() {
     let page = "Wait until it works, on 10.0.0.2 and 10.0.0.3:\n\n```console\n$ a \\\nb\n$ c\nd\ne\n```\n";
     let step = |commands: &str, text: &str| Step {
-        on: vec!["10.0.0.2".into(), "10.0.0.3".into()],
+        hosts: vec!["10.0.0.2".into(), "10.0.0.3".into()],
         commands: commands.into(),
-        shows: Some(Shown { text: text.into(), soon: true }),
-        instead: false,
+        expected: Some(ExpectedOutput { text: text.into(), is_eventual: true }),
+        is_alternative: false,
     };
     assert_eq!(steps(page), [step("a b", ""), step("c", "d\ne")]);
 }

@@ -1,6 +1,7 @@
 //! Builds the manual's cluster with `metactl cluster init` and `cluster install`, and runs commands on its machines.
 //!
-//! A step that names a host runs there as root. The others run on an administration machine, as a user with sudo.
+//! A *site* is the cluster's three hosts and an administration machine. A step that names a host runs there as root.
+//! The other steps run on the administration machine, as a user with sudo.
 //! The machines mount the binaries at the package's paths, which is faster than building and installing a package.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -10,21 +11,21 @@ use std::time::Duration;
 
 use testkit::{OwnFaults, binaries, eventually};
 
-use super::fits::fits;
 use super::hosts::Hosts;
+use super::output_pattern::output_matches;
 use super::page::{self, Step};
 
-/// Longest wait for what a page says comes soon.
-const SOON: Duration = Duration::from_secs(60);
-/// Longest run of a step's commands, in seconds.
-const STEP_S: &str = "300";
+/// How long a step is repeated until its output matches.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit of one step, in seconds.
+const STEP_TIMEOUT_SECS: &str = "300";
 /// The hosts of the cluster.
 pub const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 /// The administration machine.
 pub const ADMIN: &str = "10.0.0.100";
 /// Where `cluster init` writes the cluster directory.
 pub const CLUSTER_DIRECTORY: &str = "~/.local/share/metastore/cluster";
-/// A program that every machine has.
+/// An example JAR that is mounted on every machine.
 pub const JAR: &str = "/usr/share/metastore/examples/hello.jar";
 /// Starts the line with which a command names the default context's cluster. The manual omits that line.
 const CLUSTER_NOTICE: &str = "using the cluster at ";
@@ -47,20 +48,20 @@ chmod 755 /opt/java"#;
 /// The line of a node's config that selects the stand-in.
 pub const JAVA_SETTING: &str = r#"engine.process.java = "/opt/java""#;
 
-/// The machines.
+/// The cluster's hosts and the administration machine.
 pub struct Site {
     hosts: Hosts,
-    /// Texts of the pages, and what they are here.
+    /// Pairs of a text in the manual and the text that replaces it in this test.
     replacements: Vec<(String, String)>,
-    /// The script that gives a new machine its software.
+    /// The script that installs the software on a new machine.
     set_up: String,
     /// The script that precedes all commands.
     profile: &'static str,
 }
 
-/// What commands did.
-struct Did {
-    well: bool,
+/// The result of a script. `printed` has both stdout and stderr.
+struct ScriptResult {
+    succeeded: bool,
     printed: String,
 }
 
@@ -70,7 +71,7 @@ impl Site {
         Self::install_with(&[])
     }
 
-    /// Like [`Self::install`]. Every machine has each path of `mounts` at the second path.
+    /// Like [`Self::install`], with additional mounts. Each is a pair of a local path and its path on every machine.
     pub fn install_with(mounts: &[(&Path, &Path)]) -> Option<Self> {
         let site = Self::with_package(mounts)?;
         site.ok(&format!("metactl cluster init --hosts {}", HOSTS.join(",")));
@@ -115,94 +116,102 @@ impl Site {
         Some(site)
     }
 
-    /// Where the test declares the faults that it injects.
+    /// Returns the list in which the test declares the faults that it injects.
     pub fn faults(&self) -> &OwnFaults {
         &self.hosts.faults
     }
 
-    /// Where something is that the pages know by another address or path.
-    pub fn is_at(&mut self, documented: &str, here: &str) {
-        self.replacements.push((documented.to_owned(), here.to_owned()));
+    /// Replaces `documented` with `actual` in all later commands, and the reverse in their output.
+    pub fn substitute(&mut self, documented: &str, actual: &str) {
+        self.replacements.push((documented.to_owned(), actual.to_owned()));
     }
 
-    /// Writes a file of a machine.
+    /// Writes a file on a machine.
     pub fn write(&self, machine: &str, path: &str, text: &str) {
         self.ok_on(machine, &format!("cat > {path} <<'END OF FILE'\n{}\nEND OF FILE", text.trim_end()));
     }
 
     /// Runs the procedure in a section of the manual, given as `PAGE#ANCHOR`.
     pub fn follow(&self, link: &str) {
-        self.follow_way(link, false);
+        self.follow_steps(link, false);
     }
 
     /// Runs a procedure, and takes the alternative where it offers one.
-    pub fn follow_second_way(&self, link: &str) {
-        self.follow_way(link, true);
+    pub fn follow_alternative(&self, link: &str) {
+        self.follow_steps(link, true);
     }
 
-    fn follow_way(&self, link: &str, second: bool) {
+    fn follow_steps(&self, link: &str, use_alternative: bool) {
         let mut steps: Vec<Step> = Vec::new();
         for step in page::steps(&page::section(link)) {
-            match (step.instead, second) {
+            match (step.is_alternative, use_alternative) {
                 (false, _) => steps.push(step),
-                (true, true) => *steps.last_mut().expect("it stands for the step before") = step,
+                (true, true) => *steps.last_mut().expect("an alternative follows a step") = step,
                 (true, false) => {}
             }
         }
         assert!(!steps.is_empty(), "{link} has no commands");
         for step in steps {
-            if step.on.is_empty() {
-                self.take(link, ADMIN, &step);
+            if step.hosts.is_empty() {
+                self.run_step(link, ADMIN, &step);
             }
-            step.on.iter().for_each(|machine| self.take(link, machine, &step));
+            step.hosts.iter().for_each(|machine| self.run_step(link, machine, &step));
         }
     }
 
-    fn take(&self, link: &str, on: &str, step: &Step) {
+    /// Runs a step on a machine, and checks its exit status and its output.
+    fn run_step(&self, link: &str, machine: &str, step: &Step) {
         let attempt = || {
-            let did = self.run(on, &step.commands);
-            println!("{on}: {}\n{}", step.commands, did.printed);
-            let (well, wanted) = match &step.shows {
-                // An operator is told of a failure in advance, or something is wrong.
+            let result = self.run(machine, &step.commands);
+            println!("{machine}: {}\n{}", step.commands, result.printed);
+            let (succeeded, wanted) = match &step.expected {
+                // A step may fail only if the page shows the error.
                 Some(shown) => {
                     let may_fail = shown.text.contains("metactl: ");
-                    (fits(&shown.text, &did.printed) && (did.well || may_fail), shown.text.as_str())
+                    (
+                        output_matches(&shown.text, &result.printed) && (result.succeeded || may_fail),
+                        shown.text.as_str(),
+                    )
                 }
-                None => (did.well, "that it succeeds"),
+                None => (result.succeeded, "(any output, and exit code 0)"),
             };
-            if well {
+            if succeeded {
                 Ok(())
             } else {
-                Err(format!("it prints\n{}\nand the page says\n{wanted}", did.printed))
+                Err(format!("the step printed\n{}\nbut the page expects\n{wanted}", result.printed))
             }
         };
-        let within = if step.shows.as_ref().is_some_and(|shown| shown.soon) { SOON } else { Duration::ZERO };
-        eventually(within, &format!("{link}, {on}: {}", step.commands), attempt);
+        let timeout = if step.expected.as_ref().is_some_and(|shown| shown.is_eventual) {
+            RETRY_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        eventually(timeout, &format!("{link}, {machine}: {}", step.commands), attempt);
     }
 
-    /// Commands that must succeed, given anywhere: what they print.
+    /// Runs commands on the administration machine, asserts that they succeed, and returns their output.
     pub fn ok(&self, commands: &str) -> String {
         self.ok_on(ADMIN, commands)
     }
 
-    /// Commands that must succeed on a machine: what they print.
+    /// Runs commands on a machine, asserts that they succeed, and returns their output.
     pub fn ok_on(&self, machine: &str, commands: &str) -> String {
-        let did = self.run(machine, commands);
-        assert!(did.well, "{commands}:\n{}", did.printed);
-        did.printed.trim_end().to_owned()
+        let result = self.run(machine, commands);
+        assert!(result.succeeded, "{commands}:\n{}", result.printed);
+        result.printed.trim_end().to_owned()
     }
 
     /// Whether commands succeed on a machine.
-    pub fn try_on(&self, machine: &str, commands: &str) -> bool {
-        self.run(machine, commands).well
+    pub fn succeeds_on(&self, machine: &str, commands: &str) -> bool {
+        self.run(machine, commands).succeeded
     }
 
-    /// Runs the commands of `write` repeatedly during `work`, and returns how often they succeeded. They may fail only
-    /// with the text `harmless`.
-    pub fn repeated_meanwhile(
+    /// Runs the commands that `write` returns in a loop while `work` runs, and returns how often they succeeded. A
+    /// failure is accepted only if its output contains `tolerated_error`.
+    pub fn repeat_during(
         &self,
         write: impl Fn(usize) -> String + Sync,
-        harmless: &str,
+        tolerated_error: &str,
         work: impl FnOnce(),
     ) -> usize {
         let done = AtomicBool::new(false);
@@ -210,25 +219,25 @@ impl Site {
             let writer = scope.spawn(|| {
                 let mut writes = 0;
                 while !done.load(Ordering::Relaxed) {
-                    let did = self.run(ADMIN, &write(writes));
-                    let again = did.printed.contains(harmless);
-                    assert!(did.well || again, "write {writes}: {}", did.printed);
-                    writes += usize::from(did.well);
+                    let result = self.run(ADMIN, &write(writes));
+                    let is_tolerated = result.printed.contains(tolerated_error);
+                    assert!(result.succeeded || is_tolerated, "write {writes}: {}", result.printed);
+                    writes += usize::from(result.succeeded);
                 }
                 writes
             });
-            let worked = catch_unwind(AssertUnwindSafe(work));
+            let work_result = catch_unwind(AssertUnwindSafe(work));
             done.store(true, Ordering::Relaxed);
             let writes = writer.join();
-            worked.and(writes).unwrap_or_else(|panic| resume_unwind(panic))
+            work_result.and(writes).unwrap_or_else(|panic| resume_unwind(panic))
         })
     }
 
-    /// Waits until commands succeed.
-    pub fn soon(&self, commands: &str) -> String {
-        eventually(SOON, commands, || {
-            let did = self.run(ADMIN, commands);
-            if did.well { Ok(did.printed) } else { Err(did.printed) }
+    /// Repeats commands on the administration machine until they succeed, and returns their output.
+    pub fn retry_until_ok(&self, commands: &str) -> String {
+        eventually(RETRY_TIMEOUT, commands, || {
+            let result = self.run(ADMIN, commands);
+            if result.succeeded { Ok(result.printed) } else { Err(result.printed) }
         })
     }
 
@@ -239,29 +248,41 @@ impl Site {
     }
 
     /// Cuts a host's power. It boots from its disk at the next command.
-    pub fn cut(&self, host: &str) {
-        self.hosts.cut(&host_name(host));
+    pub fn cut_power(&self, host: &str) {
+        self.hosts.cut_power(&host_name(host));
     }
 
     fn boot(&self, machine: &str) {
         self.hosts.boot(&host_name(machine), machine, &self.set_up);
     }
 
-    /// Boots the machine at its first use.
-    fn run(&self, machine: &str, commands: &str) -> Did {
+    /// Runs commands on a machine, after booting it if necessary.
+    fn run(&self, machine: &str, commands: &str) -> ScriptResult {
         self.boot(machine);
-        let commands =
-            self.replacements.iter().fold(commands.to_owned(), |text, (page, here)| text.replace(page, here));
+        let commands = self
+            .replacements
+            .iter()
+            .fold(commands.to_owned(), |text, (page, actual)| text.replace(page, actual));
         let script = format!("exec 2>&1; {}\n{commands}", self.profile);
         let name = host_name(machine);
         let user = if machine == ADMIN { "admin" } else { "root" };
-        let output =
-            self.hosts.run(&[user, &name, "timeout", STEP_S, "bash", "-euo", "pipefail", "-c", &script]);
+        let output = self.hosts.run(&[
+            user,
+            &name,
+            "timeout",
+            STEP_TIMEOUT_SECS,
+            "bash",
+            "-euo",
+            "pipefail",
+            "-c",
+            &script,
+        ]);
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         let printed: String =
             printed.split_inclusive('\n').filter(|line| !line.starts_with(CLUSTER_NOTICE)).collect();
-        let printed = self.replacements.iter().fold(printed, |text, (page, here)| text.replace(here, page));
-        Did { well: output.status.success(), printed }
+        let printed =
+            self.replacements.iter().fold(printed, |text, (page, actual)| text.replace(actual, page));
+        ScriptResult { succeeded: output.status.success(), printed }
     }
 }
 

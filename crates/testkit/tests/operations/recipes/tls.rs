@@ -1,10 +1,10 @@
-//! Runs the recipes that move a cluster to TLS and to a new CA, while a client writes keys and submits runs.
+//! Runs the procedures that move a cluster to TLS and to a new CA, while a client writes keys and submits runs.
 
 use super::archive;
 use super::site::{ADMIN, CLUSTER_DIRECTORY, JAR, Site};
 
 /// The only accepted failure: metactl started between the replacement of its key and that of its certificate.
-const OWN_FILES_CHANGED: &str = "the key does not match";
+const KEY_MISMATCH: &str = "the key does not match";
 /// Every Nth write submits a run.
 const WRITES_PER_RUN: usize = 8;
 /// Names two dispatchers, because the store may list only one while the other restarts. The context is explicit, because
@@ -18,7 +18,7 @@ fn under_writes(site: &Site, label: &str, work: impl FnOnce()) {
         0 => format!("{WITH_DISPATCHERS} run submit --trigger-id {label}-{count} {JAR} -- finish"),
         _ => format!("metactl put meanwhile {count}"),
     };
-    let writes = site.repeated_meanwhile(write, OWN_FILES_CHANGED, work);
+    let writes = site.repeat_during(write, KEY_MISMATCH, work);
     println!("{label}: {writes} writes");
     assert!(writes > 1, "only {writes} writes");
 }
@@ -34,11 +34,16 @@ fn a_cluster_moves_to_tls_without_a_failed_write() {
     archive::start_node(&site, "10.0.0.3", "jobmaster", "jobmaster-1");
     under_writes(&site, "tls", || site.follow("operate/archive.md#move-a-running-cluster-to-tls"));
     assert_a_job_finishes(&site, "secured");
+    // Clients without a certificate are now rejected.
     for action in ["Range", "Status"] {
         site.faults().injects(&format!(r#"user="" role="" action="{action}""#));
     }
-    for stranger in ["METACTL_CONTEXT= metactl", "METACTL_CONTEXT= metactl --cacert secure/ca.crt"] {
-        assert!(!site.try_on(ADMIN, &format!("{stranger} --command-timeout 1s get secured")), "{stranger}");
+    for without_credential in ["METACTL_CONTEXT= metactl", "METACTL_CONTEXT= metactl --cacert secure/ca.crt"]
+    {
+        assert!(
+            !site.succeeds_on(ADMIN, &format!("{without_credential} --command-timeout 1s get secured")),
+            "{without_credential}"
+        );
     }
 }
 
@@ -52,6 +57,7 @@ fn the_ca_is_replaced_without_a_failed_write() {
     site.ok_on("10.0.0.1", "systemctl restart metastore-{replica,dispatcher,jobmaster}");
     site.ok("metactl endpoint health --cluster --wait 1m");
     assert_a_job_finishes(&site, "rotated");
+    // A certificate from the old CA is rejected, even if its client trusts the new CA.
     site.ok(&format!("cp {CLUSTER_DIRECTORY}/ca.crt old"));
-    assert!(!site.try_on(ADMIN, "metactl --context old/context.toml --command-timeout 1s get secured"));
+    assert!(!site.succeeds_on(ADMIN, "metactl --context old/context.toml --command-timeout 1s get secured"));
 }

@@ -4,12 +4,13 @@ use std::process::{Command, Output};
 
 use testkit::binaries;
 
-/// Runs `bin_dir` with a `cargo` that only prints its arguments.
-fn bin_dir(profile: &str, given: &str) -> Output {
+/// Runs the function `bin_dir` of `deploy/lib.sh`, with a `cargo` that only prints its arguments. `prebuilt` is the
+/// value of `METASTORE_BIN`.
+fn bin_dir(profile: &str, prebuilt: &str) -> Output {
     let script = r#". "$0"; cargo() { echo "cargo $*"; }; bin_dir "$1""#;
     let mut bash = Command::new("bash");
     bash.args(["-c", script]).arg(binaries::root().join("deploy/lib.sh")).arg(profile);
-    bash.env("CARGO_TARGET_DIR", "/built").env("METASTORE_BIN", given).output().unwrap()
+    bash.env("CARGO_TARGET_DIR", "/built").env("METASTORE_BIN", prebuilt).output().unwrap()
 }
 
 #[test]
@@ -35,7 +36,7 @@ fn a_checkout_builds_the_shipped_packages() {
 }
 
 #[test]
-fn another_system_is_rejected_before_the_build() {
+fn a_system_other_than_linux_is_rejected_before_the_build() {
     let mut demo = Command::new(binaries::root().join("deploy/demo.sh"));
     let output = demo.env("OSTYPE", "darwin24").env("METASTORE_BIN", "/nowhere").output().unwrap();
     assert_eq!(output.status.code(), Some(2));
@@ -43,10 +44,10 @@ fn another_system_is_rejected_before_the_build() {
 }
 
 #[test]
-fn given_binaries_are_used_without_a_build() {
-    let given = binaries::directory().to_str().unwrap();
-    let output = bin_dir("release", given);
-    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{given}\n"));
+fn prebuilt_binaries_are_used_without_a_build() {
+    let prebuilt = binaries::directory().to_str().unwrap();
+    let output = bin_dir("release", prebuilt);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{prebuilt}\n"));
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
 
     let output = bin_dir("debug", "/nowhere");

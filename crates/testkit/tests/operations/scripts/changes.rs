@@ -1,27 +1,29 @@
-//! Tests the commands that change a cluster on one machine. `cargo xtask conformance operations` has the
-//! campaign with real hosts.
+//! Tests `metactl cluster restart`, `grow`, `shrink` and `replace` on one machine. `cargo xtask conformance operations`
+//! runs them on separate hosts.
 
 use testkit::{Ctl, own_address};
 
-use super::all_say;
-use super::home::{Home, is_metastored};
+use super::assert_each_reports;
+use super::home::{Home, JobMasters, is_metastored};
 
 #[test]
-fn a_single_replica_is_restarted_replaced_and_not_removed() {
+fn the_only_replica_can_be_restarted_and_replaced_but_not_removed() {
     let (a, b) = (own_address(), own_address());
-    let mut home = Home::new(false, &format!("# the store\n{a}\n"), &format!("{a}\n"), "")
-        .unsecured("the commands edit the lists, which only an unsecured cluster uses");
+    let mut home =
+        Home::new(JobMasters::InDispatchers, &format!("# the store\n{a}\n"), &format!("{a}\n"), "")
+            .unsecured("the commands edit the lists, which only an unsecured cluster uses");
     home.env.insert("METASTORE_HOME".into(), home.path("").display().to_string());
     home.env.insert("METACTL_ENDPOINTS".into(), format!("{a}:2379"));
     home.env.insert("METACTL_COMMAND_TIMEOUT".into(), "30s".into());
     home.faults.injects_outage();
     home.ok("start-cluster.sh");
     home.ok("metactl put kept yes");
-    let first = home.running("replica-1");
+    let first_pid = home.running_pid("replica-1");
 
+    // Invalid or unsafe changes are rejected.
     let fails = |arguments: &str, code, text: &str| {
-        let did = home.run(&format!("metactl cluster {arguments}"));
-        assert!(did.code == code && did.err.contains(text), "{arguments}: {did:?}");
+        let result = home.run(&format!("metactl cluster {arguments}"));
+        assert!(result.code == code && result.stderr.contains(text), "{arguments}: {result:?}");
     };
     fails("restart", 4, "--allow-downtime; nothing was changed");
     fails("shrink replica-1", 4, "would have no replica");
@@ -37,7 +39,7 @@ fn a_single_replica_is_restarted_replaced_and_not_removed() {
     let config = std::fs::read(home.path("conf/replica.toml")).unwrap();
     std::fs::write(home.path("conf/replica.toml"), "mistyped = 1\n").unwrap();
     fails("restart --allow-downtime", 1, "unknown key mistyped");
-    // Abandoning it cancels the drains that it may have begun.
+    // Abandoning the unfinished command cancels any drain that it may have started.
     home.ok("metactl node drain dispatcher-1");
     assert_eq!(
         home.ok(&format!("metactl cluster grow --hosts {a} --abandon")),
@@ -45,21 +47,28 @@ fn a_single_replica_is_restarted_replaced_and_not_removed() {
     );
     assert_eq!(Ctl::new(&format!("{a}:2379")).json(&["node", "list"])[0]["draining"], false);
     fails("restart replica-1 --allow-downtime", 1, "unknown key mistyped");
-    assert_eq!(home.running("replica-1"), first);
+    assert_eq!(home.running_pid("replica-1"), first_pid);
     std::fs::write(home.path("conf/replica.toml"), config).unwrap();
     fails("restart dispatcher-1", 4, "'metactl cluster restart replica-1' is unfinished");
-    // As if it had been killed between the stop and the start.
+    // Simulate a restart that was interrupted between the stop and the start. Repeating the command completes it.
     home.ok("process.sh stop replica-1");
-    let did = home.run("metactl cluster restart replica-1 --allow-downtime");
-    assert!(did.code == 0 && home.running("replica-1") != first, "{did:?}");
+    let result = home.run("metactl cluster restart replica-1 --allow-downtime");
+    assert!(result.code == 0 && home.running_pid("replica-1") != first_pid, "{result:?}");
 
     // The dispatcher knows only the old replica, so it must restart before that one leaves.
-    let old = home.running("replica-1");
-    let did = home.run(&format!("metactl cluster replace replica-1 {b}"));
-    assert!(did.out.starts_with("added replica-2; removed replica-1; restarted dispatcher-1;"), "{did:?}");
-    assert!(!is_metastored(old) && !home.path("data/replica-1").exists());
+    let old_pid = home.running_pid("replica-1");
+    let result = home.run(&format!("metactl cluster replace replica-1 {b}"));
+    assert!(
+        result.stdout.starts_with("added replica-2; removed replica-1; restarted dispatcher-1;"),
+        "{result:?}"
+    );
+    assert!(!is_metastored(old_pid) && !home.path("data/replica-1").exists());
     assert_eq!(std::fs::read_to_string(home.path("conf/REPLICAS")).unwrap(), format!("# the store\n{b}\n"));
-    all_say(&home.ok("start-cluster.sh")[1..], &["replica-2", "dispatcher-1"], "is already running");
+    assert_each_reports(
+        &home.ok("start-cluster.sh")[1..],
+        &["replica-2", "dispatcher-1"],
+        "is already running",
+    );
     let ctl = Ctl::new(&format!("{b}:2379"));
     assert_eq!(ctl.ok(&["get", "kept", "--print-value-only"]), "yes");
     assert_eq!(ctl.json(&["node", "list"])[0]["state"], "alive");

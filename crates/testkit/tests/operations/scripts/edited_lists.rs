@@ -1,10 +1,11 @@
-//! Host lists that are edited after the first start, or saved by another editor: a host keeps the name on its disk.
+//! Tests host lists that are edited after the first start, or saved in another encoding. A process must keep the name of
+//! its data directory, even if its line in the list moves.
 
 use std::fs;
 
 use testkit::{Ctl, own_address};
 
-use super::home::{Did, Home, is_metastored};
+use super::home::{Home, JobMasters, ScriptResult, is_metastored};
 
 /// Replaces ssh. Every host has its own data directory, and one that has no directory is unreachable.
 const SSH: &str = r#"#!/bin/sh
@@ -13,19 +14,22 @@ while [ "$1" != -- ]; do shift; done
 exec env -i PATH="$PATH" METASTORE_DATA="$METASTORE_HOME/disks/$2" sh -c "$3"
 "#;
 
-/// 127.0.0.1 to 127.0.0.4 as numbers, which the scripts take for other hosts. Nothing connects to them.
+/// The letters that the tests use for hosts, with 127.0.0.1 to 127.0.0.4 as decimal numbers. The scripts treat these as
+/// remote hosts. Nothing connects to them.
 const HOSTS: [(&str, &str); 4] =
     [("A", "2130706433"), ("B", "2130706434"), ("C", "2130706435"), ("D", "2130706436")];
 
+/// Returns an installation in which each of `hosts` is reachable, and has an empty data directory.
 fn with_disks<'a>(hosts: impl IntoIterator<Item = &'a str>) -> Home {
-    let mut home = Home::new(true, "localhost\n", "", "")
+    let mut home = Home::new(JobMasters::Separate, "localhost\n", "", "")
         .unsecured("only an unsecured cluster reads the lists at each start");
-    home.put_before_path("ssh", SSH);
+    home.fake_program("ssh", SSH);
     hosts.into_iter().for_each(|host| fs::create_dir_all(home.path("disks").join(host)).unwrap());
     home
 }
 
-fn numbers(text: &str) -> String {
+/// Replaces the letters of `HOSTS` with their addresses.
+fn expand_hosts(text: &str) -> String {
     HOSTS.iter().fold(text.to_owned(), |text, (letter, number)| text.replace(letter, number))
 }
 
@@ -33,41 +37,44 @@ fn numbers(text: &str) -> String {
 fn write_files(home: &Home, files: &[&str]) {
     for file in files {
         let (path, content) = file.split_once('=').unwrap_or((file, file));
-        let path = home.path(&numbers(path));
+        let path = home.path(&expand_hosts(path));
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, format!("{}\n", numbers(content))).unwrap();
+        fs::write(path, format!("{}\n", expand_hosts(content))).unwrap();
     }
 }
 
-/// The plan for the lines of `list`, as `NAME=HOST:PORT/PLACE` each, and the text that it was read from.
+/// Writes `lines` to the host list `list`, and runs `start-cluster.sh --dry-run`. Returns a summary and the full output.
+/// The summary has `NAME=HOST:PORT/INDEX` or `failed` for each process of that list. `INDEX` is a dispatcher's position
+/// among those of its host, and 0 for other roles.
 fn plan(home: &Home, list: &str, lines: &[u8]) -> (String, String) {
     fs::write(home.path("conf").join(list), lines).unwrap();
     let mut command = home.command("start-cluster.sh --dry-run");
-    // Only a dispatcher that runs jobs has a node port, which shows its place.
+    // Only a dispatcher that runs jobs has a node port, from which its index can be computed.
     command.env("METASTORED_JOBMANAGER_JOBMASTER_SINGLE_ENABLE", (list != "DISPATCHERS").to_string());
-    let did = Did::of(command.output().unwrap());
-    assert_eq!(did.code, 0, "{did:?}");
+    let result = ScriptResult::from_output(command.output().unwrap());
+    assert_eq!(result.code, 0, "{result:?}");
     let role = list.to_lowercase().replace('_', "");
     let planned = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
         ["would", "start", name, "at", address, ref rest @ ..]
             if name.starts_with(role.trim_end_matches('s')) =>
         {
-            let place = rest.last().map_or(0, |port| (port.parse::<u16>().unwrap() - 8093) / 10);
-            Some(format!("{name}={address}/{place}"))
+            let index = rest.last().map_or(0, |port| (port.parse::<u16>().unwrap() - 8093) / 10);
+            Some(format!("{name}={address}/{index}"))
         }
         ["would", "not", ..] => Some("failed".to_owned()),
         _ => None,
     };
     let letters =
         |text: String| HOSTS.iter().fold(text, |text, (letter, number)| text.replace(number, letter));
-    (letters(did.out.lines().filter_map(planned).collect::<Vec<_>>().join(" ")), letters(did.out))
+    (letters(result.stdout.lines().filter_map(planned).collect::<Vec<_>>().join(" ")), letters(result.stdout))
 }
 
+/// Asserts the summary of [`plan`] for a list whose lines are given separated by spaces. Returns the full output.
 #[track_caller]
 fn assert_plan(home: &Home, list: &str, lines: &str, expected: &str) -> String {
-    let (planned, errors) = plan(home, list, numbers(lines).replace(' ', "\n").as_bytes());
-    assert_eq!(planned, expected, "{lines}: {errors}");
-    errors
+    let (planned, output) = plan(home, list, expand_hosts(lines).replace(' ', "\n").as_bytes());
+    assert_eq!(planned, expected, "{lines}: {output}");
+    output
 }
 
 fn four_hosts() -> Home {
@@ -81,23 +88,24 @@ fn commenting_out_the_first_lines_keeps_the_store_and_the_names() {
     let [a, b, c] = &hosts;
     let home = with_disks(hosts.iter().map(String::as_str));
     let write_lists = |first: &str| {
-        home.list("REPLICAS", &format!("{first}{a}\n{b}\n{c}\n"));
-        home.list("DISPATCHERS", &format!("{first}{a}\n{b}\n"));
-        home.list("JOB_MASTERS", &format!("{first}{b}:9000\n{b}\n"));
+        home.write_list("REPLICAS", &format!("{first}{a}\n{b}\n{c}\n"));
+        home.write_list("DISPATCHERS", &format!("{first}{a}\n{b}\n"));
+        home.write_list("JOB_MASTERS", &format!("{first}{b}:9000\n{b}\n"));
     };
     let run = |script| {
-        let did = home.run(script);
-        assert_eq!(did.code, 0, "{did:?}");
-        did.out
+        let result = home.run(script);
+        assert_eq!(result.code, 0, "{result:?}");
+        result.stdout
     };
     write_lists("");
     run("start-cluster.sh");
     let ctl = Ctl::new(&format!("{}:2379", addresses[1]));
     ctl.ok(&["--command-timeout", "15s", "put", "kept", "yes"]);
     let pids = ["replica-1", "replica-2", "replica-3", "dispatcher-2", "jobmaster-1", "jobmaster-2"]
-        .map(|name| home.running(name));
+        .map(|name| home.running_pid(name));
 
-    // The lists are edited while the cluster runs, and another machine runs the scripts.
+    // Edit the lists while the cluster runs. Deleting `run/` and `log/` simulates running the scripts from another
+    // machine.
     write_lists("#");
     fs::remove_dir_all(home.path("run")).unwrap();
     fs::remove_dir_all(home.path("log")).unwrap();
@@ -133,12 +141,12 @@ fn directories_without_addresses_keep_their_names() {
         "replica-4=D:2379/0 replica-3=C:2379/0 replica-1=A:2379/0 replica-2=B:2379/0",
     );
 
-    fs::remove_dir_all(home.path(&numbers("disks/B"))).unwrap();
-    let errors = assert_plan(&home, "REPLICAS", "B C", "failed replica-3=C:2379/0");
-    assert!(errors.contains("cannot list the data directories of B: ssh: "), "{errors}");
+    fs::remove_dir_all(home.path(&expand_hosts("disks/B"))).unwrap();
+    let output = assert_plan(&home, "REPLICAS", "B C", "failed replica-3=C:2379/0");
+    assert!(output.contains("cannot list the data directories of B: ssh: "), "{output}");
 
     // A wiped host gets the name under which this machine last started it.
-    fs::create_dir(home.path(&numbers("disks/B"))).unwrap();
+    fs::create_dir(home.path(&expand_hosts("disks/B"))).unwrap();
     write_files(&home, &["run/replica-2.host=replica-2 B:2379 0 0 -"]);
     assert_plan(&home, "REPLICAS", "B C", "replica-2=B:2379/0 replica-3=C:2379/0");
 }
@@ -174,10 +182,10 @@ fn an_ambiguous_disk_is_reported_and_not_started() {
         &home,
         &["disks/A/replica-2/identity", "disks/A/replica-3/identity", "disks/B/replica-2/identity"],
     );
-    let errors = assert_plan(&home, "REPLICAS", "A", "failed");
-    assert!(errors.contains("A has the data directories replica-2 replica-3"), "{errors}");
-    let errors = assert_plan(&home, "REPLICAS", "D A B", "replica-1=D:2379/0 replica-2=A:2379/0 failed");
-    assert!(errors.contains("both B and A have a data directory replica-2"), "{errors}");
+    let output = assert_plan(&home, "REPLICAS", "A", "failed");
+    assert!(output.contains("A has the data directories replica-2 replica-3"), "{output}");
+    let output = assert_plan(&home, "REPLICAS", "D A B", "replica-1=D:2379/0 replica-2=A:2379/0 failed");
+    assert!(output.contains("both B and A have a data directory replica-2"), "{output}");
 }
 
 #[test]

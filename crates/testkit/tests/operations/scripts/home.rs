@@ -1,6 +1,7 @@
-//! A directory like an unpacked archive, with lists of its own, and its scripts as an operator runs them.
+//! Builds a temporary installation, laid out like an unpacked archive with its own host lists, and runs its scripts.
 //!
-//! A test that starts processes first calls [`Home::secure`] or [`Home::unsecured`]. Their logs are checked at the end.
+//! A test that starts processes first calls [`Home::secure`] or [`Home::unsecured`]. The processes' logs are checked for
+//! faults when the installation is dropped.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -13,30 +14,41 @@ use std::time::Duration;
 use testkit::own_faults::logs_in;
 use testkit::{Cleanup, Ctl, OwnFaults, binaries};
 
-/// Longest wait for one answer.
-const ANSWER: Duration = Duration::from_secs(10);
+/// The timeout of a readiness probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// An installation directory (`METASTORE_HOME`). Dropping it stops its processes.
 pub struct Home {
     dir: tempfile::TempDir,
-    /// What every script gets in its environment.
+    /// Environment variables for every script.
     pub env: BTreeMap<String, String>,
-    /// Where the test declares the faults that it injects.
+    /// The faults that the test has declared. Any other fault in a log fails the test.
     pub faults: OwnFaults,
     may_be_unsecured: bool,
     _cleanup: Cleanup,
 }
 
-/// What a script did.
+/// Where the JobMasters run. This sets `jobmanager.jobmaster.single.enable`.
+#[derive(Clone, Copy)]
+pub enum JobMasters {
+    /// In their own processes, on the hosts of the list JOB_MASTERS.
+    Separate,
+    /// Inside the dispatchers.
+    InDispatchers,
+}
+
+/// The exit code and the output of a script.
 #[derive(Debug)]
-pub struct Did {
+pub struct ScriptResult {
     pub code: i32,
-    pub out: String,
-    pub err: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 impl Home {
-    /// `single` is `jobmanager.jobmaster.single.enable`. The path has a space: nothing may be cut apart there.
-    pub fn new(single: bool, replicas: &str, dispatchers: &str, jobmasters: &str) -> Self {
+    /// Creates an installation with the given contents of the three host lists. Its path contains a space, to catch
+    /// missing quotes in the scripts.
+    pub fn new(mode: JobMasters, replicas: &str, dispatchers: &str, jobmasters: &str) -> Self {
         let dir = tempfile::Builder::new().prefix("meta store-").tempdir().unwrap();
         // Without a mount namespace, a job's user must be able to reach the work directories.
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -58,15 +70,16 @@ impl Home {
         for binary in ["metastored", "metactl"] {
             symlink(binaries::path(binary), home.path("bin").join(binary)).unwrap();
         }
+        let is_separate = matches!(mode, JobMasters::Separate);
         let conf = home.path("conf/dispatcher.toml");
         let text = std::fs::read_to_string(&conf).unwrap();
         let line = |value| format!("jobmanager.jobmaster.single.enable = {value}\n");
-        assert!(text.contains(&line(false)), "the line that operators look for");
-        std::fs::write(conf, text.replace(&line(false), &line(single))).unwrap();
+        assert!(text.contains(&line(false)), "the shipped config must have this setting");
+        std::fs::write(conf, text.replace(&line(false), &line(is_separate))).unwrap();
         for (list, text) in
             [("REPLICAS", replicas), ("DISPATCHERS", dispatchers), ("JOB_MASTERS", jobmasters)]
         {
-            home.list(list, text);
+            home.write_list(list, text);
         }
         home
     }
@@ -84,26 +97,27 @@ impl Home {
         self
     }
 
-    /// `metactl` as the administrator of the secured cluster.
+    /// Returns a `metactl` that acts as the administrator of the secured cluster.
     pub fn admin(&self, endpoint: &str) -> Ctl {
         Ctl::new(endpoint).with_context(self.path("secure/users/admin/context.toml"))
     }
 
-    /// True if a process of the secured cluster says that it serves, at once.
+    /// Whether a process of the secured cluster passes one readiness probe, without retries.
     pub fn serves(&self, host: Ipv4Addr, port: u16) -> bool {
         let mut probe = self.command(&format!("metactl cluster probe https://{host}:{port}/readyz --trust"));
         probe.arg(self.path("secure/ca.crt")).output().unwrap().status.success()
     }
 
-    pub fn list(&self, name: &str, text: &str) {
+    /// Writes the host list `conf/NAME`.
+    pub fn write_list(&self, name: &str, text: &str) {
         std::fs::write(self.path("conf").join(name), text).unwrap();
     }
 
-    pub fn path(&self, below: &str) -> PathBuf {
-        self.dir.path().join(below)
+    pub fn path(&self, relative: &str) -> PathBuf {
+        self.dir.path().join(relative)
     }
 
-    /// A script of bin/ with its arguments, not started yet.
+    /// Builds the command for a program in `bin/`, followed by its arguments.
     pub fn command(&self, line: &str) -> Command {
         let mut words = line.split(' ');
         let mut command = Command::new(self.path("bin").join(words.next().unwrap()));
@@ -111,24 +125,25 @@ impl Home {
         command
     }
 
-    pub fn run(&self, line: &str) -> Did {
-        Did::of(self.command(line).output().unwrap())
+    pub fn run(&self, line: &str) -> ScriptResult {
+        ScriptResult::from_output(self.command(line).output().unwrap())
     }
 
-    /// It succeeds and complains about nothing; its lines.
+    /// Runs a command, asserts that it succeeds with an empty stderr, and returns the lines of its stdout.
     pub fn ok(&self, line: &str) -> Vec<String> {
-        let did = self.run(line);
-        assert_eq!((did.code, did.err.as_str()), (0, ""), "{line}: {did:?}");
-        did.out.lines().map(str::to_owned).collect()
+        let result = self.run(line);
+        assert_eq!((result.code, result.stderr.as_str()), (0, ""), "{line}: {result:?}");
+        result.stdout.lines().map(str::to_owned).collect()
     }
 
+    /// Returns the pid in the process's pid file, if that file exists.
     pub fn pid(&self, name: &str) -> Option<u32> {
         let pid = std::fs::read_to_string(self.path("run").join(format!("{name}.pid"))).ok()?;
         Some(pid.trim().parse().unwrap())
     }
 
-    /// A process that runs: its id, as run/ and the system have it.
-    pub fn running(&self, name: &str) -> u32 {
+    /// Returns the pid in the process's pid file, and asserts that it belongs to a running `metastored`.
+    pub fn running_pid(&self, name: &str) -> u32 {
         let pid = self.pid(name).unwrap_or_else(|| panic!("no run/{name}.pid"));
         assert!(is_metastored(pid), "{name} has process id {pid}, which is no metastored");
         pid
@@ -138,8 +153,8 @@ impl Home {
         std::fs::read_to_string(self.path("log").join(format!("{name}.log"))).unwrap()
     }
 
-    /// An executable that is found before others of its name.
-    pub fn put_before_path(&mut self, name: &str, script: &str) {
+    /// Installs `script` as the program `name`, at the front of the scripts' PATH.
+    pub fn fake_program(&mut self, name: &str, script: &str) {
         let dir = self.path("before");
         std::fs::create_dir_all(&dir).unwrap();
         let file = dir.join(name);
@@ -175,10 +190,14 @@ impl Drop for Home {
     }
 }
 
-impl Did {
-    pub fn of(output: Output) -> Self {
+impl ScriptResult {
+    pub fn from_output(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        Self { code: output.status.code().unwrap_or(-1), out: text(output.stdout), err: text(output.stderr) }
+        Self {
+            code: output.status.code().unwrap_or(-1),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        }
     }
 }
 
@@ -196,12 +215,12 @@ pub fn is_metastored(pid: u32) -> bool {
     exe.is_ok_and(|exe| exe.file_name().is_some_and(|name| name == "metastored"))
 }
 
-/// True if a process there says in plain HTTP that it serves, at once.
+/// Whether the server at this address passes one readiness probe over plain HTTP, without retries.
 pub fn serves(host: Ipv4Addr, port: u16) -> bool {
     let Ok(mut stream) = TcpStream::connect((host, port)) else { return false };
-    stream.set_read_timeout(Some(ANSWER)).unwrap();
+    stream.set_read_timeout(Some(PROBE_TIMEOUT)).unwrap();
     write!(stream, "GET /readyz HTTP/1.0\r\nHost: {host}:{port}\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    let _ = stream.read_to_string(&mut answer);
-    answer.split(' ').nth(1) == Some("200")
+    let mut response = String::new();
+    let _ = stream.read_to_string(&mut response);
+    response.split(' ').nth(1) == Some("200")
 }

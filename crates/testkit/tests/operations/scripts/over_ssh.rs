@@ -1,8 +1,8 @@
-//! Hosts that are reached by ssh: a real sshd on loopback addresses with a throw-away key. Where none is installed a
-//! program of that name stands in, which runs the command as sshd would, and the test reports a skip.
+//! Tests the scripts with hosts that are reached by ssh, against a real sshd on loopback addresses with a temporary key.
+//! If sshd is not installed, a fake `ssh` runs the commands locally, and the test reports a skip.
 //!
-//! 127.0.0.0/8 is started without ssh. So the lists name the hosts by the number of their address: the same address to
-//! the system, and another host to the scripts.
+//! The scripts do not use ssh for 127.0.0.0/8. The host lists therefore give each address as one decimal number: the
+//! system resolves it to the same loopback address, but the scripts treat it as a remote host.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use std::process::{Child, Command, Stdio};
 use testkit::{eventually, own_address};
 
 use super::{
-    PATIENCE, all_say,
-    home::{Home, is_metastored, serves},
+    TIMEOUT, assert_each_reports,
+    home::{Home, JobMasters, is_metastored, serves},
 };
 
 const PORT: u16 = 2222;
@@ -36,10 +36,12 @@ impl Drop for Sshd {
 }
 
 impl Sshd {
-    /// Starts it, on these addresses only; `None` where there is none.
+    /// Starts sshd on these addresses only. Returns `None` if sshd is not installed.
     fn start(hosts: &[Ipv4Addr]) -> Option<Self> {
-        let program =
-            ["/usr/sbin/sshd", "/usr/local/sbin/sshd"].map(Path::new).into_iter().find(|it| it.exists())?;
+        let program = ["/usr/sbin/sshd", "/usr/local/sbin/sshd"]
+            .map(Path::new)
+            .into_iter()
+            .find(|path| path.exists())?;
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name).display().to_string();
         for key in ["host-key", "key"] {
@@ -62,7 +64,7 @@ impl Sshd {
             file("known")
         );
         std::fs::write(file("ssh_config"), client).unwrap();
-        // As root it wants its empty directory, which packages make when they start the service.
+        // As root, sshd needs its privilege separation directory, which the system's service would normally create.
         if std::fs::metadata("/proc/self").is_ok_and(|me| std::os::unix::fs::MetadataExt::uid(&me) == 0) {
             std::fs::create_dir_all("/run/sshd").unwrap();
         }
@@ -74,7 +76,7 @@ impl Sshd {
             .spawn()
             .unwrap();
         let mut sshd = Self { daemon, dir };
-        eventually(PATIENCE, "sshd", || {
+        eventually(TIMEOUT, "sshd", || {
             assert!(sshd.daemon.try_wait().unwrap().is_none(), "sshd ended: {}", sshd.log());
             let up = hosts.iter().all(|host| std::net::TcpStream::connect((*host, PORT)).is_ok());
             if up { Ok(()) } else { Err(sshd.log()) }
@@ -87,7 +89,8 @@ impl Sshd {
     }
 }
 
-/// What runs in place of ssh where there is no sshd: the last word is what a login shell would get.
+/// Replaces ssh if there is no sshd. It passes its last argument to a shell, as sshd would. `DEAD` and `LOG` are
+/// placeholders for the unreachable host and the session log.
 const STAND_IN: &str = r#"#!/bin/sh
 while [ "$1" != -- ]; do shift; done
 [ "$2" != DEAD ] || { echo "ssh: connect to host $2: Connection refused" >&2; exit 255; }
@@ -106,11 +109,11 @@ impl Ssh {
         testkit::skip(testkit::Missing::Program("sshd"));
         let log = home.path("sessions");
         let script = STAND_IN.replace("DEAD", dead).replace("LOG", &log.display().to_string());
-        home.put_before_path("ssh", &script);
+        home.fake_program("ssh", &script);
         Self::StandIn { log }
     }
 
-    /// How many sessions there were.
+    /// Returns the number of ssh sessions so far.
     fn sessions(&self) -> usize {
         match self {
             Self::Real(sshd) => sshd.log().matches("Accepted publickey").count(),
@@ -119,57 +122,65 @@ impl Ssh {
     }
 }
 
-fn number_of(host: Ipv4Addr) -> String {
+/// Formats an address as one decimal number, which the scripts treat as a remote host.
+fn as_decimal(host: Ipv4Addr) -> String {
     u32::from(host).to_string()
 }
 
 #[test]
-fn others_are_reached_by_ssh_and_one_that_is_not_is_named() {
+fn remote_hosts_are_reached_by_ssh_and_an_unreachable_one_is_reported() {
     let (a, b) = (own_address(), own_address());
-    let [on_a, on_b, dead] = [a, b, own_address()].map(number_of);
-    let mut home =
-        Home::new(true, &format!("{on_a}\n"), &format!("{on_b}\n{dead}\n"), &format!("{on_a}\n{on_b}\n"))
-            .unsecured("it removes a host from a list, which only an unsecured cluster reads again");
+    let [remote_a, remote_b, dead] = [a, b, own_address()].map(as_decimal);
+    let mut home = Home::new(
+        JobMasters::Separate,
+        &format!("{remote_a}\n"),
+        &format!("{remote_b}\n{dead}\n"),
+        &format!("{remote_a}\n{remote_b}\n"),
+    )
+    .unsecured("it removes a host from a list, which only an unsecured cluster reads again");
     let ssh = Ssh::set_up(&mut home, &[a, b], &dead);
     let names = ["replica-1", "dispatcher-1", "jobmaster-1", "jobmaster-2"];
 
-    let did = home.run("start-cluster.sh");
-    assert_eq!(did.code, 1, "{did:?}");
-    let lines: Vec<_> = did.out.lines().map(str::to_owned).collect();
-    all_say(&lines, &names, "started");
-    assert!(did.err.contains(&format!("dispatcher-2 on host {dead} failed")), "{did:?}");
-    assert!(did.err.contains("Connection refused") && did.err.contains("failed: dispatcher-2\n"), "{did:?}");
+    let result = home.run("start-cluster.sh");
+    assert_eq!(result.code, 1, "{result:?}");
+    let lines: Vec<_> = result.stdout.lines().map(str::to_owned).collect();
+    assert_each_reports(&lines, &names, "started");
+    assert!(result.stderr.contains(&format!("dispatcher-2 on host {dead} failed")), "{result:?}");
     assert!(
-        did.err.contains(&format!("warning: {on_a} resolves to {a} on this")),
-        "a name for loopback: {did:?}"
+        result.stderr.contains("Connection refused") && result.stderr.contains("failed: dispatcher-2\n"),
+        "{result:?}"
+    );
+    assert!(
+        result.stderr.contains(&format!("warning: {remote_a} resolves to {a} on this")),
+        "the script warns of a name that resolves to loopback: {result:?}"
     );
     // One session for each process, and one for each host to list its data directories.
     let sessions = names.len() + 2;
     assert_eq!(ssh.sessions(), sessions);
     assert!(serves(a, 2379) && serves(b, 8081) && serves(a, 8092) && serves(b, 8092));
-    let pids = names.map(|name| home.running(name));
+    let pids = names.map(|name| home.running_pid(name));
 
-    // Without the dead host all is well.
-    home.list("DISPATCHERS", &format!("{on_b}\n"));
-    let did = home.run("start-cluster.sh");
-    assert_eq!(did.code, 0, "{did:?}");
-    assert_eq!(did.out.matches("is already running").count(), names.len(), "{did:?}");
-    assert_eq!(pids, names.map(|name| home.running(name)));
+    // Without the unreachable host, the script succeeds and restarts nothing.
+    home.write_list("DISPATCHERS", &format!("{remote_b}\n"));
+    let result = home.run("start-cluster.sh");
+    assert_eq!(result.code, 0, "{result:?}");
+    assert_eq!(result.stdout.matches("is already running").count(), names.len(), "{result:?}");
+    assert_eq!(pids, names.map(|name| home.running_pid(name)));
 
-    let did = home.run(&format!("jobmaster.sh stop {on_b}"));
-    assert_eq!((did.code, did.out.as_str()), (0, "stopped jobmaster-2\n"), "{did:?}");
-    let did = home.run(&format!("jobmaster.sh stop-all {on_a}"));
-    assert_eq!((did.code, did.out.as_str()), (0, "stopped jobmaster-1\n"), "{did:?}");
-    foreground_ends_with_its_connection(&home, &ssh, b, &on_b);
+    let result = home.run(&format!("jobmaster.sh stop {remote_b}"));
+    assert_eq!((result.code, result.stdout.as_str()), (0, "stopped jobmaster-2\n"), "{result:?}");
+    let result = home.run(&format!("jobmaster.sh stop-all {remote_a}"));
+    assert_eq!((result.code, result.stdout.as_str()), (0, "stopped jobmaster-1\n"), "{result:?}");
+    foreground_ends_with_its_connection(&home, &ssh, b, &remote_b);
 
     let before = ssh.sessions();
-    let did = home.run("stop-cluster.sh");
-    assert_eq!(did.code, 0, "{did:?}");
+    let result = home.run("stop-cluster.sh");
+    assert_eq!(result.code, 0, "{result:?}");
     assert_eq!(ssh.sessions(), before + sessions);
-    assert!(!pids.iter().any(|pid| is_metastored(*pid)), "{did:?}");
+    assert!(!pids.iter().any(|pid| is_metastored(*pid)), "{result:?}");
 }
 
-/// Nothing is left on the host when the one who started it there is gone.
+/// Checks that a remote foreground process exits when its ssh client is killed.
 fn foreground_ends_with_its_connection(home: &Home, ssh: &Ssh, host: Ipv4Addr, name: &str) {
     let Ssh::Real(_) = ssh else { return };
     let mut client = home
@@ -179,11 +190,13 @@ fn foreground_ends_with_its_connection(home: &Home, ssh: &Ssh, host: Ipv4Addr, n
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let wait = || if serves(host, 8092) { Ok(()) } else { Err("it does not serve".to_owned()) };
-    eventually(PATIENCE, "the process in the foreground", wait);
-    let pid = home.running("jobmaster-2");
+    let wait = || if serves(host, 8092) { Ok(()) } else { Err("the process is not ready".to_owned()) };
+    eventually(TIMEOUT, "the process in the foreground", wait);
+    let pid = home.running_pid("jobmaster-2");
     assert_ne!(pid, client.id());
     client.kill().unwrap();
     client.wait().unwrap();
-    eventually(PATIENCE, "its end", || if is_metastored(pid) { Err(format!("{pid}")) } else { Ok(()) });
+    eventually(TIMEOUT, "the remote process exits", || {
+        if is_metastored(pid) { Err(format!("{pid}")) } else { Ok(()) }
+    });
 }

@@ -1,33 +1,34 @@
-//! Files in run/ that are gone or wrong: what runs is found all the same, and what is none of ours is left alone.
+//! Tests missing and stale pid files in `run/`. The scripts must still find their own processes, and must never signal
+//! an unrelated one.
 
 use testkit::own_address;
 
-use super::all_say;
-use super::home::{Home, is_metastored};
+use super::assert_each_reports;
+use super::home::{Home, JobMasters, is_metastored};
 
 #[test]
-fn what_runs_is_known_without_its_pid_file() {
+fn a_running_process_is_found_despite_a_missing_or_stale_pid_file() {
     let a = own_address();
-    let mut home = Home::new(true, &format!("{a}\n"), "", "");
+    let mut home = Home::new(JobMasters::Separate, &format!("{a}\n"), "", "");
     home.secure();
     let file = home.path("run/replica-1.pid");
-    all_say(&home.ok("start-cluster.sh"), &["replica-1"], "started");
-    let pid = home.running("replica-1");
-    // Gone, and with the number of a process that lives and is another: this test.
-    let me = std::process::id().to_string();
-    for wrong in [None, Some(&me)] {
-        match wrong {
+    assert_each_reports(&home.ok("start-cluster.sh"), &["replica-1"], "started");
+    let pid = home.running_pid("replica-1");
+    // First the pid file is missing. Then it has the pid of an unrelated live process: this test.
+    let test_pid = std::process::id().to_string();
+    for stale_pid in [None, Some(&test_pid)] {
+        match stale_pid {
             None => std::fs::remove_file(&file).unwrap(),
             Some(other) => std::fs::write(&file, other).unwrap(),
         }
-        all_say(&home.ok("start-cluster.sh"), &["replica-1"], "is already running");
-        assert_eq!(home.running("replica-1"), pid, "the file is right again");
+        assert_each_reports(&home.ok("start-cluster.sh"), &["replica-1"], "is already running");
+        assert_eq!(home.running_pid("replica-1"), pid, "the pid file was repaired");
     }
     std::fs::remove_file(&file).unwrap();
     assert_eq!(home.ok("process.sh stop-all replica"), ["stopped replica-1"]);
     assert!(!is_metastored(pid));
-    // Nothing runs, and the number was given out again.
-    std::fs::write(&file, &me).unwrap();
+    // The replica has stopped, and an unrelated process has reused its pid.
+    std::fs::write(&file, &test_pid).unwrap();
     assert_eq!(home.ok("process.sh stop replica-1"), ["replica-1 is not running"]);
-    all_say(&home.ok("start-cluster.sh"), &["replica-1"], "started");
+    assert_each_reports(&home.ok("start-cluster.sh"), &["replica-1"], "started");
 }

@@ -8,8 +8,8 @@ use std::{
 
 use testkit::{Ctl, binaries, eventually, own_address};
 
-use super::PATIENCE;
-use super::home::{Did, Home};
+use super::TIMEOUT;
+use super::home::{Home, JobMasters, ScriptResult};
 use super::secured::{Remote, SSH};
 
 /// Replaces Java. It appends the job's argument and the text of its packages to `starts`; `forever` keeps running.
@@ -21,13 +21,13 @@ echo "${!#} $(grep -ah ^content "${files[@]}")" >> "${0%/*}/../shared/starts"
 [ "${!#}" != forever ] || exec sleep 86400
 "#;
 
-/// Returns an installation with three replicas and two nodes. The first node is reached by ssh.
+/// Returns an installation with three replicas and two nodes, and a store endpoint. The first node is reached by ssh.
 fn install() -> (Home, String) {
     let (host, remote) = (own_address(), own_address());
     let (replicas, nodes) = (format!("{host}\n").repeat(3), format!("[::ffff:{remote}]\n{host}\n"));
-    let mut home = Home::new(true, &replicas, &format!("{host}\n"), &nodes);
-    home.put_before_path("ssh", SSH);
-    home.put_before_path("java", JAVA);
+    let mut home = Home::new(JobMasters::Separate, &replicas, &format!("{host}\n"), &nodes);
+    home.fake_program("ssh", SSH);
+    home.fake_program("java", JAVA);
     fs::create_dir(home.path("remote")).unwrap();
     for part in ["bin", "conf"] {
         symlink(home.path(part), home.path("remote").join(part)).unwrap();
@@ -44,8 +44,9 @@ fn install() -> (Home, String) {
     (home, format!("{host}:2379"))
 }
 
+/// Waits until the fake Java has recorded exactly these job starts.
 fn await_starts(home: &Home, expected: &[&str]) {
-    eventually(PATIENCE, "the starts of the jobs", || {
+    eventually(TIMEOUT, "the starts of the jobs", || {
         let starts = fs::read_to_string(home.path("shared/starts")).unwrap_or_default();
         if starts.lines().eq(expected.iter().copied()) { Ok(()) } else { Err(starts) }
     });
@@ -58,8 +59,10 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     let path = |below: &str| home.path(below).display().to_string();
     let restore = || {
         let mut command = home.command("start-cluster.sh --restore");
-        Did::of(command.arg(path("backups")).output().unwrap())
+        ScriptResult::from_output(command.arg(path("backups")).output().unwrap())
     };
+
+    // Fill the cluster with packages, jobs and credentials, and save a backup.
     assert_eq!(home.run("start-cluster.sh").code, 0);
     let admin = home.admin(&endpoint);
     let ctl = |args: &[&str]| admin.ok(&[&["--command-timeout", "1m"], args].concat());
@@ -81,7 +84,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     ctl(&["team", "add", "pay", "ci", "--role", "admin"]);
     let session = include_str!("../../../../records/testdata/teams-and-logins.json").lines().nth(3).unwrap();
     ctl(&["put", "/login/session/0123456789abcdef", session]);
-    // No node has this many slots, so it is queued in the backup.
+    // No node has 99 slots, so this job is still queued when the backup is saved.
     ctl(&[
         "run",
         "submit",
@@ -96,37 +99,50 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     let saved = admin.json(&["--command-timeout", "1m", "backup", "save", &path("backups")]);
     assert_eq!(saved["packages"], 4, "{saved}");
 
-    assert!(restore().err.contains("replica-1 is running"));
+    // A restore is rejected while a replica runs or has data. Stop the cluster, and delete every disk.
+    assert!(restore().stderr.contains("replica-1 is running"));
     assert_eq!(home.run("stop-cluster.sh").code, 0);
     // While the nodes stop, the job may have moved to the one that stopped last.
     fs::write(home.path("shared/starts"), "").unwrap();
     starts.clear();
-    assert!(restore().err.contains("replica-1 has data"));
+    assert!(restore().stderr.contains("replica-1 has data"));
     let disks = ["data", "log", "run", "secrets"].map(|part| [path(part), path(&format!("remote/{part}"))]);
     for (program, flags) in [("chmod", ["-R", "u+w"]), ("rm", ["-r", "--"])] {
         assert!(Command::new(program).args(flags).args(disks.as_flattened()).status().unwrap().success());
     }
 
-    let did = restore();
+    // The restored cluster is frozen until the operator has reviewed it.
+    let result = restore();
     assert!(
-        did.err.contains("to decide: tokens that were revoked") && !did.err.contains("was secured"),
-        "{did:?}"
+        result.stderr.contains("to decide: tokens that were revoked")
+            && !result.stderr.contains("was secured"),
+        "{result:?}"
     );
-    assert!(did.code == 0 && did.out.contains("jobmaster-1: restored 4 packages"), "{did:?}");
-    assert!(did.err.trim_end().ends_with("run: metactl cluster unfreeze"), "{did:?}");
-    assert_eq!(fs::read_dir(home.path("remote/data")).unwrap().count(), 1, "the copy of the backup is left");
+    assert!(result.code == 0 && result.stdout.contains("jobmaster-1: restored 4 packages"), "{result:?}");
+    assert!(result.stderr.trim_end().ends_with("run: metactl cluster unfreeze"), "{result:?}");
+    assert_eq!(
+        fs::read_dir(home.path("remote/data")).unwrap().count(),
+        1,
+        "the temporary copy of the backup was not deleted"
+    );
     assert_eq!(admin.json(&["node", "list"]), serde_json::json!([]), "a node registered while frozen");
     for args in [&["run", "submit", &uploaded][..], &["doctor"]] {
-        let did = Did::of(
+        let result = ScriptResult::from_output(
             home.command("metactl --context secure/users/admin/context.toml")
                 .current_dir(path(""))
                 .args(args)
                 .output()
                 .unwrap(),
         );
-        assert!(format!("{did:?}").contains("cluster unfreeze") && !did.out.contains("LOST"), "{did:?}");
+        assert!(
+            format!("{result:?}").contains("cluster unfreeze") && !result.stdout.contains("LOST"),
+            "{result:?}"
+        );
     }
-    assert!(!ctl(&["get", "--prefix", "/login/session/"]).contains("ben@"), "a session has survived");
+    assert!(
+        !ctl(&["get", "--prefix", "/login/session/"]).contains("ben@"),
+        "a login session survived the restore"
+    );
     let review = admin.json(&["cluster", "unfreeze", "--dry-run"]);
     assert!(review["frozen"] == true && review["rights"][1]["right"] == "admin of team pay", "{review}");
     ctl(&["cluster", "unfreeze", "--resume"]);
@@ -134,6 +150,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     starts.push("forever content of old");
     await_starts(&home, &starts);
 
+    // The old trigger id is still deduplicated, and a new job runs on a restored package.
     submit("used");
     submit("new");
     starts.push("new content of lib");
@@ -141,26 +158,27 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     assert_eq!(admin.json(&["job", "list"]).as_array().unwrap().len(), 4);
     let revision = admin.json(&["put", "k", "v"])["header"]["revision"].as_i64().unwrap();
     assert!(revision > saved["revision"].as_i64().unwrap() + 1_000_000_000);
-    eventually(PATIENCE, "the other node has fetched the package", || {
+    eventually(TIMEOUT, "the other node has fetched the package", || {
         let copy = fs::read_to_string(home.path("data/jobmaster-2/work/icp/lib/1/part.jar"));
         copy.map(|text| assert_eq!(text, "content of lib\n")).map_err(|error| error.to_string())
     });
 
-    let open = home
+    // Restoring into an unsecured replica prints a warning.
+    let unsecured_restore = home
         .command("metactl backup restore")
         .arg(path("backups"))
         .args(["--set", &format!("data-dir={}", path("open"))])
         .output();
-    let did = Did::of(open.unwrap());
-    assert!(did.code == 0 && did.err.contains("the old cluster was secured"), "{did:?}");
+    let result = ScriptResult::from_output(unsecured_restore.unwrap());
+    assert!(result.code == 0 && result.stderr.contains("the old cluster was secured"), "{result:?}");
 }
 
 #[test]
 fn a_snapshot_of_etcd_is_sent_to_a_replica_and_restored() {
     let remote = own_address();
-    let mut home = Home::new(false, &format!("[::ffff:{remote}]\n"), "", "")
+    let mut home = Home::new(JobMasters::InDispatchers, &format!("[::ffff:{remote}]\n"), "", "")
         .unsecured("the snapshot has etcd's own users");
-    home.put_before_path("ssh", SSH);
+    home.fake_program("ssh", SSH);
     home.env.insert("METASTORE_HOME".into(), home.path("bin").parent().unwrap().display().to_string());
     fs::create_dir(home.path("remote")).unwrap();
     for part in ["bin", "conf"] {
@@ -169,8 +187,12 @@ fn a_snapshot_of_etcd_is_sent_to_a_replica_and_restored() {
     fs::write(home.path("conf/replica.toml"), "security.insecure = true\n").unwrap();
     let _remote = Remote(&home);
     let file = binaries::root().join("crates/etcd-snapshot/testdata/v3.7.db");
-    let did = Did::of(home.command("start-cluster.sh --restore").arg(file).output().unwrap());
-    assert!(did.code == 0 && did.out.contains("replica-1: restored 53 keys of revision 12"), "{did:?}");
+    let result =
+        ScriptResult::from_output(home.command("start-cluster.sh --restore").arg(file).output().unwrap());
+    assert!(
+        result.code == 0 && result.stdout.contains("replica-1: restored 53 keys of revision 12"),
+        "{result:?}"
+    );
     let get = ["--user", "app:word", "get", "k", "--print-value-only"];
     assert_eq!(Ctl::new(&format!("{remote}:2379")).ok(&get).trim(), "4");
 }

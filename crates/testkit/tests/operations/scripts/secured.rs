@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use testkit::{Cluster, ClusterOptions, Ctl, own_address};
 
-use super::all_say;
-use super::home::{Home, serves};
+use super::assert_each_reports;
+use super::home::{Home, JobMasters, serves};
 
 /// Replaces ssh. The remote host has its own copy of the archive, in `remote/`. Programs in `remote/path/` replace
 /// the system's.
@@ -15,15 +15,15 @@ here=$(printf %q "$METASTORE_HOME")
 exec env -i PATH="$METASTORE_HOME/remote/path:$PATH" bash -c "${3//"$here"/"$here/remote"}"
 "#;
 
-/// The names in a directory.
-fn entries(home: &Home, below: &str) -> Vec<String> {
-    let entries = std::fs::read_dir(home.path(below)).unwrap();
+/// Returns the sorted names in a directory of the installation.
+fn entries(home: &Home, dir: &str) -> Vec<String> {
+    let entries = std::fs::read_dir(home.path(dir)).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
 
-/// Stops what runs on the remote host, also when the test fails.
+/// Stops the processes of the remote host when it is dropped, even if the test fails.
 pub struct Remote<'a>(pub &'a Home);
 
 impl Drop for Remote<'_> {
@@ -38,10 +38,11 @@ impl Drop for Remote<'_> {
 #[test]
 fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     let (local, remote) = (own_address(), own_address());
-    // To the scripts, this form of a loopback address is another host.
+    // The scripts treat an IPv4-mapped loopback address as a remote host.
     let remote = format!("[::ffff:{remote}]");
-    let mut home = Home::new(true, &format!("{local}\n"), &format!("{local}\n"), &format!("{remote}\n"));
-    home.put_before_path("ssh", SSH);
+    let mut home =
+        Home::new(JobMasters::Separate, &format!("{local}\n"), &format!("{local}\n"), &format!("{remote}\n"));
+    home.fake_program("ssh", SSH);
     std::fs::create_dir(home.path("remote")).unwrap();
     for part in ["bin", "conf"] {
         std::os::unix::fs::symlink(home.path(part), home.path("remote").join(part)).unwrap();
@@ -50,11 +51,12 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     let _remote = Remote(&home);
     home.ok("metactl cluster cert issue alice --role viewer");
     let names = ["replica-1", "dispatcher-1", "jobmaster-1"];
-    // It warns that the remote host may not reach a loopback address.
-    let did = home.run("start-cluster.sh");
-    assert_eq!((did.code, did.out.matches("started").count()), (0, names.len()), "{did:?}");
+    // The script warns that the remote host may not reach a loopback address, so stderr is not empty.
+    let result = home.run("start-cluster.sh");
+    assert_eq!((result.code, result.stdout.matches("started").count()), (0, names.len()), "{result:?}");
     assert!(!serves(local, 2379) && !serves(local, 8081), "a port serves plain text");
 
+    // Each host has only the keys of its own processes, and other users cannot read them.
     assert_eq!(entries(&home, "secrets"), ["PROCESSES", "dispatcher-1", "replica-1"]);
     assert_eq!(entries(&home, "remote/secrets"), ["PROCESSES", "jobmaster-1"]);
     assert_eq!(
@@ -81,7 +83,8 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     assert!(status.contains("security: secured"), "{status}");
     assert!(alice_reads());
 
-    let pid = home.running("dispatcher-1");
+    // A revocation and a renewal must take effect without a restart.
+    let pid = home.running_pid("dispatcher-1");
     home.ok("metactl cluster cert revoke alice");
     home.ok("metactl cluster cert renew jobmaster-1");
 
@@ -92,101 +95,116 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     std::fs::write(&date, "#!/bin/sh\nexec /bin/date -d -9hours \"$@\"\n").unwrap();
     std::fs::set_permissions(&date, std::fs::Permissions::from_mode(0o755)).unwrap();
     for line in ["metactl cluster push", "metactl cluster push --force", "start-cluster.sh"] {
-        let did = home.run(line);
+        let result = home.run(line);
         assert!(
-            did.code != 0 && did.err.contains("certificate of jobmaster-1 is not valid before"),
-            "{did:?}"
+            result.code != 0 && result.stderr.contains("certificate of jobmaster-1 is not valid before"),
+            "{result:?}"
         );
-        assert!(did.err.contains("this machine's clock is 9h ahead"), "{did:?}");
+        assert!(result.stderr.contains("this machine's clock is 9h ahead"), "{result:?}");
     }
     assert_eq!(std::fs::read(&installed).unwrap(), before);
     std::fs::remove_file(&date).unwrap();
-    all_say(&home.ok("start-cluster.sh --push"), &names, "installed");
-    assert!(!alice_reads(), "the push has ended before the revocation was in service");
+    assert_each_reports(&home.ok("start-cluster.sh --push"), &names, "installed");
+    assert!(!alice_reads(), "the push returned before the revocation took effect");
     let log = std::fs::read_to_string(home.path("remote/log/jobmaster-1.log")).unwrap();
     assert!(
         log.lines().any(|line| line.contains("reloaded a TLS file") && line.contains("tls.crt")),
         "{log}"
     );
-    assert_eq!(pid, home.running("dispatcher-1"));
+    assert_eq!(pid, home.running_pid("dispatcher-1"));
 
-    // A revoked dispatcher gets no new key, and a process that the directory has lost is not overlooked.
+    // A revoked dispatcher gets no new encryption key. A push reports a running process that is missing from
+    // `cluster.json`.
     let keys = || std::fs::read(home.path("secure/processes/dispatcher-1/secrets.key")).unwrap();
-    let (before, listed) = (keys(), std::fs::read(home.path("secure/cluster.json")).unwrap());
+    let (before, cluster_json) = (keys(), std::fs::read(home.path("secure/cluster.json")).unwrap());
     home.ok("metactl cluster cert revoke dispatcher-1");
     home.ok("metactl secret key add");
     assert_eq!(keys(), before);
-    let mut state: serde_json::Value = serde_json::from_slice(&listed).unwrap();
+    let mut state: serde_json::Value = serde_json::from_slice(&cluster_json).unwrap();
     state["processes"].as_array_mut().unwrap().retain(|process| process["name"] != "jobmaster-1");
     std::fs::write(home.path("secure/cluster.json"), state.to_string()).unwrap();
     home.ok("metactl cluster cert revoke jobmaster-1 --superseded");
-    let did = home.run("metactl cluster push");
-    assert!(did.code == 1 && did.err.contains("jobmaster-1: it is in the cluster, but not in"), "{did:?}");
-    std::fs::write(home.path("secure/cluster.json"), listed).unwrap();
+    let result = home.run("metactl cluster push");
+    assert!(
+        result.code == 1 && result.stderr.contains("jobmaster-1: it is in the cluster, but not in"),
+        "{result:?}"
+    );
+    std::fs::write(home.path("secure/cluster.json"), cluster_json).unwrap();
     home.ok("metactl cluster cert revoke jobmaster-1 --superseded");
     home.ok("metactl cluster push");
 
     // The scripts work while the CA is offline.
     std::fs::rename(home.path("secure"), home.path("offline")).unwrap();
-    all_say(&home.ok("stop-cluster.sh"), &["jobmaster-1", "dispatcher-1", "replica-1"], "stopped");
+    assert_each_reports(
+        &home.ok("stop-cluster.sh"),
+        &["jobmaster-1", "dispatcher-1", "replica-1"],
+        "stopped",
+    );
     assert_eq!(home.run("start-cluster.sh --push").code, 2);
 }
 
 #[test]
-fn no_command_deletes_the_last_copy_of_a_key_for_secrets() {
+fn no_command_deletes_the_last_copy_of_a_secret_encryption_key() {
     let host = format!("{}\n", own_address());
-    let mut home = Home::new(false, &host, &host, "");
+    let mut home = Home::new(JobMasters::InDispatchers, &host, &host, "");
     home.secure();
     let read = |file: &str| std::fs::read_to_string(home.path(file)).unwrap();
+    // Replaces the cluster directory with a new one, and returns the key that the old one had.
     let lose_directory = || {
         let keys = read("secure/secrets.key");
         std::fs::remove_dir_all(home.path("secure")).unwrap();
         home.ok("metactl cluster init");
         keys.lines().last().unwrap().to_owned()
     };
+    // Returns the contents of the key files that a push has set aside on the host.
     let kept = || {
         let names = entries(&home, "secrets/dispatcher-1").into_iter().filter(|name| name.contains(".kept-"));
         names.map(|name| read(&format!("secrets/dispatcher-1/{name}"))).collect::<String>()
     };
     home.ok("metactl cluster push --no-wait");
+    // A push that would replace the host's key needs `--force`, and then copies that key into the new directory.
     let first = lose_directory();
     assert_eq!(home.run("metactl cluster push --no-wait").code, 4);
     assert_eq!(home.run("metactl cluster push --no-wait --force").code, 0);
-    assert!(read("secure/secrets.key").trim_end().ends_with(&first), "the old key goes on encrypting");
+    assert!(
+        read("secure/secrets.key").trim_end().ends_with(&first),
+        "the old key must remain the active one"
+    );
 
+    // A key that is removed on purpose is archived in the cluster directory, and deleted from the host.
     home.ok("metactl secret key add");
     home.ok(&format!("metactl secret key remove {}", first.rsplit(' ').next().unwrap()));
     home.ok("metactl cluster push --no-wait");
     assert!(read("secure/secrets.key.removed").contains(&first));
     assert!(!read("secrets/dispatcher-1/secrets.key").contains(&first) && kept().is_empty());
 
-    // The dispatcher's copy in the cluster directory is the last one there.
+    // If the main key file is lost, the key is recovered from the dispatcher's copy in the cluster directory.
     let current = read("secure/secrets.key").lines().last().unwrap().to_owned();
     std::fs::remove_file(home.path("secure/secrets.key")).unwrap();
     home.ok("metactl secret key add");
     assert!(read("secure/secrets.key").contains(&current));
     home.ok("metactl cluster push --no-wait");
 
-    // The start script sends the files without a check.
+    // The start script pushes the files without that check, so the host sets its old key aside.
     let second = lose_directory();
-    assert!(home.run("start-cluster.sh").err.contains("keeps it in"));
+    assert!(home.run("start-cluster.sh").stderr.contains("keeps it in"));
     assert!(kept().contains(&second));
 }
 
 #[test]
-fn a_replica_does_not_start_empty_beside_its_data() {
+fn a_replica_does_not_start_empty_if_its_host_has_data_under_another_name() {
     let host = own_address();
-    let mut home = Home::new(false, &format!("{host}\n"), "", "");
+    let mut home = Home::new(JobMasters::InDispatchers, &format!("{host}\n"), "", "");
     home.env.insert("METASTORE_SECURE_DIR".into(), home.path("elsewhere").display().to_string());
-    let did = home.run("start-cluster.sh");
-    assert!(did.code == 1 && did.err.contains("run 'metactl cluster init'"), "{did:?}");
+    let result = home.run("start-cluster.sh");
+    assert!(result.code == 1 && result.stderr.contains("run 'metactl cluster init'"), "{result:?}");
 
     home.ok(&format!("metactl cluster init --replicas {host}"));
     std::fs::create_dir_all(home.path("data/replica-4")).unwrap();
     std::fs::write(home.path("data/replica-4/identity"), "").unwrap();
     std::fs::write(home.path("data/replica-4/addresses"), format!("listen.client={host}:2379\n")).unwrap();
-    let did = home.run("start-cluster.sh");
-    assert!(did.code == 1 && did.err.contains(&format!("as replica-4={host}")), "{did:?}");
+    let result = home.run("start-cluster.sh");
+    assert!(result.code == 1 && result.stderr.contains(&format!("as replica-4={host}")), "{result:?}");
     assert_eq!(entries(&home, "data"), ["replica-4"]);
 }
 
@@ -199,6 +217,6 @@ fn a_secured_local_cluster_kills_and_restarts_its_leader() {
     assert_eq!(cluster.ctl().ok(&["get", "k", "--print-value-only"]), "v");
     let ca = cluster.path().join("secure/ca.crt").display().to_string();
     cluster.faults().injects(r#"user="" role="" action="Range""#);
-    let stranger = Ctl::new(&cluster.endpoints[0]).run(&["--cacert", &ca, "get", "k"]);
-    assert!(!stranger.status.success(), "a client without a credential reads the store");
+    let anonymous = Ctl::new(&cluster.endpoints[0]).run(&["--cacert", &ca, "get", "k"]);
+    assert!(!anonymous.status.success(), "a client without a credential could read the store");
 }
