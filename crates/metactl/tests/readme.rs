@@ -1,7 +1,7 @@
 //! Tests the README's three uses on real processes: deploy replicas, submit through any dispatcher, and query any replica.
 //!
-//! This is the only cluster of plain `cargo test`, so it must pass on any machine. Its timeouts are long, and it repeats
-//! every request that a slow store may fail.
+//! This is the only cluster that a plain `cargo test` starts, so it must pass on any machine. Its timeouts are long,
+//! and it repeats every request that a slow store may fail.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ echo "$JOB_ID $JOB_ATTEMPT" >> "$1"
 "#;
 
 /// Repeats a request until it gets the status 200, and returns the body.
-async fn succeeds(what: &str, request: impl AsyncFn() -> reqwest::Result<(u16, Value)>) -> Value {
+async fn retry_until_ok(what: &str, request: impl AsyncFn() -> reqwest::Result<(u16, Value)>) -> Value {
     eventually_async(TIMEOUT, what, || async {
         match request().await {
             Ok((200, body)) => Ok(body),
@@ -41,11 +41,13 @@ async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica
     // A machine that stalls has the same effect as an outage.
     cluster.faults().injects_outage();
 
+    // Submit the same trigger id to both dispatchers. The job must run exactly once.
     let starts = files.path().join("starts");
     let jar = std::fs::read(binaries::root().join("examples/hello.jar")).unwrap();
     let request = json!({ "triggerId": "first", "programArgsList": [starts] });
     for dispatcher in [cluster.rest(0), cluster.rest(1)] {
-        let response = succeeds("the submission", async || dispatcher.submit_jar(&request, &jar).await).await;
+        let response =
+            retry_until_ok("the submission", async || dispatcher.submit_jar(&request, &jar).await).await;
         assert_eq!(response, json!({ "request-id": "first" }));
     }
 
@@ -57,13 +59,14 @@ async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica
     assert_eq!(starts.lines().count(), 1, "main() ran more than once:\n{starts}");
     let job = starts.split(' ').next().unwrap();
 
+    // Every replica serves the result, even without a dispatcher.
     cluster.kill("dispatcher-1");
     cluster.kill("dispatcher-2");
     for endpoint in &cluster.endpoints {
         let replica = Rest::secured(&cluster.url(endpoint), cluster.context().parent().unwrap(), None);
-        let run = succeeds("the run's status", async || replica.get("/run-async/first").await).await;
+        let run = retry_until_ok("the run's status", async || replica.get("/run-async/first").await).await;
         assert_eq!(run["operation"]["jobid"], job, "at {endpoint}: {run}");
-        let jobs = succeeds("the list of jobs", async || replica.get("/jobs").await).await;
+        let jobs = retry_until_ok("the list of jobs", async || replica.get("/jobs").await).await;
         assert_eq!(jobs, json!({ "jobs": [{ "id": job, "status": "FINISHED" }] }), "at {endpoint}");
     }
 }

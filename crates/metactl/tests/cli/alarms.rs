@@ -1,4 +1,4 @@
-//! Raises alarms in a replica.
+//! A helper that raises an alarm in a replica through etcd's Maintenance API.
 
 use meta_api::pb::etcdserverpb::{
     AlarmRequest, AlarmType, alarm_request::AlarmAction, maintenance_client::MaintenanceClient,

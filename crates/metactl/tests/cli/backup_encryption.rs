@@ -10,14 +10,15 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    site::{end, with_lib},
+    test_cluster::{start_with_package, stop_all},
     user::User,
 };
 
 /// The public key of `testdata/backup-v2.key`.
 pub const RECIPIENT: &str = "age1nlp2cqu3lku3hnuqg8ntxaef482lz07qum033wyezr5j9dfxc90qxz5nt0";
 
-pub fn stored(name: &str) -> PathBuf {
+/// Returns the path of a file in `testdata`. `backup-v1` is a plain backup, and `backup-v2` is its encrypted copy.
+pub fn testdata(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
 }
 
@@ -27,25 +28,30 @@ fn with_backup() -> User {
     assert!(
         Command::new("cp")
             .arg("-r")
-            .args([stored("backup-v2"), user.path("backup")])
+            .args([testdata("backup-v2"), user.path("backup")])
             .status()
             .unwrap()
             .success()
     );
-    user.write("key", fs::read(stored("backup-v2.key")).unwrap());
+    user.write("key", fs::read(testdata("backup-v2.key")).unwrap());
     user
 }
 
 /// Returns the age files of a backup, by their paths within it.
 fn age_files(backup: &Path) -> Vec<String> {
-    let within = |part: &'static str| {
-        let names = fs::read_dir(backup.join(part)).unwrap().map(|it| it.unwrap().file_name());
+    let names_in = |part: &'static str| {
+        let names = fs::read_dir(backup.join(part)).unwrap().map(|entry| entry.unwrap().file_name());
         names.map(move |name| format!("{part}{}", name.display()))
     };
-    ["", "manifests/", "files/"].into_iter().flat_map(within).filter(|name| name.ends_with(".age")).collect()
+    ["", "manifests/", "files/"]
+        .into_iter()
+        .flat_map(names_in)
+        .filter(|name| name.ends_with(".age"))
+        .collect()
 }
 
-fn saved(user: &User, line: &str) -> PathBuf {
+/// Runs a command that writes a backup, and returns the backup's path.
+fn write_backup(user: &User, line: &str) -> PathBuf {
     let saved: Value = serde_json::from_str(&user.expect(&format!("{line} -o json"), 0, "")).unwrap();
     user.path(saved["backup"].as_str().unwrap())
 }
@@ -53,25 +59,25 @@ fn saved(user: &User, line: &str) -> PathBuf {
 #[test]
 fn a_stored_encrypted_backup_decrypts_to_its_original() {
     let user = with_backup();
-    let plain = saved(&user, "backup copy backup plain --identity key");
+    let plain = write_backup(&user, "backup copy backup plain --identity key");
     let original =
-        Command::new("diff").args(["-r", "-x", "backup.json*"]).args([plain, stored("backup-v1")]).status();
+        Command::new("diff").args(["-r", "-x", "backup.json*"]).args([plain, testdata("backup-v1")]).status();
     assert!(original.unwrap().success());
     user.expect("backup copy backup plain --identity key", 4, "already exists");
 
     // The names of the files depend only on the content and the recipients.
-    let again = saved(&user, &format!("backup copy plain again --recipient {RECIPIENT}"));
+    let again = write_backup(&user, &format!("backup copy plain again --recipient {RECIPIENT}"));
     assert!(age_files(&again).iter().all(|name| user.path("backup").join(name).exists()));
     user.expect("backup list again", 0, "yes");
 }
 
 #[test]
-fn a_changed_truncated_or_swapped_file_is_named() {
+fn a_restore_names_a_changed_truncated_or_swapped_file() {
     let user = with_backup();
     let names = age_files(&user.path("backup"));
     assert_eq!(names.len(), 5);
     for (name, other) in names.iter().zip(names.iter().cycle().skip(1)) {
-        let [intact, swapped] = [name, other].map(|it| fs::read(user.path("backup").join(it)).unwrap());
+        let [intact, swapped] = [name, other].map(|file| fs::read(user.path("backup").join(file)).unwrap());
         let mut changed = intact.clone();
         *changed.last_mut().unwrap() ^= 1;
         for bytes in [&changed[..], &intact[..intact.len() - 1], &intact[..30], &swapped] {
@@ -122,37 +128,41 @@ fn the_age_program_decrypts_every_file_for_each_recipient() {
     let line = format!(
         "backup copy backup both --identity key --recipients-file recipients --recipient {RECIPIENT}"
     );
-    let backup = saved(&user, &line);
+    let backup = write_backup(&user, &line);
     user.expect("backup verify both --identity second", 0, "is intact");
     for key in ["key", "second"] {
         let decrypt = |name: &String| run("age", &["-d", "-i", key, backup.join(name).to_str().unwrap()]);
         let contents: Vec<_> = age_files(&backup).iter().map(decrypt).collect();
-        assert!(contents.contains(&fs::read(stored("backup-v1/store.snap")).unwrap()));
+        assert!(contents.contains(&fs::read(testdata("backup-v1/store.snap")).unwrap()));
         assert!(contents.contains(&b"one".to_vec()));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn encrypted_backups_share_the_intact_files_of_the_same_recipients() {
-    let (site, nodes) = with_lib().await;
-    let directory = site.dir.path().join("backups");
+    let (cluster, nodes) = start_with_package().await;
+    let directory = cluster.dir.path().join("backups");
+    // Saves a backup, and returns the inode and the path of one package file. Backups share a file by a hard link.
     let save = async |recipient: &str| {
-        let saved = site.json(&format!("backup save {} --recipient {recipient}", directory.display())).await;
+        let saved =
+            cluster.json(&format!("backup save {} --recipient {recipient}", directory.display())).await;
         let backup = PathBuf::from(saved["backup"].as_str().unwrap());
         let file = age_files(&backup).into_iter().filter(|name| name.starts_with("files/")).min().unwrap();
         (backup.join(&file).metadata().unwrap().ino(), backup.join(file))
     };
-    let (first, file) = save(RECIPIENT).await;
-    assert_eq!(save(RECIPIENT).await.0, first);
+    let (first_inode, file) = save(RECIPIENT).await;
+    assert_eq!(save(RECIPIENT).await.0, first_inode);
     let other = save(&age::x25519::Identity::generate().to_public().to_string()).await;
     assert_ne!(other.1.file_name(), file.file_name());
-    crate::site::flip(&file);
-    assert_ne!(save(RECIPIENT).await.0, first);
-    site.ok(&format!(
-        "backup verify {} --identity {}",
-        directory.display(),
-        stored("backup-v2.key").display()
-    ))
-    .await;
-    end(site, nodes).await;
+    // A damaged file is not shared with the next backup.
+    crate::test_cluster::corrupt_file(&file);
+    assert_ne!(save(RECIPIENT).await.0, first_inode);
+    cluster
+        .ok(&format!(
+            "backup verify {} --identity {}",
+            directory.display(),
+            testdata("backup-v2.key").display()
+        ))
+        .await;
+    stop_all(cluster, nodes).await;
 }

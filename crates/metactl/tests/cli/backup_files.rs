@@ -21,6 +21,7 @@ fn with_backup() -> (User, PathBuf) {
     (user, backup)
 }
 
+/// Returns the path within a backup of the package file that has this content.
 fn file_of(content: &str) -> String {
     format!("files/{}", blake3::hash(content.as_bytes()))
 }
@@ -35,45 +36,47 @@ fn edit_index(backup: &Path, edit: impl FnOnce(&mut Value)) {
     fs::write(backup.join("backup.json"), text).unwrap();
 }
 
-/// Checks that both commands fail with one line that has `texts`, and write nothing.
+/// Asserts that `verify` and `restore` each fail with one line that contains all `texts`, and write nothing.
 fn assert_rejected(user: &User, texts: &[&str]) {
     let home = user.path("").display().to_string();
     let restore = format!("restore {home}backup --set data-dir={home}new/replica --work-dir {home}new/work");
     for command in [format!("verify {home}backup"), restore] {
-        let did = user.run(&format!("backup {command}"));
-        let has_texts = texts.iter().all(|text| did.err.contains(text));
-        assert!(did.code == 1 && did.err.lines().count() == 1 && has_texts, "{texts:?}: {did:?}");
+        let result = user.run(&format!("backup {command}"));
+        let has_texts = texts.iter().all(|text| result.stderr.contains(text));
+        assert!(result.code == 1 && result.stderr.lines().count() == 1 && has_texts, "{texts:?}: {result:?}");
         assert!(!user.path("new").exists());
     }
 }
 
 #[test]
-fn a_stored_backup_is_restored_with_its_modes() {
+fn a_stored_backup_is_restored_with_its_file_modes() {
     let (user, backup) = with_backup();
     let (work, data) = (user.path("new/work"), user.path("new/replica"));
-    let packages = format!("backup restore {} --work-dir {}", backup.display(), work.display());
-    let both =
-        format!("{packages} --set data-dir={} --set cluster.initial=r1=127.0.0.1:2380", data.display());
-    let did = user.run(&both);
-    assert!(did.code == 0 && did.out.contains("begins at revision 10000000"), "{did:?}");
-    assert!(did.err.trim_end().ends_with("metactl cluster unfreeze"), "{did:?}");
+    let restore_packages = format!("backup restore {} --work-dir {}", backup.display(), work.display());
+    let restore_all = format!(
+        "{restore_packages} --set data-dir={} --set cluster.initial=r1=127.0.0.1:2380",
+        data.display()
+    );
+    let result = user.run(&restore_all);
+    assert!(result.code == 0 && result.stdout.contains("begins at revision 10000000"), "{result:?}");
+    assert!(result.stderr.trim_end().ends_with("metactl cluster unfreeze"), "{result:?}");
     let package = work.join("icp/lib/1.0");
     let mode = |path| package.join(path).metadata().unwrap().permissions().mode() & 0o777;
     assert_eq!(["a.jar", "bin/run", "logs"].map(mode), [0o444, 0o555, 0o555]);
-    user.expect(&both, 1, "not empty");
+    user.expect(&restore_all, 1, "not empty");
 
-    // Repeating it for the packages replaces a damaged copy, and one of another operation.
-    crate::site::flip(&package.join("a.jar"));
-    assert_eq!(user.run(&packages).code, 0);
+    // Restoring only the packages again replaces a damaged copy, and also a copy that has another operation id.
+    crate::test_cluster::corrupt_file(&package.join("a.jar"));
+    assert_eq!(user.run(&restore_packages).code, 0);
     assert_eq!(fs::read(package.join("a.jar")).unwrap(), b"one");
     edit_index(&backup, |index| index["packages"][0]["op"] = json!("another"));
-    assert_eq!(user.run(&packages).code, 0);
+    assert_eq!(user.run(&restore_packages).code, 0);
     assert!(fs::read_to_string(work.join("icp-store/descriptors/lib@1.0.json")).unwrap().contains("another"));
     assert!(Command::new("chmod").args(["-R", "u+w"]).arg(work).status().unwrap().success());
 }
 
 #[test]
-fn a_work_dir_that_no_node_has_is_rejected_or_warned_of() {
+fn a_work_dir_that_belongs_to_no_node_causes_an_error_or_a_warning() {
     let (user, _) = with_backup();
     let (right, wrong) = (user.path("data/jobmaster-1/work"), user.path("data/dispatcher-1/work"));
     user.write("etc/replica.toml", "data-dir = 'data/replica'\ncluster.initial = ['r1=127.0.0.1:2380']\n");
@@ -89,15 +92,20 @@ fn a_work_dir_that_no_node_has_is_rejected_or_warned_of() {
     }
     assert!(!user.path("data").exists());
 
+    // The node's directory is accepted through a symbolic link, and any other directory with `--force`.
     fs::create_dir(user.path("data")).unwrap();
     symlink("data", user.path("link")).unwrap();
-    let did = user.run(&format!("{restore} link/jobmaster-1/work/"));
-    assert!(did.code == 0 && !did.err.contains("warning") && right.join("icp/lib/1.0").exists(), "{did:?}");
+    let result = user.run(&format!("{restore} link/jobmaster-1/work/"));
+    assert!(
+        result.code == 0 && !result.stderr.contains("warning") && right.join("icp/lib/1.0").exists(),
+        "{result:?}"
+    );
     user.expect(
         &format!("{restore} data/forced --force --set data-dir=data/second"),
         0,
         "restored 1 packages",
     );
+    // Without a config file, the directory cannot be checked, so the command only warns.
     let unconfirmed =
         "backup restore backup --set data-dir=data/third --set cluster.initial=r1=127.0.0.1:2380";
     user.expect(&format!("{unconfirmed} --work-dir data/new"), 0, "warning: no node has used data/new");
@@ -105,7 +113,7 @@ fn a_work_dir_that_no_node_has_is_rejected_or_warned_of() {
 }
 
 #[test]
-fn a_changed_truncated_missing_or_linked_file_is_named() {
+fn the_error_names_a_changed_truncated_missing_or_symlinked_file() {
     let (user, backup) = with_backup();
     let manifest = fs::read_dir(backup.join("manifests")).unwrap().next().unwrap().unwrap().file_name();
     let manifest = format!("manifests/{}", manifest.display());
@@ -130,7 +138,7 @@ fn a_changed_truncated_missing_or_linked_file_is_named() {
 }
 
 #[test]
-fn foreign_content_and_escaping_paths_are_rejected() {
+fn an_invalid_index_and_path_traversal_are_rejected() {
     for (field, value, cause) in [
         ("/format", json!("other"), "not a Metastore backup"),
         ("/version", json!(3), "format version 3 is not supported"),

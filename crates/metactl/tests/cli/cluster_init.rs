@@ -1,4 +1,6 @@
-//! Tests the commands that write a cluster directory: its files, their modes, and who trusts whom after each change.
+//! Tests `metactl cluster init` and the other commands that write a cluster directory, which holds the CA and each
+//! process's certificate and config. The tests check the files, their modes, and which certificates are accepted after
+//! each change.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,7 +9,7 @@ use std::process::Command;
 
 use tls_kit::{Identity, Role, Setting, Tls, TlsOptions, pki};
 
-/// A directory like an unpacked archive.
+/// A temporary `METASTORE_HOME`. The cluster directory is its subdirectory `secure`.
 struct Home(tempfile::TempDir);
 
 impl Home {
@@ -39,6 +41,7 @@ impl Home {
         printed
     }
 
+    /// Asserts that a command exits with `code`, prints `text`, and changes no file.
     #[track_caller]
     fn fails(&self, line: &str, code: i32, text: &str) {
         let before = files(self.0.path());
@@ -60,17 +63,17 @@ impl Home {
         Tls::load(options).unwrap().check_mutual().is_ok()
     }
 
-    /// Keeps the current files of `replica-1` under another name.
-    fn keep(&self, name: &str) {
-        let copied = Command::new("cp").arg("-r").arg(self.path(FIRST)).arg(self.path(name)).status();
+    /// Copies the current files of `replica-1` to the folder `name`.
+    fn copy_replica_1(&self, name: &str) {
+        let copied = Command::new("cp").arg("-r").arg(self.path(REPLICA_1)).arg(self.path(name)).status();
         assert!(copied.unwrap().success());
     }
 }
 
-const FIRST: &str = "processes/replica-1";
-const SECOND: &str = "processes/replica-2";
+const REPLICA_1: &str = "processes/replica-1";
+const REPLICA_2: &str = "processes/replica-2";
 
-/// The mode and content of everything below `dir`.
+/// Returns the mode and the content of every entry below `dir`.
 fn files(dir: &Path) -> BTreeMap<PathBuf, (u32, String)> {
     let mut found = BTreeMap::new();
     for path in std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()) {
@@ -82,16 +85,16 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (u32, String)> {
 }
 
 #[test]
-fn the_names_of_the_store_stay_in_the_replicas_certificates_until_a_renewal_replaces_them() {
+fn store_names_stay_in_replica_certificates_until_a_renewal_overrides_them() {
     let home = Home::new();
     home.ok("init --hosts a.example --store-names store.example,10.0.0.9");
     home.ok("cert renew");
-    assert_eq!(home.identity(FIRST).hosts(), ["a.example", "store.example", "10.0.0.9"]);
+    assert_eq!(home.identity(REPLICA_1).hosts(), ["a.example", "store.example", "10.0.0.9"]);
     assert_eq!(home.identity("processes/dispatcher-1").hosts(), ["a.example"]);
     home.ok("cert renew --store-names other.example");
-    assert_eq!(home.identity(FIRST).hosts(), ["a.example", "other.example"]);
+    assert_eq!(home.identity(REPLICA_1).hosts(), ["a.example", "other.example"]);
     home.ok("cert renew --store-names=");
-    assert_eq!(home.identity(FIRST).hosts(), ["a.example"]);
+    assert_eq!(home.identity(REPLICA_1).hosts(), ["a.example"]);
 }
 
 #[test]
@@ -105,8 +108,8 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
         assert!(!content.contains(&ca_key) || path == home.path("ca/ca-1.key"), "{path:?} has the CA's key");
     }
     for (folder, role, hosts) in [
-        (FIRST, Role::Replica, &["a.example"][..]),
-        (SECOND, Role::Replica, &["fd00::2"]),
+        (REPLICA_1, Role::Replica, &["a.example"][..]),
+        (REPLICA_2, Role::Replica, &["fd00::2"]),
         ("processes/r3", Role::Replica, &["10.0.0.3"]),
         ("processes/dispatcher-1", Role::Dispatcher, &["a.example", "lb.example", "10.0.0.9"]),
         ("processes/jobmaster-1", Role::Node, &["a.example"]),
@@ -116,13 +119,14 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
         assert_eq!(identity.common_name, folder.split_once('/').unwrap().1);
         assert!(identity.role == Some(role) && identity.hosts() == hosts, "{identity:?}");
     }
-    // A P-256 key has about 240 characters.
+    // A P-256 key has about 240 characters in PEM, so a much longer key is RSA.
     assert!(home.read("processes/dispatcher-1/tls.key").len() > 1600, "Flink's client needs RSA");
     let config = home.read("processes/r3/config.toml");
     assert!(config.contains(r#"["replica-1=a.example:2380","replica-2=[fd00::2]:2380","r3=10.0.0.3:3001"]"#));
     assert!(config.contains("security.enable = true") && !config.contains("insecure"), "{config}");
     home.fails("init --replicas b", 4, "already contains a cluster");
 
+    // Issue and revoke a user's certificate.
     home.ok("cert issue alice --role submitter");
     let context = home.read("users/alice/context.toml");
     assert!(context.contains("https://a.example:8081") && !context.contains("endpoints"), "{context}");
@@ -136,7 +140,7 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     home.fails("cert revoke bob", 5, "metactl token revoke bob");
 }
 
-/// The hosts of the replicas, the dispatchers and the nodes.
+/// Returns the concatenated host names of the replicas, of the dispatchers and of the nodes.
 fn placement(home: &Home) -> [String; 3] {
     let inventory = home.read("PROCESSES");
     let rows: Vec<Vec<_>> = inventory.lines().skip(1).map(|line| line.split(' ').collect()).collect();
@@ -145,16 +149,16 @@ fn placement(home: &Home) -> [String; 3] {
 }
 
 #[test]
-fn init_keeps_the_dispatchers_off_the_hosts_of_replicas_and_says_what_the_jobs_survive() {
+fn init_separates_dispatchers_from_replicas_and_reports_the_fault_tolerance() {
     let home = Home::new();
     let printed = home.ok("init --hosts a,b,c,d,e");
     assert_eq!(placement(&home), ["abc", "de", "abcde"]);
-    for said in [
+    for expected in [
         "layout: if any one of the 5 hosts fails, the jobs there move",
         "layout: if the hosts of all replicas fail, the jobs on the other hosts keep running",
         "layout: if 3 hosts such as a, b and d fail, all jobs stop",
     ] {
-        assert!(printed.contains(said), "{printed}");
+        assert!(printed.contains(expected), "{printed}");
     }
 }
 
@@ -171,7 +175,7 @@ fn an_added_host_gets_every_role_and_the_layout_is_reported_again() {
 }
 
 #[test]
-fn the_files_follow_the_replicas_that_are_added_and_removed() {
+fn configs_and_contexts_are_updated_when_replicas_are_added_or_removed() {
     let home = Home::new();
     assert!(
         home.ok("init --replicas a,b,c,d,e")
@@ -242,12 +246,12 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
         std::fs::write(conf.join(file), text).unwrap();
     }
     home.ok("init");
-    let read = |file: &str| home.read(&format!("{FIRST}/{file}"));
+    let read = |file: &str| home.read(&format!("{REPLICA_1}/{file}"));
     let key = read("tls.key");
     home.ok("remove-host replica-2");
-    assert!(!home.accepts(FIRST, SECOND));
+    assert!(!home.accepts(REPLICA_1, REPLICA_2));
     assert!(home.ok("add-host --replicas b").contains("member add replica-3 --peer b:2380"));
-    assert!(home.accepts(FIRST, "processes/replica-3") && key == read("tls.key"));
+    assert!(home.accepts(REPLICA_1, "processes/replica-3") && key == read("tls.key"));
     let config = read("config.toml");
     assert!(config.contains("replica-3=b:2380") && !config.contains("replica-2="), "{config}");
     let expected = [
@@ -261,7 +265,7 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
 }
 
 #[test]
-fn the_lists_alone_are_enough() {
+fn init_needs_only_the_host_lists() {
     let home = Home::new();
     let conf = home.0.path().join("conf");
     std::fs::create_dir(&conf).unwrap();
@@ -275,35 +279,35 @@ fn the_lists_alone_are_enough() {
 fn renewal_keeps_the_old_certificate_valid_until_it_is_revoked() {
     let home = Home::new();
     home.ok("init --replicas a,b");
-    home.keep("old");
+    home.copy_replica_1("old");
     home.ok("cert renew");
-    assert_ne!(home.read("old/tls.key"), home.read(&format!("{FIRST}/tls.key")));
-    assert!(home.accepts(SECOND, "old") && home.accepts(SECOND, FIRST));
+    assert_ne!(home.read("old/tls.key"), home.read(&format!("{REPLICA_1}/tls.key")));
+    assert!(home.accepts(REPLICA_2, "old") && home.accepts(REPLICA_2, REPLICA_1));
     home.ok("cert revoke replica-1 --superseded");
-    assert!(!home.accepts(SECOND, "old") && home.accepts(SECOND, FIRST));
+    assert!(!home.accepts(REPLICA_2, "old") && home.accepts(REPLICA_2, REPLICA_1));
     home.ok("cert revoke replica-1");
     home.ok("cert renew");
-    assert!(!home.accepts(SECOND, FIRST), "renewing all must not undo a revocation");
+    assert!(!home.accepts(REPLICA_2, REPLICA_1), "renewing all must not undo a revocation");
     home.fails("cert renew replica-1 nobody", 5, "nobody");
     home.ok("cert renew replica-1");
-    assert!(home.accepts(SECOND, FIRST));
+    assert!(home.accepts(REPLICA_2, REPLICA_1));
     assert_eq!(home.ok("cert list").matches("revoked").count(), 2);
 }
 
 #[test]
-fn each_step_of_a_rotation_works_with_the_files_of_the_previous_one() {
+fn each_step_of_a_ca_rotation_is_compatible_with_the_previous_step() {
     let home = Home::new();
     home.ok("init --replicas a,b,c");
     home.ok("cert revoke replica-3");
     for (step, wrong) in [("start", "reissue"), ("reissue", "finish"), ("finish", "start")] {
         home.fails(&format!("rotate-ca {wrong}"), 4, step);
         let previous = format!("before-{step}");
-        home.keep(&previous);
+        home.copy_replica_1(&previous);
         home.ok(&format!("rotate-ca {step}"));
-        assert!(home.accepts(&previous, SECOND) && home.accepts(SECOND, &previous), "{step}");
-        assert!(!home.accepts(SECOND, "processes/replica-3"), "{step} undid a revocation");
+        assert!(home.accepts(&previous, REPLICA_2) && home.accepts(REPLICA_2, &previous), "{step}");
+        assert!(!home.accepts(REPLICA_2, "processes/replica-3"), "{step} undid a revocation");
     }
-    assert!(!home.accepts(SECOND, "before-reissue"), "the old CA is still trusted");
+    assert!(!home.accepts(REPLICA_2, "before-reissue"), "the old CA is still trusted");
     assert_eq!(home.read("users/admin/ca.crt"), home.read("ca/ca-2.crt"));
 }
 

@@ -1,16 +1,18 @@
-//! Context files, their precedence, and where a credential is sent.
+//! Tests context files, which hold a cluster's addresses and a credential: their precedence, their errors, and the
+//! addresses to which their credential may be sent.
 
 use crate::{
     lone,
     user::{DEFAULT_CONTEXT, Mock, NO_RECORDS, User, closed_port},
 };
 
+/// Returns the contents of a context file with one dispatcher and a token.
 fn context(dispatcher: &Mock, token: &str) -> String {
     format!("dispatchers = [\"{}\"]\ntoken = \"{token}\"\n", dispatcher.url())
 }
 
 #[test]
-fn a_flag_overrides_a_variable_and_a_variable_the_context() {
+fn flags_override_environment_variables_which_override_the_context() {
     let (user, dispatcher) = (User::new(), Mock::dispatcher());
     user.write(DEFAULT_CONTEXT, context(&dispatcher, "default"));
     user.write("xdg/metastore/context.toml", context(&dispatcher, "xdg"));
@@ -29,11 +31,11 @@ fn a_flag_overrides_a_variable_and_a_variable_the_context() {
         ("METACTL_TOKEN= METACTL_TOKEN_FILE=t ", "file"),
         ("METACTL_TOKEN=variable --token-file t ", "file"),
     ] {
-        let did = user.run(&format!("{settings}job list"));
-        assert_eq!((did.code, did.err.as_str()), (0, ""), "{settings}");
+        let result = user.run(&format!("{settings}job list"));
+        assert_eq!((result.code, result.stderr.as_str()), (0, ""), "{settings}");
         assert_eq!(dispatcher.tokens(), [token], "{settings}");
     }
-    // Endpoints replace the dispatchers of lower precedence.
+    // Endpoints from a source with higher precedence replace the dispatchers, so the mock gets no request.
     let (store, url) = (closed_port(), dispatcher.url());
     user.expect(&format!("METACTL_ENDPOINTS={store} --context a.toml job list"), 3, &store);
     user.expect(&format!("METACTL_DISPATCHER={url} job list --endpoints {store}"), 3, &store);
@@ -47,6 +49,7 @@ fn the_default_context_is_used_only_for_its_own_addresses() {
     user.write(DEFAULT_CONTEXT, context(&own, "sesame"));
     user.expect(&format!("--dispatcher {}/ job list", own.url()), 0, "");
     assert_eq!(own.tokens(), ["sesame"]);
+    // No token is sent if the context is disabled, or if any address is not in it.
     user.expect(&format!("METACTL_CONTEXT= --dispatcher {} job list", own.url()), 0, "");
     user.expect(&format!("--dispatcher {},{} job list", own.url(), other.url()), 0, "");
     assert_eq!(own.tokens(), ["", ""]);
@@ -63,7 +66,7 @@ fn the_default_context_is_used_only_for_its_own_addresses() {
 }
 
 #[test]
-fn a_change_through_the_default_context_names_a_remote_cluster() {
+fn a_write_to_a_remote_cluster_through_the_default_context_prints_a_notice() {
     // Linux connects 0.0.0.0 to 127.0.0.1, but it is not a loopback address.
     let port = testkit::loopback::PortBlock::reserve(1);
     let (user, dispatcher) =
@@ -73,9 +76,13 @@ fn a_change_through_the_default_context_names_a_remote_cluster() {
         format!("using the cluster at 0.0.0.0 (default context {})\n", user.path(DEFAULT_CONTEXT).display());
     user.write(DEFAULT_CONTEXT, format!("dispatchers = [\"{remote}\"]\n"));
     for change in ["deployment delete count", "run cancel t -o json", "secret delete s", "quota delete u"] {
-        let did = user.run(change);
-        assert!(did.err.starts_with(&notice) && !did.out.contains("using"), "{change}: {did:?}");
+        let result = user.run(change);
+        assert!(
+            result.stderr.starts_with(&notice) && !result.stdout.contains("using"),
+            "{change}: {result:?}"
+        );
     }
+    // Reads, explicitly selected clusters and loopback addresses cause no notice.
     for quiet in [
         "job list",
         "deployment describe count",
@@ -83,10 +90,10 @@ fn a_change_through_the_default_context_names_a_remote_cluster() {
         &format!("--context {DEFAULT_CONTEXT} secret delete s"),
         &format!("--dispatcher {remote} secret delete s"),
     ] {
-        assert!(!user.run(quiet).err.contains("using the cluster"), "{quiet}");
+        assert!(!user.run(quiet).stderr.contains("using the cluster"), "{quiet}");
     }
     user.write(DEFAULT_CONTEXT, format!("dispatchers = [\"{}\"]\n", dispatcher.url()));
-    assert!(!user.run("secret delete s").err.contains("using the cluster"));
+    assert!(!user.run("secret delete s").stderr.contains("using the cluster"));
 }
 
 #[test]
@@ -102,7 +109,7 @@ fn a_token_is_sent_neither_in_plain_text_to_another_host_nor_after_a_redirect() 
 }
 
 #[test]
-fn a_bad_context_is_a_usage_error_that_quotes_no_secret() {
+fn an_invalid_context_is_a_usage_error_that_prints_no_secret() {
     let (user, dispatcher) = (User::new(), Mock::dispatcher());
     for (content, cause) in [
         ("ca_file = \"ca.crt\"", "c.toml:2: unknown key ca_file; did you mean ca-file?"),
@@ -132,15 +139,16 @@ fn a_bad_context_is_a_usage_error_that_quotes_no_secret() {
 }
 
 #[test]
-fn a_secret_that_others_can_read_is_a_warning() {
+fn a_token_file_that_other_users_can_read_causes_a_warning() {
     let (user, dispatcher) = (User::new(), Mock::dispatcher());
+    // The context is saved as on Windows: in UTF-16, with a byte order mark and CRLF.
     let windows = format!("\u{FEFF}{}", context(&dispatcher, "sesame").replace('\n', "\r\n"));
     user.write("c.toml", windows.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
     user.write("t", "sesame");
     for (file, line) in
         [("c.toml", "--context c.toml job list"), ("t", "--context c.toml --token-file t job list")]
     {
-        assert_eq!(user.run(line).err, "");
+        assert_eq!(user.run(line).stderr, "");
         user.chmod(file, 0o640);
         user.expect(
             line,
@@ -152,9 +160,9 @@ fn a_secret_that_others_can_read_is_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_password_need_not_be_an_argument() {
+async fn a_password_can_come_from_a_file_a_variable_or_the_context() {
     let (user, (_dir, replica)) = (User::new(), lone::replica().await);
-    let at = format!("--endpoints {}", replica.client_addr());
+    let store = format!("--endpoints {}", replica.client_addr());
     let request = meta_api::pb::etcdserverpb::AuthUserAddRequest {
         name: "root".into(),
         password: "sesame".into(),
@@ -163,16 +171,16 @@ async fn a_password_need_not_be_an_argument() {
     let url = format!("http://{}", replica.client_addr());
     let auth = meta_api::pb::etcdserverpb::auth_client::AuthClient::connect(url).await;
     auth.unwrap().user_add(request).await.unwrap();
-    user.expect(&format!("{at} user grant-role root root"), 0, "");
-    user.expect(&format!("{at} auth enable"), 0, "");
+    user.expect(&format!("{store} user grant-role root root"), 0, "");
+    user.expect(&format!("{store} auth enable"), 0, "");
     user.write("pw", "sesame\r\n");
     let context =
         format!("endpoints = [\"{}\"]\nuser = \"root\"\npassword-file = \"~/pw\"", replica.client_addr());
     user.write("c.toml", context);
 
-    user.expect(&format!("{at} get k"), 1, "requires authentication");
-    user.expect(&format!("METACTL_USER=root:wrong {at} --password-file pw get k"), 0, "");
-    user.expect(&format!("METACTL_PASSWORD=sesame {at} --user root get k"), 0, "");
+    user.expect(&format!("{store} get k"), 1, "requires authentication");
+    user.expect(&format!("METACTL_USER=root:wrong {store} --password-file pw get k"), 0, "");
+    user.expect(&format!("METACTL_PASSWORD=sesame {store} --user root get k"), 0, "");
     user.expect("--context c.toml --user other get k", 2, "has no password");
     user.expect("METACTL_PASSWORD=wrong --context c.toml get k", 1, "authentication failed");
     let status = user.expect("--context c.toml cluster status", 0, "security: not secured");

@@ -5,7 +5,7 @@ use std::io::{BufReader, Read as _};
 use serde_json::{Value, json};
 
 use crate::{
-    runs::{Site, ends, line, write_whole},
+    process_cluster::{ProcessCluster, assert_exit, read_line, write_atomically},
     user::User,
 };
 
@@ -20,33 +20,37 @@ fn section(text: &str, heading: &str) -> Vec<String> {
 
 #[test]
 fn a_job_whose_node_is_killed_twice_shows_three_attempts_with_their_causes() {
-    let mut site = Site::start();
-    let file = site.path("last words");
-    let words = site.submit("moved", "fail_after", &["--follow"], &[&file.display().to_string()]);
-    let mut follower = site.spawn(&words);
+    let mut cluster = ProcessCluster::start();
+    // Each attempt prints its number and waits for this file. It then copies the file to stderr, and exits with code 3.
+    let error_file = cluster.path("last words");
+    let words =
+        cluster.submit_args("moved", "fail_after", &["--follow"], &[&error_file.display().to_string()]);
+    let mut follower = cluster.spawn(&words);
     let mut stdout = BufReader::new(follower.stdout.take().unwrap());
     let mut nodes: Vec<String> = Vec::new();
+    // Kill the node of each of the first two attempts. The cluster has two nodes, so the first is restarted in time.
     for attempt in 1..=3 {
-        assert_eq!(line(&mut stdout), format!("attempt {attempt}\n"));
-        site.job_in("moved", "RUNNING");
-        let node = site.ctl.json(&["job", "status", "moved"])["node"].as_str().unwrap().to_owned();
+        assert_eq!(read_line(&mut stdout), format!("attempt {attempt}\n"));
+        cluster.wait_for_job_state("moved", "RUNNING");
+        let node = cluster.ctl.json(&["job", "status", "moved"])["node"].as_str().unwrap().to_owned();
         if attempt == 2 {
-            site.cluster.restart(&nodes[0]);
+            cluster.processes.restart(&nodes[0]);
         }
         if attempt < 3 {
-            site.cluster.kill(&node);
+            cluster.processes.kill(&node);
         }
         nodes.push(node);
     }
-    write_whole(&file, "disk \u{1b}[2Jfull\n\tat Main.main\n");
+    // The error message has a terminal escape sequence, which must be neutralised in the verdict and the description.
+    write_atomically(&error_file, "disk \u{1b}[2Jfull\n\tat Main.main\n");
     assert_eq!(stdout.read_to_end(&mut Vec::new()).unwrap(), 0, "stdout has only the job's output");
     let verdict = format!("FAILED: exit code 3: disk  [2Jfull (attempt 3 on node {})\n", nodes[2]);
-    ends("--follow", &follower.wait_with_output().unwrap(), 10, &format!("\tat Main.main\n{verdict}"));
+    assert_exit("--follow", &follower.wait_with_output().unwrap(), 10, &format!("\tat Main.main\n{verdict}"));
 
-    // No node is left that has any of the output.
-    site.cluster.kill(&nodes[2]);
-    let through_dispatcher = User::new().run(&format!("{} run describe moved", site.via_dispatcher()));
-    for text in [site.ctl.ok(&["run", "describe", "moved"]), through_dispatcher.out] {
+    // Kill the last attempt's node too, so that the description can come only from the store.
+    cluster.processes.kill(&nodes[2]);
+    let through_dispatcher = User::new().run(&format!("{} run describe moved", cluster.via_dispatcher()));
+    for text in [cluster.ctl.ok(&["run", "describe", "moved"]), through_dispatcher.stdout] {
         assert!(text.starts_with(&verdict) && !text.contains('\u{1b}'), "{text}");
         let (attempts, timeline) = (section(&text, "Attempts"), section(&text, "Timeline").join("\n"));
         assert_eq!(attempts.len(), 4, "{text}");
@@ -70,15 +74,15 @@ fn a_job_whose_node_is_killed_twice_shows_three_attempts_with_their_causes() {
             "{text}"
         );
         assert_eq!(section(&text, "End of stdout (attempt 3)"), ["attempt 3"], "{text}");
-        assert!(!text.contains("End of stderr"), "the failure has it: {text}");
+        assert!(!text.contains("End of stderr"), "the failure section already shows stderr: {text}");
     }
-    let described = site.ctl.json(&["job", "describe", "moved"]);
+    let described = cluster.ctl.json(&["job", "describe", "moved"]);
     let attempts = described["history"]["attempts"].as_array().unwrap();
     assert_eq!(
-        attempts.iter().map(|it| it["outcome"].clone()).collect::<Value>(),
+        attempts.iter().map(|attempt| attempt["outcome"].clone()).collect::<Value>(),
         json!(["lost", "lost", "failed"])
     );
     assert_eq!(described["lastFailure"]["stdout"], "attempt 3\n");
-    site.ends("run logs moved", 0, "showing only the stored tail (10 of 10 bytes)");
-    assert_eq!(site.ctl.ok(&["run", "logs", "moved"]), "attempt 3");
+    cluster.expect("run logs moved", 0, "showing only the stored tail (10 of 10 bytes)");
+    assert_eq!(cluster.ctl.ok(&["run", "logs", "moved"]), "attempt 3");
 }

@@ -1,10 +1,11 @@
-//! A command that finds no suitable dispatcher names the real cause.
+//! Tests the errors of commands that find no suitable dispatcher. Each error must name the actual cause.
 
 use serde_json::json;
 
 use crate::lone;
 use crate::user::{User, closed_port};
 
+/// Writes the node record of a dispatcher that has these capabilities.
 fn register(store: &str, name: &str, capabilities: &[&str]) {
     let node = json!({
         "v": 1, "roles": ["dispatcher"], "rest_address": format!("{name}.invalid:8081"), "slots": 0, "version": "",
@@ -16,7 +17,7 @@ fn register(store: &str, name: &str, capabilities: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_an_old_dispatcher_is_to_be_upgraded() {
+async fn an_upgrade_is_suggested_only_if_every_live_dispatcher_is_too_old() {
     let (_dir, replica) = lone::replica().await;
     let store = format!("--endpoints {}", replica.client_addr());
     tokio::task::block_in_place(|| {

@@ -1,4 +1,5 @@
-//! Tests that `doctor`, which reads the history in pages, finds what a check of all records at once finds.
+//! Tests `metactl doctor`: its report on the cluster's layout, and that its paged check of the history finds the same
+//! violations as a check of all records at once.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +14,9 @@ use records::{
 };
 use serde_json::{Value, json};
 
-use crate::site::{PATIENCE, Site};
+use crate::test_cluster::{TIMEOUT, TestCluster};
 
-/// Their index entries fill two pages.
+/// Enough runs for their index entries to fill two pages.
 const RUNS: u64 = 700;
 
 /// Returns the consistent records of a run that has ended or, for every tenth, is running on the node `n1`.
@@ -57,7 +58,7 @@ fn records_of(number: u64, node_revision: i64) -> Vec<(String, Value)> {
     records
 }
 
-/// Loses, damages or alters about one record in ten.
+/// Returns the put of a record. About one record in ten is randomly dropped, damaged or altered.
 fn corrupt((key, mut record): (String, Value), random: &mut StdRng) -> Option<Op> {
     let other = random.random_range(0..20);
     match random.random_range(0..60) {
@@ -77,62 +78,69 @@ fn corrupt((key, mut record): (String, Value), random: &mut StdRng) -> Option<Op
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_layout_follows_the_registered_processes_and_is_no_problem() {
-    let site = Site::start().await;
-    // The records stand for processes on other loopback addresses.
-    site.shutdown.finish(PATIENCE).await;
+async fn the_layout_is_derived_from_the_node_records_and_does_not_fail_the_check() {
+    let cluster = TestCluster::start().await;
+    // Stop the real dispatcher, so that only the node records below determine the layout.
+    cluster.shutdown.finish(TIMEOUT).await;
     let register = async |name: &str, role: &str, address: String| {
         let field = if role == "dispatcher" { "rest_address" } else { "node_address" };
         let node = json!({ "v": 1, "roles": [role], "boot": "b", field: address, "witness_id": name });
-        site.kv
+        cluster
+            .kv
             .txn(Txn { success: vec![Op::put(format!("/node/{name}"), node.to_string())], ..Txn::default() })
             .await
             .unwrap();
     };
     let elsewhere = testkit::closed_port();
-    assert_eq!(site.json("doctor").await["layout"], Value::Null);
+    assert_eq!(cluster.json("doctor").await["layout"], Value::Null);
     register("n1", "jobmaster", elsewhere.to_string()).await;
     register("d2", "dispatcher", elsewhere.to_string()).await;
-    let report = site.ok("doctor").await;
+    let report = cluster.ok("doctor").await;
     assert!(
         report.contains("layout: if the hosts of all replicas fail, the jobs on the other hosts keep"),
         "{report}"
     );
 
-    register("d3", "dispatcher", site.replica.client_addr().to_string()).await;
-    let layout = &site.json("doctor").await["layout"];
-    assert_eq!(layout["jobsStopWithout"], json!([site.replica.client_addr().ip()]), "{layout}");
+    // This dispatcher shares the replica's host.
+    register("d3", "dispatcher", cluster.replica.client_addr().to_string()).await;
+    let layout = &cluster.json("doctor").await["layout"];
+    assert_eq!(layout["jobsStopWithout"], json!([cluster.replica.client_addr().ip()]), "{layout}");
     assert_eq!(layout["survivesReplicaHosts"], false);
-    site.replica.shutdown().await;
+    cluster.replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_find_the_violations_of_the_whole() {
-    let site = Site::start().await;
-    // A dispatcher would repair the records.
-    site.shutdown.finish(PATIENCE).await;
-    // With these two keys, the indexes are trusted.
-    let node = site
+async fn the_paged_check_finds_the_same_violations_as_a_full_check() {
+    let cluster = TestCluster::start().await;
+    // Stop the dispatcher, which would repair the records.
+    cluster.shutdown.finish(TIMEOUT).await;
+    // The indexes are checked only if every node supports them and they are marked as verified.
+    let node = cluster
         .json(r#"put /node/n1 {"v":1,"roles":["jobmaster"],"boot":"b","capabilities":["indexes"]}"#)
         .await;
-    site.ok(r#"put /job-index-status/v1 {"v":1,"verified":1}"#).await;
-    let (revision, mut random) = (node["header"]["revision"].as_i64().unwrap(), StdRng::seed_from_u64(1));
+    cluster.ok(r#"put /job-index-status/v1 {"v":1,"verified":1}"#).await;
+    let revision = node["header"]["revision"].as_i64().unwrap();
+    let mut random = StdRng::seed_from_u64(1);
     let records = (0..RUNS).flat_map(|number| records_of(number, revision));
     let mut puts: Vec<_> = records.filter_map(|record| corrupt(record, &mut random)).collect();
     puts.extend([&b"/icp/other"[..], b"/icp/req/\xff", b"/job/short"].map(|key| Op::put(key, "")));
     for success in puts.chunks(MAX_TXN_OPS) {
-        site.kv.txn(Txn { success: success.to_vec(), ..Txn::default() }).await.unwrap();
+        cluster.kv.txn(Txn { success: success.to_vec(), ..Txn::default() }).await.unwrap();
     }
 
-    let whole = invariants(&View::load(&*site.kv, Scope::everything().and_indexes()).await.unwrap());
-    let broken: BTreeSet<_> = whole.iter().map(|it| it.invariant).collect();
+    // The reference result, from all records at once. It must cover many different invariants.
+    let violations = invariants(&View::load(&*cluster.kv, Scope::everything().and_indexes()).await.unwrap());
+    let broken: BTreeSet<_> = violations.iter().map(|violation| violation.invariant).collect();
     for invariant in ["I1", "I5", "I7", "I8", "I9", "I10", "I11", "I13", "I15", "I16", "I18", "I19"] {
         assert!(broken.contains(invariant), "the records break only {broken:?}");
     }
-    assert!(whole.iter().any(|it| it.text.contains("has the same job")) && whole.len() < puts.len() / 4);
-    let expected: BTreeSet<_> = whole.iter().map(ToString::to_string).collect();
-    let report = site.fails("doctor", 1, "").await;
+    assert!(
+        violations.iter().any(|violation| violation.text.contains("has the same job"))
+            && violations.len() < puts.len() / 4
+    );
+    let expected: BTreeSet<_> = violations.iter().map(ToString::to_string).collect();
+    let report = cluster.exits("doctor", 1, "").await;
     let found: BTreeSet<_> = report.lines().filter(|line| line.starts_with('I')).map(str::to_owned).collect();
     assert_eq!(Vec::from_iter(found.symmetric_difference(&expected)), [""; 0]);
-    site.replica.shutdown().await;
+    cluster.replica.shutdown().await;
 }

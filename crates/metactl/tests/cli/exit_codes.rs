@@ -1,4 +1,5 @@
-//! What scripts rely on, without any server: exit codes, which stream what goes to, how long a dead address takes.
+//! Tests the behaviour that scripts rely on and that needs no server: exit codes, the use of stdout and stderr, help
+//! texts, and how quickly an unreachable endpoint fails.
 
 use std::{
     net::TcpListener,
@@ -31,14 +32,17 @@ fn a_dead_endpoint_is_an_error_that_names_address_and_reason() {
         let output = metactl(&[&["--endpoints", &endpoint], command.as_slice()].concat());
         assert_eq!(output.status.code(), Some(3), "{command:?}: {}", stderr(&output));
         assert!(start.elapsed() < Duration::from_secs(5), "{command:?} took {:?}", start.elapsed());
-        let said = stderr(&output) + &String::from_utf8_lossy(&output.stdout);
-        assert!(said.contains(&endpoint) && said.to_lowercase().contains("refused"), "{command:?}: {said}");
+        let printed = stderr(&output) + &String::from_utf8_lossy(&output.stdout);
+        assert!(
+            printed.contains(&endpoint) && printed.to_lowercase().contains("refused"),
+            "{command:?}: {printed}"
+        );
     }
 }
 
 #[test]
-fn an_address_that_never_answers_takes_less_than_five_seconds() {
-    // It accepts into the backlog and never says a word.
+fn an_unresponsive_endpoint_times_out_within_five_seconds() {
+    // The kernel accepts connections into the listener's backlog, but nothing ever responds.
     let silent = TcpListener::bind(testkit::own_port()).unwrap();
     let endpoint = silent.local_addr().unwrap().to_string();
     let start = Instant::now();
@@ -49,7 +53,7 @@ fn an_address_that_never_answers_takes_less_than_five_seconds() {
 }
 
 #[test]
-fn what_makes_no_sense_is_usage() {
+fn invalid_arguments_exit_with_code_2_and_print_only_to_stderr() {
     for args in [
         vec!["nosuch"],
         vec!["get"],
@@ -89,7 +93,7 @@ fn what_makes_no_sense_is_usage() {
 }
 
 #[test]
-fn help_and_completion_are_data() {
+fn help_version_and_completions_go_to_stdout() {
     for args in
         [vec!["--help"], vec!["run", "submit", "--help"], vec!["completion", "bash"], vec!["--version"]]
     {
@@ -119,24 +123,28 @@ fn errors_are_one_line_of_json_on_stderr_under_json_output() {
         ("METACTL_OUTPUT=json node".to_owned(), 2, "subcommand"),
         ("--context no-such.toml -o json get k".to_owned(), 2, "no-such.toml"),
     ] {
-        let did = user.run(&line);
+        let result = user.run(&line);
         let error: serde_json::Value =
-            serde_json::from_str(&did.err).unwrap_or_else(|_| panic!("{line}: {did:?}"));
-        assert_eq!((did.code, did.out.as_str(), did.err.lines().count()), (code, "", 1), "{line}: {did:?}");
+            serde_json::from_str(&result.stderr).unwrap_or_else(|_| panic!("{line}: {result:?}"));
+        assert_eq!(
+            (result.code, result.stdout.as_str(), result.stderr.lines().count()),
+            (code, "", 1),
+            "{line}: {result:?}"
+        );
         assert_eq!(error["exitCode"], code, "{line}");
         let message = error["error"].as_str().unwrap();
         assert!(message.contains(text) && !message.contains("Usage:"), "{line}: {message}");
     }
     for line in ["METACTL_OUTPUT=json get -o table", "get --nosuch -- -o json"] {
-        assert!(user.run(line).err.starts_with("error: "), "{line}");
+        assert!(user.run(line).stderr.starts_with("error: "), "{line}");
     }
-    assert!(user.run("-o json get --help").out.contains("Usage:"));
+    assert!(user.run("-o json get --help").stdout.contains("Usage:"));
 }
 
 #[test]
 fn global_options_are_described_once_and_named_in_every_subcommand() {
     let user = User::new();
-    let root = user.run("-h").out;
+    let root = user.run("-h").stdout;
     let (_, global) = root.split_once("\nGlobal connection options:\n").expect(&root);
     let (connection, other) = global.split_once("\nGlobal options:\n").expect(&root);
     assert!(connection.contains("--endpoints") && other.contains("--output"), "{root}");
@@ -144,7 +152,7 @@ fn global_options_are_described_once_and_named_in_every_subcommand() {
 
     for (line, flag) in [("node drain -h", "--cancel"), ("get --help", "--prefix"), ("run --help", "submit")]
     {
-        let help = user.run(line).out;
+        let help = user.run(line).stdout;
         let (own, global) = help.split_once("\nGlobal options (see metactl --help):\n").expect(&help);
         assert!(own.contains(flag) && !own.contains("--output"), "{help}");
         let names: Vec<_> = global.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
@@ -159,10 +167,10 @@ fn global_options_parse_and_complete_at_every_position() {
     let flag = format!("--endpoints {endpoint}");
     for line in [format!("{flag} member list"), format!("member {flag} list"), format!("member list {flag}")]
     {
-        let did = user.run(&line);
-        assert!(did.code == 3 && did.err.contains(&endpoint), "{line}: {did:?}");
+        let result = user.run(&line);
+        assert!(result.code == 3 && result.stderr.contains(&endpoint), "{line}: {result:?}");
     }
-    let bash = user.run("completion bash").out;
+    let bash = user.run("completion bash").stdout;
     let drain = bash.lines().find(|line| line.contains("opts=") && line.contains("--cancel"));
     assert!(drain.is_some_and(|flags| flags.contains("--endpoints")), "{drain:?}");
 }

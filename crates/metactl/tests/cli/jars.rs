@@ -8,8 +8,8 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    runs::line,
-    site::{end, with_lib},
+    process_cluster::read_line,
+    test_cluster::{start_with_package, stop_all},
     user::User,
 };
 
@@ -17,40 +17,44 @@ const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jars_are_uploaded_listed_run_and_deleted() {
-    let (user, (site, nodes)) = (User::new(), with_lib().await);
-    let at = site.via_dispatcher();
+    let (user, (cluster, nodes)) = (User::new(), start_with_package().await);
+    let dispatcher = cluster.via_dispatcher();
+    // A running `jar list --watch` shows the first upload.
     let mut watch = Command::new("timeout");
     watch
         .args(["60", env!("CARGO_BIN_EXE_metactl")])
-        .args(format!("{at} jar list hello -w -o json").split(' '));
+        .args(format!("{dispatcher} jar list hello -w -o json").split(' '));
     let mut watch = watch.env("METACTL_CONTEXT", "").stdout(Stdio::piped()).spawn().unwrap();
     let mut frames = BufReader::new(watch.stdout.take().unwrap());
-    assert_eq!(line(&mut frames), "[]\n");
-    let first = site.ok(&format!("jar upload {JAR}")).await.trim().to_owned();
-    let listed: Value = serde_json::from_str(&line(&mut frames)).unwrap();
+    assert_eq!(read_line(&mut frames), "[]\n");
+    let first = cluster.ok(&format!("jar upload {JAR}")).await.trim().to_owned();
+    let listed: Value = serde_json::from_str(&read_line(&mut frames)).unwrap();
     assert_eq!((&listed[0]["id"], &listed[0]["name"]), (&first.as_str().into(), &"hello.jar".into()));
     rustix::process::kill_process(rustix::process::Pid::from_child(&watch), rustix::process::Signal::TERM)
         .unwrap();
     watch.wait().unwrap();
 
+    // A name may have non-ASCII and URL-reserved characters, and the filter ignores case.
     user.write("Größe#1.jar", std::fs::read(JAR).unwrap());
-    let second = user.expect(&format!("{at} jar upload Größe#1.jar"), 0, "_Größe#1.jar\n").trim().to_owned();
-    let newest = site.fails("jar list --limit 1", 0, "showing 1 of 2 rows").await;
+    let second =
+        user.expect(&format!("{dispatcher} jar upload Größe#1.jar"), 0, "_Größe#1.jar\n").trim().to_owned();
+    let newest = cluster.exits("jar list --limit 1", 0, "showing 1 of 2 rows").await;
     assert!(newest.contains("AGE") && newest.contains(&second) && !newest.contains(&first), "{newest}");
-    assert_eq!(site.json("jar list GRÖ").await.as_array().unwrap().len(), 1);
-    site.ok(&format!("run submit -p 9 {first}")).await;
-    user.expect(&format!("{at} jar delete {second}"), 0, "is deleted");
+    assert_eq!(cluster.json("jar list GRÖ").await.as_array().unwrap().len(), 1);
+    cluster.ok(&format!("run submit -p 9 {first}")).await;
+    user.expect(&format!("{dispatcher} jar delete {second}"), 0, "is deleted");
     for missing in [second.as_str(), ".."] {
-        site.fails(&format!("jar delete {missing}"), 5, "there is no JAR").await;
+        cluster.exits(&format!("jar delete {missing}"), 5, "there is no JAR").await;
     }
 
-    site.ok(&format!("run submit -p 9 {JAR}")).await;
-    let table = site.fails("icp list", 0, "1 private package is hidden; pass --all").await;
+    // A JAR that is sent with a run becomes a private package, which the table of `icp list` hides by default.
+    cluster.ok(&format!("run submit -p 9 {JAR}")).await;
+    let table = cluster.exits("icp list", 0, "1 private package is hidden; pass --all").await;
     assert!(table.contains("AGE") && table.contains("lib:1.0") && !table.contains("private"), "{table}");
-    assert!(site.ok("icp list --all").await.contains(" private "));
-    assert!(site.ok("icp list -o json").await.contains("\"private\""));
-    assert_eq!(site.ok("icp list LIB: --status lost,ready").await.lines().count(), 2);
-    assert_eq!(site.ok("icp list --status creating -o json").await, "[]\n");
-    assert_eq!(site.json("icp list --limit 1").await.as_array().unwrap().len(), 1);
-    end(site, nodes).await;
+    assert!(cluster.ok("icp list --all").await.contains(" private "));
+    assert!(cluster.ok("icp list -o json").await.contains("\"private\""));
+    assert_eq!(cluster.ok("icp list LIB: --status lost,ready").await.lines().count(), 2);
+    assert_eq!(cluster.ok("icp list --status creating -o json").await, "[]\n");
+    assert_eq!(cluster.json("icp list --limit 1").await.as_array().unwrap().len(), 1);
+    stop_all(cluster, nodes).await;
 }

@@ -4,9 +4,9 @@ use meta_client::Kv;
 use meta_types::{Op, PutRequest, Txn};
 use serde_json::{Value, json};
 
-use crate::{pty::Session, site::Site, user::User};
+use crate::{pty::Session, test_cluster::TestCluster, user::User};
 
-/// More than fit into one page.
+/// More runs than fit into one page.
 const RUNS: u64 = 1010;
 
 fn put(key: String, record: &Value) -> Op {
@@ -14,7 +14,7 @@ fn put(key: String, record: &Value) -> Op {
 }
 
 /// Returns the writes of a finished run that was accepted `number` seconds after 1970. Every 400th has failed.
-fn finished(number: u64) -> [Op; 2] {
+fn finished_run(number: u64) -> [Op; 2] {
     let (trigger, id, has_failed) =
         (format!("t{number:04}"), format!("{number:032x}"), number.is_multiple_of(400));
     let package = json!({ "unit": { "name": "app", "version": "1" }, "op": "o" });
@@ -38,8 +38,10 @@ async fn write(kv: &dyn Kv, writes: &[Op]) {
     }
 }
 
+/// Checks the filters and limits. `source` has the flags that select the store or a dispatcher.
 fn check_filters(source: &str) {
     let user = User::new();
+    // Returns the numbers of the listed runs, such as 400 for `t0400`.
     let triggers = |line: &str| -> Vec<u64> {
         let rows: Vec<Value> =
             serde_json::from_str(&user.expect(&format!("{source} {line} -o json"), 0, "")).unwrap();
@@ -55,14 +57,15 @@ fn check_filters(source: &str) {
     assert_eq!(triggers("run list --since 1h --limit 1"), [0; 0]);
 }
 
+/// Checks that a pipe gets all rows and a terminal only the newest, and that invalid filters are rejected.
 fn check_tables(store: &str) {
     let user = User::new();
     let piped = user.run(&format!("{store} run list"));
-    assert_eq!((piped.out.lines().count() as u64, piped.err.as_str()), (RUNS + 1, ""));
-    let row: Vec<_> = piped.out.lines().nth(210).unwrap().split_whitespace().collect();
+    assert_eq!((piped.stdout.lines().count() as u64, piped.stderr.as_str()), (RUNS + 1, ""));
+    let row: Vec<_> = piped.stdout.lines().nth(210).unwrap().split_whitespace().collect();
     assert_eq!([row[0], row[4], row[5], row[7]], ["t0800", "FAILED", "n1", "team=b"]);
     assert!(row[6].contains('d') && row[8..].join(" ") == "exit code 1: boom", "{row:?}");
-    assert_eq!(user.run(&format!("{store} job list --limit 1")).err, "", "a pipe gets no note");
+    assert_eq!(user.run(&format!("{store} job list --limit 1")).stderr, "", "a pipe gets no note");
 
     let shown = Session::on_terminal(&format!("{store} run list"), 200, 24)
         .through_line("showing the newest 50 runs");
@@ -74,13 +77,14 @@ fn check_tables(store: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_are_filtered_limited_and_complete_in_a_pipe() {
-    let site = Site::start().await;
-    // The records have no index entries. A node of an earlier release keeps the lists from relying on any.
-    write(&*site.kv, &[put("/node/old".into(), &json!({ "v": 1, "roles": ["jobmaster"], "boot": "b" }))])
+    let cluster = TestCluster::start().await;
+    // The records below have no index entries. Registering a node of an earlier release makes the lists ignore the
+    // indexes.
+    write(&*cluster.kv, &[put("/node/old".into(), &json!({ "v": 1, "roles": ["jobmaster"], "boot": "b" }))])
         .await;
-    write(&*site.kv, &(0..RUNS).flat_map(finished).collect::<Vec<_>>()).await;
-    let store = site.via_store();
-    let dispatcher = site.via_dispatcher();
+    write(&*cluster.kv, &(0..RUNS).flat_map(finished_run).collect::<Vec<_>>()).await;
+    let store = cluster.via_store();
+    let dispatcher = cluster.via_dispatcher();
     let checks = move || {
         check_filters(&store);
         check_filters(&dispatcher);
@@ -90,7 +94,8 @@ async fn lists_are_filtered_limited_and_complete_in_a_pipe() {
         watch
     };
     let mut watch = tokio::task::spawn_blocking(checks).await.unwrap();
-    write(&*site.kv, &finished(RUNS)).await;
+    // A new run appears in the running `--watch`.
+    write(&*cluster.kv, &finished_run(RUNS)).await;
     tokio::task::spawn_blocking(move || watch.through_line("t1010")).await.unwrap();
-    site.stop().await;
+    cluster.stop().await;
 }

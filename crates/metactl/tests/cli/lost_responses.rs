@@ -1,4 +1,4 @@
-//! Runs the writing commands behind a proxy that loses the response to a request that was applied.
+//! Tests that every writing command is safe to retry. A proxy forwards each request, and then loses the response.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,11 +7,12 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use reqwest::{Method, StatusCode};
 
-use crate::site::{Did, Site, end, with_lib};
+use crate::test_cluster::{CommandResult, TestCluster, start_with_package, stop_all};
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 
-/// Each command needs the effects of those before it. The runs wait for a node with a label, so they stay active.
+/// The commands, in order: each needs the effects of those before it. The runs require a label that no node has, so they
+/// stay active. `prepare` expands `JAR`, `UPLOADED` and `DIR`.
 const COMMANDS: [&str; 25] = [
     "run submit --require gpu=yes JAR --trigger-id-of-the-program",
     "run submit --trigger-id first --require gpu=yes JAR",
@@ -40,12 +41,15 @@ const COMMANDS: [&str; 25] = [
     "icp remove lib:1.0",
 ];
 
-/// What the proxy does with the next change.
+/// What the proxy does with the next write request.
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     None,
+    /// Forwards one request, and replaces its successful response with a 502.
     LoseResponse,
+    /// Like `LoseResponse`, and then switches to `Fail`.
     LoseResponseThenFail,
+    /// Responds 503 without forwarding the request.
     Fail,
 }
 
@@ -78,67 +82,81 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
     StatusCode::BAD_GATEWAY.into_response()
 }
 
-async fn run(words: Vec<String>) -> Did {
+async fn run(words: Vec<String>) -> CommandResult {
     let output = tokio::process::Command::new(&words[0]).args(&words[1..]).output().await.unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Did { code: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
+    CommandResult {
+        code: output.status.code().unwrap(),
+        stdout: text(output.stdout),
+        stderr: text(output.stderr),
+    }
 }
 
-async fn prepare(site: &Site) -> impl Fn(&str) -> String + use<> {
-    let directory = site.dir.path().to_owned();
+/// Creates the files and the JAR that the commands need. Returns a function that expands a command's placeholders.
+async fn prepare(cluster: &TestCluster) -> impl Fn(&str) -> String + use<> {
+    let directory = cluster.dir.path().to_owned();
     let schedule = format!("name: nightly\ncron: '@yearly'\nrun: {{jar: {JAR}}}");
     std::fs::write(directory.join("schedule.yaml"), schedule).unwrap();
     std::fs::write(directory.join("deployment.yaml"), format!("name: service\nrun: {{jar: {JAR}}}")).unwrap();
-    let uploaded = site.rest().upload("hello.jar", std::fs::read(JAR).unwrap()).await;
+    let uploaded = cluster.rest().upload("hello.jar", std::fs::read(JAR).unwrap()).await;
     move |line| {
         line.replace("JAR", JAR).replace("UPLOADED", &uploaded).replace("DIR", &directory.to_string_lossy())
     }
 }
 
-/// Injects `fault` into each command, and checks that it has its effect once.
+/// Injects `fault` into each command, and checks that the command takes effect exactly once.
 async fn run_all(fault: Fault) {
-    let (site, nodes) = with_lib().await;
-    let proxy = Proxy { dispatcher: site.url(), http: site.http(), fault: Arc::new(Mutex::new(Fault::None)) };
+    let (cluster, nodes) = start_with_package().await;
+    let proxy =
+        Proxy { dispatcher: cluster.url(), http: cluster.http(), fault: Arc::new(Mutex::new(Fault::None)) };
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
     let metactl =
         format!("{} --dispatcher http://{}", env!("CARGO_BIN_EXE_metactl"), listener.local_addr().unwrap());
     let router = axum::Router::new().fallback(forward).with_state(proxy.clone());
     tokio::spawn(async move { axum::serve(listener, router).await });
-    let expand = prepare(&site).await;
+    let expand = prepare(&cluster).await;
     for line in COMMANDS {
         *proxy.fault.lock().unwrap() = fault;
-        let did = run(shlex::split(&format!("{metactl} {}", expand(line))).unwrap()).await;
+        let result = run(shlex::split(&format!("{metactl} {}", expand(line))).unwrap()).await;
+        // The proxy changes its state when it injects the fault.
         assert!(
             std::mem::replace(&mut *proxy.fault.lock().unwrap(), Fault::None) != fault,
-            "{line}: {did:?}"
+            "{line}: {result:?}"
         );
         if fault == Fault::LoseResponse {
-            assert_eq!(did.code, 0, "{line}: {did:?}");
+            assert_eq!(result.code, 0, "{line}: {result:?}");
         } else {
-            assert!(did.code == 3 && did.err.contains("the outcome is unknown"), "{line}: {did:?}");
-            let command = did.err.lines().find_map(|line| line.split_once("safe to repeat: "));
+            assert!(
+                result.code == 3 && result.stderr.contains("the outcome is unknown"),
+                "{line}: {result:?}"
+            );
+            let command = result.stderr.lines().find_map(|line| line.split_once("safe to repeat: "));
             let repeated = run(shlex::split(command.expect(line).1).unwrap()).await;
             let is_deletion = line.contains(" delete ") || line.contains(" remove ");
             assert!(repeated.code == 0 || (is_deletion && repeated.code == 5), "{line}: {repeated:?}");
         }
+        // Retries must not have created an extra run or generation.
         match line {
-            "run cancel first" => assert_eq!(site.json("run list").await.as_array().unwrap().len(), 2),
+            "run cancel first" => assert_eq!(cluster.json("run list").await.as_array().unwrap().len(), 2),
             "deployment restart service" => {
-                assert_eq!(site.json("deployment describe service").await["generation"], 2);
+                assert_eq!(cluster.json("deployment describe service").await["generation"], 2);
             }
             "deployment resume service" => {
                 for (flags, generation) in [("", 3), ("", 3), (" --without-state", 4)] {
                     assert_eq!(
-                        site.ctl(&format!("deployment restart service --request-id ci.1{flags}")).await.code,
+                        cluster
+                            .ctl(&format!("deployment restart service --request-id ci.1{flags}"))
+                            .await
+                            .code,
                         0
                     );
-                    assert_eq!(site.json("deployment describe service").await["generation"], generation);
+                    assert_eq!(cluster.json("deployment describe service").await["generation"], generation);
                 }
             }
             _ => {}
         }
     }
-    end(site, nodes).await;
+    stop_all(cluster, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,6 +165,6 @@ async fn every_command_succeeds_although_its_first_response_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_command_with_an_unknown_outcome_gives_one_that_is_safe_to_repeat() {
+async fn every_command_with_an_unknown_outcome_prints_a_command_that_is_safe_to_repeat() {
     run_all(Fault::LoseResponseThenFail).await;
 }

@@ -1,4 +1,10 @@
 //! Tests `metactl` as a process: its output, its exit codes and its effects.
+//!
+//! The tests use three kinds of cluster. `lone` is one replica in the test's process. `test_cluster` adds TLS, a
+//! dispatcher and nodes, but runs no jobs. `process_cluster` has separate processes, and runs jobs.
+//!
+//! The exit codes are listed in `docs/reference/metactl-usage.md`. The most common here are 1 (other failure), 2
+//! (invalid input), 3 (unavailable or timed out), 4 (conflict), 5 (not found), 10 (job failed) and 11 (job cancelled).
 
 mod alarms;
 mod apply;
@@ -6,7 +12,6 @@ mod backup_encryption;
 mod backup_files;
 mod backup_s3;
 mod backup_saving;
-mod backups;
 mod bulk_cancel;
 mod class_paths;
 mod cluster_init;
@@ -16,6 +21,7 @@ mod describe;
 mod discovery;
 mod doctor;
 mod exit_codes;
+mod file_modes;
 mod flink_leaders;
 mod flink_runs;
 mod full_store;
@@ -29,18 +35,19 @@ mod lone;
 mod lost_packages;
 mod lost_responses;
 mod mirror;
-mod modes;
 mod packages;
+mod process_cluster;
 mod pty;
 mod reconcilers;
+mod record_output;
 mod register;
 mod runs;
 mod screen;
 mod secured;
-mod site;
+mod snapshots;
 mod sockets;
 mod submit;
-mod terminal;
+mod test_cluster;
 mod tokens;
 mod transcript;
 mod typed_input;

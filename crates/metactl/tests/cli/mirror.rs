@@ -1,4 +1,4 @@
-//! `metactl mirror`: a store that is written to is copied, followed, and equal in the end.
+//! Tests `metactl mirror`, which copies one store to another and then follows its changes.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -12,8 +12,9 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::{alarms::raise_alarm, lone};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The endpoints of the source and the target.
 struct Stores {
     from: String,
     to: String,
@@ -26,6 +27,7 @@ impl Stores {
         command
     }
 
+    /// Runs the mirror until it exits. Returns its exit code, and stdout followed by stderr.
     async fn run(&self, flags: &[&str]) -> (i32, String) {
         let mut command = self.mirror(flags);
         let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
@@ -34,35 +36,40 @@ impl Stores {
     }
 }
 
+/// Writes a key. The lease 0 means no lease.
 async fn put(kv: &EtcdKv, key: &str, value: &str, lease: i64) {
     let key = key.to_owned().into();
     kv.put(PutRequest { key, value: value.to_owned().into(), lease, ..PutRequest::default() }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_in_use_moves_over() {
+async fn the_mirror_copies_keys_and_leases_and_follows_concurrent_writes() {
     let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
     let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
     let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
     let target = EtcdKv::connect([&stores.to], Default::default()).unwrap();
-    // More than a page, and more than a transaction holds.
+    // Write more keys than fit into one page or one transaction.
     for i in 0..1_100 {
         put(&source, &format!("app/{i:04}"), &format!("value {i}"), 0).await;
     }
     put(&source, "big", &"x".repeat(700_000), 0).await;
     source.lease_grant(77, Duration::from_secs(3600)).await.unwrap();
     put(&source, "leased", "", 77).await;
-    let (code, said) = stores.run(&["--once"]).await;
-    assert!(code == 0 && said.contains("equal as of revision") && said.contains("1102 keys"), "{said}");
+    let (code, printed) = stores.run(&["--once"]).await;
+    assert!(
+        code == 0 && printed.contains("equal as of revision") && printed.contains("1102 keys"),
+        "{printed}"
+    );
     assert!(target.lease_time_to_live(77).await.unwrap().unwrap() > Duration::from_secs(3000));
 
+    // A target that is not empty needs `--overwrite`.
     put(&target, "app/5000", "not from there", 0).await;
-    let (code, said) = stores.run(&["--once"]).await;
-    assert!(code == 4 && said.contains("already has 1103 keys"), "{said}");
-    let (code, said) = stores.run(&["--once", "--prefix", "app/", "--overwrite"]).await;
-    assert!(code == 0 && said.contains("1100 keys"), "{said}");
+    let (code, printed) = stores.run(&["--once"]).await;
+    assert!(code == 4 && printed.contains("already has 1103 keys"), "{printed}");
+    let (code, printed) = stores.run(&["--once", "--prefix", "app/", "--overwrite"]).await;
+    assert!(code == 0 && printed.contains("1100 keys"), "{printed}");
 
-    // Written to meanwhile, until it is told to stop.
+    // Without `--once`, the mirror follows puts, deletes and lease revocations until it gets SIGINT.
     let mirror =
         stores.mirror(&["--overwrite"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     for i in 0..300 {
@@ -72,7 +79,7 @@ async fn a_store_in_use_moves_over() {
     source.delete_range(DeleteRangeRequest { range, prev_kv: false }).await.unwrap();
     source.lease_revoke(77).await.unwrap();
     put(&source, "last", "one", 0).await;
-    eventually_async(PATIENCE, "the last write arrives", || async {
+    eventually_async(TIMEOUT, "the last write arrives", || async {
         let found = target.range(RangeRequest::get("last")).await.map_err(|error| error.to_string())?;
         if found.value.count == 1 { Ok(()) } else { Err("not yet".to_owned()) }
     })
@@ -80,16 +87,16 @@ async fn a_store_in_use_moves_over() {
     let pid = rustix::process::Pid::from_raw(mirror.id() as i32).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     let output = tokio::task::spawn_blocking(move || mirror.wait_with_output().unwrap()).await.unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(output.status.code() == Some(0) && said.contains("1002 keys"), "{said}");
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.code() == Some(0) && printed.contains("1002 keys"), "{printed}");
     assert_eq!(target.range(RangeRequest::get("leased")).await.unwrap().value.count, 0);
     old.shutdown().await;
     new.shutdown().await;
 }
 
-/// Changes come without a pause, for several times as long as the lease would live unless it is renewed.
+/// The source gets writes without a pause, for four times the lease's TTL. The mirror must still renew the copied lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_short_lease_lives_on_under_steady_writes() {
+async fn a_copied_lease_is_kept_alive_under_continuous_writes() {
     let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
     let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
     let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
@@ -105,10 +112,10 @@ async fn a_short_lease_lives_on_under_steady_writes() {
             assert!(source.lease_keep_alive(78).await.unwrap().is_some(), "the source's lease expired");
         }
     });
-    let copied = tokio::time::timeout(PATIENCE, changes.next()).await.expect("the key arrives");
+    let copied = tokio::time::timeout(TIMEOUT, changes.next()).await.expect("the key arrives");
     assert_eq!(copied.unwrap().unwrap().events[0].kind, EventKind::Put);
     let later = tokio::time::timeout(ttl * 4, changes.next()).await;
-    assert!(later.is_err(), "the copied key does not stay: {later:?}");
+    assert!(later.is_err(), "the copied key was changed or has expired: {later:?}");
     assert!(!writes.is_finished() && target.lease_time_to_live(78).await.unwrap().is_some());
     writes.abort();
     mirror.kill().unwrap();
@@ -118,7 +125,7 @@ async fn a_short_lease_lives_on_under_steady_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_the_target_rejects_is_an_error_of_the_target() {
+async fn a_write_that_the_target_rejects_is_reported_as_the_targets_error() {
     let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
     let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
     let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
@@ -126,7 +133,7 @@ async fn a_change_that_the_target_rejects_is_an_error_of_the_target() {
     let mut mirror = mirror.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(mirror.stderr.take().unwrap()).lines();
     let mut line_with = async |text: &str| loop {
-        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().expect(text);
+        let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await.unwrap().unwrap().expect(text);
         if line.contains(text) {
             break line;
         }
@@ -146,8 +153,9 @@ async fn the_records_of_a_running_cluster_are_not_overwritten() {
     let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
     let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
     put(&EtcdKv::connect([&stores.to], Default::default()).unwrap(), "/node/n1", "{}", 0).await;
+    // The target has a node record, so a prefix that covers the cluster's records is rejected with exit code 4.
     for (prefix, expected) in [("", 4), ("/", 4), ("/app/", 0)] {
-        let (code, said) = stores.run(&["--once", "--overwrite", "--prefix", prefix]).await;
-        assert_eq!(code, expected, "{said}");
+        let (code, printed) = stores.run(&["--once", "--overwrite", "--prefix", prefix]).await;
+        assert_eq!(code, expected, "{printed}");
     }
 }

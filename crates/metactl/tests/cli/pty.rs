@@ -12,7 +12,7 @@ use std::{
 
 use rustix::io::{FdFlags, fcntl_setfd};
 
-use crate::site::PATIENCE;
+use crate::test_cluster::TIMEOUT;
 
 /// A running `metactl`. Dropping it kills the process.
 pub struct Session {
@@ -64,7 +64,7 @@ impl Session {
     /// Returns the output so far, once `is_complete` accepts it.
     #[track_caller]
     pub fn until(&mut self, is_complete: impl Fn(&str) -> bool) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let text = String::from_utf8_lossy(&self.printed).replace("\r\n", "\n");
             if is_complete(&text) {
@@ -75,7 +75,7 @@ impl Session {
         }
     }
 
-    /// Returns the output up to the end of the line that contains `text`.
+    /// Returns the output so far, once it has a complete line that contains `text`.
     #[track_caller]
     pub fn through_line(&mut self, text: &str) -> String {
         self.until(|printed| printed.split_once(text).is_some_and(|(_, rest)| rest.contains('\n')))

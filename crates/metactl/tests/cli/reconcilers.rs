@@ -1,29 +1,35 @@
-//! What the reconcilers did last, as `metactl cluster status` shows it.
+//! Tests how `metactl cluster status` reports the reconcilers, which are the servers' background control loops: their
+//! last round, their actions and their errors.
 
 use std::time::Duration;
 
 use records::nodes::{Register, register};
 use records::record::{Node as NodeRecord, Role};
-use records::{Scope, carry_out};
+use records::{Scope, commit};
 use serde_json::{Value, json};
 
-use crate::site::{PATIENCE, Site, end, flip_silently, with_lib};
+use crate::test_cluster::{TIMEOUT, TestCluster, corrupt_keeping_mtime, start_with_package, stop_all};
 
-/// The row of one reconciler once it is as wanted.
-async fn until(site: &Site, node: &str, name: &str, is: impl Fn(&Value) -> bool) -> Value {
-    testkit::eventually_async(PATIENCE, &format!("{name} of {node}"), || async {
-        let page = site.json("cluster status").await;
-        let rows = page["reconcilers"].as_array().unwrap().clone();
+/// Waits until the status row of the reconciler `name` on `node` satisfies `is_expected`, and returns the row.
+async fn wait_for_row(
+    cluster: &TestCluster,
+    node: &str,
+    name: &str,
+    is_expected: impl Fn(&Value) -> bool,
+) -> Value {
+    testkit::eventually_async(TIMEOUT, &format!("{name} of {node}"), || async {
+        let status = cluster.json("cluster status").await;
+        let rows = status["reconcilers"].as_array().unwrap().clone();
         let row = rows.into_iter().find(|row| row["node"] == node && row["name"] == name);
-        row.filter(|row| is(row)).ok_or_else(|| format!("{page:#}"))
+        row.filter(|row| is_expected(row)).ok_or_else(|| format!("{status:#}"))
     })
     .await
 }
 
-/// A node that is registered and never answers.
-async fn silent_node(site: &Site, name: &str) -> std::net::TcpListener {
+/// Registers a node that never responds. Returns its listener, which the caller must keep open.
+async fn silent_node(cluster: &TestCluster, name: &str) -> std::net::TcpListener {
     let silent = std::net::TcpListener::bind(testkit::own_port()).unwrap();
-    let lease = site.kv.lease_grant(0, Duration::from_secs(600)).await.unwrap().id;
+    let lease = cluster.kv.lease_grant(0, Duration::from_secs(600)).await.unwrap().id;
     let node = NodeRecord {
         roles: vec![Role::Jobmaster],
         rest_address: None,
@@ -41,93 +47,105 @@ async fn silent_node(site: &Site, name: &str) -> std::net::TcpListener {
         extra: Default::default(),
     };
     let request = Register { name: name.into(), node, lease };
-    carry_out(&*site.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
+    commit(&*cluster.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
     silent
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
-    let (site, mut nodes) = with_lib().await;
-    let fresh = until(&site, "d1", "packages", |row| row["last-run"].is_u64()).await;
-    assert_eq!((&fresh["did"], &fresh["last-did"]), (&json!({}), &Value::Null), "{fresh}");
-    assert!(fresh["took-ms"].is_number() && fresh["rounds"].as_u64().unwrap() > 0, "{fresh}");
-    let counted = |row: &Value, kind: &str| row["did"][kind].as_u64().unwrap_or_default();
+    let (cluster, mut nodes) = start_with_package().await;
+    let initial = wait_for_row(&cluster, "d1", "packages", |row| row["last-run"].is_u64()).await;
+    assert_eq!((&initial["did"], &initial["last-did"]), (&json!({}), &Value::Null), "{initial}");
+    assert!(initial["took-ms"].is_number() && initial["rounds"].as_u64().unwrap() > 0, "{initial}");
+    let action_count = |row: &Value, kind: &str| row["did"][kind].as_u64().unwrap_or_default();
     let (n1, n2) = ("n1", "n2");
-    // One of them was the coordinator and published its copy itself.
-    until(&site, n1, "package-agent", |row| row["last-run"].is_u64()).await;
+    // Wait only for a round, and not for an action: if n1 coordinated the create, its agent had nothing to do.
+    wait_for_row(&cluster, n1, "package-agent", |row| row["last-run"].is_u64()).await;
 
-    let table = site.ok("cluster status --verbose").await;
-    let at = table.find("NODE  RECONCILER").unwrap_or_else(|| panic!("{table}"));
-    let head: Vec<&str> = table[at..].lines().next().unwrap().split_whitespace().collect();
-    assert_eq!(head, ["NODE", "RECONCILER", "LAST-RUN", "TOOK", "ACTIONS", "LAST-ERROR"]);
+    let table = cluster.ok("cluster status --verbose").await;
+    let table_start = table.find("NODE  RECONCILER").unwrap_or_else(|| panic!("{table}"));
+    let header: Vec<&str> = table[table_start..].lines().next().unwrap().split_whitespace().collect();
+    assert_eq!(header, ["NODE", "RECONCILER", "LAST-RUN", "TOOK", "ACTIONS", "LAST-ERROR"]);
     let mut names: Vec<Vec<&str>> =
-        table[at..].lines().skip(1).map(|line| line.split_whitespace().take(2).collect()).collect();
+        table[table_start..].lines().skip(1).map(|line| line.split_whitespace().take(2).collect()).collect();
     names.retain(|row| row.len() == 2 && ["d1", n1, n2].contains(&row[0]));
     for row in [["d1", "runs"], ["d1", "placement"], ["d1", "packages"], [n1, "package-agent"]] {
         assert!(names.contains(&row.to_vec()), "{row:?}: {table}");
     }
 
-    // A damaged copy that nobody can mend: the error stays on the page, with its time.
-    flip_silently(&site.file(n2, "lib/b.jar"));
-    let (_, end_of_n1) = nodes.remove(0);
-    end_of_n1.finish(PATIENCE).await;
-    site.fails("icp check lib:1.0 --repair", 1, "").await;
-    let failed = until(&site, n2, "package-agent", |row| row["last-error"].is_object()).await;
+    // Damage n2's copy and stop n1, so that no repair is possible. The status shows the error with its time.
+    corrupt_keeping_mtime(&cluster.package_file(n2, "lib/b.jar"));
+    let (_, n1_shutdown) = nodes.remove(0);
+    n1_shutdown.finish(TIMEOUT).await;
+    cluster.exits("icp check lib:1.0 --repair", 1, "").await;
+    let failed = wait_for_row(&cluster, n2, "package-agent", |row| row["last-error"].is_object()).await;
     let text = failed["last-error"]["text"].as_str().unwrap();
     assert!(text.contains("lib:1.0") && text.contains("repair failed"), "{text}");
-    assert!(failed["last-error"]["at"].as_u64() > fresh["last-run"].as_u64(), "{failed}");
-    let table = site.ok("cluster status --verbose").await;
+    assert!(failed["last-error"]["at"].as_u64() > initial["last-run"].as_u64(), "{failed}");
+    let table = cluster.ok("cluster status --verbose").await;
     assert!(table.contains("repair failed"), "{table}");
 
-    // n1 keeps its row while it is away, and drops its copy when it is back.
-    nodes.push(site.node(n1).await);
-    let removed = site.ctl("icp remove lib:1.0 --wait --timeout 30s").await;
+    // Restart n1 and remove the package. The reconcilers of d1 and n1 count their actions.
+    nodes.push(cluster.start_node(n1).await);
+    let removed = cluster.ctl("icp remove lib:1.0 --wait --timeout 30s").await;
     assert_eq!(removed.code, 0, "{removed:?}");
-    let finished = until(&site, "d1", "packages", |row| counted(row, "removals-finished") == 1).await;
+    let finished =
+        wait_for_row(&cluster, "d1", "packages", |row| action_count(row, "removals-finished") == 1).await;
     assert_eq!(finished["last-did"]["counts"], json!({ "removals-finished": 1 }));
-    until(&site, n1, "package-agent", |row| counted(row, "copies-dropped") > 0).await;
-    end(site, nodes).await;
+    wait_for_row(&cluster, n1, "package-agent", |row| action_count(row, "copies-dropped") > 0).await;
+    stop_all(cluster, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_that_gives_no_answer_is_named_and_the_page_stands() {
-    let site = Site::start().await;
-    let without_nodes = site.json("cluster status").await;
+async fn an_unresponsive_node_causes_a_warning_and_hides_no_other_reconciler() {
+    let cluster = TestCluster::start().await;
+    let without_nodes = cluster.json("cluster status").await;
     assert_eq!(without_nodes["reconcilers"].as_array().unwrap().len(), 13, "{without_nodes}");
-    let _silent = silent_node(&site, "silent").await;
-    let page = site.json("cluster status").await;
-    let warnings: Vec<&str> = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
-    let named = "server silent: failed to get its reconciler status: ";
-    assert!(warnings.iter().any(|text| text.starts_with(named)), "{page}");
-    assert_eq!(page["reconcilers"].as_array().unwrap().len(), 13, "the others are there: {page}");
+    let _silent = silent_node(&cluster, "silent").await;
+    let status = cluster.json("cluster status").await;
+    let warnings: Vec<&str> =
+        status["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    let node_warning = "server silent: failed to get its reconciler status: ";
+    assert!(warnings.iter().any(|text| text.starts_with(node_warning)), "{status}");
+    assert_eq!(
+        status["reconcilers"].as_array().unwrap().len(),
+        13,
+        "the dispatcher's reconcilers are still listed: {status}"
+    );
 
-    let _second = silent_node(&site, "second").await;
-    let warnings = site.json("cluster status").await["warnings"].to_string();
-    assert!(warnings.contains("reaches no node: dispatcher d1 ") && !warnings.contains(named), "{warnings}");
-    end(site, Vec::new()).await;
+    // If no node of several responds, one warning about the dispatcher replaces the warnings about the nodes.
+    let _second = silent_node(&cluster, "second").await;
+    let warnings = cluster.json("cluster status").await["warnings"].to_string();
+    assert!(
+        warnings.contains("reaches no node: dispatcher d1 ") && !warnings.contains(node_warning),
+        "{warnings}"
+    );
+    stop_all(cluster, Vec::new()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reconciler_that_keeps_failing_degrades_the_verdict_and_doctor_warns() {
-    let site = Site::start().await;
-    let nodes = vec![site.node("n1").await];
+    let cluster = TestCluster::start().await;
+    let nodes = vec![cluster.start_node("n1").await];
+    // Records that d1's reconciler `applications` has been failing since this time, or with `None` that it has
+    // recovered.
     let report = async |since_ms| {
         let planner = |view: &records::View| {
             let me = records::nodes::current(view, "d1")?.unwrap();
             records::nodes::failing::report(view, &me, &[("applications".into(), since_ms)])
         };
-        carry_out(&*site.kv, &Scope::nodes(), planner).await.unwrap();
+        commit(&*cluster.kv, &Scope::nodes(), planner).await.unwrap();
     };
     report(Some(0)).await;
     let text = "the reconciler applications of d1 has been failing since 1970-01-01";
-    site.fails("cluster status --check", 6, "").await;
-    let reason = &site.json("cluster status").await["reasons"][0];
+    cluster.exits("cluster status --check", 6, "").await;
+    let reason = &cluster.json("cluster status").await["reasons"][0];
     assert!(
         reason["kind"] == "reconciler-failing" && reason["text"].as_str().unwrap().starts_with(text),
         "{reason}"
     );
-    assert!(site.ok("doctor").await.contains(&format!("warning: {text}")));
+    assert!(cluster.ok("doctor").await.contains(&format!("warning: {text}")));
     report(None).await;
-    site.ok("cluster status --check").await;
-    end(site, nodes).await;
+    cluster.ok("cluster status --check").await;
+    stop_all(cluster, nodes).await;
 }

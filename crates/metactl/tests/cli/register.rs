@@ -1,5 +1,5 @@
-//! `icp register` against a dispatcher that gives each of its answers: rows are data, the reason is talk, and the exit
-//! code tells differing files from everything else.
+//! Tests how `icp register` presents each response of a mock dispatcher. The rows go to stdout, the reason goes to
+//! stderr, and each kind of failure has its own exit code.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -15,24 +15,26 @@ const EXISTS: &str = r#"{"errors":["EXISTS: lib:1.0 already exists"]}"#;
 const READY: &str = r#"{"name":"lib","version":"1.0","status":"READY","coordinator":"a","nodes":[],"op":"o",
     "bytes":1,"files":1,"jobs":[],"rows":[{"node":"a","file":"*","state":"OK"}]}"#;
 
-/// Answers, in order, what the dispatcher says: status and body.
-const ANSWERS: [(u16, &str); 5] = [(200, READY), (409, DIFFER), (404, MISSING), (409, EXISTS), (409, DIFFER)];
+/// The status and the body of the mock's responses, in order.
+const RESPONSES: [(u16, &str); 5] =
+    [(200, READY), (409, DIFFER), (404, MISSING), (409, EXISTS), (409, DIFFER)];
 
-/// Serves the answers; hands back the request lines it read.
-fn dispatcher(listener: TcpListener) -> Vec<String> {
-    let mut asked = Vec::new();
-    for (status, body) in ANSWERS {
+/// Serves `RESPONSES`, and returns the request lines that it received.
+fn serve_responses(listener: TcpListener) -> Vec<String> {
+    let mut requests = Vec::new();
+    for (status, body) in RESPONSES {
         let (stream, _) = listener.accept().unwrap();
         let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
-        asked.push(lines.next().unwrap().unwrap());
-        assert!(lines.any(|line| line.unwrap().is_empty()), "the request has no end");
+        requests.push(lines.next().unwrap().unwrap());
+        assert!(lines.any(|line| line.unwrap().is_empty()), "the request's headers are incomplete");
         let length = body.len();
         write!(&stream, "HTTP/1.1 {status} X\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
             .unwrap();
     }
-    asked
+    requests
 }
 
+/// Returns the exit code, stdout and stderr.
 fn metactl(endpoint: &str, args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
     let output = command.args(["--endpoints", endpoint]).args(args).output().unwrap();
@@ -40,15 +42,16 @@ fn metactl(endpoint: &str, args: &[&str]) -> (i32, String, String) {
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
-fn session(endpoint: &str) {
+/// Registers the mock as a dispatcher, and runs `icp register` once for each of `RESPONSES`.
+fn check_responses(endpoint: &str) {
     let listener = TcpListener::bind(testkit::own_port()).unwrap();
     let address = listener.local_addr().unwrap();
     let record = format!(
         r#"{{"v":1,"roles":["dispatcher"],"rest_address":"{address}","slots":0,"version":"x","boot":"b"}}"#
     );
     assert_eq!(metactl(endpoint, &["put", "/node/d1", &record]).0, 0);
-    let asked = std::thread::spawn(move || dispatcher(listener));
-    let register = |more: &[&str]| metactl(endpoint, &[&["icp", "register", "lib:1.0"], more].concat());
+    let requests = std::thread::spawn(move || serve_responses(listener));
+    let register = |flags: &[&str]| metactl(endpoint, &[&["icp", "register", "lib:1.0"], flags].concat());
 
     let ready = register(&["--from", "/opt/my lib++", "--nodes", "a,b", "--timeout", "7s"]);
     assert_eq!(ready, (0, "NODE  FILE  STATE\na     *     OK\n".into(), String::new()));
@@ -63,21 +66,21 @@ fn session(endpoint: &str) {
     let (code, stdout, _) = register(&["-o", "json"]);
     assert!(code == 1 && stdout.lines().count() == 1 && stdout.contains("\"DIFFERENT\""), "{stdout}");
 
-    let asked = asked.join().unwrap();
-    let first = &asked[0];
+    let requests = requests.join().unwrap();
+    let first = &requests[0];
     assert!(
         first.starts_with(
             "POST /icp/lib/1.0/register?nodes=a,b&timeout_ms=7000&from=%2Fopt%2Fmy%20lib%2B%2B "
         ),
         "{first}"
     );
-    assert!(asked[1].contains("?nodes=all&timeout_ms=300000 "), "{}", asked[1]);
+    assert!(requests[1].contains("?nodes=all&timeout_ms=300000 "), "{}", requests[1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_answer_has_its_rows_its_sentence_and_its_exit_code() {
+async fn each_response_maps_to_a_table_an_error_message_and_an_exit_code() {
     let (_dir, replica) = lone::replica().await;
     let endpoint = replica.client_addr().to_string();
-    tokio::task::spawn_blocking(move || session(&endpoint)).await.unwrap();
+    tokio::task::spawn_blocking(move || check_responses(&endpoint)).await.unwrap();
     replica.shutdown().await;
 }

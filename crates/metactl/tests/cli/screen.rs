@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::{
     lone,
     pty::Session,
-    site::Site,
+    test_cluster::TestCluster,
     user::{User, closed_port},
 };
 
@@ -18,6 +18,7 @@ async fn with_replica(test: fn(&str)) {
     replica.shutdown().await;
 }
 
+/// Writes a node record, whose row in `node list` is wider than 80 columns.
 fn add_node(store: &str, name: &str, version: &str) {
     let started = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000;
     let node = json!({
@@ -41,6 +42,7 @@ async fn a_table_fits_a_terminal_and_is_complete_in_a_pipe() {
         assert!(narrow.lines().all(|line| measure_text_width(line) <= 80), "{narrow}");
         assert!(narrow.contains("10.0.0.5:6123") && !narrow.contains("CAPABILITIES"), "{narrow}");
 
+        // A pipe and a wide terminal get every column, and the columns stay aligned despite the double-width characters.
         let piped = Session::on_pipe(&format!("COLUMNS=40 {store} node list")).through_line("n2");
         let wide = list("TERM=dumb", 200);
         for table in [&piped, &wide] {
@@ -62,7 +64,8 @@ async fn a_watch_redraws_a_terminal_and_appends_changes_to_a_pipe() {
         let (mut table, mut lines) = (Session::on_pipe(&line), Session::on_pipe(&format!("{line} -o json")));
         table.through_line("n1");
         lines.through_line("n1");
-        // Meanwhile the pipes' lists are read again, and only the age changes.
+        // Wait for three redraws on a terminal. Meanwhile the piped commands poll too, but must print nothing, because
+        // only the age has changed.
         let mut terminal = Session::on_terminal(&line, 80, 4);
         terminal.until(|text| text.matches("\x1b[J").count() >= 3);
         add_node(store, "n2", "1");
@@ -71,6 +74,7 @@ async fn a_watch_redraws_a_terminal_and_appends_changes_to_a_pipe() {
         let count = |line: &str| serde_json::from_str::<Vec<Value>>(line).unwrap().len();
         assert_eq!(lines.through_line("n2").lines().map(count).collect::<Vec<_>>(), [1, 2]);
 
+        // A third node no longer fits into the terminal's four rows.
         add_node(store, "n3", "1");
         let printed = terminal.through_line("2 more lines do not fit");
         let frame = printed.split("\x1b[H").find(|frame| frame.contains("do not fit")).unwrap();
@@ -94,12 +98,12 @@ async fn a_watch_reports_an_outage_and_continues() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn package_progress_is_one_line_on_a_terminal_and_events_in_a_pipe() {
-    let site = Site::start().await;
-    let nodes = vec![site.node("n1").await];
-    let file = site.dir.path().join("a.jar");
+    let cluster = TestCluster::start().await;
+    let nodes = vec![cluster.start_node("n1").await];
+    let file = cluster.dir.path().join("a.jar");
     let create = |version: &str| {
         std::fs::write(&file, version).unwrap();
-        format!("{} icp create lib:{version} {}", site.via_store(), file.display())
+        format!("{} icp create lib:{version} {}", cluster.via_store(), file.display())
     };
     tokio::task::block_in_place(|| {
         let printed = Session::on_terminal(&create("1"), 80, 24).through_line("lib:1 READY");
@@ -109,5 +113,5 @@ async fn package_progress_is_one_line_on_a_terminal_and_events_in_a_pipe() {
         let printed = Session::on_pipe(&create("2")).through_line("lib:2 READY");
         assert!(printed.contains("UploadNewICPDone") && !printed.contains(['\x1b', '\r']), "{printed:?}");
     });
-    crate::site::end(site, nodes).await;
+    crate::test_cluster::stop_all(cluster, nodes).await;
 }

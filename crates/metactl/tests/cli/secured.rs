@@ -1,4 +1,4 @@
-//! `metactl` against a secured cluster: TLS, tokens, error messages and the warnings of `cluster status`.
+//! Tests `metactl` against a secured cluster: TLS, tokens, error messages and the warnings of `cluster status`.
 
 use std::{
     os::unix::fs::PermissionsExt as _,
@@ -19,7 +19,7 @@ use tls_kit::Role;
 
 use crate::{
     lone,
-    site::{PATIENCE, security},
+    test_cluster::{TIMEOUT, security},
     user::User,
 };
 
@@ -38,14 +38,17 @@ fn flags(cert: &TestCert) -> String {
     format!("--cert {} --key {}", cert.cert.display(), cert.key.display())
 }
 
+/// Starts one cluster, and runs the scenarios below on it in order. Later scenarios use the contexts of earlier ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secured_cluster() {
-    let (user, pki, shutdown, any) =
-        (User::new(), TestPki::new(), Shutdown::new(), "127.0.0.1:0".parse().unwrap());
+async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
+    let user = User::new();
+    let pki = TestPki::new();
+    let shutdown = Shutdown::new();
+    let any_port = "127.0.0.1:0".parse().unwrap();
     let options = ReplicaOptions {
         data_dir: user.path("r1"),
-        listen_client: any,
-        listen_peer: any,
+        listen_client: any_port,
+        listen_peer: any_port,
         security: security(&pki, &pki.issue("r1", Some(Role::Replica))),
         ..ReplicaOptions::default()
     };
@@ -62,7 +65,7 @@ async fn a_secured_cluster() {
         let host = HostConfig {
             security: security(&pki, &cert),
             work_dir: user.path(name),
-            listen_node: Some(any),
+            listen_node: Some(any_port),
             java: "/no/such/java".into(),
             min_free: ByteSize(0),
             // This binary cannot act as a job guard.
@@ -73,7 +76,7 @@ async fn a_secured_cluster() {
     };
     let options = DispatcherOptions {
         node_name: "d1".into(),
-        listen_rest: any,
+        listen_rest: any_port,
         web_tmpdir: user.path("spool"),
         single_enable: true,
         ..DispatcherOptions::default()
@@ -84,7 +87,7 @@ async fn a_secured_cluster() {
     let options = NodeOptions { name: "n1".into(), slots: 1, host, ..NodeOptions::default() };
     let node = Node::start(kv, options, shutdown.clone()).await.unwrap();
     for mut session in [dispatcher.session.clone(), node.session()] {
-        tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
     }
     let admin = pki.issue("admin", Some(Role::Admin));
     for (name, from) in [("ca.crt", pki.ca_file()), ("admin.crt", admin.cert), ("admin.key", admin.key)] {
@@ -94,6 +97,7 @@ async fn a_secured_cluster() {
     user.write("admin.toml", format!("endpoints = ['{store}']\n{files}"));
     let cluster = Secured { user, pki, store, rest: dispatcher.rest_address.to_string() };
 
+    // A client without TLS gets an error that lets it fail over, and not a final rejection.
     let options = EtcdOptions { call_timeout: Duration::from_secs(1), ..EtcdOptions::default() };
     let plain_client = EtcdKv::connect([&cluster.store], options).unwrap();
     let error = plain_client.lease_time_to_live(1).await.unwrap_err();
@@ -101,7 +105,7 @@ async fn a_secured_cluster() {
 
     cluster.addresses_from_the_store_use_tls();
     cluster.the_production_checklist_names_what_is_missing();
-    cluster.a_token_is_enough_for_its_role();
+    cluster.a_token_grants_only_its_role();
     cluster.a_team_owns_what_its_member_creates();
     cluster.a_rejected_request_uploads_nothing();
     cluster.an_admin_with_only_a_token_checks_the_cluster();
@@ -110,14 +114,15 @@ async fn a_secured_cluster() {
     cluster.a_revoked_server_is_rejected();
     cluster.a_node_cannot_pose_as_a_dispatcher(&node.address().to_string());
     let (_dir, plain) = lone::replica().await;
-    cluster.each_side_of_a_mirror_has_its_own_files(&plain.client_addr().to_string());
-    cluster.status_follows_renewed_certificates();
-    shutdown.finish(PATIENCE).await;
+    cluster.each_side_of_a_mirror_has_its_own_tls_settings(&plain.client_addr().to_string());
+    cluster.status_warns_of_reloaded_certificates_that_expire_soon();
+    shutdown.finish(TIMEOUT).await;
     plain.shutdown().await;
     replica.shutdown().await;
 }
 
 impl Secured {
+    /// Runs a command line as the administrator, and asserts that it succeeds and prints `text`.
     #[track_caller]
     fn admin(&self, line: &str, text: &str) -> String {
         self.user.expect(&format!("--context admin.toml {line}"), 0, text)
@@ -149,7 +154,7 @@ impl Secured {
     fn a_written_context_works_in_another_home(&self) {
         let (user, colleague) = (&self.user, User::new());
         self.admin("whoami", "user: admin\nrole: admin\nexpires: 2");
-        // The key beside the CA must stay here.
+        // The CA bundle also contains a private key, which must not be copied into the written context.
         let bundle = ["admin.key", "ca.crt"].map(|name| std::fs::read(user.path(name)).unwrap());
         user.write("bundle.pem", bundle.concat());
         let create = "--cacert bundle.pem token create carol --role submitter --ttl 1h --write-context";
@@ -171,21 +176,21 @@ impl Secured {
         assert!(shown.ends_with(&format!("credential: token\nserver: https://{}\n", self.rest)), "{shown}");
         colleague.expect("icp list", 0, "base");
         self.admin("token revoke carol", "");
-        eventually(PATIENCE, "the token is rejected", || match colleague.run("whoami") {
-            did if did.code == 1 => Ok(()),
-            did => Err(format!("{did:?}")),
+        eventually(TIMEOUT, "the token is rejected", || match colleague.run("whoami") {
+            result if result.code == 1 => Ok(()),
+            result => Err(format!("{result:?}")),
         });
     }
 
-    fn a_token_is_enough_for_its_role(&self) {
+    fn a_token_grants_only_its_role(&self) {
         let user = &self.user;
         for role in ["viewer", "submitter"] {
-            let token = user.run(&format!("--context admin.toml token create {role} --role {role}")).out;
+            let token = user.run(&format!("--context admin.toml token create {role} --role {role}")).stdout;
             let context =
                 format!("dispatchers = ['{}']\nca-file = 'ca.crt'\ntoken = '{}'", self.rest, token.trim());
             user.write(&format!("{role}.toml"), context);
         }
-        // More than a socket buffers, so that a rejection arrives during the upload.
+        // This file is larger than a socket's buffer, so the rejection arrives during the upload.
         user.write("big.jar", vec![0; 8 << 20]);
         user.write("lib.txt", "text");
         let submit = format!("run submit --trigger-id t -p 9 -C base:1 -C lib.txt --env A=b {JAR}");
@@ -210,9 +215,9 @@ impl Secured {
             user.expect(&format!("--context {role}.toml {line}"), code, text);
         }
         self.admin("token revoke viewer", "");
-        eventually(PATIENCE, "the token is rejected", || match user.run("--context viewer.toml job list") {
-            did if did.code == 1 && did.err.contains("metactl token create") => Ok(()),
-            did => Err(format!("{did:?}")),
+        eventually(TIMEOUT, "the token is rejected", || match user.run("--context viewer.toml job list") {
+            result if result.code == 1 && result.stderr.contains("metactl token create") => Ok(()),
+            result => Err(format!("{result:?}")),
         });
     }
 
@@ -274,7 +279,7 @@ impl Secured {
         self.pki.revoke(&revoked);
         let (foreign_ca, expired) =
             (other.ca_file(), flags(&self.pki.issue_expired("old", Some(Role::Admin))));
-        for (at, command) in
+        for (target, command) in
             [(format!("--endpoints {store}"), "put k v"), (format!("--dispatcher {rest}"), "job list")]
         {
             for (settings, code, text) in [
@@ -283,13 +288,13 @@ impl Secured {
                 (" --cacert ca.crt".to_owned(), 1, "--context"),
                 (format!(" --cacert ca.crt {expired}"), 2, "expired"),
             ] {
-                self.user.expect(&format!("{at}{settings} {command}"), code, text);
+                self.user.expect(&format!("{target}{settings} {command}"), code, text);
             }
             // In TLS 1.3 this rejection arrives after the handshake.
-            let line = format!("{at} --cacert ca.crt {} {command}", flags(&revoked));
-            eventually(PATIENCE, "the CRL is reloaded", || match self.user.run(&line) {
-                did if did.code == 1 && did.err.contains("our certificate is revoked") => Ok(()),
-                did => Err(format!("{did:?}")),
+            let line = format!("{target} --cacert ca.crt {} {command}", flags(&revoked));
+            eventually(TIMEOUT, "the CRL is reloaded", || match self.user.run(&line) {
+                result if result.code == 1 && result.stderr.contains("our certificate is revoked") => Ok(()),
+                result => Err(format!("{result:?}")),
             });
         }
         self.user.expect(&format!("--endpoints {store} token list"), 1, "requires TLS");
@@ -298,7 +303,7 @@ impl Secured {
     }
 
     fn a_revoked_server_is_rejected(&self) {
-        // The servers must keep their own CRL, or they would reject each other.
+        // Only the client gets this CRL. With it, the servers would reject each other.
         let served = ["r1.crt", "d1.crt"].map(|name| self.pki.ca_file().with_file_name(name));
         let user = &self.user;
         std::fs::create_dir(user.path("team")).unwrap();
@@ -335,7 +340,7 @@ impl Secured {
         );
     }
 
-    fn each_side_of_a_mirror_has_its_own_files(&self, plain: &str) {
+    fn each_side_of_a_mirror_has_its_own_tls_settings(&self, plain: &str) {
         let (store, once) = (&self.store, "mirror --once --overwrite --prefix k");
         self.user.expect(&format!("--endpoints {plain} {once} --from-context admin.toml"), 0, "1 keys");
         self.admin(&format!("{once} --from {plain}"), "1 keys");
@@ -348,7 +353,7 @@ impl Secured {
         );
     }
 
-    fn status_follows_renewed_certificates(&self) {
+    fn status_warns_of_reloaded_certificates_that_expire_soon(&self) {
         let status = self.admin("cluster status", "security: secured");
         assert!(status.contains("node n1 does not fully isolate jobs: job.sandbox.mode is off"), "{status}");
         assert!(
@@ -363,7 +368,7 @@ impl Secured {
             request.not_after = SystemTime::now() + Duration::from_secs(10 * 24 * 3600 + 3600);
             self.pki.issue_request(&request);
         }
-        eventually(PATIENCE, "each process reports its new certificate", || {
+        eventually(TIMEOUT, "each process reports its new certificate", || {
             let status = self.admin("cluster status", "");
             let warns =
                 |(name, role)| status.contains(&format!("certificate of {role} {name} expires in 10 days"));

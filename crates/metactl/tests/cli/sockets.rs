@@ -1,4 +1,4 @@
-//! Endpoints and advertised addresses that are Unix sockets.
+//! Tests endpoints and advertised addresses that are Unix sockets.
 
 use std::process::Command;
 

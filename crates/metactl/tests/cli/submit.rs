@@ -1,99 +1,106 @@
-//! `metactl run submit`: each flag arrives in the job that the run makes, with a JAR sent along and with the id of one
-//! that was uploaded.
+//! Tests that each flag of `metactl run submit` reaches the job's spec, both with a local JAR and with the id of an
+//! uploaded JAR.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use testkit::eventually_async;
 
-use crate::site::{Site, end, with_lib};
+use crate::test_cluster::{TestCluster, start_with_package, stop_all};
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 
-async fn spec_of(site: &Site, trigger: &str) -> Value {
-    let status = site.json(&format!("run status {trigger}")).await;
+/// Returns the `spec` from the stored record of a run's job.
+async fn spec_of(cluster: &TestCluster, trigger: &str) -> Value {
+    let status = cluster.json(&format!("run status {trigger}")).await;
     let job = status["job"].as_str().unwrap_or_else(|| panic!("{status}")).to_owned();
-    let record = site.ok(&format!("get /job/{job} --print-value-only")).await;
+    let record = cluster.ok(&format!("get /job/{job} --print-value-only")).await;
     serde_json::from_str::<Value>(&record).unwrap()["spec"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_flag_arrives_in_the_job() {
-    let (site, nodes) = with_lib().await;
-    let rest = site.rest();
+async fn each_flag_reaches_the_job_spec() {
+    let (cluster, nodes) = start_with_package().await;
+    let rest = cluster.rest();
     let id = rest.upload("hello.jar", std::fs::read(JAR).unwrap()).await;
-    // More slots than there are: they wait, and nothing ends meanwhile.
+    // The same request with short and with long flags. It needs more slots than the cluster has, so the jobs keep
+    // waiting.
     let short = format!("-c a.Main -C lib:1.0 -p 7 -s /tmp/sp-1 -n {JAR} -- --date 2025-01-01 -p 3");
     let long = format!(
         "--class a.Main --classpath lib:1.0 --parallelism 7 --savepoint /tmp/sp-1 --allow-non-restored-state {id} \
          --date 2025-01-01 -p 3"
     );
     for (trigger, line) in [("T1", &short), ("T2", &long)] {
-        let did = site.ctl(&format!("run submit --trigger-id {trigger} {line}")).await;
-        assert_eq!((did.code, did.out.contains(trigger)), (0, true), "{did:?}");
-        let spec = spec_of(&site, trigger).await;
-        let got = json!({
+        let result = cluster.ctl(&format!("run submit --trigger-id {trigger} {line}")).await;
+        assert_eq!((result.code, result.stdout.contains(trigger)), (0, true), "{result:?}");
+        let spec = spec_of(&cluster, trigger).await;
+        let actual = json!({
             "class": spec["entry_class"], "packages": spec["class_path"][0]["unit"]["name"], "parallelism": spec["parallelism"],
             "savepoint": spec["savepoint_path"], "drops": spec["allow_non_restored_state"], "args": spec["args"],
         });
-        let wanted = json!({
+        let expected = json!({
             "class": "a.Main", "packages": "lib", "parallelism": 7,
             "savepoint": "/tmp/sp-1", "drops": true, "args": ["--date", "2025-01-01", "-p", "3"],
         });
-        assert_eq!(got, wanted, "{line}: {spec}");
-        // Again it is a retry; one flag less is another request under the same id.
-        assert_eq!(site.ctl(&format!("run submit --trigger-id {trigger} {line}")).await.code, 0);
+        assert_eq!(actual, expected, "{line}: {spec}");
+        // Repeating the request is a retry. Omitting a flag makes it a different request with the same id, which is a
+        // conflict.
+        assert_eq!(cluster.ctl(&format!("run submit --trigger-id {trigger} {line}")).await.code, 0);
         let other = line.replace("-n ", "").replace("--allow-non-restored-state ", "");
-        site.fails(&format!("run submit --trigger-id {trigger} {other}"), 4, "allowNonRestoredState").await;
+        cluster
+            .exits(&format!("run submit --trigger-id {trigger} {other}"), 4, "allowNonRestoredState")
+            .await;
     }
-    site.fails("run submit ./nosuch.jar", 2, "there is no file ./nosuch.jar").await;
-    site.fails("run submit /flink-web-upload/nosuch.jar", 5, "there is no JAR \"nosuch.jar\"").await;
-    site.fails("run submit nosuch.jar", 5, "there is no JAR \"nosuch.jar\"").await;
-    site.fails(&format!("run submit -p 0 {JAR}"), 2, "at least 1").await;
+    cluster.exits("run submit ./nosuch.jar", 2, "there is no file ./nosuch.jar").await;
+    cluster.exits("run submit /flink-web-upload/nosuch.jar", 5, "there is no JAR \"nosuch.jar\"").await;
+    cluster.exits("run submit nosuch.jar", 5, "there is no JAR \"nosuch.jar\"").await;
+    cluster.exits(&format!("run submit -p 0 {JAR}"), 2, "at least 1").await;
 
-    // To force is to cancel, for what need not wait for its node.
+    // For a job that has no node, `--force` is the same as a normal cancellation.
     for (trigger, flag) in [("T1", ""), ("T2", " --force")] {
-        let job = site.json(&format!("run status {trigger}")).await["job"].as_str().unwrap().to_owned();
-        assert_eq!(site.ctl(&format!("job cancel {job}{flag}")).await.code, 0);
-        // Whether the wait sees the run before its end or after it.
-        site.fails(&format!("run wait {trigger}"), 11, "").await;
-        let over = || async {
-            let status = site.json(&format!("run status {trigger}")).await;
+        let job = cluster.json(&format!("run status {trigger}")).await["job"].as_str().unwrap().to_owned();
+        assert_eq!(cluster.ctl(&format!("job cancel {job}{flag}")).await.code, 0);
+        // `run wait` exits with 11 (cancelled), whether it starts before or after the run has completed.
+        cluster.exits(&format!("run wait {trigger}"), 11, "").await;
+        let has_completed = || async {
+            let status = cluster.json(&format!("run status {trigger}")).await;
             if status["status"] == "COMPLETED" { Ok(()) } else { Err(status.to_string()) }
         };
-        eventually_async(Duration::from_secs(60), "the run is over", over).await;
-        site.fails(&format!("run wait {trigger}"), 11, "").await;
+        eventually_async(Duration::from_secs(60), "the run completes", has_completed).await;
+        cluster.exits(&format!("run wait {trigger}"), 11, "").await;
     }
-    // Without an id one is made up and printed, once each.
-    let made = [site.ok(&format!("run submit {JAR}")).await, site.ok(&format!("run submit {JAR}")).await];
-    assert_ne!(made[0], made[1]);
-    for trigger in made {
-        site.ok(&format!("run status {}", trigger.trim())).await;
+    // Without `--trigger-id`, each submission generates and prints a new id.
+    let generated_ids =
+        [cluster.ok(&format!("run submit {JAR}")).await, cluster.ok(&format!("run submit {JAR}")).await];
+    assert_ne!(generated_ids[0], generated_ids[1]);
+    for trigger in generated_ids {
+        cluster.ok(&format!("run status {}", trigger.trim())).await;
     }
-    end(site, nodes).await;
+    stop_all(cluster, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_before_the_jar_configure_the_run_and_after_it_are_arguments() {
-    let (site, nodes) = with_lib().await;
+async fn flags_before_the_jar_configure_the_run_and_flags_after_it_go_to_the_job() {
+    let (cluster, nodes) = start_with_package().await;
     let flags = "-D a=1 -Da=2=3 -D env.java.opts.all=-Xmx1g --env TZ=UTC --env CARGO_PKG_NAME -p 7";
-    let did = site.ctl(&format!("run submit --trigger-id T1 {flags} {JAR} -n --env prod -Dx=y")).await;
-    assert_eq!((did.code, did.err.contains("before the JAR")), (0, true), "{did:?}");
-    let spec = spec_of(&site, "T1").await;
+    let result = cluster.ctl(&format!("run submit --trigger-id T1 {flags} {JAR} -n --env prod -Dx=y")).await;
+    assert_eq!((result.code, result.stderr.contains("before the JAR")), (0, true), "{result:?}");
+    let spec = spec_of(&cluster, "T1").await;
     let expected = json!({
         "a": "2=3", "env.java.opts.all": "-Xmx1g",
         "containerized.master.env.TZ": "UTC", "containerized.master.env.CARGO_PKG_NAME": "metactl",
     });
     assert_eq!((&spec["configuration"], &spec["args"]), (&expected, &json!(["--env", "prod", "-Dx=y"])));
 
-    site.fails(&format!("run submit --trigger-id T2 -p 7 {JAR} --follow --label x"), 0, "before the JAR")
+    cluster
+        .exits(&format!("run submit --trigger-id T2 -p 7 {JAR} --follow --label x"), 0, "before the JAR")
         .await;
-    assert_eq!(spec_of(&site, "T2").await["args"], json!(["--follow", "--label", "x"]));
+    assert_eq!(spec_of(&cluster, "T2").await["args"], json!(["--follow", "--label", "x"]));
 
-    site.fails(&format!("run submit -D a {JAR}"), 2, "expected KEY=VALUE").await;
-    site.fails(&format!("run submit --env NO_SUCH_VARIABLE {JAR}"), 2, "not set").await;
-    site.fails(&format!("run submit --env JOB_ID=1 {JAR}"), 2, "JOB_ID is reserved").await;
-    let listed = site.json("node list").await.to_string();
+    cluster.exits(&format!("run submit -D a {JAR}"), 2, "expected KEY=VALUE").await;
+    cluster.exits(&format!("run submit --env NO_SUCH_VARIABLE {JAR}"), 2, "not set").await;
+    cluster.exits(&format!("run submit --env JOB_ID=1 {JAR}"), 2, "JOB_ID is reserved").await;
+    let listed = cluster.json("node list").await.to_string();
     assert!(listed.contains("placement") && listed.contains("jvm-options"), "{listed}");
-    end(site, nodes).await;
+    stop_all(cluster, nodes).await;
 }

@@ -1,4 +1,4 @@
-//! A session with a real replica, word for word: what operators read and scripts cut apart.
+//! Compares the exact output of a sequence of commands against a real replica, because scripts parse that output.
 
 use std::{
     io::Write as _,
@@ -11,9 +11,9 @@ use process_kit::Shutdown;
 
 use crate::lone;
 
-/// Commands with their exit code, stdin and output. `{lease}` is the lease granted first; addresses and ids that
-/// differ from run to run are masked.
-const SESSION: &[(&str, &str, i32, &str)] = &[
+/// Each command line with its stdin, its expected exit code and its expected stdout. `{lease}` stands for a lease that
+/// is granted first. `#` and `~` stand for the numbers that [`masked`] replaces.
+const TRANSCRIPT: &[(&str, &str, i32, &str)] = &[
     ("put /app/color blue", "", 0, "OK\n"),
     ("put /app/size", "large", 0, "OK\n"),
     ("put /app/color green --prev-kv", "", 0, "OK\n/app/color\nblue\n"),
@@ -94,43 +94,45 @@ const SESSION: &[(&str, &str, i32, &str)] = &[
     ("doctor", "", 0, "revision 11: 0 violations\n"),
 ];
 
+/// Returns the exit code, stdout and stderr.
 fn metactl(endpoint: &str, line: &str, stdin: &str) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
     command.args(["--endpoints", endpoint]).args(line.split(' '));
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // A command that reads no stdin may be gone already.
+    // A command that does not read stdin may have exited already.
     let _ = child.stdin.take().unwrap().write_all(stdin.as_bytes());
     let output = child.wait_with_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
-/// Numbers that differ from run to run: ids behind `_id":` and the seconds a lease still has.
+/// Replaces the numbers that differ between runs: cluster and member ids with `#`, and a lease's remaining seconds with
+/// `~`.
 fn masked(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
-    while let Some(at) =
+    while let Some(end) =
         ["_id\":", "remaining("].iter().filter_map(|mark| Some(rest.find(mark)? + mark.len())).min()
     {
-        out.push_str(&rest[..at]);
-        out.push(if rest[..at].ends_with('(') { '~' } else { '#' });
-        rest = rest[at..].trim_start_matches(|c: char| c.is_ascii_digit());
+        out.push_str(&rest[..end]);
+        out.push(if rest[..end].ends_with('(') { '~' } else { '#' });
+        rest = rest[end..].trim_start_matches(|c: char| c.is_ascii_digit());
     }
     out + rest
 }
 
-fn session(endpoint: &str) {
+fn check_transcript(endpoint: &str) {
     let (code, granted, _) = metactl(endpoint, "lease grant 600", "");
     assert_eq!(code, 0);
     let lease = granted.split(' ').nth(1).unwrap().to_owned();
     assert_eq!(granted, format!("lease {lease} granted with TTL(600s)\n"));
-    for (line, stdin, code, expected) in SESSION {
+    for (line, stdin, code, expected) in TRANSCRIPT {
         let fill = |text: &str| text.replace("{lease}", &lease);
-        let (got, stdout, stderr) = metactl(endpoint, &fill(line), stdin);
-        assert_eq!(got, *code, "{line}: {stdout}{stderr}");
+        let (actual_code, stdout, stderr) = metactl(endpoint, &fill(line), stdin);
+        assert_eq!(actual_code, *code, "{line}: {stdout}{stderr}");
         assert_eq!(masked(&stdout), fill(expected), "{line}");
-        // stdout is data, stderr is talk: a failure says one line, a success says none.
+        // A failure prints one line on stderr, unless it prints a result or comes from `--fail`. A success prints none.
         let lines = stderr.lines().count();
         assert_eq!(
             lines,
@@ -139,50 +141,53 @@ fn session(endpoint: &str) {
         );
     }
     let (code, status, _) = metactl(endpoint, "endpoint status", "");
-    let (head, row) = status.split_once('\n').unwrap();
-    assert!(code == 0 && head.starts_with("ENDPOINT") && row.starts_with(endpoint), "{status}");
-    let column = head.split_whitespace().position(|name| name == "LEADER").unwrap();
-    assert_eq!(row.split_whitespace().nth(column), Some("true"), "scripts cut out this column: {status}");
+    let (header, row) = status.split_once('\n').unwrap();
+    assert!(code == 0 && header.starts_with("ENDPOINT") && row.starts_with(endpoint), "{status}");
+    let column = header.split_whitespace().position(|name| name == "LEADER").unwrap();
+    assert_eq!(row.split_whitespace().nth(column), Some("true"), "scripts parse this column: {status}");
     let (code, members, _) = metactl(endpoint, "member list", "");
     assert!(code == 0 && members.contains("started  r1 "), "{members}");
     assert_eq!(metactl(endpoint, "endpoint health --cluster", "").0, 0);
-    let (code, page, _) = metactl(endpoint, "cluster status", "");
-    assert!(code == 0 && page.contains("leader") && page.contains("dispatchers: 0"), "{page}");
+    let (code, cluster_status, _) = metactl(endpoint, "cluster status", "");
+    assert!(
+        code == 0 && cluster_status.contains("leader") && cluster_status.contains("dispatchers: 0"),
+        "{cluster_status}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_with_a_replica() {
+async fn each_command_prints_exactly_the_expected_output() {
     let (_dir, replica) = lone::replica().await;
     let endpoint = replica.client_addr().to_string();
-    tokio::task::spawn_blocking(move || session(&endpoint)).await.unwrap();
+    tokio::task::spawn_blocking(move || check_transcript(&endpoint)).await.unwrap();
     replica.shutdown().await;
 }
 
-/// A replica that is not a member yet takes connections, and can do nothing.
+/// A replica that is still forming its cluster accepts connections, but cannot serve requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_starts_is_passed_over() {
+async fn a_command_fails_over_from_a_replica_that_is_still_starting() {
     let (dir, replica) = lone::replica().await;
     let address = testkit::own_address();
     let options = ReplicaOptions {
         data_dir: dir.path().join("r2"),
         listen_client: (address, 2379).into(),
         listen_peer: (address, 2380).into(),
-        // The other one never comes.
+        // The second initial member never starts, so this cluster never forms.
         initial: vec![format!("r1={address}:2380"), format!("r2={address}:1")],
         ..ReplicaOptions::default()
     };
     let shutdown = Shutdown::new();
-    let ended = shutdown.clone();
-    let starting = tokio::spawn(async move { Replica::start(options, &ended).await.map(drop) });
+    let replica_shutdown = shutdown.clone();
+    let starting = tokio::spawn(async move { Replica::start(options, &replica_shutdown).await.map(drop) });
     let endpoints = format!("{address}:2379,{}", replica.client_addr());
-    let session = move || {
-        testkit::eventually(Duration::from_secs(30), "it listens", || {
+    let check_failover = move || {
+        testkit::eventually(Duration::from_secs(30), "the starting replica listens", || {
             std::net::TcpStream::connect((address, 2379)).map_err(|error| error.to_string())
         });
         assert_eq!(metactl(&endpoints, "put k v", ""), (0, "OK\n".to_owned(), String::new()));
     };
-    tokio::task::spawn_blocking(session).await.unwrap();
+    tokio::task::spawn_blocking(check_failover).await.unwrap();
     shutdown.finish(Duration::from_secs(30)).await;
-    assert!(starting.await.unwrap().is_err(), "it never was a member");
+    assert!(starting.await.unwrap().is_err(), "the replica must never have finished starting");
     replica.shutdown().await;
 }

@@ -1,4 +1,5 @@
-//! Flags and standard input as people type and save them.
+//! Tests that flags, environment variables and stdin tolerate what editors and shells add: byte order marks, UTF-16,
+//! CRLF, quotes and spaces.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -31,7 +32,7 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn endpoints_timeouts_and_transactions_have_many_spellings() {
+async fn endpoints_timeouts_and_transactions_are_parsed_leniently() {
     let (dir, host) = (tempfile::tempdir().unwrap(), testkit::own_address());
     let options = ReplicaOptions {
         data_dir: dir.path().join("r1"),
@@ -41,20 +42,23 @@ async fn endpoints_timeouts_and_transactions_have_many_spellings() {
     };
     let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
     replica.ready().await;
-    let at = format!("{host}:2379");
-    ok(&at, &["txn"], &utf16("\r\nput k é\r\n"));
-    assert!(ok(&at, &["txn"], b"\rget k\r").ends_with("k\né\n"));
-    for endpoints in [host.to_string(), format!(" {at}, \r"), format!("\"HTTP://{at}/,{at}\"")] {
+    let endpoint = format!("{host}:2379");
+    ok(&endpoint, &["txn"], &utf16("\r\nput k é\r\n"));
+    assert!(ok(&endpoint, &["txn"], b"\rget k\r").ends_with("k\né\n"));
+    for endpoints in
+        [host.to_string(), format!(" {endpoint}, \r"), format!("\"HTTP://{endpoint}/,{endpoint}\"")]
+    {
         assert_eq!(ok(&endpoints, &["get", "k"], b""), "k\né\n");
     }
+    // The largest possible timeout must not overflow.
     let forever = "18446744073709551615s";
-    ok(&at, &["endpoint", "health", "--wait", forever, "--command-timeout", forever], b"");
+    ok(&endpoint, &["endpoint", "health", "--wait", forever, "--command-timeout", forever], b"");
 
-    let https = format!("https://{at}");
+    let https = format!("https://{endpoint}");
     for (endpoints, args, expected, cause) in [
         (&https, &["get", "k"][..], 1, "does not speak TLS"),
-        (&at, &["mirror", "--once", "--from", &https], 1, "does not speak TLS"),
-        (&at, &["member", "add", "r2", "--peer", &host.to_string()], 1, "the port is missing"),
+        (&endpoint, &["mirror", "--once", "--from", &https], 1, "does not speak TLS"),
+        (&endpoint, &["member", "add", "r2", "--peer", &host.to_string()], 1, "the port is missing"),
     ] {
         let (code, printed) = metactl(endpoints, args, b"");
         assert!(code == expected && printed.contains(cause), "{args:?}: {printed}");
@@ -62,21 +66,22 @@ async fn endpoints_timeouts_and_transactions_have_many_spellings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_works_with_and_without_what_an_editor_adds() {
+async fn a_password_ignores_a_byte_order_mark_and_line_ending_but_not_a_space() {
     let (_dir, replica) = lone::replica().await;
-    let at = replica.client_addr().to_string();
-    ok(&at, &["user", "add", "root"], &utf16("sésame\r\n"));
-    ok(&at, &["user", "grant-role", "root", "root"], b"");
-    assert!(ok(&at, &["user", "add", "spaced"], b"\xEF\xBB\xBFpw \r\n").contains("whitespace"));
+    let endpoint = replica.client_addr().to_string();
+    ok(&endpoint, &["user", "add", "root"], &utf16("sésame\r\n"));
+    ok(&endpoint, &["user", "grant-role", "root", "root"], b"");
+    assert!(ok(&endpoint, &["user", "add", "spaced"], b"\xEF\xBB\xBFpw \r\n").contains("whitespace"));
     // The first release stored the byte order mark of a file as part of the password.
     let request = meta_api::pb::etcdserverpb::AuthUserAddRequest {
         name: "marked".into(),
         password: "\u{FEFF}pw".into(),
         ..Default::default()
     };
-    let auth = meta_api::pb::etcdserverpb::auth_client::AuthClient::connect(format!("http://{at}")).await;
+    let auth =
+        meta_api::pb::etcdserverpb::auth_client::AuthClient::connect(format!("http://{endpoint}")).await;
     auth.unwrap().user_add(request).await.unwrap();
-    ok(&at, &["auth", "enable"], b"");
+    ok(&endpoint, &["auth", "enable"], b"");
 
     for (login, accepted) in [
         ("root:sésame", true),
@@ -85,7 +90,7 @@ async fn a_password_works_with_and_without_what_an_editor_adds() {
         ("marked:\u{FEFF}pw", true),
         ("spaced:pw", false),
     ] {
-        let (code, printed) = metactl(&at, &["--user", login, "member", "list"], b"");
+        let (code, printed) = metactl(&endpoint, &["--user", login, "member", "list"], b"");
         assert_eq!(code == 0, accepted, "{login:?}: {printed}");
     }
 }

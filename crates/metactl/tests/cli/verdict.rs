@@ -1,10 +1,11 @@
-//! Tests the verdict of `cluster status`, and the departed nodes in `node list`.
+//! Tests the verdict of `cluster status` (healthy, degraded or unavailable) with its reasons, and how
+//! `node list` shows nodes that have left.
 
 use jobmaster::Node;
 use meta_api::pb::etcdserverpb::AlarmType;
 use process_kit::Shutdown;
 use records::{
-    Scope, carry_out,
+    Scope, commit,
     keys::{NodeKey, NodeSeenKey},
     nodes,
 };
@@ -13,22 +14,27 @@ use testkit::eventually_async;
 
 use crate::{
     alarms::raise_alarm,
-    site::{PATIENCE, Site, end},
+    test_cluster::{TIMEOUT, TestCluster, stop_all},
     user::{Mock, closed_port},
 };
 
-/// Registers a copy of node n1 as `name`, and ends its lease with or without a clean stop.
-async fn come_and_go(site: &Site, name: &str, is_clean: bool) {
-    let view = records::View::load(&*site.kv, Scope::nodes()).await.unwrap();
+enum Departure {
+    CleanStop,
+    Crash,
+}
+
+/// Registers a node `name` with a copy of n1's record, and then revokes its lease.
+async fn join_and_leave(cluster: &TestCluster, name: &str, departure: Departure) {
+    let view = records::View::load(&*cluster.kv, Scope::nodes()).await.unwrap();
     let node = view.get(&NodeKey::new(&"n1".into())).unwrap().unwrap().value;
-    let lease = site.kv.lease_grant(0, PATIENCE).await.unwrap().id;
+    let lease = cluster.kv.lease_grant(0, TIMEOUT).await.unwrap().id;
     let request = nodes::Register { name: name.into(), node, lease };
     let scope = Scope::registration().and_all::<NodeSeenKey>();
-    let me = carry_out(&*site.kv, &scope, |view| nodes::register(view, &request)).await.unwrap().answer;
-    if is_clean {
-        carry_out(&*site.kv, &scope, |view| nodes::mark_stopped(view, &me, 1)).await.unwrap();
+    let me = commit(&*cluster.kv, &scope, |view| nodes::register(view, &request)).await.unwrap().result;
+    if matches!(departure, Departure::CleanStop) {
+        commit(&*cluster.kv, &scope, |view| nodes::mark_stopped(view, &me, 1)).await.unwrap();
     }
-    site.kv.lease_revoke(lease).await.unwrap();
+    cluster.kv.lease_revoke(lease).await.unwrap();
 }
 
 /// Returns one field of each row, separated by spaces.
@@ -38,37 +44,37 @@ fn column(rows: &Value, field: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_node_degrades_the_cluster_until_it_is_forgotten() {
-    let site = Site::start().await;
-    let nodes = vec![site.node("n1").await];
-    let page = site.ok("cluster status --check").await;
-    assert!(page.starts_with("verdict: healthy\n\n") && !page.contains("RECONCILER"), "{page}");
-    come_and_go(&site, "n2", true).await;
-    come_and_go(&site, "n3", false).await;
+    let cluster = TestCluster::start().await;
+    let nodes = vec![cluster.start_node("n1").await];
+    let report = cluster.ok("cluster status --check").await;
+    assert!(report.starts_with("verdict: healthy\n\n") && !report.contains("RECONCILER"), "{report}");
+    join_and_leave(&cluster, "n2", Departure::CleanStop).await;
+    join_and_leave(&cluster, "n3", Departure::Crash).await;
 
-    let page = site.fails("cluster status --check", 6, "").await;
-    assert!(page.starts_with("verdict: degraded\nreason: node n3 left "), "{page}");
-    assert_eq!(page.matches("reason: ").count(), 1, "a clean stop is no reason: {page}");
-    let page: Value = serde_json::from_str(&site.ok("cluster status -o json").await).unwrap();
-    assert_eq!((&page["verdict"], &page["health"]), (&json!("degraded"), &json!("healthy")));
-    assert_eq!(column(&page["reasons"], "kind"), "node-lost");
+    let report = cluster.exits("cluster status --check", 6, "").await;
+    assert!(report.starts_with("verdict: degraded\nreason: node n3 left "), "{report}");
+    assert_eq!(report.matches("reason: ").count(), 1, "a clean stop does not degrade the cluster: {report}");
+    let report: Value = serde_json::from_str(&cluster.ok("cluster status -o json").await).unwrap();
+    assert_eq!((&report["verdict"], &report["health"]), (&json!("degraded"), &json!("healthy")));
+    assert_eq!(column(&report["reasons"], "kind"), "node-lost");
 
-    assert_eq!(column(&site.json("node list").await, "node"), "d1 n1");
-    assert_eq!(column(&site.json("node list --all").await, "state"), "alive alive stopped lost");
-    assert_eq!(column(&site.json("node list --all --role jobmaster --limit 2").await, "node"), "n1 n2");
-    site.fails("node list --limit 1", 0, "1 more not shown").await;
-    site.fails("node list --limit 0", 2, "--limit").await;
-    let rest = format!("--dispatcher {} node list --state lost", site.url());
-    assert_eq!(column(&site.json(&rest).await, "node"), "n3");
+    assert_eq!(column(&cluster.json("node list").await, "node"), "d1 n1");
+    assert_eq!(column(&cluster.json("node list --all").await, "state"), "alive alive stopped lost");
+    assert_eq!(column(&cluster.json("node list --all --role jobmaster --limit 2").await, "node"), "n1 n2");
+    cluster.exits("node list --limit 1", 0, "1 more not shown").await;
+    cluster.exits("node list --limit 0", 2, "--limit").await;
+    let rest = format!("--dispatcher {} node list --state lost", cluster.url());
+    assert_eq!(column(&cluster.json(&rest).await, "node"), "n3");
 
-    site.fails("node forget n1", 4, "is registered").await;
-    assert_eq!(site.ok("node forget n3").await, "node n3 forgotten\n");
-    site.fails("node forget n3", 5, "no node named n3").await;
-    site.ok("cluster status --check").await;
-    end(site, nodes).await;
+    cluster.exits("node forget n1", 4, "is registered").await;
+    assert_eq!(cluster.ok("node forget n3").await, "node n3 forgotten\n");
+    cluster.exits("node forget n3", 5, "no node named n3").await;
+    cluster.ok("cluster status --check").await;
+    stop_all(cluster, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alarms_are_reasons_even_if_the_store_rejects_reads() {
+async fn status_reports_alarms_even_if_the_store_rejects_reads() {
     let (_dir, replica) = crate::lone::replica().await;
     let status = |flags: &str, code, text| {
         let line = format!("--endpoints {} cluster status{flags}", replica.client_addr());
@@ -84,24 +90,24 @@ async fn alarms_are_reasons_even_if_the_store_rejects_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unreachable_flink_is_a_reason() {
-    let (site, dead) = (Site::start().await, closed_port());
+async fn status_reports_an_unreachable_flink_cluster() {
+    let (cluster, dead) = (TestCluster::start().await, closed_port());
     let alive = Mock::start("200 OK", r#"{"jobs":[]}"#);
     let mut nodes = Vec::new();
     for (name, flink) in [("n1", alive.url()), ("n2", dead.clone())] {
-        let ((mut options, connect), stop) = (site.node_setup(name), Shutdown::new());
+        let ((mut options, connect), stop) = (cluster.node_setup(name), Shutdown::new());
         options.host.flink_rest = vec![flink];
         nodes.push((Node::start(connect(), options, stop.clone()).await.unwrap(), stop));
     }
-    eventually_async(PATIENCE, "only the dead Flink is a reason", || async {
-        let page = site.json("cluster status").await;
+    eventually_async(TIMEOUT, "only the unreachable Flink cluster is reported", || async {
+        let report = cluster.json("cluster status").await;
         let probes =
-            page["reconcilers"].as_array().unwrap().iter().filter(|row| row["name"] == "flink-probe");
+            report["reconcilers"].as_array().unwrap().iter().filter(|row| row["name"] == "flink-probe");
         let is_expected = probes.count() == 2
-            && column(&page["reasons"], "kind") == "flink-unreachable"
-            && column(&page["reasons"], "subject") == dead;
-        if is_expected { Ok(()) } else { Err(page.to_string()) }
+            && column(&report["reasons"], "kind") == "flink-unreachable"
+            && column(&report["reasons"], "subject") == dead;
+        if is_expected { Ok(()) } else { Err(report.to_string()) }
     })
     .await;
-    end(site, nodes).await;
+    stop_all(cluster, nodes).await;
 }

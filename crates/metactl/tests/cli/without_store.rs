@@ -1,9 +1,10 @@
-//! The `run`, `job` and `icp` commands with only a dispatcher's URL.
+//! Tests that the `run`, `job` and `icp` commands work with only a dispatcher's URL, and print the same as with direct
+//! access to the store.
 
 use meta_types::PutRequest;
 
 use crate::{
-    site::{end, with_lib},
+    test_cluster::{start_with_package, stop_all},
     user::{Mock, User, closed_port},
 };
 
@@ -16,33 +17,36 @@ fn without_ages(output: &str) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_print_the_same_as_through_the_store() {
-    let (user, (site, nodes)) = (User::new(), with_lib().await);
-    let (url, store) = (site.url(), site.replica.client_addr());
-    let admin = site.credential();
-    let rest = |line: &str| format!("{admin} --dispatcher {},{url} {line}", closed_port());
+async fn commands_print_the_same_through_a_dispatcher_as_through_the_store() {
+    let (user, (cluster, nodes)) = (User::new(), start_with_package().await);
+    let (url, store) = (cluster.url(), cluster.replica.client_addr());
+    let admin = cluster.credential();
+    // The first dispatcher's port is closed, so every command also fails over.
+    let through_dispatcher = |line: &str| format!("{admin} --dispatcher {},{url} {line}", closed_port());
     user.write("tool/run.sh", "echo");
     user.chmod("tool/run.sh", 0o700);
-    user.expect(&rest("icp create tool:1+b tool"), 0, "tool:1+b READY");
-    user.expect(&rest("icp export tool:1+b tool.tar"), 0, "1 files");
-    user.expect(&rest("icp remove tool:1+b --wait"), 0, "tool:1+b");
-    user.expect(&rest("icp import tool.tar"), 0, "tool:1+b READY");
+    user.expect(&through_dispatcher("icp create tool:1+b tool"), 0, "tool:1+b READY");
+    user.expect(&through_dispatcher("icp export tool:1+b tool.tar"), 0, "1 files");
+    user.expect(&through_dispatcher("icp remove tool:1+b --wait"), 0, "tool:1+b");
+    user.expect(&through_dispatcher("icp import tool.tar"), 0, "tool:1+b READY");
     // No node has the slots, so the job's state does not change between two reads.
     let submit = format!("run submit --trigger-id a/b,c -p 9 -C lib:1.0 --env PASSWORD=sesame {JAR} sesame");
-    user.expect(&rest(&submit), 0, "a/b,c");
-    user.expect(&rest("run wait a/b,c --timeout 100ms"), 3, "has not ended yet");
-    let job = site.json("run status a/b,c").await["job"].as_str().unwrap().to_owned();
-    user.expect(&rest("job list -o json"), 0, &job);
-    let http = site.http();
+    user.expect(&through_dispatcher(&submit), 0, "a/b,c");
+    user.expect(&through_dispatcher("run wait a/b,c --timeout 100ms"), 3, "has not ended yet");
+    let job = cluster.json("run status a/b,c").await["job"].as_str().unwrap().to_owned();
+    user.expect(&through_dispatcher("job list -o json"), 0, &job);
+    // No route that lists records reveals the job's password or its arguments.
+    let http = cluster.http();
     for path in ["records?select=/job/,/run/", "records/runs", "records/jobs", "run-async?order=newest"] {
         let records = http.get(format!("{url}/{path}")).send().await.unwrap().text().await.unwrap();
         assert!(records.contains(&job) && !records.contains("sesame"), "{records}");
     }
-    user.expect(&rest(&format!("job cancel {job}")), 0, "being cancelled");
-    user.expect(&rest("run wait a/b,c"), 11, "CANCELED");
+    user.expect(&through_dispatcher(&format!("job cancel {job}")), 0, "being cancelled");
+    user.expect(&through_dispatcher("run wait a/b,c"), 11, "CANCELED");
     let damaged = PutRequest { key: "/run/damaged".into(), value: "{}".into(), ..PutRequest::default() };
-    site.kv.put(damaged).await.unwrap();
+    cluster.kv.put(damaged).await.unwrap();
 
+    // Each command has the same output and exit code on both paths.
     let (status, missing) = (format!("job status {job}"), format!("job cancel {}", "0".repeat(32)));
     for (line, code) in [
         ("run list -o json", 0),
@@ -61,15 +65,15 @@ async fn commands_print_the_same_as_through_the_store() {
         ("icp remove lib:1.0 --dry-run", 0),
         ("node list", 0),
     ] {
-        let (through, direct) =
-            (user.run(&rest(line)), user.run(&format!("{admin} --endpoints {store} {line}")));
-        assert_eq!(without_ages(&through.out), without_ages(&direct.out), "{line}");
-        assert_eq!((through.code, &through.err), (code, &direct.err), "{line}");
+        let (indirect, direct) =
+            (user.run(&through_dispatcher(line)), user.run(&format!("{admin} --endpoints {store} {line}")));
+        assert_eq!(without_ages(&indirect.stdout), without_ages(&direct.stdout), "{line}");
+        assert_eq!((indirect.code, &indirect.stderr), (code, &direct.stderr), "{line}");
         assert_eq!(direct.code, code, "{line}");
     }
-    user.expect(&rest("icp list"), 0, "lib:1.0");
+    user.expect(&through_dispatcher("icp list"), 0, "lib:1.0");
 
-    // A dispatcher of an earlier release is skipped, and the store stands in if it is the only one.
+    // A dispatcher of an earlier release is skipped. If there is no other, the command uses the store's endpoints.
     let older =
         Mock::start("404 Not Found", r#"{"errors":["Unable to load requested file /records."]}"#).url();
     user.expect(&format!("{admin} --dispatcher {older},{url} job list"), 0, &job);
@@ -80,5 +84,5 @@ async fn commands_print_the_same_as_through_the_store() {
         3,
         "refused",
     );
-    end(site, nodes).await;
+    stop_all(cluster, nodes).await;
 }

@@ -17,7 +17,7 @@ use object_store::{
 };
 use testkit::{eventually, pki::TestPki};
 
-use crate::{site::PATIENCE, user::closed_port};
+use crate::{test_cluster::TIMEOUT, user::closed_port};
 
 pub const BUCKET: &str = "backups";
 const USER: &str = "operator";
@@ -73,18 +73,19 @@ impl Minio {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let log = dir.path().join("log");
         let minio = Self { process, address, variables, client, settings, runtime, _dir: dir };
-        eventually(4 * PATIENCE, "MinIO serves", || {
+        eventually(4 * TIMEOUT, "MinIO serves", || {
             let listed = minio.runtime.block_on(minio.client.list_with_delimiter(None));
             listed.map(drop).map_err(|error| format!("{error}\n{}", fs::read_to_string(&log).unwrap()))
         });
         minio
     }
 
-    /// Returns the keys below a prefix, each with a text that changes when its object is written again.
+    /// Returns the keys below a prefix, each with its modification time and ETag.
     pub fn list(&self, prefix: &str) -> BTreeMap<String, String> {
         let listed = self.client.list(Some(&prefix.into()));
-        let stamps =
-            listed.map_ok(|it| (it.location.to_string(), format!("{} {:?}", it.last_modified, it.e_tag)));
+        let stamps = listed.map_ok(|object| {
+            (object.location.to_string(), format!("{} {:?}", object.last_modified, object.e_tag))
+        });
         self.runtime.block_on(stamps.try_collect()).unwrap()
     }
 
@@ -106,8 +107,8 @@ impl Minio {
         self.runtime.block_on(self.client.delete(&key.into())).unwrap();
     }
 
-    /// Starts a proxy for one client, and returns its URL. It stops forwarding a connection after `limit` bytes of
-    /// requests, and then sends the open connection to the receiver.
+    /// Starts a proxy that stops forwarding a connection after `limit` bytes from the client. Returns its URL, and a
+    /// channel that receives each stalled connection, still open.
     pub fn stalling_proxy(&self, limit: u64) -> (String, mpsc::Receiver<TcpStream>) {
         let (listener, address) = (TcpListener::bind(testkit::own_port()).unwrap(), self.address.clone());
         let (url, (stalled, receiver)) =

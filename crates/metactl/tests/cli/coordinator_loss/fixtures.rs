@@ -1,4 +1,5 @@
-//! Nodes that can be killed, and a proxy that stalls an upload at a known offset.
+//! Fixtures for the tests of coordinator loss: a node that can be killed, and a proxy that stalls an upload at a known
+//! offset.
 
 use std::{
     net::SocketAddr,
@@ -20,23 +21,24 @@ use tokio::{
 };
 use tokio_util::{io::InspectReader, sync::CancellationToken};
 
-use crate::site::{PATIENCE, Site};
+use crate::test_cluster::{TIMEOUT, TestCluster};
 
-/// A node in its own runtime. By default its lease outlasts every test, so only a revocation ends it.
-pub struct Victim {
+/// A node with its own Tokio runtime, so that all its tasks can be ended at once. By default its lease outlasts every
+/// test, so the node stays registered until the lease is revoked.
+pub struct KillableNode {
     runtime: Option<Runtime>,
     lease: LeaseId,
     _node: Node,
 }
 
-impl Victim {
-    pub async fn start(site: &Site, name: &str) -> Self {
-        Self::with_lease(site, name, Duration::from_secs(600)).await
+impl KillableNode {
+    pub async fn start(cluster: &TestCluster, name: &str) -> Self {
+        Self::with_lease(cluster, name, Duration::from_secs(600)).await
     }
 
-    pub async fn with_lease(site: &Site, name: &str, ttl: Duration) -> Self {
+    pub async fn with_lease(cluster: &TestCluster, name: &str, ttl: Duration) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (mut options, connect) = site.node_setup(name);
+        let (mut options, connect) = cluster.node_setup(name);
         options.lease = ttl;
         options.host.keep_alive = options.host.keep_alive.min(ttl / 5);
         options.host.lease_margin = ttl / 4;
@@ -44,7 +46,7 @@ impl Victim {
             runtime.spawn(async move { Node::start(connect(), options, Shutdown::new()).await.unwrap() });
         let node = node.await.unwrap();
         let mut session = node.session();
-        timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         let lease = session.borrow().as_ref().unwrap().lease;
         Self { runtime: Some(runtime), lease, _node: node }
     }
@@ -56,13 +58,13 @@ impl Victim {
     }
 
     /// Crashes the node and revokes its lease.
-    pub async fn kill(&mut self, site: &Site) {
+    pub async fn kill(&mut self, cluster: &TestCluster) {
         self.crash().await;
-        site.kv.lease_revoke(self.lease).await.unwrap();
+        cluster.kv.lease_revoke(self.lease).await.unwrap();
     }
 }
 
-impl Drop for Victim {
+impl Drop for KillableNode {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -70,21 +72,21 @@ impl Drop for Victim {
     }
 }
 
-/// A TCP proxy whose connections go silent after a number of bytes from the client.
-pub struct Stall {
+/// A TCP proxy that stops forwarding a connection, but keeps it open, after a given number of bytes from the client.
+pub struct StallingProxy {
     pub url: String,
     /// The bytes that were forwarded from clients.
     pub forwarded: Arc<AtomicU64>,
-    /// Closes the silent connections.
+    /// Closes the stalled connections.
     pub close: CancellationToken,
 }
 
-impl Stall {
-    pub async fn start(target: SocketAddr, after: u64) -> Self {
+impl StallingProxy {
+    pub async fn start(target: SocketAddr, limit: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let (forwarded, close) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
-        let stall = Self { url, forwarded: forwarded.clone(), close: close.clone() };
+        let proxy = Self { url, forwarded: forwarded.clone(), close: close.clone() };
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
                 let (forwarded, close) = (forwarded.clone(), close.clone());
@@ -92,19 +94,19 @@ impl Stall {
                     let Ok(mut server) = TcpStream::connect(target).await else { return };
                     let ((requests, mut to_client), (mut responses, mut to_server)) =
                         (client.split(), server.split());
-                    let mut requests = InspectReader::new(requests.take(after), |bytes: &[u8]| {
+                    let mut requests = InspectReader::new(requests.take(limit), |bytes: &[u8]| {
                         forwarded.fetch_add(bytes.len() as u64, Ordering::SeqCst);
                     });
-                    let is_full = tokio::select! {
-                        sent = copy(&mut requests, &mut to_server) => sent.is_ok_and(|sent| sent == after),
+                    let is_stalled = tokio::select! {
+                        sent = copy(&mut requests, &mut to_server) => sent.is_ok_and(|sent| sent == limit),
                         _ = copy(&mut responses, &mut to_client) => false,
                     };
-                    if is_full {
+                    if is_stalled {
                         close.cancelled().await;
                     }
                 });
             }
         });
-        stall
+        proxy
     }
 }

@@ -1,25 +1,25 @@
-//! A replica that is a cluster of its own, in a temporary directory on free ports.
+//! Starts a single-replica cluster in the test's process, with a temporary directory and free ports.
 //!
-//! It runs in the test's process, and is not secured: the subject of its tests is the commands that `metactl` shares with
-//! etcdctl, on the loopback default. [`crate::site`] is the secured cluster.
+//! The replica is not secured, because its tests cover the commands that `metactl` shares with etcdctl, in the default
+//! setup on loopback.
 
 use meta_replica::{Replica, ReplicaOptions};
 use process_kit::Shutdown;
 use tempfile::TempDir;
 
-/// Starts it and waits until it serves. Its directory goes with the first value.
+/// Starts the replica, and waits until it serves. Dropping the returned `TempDir` deletes its data.
 pub async fn replica() -> (TempDir, Replica) {
     replica_with(|_| ()).await
 }
 
-/// Like [`replica`], with other options.
+/// Like [`replica`], but `change` edits the options first.
 pub async fn replica_with(change: impl FnOnce(&mut ReplicaOptions)) -> (TempDir, Replica) {
     let dir = tempfile::tempdir().unwrap();
-    let any = testkit::own_port();
+    let any_port = testkit::own_port();
     let mut options = ReplicaOptions {
         data_dir: dir.path().join("r1"),
-        listen_client: any,
-        listen_peer: any,
+        listen_client: any_port,
+        listen_peer: any_port,
         ..ReplicaOptions::default()
     };
     change(&mut options);

@@ -9,14 +9,15 @@ use std::{
     sync::mpsc,
 };
 
-use crate::site::Did;
+use crate::test_cluster::CommandResult;
 
 /// The default context, relative to the home directory.
 pub const DEFAULT_CONTEXT: &str = ".config/metastore/context.toml";
 
-/// The body of a dispatcher without records.
+/// The response body of a dispatcher whose store has no records.
 pub const NO_RECORDS: &str = r#"{"revision":1,"records":[]}"#;
 
+/// A user with a temporary home directory, which is also the working directory of its commands.
 pub struct User {
     home: tempfile::TempDir,
 }
@@ -41,7 +42,7 @@ impl User {
         std::fs::set_permissions(self.path(name), std::fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// Returns the command for a line, in the home directory. Leading `NAME=VALUE` words are variables.
+    /// Builds the command for a command line. Leading `NAME=VALUE` words set environment variables.
     pub fn command(&self, line: &str) -> Command {
         let mut words = line.split(' ').peekable();
         let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
@@ -53,18 +54,22 @@ impl User {
         command
     }
 
-    pub fn run(&self, line: &str) -> Did {
+    pub fn run(&self, line: &str) -> CommandResult {
         let output = self.command(line).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        Did { code: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
+        CommandResult {
+            code: output.status.code().unwrap(),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        }
     }
 
-    /// The line exits with `code`, and one of its streams contains `text`. Returns both streams.
+    /// Runs a command line, and asserts that it exits with `code` and prints `text`. Returns stdout followed by stderr.
     #[track_caller]
     pub fn expect(&self, line: &str, code: i32, text: &str) -> String {
-        let did = self.run(line);
-        let printed = did.out + &did.err;
-        assert!(did.code == code && printed.contains(text), "{line}: exit {}: {printed}", did.code);
+        let result = self.run(line);
+        let printed = result.stdout + &result.stderr;
+        assert!(result.code == code && printed.contains(text), "{line}: exit {}: {printed}", result.code);
         printed
     }
 }
@@ -76,7 +81,7 @@ pub struct Mock {
 }
 
 impl Mock {
-    /// `head` is the status and any headers.
+    /// Starts the server. `head` is the response's status, followed by any headers.
     pub fn start(head: &str, body: &str) -> Self {
         Self::start_at(testkit::own_port(), head, body)
     }
@@ -96,7 +101,7 @@ impl Mock {
         Self { address, requests }
     }
 
-    /// A dispatcher without records.
+    /// Starts a mock of a dispatcher whose store has no records.
     pub fn dispatcher() -> Self {
         Self::start("200 OK", NO_RECORDS)
     }
@@ -105,7 +110,7 @@ impl Mock {
         format!("http://{}", self.address)
     }
 
-    /// The token of each request since the last call; empty for a request without one.
+    /// Returns the bearer token of each request since the last call, or an empty string for a request without one.
     pub fn tokens(&self) -> Vec<String> {
         let token = |head: String| {
             head.lines()
@@ -117,7 +122,7 @@ impl Mock {
     }
 }
 
-/// A loopback address without a listener.
+/// Returns a loopback address on which nothing listens.
 pub fn closed_port() -> String {
     testkit::closed_port().to_string()
 }

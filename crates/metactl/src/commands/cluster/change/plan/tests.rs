@@ -1,4 +1,5 @@
-//! Tests the planner on a model of a cluster, in which each step has the effect that it has on a real one.
+//! Tests the planner of cluster changes (grow, shrink, replace, restart and upgrade). The tests apply its steps to a
+//! model of a cluster, in which each step has the effect that it has on a real one.
 
 use super::*;
 use crate::client::NodeState;
@@ -6,25 +7,27 @@ use crate::commands::cluster::change::observe::Node;
 use crate::commands::cluster::installation::lists::at_place;
 use crate::commands::cluster::installation::survey::{Host, Record, Running};
 
-/// Parses `replica-1@a`.
+/// Parses `NAME@HOST`, such as `replica-1@a`.
 fn process(text: &str) -> Process {
     let (name, host) = text.split_once('@').unwrap();
     let kind = Kind::of_process(name).unwrap();
     at_place(name.to_owned(), kind, host, kind.default_port(), 0)
 }
 
+/// The planner's inputs: the requested change, the members and nodes in the store, and the state of each host.
 #[derive(Clone, Default)]
 struct Model {
     intent: Intent,
     cluster: Cluster,
     survey: Survey,
+    /// Counts the applied steps, and so provides unique member and process ids.
     clock: u64,
 }
 
-const THREE: &str = "replica-1@a replica-2@b replica-3@c jobmaster-1@a jobmaster-2@b";
+const THREE_HOSTS: &str = "replica-1@a replica-2@b replica-3@c jobmaster-1@a jobmaster-2@b";
 
 impl Model {
-    /// A healthy cluster, whose first replica leads.
+    /// Returns a healthy cluster of these processes, whose first replica is the leader.
     fn new(processes: &str) -> Self {
         let mut model = Self::default();
         model.intent.keep = processes.split(' ').map(process).collect();
@@ -33,25 +36,28 @@ impl Model {
         for process in model.intent.keep.clone() {
             let joins = (process.kind == Kind::Replica).then_some(Action::AddMember);
             on(&process, joins.into_iter().chain([Action::Start, Action::Await]))
-                .for_each(|it| model.apply(&it));
+                .for_each(|step| model.apply(&step));
         }
         model.cluster.members[0].is_leader = true;
         model
     }
 
+    /// Makes a host unreachable, and its processes stop serving.
     fn kill_host(mut self, host: &str) -> Self {
         self.survey.hosts.insert(host.to_owned(), Err(format!("no route to {host}")));
         self.intent
             .keep
             .clone()
             .iter()
-            .filter(|it| it.host == host)
-            .for_each(|it| self.set_serving(it, false));
+            .filter(|process| process.host == host)
+            .for_each(|process| self.set_serving(process, false));
         self
     }
 
+    /// Requests the removal of the named processes, and the addition of those given as `NAME@HOST`.
     fn change(mut self, remove: &str, add: &str) -> Self {
-        self.intent.remove = self.intent.keep.extract_if(.., |it| remove.contains(&it.name)).collect();
+        self.intent.remove =
+            self.intent.keep.extract_if(.., |process| remove.contains(&process.name)).collect();
         for old in &self.intent.remove {
             let member = self.cluster.members.iter().find(|member| member.is_at(old));
             self.intent.removed_members.extend(member.map(|member| (old.name.clone(), member.id)));
@@ -60,9 +66,13 @@ impl Model {
         self
     }
 
+    /// Requests a restart of every running process. With a `release`, the restart is an upgrade.
     fn restart(mut self, release: Option<&str>) -> Self {
-        let reachable =
-            self.intent.keep.iter().filter_map(|it| Some((it.name.clone(), self.survey.running(it)?)));
+        let reachable = self
+            .intent
+            .keep
+            .iter()
+            .filter_map(|process| Some((process.name.clone(), self.survey.running(process)?)));
         self.intent.restart = reachable.map(|(name, running)| (name, Some(running.instance))).collect();
         self.intent.release = release.map(str::to_owned);
         self
@@ -73,6 +83,7 @@ impl Model {
         Planner { intent, cluster, survey, has_directory: true, drains: true, allows_downtime: false }
     }
 
+    /// Returns why the planner rejects the request, or an empty string if it accepts it.
     fn objection(&self) -> String {
         self.planner().objection(&self.planner().steps()).unwrap_or_default()
     }
@@ -96,6 +107,7 @@ impl Model {
         }
     }
 
+    /// Applies the effect of one step to the model.
     fn apply(&mut self, step: &Step) {
         self.clock += 1;
         let (action, process) = match step {
@@ -138,7 +150,8 @@ impl Model {
         }
     }
 
-    /// Runs a command for at most `limit` steps, and returns them.
+    /// Plans and applies at most `limit` steps, and returns them. Asserts that the store keeps its quorum after each
+    /// step.
     fn run(&mut self, limit: usize) -> Vec<Step> {
         let mut done = Vec::new();
         while done.len() < limit {
@@ -148,26 +161,30 @@ impl Model {
             let Some(step) = steps.into_iter().next() else { break };
             self.apply(&step);
             let voters = || self.cluster.members.iter().filter(|member| member.is_voter);
-            assert!(voters().filter(|it| it.problem.is_none()).count() >= quorum(voters().count()), "{step}");
+            assert!(
+                voters().filter(|voter| voter.problem.is_none()).count() >= quorum(voters().count()),
+                "{step}"
+            );
             done.push(step);
         }
         done
     }
 }
 
-/// The steps that must not happen twice, in short.
+/// Summarises the disruptive steps, which must never be repeated: membership changes, restarts and retirements.
 fn disruptions(steps: &[Step]) -> String {
-    let short = |step: &Step| match step {
+    let summary = |step: &Step| match step {
         Step::Process(
             action @ (Action::AddMember | Action::RemoveMember | Action::Restart | Action::Retire),
-            it,
-        ) => Some(format!("{action:?} {}", it.name)),
+            process,
+        ) => Some(format!("{action:?} {}", process.name)),
         _ => None,
     };
-    steps.iter().filter_map(short).collect::<Vec<_>>().join(", ")
+    steps.iter().filter_map(summary).collect::<Vec<_>>().join(", ")
 }
 
-/// Kills the command after each number of steps, and runs it again.
+/// Interrupts the command after each possible number of steps, and runs it again. The disruptive steps of both runs
+/// together must equal `expected`, and the cluster must end up healthy.
 #[track_caller]
 fn assert_resumes(model: &Model, expected: &str) {
     for killed_after in 0..=model.clone().run(usize::MAX).len() {
@@ -175,7 +192,7 @@ fn assert_resumes(model: &Model, expected: &str) {
         let steps = [model.run(killed_after), model.run(usize::MAX)].concat();
         assert_eq!(disruptions(&steps), expected, "killed after {killed_after} steps");
         assert!(
-            model.intent.wanted().all(|it| model.planner().serves(it)),
+            model.intent.wanted().all(|process| model.planner().serves(process)),
             "killed after {killed_after} steps"
         );
         let draining = model.cluster.nodes.iter().filter(|(_, node)| node.is_draining).map(|(name, _)| name);
@@ -184,29 +201,32 @@ fn assert_resumes(model: &Model, expected: &str) {
 }
 
 #[test]
-fn a_dead_member_goes_before_its_successor_joins_and_a_live_one_after() {
+fn a_dead_member_is_removed_before_its_replacement_joins_and_a_live_one_after() {
     let replace = |model: Model| model.change("replica-2 jobmaster-2", "replica-4@d jobmaster-3@d");
-    assert_resumes(&replace(Model::new(THREE).kill_host("b")), "RemoveMember replica-2, AddMember replica-4");
     assert_resumes(
-        &replace(Model::new(THREE)),
+        &replace(Model::new(THREE_HOSTS).kill_host("b")),
+        "RemoveMember replica-2, AddMember replica-4",
+    );
+    assert_resumes(
+        &replace(Model::new(THREE_HOSTS)),
         "AddMember replica-4, Retire jobmaster-2, RemoveMember replica-2, Retire replica-2",
     );
 }
 
 #[test]
-fn a_successor_at_the_same_address_is_not_taken_for_the_old_member() {
-    let model = Model::new(THREE).change("replica-2", "replica-4@b");
+fn a_replacement_at_the_same_address_is_not_mistaken_for_the_old_member() {
+    let model = Model::new(THREE_HOSTS).change("replica-2", "replica-4@b");
     assert_resumes(&model, "RemoveMember replica-2, Retire replica-2, AddMember replica-4");
 }
 
 #[test]
 fn replicas_join_one_at_a_time_and_the_leader_leaves_last() {
     assert_resumes(
-        &Model::new(THREE).change("", "replica-4@d replica-5@e"),
+        &Model::new(THREE_HOSTS).change("", "replica-4@d replica-5@e"),
         "AddMember replica-4, AddMember replica-5",
     );
     assert_resumes(
-        &Model::new(&format!("{THREE} replica-4@d replica-5@e")).change("replica-1 replica-4", ""),
+        &Model::new(&format!("{THREE_HOSTS} replica-4@d replica-5@e")).change("replica-1 replica-4", ""),
         "RemoveMember replica-4, RemoveMember replica-1, Retire replica-1, Retire replica-4",
     );
 }
@@ -214,7 +234,7 @@ fn replicas_join_one_at_a_time_and_the_leader_leaves_last() {
 #[test]
 fn each_process_restarts_once_with_the_leader_last_and_an_operators_drain_stays() {
     for release in [None, Some("new")] {
-        let mut model = Model::new(THREE).restart(release);
+        let mut model = Model::new(THREE_HOSTS).restart(release);
         model.apply(&Step::Process(Action::Drain, process("jobmaster-2@b")));
         model.intent.drained.insert("jobmaster-2".to_owned());
         let order = "Restart replica-2, Restart replica-3, Restart replica-1, Restart jobmaster-1, Restart jobmaster-2";
@@ -223,22 +243,22 @@ fn each_process_restarts_once_with_the_leader_last_and_an_operators_drain_stays(
 }
 
 #[test]
-fn a_cordoned_node_is_only_cordoned_after_its_drain() {
-    let mut model = Model::new(THREE).restart(None);
+fn a_node_that_was_cordoned_is_cordoned_again_after_its_drain() {
+    let mut model = Model::new(THREE_HOSTS).restart(None);
     model.intent.drained.insert("jobmaster-2".to_owned());
     model.intent.cordoned.insert("jobmaster-2".to_owned());
     let cordon = Step::Process(Action::Cordon, process("jobmaster-2@b"));
     assert!(model.planner().steps().contains(&cordon));
     model.run(usize::MAX);
-    for (state, is_due) in [(NodeState::Draining, true), (NodeState::Cordoned, false)] {
+    for (state, is_planned) in [(NodeState::Draining, true), (NodeState::Cordoned, false)] {
         model.cluster.nodes.get_mut("jobmaster-2").unwrap().state = state;
-        assert_eq!(model.planner().steps().contains(&cordon), is_due);
+        assert_eq!(model.planner().steps().contains(&cordon), is_planned);
     }
 }
 
 #[test]
 fn a_restart_drains_only_the_nodes_whose_jobs_it_would_stop() {
-    let mut model = Model::new(THREE).restart(None);
+    let mut model = Model::new(THREE_HOSTS).restart(None);
     let drained = |model: &Model| -> Vec<String> {
         let name = |step| match step {
             Step::Process(Action::Drain, process) => Some(process.name),
@@ -255,23 +275,20 @@ fn a_restart_drains_only_the_nodes_whose_jobs_it_would_stop() {
 
 #[test]
 fn a_replica_that_an_interrupted_restart_left_stopped_starts_first() {
-    let mut model = Model::new(THREE).restart(None);
+    let mut model = Model::new(THREE_HOSTS).restart(None);
     model.apply(&Step::Process(Action::Retire, process("replica-3@c")));
     assert!(disruptions(&model.run(usize::MAX)).starts_with("Restart replica-3, Restart replica-2"));
 }
 
 #[test]
-fn a_step_that_would_cost_the_quorum_is_refused_before_the_first() {
-    let degraded = Model::new(THREE).kill_host("c");
-    let refusal = degraded.clone().restart(None).objection();
+fn a_plan_that_would_lose_the_quorum_is_rejected_before_its_first_step() {
+    let degraded = Model::new(THREE_HOSTS).kill_host("c");
+    let error = degraded.clone().restart(None).objection();
+    assert!(error.starts_with("refusing to restart replica-2 on b: 1 of 3 voters would serve"), "{error}");
+    let error = degraded.clone().change("replica-2", "").objection();
     assert!(
-        refusal.starts_with("refusing to restart replica-2 on b: 1 of 3 voters would serve"),
-        "{refusal}"
-    );
-    let refusal = degraded.clone().change("replica-2", "").objection();
-    assert!(
-        refusal.starts_with("refusing to remove replica-2") && refusal.contains("replica-3: down"),
-        "{refusal}"
+        error.starts_with("refusing to remove replica-2") && error.contains("replica-3: down"),
+        "{error}"
     );
     assert_eq!(degraded.clone().change("replica-3", "").objection(), "");
     assert!(degraded.change("", "replica-4@c").objection().ends_with("unavailable: no route to c"));
@@ -285,8 +302,9 @@ fn a_step_that_would_cost_the_quorum_is_refused_before_the_first() {
 }
 
 #[test]
-fn a_host_that_responds_is_not_called_unavailable() {
-    let (mut model, error) = (Model::new(THREE).restart(None), "the config of the jobmaster on b is invalid");
+fn a_reachable_host_with_an_error_is_not_reported_as_unavailable() {
+    let (mut model, error) =
+        (Model::new(THREE_HOSTS).restart(None), "the config of the jobmaster on b is invalid");
     model.survey.hosts.insert("b".to_owned(), Err(error.to_owned()));
     model.survey.refusing.insert("b".to_owned());
     assert_eq!(model.objection(), error);
@@ -294,6 +312,8 @@ fn a_host_that_responds_is_not_called_unavailable() {
 
 #[test]
 fn a_client_restarts_only_if_a_tolerated_failure_could_cut_it_off() {
+    // Each letter is a replica's endpoint. `known` are those in the client's config, and `wanted` those after the
+    // change.
     let needs = |known: &str, wanted: &str| {
         let list = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
         needs_endpoints(&list(known), &list(wanted))

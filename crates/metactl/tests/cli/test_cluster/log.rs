@@ -1,6 +1,7 @@
-//! Collects what the servers of a site log, and checks it as the logs of real processes are checked.
+//! Collects the log of a test cluster's servers, and fails the test if the log shows a fault that the test did not
+//! inject.
 //!
-//! All tests share one subscriber. It tells their lines apart by the Tokio runtime that writes them.
+//! All tests share one subscriber, which assigns each line to a test by the Tokio runtime that writes it.
 
 use std::{
     collections::HashMap,
@@ -37,7 +38,7 @@ impl Write for Writer {
     }
 }
 
-/// The log of the current runtime. When it is dropped, the test fails if it has a fault that was not injected.
+/// The log of the current runtime. It is checked when it is dropped.
 pub struct Log {
     runtime: Id,
     pub faults: OwnFaults,

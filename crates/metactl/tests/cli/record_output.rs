@@ -1,5 +1,5 @@
-//! What operators see of records that others wrote: states as REST says them, text that cannot steer the terminal, and a
-//! quiet end when nobody reads any more.
+//! Tests how `metactl` prints records that other clients wrote. Job states match those of the REST API, control
+//! characters are escaped, and a closed stdout ends the command silently.
 
 use std::process::{Command, Output, Stdio};
 
@@ -9,6 +9,7 @@ use crate::lone;
 
 const JOB: &str = "0000000000000000000000000000000a";
 
+/// Runs `metactl` against one endpoint.
 struct Ctl(String);
 
 impl Ctl {
@@ -18,17 +19,19 @@ impl Ctl {
         command
     }
 
-    fn says(&self, args: &[&str]) -> String {
+    /// Runs a command, asserts that it succeeds, and returns its stdout.
+    fn ok(&self, args: &[&str]) -> String {
         let Output { status, stdout, stderr } = self.command(args).output().unwrap();
         assert!(status.success(), "{args:?}: {}", String::from_utf8_lossy(&stderr));
         String::from_utf8(stdout).unwrap()
     }
 
     fn json(&self, args: &[&str]) -> Value {
-        serde_json::from_str(&self.says(&[&["-o", "json"], args].concat())).unwrap()
+        serde_json::from_str(&self.ok(&[&["-o", "json"], args].concat())).unwrap()
     }
 }
 
+/// Writes a run, its RUNNING job with this name, and a request to cancel that job.
 fn write_records(ctl: &Ctl, name: &str) {
     let package = json!({ "unit": { "name": "app", "version": "1.0" }, "op": "o" });
     let spec = json!({ "name": name, "program": package, "jar_file": name, "parallelism": 1 });
@@ -36,15 +39,18 @@ fn write_records(ctl: &Ctl, name: &str) {
     let run = json!({
         "v": 1, "stated": {}, "program": package, "job": JOB, "phase": "SUBMITTED", "accepted_at_ms": 1,
     });
-    let wish = json!({ "v": 1, "reason": "cancel" });
-    let keys =
-        [(format!("/job/{JOB}"), job), ("/run/t".to_owned(), run), (format!("/job-cancel/{JOB}"), wish)];
+    let cancel_request = json!({ "v": 1, "reason": "cancel" });
+    let keys = [
+        (format!("/job/{JOB}"), job),
+        ("/run/t".to_owned(), run),
+        (format!("/job-cancel/{JOB}"), cancel_request),
+    ];
     for (key, record) in keys {
-        ctl.says(&["put", &key, &record.to_string()]);
+        ctl.ok(&["put", &key, &record.to_string()]);
     }
 }
 
-fn a_job_that_is_to_go_is_cancelling(ctl: &Ctl) {
+fn a_job_with_a_cancel_request_is_cancelling(ctl: &Ctl) {
     assert_eq!(ctl.json(&["job", "status", JOB])["state"], "CANCELLING");
     assert_eq!(ctl.json(&["job", "list"])[0]["state"], "CANCELLING");
     assert_eq!(ctl.json(&["run", "status", "t"])["jobState"], "CANCELLING");
@@ -52,23 +58,25 @@ fn a_job_that_is_to_go_is_cancelling(ctl: &Ctl) {
     for args in
         [vec!["job", "list"], vec!["job", "status", JOB], vec!["run", "list"], vec!["run", "status", "t"]]
     {
-        let said = ctl.says(&args);
-        assert!(said.contains("CANCELLING") && !said.contains("RUNNING"), "{args:?}: {said}");
+        let printed = ctl.ok(&args);
+        assert!(printed.contains("CANCELLING") && !printed.contains("RUNNING"), "{args:?}: {printed}");
     }
 }
 
-fn control_characters_are_shown(ctl: &Ctl, name: &str) {
+fn control_characters_are_escaped(ctl: &Ctl, name: &str) {
     for args in [vec!["job", "list"], vec!["job", "status", JOB], vec!["job", "describe", JOB]] {
-        let said = ctl.says(&args);
-        assert!(said.contains(r"Evil\u{1b}[2J\u{0}Main"), "{args:?}: {said:?}");
-        assert!(!said.contains(|c: char| c.is_control() && c != '\n'), "{args:?}: {said:?}");
+        let printed = ctl.ok(&args);
+        assert!(printed.contains(r"Evil\u{1b}[2J\u{0}Main"), "{args:?}: {printed:?}");
+        assert!(!printed.contains(|c: char| c.is_control() && c != '\n'), "{args:?}: {printed:?}");
     }
-    assert_eq!(ctl.json(&["job", "status", JOB])["name"], name, "data is as it is");
-    ctl.says(&["put", "raw", name.trim_end_matches(|c| c != '[')]);
-    assert_eq!(ctl.says(&["get", "raw", "--print-value-only"]), "Evil\u{1b}[\n");
+    assert_eq!(ctl.json(&["job", "status", JOB])["name"], name, "JSON output has the original name");
+    // `get` prints a value unchanged.
+    ctl.ok(&["put", "raw", name.trim_end_matches(|c| c != '[')]);
+    assert_eq!(ctl.ok(&["get", "raw", "--print-value-only"]), "Evil\u{1b}[\n");
 }
 
-fn nobody_reads(ctl: &Ctl) {
+/// Exit code 141 is what a shell reports for SIGPIPE.
+fn a_closed_stdout_ends_the_command_silently(ctl: &Ctl) {
     for args in [
         vec!["job", "list"],
         vec!["job", "status", JOB],
@@ -82,22 +90,22 @@ fn nobody_reads(ctl: &Ctl) {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let output = ctl.command(&args).stdout(Stdio::from(writer)).stderr(Stdio::piped()).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!((output.status.code(), said.as_ref()), (Some(141), ""), "{args:?}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!((output.status.code(), printed.as_ref()), (Some(141), ""), "{args:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_are_shown_as_rest_has_them_and_harmless() {
+async fn output_shows_rest_states_escapes_control_characters_and_handles_a_closed_pipe() {
     let (_dir, replica) = lone::replica().await;
     let ctl = Ctl(replica.client_addr().to_string());
-    let session = move || {
+    let checks = move || {
         let name = "Evil\u{1b}[2J\0Main";
         write_records(&ctl, name);
-        a_job_that_is_to_go_is_cancelling(&ctl);
-        control_characters_are_shown(&ctl, name);
-        nobody_reads(&ctl);
+        a_job_with_a_cancel_request_is_cancelling(&ctl);
+        control_characters_are_escaped(&ctl, name);
+        a_closed_stdout_ends_the_command_silently(&ctl);
     };
-    tokio::task::spawn_blocking(session).await.unwrap();
+    tokio::task::spawn_blocking(checks).await.unwrap();
     replica.shutdown().await;
 }

@@ -1,5 +1,7 @@
-//! A secured cluster in one process: a replica, a dispatcher and nodes. `metactl` runs as a process, with the
-//! administrator's certificate. No job starts here: [`crate::runs`] has real processes for that.
+//! Runs a secured cluster inside the test's process: a replica, a dispatcher and any number of nodes. `metactl` runs as
+//! a child process with the administrator's certificate.
+//!
+//! The nodes have no Java, so no job starts. Tests that run jobs use [`crate::process_cluster`].
 
 mod log;
 
@@ -17,7 +19,7 @@ use jobmaster::{HostConfig, Node, NodeOptions, SandboxConfig};
 use meta_client::{EtcdKv, Kv};
 use meta_replica::Replica;
 use process_kit::{ByteSize, Shutdown, security::SecurityOptions};
-use records::{Scope, Steps, View, carry_out, keys::UnitKey, record::UnitState};
+use records::{Scope, TxnBuilder, View, commit, keys::UnitKey, record::UnitState};
 use serde_json::Value;
 use testkit::{
     Rest,
@@ -28,33 +30,35 @@ use tls_kit::Role;
 use self::log::Log;
 use crate::lone;
 
-/// Longest wait for any condition.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The longest wait for any condition.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The certificates are for 127.0.0.1. TLS keeps the clients of other tests out.
+/// A free port on 127.0.0.1, the address in the certificates. TLS keeps the clients of other tests out.
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-pub struct Site {
+/// A replica `r1` and a dispatcher `d1`. The test owns any nodes that it starts.
+pub struct TestCluster {
     pub dir: tempfile::TempDir,
     pub replica: Replica,
     /// The administrator's client.
     pub kv: Arc<dyn Kv>,
     pub dispatcher: Dispatcher,
+    /// Stops the dispatcher.
     pub shutdown: Shutdown,
     pki: TestPki,
     admin: TestCert,
     _log: Log,
 }
 
-/// What a command did.
+/// The exit code and the output of a command.
 #[derive(Debug)]
-pub struct Did {
+pub struct CommandResult {
     pub code: i32,
-    pub out: String,
-    pub err: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
-impl Site {
+impl TestCluster {
     pub async fn start() -> Self {
         let (pki, log) = (TestPki::new(), Log::start());
         log.faults.runs_without_sandbox("this binary cannot act as a job guard");
@@ -64,7 +68,7 @@ impl Site {
         })
         .await;
         let (admin, cert) = (pki.issue("admin", Some(Role::Admin)), pki.issue("d1", Some(Role::Dispatcher)));
-        let [kv, own_kv] = [&admin, &cert].map(|cert| connector(&pki, cert, &replica)());
+        let [kv, dispatcher_kv] = [&admin, &cert].map(|cert| connector(&pki, cert, &replica)());
         let host = HostConfig { security: security(&pki, &cert), ..HostConfig::default() };
         let shutdown = Shutdown::new();
         let options = DispatcherOptions {
@@ -75,9 +79,9 @@ impl Site {
             icp_grace: Duration::from_secs(600),
             ..DispatcherOptions::default()
         };
-        let dispatcher = Dispatcher::start(own_kv, options, host, shutdown.clone()).await.unwrap();
+        let dispatcher = Dispatcher::start(dispatcher_kv, options, host, shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
-        tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         Self { dir, replica, kv, dispatcher, shutdown, pki, admin, _log: log }
     }
 
@@ -97,15 +101,17 @@ impl Site {
         (options, connector(&self.pki, &cert, &self.replica))
     }
 
-    pub async fn node(&self, name: &str) -> (Node, Shutdown) {
-        let ((options, connect), end) = (self.node_setup(name), Shutdown::new());
-        let node = Node::start(connect(), options, end.clone()).await.unwrap();
+    /// Starts a node with one slot, and waits until it has registered.
+    pub async fn start_node(&self, name: &str) -> (Node, Shutdown) {
+        let ((options, connect), shutdown) = (self.node_setup(name), Shutdown::new());
+        let node = Node::start(connect(), options, shutdown.clone()).await.unwrap();
         let mut session = node.session();
-        tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
-        (node, end)
+        tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        (node, shutdown)
     }
 
-    pub fn file(&self, node: &str, path: &str) -> PathBuf {
+    /// Returns the path of a file of the package `lib:1.0` on a node's disk.
+    pub fn package_file(&self, node: &str, path: &str) -> PathBuf {
         self.dir.path().join(node).join("icp/lib/1.0").join(path)
     }
 
@@ -140,57 +146,60 @@ impl Site {
         Rest::with_client(&self.url(), self.http())
     }
 
-    /// Runs a line as the administrator. It uses the store, and a dispatcher too if it names one.
-    pub async fn ctl(&self, line: &str) -> Did {
+    /// Runs a command line as the administrator, with the replica as its endpoint. The line may add `--dispatcher`.
+    pub async fn ctl(&self, line: &str) -> CommandResult {
         let line = format!("{} {line}", self.via_store());
         tokio::task::spawn_blocking(move || run(&line)).await.unwrap()
     }
 
-    /// The command's standard output; it must succeed and say nothing else.
+    /// Runs a command line, asserts that it succeeds with no warning on stderr, and returns its stdout.
     pub async fn ok(&self, line: &str) -> String {
-        let did = self.ctl(line).await;
+        let result = self.ctl(line).await;
         // A busy node may not report its disk in time.
-        let is_quiet = did.err.lines().all(|line| line.starts_with("note: could not check the disks"));
-        assert!(did.code == 0 && is_quiet, "{line}: {did:?}");
-        did.out
+        let is_quiet = result.stderr.lines().all(|line| line.starts_with("note: could not check the disks"));
+        assert!(result.code == 0 && is_quiet, "{line}: {result:?}");
+        result.stdout
     }
 
+    /// Runs a command line with `-o json`, and parses its stdout. The exit code is not checked.
     pub async fn json(&self, line: &str) -> Value {
-        let did = self.ctl(&format!("{line} -o json")).await;
-        serde_json::from_str(&did.out).unwrap_or_else(|error| panic!("{line}: {error}: {did:?}"))
+        let result = self.ctl(&format!("{line} -o json")).await;
+        serde_json::from_str(&result.stdout).unwrap_or_else(|error| panic!("{line}: {error}: {result:?}"))
     }
 
-    /// The command fails with this code, and its error says so.
-    pub async fn fails(&self, line: &str, code: i32, says: &str) -> String {
-        let did = self.ctl(line).await;
-        assert_eq!(did.code, code, "{line}: {did:?}");
-        assert!(did.err.contains(says), "{line}: {did:?}");
-        did.out
+    /// Runs a command line, and asserts that it exits with `code` and that its stderr contains `message`. Returns its
+    /// stdout.
+    pub async fn exits(&self, line: &str, code: i32, message: &str) -> String {
+        let result = self.ctl(line).await;
+        assert_eq!(result.code, code, "{line}: {result:?}");
+        assert!(result.stderr.contains(message), "{line}: {result:?}");
+        result.stdout
     }
 
-    /// A package that stays CREATING: its coordinator lives and does nothing.
-    pub async fn stuck(&self) {
-        let (like, key) =
+    /// Writes the record of a package `slow:1` that stays CREATING, because its coordinator is alive but is not working
+    /// on it. The record is a copy of that of `lib:1.0`, which must exist.
+    pub async fn add_stuck_package(&self) {
+        let (template_key, key) =
             (UnitKey { unit: "lib:1.0".parse().unwrap() }, UnitKey { unit: "slow:1".parse().unwrap() });
-        let view = View::load(&*self.kv, Scope::default().and_key(&like)).await.unwrap();
-        let mut unit = view.get(&like).unwrap().unwrap().value;
+        let view = View::load(&*self.kv, Scope::default().and_key(&template_key)).await.unwrap();
+        let mut unit = view.get(&template_key).unwrap().unwrap().value;
         unit.state = UnitState::Creating;
         unit.op = "slow".into();
         unit.targets = Vec::new();
         unit.coordinator = self.dispatcher.session.borrow().as_ref().unwrap().me.clone();
         let scope = Scope::default().and_key(&key);
-        carry_out(&*self.kv, &scope, |_| Ok(Steps::new().absent(&key).put(&key, &unit).answer(())))
+        commit(&*self.kv, &scope, |_| Ok(TxnBuilder::new().if_absent(&key).put(&key, &unit).returning(())))
             .await
             .unwrap();
     }
 
     pub async fn stop(self) {
-        self.shutdown.finish(PATIENCE).await;
+        self.shutdown.finish(TIMEOUT).await;
         self.replica.shutdown().await;
     }
 }
 
-/// The settings of an installed process.
+/// Returns the security settings that a process of an installed cluster has.
 pub fn security(pki: &TestPki, cert: &TestCert) -> SecurityOptions {
     SecurityOptions {
         enable: true,
@@ -208,43 +217,51 @@ fn connector(pki: &TestPki, cert: &TestCert, replica: &Replica) -> impl FnOnce()
     move || Arc::new(EtcdKv::connect_with([url], Default::default(), connector).unwrap()) as Arc<dyn Kv>
 }
 
-fn run(line: &str) -> Did {
+fn run(line: &str) -> CommandResult {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
     let output = command.args(line.split(' ')).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Did { code: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
+    CommandResult {
+        code: output.status.code().unwrap(),
+        stdout: text(output.stdout),
+        stderr: text(output.stderr),
+    }
 }
 
-pub fn flip(file: &Path) {
+/// Corrupts a file by flipping one bit.
+pub fn corrupt_file(file: &Path) {
     let mut bytes = std::fs::read(file).unwrap();
     bytes[0] ^= 1;
     std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).unwrap();
     std::fs::write(file, bytes).unwrap();
 }
 
-/// Flips a bit and keeps the file's modification time. A node checks its modified files every 30 s, and on a slow machine
-/// would otherwise find the damage before the test does.
-pub fn flip_silently(file: &Path) {
+/// Corrupts a file, but keeps its modification time. A node checks its modified files every 30 s, and on a slow machine
+/// it would otherwise find the damage before the test does.
+pub fn corrupt_keeping_mtime(file: &Path) {
     let modified = file.metadata().unwrap().modified().unwrap();
-    flip(file);
+    corrupt_file(file);
     std::fs::File::open(file).unwrap().set_modified(modified).unwrap();
 }
 
-pub async fn with_lib() -> (Site, Vec<(Node, Shutdown)>) {
-    let site = Site::start().await;
-    let nodes = vec![site.node("n1").await, site.node("n2").await];
-    let tree = site.dir.path().join("tree");
+/// Starts a cluster with the nodes `n1` and `n2`, and creates the package `lib:1.0` from the directory `tree`. The
+/// package has `a.jar` with the content "one", and `lib/b.jar` with the content "two".
+pub async fn start_with_package() -> (TestCluster, Vec<(Node, Shutdown)>) {
+    let cluster = TestCluster::start().await;
+    let nodes = vec![cluster.start_node("n1").await, cluster.start_node("n2").await];
+    let tree = cluster.dir.path().join("tree");
     std::fs::create_dir_all(tree.join("lib")).unwrap();
     std::fs::write(tree.join("a.jar"), "one").unwrap();
     std::fs::write(tree.join("lib/b.jar"), "two").unwrap();
-    let did = site.ctl(&format!("icp create lib:1.0 {}", tree.display())).await;
-    assert_eq!(did.code, 0, "{did:?}");
-    (site, nodes)
+    let result = cluster.ctl(&format!("icp create lib:1.0 {}", tree.display())).await;
+    assert_eq!(result.code, 0, "{result:?}");
+    (cluster, nodes)
 }
 
-pub async fn end(site: Site, nodes: Vec<(Node, Shutdown)>) {
+/// Stops the nodes, and then the rest of the cluster.
+pub async fn stop_all(cluster: TestCluster, nodes: Vec<(Node, Shutdown)>) {
     for (_, shutdown) in nodes {
-        shutdown.finish(PATIENCE).await;
+        shutdown.finish(TIMEOUT).await;
     }
-    site.stop().await;
+    cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A backup from a replica that works to one that begins, by the commands an operator types.
+//! Tests `metactl snapshot save`, `status` and `restore`, with snapshots in the native format and in etcd's.
 
 use std::process::Command;
 
@@ -7,6 +7,7 @@ use process_kit::Shutdown;
 
 use crate::lone;
 
+/// Returns the exit code, stdout and stderr.
 fn metactl(args: &[&str]) -> (i32, String, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_metactl")).args(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -14,7 +15,7 @@ fn metactl(args: &[&str]) -> (i32, String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_becomes_another_cluster() {
+async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
     let (dir, replica) = lone::replica().await;
     let endpoint = replica.client_addr().to_string();
     let file = dir.path().join("backup.snap");
@@ -23,7 +24,7 @@ async fn a_backup_becomes_another_cluster() {
     let data_dir = format!("data-dir={}", restored.display());
     let initial = "cluster.initial=r1=127.0.0.1:2380";
 
-    let session = tokio::task::spawn_blocking(move || {
+    let commands = tokio::task::spawn_blocking(move || {
         assert_eq!(metactl(&["--endpoints", &endpoint, "put", "k", "v"]).0, 0);
         assert_eq!(metactl(&["--endpoints", &endpoint, "put", "/run/t1", "{}"]).0, 0);
         let (code, saved, stderr) = metactl(&["--endpoints", &endpoint, "snapshot", "save", &file]);
@@ -32,6 +33,7 @@ async fn a_backup_becomes_another_cluster() {
         let (code, status, _) = metactl(&["snapshot", "status", &file, "-o", "json"]);
         assert!(code == 0 && status.contains("\"keys\":2") && status.contains("\"revision\":3"), "{status}");
 
+        // A damaged snapshot is rejected.
         let mut damaged = std::fs::read(&file).unwrap();
         let middle = damaged.len() / 2;
         damaged[middle] ^= 1;
@@ -42,20 +44,25 @@ async fn a_backup_becomes_another_cluster() {
             let (code, _, stderr) = metactl(&args);
             assert!(code == 1 && stderr.contains("damaged") && stderr.lines().count() == 1, "{stderr}");
         }
+        // The restore adds a billion to the revision, and never overwrites a data directory.
         let restore = ["snapshot", "restore", &file, "--set", &data_dir, "--set", initial];
         let (code, stdout, stderr) = metactl(&restore);
         assert!(code == 0 && stdout.contains("begins at revision 1000000004"), "{stdout}{stderr}");
-        assert!(stderr.contains("metactl cluster unfreeze"), "it has a run: {stderr}");
+        assert!(
+            stderr.contains("metactl cluster unfreeze"),
+            "a snapshot with a run is restored frozen: {stderr}"
+        );
         let (code, _, stderr) = metactl(&restore);
         assert!(code == 1 && stderr.contains("not empty"), "{stderr}");
     });
-    session.await.unwrap();
+    commands.await.unwrap();
     replica.shutdown().await;
 
-    let any = testkit::own_port();
+    // A replica starts on the restored directory.
+    let any_port = testkit::own_port();
     let options = ReplicaOptions {
-        listen_client: any,
-        listen_peer: any,
+        listen_client: any_port,
+        listen_peer: any_port,
         data_dir: restored,
         ..ReplicaOptions::default()
     };
@@ -73,7 +80,7 @@ async fn a_backup_becomes_another_cluster() {
 }
 
 #[test]
-fn etcds_files_are_verified_and_restored() {
+fn etcd_snapshots_and_database_files_are_verified_and_restored() {
     let testdata = concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-snapshot/testdata");
     let (code, status, _) = metactl(&["snapshot", "status", &format!("{testdata}/v3.7.db"), "-o", "json"]);
     let fields = ["\"keys\":53", "\"revision\":12", "\"compact_revision\":7", "\"version\":\"etcd 3.7.0\""];
@@ -90,10 +97,10 @@ fn etcds_files_are_verified_and_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_format_does_not_depend_on_the_replicas_default() {
+async fn the_snapshot_format_does_not_depend_on_the_replicas_default() {
     let (dir, replica) = lone::replica_with(|options| options.snapshot_format = SnapshotFormat::Etcd).await;
     let endpoint = replica.client_addr().to_string();
-    let session = tokio::task::spawn_blocking(move || {
+    let commands = tokio::task::spawn_blocking(move || {
         let ok = |args: &[&str]| {
             let (code, stdout, stderr) = metactl(&[&["--endpoints", &endpoint], args].concat());
             assert_eq!(code, 0, "{args:?}: {stderr}");
@@ -110,10 +117,10 @@ async fn the_format_does_not_depend_on_the_replicas_default() {
             assert!(saved.contains("\"keys\":1") && saved.contains("\"revision\":2"), "{saved}");
             assert_eq!(is_native(&file), native, "{flags:?}");
         }
-        // A backup rejects any other format.
+        // `backup save` accepts only the native format, so its success shows that it requested that format.
         ok(&["backup", "save", &path("backups")]);
         dir
     });
-    let _dir = session.await.unwrap();
+    let _dir = commands.await.unwrap();
     replica.shutdown().await;
 }

@@ -1,0 +1,87 @@
+//! Tests that executable bits and empty directories survive every way into and out of a package.
+
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::Path,
+};
+
+use records::{Scope, TxnBuilder, commit, keys::NodeKey};
+
+use crate::test_cluster::{TestCluster, start_with_package, stop_all};
+
+fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+/// Writes an executable script, a non-executable file with the same content, and an empty directory.
+fn write_tools(root: &Path) {
+    fs::create_dir_all(root.join("var/log")).unwrap();
+    for (name, mode) in [("run", 0o755), ("run.txt", 0o644)] {
+        fs::write(root.join(name), "#!/bin/sh\n").unwrap();
+        chmod(&root.join(name), mode);
+    }
+}
+
+/// Asserts that a node's copy of `tools:VERSION` has the executable bit and the empty directory.
+fn assert_modes(cluster: &TestCluster, node: &str, version: &str) {
+    let root = cluster.dir.path().join(node).join("icp/tools").join(version);
+    let mode = |path| root.join(path).metadata().unwrap().mode() & 0o777;
+    assert_eq!([mode("run"), mode("run.txt")], [0o555, 0o444], "{node} {version}");
+    assert!(root.join("var/log").is_dir(), "{node} {version}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn modes_survive_create_export_import_register_pull_and_repair() {
+    let cluster = TestCluster::start().await;
+    let nodes = vec![cluster.start_node("n1").await, cluster.start_node("n2").await];
+    let (root, dir) = (cluster.dir.path(), cluster.dir.path().display());
+    write_tools(&root.join("tools"));
+    cluster.exits(&format!("icp create tools:1 {dir}/tools"), 0, "").await;
+    cluster.ok(&format!("icp export tools:1 {dir}/tools.tar")).await;
+    cluster.exits(&format!("icp import {dir}/tools.tar --as tools:2"), 0, "").await;
+    write_tools(&root.join("n1/icp/tools/3"));
+    cluster.ok("icp register tools:3 --nodes n1").await;
+    cluster.ok("icp pull tools:3 --node n2").await;
+
+    // A lost executable bit counts as damage.
+    chmod(&root.join("n2/icp/tools/1/run"), 0o444);
+    cluster.exits("icp check tools:1 --repair", 0, "n2: repaired run CORRUPT").await;
+    let digest = cluster.json("icp status tools:1").await["digest"].clone();
+    for version in ["1", "2", "3"] {
+        assert_modes(&cluster, "n1", version);
+        assert_modes(&cluster, "n2", version);
+        assert_eq!(cluster.json(&format!("icp status tools:{version}")).await["digest"], digest);
+    }
+    chmod(&root.join("tools/run.txt"), 0o755);
+    cluster.exits(&format!("icp create tools:1 {dir}/tools"), 4, "other executable bits").await;
+    stop_all(cluster, nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_packages_keep_their_digests_and_older_nodes_get_no_modes() {
+    let (cluster, nodes) = start_with_package().await;
+    let (root, dir) = (cluster.dir.path(), cluster.dir.path().display());
+    write_tools(&root.join("tools"));
+    // `--ignore-modes` stores only the files' contents, as an older release did.
+    cluster.exits(&format!("icp create tools:1 {dir}/tools --ignore-modes"), 0, "").await;
+    let before = cluster.json("icp status tools:1").await;
+    cluster.exits(&format!("icp create tools:1 {dir}/tools"), 0, "was stored without executable bits").await;
+    assert_eq!(cluster.json("icp status tools:1").await, before);
+
+    // Make n2 look like a node of an older release, by removing the capabilities from its record.
+    let key = NodeKey { node: "n2".into() };
+    let scope = Scope::nodes();
+    let downgrade = commit(&*cluster.kv, &scope, |view| {
+        let mut node = view.get(&key)?.unwrap();
+        node.value.extra.clear();
+        Ok(TxnBuilder::new().put_leased(&key, &node.value, node.lease).returning(()))
+    });
+    downgrade.await.unwrap();
+    cluster.exits(&format!("icp create tools:2 {dir}/tools --nodes n2"), 4, "node n2 does not support").await;
+    cluster.exits(&format!("icp create tools:2 {dir}/tools"), 0, "node n2 does not support").await;
+    cluster.exits("icp pull tools:2 --node n2", 4, "node n2 does not support").await;
+    assert_modes(&cluster, "n1", "2");
+    assert!(!root.join("n2/icp/tools/2").exists());
+    stop_all(cluster, nodes).await;
+}

@@ -1,0 +1,144 @@
+//! Runs a secured cluster of separate processes that runs jobs. A shell script stands in for Java.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
+
+use serde_json::Value;
+use testkit::{Cluster, ClusterOptions, Ctl, eventually};
+
+/// The longest wait for any condition.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Replaces Java. The job's first argument selects an action. Every action except `throw` and `stuck` first signals that
+/// the job was created, which completes its run. `until` and `fail_after` wait for the file that the next argument
+/// names.
+const JAVA: &str = r#"#!/bin/sh
+[ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
+while [ $# -gt 0 ]; do case $1 in -cp) class_path=$2; shift 2;; -*) shift;; *) break;; esac; done
+verb=$2; shift 2
+case $verb in throw) echo boom >&2; exit 1;; stuck) exec sleep 86400;; esac
+: > "$JOB_CREATED_FILE"
+case $verb in
+  finish) echo "$*";;
+  fail) echo "it broke" >&2; exit 3;;
+  variable) printenv "$1" || echo unset;;
+  flood) seq "$1";;
+  class_path) echo "$class_path";;
+  until) echo "attempt $JOB_ATTEMPT"; while [ ! -e "$1" ]; do sleep 0.05; done; cat "$1";;
+  fail_after) echo "attempt $JOB_ATTEMPT"; while [ ! -e "$1" ]; do sleep 0.05; done; cat "$1" >&2; exit 3;;
+esac
+"#;
+
+/// One replica, one dispatcher, and two nodes with four slots each.
+pub struct ProcessCluster {
+    dir: tempfile::TempDir,
+    pub processes: Cluster,
+    pub ctl: Ctl,
+}
+
+impl ProcessCluster {
+    pub fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    /// Starts the cluster with additional config settings.
+    pub fn start_with(settings: &[(&str, &str)]) -> Self {
+        let dir = testkit::sandbox::writable_directory();
+        let options = ClusterOptions::new(1, 1, 2)
+            .java(JAVA)
+            .share(dir.path())
+            .set("engine.process.created", "signal")
+            .set("node.slots", "4")
+            .set("node.lease", "4s")
+            .set("node.keep-alive", "500ms")
+            .set("node.lease.margin", "1s");
+        let options = settings.iter().fold(options, |options, (key, value)| options.set(key, *value));
+        let processes = Cluster::start(&options);
+        let ctl = processes.ctl();
+        Self { dir, processes, ctl }
+    }
+
+    /// Returns a path in a directory that both the test and the jobs can write to.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// The flags with which the administrator uses only a dispatcher.
+    pub fn via_dispatcher(&self) -> String {
+        format!("{} --dispatcher {}", self.processes.credential_flags(), self.processes.dispatchers[0])
+    }
+
+    /// Builds the arguments of a `run submit` whose job performs an action of `JAVA`. It does not run the command.
+    pub fn submit_args(&self, trigger: &str, action: &str, flags: &[&str], args: &[&str]) -> Vec<String> {
+        let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
+        let words = ["run", "submit", "--trigger-id", trigger];
+        let words = [&words, flags, &[jar, "--", action], args].concat();
+        words.into_iter().map(str::to_owned).collect()
+    }
+
+    pub fn run(&self, words: &[String]) -> Output {
+        self.ctl.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    /// Runs a command line, and asserts that it exits with `code` and prints `expected` on stdout or stderr.
+    #[track_caller]
+    pub fn expect(&self, line: &str, code: i32, expected: &str) {
+        let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        assert_exit(line, &self.run(&words), code, expected);
+    }
+
+    /// Starts `metactl` with stdout and stderr on pipes.
+    pub fn spawn(&self, words: &[String]) -> Child {
+        // The limit ends a read from the child's pipes if the expected output never comes.
+        let mut command = Command::new("timeout");
+        command.args(["120", env!("CARGO_BIN_EXE_metactl")]);
+        command.arg("--endpoints").arg(self.processes.endpoints.join(",")).args(words);
+        command.env("METACTL_CONTEXT", self.processes.context());
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    }
+
+    pub fn status(&self, trigger: &str) -> Value {
+        self.ctl.json(&["run", "status", trigger])
+    }
+
+    pub fn wait_until_run_completes(&self, trigger: &str) {
+        eventually(TIMEOUT, "the run completes", || {
+            let status = self.status(trigger);
+            if status["status"] == "COMPLETED" { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
+
+    /// Waits until the run's job is in `state`, and returns the job id.
+    pub fn wait_for_job_state(&self, trigger: &str, state: &str) -> String {
+        eventually(TIMEOUT, state, || {
+            let words: Vec<_> = ["-o", "json", "run", "status", trigger].map(str::to_owned).into();
+            let status: Value = serde_json::from_slice(&self.run(&words).stdout).unwrap_or_default();
+            let has_state = status["jobState"] == state;
+            if has_state { Ok(status["job"].as_str().unwrap().to_owned()) } else { Err(status.to_string()) }
+        })
+    }
+}
+
+/// Asserts that a command exited with `code` and printed `expected` on stdout or stderr.
+#[track_caller]
+pub fn assert_exit(what: &str, output: &Output, code: i32, expected: &str) {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    assert_eq!(output.status.code(), Some(code), "{what}: {out}{err}");
+    assert!(out.contains(expected) || err.contains(expected), "{what}: expected \"{expected}\": {out}{err}");
+}
+
+/// Reads one line, including its line break.
+pub fn read_line(from: &mut impl std::io::BufRead) -> String {
+    let mut line = String::new();
+    from.read_line(&mut line).unwrap();
+    line
+}
+
+/// Writes a file atomically, so that a job that waits for it never reads a part.
+pub fn write_atomically(file: &Path, text: &str) {
+    let part = file.with_extension("part");
+    std::fs::write(&part, text).unwrap();
+    std::fs::rename(part, file).unwrap();
+}
