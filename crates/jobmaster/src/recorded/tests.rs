@@ -1,4 +1,5 @@
-//! Checks that this version continues with the attempts of each release, and understands its messages.
+//! Tests compatibility with earlier releases, using the files and messages that were recorded from each release. This
+//! version must reattach to a release's running attempts, read their results, and parse its messages.
 
 use std::fs::{self, File};
 use std::process::{Child, Command};
@@ -25,14 +26,15 @@ use crate::supervisor::shipping;
 use crate::supervisor::work_dir::WorkDir;
 
 const NODE: &str = "jobmaster-1";
+/// The names of the recorded jobs that were still running.
 const RUNNING: [&str; 4] = ["leased", "kept", "jobmanager", "taskmanager"];
 /// Where the permit ends in a handover file.
 const PAGE: usize = 4096;
 
 /// A process with a guard's command line, control pipe and handover file. It is killed when dropped.
-struct StandIn(Child);
+struct FakeGuard(Child);
 
-impl StandIn {
+impl FakeGuard {
     fn start(recording: &Recording, name: &str) -> Self {
         let (dir, work) = (recording.attempt(name), recording.work_dir());
         let (pipe, handover) = (work.join(format!("guards/{}-1", recording.job(name))), work.join(name));
@@ -45,14 +47,14 @@ impl StandIn {
         let guard = Self(command.spawn().unwrap());
         assert!(dir.holder().is_some(), "the release's lock file names its guard");
         fs::write(dir.path().join("lock"), guard.0.id().to_string()).unwrap();
-        testkit::eventually(Duration::from_secs(60), "the stand-in has its command line", || {
-            dir.running_guard().ok_or_else(|| "it is starting".to_owned())
+        testkit::eventually(Duration::from_secs(60), "the fake guard has its command line", || {
+            dir.running_guard().ok_or_else(|| "the process is still starting".to_owned())
         });
         guard
     }
 }
 
-impl Drop for StandIn {
+impl Drop for FakeGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -67,7 +69,7 @@ fn file_of(recording: &Recording, job: &str, name: &str) -> Vec<u8> {
 fn a_node_reattaches_to_the_guards_of_each_release() {
     for recording in Recording::all() {
         let began = Instant::now();
-        let _guards = RUNNING.map(|name| StandIn::start(&recording, name));
+        let _guards = RUNNING.map(|name| FakeGuard::start(&recording, name));
         let work_dir = WorkDir::take(recording.work_dir()).unwrap();
         assert_eq!(work_dir.id.as_bytes(), recording.read("work/id"));
         assert_eq!(
@@ -76,7 +78,8 @@ fn a_node_reattaches_to_the_guards_of_each_release() {
         );
         let survivors = work_dir.reattach(NODE);
         for name in RUNNING {
-            let survivor = survivors.iter().find(|it| it.guard.job.as_str() == recording.job(name));
+            let survivor =
+                survivors.iter().find(|survivor| survivor.guard.job.as_str() == recording.job(name));
             let survivor = survivor.unwrap_or_else(|| panic!("failed to reattach to the job {name}"));
             let file = recording.read(&format!("handover/{name}"));
             assert_keeps_fields(&file[..PAGE], &survivor.permit);
@@ -89,20 +92,21 @@ fn a_node_reattaches_to_the_guards_of_each_release() {
             );
             assert_eq!(survivor.spec.env[MARK], survivor.guard.dir.mark());
             assert!(survivor.spec.env[JOB_MARK].starts_with(recording.job(name)));
-            // A job also writes back the fields that it does not know, so these are checked by their meaning.
+            // A job's record preserves unknown fields, so a round trip cannot detect a renamed one. Check their values
+            // instead.
             let job = &survivor.handover.job;
             assert_eq!(
                 (job.is_application(), job.task_manager().is_some()),
                 (name == "jobmanager", name == "taskmanager")
             );
             assert_eq!(job.packages().count() == 0, name == "taskmanager");
-            assert!(job.attempts.last().is_some_and(|it| it.started_at_ms > 0));
+            assert!(job.attempts.last().is_some_and(|attempt| attempt.started_at_ms > 0));
         }
     }
 }
 
 #[test]
-fn every_end_of_a_released_guard_is_read() {
+fn every_kind_of_exit_record_of_each_release_is_read() {
     for recording in Recording::all() {
         for (name, cause) in [
             ("exited", Cause::Exited),
@@ -123,7 +127,7 @@ fn every_end_of_a_released_guard_is_read() {
 }
 
 #[test]
-fn the_output_of_a_released_guard_is_read_and_deleted() {
+fn the_job_output_of_each_release_is_read_and_deleted() {
     for recording in Recording::all() {
         let dir = recording.attempt("exited");
         let head = logs::read(dir.path(), "stdout", 0, usize::MAX).unwrap();
@@ -141,16 +145,16 @@ fn the_output_of_a_released_guard_is_read_and_deleted() {
 }
 
 #[test]
-fn the_reports_of_a_released_plugin_are_found() {
+fn the_flink_plugins_reports_of_each_release_are_found() {
     for recording in Recording::all() {
         assert_eq!(script::status(&recording.attempt("jobmanager")), Some(script::Status::Finished));
         assert!(metrics::read(&recording.attempt("taskmanager")).unwrap().is_some());
     }
 }
 
-/// A guard skips an order that it does not know, so a changed one would fail silently.
+/// A guard ignores a command that it does not know, so a changed encoding would fail silently.
 #[test]
-fn orders_are_written_as_each_release_wrote_them() {
+fn guard_commands_are_encoded_as_in_each_release() {
     for recording in Recording::all() {
         let recorded = String::from_utf8(recording.read("orders.txt")).unwrap();
         let orders: Vec<_> = recorded.lines().map(|line| Order::parse(line).unwrap()).collect();
@@ -180,7 +184,7 @@ fn the_messages_between_nodes_and_dispatchers_keep_their_fields() {
     }
 }
 
-/// A recording has only the strongest isolation.
+/// The recordings contain only the strongest isolation mode, so the other names are checked here.
 #[test]
 fn the_weaker_isolations_keep_their_names() {
     assert_eq!(
@@ -190,7 +194,7 @@ fn the_weaker_isolations_keep_their_names() {
 }
 
 #[test]
-fn a_released_handover_has_the_credential_for_calling_the_jobmanager() {
+fn the_handover_file_of_each_release_has_the_credential_for_the_jobmanager() {
     for recording in Recording::all() {
         let handover: Handover =
             serde_json::from_slice(&recording.read("handover/jobmanager")[PAGE..]).unwrap();
@@ -201,7 +205,8 @@ fn a_released_handover_has_the_credential_for_calling_the_jobmanager() {
     }
 }
 
-/// To the parser, a field with another name in the bytes is the same as one with another name in the code.
+/// Checks that the tests above can fail. Renaming a field in the recording has the same effect as renaming it in the
+/// code.
 #[test]
 fn the_comparison_detects_each_renamed_field() {
     fn check<T: Serialize + DeserializeOwned>(bytes: &[u8], pointer: &str) {

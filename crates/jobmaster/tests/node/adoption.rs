@@ -1,5 +1,7 @@
-//! What a guard that is killed leaves comes to the process of its JobMaster, which kills and reaps it, and nothing
-//! else. The test runs in its own process, because being a subreaper affects the whole process.
+//! Tests that a node, as a subreaper, adopts the orphans of a killed job guard. It must kill and reap them, and no
+//! other process.
+//!
+//! The test runs in its own process, because being a subreaper affects the whole process.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -12,79 +14,85 @@ use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use testkit::eventually_async;
 
-use crate::common::{BOUND, Cluster, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, deploy, spec};
 
+/// Waits until `file` contains a process id, and returns it.
 async fn pid_in(file: &Path) -> Pid {
-    eventually_async(BOUND, "the program writes its child's pid", || async {
+    eventually_async(TIMEOUT, "the program writes its child's pid", || async {
         let text = std::fs::read_to_string(file).unwrap_or_default();
         text.trim().parse().ok().and_then(Pid::from_raw).ok_or(text)
     })
     .await
 }
 
-/// Does not outlive its test.
-struct Stray(Child);
+/// Kills a child process when the test ends.
+struct KillOnDrop(Child);
 
-impl Drop for Stray {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Nothing of it outlives the test, even if nobody else kills it.
-struct Tree(Vec<Pid>);
+/// Kills the attempt's processes when the test ends, in case the node has not.
+struct KillTreeOnDrop(Vec<Pid>);
 
-impl Drop for Tree {
+impl Drop for KillTreeOnDrop {
     fn drop(&mut self) {
-        // Numbers of children of this process: they are not given to others before somebody here reaps them.
+        // Signal only children of this process, because their ids cannot be reused before they are reaped.
         for pid in children(getpid()).into_iter().filter(|pid| self.0.contains(pid)) {
             let _ = kill_process(pid, Signal::KILL);
         }
     }
 }
 
-fn is_there(pid: Pid) -> bool {
+fn exists(pid: Pid) -> bool {
     Path::new(&format!("/proc/{}", pid.as_raw_pid())).exists()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_killed_guard_leaves_is_killed_and_reaped_and_nothing_else() {
-    let test = "adoption::what_a_killed_guard_leaves_is_killed_and_reaped_and_nothing_else";
+async fn only_the_orphans_of_a_killed_guard_are_killed_and_reaped() {
+    let test = "adoption::only_the_orphans_of_a_killed_guard_are_killed_and_reaped";
     if !testkit::in_own_process(test, &[]) {
         return;
     }
-    let mut from_before = Command::new("/bin/sleep");
-    let from_before = from_before.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
-    let mut from_before = Stray(from_before.spawn().unwrap());
+    let mut unrelated_child = Command::new("/bin/sleep");
+    let unrelated_child = unrelated_child.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
+    let mut unrelated_child = KillOnDrop(unrelated_child.spawn().unwrap());
     adopt_orphans().unwrap();
     let cluster = Cluster::new().await;
     let isolation = Isolation::Subreaper;
     let a = cluster.node_with(NodeOptions { slots: 8, isolation, ..cluster.options("a") }).await;
     let program = deploy(&cluster, &a, "app", "").await;
-    let (go, left) = (cluster.dir.path().join("go"), cluster.dir.path().join("left"));
-    let mut neighbour = spec(&program, "until", &[&go.to_string_lossy()]);
+    let (finish_file, pid_file) = (cluster.dir.path().join("go"), cluster.dir.path().join("left"));
+    let mut neighbour = spec(&program, "until", &[&finish_file.to_string_lossy()]);
     neighbour.restart = RestartStrategy::None;
     let neighbour = cluster.admit(neighbour).await;
-    let job = cluster.admit(spec(&program, "sheds", &[&left.to_string_lossy()])).await;
+    // The class `sheds` starts a detached child with an empty environment, and writes the child's id to the file.
+    let job = cluster.admit(spec(&program, "sheds", &[&pid_file.to_string_lossy()])).await;
     for job in [&neighbour, &job] {
         cluster.until_running(job).await;
     }
 
     let dir = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join("1"));
     let guard = Pid::from_raw(dir.holder().unwrap()).unwrap();
-    let shed = pid_in(&left).await;
-    let tree = Tree(descendants(guard));
-    assert!(tree.0.contains(&shed) && tree.0.len() >= 3, "init, the program and what it shed: {:?}", tree.0);
+    let detached = pid_in(&pid_file).await;
+    let tree = KillTreeOnDrop(descendants(guard));
+    assert!(
+        tree.0.contains(&detached) && tree.0.len() >= 3,
+        "expected init, the program and its detached child: {:?}",
+        tree.0
+    );
     kill_process(guard, Signal::KILL).unwrap();
     cluster.until_job(&job, "the second attempt", |job| job.attempt == 2).await;
-    let still: Vec<_> = tree.0.iter().filter(|pid| is_there(**pid)).collect();
-    assert!(still.is_empty(), "alive, or not reaped, when the next attempt may start: {still:?}");
+    let survivors: Vec<_> = tree.0.iter().filter(|pid| exists(**pid)).collect();
+    assert!(survivors.is_empty(), "these processes were not reaped before the next attempt: {survivors:?}");
 
-    // A guard that was not killed is left alone, and how it ended goes to who waits for it.
-    std::fs::write(&go, "").unwrap();
-    let (state, exit, record) = cluster.until_over(&neighbour).await;
+    // The other job's guard is unaffected, and its exit status still reaches the task that waits for it.
+    std::fs::write(&finish_file, "").unwrap();
+    let (state, exit, record) = cluster.until_ended(&neighbour).await;
     assert_eq!((state, exit.code, record.attempt), (JobState::Finished, Some(0), 1), "{exit:?}");
-    assert_eq!(from_before.0.try_wait().unwrap(), None, "a child that this process had before lives");
+    assert_eq!(unrelated_child.0.try_wait().unwrap(), None, "an unrelated child was killed");
     a.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Tests for faults that users of similar systems have reported in public.
+//! Tests package distribution under faults that users of similar systems have reported: concurrent fetches, nested
+//! directories, corrupt copies, and a missing `java`.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -8,24 +9,24 @@ use icp_store::peer;
 use jobmaster::NodeOptions;
 use records::keys::{CopyKey, NodeDrainKey};
 use records::record::{CopyState, Job, JobState, NodeDrain, PackageRef};
-use records::{Scope, Steps, View, carry_out};
+use records::{Scope, TxnBuilder, View, commit};
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, TestNode, deploy, picture, spec, unit};
+use crate::common::{Cluster, TestNode, deploy, snapshot_files, spec, unit};
 
-/// From now on no job is placed there.
+/// Marks the node as draining, so that no job is placed on it.
 async fn drain(cluster: &Cluster, node: &str) {
     let key = NodeDrainKey::new(&node.to_owned());
     let record: NodeDrain = serde_json::from_value(json!({ "since_ms": 0 })).unwrap();
     let scope = Scope::default().and_key(&key);
-    carry_out(&*cluster.kv, &scope, |_| Ok(Steps::new().absent(&key).put(&key, &record).answer(())))
+    commit(&*cluster.kv, &scope, |_| Ok(TxnBuilder::new().if_absent(&key).put(&key, &record).returning(())))
         .await
         .unwrap();
 }
 
 /// Twenty jobs start at once on a node that lacks their package. The node fetches it once, and all jobs succeed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn twenty_jobs_make_one_transfer() {
+async fn twenty_concurrent_jobs_share_one_package_transfer() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let program = deploy(&cluster, &a, "app", "copies=1").await;
@@ -33,23 +34,23 @@ async fn twenty_jobs_make_one_transfer() {
     let b = cluster.node_with(NodeOptions { slots: 20, ..cluster.options("b") }).await;
     let jobs = join_all((0..20).map(|_| cluster.admit(spec(&program, "finish", &[])))).await;
     for job in &jobs {
-        let (state, exit, ended) = cluster.until_over(job).await;
+        let (state, exit, ended) = cluster.until_ended(job).await;
         assert_eq!((state, ended.attempt), (JobState::Finished, 1), "{exit:?}");
     }
-    let (_, figures) = b.get("/metrics").await;
-    assert!(figures.contains("metastore_icp_fetches_total{end=\"ok\"} 1\n"), "{figures}");
-    assert!(!figures.contains("metastore_icp_fetches_total{end=\"failed\"}"), "{figures}");
-    let (_, figures) = a.get("/metrics").await;
+    let (_, metrics) = b.get("/metrics").await;
+    assert!(metrics.contains("metastore_icp_fetches_total{end=\"ok\"} 1\n"), "{metrics}");
+    assert!(!metrics.contains("metastore_icp_fetches_total{end=\"failed\"}"), "{metrics}");
+    let (_, metrics) = a.get("/metrics").await;
     let sent = format!("metastore_icp_blob_bytes_total {}\n", "not read".len() + "dep".len());
-    assert!(figures.contains(&sent), "each file was given once: {figures}");
+    assert!(metrics.contains(&sent), "each file must be served once: {metrics}");
     a.stop().await;
     b.stop().await;
 }
 
-/// Paths and bytes of a node's copy, by the disk.
-fn tree(node: &TestNode, name: &str) -> BTreeMap<String, Vec<u8>> {
+/// Reads the path and the content of each file in a node's copy of a package.
+fn files_of(node: &TestNode, name: &str) -> BTreeMap<String, Vec<u8>> {
     let root = node.work_dir.join("icp").join(name).join("1.0.0");
-    let files = picture(&root).into_iter().filter(|(path, _)| path.is_file());
+    let files = snapshot_files(&root).into_iter().filter(|(path, _)| path.is_file());
     files
         .map(|(path, (_, _, _, bytes))| (path.strip_prefix(&root).unwrap().display().to_string(), bytes))
         .collect()
@@ -71,7 +72,7 @@ async fn nested_directories_arrive_as_they_were_sent() {
         files.iter().map(|(path, bytes)| ((*path).to_owned(), bytes.to_vec())).collect();
     let mut manifests = Vec::new();
     for node in &nodes {
-        assert_eq!(tree(node, "tree"), sent, "on {}", node.name);
+        assert_eq!(files_of(node, "tree"), sent, "on {}", node.name);
         let (_, text) = node.get("/packages/tree/1.0.0/manifest").await;
         manifests.push(serde_json::from_str::<Value>(&text).unwrap());
     }
@@ -85,33 +86,33 @@ async fn nested_directories_arrive_as_they_were_sent() {
     }
 }
 
-async fn until_row(cluster: &Cluster, package: &PackageRef, node: &TestNode, state: CopyState) {
+async fn until_copy_state(cluster: &Cluster, package: &PackageRef, node: &TestNode, state: CopyState) {
     let key = CopyKey::new(&package.unit, &node.name);
-    let is = |view: &View| view.get(&key).unwrap().filter(|row| row.state == state).map(drop);
-    cluster.until(&format!("{state:?} on {}", node.name), Scope::package(&package.unit), is).await;
+    let has_state = |view: &View| view.get(&key).unwrap().filter(|copy| copy.state == state).map(drop);
+    cluster.until(&format!("{state:?} on {}", node.name), Scope::package(&package.unit), has_state).await;
 }
 
-async fn row(cluster: &Cluster, package: &PackageRef, node: &TestNode) -> CopyState {
+async fn copy_state(cluster: &Cluster, package: &PackageRef, node: &TestNode) -> CopyState {
     let key = CopyKey::new(&package.unit, &node.name);
     cluster.view(Scope::package(&package.unit)).await.get(&key).unwrap().unwrap().state
 }
 
-/// storm#7446: every copy of one package is damaged. The jobs that need it wait and say why; others run meanwhile,
-/// though those that wait are older and as many as there are slots. When the bytes are back they run, too.
+/// Every copy of one package is corrupt. The jobs that need it wait and report why. They must not starve other jobs,
+/// although they are older and could fill all slots. They run once a copy is restored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn others_run_while_every_copy_of_one_package_is_lost() {
+async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
     let cluster = Cluster::new().await;
     let one_slot = |name| NodeOptions { slots: 1, ..cluster.options(name) };
     let (a, b) = (cluster.node_with(one_slot("a")).await, cluster.node_with(one_slot("b")).await);
     let lost = deploy(&cluster, &a, "lost", "nodes=all").await;
-    // Other bytes: equal files share an inode, and would share the damage.
+    // This package needs different content: equal files share an inode, and would share the corruption.
     let unit = crate::common::unit("good");
     let (status, created) = a.put(&unit, "nodes=all", &[("app.jar", b"other bytes")]).await;
     assert_eq!(status, 200, "{created}");
     let good = PackageRef { unit, op: created["op"].as_str().unwrap().to_owned() };
     let damaged = [&a, &b].map(|node| node.work_dir.join("icp/lost/1.0.0/app.jar"));
     for file in &damaged {
-        // In place: what the node would give to others is the same file.
+        // Overwrite the file in place, which also corrupts the hard-linked blob that the node serves to its peers.
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).unwrap();
         std::fs::write(file, b"n0t read").unwrap();
     }
@@ -120,29 +121,30 @@ async fn others_run_while_every_copy_of_one_package_is_lost() {
         assert_eq!(peer::client().post(node.url(&verify)).send().await.unwrap().status(), 200);
     }
     for node in [&a, &b] {
-        until_row(&cluster, &lost, node, CopyState::Failed).await;
+        until_copy_state(&cluster, &lost, node, CopyState::Failed).await;
     }
 
     let waiting =
         [cluster.admit(spec(&lost, "finish", &[])).await, cluster.admit(spec(&lost, "finish", &[])).await];
-    let says_why = |job: &Job| {
+    let has_wait_reason = |job: &Job| {
         job.waiting.as_ref().is_some_and(|why| why.contains("failed to fetch package lost:1.0.0"))
     };
     for job in &waiting {
-        cluster.until_job(job, "it says why it waits", says_why).await;
+        cluster.until_job(job, "the wait reason", has_wait_reason).await;
     }
     let others = join_all((0..6).map(|_| cluster.admit(spec(&good, "finish", &[])))).await;
     for job in &others {
-        let (state, exit, ended) = cluster.until_over(job).await;
+        let (state, exit, ended) = cluster.until_ended(job).await;
         assert_eq!((state, ended.attempt), (JobState::Finished, 1), "{exit:?}");
     }
     for job in &waiting {
-        let record = cluster.until_job(job, "it says why it waits", says_why).await;
+        let record = cluster.until_job(job, "the wait reason", has_wait_reason).await;
         assert_eq!((record.state, record.attempt), (JobState::Initializing, 0));
     }
+    // Restore the original content on one node.
     std::fs::write(&damaged[0], b"not read").unwrap();
     for job in &waiting {
-        assert_eq!(cluster.until_over(job).await.0, JobState::Finished);
+        assert_eq!(cluster.until_ended(job).await.0, JobState::Finished);
     }
     a.stop().await;
     b.stop().await;
@@ -151,44 +153,44 @@ async fn others_run_while_every_copy_of_one_package_is_lost() {
 /// A class that cannot be loaded fails the job with the JVM's message, and the node keeps its registration. Once a
 /// verification finds a damaged copy, no job starts on it, and a verified copy from another node replaces it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrupt_jar_fails_the_job_and_the_node_lives() {
+async fn a_corrupt_jar_fails_the_job_but_not_the_node() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let program = deploy(&cluster, &a, "app", "").await;
     drain(&cluster, "a").await;
-    let boot = b.node.session().borrow().as_ref().unwrap().me.clone();
+    let registration = b.node.session().borrow().as_ref().unwrap().me.clone();
     let damaged = b.work_dir.join("icp/app/1.0.0/app.jar");
     std::fs::set_permissions(&damaged, std::fs::Permissions::from_mode(0o644)).unwrap();
     std::fs::write(&damaged, b"n0t read").unwrap();
-    // Bit rot: the modification time does not reveal it.
+    // Simulate bit rot, which the modification time does not reveal.
     std::fs::File::open(&damaged).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
 
     let job = cluster.admit(spec(&program, "Broken", &[])).await;
-    let (state, exit, _) = cluster.until_over(&job).await;
+    let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Failed);
     assert!(exit.text.contains("no class Broken"), "{exit:?}");
     assert_eq!((b.get("/livez").await.0, b.get("/readyz").await.0), (200, 200));
-    assert_eq!(b.node.session().borrow().as_ref().unwrap().me, boot, "the same registration");
+    assert_eq!(b.node.session().borrow().as_ref().unwrap().me, registration, "the node has registered again");
     let next = cluster.admit(spec(&program, "finish", &[])).await;
-    assert_eq!(cluster.until_over(&next).await.0, JobState::Finished, "it still runs jobs");
+    assert_eq!(cluster.until_ended(&next).await.0, JobState::Finished, "the node must still run jobs");
 
-    // A start does not read the whole package again: what was verified counts until a check says otherwise.
-    assert_eq!(row(&cluster, &program, &b).await, CopyState::Present);
+    // Starting a job does not hash the package again, so the copy stays PRESENT until a verification finds the damage.
+    assert_eq!(copy_state(&cluster, &program, &b).await, CopyState::Present);
     let verify = format!("/packages/app/1.0.0/verify?op={}&repair=true", program.op);
     let found = peer::client().post(b.url(&verify)).send().await.unwrap().text().await.unwrap();
     let found: Value = serde_json::from_str(&found).unwrap();
     assert_eq!(found["rows"], json!([{ "file": "app.jar", "state": "CORRUPT" }]));
-    until_row(&cluster, &program, &b, CopyState::Present).await;
-    assert_eq!(tree(&b, "app"), tree(&a, "app"));
-    assert_eq!(tree(&b, "app")["app.jar"], b"not read");
+    until_copy_state(&cluster, &program, &b, CopyState::Present).await;
+    assert_eq!(files_of(&b, "app"), files_of(&a, "app"));
+    assert_eq!(files_of(&b, "app")["app.jar"], b"not read");
     a.stop().await;
     b.stop().await;
 }
 
-/// The node with most free slots cannot run anything, and does not tell at once; neither new jobs nor one that moves there
-/// may end by that.
+/// Node `a` has the most free slots, so the scheduler prefers it. It then loses a package file, and later its `java`,
+/// without having reported either. No job may fail because of that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_lost_its_java_or_a_file_fails_no_job() {
+async fn no_job_fails_because_a_node_lost_its_java_or_a_package_file() {
     let cluster = Cluster::new().await;
     let java = cluster.dir.path().join("own-java");
     std::fs::copy(cluster.options("a").host.java, &java).unwrap();
@@ -199,23 +201,23 @@ async fn a_node_that_has_lost_its_java_or_a_file_fails_no_job() {
 
     std::fs::remove_file(a.work_dir.join("icp/app/1.0.0/app.jar")).unwrap();
     let job = cluster.admit(spec(&program, "finish", &[])).await;
-    let (state, exit, _) = cluster.until_over(&job).await;
+    let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
-    until_row(&cluster, &program, &a, CopyState::Present).await;
-    assert_eq!(tree(&a, "app"), tree(&b, "app"), "the copy was replaced");
+    until_copy_state(&cluster, &program, &a, CopyState::Present).await;
+    assert_eq!(files_of(&a, "app"), files_of(&b, "app"), "the copy was replaced");
 
     std::fs::remove_file(&java).unwrap();
     let job = cluster.admit(spec(&program, "finish", &[])).await;
-    let (state, exit, record) = cluster.until_over(&job).await;
+    let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     assert_eq!(record.attempts.last().unwrap().owner.node, "b");
-    // A boot that finds none says so, and nothing is placed there.
+    // After a restart the node reports that it has no `java`, so no job is placed on it.
     a.stop().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
     options.host.java = java.to_string_lossy().into_owned();
     let a = cluster.node_with(options).await;
     let job = cluster.admit(spec(&program, "finish", &[])).await;
-    let (_, _, record) = cluster.until_over(&job).await;
+    let (_, _, record) = cluster.until_ended(&job).await;
     assert_eq!((record.attempt, record.attempts[0].owner.node.as_str()), (1, "b"));
     a.stop().await;
     b.stop().await;

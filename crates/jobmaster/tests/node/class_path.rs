@@ -1,4 +1,4 @@
-//! Several packages of one job: all are on its class path, and each is kept for it.
+//! Tests the class path of a job that uses several packages or nested JARs. Each package is kept while the job runs.
 
 use std::io::{Cursor, Write};
 
@@ -14,45 +14,46 @@ async fn two_packages_are_on_the_class_path_and_a_removal_of_one_waits_for_the_j
     let a = cluster.node("a").await;
     let program = deploy(&cluster, &a, "app", "").await;
     let (lib, other) = (deploy(&cluster, &a, "lib", "").await, deploy(&cluster, &a, "other", "").await);
-    let wish = |class: &str| {
-        let mut wish = spec(&program, class, &[]);
-        wish.class_path = vec![lib.clone(), other.clone()];
-        wish
+    let job_spec = |class: &str| {
+        let mut spec_with_libraries = spec(&program, class, &[]);
+        spec_with_libraries.class_path = vec![lib.clone(), other.clone()];
+        spec_with_libraries
     };
-    let job = cluster.admit(wish("finish")).await;
-    let (state, exit, _) = cluster.until_over(&job).await;
+    let job = cluster.admit(job_spec("finish")).await;
+    let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     let (_, output) = a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
     let class_path = output.lines().find_map(|line| line.strip_prefix("class_path=")).unwrap();
     let entries: Vec<&str> = class_path.split(':').collect();
-    let at = |name: &str, file: &str| a.work_dir.join("icp").join(name).join("1.0.0").join(file);
-    let wanted: Vec<String> = [("lib", "app.jar"), ("lib", "lib/dep.jar"), ("other", "app.jar")]
-        .map(|(name, file)| at(name, file).display().to_string())
+    let path_of = |name: &str, file: &str| a.work_dir.join("icp").join(name).join("1.0.0").join(file);
+    let expected: Vec<String> = [("lib", "app.jar"), ("lib", "lib/dep.jar"), ("other", "app.jar")]
+        .map(|(name, file)| path_of(name, file).display().to_string())
         .to_vec();
-    for entry in &wanted {
+    for entry in &expected {
         assert!(entries.contains(&entry.as_str()), "{entry} is missing in {class_path}");
     }
-    let place = |entry: &String| entries.iter().position(|it| it == entry);
+    let index_of = |entry: &String| entries.iter().position(|other_entry| other_entry == entry);
     assert!(
-        entries[0].ends_with("app/1.0.0/app.jar") && place(&wanted[1]) < place(&wanted[2]),
+        entries[0].ends_with("app/1.0.0/app.jar") && index_of(&expected[1]) < index_of(&expected[2]),
         "{class_path}"
     );
 
-    let job = cluster.admit(wish("forever")).await;
+    let job = cluster.admit(job_spec("forever")).await;
     cluster.until_running(&job).await;
     cluster.remove(&other.unit, false).await;
     let key = UnitKey::new(&other.unit);
     let state = |view: &records::View| view.get(&key).unwrap().map(|unit| unit.state);
     let view = cluster.view(Scope::package(&other.unit)).await;
     assert_eq!(state(&view), Some(UnitState::Removing));
-    // Another package comes and goes meanwhile: whoever deletes copies had its turn, and this one is still here.
+    // Create and remove another package. That proves that the node has processed removals, and has kept the pinned
+    // package.
     let extra = deploy(&cluster, &a, "extra", "").await;
     cluster.remove(&extra.unit, false).await;
     cluster.until_absent(&extra.unit).await;
     assert!(a.has(&other.unit, "app.jar"));
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
     cluster.cancel(&job).await;
-    cluster.until_over(&job).await;
+    cluster.until_ended(&job).await;
     cluster.until_absent(&other.unit).await;
     assert!(!a.has(&other.unit, "app.jar") && a.has(&lib.unit, "app.jar"));
     a.stop().await;
@@ -74,7 +75,7 @@ async fn nested_jars_are_on_the_class_path_until_the_attempt_ends() {
     let extracted = a.work_dir.join(format!("jobs/{job}/1/launch/0-dep.jar"));
     assert_eq!(std::fs::read(&extracted).unwrap(), b"dep");
     std::fs::write(stop, "").unwrap();
-    assert_eq!(cluster.until_over(&job).await.0, JobState::Finished);
+    assert_eq!(cluster.until_ended(&job).await.0, JobState::Finished);
     let (_, output) = a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
     assert!(output.contains(&format!("app.jar:{}:", extracted.display())), "{output}");
     assert!(!extracted.parent().unwrap().exists());

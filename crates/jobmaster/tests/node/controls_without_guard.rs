@@ -1,6 +1,9 @@
-//! Positive controls of P5: the same faults once with the guard, and once with a program in its place that guards
-//! nothing. With the guard no attempt overlaps with the one before; without it the overlap is noticed, so the check
-//! can fail. What happens to whole processes is in `raft-tests/tests/system/frozen.rs`.
+//! Tests that the job guard keeps two attempts of a job from overlapping, with a positive control for each fault.
+//!
+//! Each fault is injected twice: with the real guard, and with a stand-in script that only starts the program. Every
+//! attempt takes the same file lock, and records an overlap if the lock is held. The stand-in must cause a violation,
+//! which proves that the check can fail. `raft-tests/tests/system/frozen.rs` injects such faults into real node
+//! processes.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -21,13 +24,13 @@ use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{BOUND, Cluster, TestNode, deploy, fake_java, spec};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, fake_java, spec};
 
 const LEASE: Duration = Duration::from_secs(3);
-/// A guard that thaws too late kills within so long.
-const THAW_BOUND: Duration = Duration::from_secs(5);
+/// A guard that is resumed after its deadline must kill its attempt within this time.
+const THAW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is started in the place of the guard.
+/// The program that the node starts as its job guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Guard {
     Real,
@@ -45,7 +48,8 @@ impl Guard {
     }
 }
 
-/// The lock that every attempt takes, and what they wrote about it.
+/// The file lock that every attempt takes. Attempts append a line to `lock.starts`, and to `lock.overlaps` if the lock
+/// is held.
 struct Lock {
     path: PathBuf,
     _dir: tempfile::TempDir,
@@ -57,8 +61,9 @@ impl Lock {
         Self { path: dir.path().canonicalize().unwrap().join("lock"), _dir: dir }
     }
 
-    fn lines(&self, of: &str) -> usize {
-        let at = self.path.with_file_name(format!("lock.{of}"));
+    /// Counts the lines of the file `lock.<suffix>`.
+    fn lines(&self, suffix: &str) -> usize {
+        let at = self.path.with_file_name(format!("lock.{suffix}"));
         fs::read_to_string(at).unwrap_or_default().lines().count()
     }
 
@@ -66,22 +71,24 @@ impl Lock {
         self.lines("overlaps") > 0
     }
 
-    fn started(&self, times: usize) {
+    /// Waits until exactly `times` attempts have started.
+    fn expect_starts(&self, times: usize) {
         until("the start", || self.lines("starts") >= times);
         assert_eq!(self.lines("starts"), times);
     }
 
     /// Waits for the program's long-lived child. Its other children come and go.
     fn detached_child(&self) -> Pid {
-        let is_it = |pid: &Pid| {
+        let is_sleep = |pid: &Pid| {
             fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid()))
                 .is_ok_and(|line| line == b"sleep\x001000\0")
         };
-        testkit::eventually(BOUND, "the program's child", || {
-            self.holders().into_iter().find(is_it).ok_or_else(|| "not started".to_owned())
+        testkit::eventually(TIMEOUT, "the program's child", || {
+            self.holders().into_iter().find(is_sleep).ok_or_else(|| "not started".to_owned())
         })
     }
 
+    /// Returns the processes that have the lock file open.
     fn holders(&self) -> Vec<Pid> {
         let holds = |pid: &Pid| {
             let fds = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid())).into_iter().flatten().flatten();
@@ -91,11 +98,11 @@ impl Lock {
     }
 }
 
-/// What nobody guards ends with its test.
+/// Kills the processes that the stand-in guard leaves behind.
 impl Drop for Lock {
     fn drop(&mut self) {
-        let give_up = Instant::now() + BOUND;
-        while Instant::now() < give_up {
+        let deadline = Instant::now() + TIMEOUT;
+        while Instant::now() < deadline {
             let holders = self.holders();
             if holders.is_empty() {
                 return;
@@ -114,27 +121,27 @@ fn pids() -> impl Iterator<Item = Pid> {
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    testkit::eventually(BOUND, what, || if condition() { Ok(()) } else { Err("not yet".to_owned()) });
+    testkit::eventually(TIMEOUT, what, || if condition() { Ok(()) } else { Err("not yet".to_owned()) });
 }
 
-/// The process that was started as the guard of an attempt.
+/// Returns the guard process of the attempt in `dir`.
 fn guard_of(dir: &Path) -> Pid {
-    let names_it = |pid: &Pid| {
+    let has_dir_argument = |pid: &Pid| {
         let command = fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid())).unwrap_or_default();
         command.split(|byte| *byte == 0).any(|arg| arg == dir.as_os_str().as_encoded_bytes())
     };
-    // Its copies, made by forks, name the attempt as well: the guard is the one that is not below another.
-    let all: Vec<Pid> = pids().filter(names_it).collect();
+    // The guard's forks have the same command line. The guard is the process that descends from none of the others.
+    let all: Vec<Pid> = pids().filter(has_dir_argument).collect();
     let below: Vec<Pid> = all.iter().flat_map(|pid| descendants(*pid)).collect();
-    *all.iter().find(|pid| !below.contains(pid)).expect("a guard")
+    *all.iter().find(|pid| !below.contains(pid)).expect("the attempt has a guard")
 }
 
-fn lives(pid: Pid) -> bool {
+fn is_alive(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
-/// Processes that are stopped, and go on whatever becomes of the test.
+/// Processes that were stopped with SIGSTOP. Dropping this resumes them, even if the test fails.
 struct Frozen(Vec<Pid>);
 
 impl Frozen {
@@ -143,12 +150,12 @@ impl Frozen {
         let mut frozen = Self(Vec::new());
         loop {
             let all = descendants(guard).into_iter().filter(|pid| *pid != child).chain([guard, child]);
-            let new: Vec<Pid> = all.filter(|pid| lives(*pid) && !frozen.0.contains(pid)).collect();
+            let new: Vec<Pid> = all.filter(|pid| is_alive(*pid) && !frozen.0.contains(pid)).collect();
             if new.is_empty() {
                 return frozen;
             }
             for pid in new {
-                // It may have ended since.
+                // The process may have exited in the meantime.
                 let _ = kill_process(pid, Signal::STOP);
                 frozen.0.push(pid);
             }
@@ -156,11 +163,11 @@ impl Frozen {
     }
 
     fn thaw(mut self) -> Vec<Pid> {
-        self.go_on();
+        self.resume();
         std::mem::take(&mut self.0)
     }
 
-    fn go_on(&self) {
+    fn resume(&self) {
         for pid in &self.0 {
             let _ = kill_process(*pid, Signal::CONT);
         }
@@ -169,12 +176,12 @@ impl Frozen {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        self.go_on();
+        self.resume();
     }
 }
 
-/// A job on node `a`, which can be cut off from the store; node `b` would take it over.
-struct Scene {
+/// A job on node `a`, which can be partitioned from the store. Node `b` is available for the failover.
+struct Fixture {
     cluster: Cluster,
     kv: Arc<FlakyKv>,
     a: TestNode,
@@ -182,7 +189,7 @@ struct Scene {
     job: JobId,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(guard: Guard, lock: &Lock, class: &str) -> Self {
         let cluster = Cluster::new().await;
         let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
@@ -193,14 +200,14 @@ impl Scene {
             options.host.lease_margin = Duration::from_millis(500);
             options
         };
-        let a = cluster.node_over(kv.clone(), options("a", 8)).await;
+        let a = cluster.node_with_store(kv.clone(), options("a", 8)).await;
         let b = cluster.node_with(options("b", 4)).await;
         let program = deploy(&cluster, &a, "app", "nodes=all").await;
-        let mut wish = spec(&program, class, &[&lock.path.to_string_lossy()]);
+        let mut job_spec = spec(&program, class, &[&lock.path.to_string_lossy()]);
         if class == "leaves" {
-            wish.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
+            job_spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
         }
-        let job = cluster.admit(wish).await;
+        let job = cluster.admit(job_spec).await;
         assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
         // RUNNING is recorded before the program has taken the lock.
         until("the first start", || lock.lines("starts") > 0);
@@ -212,114 +219,129 @@ impl Scene {
         guard_of(&jobs.join(self.job.as_str()).join("1"))
     }
 
-    /// To the store a process that is stopped and one that is cut off are the same, to its guards as well: nobody
-    /// renews, nobody orders, no pipe ends. Returns when the lease has run out and the job is on node `b`.
-    async fn process_stops(&self) {
+    /// Partitions node `a`, and waits until its lease has expired and the job runs on `b`. The store and the guard
+    /// cannot tell this from a paused node: the lease is not renewed, and the control pipe stays open but silent.
+    async fn partition_until_failover(&self) {
         let lease = self.a.node.session().borrow().as_ref().unwrap().lease;
-        self.kv.down.store(true, Ordering::SeqCst);
-        let over = Boottime::now().plus(LEASE);
-        tokio::time::sleep(over.left()).await;
+        self.kv.is_down.store(true, Ordering::SeqCst);
+        let expiry = Boottime::now().plus(LEASE);
+        tokio::time::sleep(expiry.left()).await;
         self.cluster.kv.revoke(lease);
-        self.until_second().await;
+        self.until_second_attempt().await;
     }
 
-    async fn until_second(&self) {
-        let is = |job: &records::record::Job| job.attempt >= 2 && job.state == JobState::Running;
-        self.cluster.until_job(&self.job, "the second attempt", is).await;
+    async fn until_second_attempt(&self) {
+        let is_running = |job: &records::record::Job| job.attempt >= 2 && job.state == JobState::Running;
+        self.cluster.until_job(&self.job, "the second attempt", is_running).await;
     }
 }
 
-/// Runs a scene to its end, where nothing starts anything any more. True if it saw attempts overlap.
-fn breach(scene: impl AsyncFnOnce(&Lock) -> bool) -> bool {
+/// Runs a scenario, and shuts its runtime down so that no further attempt starts. Returns true if the scenario saw a
+/// violation.
+fn has_violation(scenario: impl AsyncFnOnce(&Lock) -> bool) -> bool {
     let lock = Lock::new();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let seen = catch_unwind(AssertUnwindSafe(|| runtime.block_on(scene(&lock))));
-    runtime.shutdown_timeout(BOUND);
-    seen.unwrap_or_else(|panic| resume_unwind(panic))
+    let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(scenario(&lock))));
+    runtime.shutdown_timeout(TIMEOUT);
+    result.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 #[test]
-fn a_process_that_is_stopped_longer_than_its_lease() {
-    let scene = async |guard, lock: &Lock| {
-        let scene = Scene::start(guard, lock, "locked").await;
-        scene.process_stops().await;
-        lock.started(2);
+fn attempts_do_not_overlap_when_a_node_pauses_for_longer_than_its_lease() {
+    let scenario = async |guard, lock: &Lock| {
+        let fixture = Fixture::start(guard, lock, "locked").await;
+        fixture.partition_until_failover().await;
+        lock.expect_starts(2);
         lock.is_overlapped()
     };
-    assert!(!breach(async |lock| scene(Guard::Real, lock).await));
-    assert!(breach(async |lock| scene(Guard::StandIn, lock).await), "nobody noticed that no guard is there");
+    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
+    assert!(
+        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
+        "the check missed the violation without a guard"
+    );
 }
 
-/// Cut off for three leases and then back, with the process alive all the time: it finds what it lost, and leaves alone
-/// what runs elsewhere.
+/// The node stays alive through the partition. After it reconnects, it must leave the job on the other node.
 #[test]
-fn a_partition_of_three_leases() {
-    let scene = async |guard, lock: &Lock| {
-        let scene = Scene::start(guard, lock, "locked").await;
-        let (since, mut sessions) = (Boottime::now(), scene.a.node.session());
+fn attempts_do_not_overlap_in_a_partition_that_lasts_three_leases() {
+    let scenario = async |guard, lock: &Lock| {
+        let fixture = Fixture::start(guard, lock, "locked").await;
+        let (since, mut sessions) = (Boottime::now(), fixture.a.node.session());
         let before = sessions.borrow().as_ref().unwrap().me.incarnation;
-        scene.process_stops().await;
+        fixture.partition_until_failover().await;
         tokio::time::sleep(since.plus(LEASE * 3).left()).await;
-        scene.kv.down.store(false, Ordering::SeqCst);
+        fixture.kv.is_down.store(false, Ordering::SeqCst);
         if guard == Guard::Real {
-            // Not before all that it had started is over: with what guards nothing, never.
-            let back = sessions.wait_for(|s| s.as_ref().is_some_and(|s| s.me.incarnation > before));
-            tokio::time::timeout(BOUND, back).await.expect("it registers again").unwrap();
+            // A node registers again only after all of its attempts have ended, which never happens with the stand-in.
+            let registered = sessions.wait_for(|s| s.as_ref().is_some_and(|s| s.me.incarnation > before));
+            tokio::time::timeout(TIMEOUT, registered).await.expect("the node registers again").unwrap();
         }
-        let job = scene.cluster.job(&scene.job).await;
+        let job = fixture.cluster.job(&fixture.job).await;
         assert_eq!((job.attempt, job.attempts[1].owner.node.as_str()), (2, "b"));
-        lock.started(2);
+        lock.expect_starts(2);
         lock.is_overlapped()
     };
-    assert!(!breach(async |lock| scene(Guard::Real, lock).await));
-    assert!(breach(async |lock| scene(Guard::StandIn, lock).await), "nobody noticed that no guard is there");
+    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
+    assert!(
+        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
+        "the check missed the violation without a guard"
+    );
 }
 
-/// Frozen, nothing can kill it; what counts is that it does nothing any more once it thaws.
+/// A guard cannot kill its attempt while both are frozen. It must do so as soon as they are resumed.
 #[test]
-fn a_process_that_is_frozen_with_guard_and_child_and_thaws_too_late() {
-    let scene = async |guard, lock: &Lock| {
-        let scene = Scene::start(guard, lock, "locked").await;
-        let frozen = Frozen::all_of(scene.guard(), lock.detached_child());
-        assert!(frozen.0.len() >= 3, "guard, program and child: {:?}", frozen.0);
-        scene.process_stops().await;
+fn a_frozen_attempt_is_killed_when_it_thaws_after_its_deadline() {
+    let scenario = async |guard, lock: &Lock| {
+        let fixture = Fixture::start(guard, lock, "locked").await;
+        let frozen = Frozen::all_of(fixture.guard(), lock.detached_child());
+        assert!(frozen.0.len() >= 3, "expected the guard, the program and its child: {:?}", frozen.0);
+        fixture.partition_until_failover().await;
         let all = frozen.thaw();
-        let give_up = Instant::now() + THAW_BOUND;
-        while all.iter().any(|pid| lives(*pid)) && Instant::now() < give_up {
+        let deadline = Instant::now() + THAW_TIMEOUT;
+        while all.iter().any(|pid| is_alive(*pid)) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
-        all.iter().any(|pid| lives(*pid))
+        all.iter().any(|pid| is_alive(*pid))
     };
-    assert!(!breach(async |lock| scene(Guard::Real, lock).await));
-    assert!(breach(async |lock| scene(Guard::StandIn, lock).await), "nobody noticed that no guard is there");
+    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
+    assert!(
+        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
+        "the check missed the violation without a guard"
+    );
 }
 
-/// Of a main() that fails and is started again while what it left holds the lock.
+/// main() fails and is restarted, while its detached child still holds the lock.
 #[test]
-fn a_child_that_calls_setsid_and_outlives_its_program() {
-    let scene = async |guard, lock: &Lock| {
-        let _scene = Scene::start(guard, lock, "leaves").await;
-        lock.started(2);
+fn attempts_do_not_overlap_when_a_detached_child_outlives_its_program() {
+    let scenario = async |guard, lock: &Lock| {
+        let _fixture = Fixture::start(guard, lock, "leaves").await;
+        lock.expect_starts(2);
         lock.is_overlapped()
     };
-    assert!(!breach(async |lock| scene(Guard::Real, lock).await));
-    assert!(breach(async |lock| scene(Guard::StandIn, lock).await), "nobody noticed that no guard is there");
+    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
+    assert!(
+        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
+        "the check missed the violation without a guard"
+    );
 }
 
 #[test]
-fn a_guard_that_is_killed_alone() {
-    let scene = async |guard, lock: &Lock| {
-        let scene = Scene::start(guard, lock, "locked").await;
-        kill_process(scene.guard(), Signal::KILL).unwrap();
-        scene.until_second().await;
-        lock.started(2);
+fn attempts_do_not_overlap_when_only_the_guard_is_killed() {
+    let scenario = async |guard, lock: &Lock| {
+        let fixture = Fixture::start(guard, lock, "locked").await;
+        kill_process(fixture.guard(), Signal::KILL).unwrap();
+        fixture.until_second_attempt().await;
+        lock.expect_starts(2);
         lock.is_overlapped()
     };
-    assert!(!breach(async |lock| scene(Guard::Real, lock).await));
-    assert!(breach(async |lock| scene(Guard::StandIn, lock).await), "nobody noticed that no guard is there");
+    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
+    assert!(
+        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
+        "the check missed the violation without a guard"
+    );
 }
 
-/// An attempt as a node prepares it, without a node.
+/// Prepares an attempt's directory as a node does.
 fn prepare(at: &Path, lock: &Lock, attempt: u32) -> AttemptDir {
     let dir = AttemptDir::at(at.join(attempt.to_string()));
     let args = ["-cp", "none", "locked", &lock.path.to_string_lossy()].map(str::to_owned);
@@ -343,16 +365,16 @@ fn prepare(at: &Path, lock: &Lock, attempt: u32) -> AttemptDir {
     dir
 }
 
-/// A process that holds the only pipe to a guard, as a node does, and the guard: both at once.
+/// A shell stands in for the node: it holds the guard's control pipe.
 #[test]
-fn a_guard_and_its_process_that_are_killed_together() {
-    let scene = |guard: Guard| {
+fn attempts_do_not_overlap_when_the_guard_and_its_node_are_killed_together() {
+    let scenario = |guard: Guard| {
         let (lock, scratch) = (Lock::new(), tempfile::tempdir().unwrap());
         let at = scratch.path().canonicalize().unwrap();
         let start = |dir: &AttemptDir| {
             let command: Vec<String> =
                 guard.command().iter().map(|arg| format!("'{}'", arg.display())).collect();
-            let deadline = Boottime::now().plus(BOUND * 10).as_ns();
+            let deadline = Boottime::now().plus(TIMEOUT * 10).as_ns();
             let script = format!("sleep 1000 | {} '{}' {deadline}", command.join(" "), dir.path().display());
             let mut process = Command::new("/bin/sh");
             process.args(["-c", &script]).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()
@@ -360,18 +382,18 @@ fn a_guard_and_its_process_that_are_killed_together() {
         let kill = |process: &mut std::process::Child| {
             let pid = Pid::from_raw(process.id() as i32).unwrap();
             let all = [vec![pid], children(pid)].concat();
-            assert_eq!(all.len(), 3, "the process, its pipe and the guard");
+            assert_eq!(all.len(), 3, "expected the shell, `sleep` and the guard");
             all.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap());
             process.wait().unwrap();
         };
         let mut first = start(&prepare(&at, &lock, 1));
-        lock.started(1);
+        lock.expect_starts(1);
         kill(&mut first);
         let mut second = start(&prepare(&at, &lock, 2));
-        lock.started(2);
+        lock.expect_starts(2);
         kill(&mut second);
         lock.is_overlapped()
     };
-    assert!(!scene(Guard::Real));
-    assert!(scene(Guard::StandIn), "nobody noticed that no guard is there");
+    assert!(!scenario(Guard::Real));
+    assert!(scenario(Guard::StandIn), "the check missed the violation without a guard");
 }

@@ -1,4 +1,4 @@
-//! Tests running jobs whose records or package files are damaged.
+//! Tests how a node handles corrupt records in the store, and a modified package file.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -7,12 +7,12 @@ use records::damaged::{job_scope, salvage_job};
 use records::jobs::Cancel;
 use records::keys::{CopyKey, JobKey, JobOwnerKey, PinKey, UseKey};
 use records::record::{CopyState, JobState};
-use records::{Scope, View, carry_out};
+use records::{Scope, View, commit};
 
 use crate::common::{Cluster, deploy, spec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_owner_ends_a_job_whose_damaged_record_was_salvaged() {
+async fn a_running_job_can_be_cancelled_after_its_corrupt_record_is_salvaged() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
     let program = deploy(&cluster, &node, "app", "").await;
@@ -21,9 +21,10 @@ async fn the_owner_ends_a_job_whose_damaged_record_was_salvaged() {
         cluster.until_running(&job).await;
         cluster.put(&format!("{prefix}{job}"), "{".into()).await;
         let cancel = Cancel { job: job.clone(), reason: "test".into(), retention: 0, now_ms: 0 };
-        carry_out(&*cluster.kv, &job_scope(&job), |view| salvage_job(view, &cancel)).await.unwrap();
+        commit(&*cluster.kv, &job_scope(&job), |view| salvage_job(view, &cancel)).await.unwrap();
         cluster.cancel(&job).await;
-        assert_eq!(cluster.until_over(&job).await.0, JobState::Canceled);
+        assert_eq!(cluster.until_ended(&job).await.0, JobState::Canceled);
+        // The job has released its package and its owner key.
         let view = cluster.view(Scope::everything()).await;
         for held in [PinKey::PREFIX, UseKey::PREFIX, JobOwnerKey::PREFIX] {
             assert_eq!(view.count(held).unwrap(), 0, "{held}");
@@ -33,7 +34,7 @@ async fn the_owner_ends_a_job_whose_damaged_record_was_salvaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_does_not_start_on_a_modified_file() {
+async fn a_modified_package_file_is_repaired_before_a_job_starts() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let program = deploy(&cluster, &a, "app", "").await;
@@ -42,7 +43,7 @@ async fn a_job_does_not_start_on_a_modified_file() {
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
     std::fs::write(&file, "bad").unwrap();
     let job = cluster.admit(spec(&program, "finish", &[])).await;
-    assert_eq!(cluster.until_over(&job).await.0, JobState::Finished);
+    assert_eq!(cluster.until_ended(&job).await.0, JobState::Finished);
     assert_eq!(std::fs::read(file).unwrap(), b"dep");
     tokio::join!(a.stop(), b.stop());
 }

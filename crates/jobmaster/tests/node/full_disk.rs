@@ -1,5 +1,8 @@
-//! A disk that is full: how a job ended is not lost to it, and what could not say how it ended does not start. On a
-//! small file system in memory, which needs a mount namespace.
+//! Tests a node whose disk is full. A job's exit must still be recorded, a job must not start without space for its
+//! exit record, and the files of ended jobs are evicted.
+//!
+//! Each test mounts a small tmpfs, so it runs in its own mount namespace. The class `fill` fills the disk, and `litter`
+//! writes a scratch file of the given size.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,10 +15,10 @@ use meta_client::testing::faulty::{Fault, Faulty};
 use records::JobId;
 use records::record::JobState;
 
-use crate::common::{BOUND, Cluster, TestNode, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec};
 
-/// Runs the named test again in its own mount namespace. True in that process, which runs the body of the test.
-fn on_a_small_disk(test: &str) -> bool {
+/// Reruns the named test in a child process with its own mount namespace. Returns true only in that child.
+fn in_own_mount_namespace(test: &str) -> bool {
     let namespaces = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
     let unshare = ["unshare", namespaces, "--mount"];
     !testkit::lacks_namespaces(&unshare) && testkit::in_own_process(&format!("full_disk::{test}"), &unshare)
@@ -31,7 +34,8 @@ fn mount_of_size(at: &Path, size: &str) {
     assert!(mounted.success());
 }
 
-/// But for a page, which the guard gave back when it knew how little it needs.
+/// Returns true if less than two pages are free. The guard may have released one page of the space reserved for its
+/// exit record.
 fn is_full(at: &Path) -> bool {
     let probe = at.join("probe");
     let full = std::fs::write(&probe, [1; 2 * 4096]).is_err();
@@ -39,7 +43,7 @@ fn is_full(at: &Path) -> bool {
     full
 }
 
-/// A node whose work directory is 2 MiB large.
+/// Starts a node whose work directory has a capacity of 2 MiB.
 async fn small_node(cluster: &Cluster) -> TestNode {
     let options = NodeOptions { slots: 8, ..cluster.options("a") };
     mount(&options.host.work_dir);
@@ -47,8 +51,8 @@ async fn small_node(cluster: &Cluster) -> TestNode {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_main_that_filled_the_disk_and_ended_with_0_does_not_run_again() {
-    if !on_a_small_disk("a_main_that_filled_the_disk_and_ended_with_0_does_not_run_again") {
+async fn a_job_that_fills_the_disk_and_exits_with_0_does_not_run_again() {
+    if !in_own_mount_namespace("a_job_that_fills_the_disk_and_exits_with_0_does_not_run_again") {
         return;
     }
     let cluster = Cluster::new().await;
@@ -56,16 +60,16 @@ async fn a_main_that_filled_the_disk_and_ended_with_0_does_not_run_again() {
     let program = deploy(&cluster, &a, "app", "").await;
     let starts = cluster.dir.path().join("starts");
     let job = cluster.admit(spec(&program, "fill", &[&starts.to_string_lossy()])).await;
-    let (state, exit, record) = cluster.until_over(&job).await;
-    assert!(is_full(&a.work_dir), "the program filled it");
+    let (state, exit, record) = cluster.until_ended(&job).await;
+    assert!(is_full(&a.work_dir), "the program did not fill the disk");
     assert_eq!((state, exit.code, record.attempt), (JobState::Finished, Some(0), 1), "{exit:?}");
     assert_eq!(std::fs::read_to_string(&starts).unwrap(), "1\n");
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_starts_on_a_disk_that_cannot_take_how_it_ends() {
-    if !on_a_small_disk("nothing_starts_on_a_disk_that_cannot_take_how_it_ends") {
+async fn a_job_does_not_start_without_space_for_its_exit_record() {
+    if !in_own_mount_namespace("a_job_does_not_start_without_space_for_its_exit_record") {
         return;
     }
     let cluster = Cluster::new().await;
@@ -74,7 +78,7 @@ async fn nothing_starts_on_a_disk_that_cannot_take_how_it_ends() {
     let starts = cluster.dir.path().join("starts");
     let filler = a.work_dir.join("filler");
     let fill = format!("head -c 8m /dev/zero >> '{}'", filler.display());
-    // The node may still be deleting the temporary files of its start and of the create.
+    // Fill the disk until the filler stops growing, because the node may still be deleting temporary files.
     let mut filled = 0;
     for _ in 0..20 {
         assert!(!Command::new("/bin/sh").args(["-c", &fill]).status().unwrap().success());
@@ -83,18 +87,18 @@ async fn nothing_starts_on_a_disk_that_cannot_take_how_it_ends() {
         }
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }
-    // Two pages are left: enough for what is to be started, not for how it ends.
+    // Free two pages: enough for the attempt's spec, but not for its exit record.
     let file = std::fs::OpenOptions::new().write(true).open(&filler).unwrap();
     file.set_len(file.metadata().unwrap().len() - 2 * 4096).unwrap();
     drop(file);
     let job = cluster.admit(spec(&program, "fill", &[&starts.to_string_lossy()])).await;
-    cluster.until_job(&job, "a start that came to nothing", |job| job.false_starts() > 0).await;
-    assert!(!starts.exists(), "main() was not started");
+    cluster.until_job(&job, "a failed start", |job| job.false_starts() > 0).await;
+    assert!(!starts.exists(), "main() must not start");
     let first = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join("1"));
     assert_eq!(first.read_exit(), Ok(None));
-    // With room again it starts, and its end is told.
+    // Once there is space, the job starts and its exit is recorded.
     std::fs::remove_file(filler).unwrap();
-    let (state, exit, record) = cluster.until_over(&job).await;
+    let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     assert_eq!(std::fs::read_to_string(&starts).unwrap(), "1\n");
     let last = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join(record.attempt.to_string()));
@@ -104,7 +108,7 @@ async fn nothing_starts_on_a_disk_that_cannot_take_how_it_ends() {
 
 #[test]
 fn a_full_disk_drops_whole_lines_of_output() {
-    if !on_a_small_disk("a_full_disk_drops_whole_lines_of_output") {
+    if !in_own_mount_namespace("a_full_disk_drops_whole_lines_of_output") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -112,6 +116,7 @@ fn a_full_disk_drops_whole_lines_of_output() {
     let all = Vec::from_iter((0..6000).flat_map(|line| format!("{line:06}\n").into_bytes()));
     let mut log = LogWriter::open(dir.path(), "stdout", 1 << 20);
     for (step, chunk) in all.chunks(1000).enumerate() {
+        // The disk is full from step 10 to step 30.
         match step {
             10 => assert!(std::fs::write(dir.path().join("filler"), vec![1; 2 << 20]).is_err()),
             30 => std::fs::remove_file(dir.path().join("filler")).unwrap(),
@@ -123,39 +128,43 @@ fn a_full_disk_drops_whole_lines_of_output() {
     let tail = logs::read(dir.path(), "stdout", head.len() as i64, usize::MAX).unwrap().bytes;
     assert!(Command::new("umount").arg("--lazy").arg(dir.path()).status().unwrap().success());
     assert!(all.starts_with(&head) && all.ends_with(&tail));
+    // Each line has 7 bytes.
     assert_eq!((head.len() % 7, tail.len() % 7), (0, 0));
     assert!(log.lost() > 0 && head.len() + log.lost() as usize + tail.len() == all.len());
 }
 
+/// Returns the path of the file that the class `litter` writes.
 fn scratch_of(node: &TestNode, job: &JobId) -> std::path::PathBuf {
     node.work_dir.join("jobs").join(job.as_str()).join("1/cwd/scratch")
 }
 
 async fn until_deleted(path: &Path) {
-    testkit::eventually_async(BOUND, "the file is deleted", || async {
+    testkit::eventually_async(TIMEOUT, "the file is deleted", || async {
         if path.exists() { Err(path.display().to_string()) } else { Ok(()) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ended_jobs_yield_their_space_oldest_first_and_a_running_job_does_not() {
-    if !on_a_small_disk("ended_jobs_yield_their_space_oldest_first_and_a_running_job_does_not") {
+async fn files_of_ended_jobs_are_evicted_oldest_first_and_those_of_a_running_job_are_kept() {
+    if !in_own_mount_namespace(
+        "files_of_ended_jobs_are_evicted_oldest_first_and_those_of_a_running_job_are_kept",
+    ) {
         return;
     }
     let cluster = Cluster::new().await;
     let options = NodeOptions { slots: 8, ..cluster.options("a") };
-    // A fifth stays free, so there is space for five jobs of 18 MiB.
+    // The node keeps a fifth of the disk free, which leaves space for five jobs of 18 MiB.
     mount_of_size(&options.host.work_dir, "size=120m");
     let a = cluster.node_with(options).await;
     let program = deploy(&cluster, &a, "app", "").await;
-    let end = cluster.dir.path().join("end");
-    let running = cluster.admit(spec(&program, "litter", &["18M", &end.to_string_lossy()])).await;
+    let finish_file = cluster.dir.path().join("end");
+    let running = cluster.admit(spec(&program, "litter", &["18M", &finish_file.to_string_lossy()])).await;
     cluster.until_running(&running).await;
     let mut ended: Vec<JobId> = Vec::new();
     for number in 0..8_usize {
         let job = cluster.admit(spec(&program, "litter", &["18M"])).await;
-        assert_eq!(cluster.until_over(&job).await.0, JobState::Finished);
+        assert_eq!(cluster.until_ended(&job).await.0, JobState::Finished);
         assert_eq!(scratch_of(&a, &job).metadata().unwrap().len(), 18 << 20);
         ended.push(job);
         if let Some(oldest) = number.checked_sub(4) {
@@ -166,31 +175,37 @@ async fn ended_jobs_yield_their_space_oldest_first_and_a_running_job_does_not() 
     let output = async |job: &JobId| a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
     let (status, text) = output(&ended[0]).await;
     assert!(status == 404 && text.contains("was deleted to free disk space on node a"), "{text}");
-    assert_eq!(output(&ended[3]).await.0, 200, "its working directory was enough");
-    std::fs::write(end, "").unwrap();
+    assert_eq!(
+        output(&ended[3]).await.0,
+        200,
+        "evicting this job's working directory must free enough space"
+    );
+    std::fs::write(finish_file, "").unwrap();
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_has_filled_the_disk_yields_it_before_its_end_can_be_recorded() {
-    if !on_a_small_disk("a_job_that_has_filled_the_disk_yields_it_before_its_end_can_be_recorded") {
+async fn files_of_a_job_that_filled_the_disk_are_evicted_before_its_exit_reaches_the_store() {
+    if !in_own_mount_namespace(
+        "files_of_a_job_that_filled_the_disk_are_evicted_before_its_exit_reaches_the_store",
+    ) {
         return;
     }
     let cluster = Cluster::new().await;
     let (options, store) = (cluster.options("a"), Arc::new(Faulty::new((*cluster.kv).clone(), [])));
     mount_of_size(&options.host.work_dir, "size=40m");
-    let a = cluster.node_over(store.clone(), options).await;
+    let a = cluster.node_with_store(store.clone(), options).await;
     let program = deploy(&cluster, &a, "app", "").await;
-    let end = cluster.dir.path().join("end");
-    let job = cluster.admit(spec(&program, "litter", &["36M", &end.to_string_lossy()])).await;
+    let finish_file = cluster.dir.path().join("end");
+    let job = cluster.admit(spec(&program, "litter", &["36M", &finish_file.to_string_lossy()])).await;
     cluster.until_running(&job).await;
     assert!(scratch_of(&a, &job).exists());
     store.fail_writes("/job/", Fault::NotSent, u32::MAX);
-    std::fs::write(end, "").unwrap();
+    std::fs::write(finish_file, "").unwrap();
     until_deleted(&scratch_of(&a, &job)).await;
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
     store.stop_failing_writes();
-    let (state, _, record) = cluster.until_over(&job).await;
+    let (state, _, record) = cluster.until_ended(&job).await;
     assert_eq!((state, record.attempt), (JobState::Finished, 1));
     a.stop().await;
 }

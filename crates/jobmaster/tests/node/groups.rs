@@ -1,5 +1,5 @@
-//! Where control groups can be made each process of an attempt is in that of its attempt, whatever isolates it, and the
-//! groups are given back. What cannot be made here is said, and not looked for.
+//! Tests the cgroups of attempts. Under every isolation mode, all processes of an attempt are in its cgroup, the limits
+//! apply, and the cgroup is deleted afterwards. The tests are skipped on a host without writable cgroups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,104 +16,112 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::Pid;
 use testkit::{Missing, eventually_async, skip};
 
-use crate::common::{BOUND, Cluster, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, deploy, spec};
 
-/// A process that is ending has ended, on a busy machine too.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
+/// The time that an exiting process may take to disappear, even on a busy machine.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const NO_GROUPS: Missing = Missing::Feature("writable control groups");
 
-/// Processes that a job may have.
-const LIMIT: u64 = 20;
+/// The maximum number of processes of a job.
+const PROCESS_LIMIT: u64 = 20;
 
-/// The names by which the kernel lists the trees of groups that limits are looked for in: version 2, and two controllers
-/// of version 1.
-const TREES: [&str; 3] = ["", "pids", "memory"];
+/// The cgroup hierarchies as `/proc/PID/cgroup` names them: v2 (an empty name), and two v1 controllers.
+const HIERARCHIES: [&str; 3] = ["", "pids", "memory"];
 
-/// The group of a process in one of the trees, from `/proc/PID/cgroup`.
-fn group_of(pid: &str, tree: &str) -> Option<String> {
+/// Returns the cgroup of a process in one hierarchy.
+fn group_of(pid: &str, hierarchy: &str) -> Option<String> {
     let all = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     let mut lines = all.lines().map(|line| line.splitn(3, ':').skip(1).collect::<Vec<_>>());
-    lines.find(|line| line[0].split(',').any(|it| it == tree)).map(|line| line[1].to_owned())
+    lines
+        .find(|line| line[0].split(',').any(|controller| controller == hierarchy))
+        .map(|line| line[1].to_owned())
 }
 
-/// A group below that of this test can be made, and a process moved into it: then where. Not as the guard finds out.
-fn usable(tree: &str) -> Option<PathBuf> {
-    let own = group_of("self", tree)?;
-    let points = if tree.is_empty() { vec!["unified", "."] } else { vec![tree] };
-    points.into_iter().find_map(|point| {
-        let below = Path::new("/sys/fs/cgroup").join(point).join(own.trim_start_matches('/'));
+/// Returns the directory of this test's cgroup if a child cgroup can be created and joined there. It probes the kernel
+/// directly, so that a bug in the guard cannot cause a skip.
+fn writable_cgroup(hierarchy: &str) -> Option<PathBuf> {
+    let own = group_of("self", hierarchy)?;
+    let mount_points = if hierarchy.is_empty() { vec!["unified", "."] } else { vec![hierarchy] };
+    mount_points.into_iter().find_map(|mount_point| {
+        let own_dir = Path::new("/sys/fs/cgroup").join(mount_point).join(own.trim_start_matches('/'));
         // With cgroup v1, /sys/fs/cgroup itself is a plain tmpfs.
-        below.join("cgroup.procs").exists().then_some(())?;
+        own_dir.join("cgroup.procs").exists().then_some(())?;
         // Named after the thread, because tests probe concurrently.
-        let probe = below.join(format!("probe-{}", rustix::thread::gettid().as_raw_pid()));
+        let probe = own_dir.join(format!("probe-{}", rustix::thread::gettid().as_raw_pid()));
         fs::create_dir(&probe).ok()?;
         let mut member = Command::new("/bin/sleep").arg("1000").stdout(Stdio::null()).spawn().unwrap();
         let joined = fs::write(probe.join("cgroup.procs"), member.id().to_string()).is_ok();
         member.kill().unwrap();
         member.wait().unwrap();
         fs::remove_dir(&probe).unwrap();
-        joined.then_some(below)
+        joined.then_some(own_dir)
     })
 }
 
-async fn until_gone(pid: Pid, or: &str) {
-    eventually_async(GONE_WITHIN, or, || async {
-        let is_there = Path::new(&format!("/proc/{}", pid.as_raw_pid())).exists();
-        if is_there { Err("it stays".to_owned()) } else { Ok(()) }
+async fn until_gone(pid: Pid, what: &str) {
+    eventually_async(EXIT_TIMEOUT, what, || async {
+        let exists = Path::new(&format!("/proc/{}", pid.as_raw_pid())).exists();
+        if exists { Err("the process still exists".to_owned()) } else { Ok(()) }
     })
     .await;
 }
 
-/// A fork bomb is held at `engine.process.limits.processes`, and as long as it stays there everything else goes on as if
-/// it were not there: a job that runs, jobs that start and end, the node.
+/// A fork bomb is capped at `engine.process.limits.processes`. Meanwhile a running job, new jobs and the node itself
+/// must be unaffected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fork_bomb_at_its_limit_disturbs_nothing_else() {
-    if usable("pids").or_else(|| usable("")).is_none() {
+    if writable_cgroup("pids").or_else(|| writable_cgroup("")).is_none() {
         return skip(NO_GROUPS);
     }
     let cluster = Cluster::new().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
-    options.host.limit_processes = Some(LIMIT);
+    options.host.limit_processes = Some(PROCESS_LIMIT);
     let node = cluster.node_with(options).await;
     let program = deploy(&cluster, &node, "app", "").await;
-    let before = cluster.admit(spec(&program, "forever", &[])).await;
-    cluster.until_running(&before).await;
-    let stays = cluster.dir.path().join("stays");
-    mknodat(CWD, &stays, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
-    let bomb = cluster.admit(spec(&program, "bomb", &[stays.to_str().unwrap()])).await;
-    eventually_async(BOUND, "the bomb is at its limit", || async {
-        if stays.with_extension("reached").exists() { Ok(()) } else { Err("it is not".to_owned()) }
+    let neighbor = cluster.admit(spec(&program, "forever", &[])).await;
+    cluster.until_running(&neighbor).await;
+    // After it has reached the limit, the bomb blocks on this FIFO and keeps its processes.
+    let fifo = cluster.dir.path().join("stays");
+    mknodat(CWD, &fifo, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+    let bomb = cluster.admit(spec(&program, "bomb", &[fifo.to_str().unwrap()])).await;
+    eventually_async(TIMEOUT, "the bomb is at its limit", || async {
+        if fifo.with_extension("reached").exists() { Ok(()) } else { Err("not yet".to_owned()) }
     })
     .await;
     let dir = AttemptDir::at(node.work_dir.join("jobs").join(bomb.as_str()).join("1"));
-    let guard = Pid::from_raw(dir.holder().expect("a guard")).unwrap();
-    // Init is none of the job's. The shell that hit the limit has ended.
+    let guard = Pid::from_raw(dir.holder().expect("the attempt has a guard")).unwrap();
+    // Init does not count towards the limit. The shell whose fork failed has exited.
     let processes = descendants(guard).len() as u64 - 1;
-    assert!((LIMIT - 1..=LIMIT).contains(&processes), "{processes} processes, {LIMIT} may be");
+    assert!(
+        (PROCESS_LIMIT - 1..=PROCESS_LIMIT).contains(&processes),
+        "{processes} processes, but the limit is {PROCESS_LIMIT}"
+    );
 
     let meanwhile = join_all((0..6).map(|_| cluster.admit(spec(&program, "finish", &[])))).await;
     for job in &meanwhile {
-        let (state, exit, ended) = cluster.until_over(job).await;
+        let (state, exit, ended) = cluster.until_ended(job).await;
         assert_eq!((state, ended.attempt), (JobState::Finished, 1), "{exit:?}");
     }
     assert_eq!(node.get("/readyz").await.0, 200);
-    for job in [&before, &bomb] {
+    for job in [&neighbor, &bomb] {
         let record = cluster.until_running(job).await;
-        assert_eq!(record.attempt, 1, "it was not disturbed");
+        assert_eq!(record.attempt, 1, "the job was restarted");
         cluster.cancel(job).await;
-        assert_eq!(cluster.until_over(job).await.0, JobState::Canceled);
+        assert_eq!(cluster.until_ended(job).await.0, JobState::Canceled);
     }
     assert!(descendants(guard).is_empty());
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_process_of_an_attempt_is_in_its_group_and_the_group_goes_with_it() {
-    let trees: Vec<(&str, PathBuf)> =
-        TREES.iter().filter_map(|tree| usable(tree).map(|at| (*tree, at))).collect();
-    println!("groups can be made in {trees:?}");
-    if trees.is_empty() {
+async fn every_process_of_an_attempt_is_in_its_cgroup_which_is_deleted_afterwards() {
+    let hierarchies: Vec<(&str, PathBuf)> = HIERARCHIES
+        .iter()
+        .filter_map(|hierarchy| writable_cgroup(hierarchy).map(|parent| (*hierarchy, parent)))
+        .collect();
+    println!("cgroups can be created in {hierarchies:?}");
+    if hierarchies.is_empty() {
         return skip(NO_GROUPS);
     }
     let cluster = Cluster::new().await;
@@ -127,66 +135,67 @@ async fn every_process_of_an_attempt_is_in_its_group_and_the_group_goes_with_it(
         options.host.limit_memory = Some(ByteSize(1 << 30));
         let node = cluster.node_with(options).await;
         let program = deploy(&cluster, &node, name, "").await;
-        // It ignores SIGTERM and starts a process that leaves its session.
+        // The class `stubborn` ignores SIGTERM, and starts a detached child.
         let job = cluster.admit(spec(&program, "stubborn", &[])).await;
         let epoch = cluster.until_running(&job).await.attempts[0].epoch;
         let dir = AttemptDir::at(node.work_dir.join("jobs").join(job.as_str()).join("1"));
-        let guard = Pid::from_raw(dir.holder().expect("a guard")).unwrap();
+        let guard = Pid::from_raw(dir.holder().expect("the attempt has a guard")).unwrap();
 
-        // Init, the program and what that started; processes of a moment may be gone by now.
-        let all = testkit::eventually(BOUND, "the program has a child", || {
+        // Expect init, the program and its child. Short-lived processes in the list may already have exited.
+        let all = testkit::eventually(TIMEOUT, "the program has a child", || {
             let all = descendants(guard);
             if all.len() >= 3 { Ok(all) } else { Err(format!("{all:?}")) }
         });
-        let wanted = format!("metastore-job-{job}-1-{epoch}");
-        for (tree, at) in &trees {
+        let group_name = format!("metastore-job-{job}-1-{epoch}");
+        for (hierarchy, parent) in &hierarchies {
             let mut members = 0;
             for pid in &all {
-                let Some(group) = group_of(&pid.as_raw_pid().to_string(), tree) else { continue };
-                if group.ends_with(&wanted) {
+                let Some(group) = group_of(&pid.as_raw_pid().to_string(), hierarchy) else { continue };
+                if group.ends_with(&group_name) {
                     members += 1;
                 } else {
-                    // Of a process that is ending the kernel says "/", in version 1: then it is gone in a moment.
-                    until_gone(*pid, &format!("{name}: {pid:?} is in {group:?} of {tree:?}")).await;
+                    // cgroup v1 reports "/" for an exiting process, so a process outside the cgroup must disappear
+                    // soon.
+                    until_gone(*pid, &format!("{name}: {pid:?} is in {group:?} of {hierarchy:?}")).await;
                 }
             }
-            assert!(members >= 3, "{name}: {members} in the group of {tree:?}");
-            let own = (group_of("self", tree), group_of(&guard.as_raw_pid().to_string(), tree));
-            assert_eq!(own.0, own.1, "the guard stays outside, or it would be killed with it");
-            assert!(at.join(&wanted).is_dir());
+            assert!(members >= 3, "{name}: {members} in the group of {hierarchy:?}");
+            let own = (group_of("self", hierarchy), group_of(&guard.as_raw_pid().to_string(), hierarchy));
+            assert_eq!(own.0, own.1, "the guard must stay outside the cgroup that it kills");
+            assert!(parent.join(&group_name).is_dir());
         }
-        if let Some((_, at)) = trees.iter().find(|(tree, _)| *tree == "pids") {
-            let limit = fs::read_to_string(at.join(&wanted).join("pids.max")).unwrap();
-            assert_eq!(limit.trim(), "65", "init is a member too");
+        if let Some((_, parent)) = hierarchies.iter().find(|(hierarchy, _)| *hierarchy == "pids") {
+            let limit = fs::read_to_string(parent.join(&group_name).join("pids.max")).unwrap();
+            assert_eq!(limit.trim(), "65", "the limit must be 64 plus one for init");
         }
-        if let Some((_, at)) = trees.iter().find(|(tree, _)| *tree == "memory") {
-            let limit = fs::read_to_string(at.join(&wanted).join("memory.limit_in_bytes")).unwrap();
+        if let Some((_, parent)) = hierarchies.iter().find(|(hierarchy, _)| *hierarchy == "memory") {
+            let limit = fs::read_to_string(parent.join(&group_name).join("memory.limit_in_bytes")).unwrap();
             assert_eq!(limit.trim(), (1u64 << 30).to_string());
         }
 
         cluster.cancel(&job).await;
-        cluster.until_over(&job).await;
-        eventually_async(BOUND, "the groups are given back", || async {
-            let left = trees.iter().find(|(_, at)| at.join(&wanted).exists());
-            left.map_or(Ok(()), |(tree, _)| Err(format!("that of {tree:?} is there")))
+        cluster.until_ended(&job).await;
+        eventually_async(TIMEOUT, "the cgroups are deleted", || async {
+            let left = hierarchies.iter().find(|(_, parent)| parent.join(&group_name).exists());
+            left.map_or(Ok(()), |(hierarchy, _)| Err(format!("the cgroup in {hierarchy:?} still exists")))
         })
         .await;
         node.stop().await;
     }
 }
 
-/// Another node of the host has made it this moment, and starts a program in it the next.
+/// An empty cgroup may belong to another node on this host that is about to start a program in it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_leaves_the_groups_of_others_alone() {
-    let Some(at) = usable("pids").or_else(|| usable("")) else {
+async fn a_starting_node_does_not_delete_the_cgroups_of_other_nodes() {
+    let Some(parent) = writable_cgroup("pids").or_else(|| writable_cgroup("")) else {
         return skip(NO_GROUPS);
     };
-    let group = at.join(format!("metastore-job-of-another-{}", std::process::id()));
+    let group = parent.join(format!("metastore-job-of-another-{}", std::process::id()));
     fs::create_dir(&group).unwrap();
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
-    let is_there = group.exists();
+    let exists = group.exists();
     let _ = fs::remove_dir(&group);
-    assert!(is_there);
+    assert!(exists);
     node.stop().await;
 }

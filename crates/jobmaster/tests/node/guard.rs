@@ -1,5 +1,7 @@
-//! What the guard promises, with real processes: whatever happens to the guard or its parent, nothing of the
-//! attempt lives on, and how it ended is on disk.
+//! Tests the *job guard*, the process that supervises one attempt of a job, with real processes.
+//!
+//! The node controls a guard through a pipe on its stdin, and keeps extending its deadline. Whatever happens to the
+//! guard or the node, no process of the attempt may survive. A guard that is still alive records the exit on disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,13 +17,14 @@ use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Isolation,
 use job_guard::tree::{JOB_MARK, MARK, children, kill_marked};
 use rustix::process::{Pid, Signal, kill_process};
 
-const BOUND: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Attempt {
     _tmp: tempfile::TempDir,
     dir: AttemptDir,
 }
 
+/// Prepares the directory of an attempt that runs a shell script.
 fn attempt(script: &str, isolation: Isolation) -> Attempt {
     let tmp = tempfile::tempdir().unwrap();
     let dir = AttemptDir::at(tmp.path().join("job/1"));
@@ -44,6 +47,7 @@ fn attempt(script: &str, isolation: Isolation) -> Attempt {
     Attempt { _tmp: tmp, dir }
 }
 
+/// Starts a guard whose deadline is `ttl` from now.
 fn start(attempt: &Attempt, ttl: Duration) -> Child {
     Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"))
         .arg(attempt.dir.path())
@@ -54,25 +58,26 @@ fn start(attempt: &Attempt, ttl: Duration) -> Child {
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    testkit::eventually(BOUND, what, || if condition() { Ok(()) } else { Err("not yet".to_owned()) });
+    testkit::eventually(TIMEOUT, what, || if condition() { Ok(()) } else { Err("not yet".to_owned()) });
 }
 
-fn ended(guard: &mut Child, attempt: &Attempt) -> ExitRecord {
+/// Waits until the guard has exited, and returns its exit record.
+fn wait_for_exit(guard: &mut Child, attempt: &Attempt) -> ExitRecord {
     until("the guard's end", || guard.try_wait().unwrap().is_some());
     attempt.dir.read_exit().unwrap().expect("an exit record")
 }
 
-/// Processes that carry the attempt's mark, counted without killing them.
-fn marked(attempt: &Attempt) -> usize {
+/// Counts the attempt's processes, which are recognized by a marker in their environment.
+fn process_count(attempt: &Attempt) -> usize {
     let entry = format!("{MARK}={}", attempt.dir.mark());
     let pids = fs::read_dir("/proc").unwrap().flatten();
-    let has = |path: PathBuf| {
+    let has_marker = |path: PathBuf| {
         fs::read(path.join("environ")).is_ok_and(|e| e.split(|b| *b == 0).any(|v| v == entry.as_bytes()))
     };
-    pids.filter(|e| e.file_name().to_string_lossy().parse::<u32>().is_ok() && has(e.path())).count()
+    pids.filter(|e| e.file_name().to_string_lossy().parse::<u32>().is_ok() && has_marker(e.path())).count()
 }
 
-/// A shell with a child in the background and a grandchild that left by a double fork and a session of its own.
+/// A script that starts a background child, and a grandchild that detaches with a double fork and `setsid`.
 const TREE: &str = "sleep 1000 & (setsid sleep 1001 &) ; touch started; wait";
 
 fn isolations() -> [Isolation; 3] {
@@ -80,42 +85,42 @@ fn isolations() -> [Isolation; 3] {
 }
 
 fn wait_for_tree(attempt: &Attempt) {
-    until("the tree", || attempt.dir.current_dir().join("started").exists() && marked(attempt) >= 3);
+    until("the tree", || attempt.dir.current_dir().join("started").exists() && process_count(attempt) >= 3);
 }
 
 #[test]
-fn exit_code_and_output_are_kept() {
+fn the_exit_code_and_the_output_are_recorded() {
     for isolation in isolations() {
         let attempt = attempt("echo out; echo err >&2; exit 3", isolation);
-        let exit = ended(&mut start(&attempt, BOUND), &attempt);
+        let exit = wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt);
         assert_eq!((exit.cause, exit.code, exit.signal, exit.epoch), (Cause::Exited, Some(3), None, 7));
         assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 5), "out");
         assert_eq!(logs::last_lines(attempt.dir.path(), "stderr", 5), "err");
-        assert!(attempt.dir.lock().is_ok(), "the lock is free again");
+        assert!(attempt.dir.lock().is_ok(), "the attempt is still locked");
     }
 }
 
 #[test]
-fn what_the_program_leaves_behind_ends_with_it() {
+fn a_detached_child_is_killed_when_the_program_exits() {
     for isolation in isolations() {
         let attempt = attempt("(setsid sleep 1001 &) ; exit 0", isolation);
-        let exit = ended(&mut start(&attempt, BOUND), &attempt);
+        let exit = wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt);
         assert!(exit.is_success(), "{exit:?}");
-        assert_eq!(marked(&attempt), 0, "{isolation:?}");
+        assert_eq!(process_count(&attempt), 0, "{isolation:?}");
     }
 }
 
 #[test]
-fn the_end_of_the_pipe_kills_the_whole_tree_at_once() {
+fn closing_the_control_pipe_kills_the_whole_process_tree() {
     for isolation in isolations() {
         let attempt = attempt(TREE, isolation);
-        let mut guard = start(&attempt, BOUND);
+        let mut guard = start(&attempt, TIMEOUT);
         wait_for_tree(&attempt);
         assert_eq!(attempt.dir.lock().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
         drop(guard.stdin.take());
-        let exit = ended(&mut guard, &attempt);
+        let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.signal), (Cause::ParentGone, Some(9)), "{isolation:?}");
-        assert_eq!(marked(&attempt), 0, "{isolation:?}");
+        assert_eq!(process_count(&attempt), 0, "{isolation:?}");
     }
 }
 
@@ -123,12 +128,12 @@ fn the_end_of_the_pipe_kills_the_whole_tree_at_once() {
 fn sigkill_of_the_guards_parent_kills_the_whole_tree() {
     for isolation in isolations() {
         let attempt = attempt(TREE, isolation);
-        // A parent that holds the pipe's only writing end, as a node does.
+        // The parent holds the only write end of the control pipe, as a node does.
         let script = format!(
             "sleep 1000 | '{}' '{}' {}",
             env!("CARGO_BIN_EXE_jobmaster-guard"),
             attempt.dir.path().display(),
-            Boottime::now().plus(BOUND).as_ns()
+            Boottime::now().plus(TIMEOUT).as_ns()
         );
         let mut parent = Command::new("/bin/sh");
         std::os::unix::process::CommandExt::process_group(&mut parent, 0);
@@ -138,7 +143,7 @@ fn sigkill_of_the_guards_parent_kills_the_whole_tree() {
         rustix::process::kill_process_group(group, Signal::KILL).unwrap();
         parent.wait().unwrap();
         until("the guard's record", || attempt.dir.read_exit().unwrap().is_some());
-        assert_eq!(marked(&attempt), 0, "{isolation:?}");
+        assert_eq!(process_count(&attempt), 0, "{isolation:?}");
     }
 }
 
@@ -146,33 +151,36 @@ fn sigkill_of_the_guards_parent_kills_the_whole_tree() {
 fn sigkill_of_the_guard_itself_kills_the_program() {
     for isolation in isolations() {
         let attempt = attempt(TREE, isolation);
-        let mut guard = start(&attempt, BOUND);
+        let mut guard = start(&attempt, TIMEOUT);
         wait_for_tree(&attempt);
         guard.kill().unwrap();
         guard.wait().unwrap();
         if isolation == Isolation::Subreaper {
-            // What left by a double fork is found by its mark.
-            assert!(kill_marked(&attempt.dir.mark(), BOUND));
+            // Without a PID namespace the detached grandchild survives, and must be found by its marker.
+            assert!(kill_marked(&attempt.dir.mark(), TIMEOUT));
         }
-        until("no process of the attempt", || marked(&attempt) == 0);
+        until("no process of the attempt", || process_count(&attempt) == 0);
         assert_eq!(attempt.dir.read_exit().unwrap(), None);
     }
 }
 
 #[test]
-fn the_deadline_kills_and_keep_alives_push_it_out() {
+fn the_attempt_is_killed_at_the_deadline_which_a_keep_alive_extends() {
     for isolation in isolations() {
         let attempt = attempt(TREE, isolation);
         let mut guard = start(&attempt, Duration::from_secs(3));
         wait_for_tree(&attempt);
-        let last = Boottime::now().plus(Duration::from_secs(4));
-        let line = Order::Deadline(last).line();
+        let extended = Boottime::now().plus(Duration::from_secs(4));
+        let line = Order::Deadline(extended).line();
         guard.stdin.as_mut().unwrap().write_all(line.as_bytes()).unwrap();
-        let exit = ended(&mut guard, &attempt);
+        let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.signal), (Cause::Deadline, Some(9)), "{isolation:?}");
-        let late = Duration::from_nanos(Boottime::now().as_ns().saturating_sub(last.as_ns()));
-        assert!(last.left() <= Duration::from_millis(200) && late < Duration::from_secs(2), "{late:?} late");
-        assert_eq!(marked(&attempt), 0, "{isolation:?}");
+        let late = Duration::from_nanos(Boottime::now().as_ns().saturating_sub(extended.as_ns()));
+        assert!(
+            extended.left() <= Duration::from_millis(200) && late < Duration::from_secs(2),
+            "{late:?} late"
+        );
+        assert_eq!(process_count(&attempt), 0, "{isolation:?}");
     }
 }
 
@@ -180,36 +188,37 @@ fn the_deadline_kills_and_keep_alives_push_it_out() {
 fn a_stopped_guard_and_a_stopped_init_do_not_delay_the_deadline() {
     for isolation in isolations() {
         let attempt = attempt(TREE, isolation);
-        let mut guard = Stray(start(&attempt, Duration::from_secs(3)));
+        let mut guard = KillOnDrop(start(&attempt, Duration::from_secs(3)));
         wait_for_tree(&attempt);
         let pid = Pid::from_child(&guard.0);
         for pid in children(pid).into_iter().chain([pid]) {
             kill_process(pid, Signal::STOP).unwrap();
         }
-        assert_eq!(ended(&mut guard.0, &attempt).cause, Cause::Deadline);
-        assert_eq!(marked(&attempt), 0, "{isolation:?}");
+        assert_eq!(wait_for_exit(&mut guard.0, &attempt).cause, Cause::Deadline);
+        assert_eq!(process_count(&attempt), 0, "{isolation:?}");
     }
 }
 
-/// SIGCONT does not resume a process that a debugger has stopped.
+/// SIGCONT does not resume a process that a debugger has stopped, so this guard cannot enforce its deadline itself.
 #[test]
-fn the_kernel_kills_the_attempt_of_a_guard_that_cannot_act() {
+fn the_kernel_kills_the_attempt_of_a_guard_that_a_debugger_has_stopped() {
     for isolation in isolations() {
         let attempt = attempt("exec sleep 1000", isolation);
-        let guard = Stray(start(&attempt, Duration::from_secs(3)));
-        until("the program", || marked(&attempt) > 0);
+        let guard = KillOnDrop(start(&attempt, Duration::from_secs(3)));
+        until("the program", || process_count(&attempt) > 0);
         // SAFETY: the request takes only a process id.
         if unsafe { libc::ptrace(libc::PTRACE_ATTACH, guard.0.id(), 0, 0) } != 0 {
             return testkit::skip(testkit::Missing::Feature("ptrace"));
         }
-        until("no process of the attempt", || marked(&attempt) == 0);
-        assert_eq!(attempt.dir.read_exit().unwrap(), None, "the guard has acted");
+        until("no process of the attempt", || process_count(&attempt) == 0);
+        assert_eq!(attempt.dir.read_exit().unwrap(), None, "the stopped guard wrote an exit record");
     }
 }
 
-/// It does not run again because its guard came to see its end too late.
+/// The guard is paused while the program exits, and resumes after the deadline. If it reported a kill, the job would
+/// run again.
 #[test]
-fn a_program_that_ended_before_the_deadline_is_not_said_to_have_been_killed_at_it() {
+fn a_program_that_exited_before_the_deadline_is_not_reported_as_killed() {
     for isolation in isolations() {
         let go = tempfile::tempdir().unwrap();
         let script =
@@ -221,63 +230,64 @@ fn a_program_that_ended_before_the_deadline_is_not_said_to_have_been_killed_at_i
         let pid = Pid::from_raw(guard.id() as i32).unwrap();
         kill_process(pid, Signal::STOP).unwrap();
         fs::write(go.path().join("go"), "").unwrap();
-        until("the end of the program", || marked(&attempt) == 0);
-        assert!(!deadline.left().is_zero(), "a machine too slow to see anything");
+        until("the end of the program", || process_count(&attempt) == 0);
+        assert!(!deadline.left().is_zero(), "the machine is too slow: the deadline has already passed");
         until("the deadline", || deadline.left().is_zero());
         kill_process(pid, Signal::CONT).unwrap();
-        assert!(ended(&mut guard, &attempt).is_success(), "{isolation:?}");
+        assert!(wait_for_exit(&mut guard, &attempt).is_success(), "{isolation:?}");
     }
 }
 
-/// How often the threads of a process have slept so far, and the clock ticks that they ran.
+/// Returns the process's voluntary context switches plus its CPU ticks. The sum is constant while the process is idle.
 fn sleeps_and_ticks(pid: u32) -> u64 {
-    let of = |path: PathBuf| {
+    let sleeps_of = |path: PathBuf| {
         let status = fs::read_to_string(path.join("status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
         line.unwrap().trim().parse::<u64>().unwrap()
     };
-    let sleeps: u64 = fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|t| of(t.unwrap().path())).sum();
+    let sleeps: u64 =
+        fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|t| sleeps_of(t.unwrap().path())).sum();
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
     sleeps + fields.map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>()
 }
 
-/// Hundreds of them on a host must cost nothing while nothing happens.
+/// A host can have hundreds of guards, so an idle guard must use no CPU.
 #[test]
-fn a_guard_that_has_nothing_to_do_is_not_woken() {
+fn an_idle_guard_never_wakes_up() {
     let attempt = attempt("exec sleep 1000", Isolation::Namespace);
-    let mut guard = start(&attempt, BOUND * 10);
-    until("the program", || marked(&attempt) > 0);
+    let mut guard = start(&attempt, TIMEOUT * 10);
+    until("the program", || process_count(&attempt) > 0);
     let mut fewest = u64::MAX;
     for _ in 0..5 {
         let before = sleeps_and_ticks(guard.id());
-        // The time that is measured, not a wait for something.
+        // This is the measurement interval.
         std::thread::sleep(Duration::from_secs(1));
         fewest = fewest.min(sleeps_and_ticks(guard.id()) - before);
     }
-    assert_eq!(fewest, 0, "woken {fewest} times, or busy so many ticks, in the quietest second");
+    assert_eq!(fewest, 0, "{fewest} wake-ups or CPU ticks in the quietest second");
     drop(guard.stdin.take());
-    ended(&mut guard, &attempt);
+    wait_for_exit(&mut guard, &attempt);
 }
 
 #[test]
-fn terminate_lets_the_program_end_itself_and_kill_does_not() {
+fn terminate_lets_the_program_exit_cleanly_and_kill_does_not() {
     for isolation in isolations() {
         let attempt =
             attempt("trap 'echo bye; exit 5' TERM; touch started; while :; do sleep 0.05; done", isolation);
-        let mut guard = start(&attempt, BOUND);
+        let mut guard = start(&attempt, TIMEOUT);
         until("the start", || attempt.dir.current_dir().join("started").exists());
         guard.stdin.as_mut().unwrap().write_all(Order::Terminate.line().as_bytes()).unwrap();
-        let exit = ended(&mut guard, &attempt);
+        let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.code), (Cause::Cancelled, Some(5)), "{isolation:?}");
         assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 1), "bye");
     }
     let stubborn = attempt("trap '' TERM; touch started; while :; do sleep 0.05; done", Isolation::Namespace);
-    let mut guard = start(&stubborn, BOUND);
+    let mut guard = start(&stubborn, TIMEOUT);
     until("the start", || stubborn.dir.current_dir().join("started").exists());
     let orders = Order::Terminate.line() + &Order::Kill.line();
     guard.stdin.as_mut().unwrap().write_all(orders.as_bytes()).unwrap();
-    let exit = ended(&mut guard, &stubborn);
+    let exit = wait_for_exit(&mut guard, &stubborn);
     assert_eq!((exit.cause, exit.signal), (Cause::Cancelled, Some(9)));
 }
 
@@ -286,10 +296,10 @@ fn terminate_gives_the_children_time_to_clean_up_after_the_program_has_exited() 
     for isolation in isolations() {
         let child = "trap \"sleep 0.3; touch clean; exit\" TERM; touch started; while :; do sleep 0.05; done";
         let attempt = attempt(&format!("setsid sh -c '{child}' & wait"), isolation);
-        let mut guard = start(&attempt, BOUND);
+        let mut guard = start(&attempt, TIMEOUT);
         until("the start", || attempt.dir.current_dir().join("started").exists());
         guard.stdin.as_mut().unwrap().write_all(Order::Terminate.line().as_bytes()).unwrap();
-        let exit = ended(&mut guard, &attempt);
+        let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.signal), (Cause::Cancelled, Some(15)), "{isolation:?}");
         assert!(attempt.dir.current_dir().join("clean").exists(), "{isolation:?}");
     }
@@ -299,12 +309,13 @@ fn terminate_gives_the_children_time_to_clean_up_after_the_program_has_exited() 
 fn endless_output_is_bounded_on_disk() {
     let attempt =
         attempt("i=0; while [ $i -lt 2000 ]; do echo line $i; i=$((i+1)); done", Isolation::Namespace);
-    assert!(ended(&mut start(&attempt, BOUND), &attempt).is_success());
+    assert!(wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt).is_success());
     assert!(bytes_of(attempt.dir.path(), "stdout") <= 4000);
     assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 1), "line 1999");
     assert!(logs::read(attempt.dir.path(), "stdout", 0, 10).unwrap().bytes.starts_with(b"line 0\n"));
 }
 
+/// Returns the total size of the files of one output stream.
 fn bytes_of(dir: &Path, stream: &str) -> u64 {
     let files = fs::read_dir(dir).unwrap().flatten();
     let ours = files.filter(|f| f.file_name().to_string_lossy().starts_with(stream));
@@ -312,18 +323,18 @@ fn bytes_of(dir: &Path, stream: &str) -> u64 {
 }
 
 #[test]
-fn a_program_that_is_not_there_and_limits_are_told() {
+fn a_missing_program_is_reported_and_the_open_file_limit_is_applied() {
     let missing = attempt("", Isolation::Namespace);
     let spec = Spec { program: "/no/such/java".into(), ..missing.dir.read_spec().unwrap() };
     missing.dir.prepare(&spec).unwrap();
-    let exit = ended(&mut start(&missing, BOUND), &missing);
+    let exit = wait_for_exit(&mut start(&missing, TIMEOUT), &missing);
     assert_eq!(exit.cause, Cause::NotStarted);
     assert!(exit.error.unwrap().contains("/no/such/java"));
 
     let limited = attempt("ulimit -n", Isolation::Namespace);
     let limits = Limits { open_files: Some(123), ..Limits::default() };
     limited.dir.prepare(&Spec { limits, ..limited.dir.read_spec().unwrap() }).unwrap();
-    ended(&mut start(&limited, BOUND), &limited);
+    wait_for_exit(&mut start(&limited, TIMEOUT), &limited);
     assert_eq!(logs::last_lines(limited.dir.path(), "stdout", 1), "123");
 }
 
@@ -331,49 +342,50 @@ fn a_program_that_is_not_there_and_limits_are_told() {
 fn a_program_gets_the_soft_descriptor_limit_that_the_node_started_with() {
     let attempt = attempt("echo $(ulimit -Sn) ${JOB_GUARD_SOFT_OPEN_FILES-unset}", Isolation::Namespace);
     let mut command = Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"));
-    command.arg(attempt.dir.path()).arg(Boottime::now().plus(BOUND).as_ns().to_string());
+    command.arg(attempt.dir.path()).arg(Boottime::now().plus(TIMEOUT).as_ns().to_string());
     command.env("JOB_GUARD_SOFT_OPEN_FILES", "200").stdin(Stdio::piped());
-    ended(&mut command.spawn().unwrap(), &attempt);
+    wait_for_exit(&mut command.spawn().unwrap(), &attempt);
     assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 1), "200 unset");
 }
 
-/// It starts processes until it may not.
-const BOMB: &str = "i=0; while [ $i -lt 200 ]; do sleep 1000 & i=$((i+1)); echo $i; done";
+/// A script that starts up to 200 processes, and prints the count after each one.
+const FORK_BOMB: &str = "i=0; while [ $i -lt 200 ]; do sleep 1000 & i=$((i+1)); echo $i; done";
 
-/// As the kernel of the test sees it, not as the guard does. Reports a skip if they cannot.
+/// Returns true if this host can limit the number of processes, and reports a skip otherwise. It probes the kernel
+/// directly, so that a bug in the guard cannot cause a skip.
 fn processes_can_be_limited() -> bool {
     let probe = PathBuf::from("/sys/fs/cgroup/pids").join(format!("metastore-probe-{}", std::process::id()));
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    let made = fs::create_dir(&probe).is_ok();
+    let is_writable = fs::create_dir(&probe).is_ok();
     let _ = fs::remove_dir(&probe);
-    if is_root && !made {
+    if is_root && !is_writable {
         testkit::skip(testkit::Missing::Feature("a writable pids controller of cgroup v1"));
     }
-    made || !is_root
+    is_writable || !is_root
 }
 
 #[test]
-fn a_fork_bomb_ends_at_its_limit_and_is_killed_whole() {
+fn a_fork_bomb_stops_at_the_process_limit_and_is_killed_completely() {
     let is_limited = processes_can_be_limited();
     for (number, isolation) in isolations().into_iter().enumerate() {
-        let bomb = attempt(BOMB, isolation);
+        let bomb = attempt(FORK_BOMB, isolation);
         let spec = bomb.dir.read_spec().unwrap();
         let job = format!("bomb-{number}-{}", std::process::id());
         let limits = Limits { processes: Some(20), ..Limits::default() };
         bomb.dir.prepare(&Spec { job: job.clone(), limits, ..spec }).unwrap();
-        ended(&mut start(&bomb, BOUND), &bomb);
+        wait_for_exit(&mut start(&bomb, TIMEOUT), &bomb);
         let started = logs::last_lines(bomb.dir.path(), "stdout", 1).parse::<u32>().unwrap_or(0);
         assert!(started < 20 || !is_limited, "{started} processes in {isolation:?}");
-        assert_eq!(marked(&bomb), 0, "{isolation:?}");
+        assert_eq!(process_count(&bomb), 0, "{isolation:?}");
         let left = fs::read_dir("/sys/fs/cgroup/pids").into_iter().flatten().flatten();
         let left = left.filter(|group| group.file_name().to_string_lossy().contains(&job));
-        assert_eq!(left.count(), 0, "the group is given back");
+        assert_eq!(left.count(), 0, "the attempt's cgroup was not deleted");
     }
 }
 
-/// As for a user whom the kernel gives no namespace: the next weaker way is taken, and holds the tree together.
+/// If the kernel denies namespaces, the guard falls back to the next weaker isolation, and still kills the whole tree.
 #[test]
-fn where_namespaces_are_refused_the_guard_is_a_subreaper() {
+fn without_namespaces_the_guard_falls_back_to_being_a_subreaper() {
     let confined = |command: &str| {
         let script = format!(
             "echo 0 > /proc/sys/user/max_user_namespaces && \
@@ -390,19 +402,19 @@ fn where_namespaces_are_refused_the_guard_is_a_subreaper() {
         return testkit::skip(testkit::Missing::Feature("user namespaces"));
     }
     let attempt = attempt(TREE, Isolation::Namespace);
-    let deadline = Boottime::now().plus(BOUND).as_ns();
+    let deadline = Boottime::now().plus(TIMEOUT).as_ns();
     let command =
         format!("'{}' '{}' {deadline}", env!("CARGO_BIN_EXE_jobmaster-guard"), attempt.dir.path().display());
     let mut guard = confined(&command).spawn().unwrap();
     wait_for_tree(&attempt);
-    // The program may be quicker than the guard's note.
+    // The program may start before the guard has written `guard.json`.
     let read =
         || fs::read_to_string(attempt.dir.path().join("guard.json")).map_err(|error| error.to_string());
-    let note = testkit::eventually(BOUND, "the guard's note", read);
-    assert!(note.contains("\"subreaper\""), "{note}");
+    let guard_json = testkit::eventually(TIMEOUT, "guard.json", read);
+    assert!(guard_json.contains("\"subreaper\""), "{guard_json}");
     drop(guard.stdin.take());
-    assert_eq!(ended(&mut guard, &attempt).cause, Cause::ParentGone);
-    assert_eq!(marked(&attempt), 0);
+    assert_eq!(wait_for_exit(&mut guard, &attempt).cause, Cause::ParentGone);
+    assert_eq!(process_count(&attempt), 0);
 }
 
 /// The lease may have been released before the guard took the attempt's lock.
@@ -422,9 +434,9 @@ fn a_guard_whose_parent_is_already_dead_starts_nothing() {
 #[test]
 fn two_guards_never_run_one_attempt() {
     let attempt = attempt(TREE, Isolation::Namespace);
-    let mut first = start(&attempt, BOUND);
+    let mut first = start(&attempt, TIMEOUT);
     wait_for_tree(&attempt);
-    let mut second = start(&attempt, BOUND);
+    let mut second = start(&attempt, TIMEOUT);
     until("the second guard's end", || second.try_wait().unwrap().is_some());
     assert!(!second.wait().unwrap().success());
     assert_eq!(attempt.dir.read_exit().unwrap(), None);
@@ -432,36 +444,39 @@ fn two_guards_never_run_one_attempt() {
     first.wait().unwrap();
 }
 
-/// A process that does not outlive its test.
-struct Stray(Child);
+/// Kills a child process when the test ends.
+struct KillOnDrop(Child);
 
-impl Drop for Stray {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A process that another node of this host left: its guard was killed together with it.
+/// The leftover belongs to an attempt whose guard was killed together with its node, on the same host.
 #[test]
-fn what_an_earlier_attempt_left_on_this_host_is_dead_before_the_next_one_starts() {
-    let stray = |mark: &str| {
+fn leftover_processes_of_an_earlier_attempt_are_killed_before_the_next_one_starts() {
+    let spawn_marked = |mark: &str| {
         let mut command = Command::new("/bin/sleep");
         command.arg("1000").env(JOB_MARK, mark).stdout(Stdio::null()).stderr(Stdio::null());
-        Stray(command.spawn().unwrap())
+        KillOnDrop(command.spawn().unwrap())
     };
     for isolation in isolations() {
-        let (mut left, mut others) = (stray("job/op-1/"), stray("job/op-2/"));
+        let (mut left, mut unrelated) = (spawn_marked("job/op-1/"), spawn_marked("job/op-2/"));
         let attempt = attempt("true", isolation);
         let mut spec = attempt.dir.read_spec().unwrap();
         spec.attempt = 2;
         spec.env.insert(JOB_MARK.into(), "job/op-1/".into());
         attempt.dir.prepare(&spec).unwrap();
-        let mut guard = start(&attempt, BOUND);
-        let exit = ended(&mut guard, &attempt);
+        let mut guard = start(&attempt, TIMEOUT);
+        let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!(exit.cause, Cause::Exited, "{exit:?}");
-        until("the end of what was left", || left.0.try_wait().unwrap().is_some());
-        assert!(others.0.try_wait().unwrap().is_none(), "another cluster's job of the same id lives");
+        until("the leftover's exit", || left.0.try_wait().unwrap().is_some());
+        assert!(
+            unrelated.0.try_wait().unwrap().is_none(),
+            "another cluster's job with the same id was killed"
+        );
     }
 }
 
@@ -476,22 +491,24 @@ fn the_next_attempt_waits_until_a_killed_leftover_has_released_its_locks() {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", "exec 9> lock; flock 9; exec tail"]).env(JOB_MARK, "job/large/");
     let mut left =
-        Stray(command.current_dir(attempt.dir.current_dir()).stdin(Stdio::piped()).spawn().unwrap());
+        KillOnDrop(command.current_dir(attempt.dir.current_dir()).stdin(Stdio::piped()).spawn().unwrap());
+    // `tail` buffers these 300 MiB, so the kernel needs some time to free the killed process's memory.
     let megabyte = vec![0; 1 << 20];
     (0..300).for_each(|_| left.0.stdin.as_mut().unwrap().write_all(&megabyte).unwrap());
-    let exit = ended(&mut start(&attempt, BOUND), &attempt);
+    let exit = wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt);
     assert!(exit.is_success(), "{exit:?}");
 }
 
-/// The right to run may end while it looks for what was left: then nothing starts, and the program is not to blame.
+/// The deadline can pass while the guard searches for leftovers. The guard then starts nothing, and reports the
+/// deadline instead of a failure of the program.
 #[test]
-fn a_second_attempt_that_comes_too_late_does_not_start() {
+fn a_second_attempt_does_not_start_after_its_deadline() {
     let attempt = attempt("touch started", Isolation::Subreaper);
     let mut spec = attempt.dir.read_spec().unwrap();
     spec.attempt = 2;
     spec.env.insert(JOB_MARK.into(), "job/late/".into());
     attempt.dir.prepare(&spec).unwrap();
     let mut guard = start(&attempt, Duration::ZERO);
-    assert_eq!(ended(&mut guard, &attempt).cause, Cause::Deadline);
+    assert_eq!(wait_for_exit(&mut guard, &attempt).cause, Cause::Deadline);
     assert!(!attempt.dir.current_dir().join("started").exists());
 }

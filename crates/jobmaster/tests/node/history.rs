@@ -7,7 +7,7 @@ use records::record::{JobState, OutputTail, RestartStrategy};
 use crate::common::{Cluster, deploy, spec};
 
 async fn first_output(cluster: &Cluster, job: &JobId, state: JobState) -> Option<OutputTail> {
-    let (ended_as, exit, record) = cluster.until_over(job).await;
+    let (ended_as, exit, record) = cluster.until_ended(job).await;
     assert_eq!(ended_as, state, "{exit:?}");
     let attempt = &record.attempts[0];
     stored_output(&cluster.view(output_scope(job, attempt)).await, job, attempt).unwrap()

@@ -1,5 +1,8 @@
-//! A job that is kept lives through an outage of the store that kills the others, with its process, its attempt and its
-//! epoch; and is not waited for by who cancels it by force. The store is in memory, guards and programs are processes.
+//! Tests *kept* jobs (`OnLostStore::Keep`), which keep running when their node loses the store, while other jobs are
+//! killed.
+//!
+//! A kept job retains its process, its attempt number and its epoch, and does not fail over. A forced cancellation does
+//! not wait for its node. The store is in memory; job guards and programs are real processes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,12 +14,12 @@ use jobmaster::guard::spec::{AttemptDir, Cause};
 use records::jobs::{Cancel, cancel_by_force};
 use records::keys::{JobOwnerKey, NodeKey};
 use records::record::{JobState, OnLostStore};
-use records::{JobId, Scope, carry_out};
+use records::{JobId, Scope, commit};
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{BOUND, Cluster, TestNode, deploy, spec, until_guard_is_gone};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec, until_guard_is_gone};
 
-/// The shortest lease that fits its renewals.
+/// A short lease, so that an outage outlasts it quickly.
 const LEASE: Duration = Duration::from_millis(1500);
 
 fn options(cluster: &Cluster, name: &str, slots: u32) -> NodeOptions {
@@ -26,36 +29,38 @@ fn options(cluster: &Cluster, name: &str, slots: u32) -> NodeOptions {
     options
 }
 
-/// A node that reaches the store through a way that can be cut, another that jobs could go to, and two jobs on the
-/// first: one that is kept, and one that is not. Both end once a file appears.
-struct Scene {
+/// Two jobs on node `a`, which can be partitioned from the store. Node `b` is available for a failover.
+struct Fixture {
     cluster: Cluster,
     kv: Arc<FlakyKv>,
     a: TestNode,
     _b: TestNode,
-    keep: JobId,
-    kill: JobId,
-    go: PathBuf,
+    /// The job with `OnLostStore::Keep`.
+    kept_job: JobId,
+    /// The job with `OnLostStore::Kill`.
+    ordinary_job: JobId,
+    /// Both jobs exit once this file exists.
+    finish_file: PathBuf,
 }
 
-impl Scene {
+impl Fixture {
     async fn start() -> Self {
         let cluster = Cluster::new().await;
         let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
-        let a = cluster.node_over(kv.clone(), options(&cluster, "a", 8)).await;
+        let a = cluster.node_with_store(kv.clone(), options(&cluster, "a", 8)).await;
         let b = cluster.node_with(options(&cluster, "b", 2)).await;
         let program = deploy(&cluster, &a, "app", "nodes=all").await;
-        let go = cluster.dir.path().join("go");
+        let finish_file = cluster.dir.path().join("go");
         let mut jobs = Vec::new();
         for on_lost_store in [OnLostStore::Keep, OnLostStore::Kill] {
-            let mut spec = spec(&program, "until", &[&go.to_string_lossy()]);
+            let mut spec = spec(&program, "until", &[&finish_file.to_string_lossy()]);
             spec.on_lost_store = on_lost_store;
             let job = cluster.admit(spec).await;
             assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
             jobs.push(job);
         }
-        let (kill, keep) = (jobs.pop().unwrap(), jobs.pop().unwrap());
-        Self { cluster, kv, a, _b: b, keep, kill, go }
+        let (ordinary_job, kept_job) = (jobs.pop().unwrap(), jobs.pop().unwrap());
+        Self { cluster, kv, a, _b: b, kept_job, ordinary_job, finish_file }
     }
 
     fn attempt(&self, job: &JobId) -> AttemptDir {
@@ -63,39 +68,40 @@ impl Scene {
         AttemptDir::at(jobs.join(job.as_str()).join("1"))
     }
 
-    fn lives(&self, job: &JobId) -> bool {
+    fn is_running(&self, job: &JobId) -> bool {
         self.attempt(job).lock().is_err()
     }
 
-    /// Until nothing of what is kept runs any more.
-    async fn until_over_here(&self) {
-        testkit::eventually_true(BOUND, "the kept job is killed", || !self.lives(&self.keep)).await;
+    /// Waits until the kept job's guard has exited.
+    async fn until_kept_job_exits(&self) {
+        testkit::eventually_true(TIMEOUT, "the kept job's guard exits", || !self.is_running(&self.kept_job))
+            .await;
     }
 
-    fn guard(&self, job: &JobId) -> i32 {
-        self.attempt(job).holder().expect("a guard has its lock")
+    fn guard_pid(&self, job: &JobId) -> i32 {
+        self.attempt(job).holder().expect("a guard holds the attempt's lock")
     }
 
-    /// Nothing gets through until what is not kept is dead, by its own clock, and then the lease runs out.
-    async fn cut_off(&self) {
-        let lease = self.a.node.session().borrow().clone().expect("registered").lease;
-        self.kv.blind.store(true, Ordering::SeqCst);
-        self.kv.down.store(true, Ordering::SeqCst);
-        until_guard_is_gone(&self.attempt(&self.kill)).await;
+    /// Partitions node `a`, waits until the guard of the ordinary job has exited, and then expires the node's lease.
+    async fn partition(&self) {
+        let lease = self.a.node.session().borrow().clone().expect("the node is registered").lease;
+        self.kv.ends_watches.store(true, Ordering::SeqCst);
+        self.kv.is_down.store(true, Ordering::SeqCst);
+        until_guard_is_gone(&self.attempt(&self.ordinary_job)).await;
         self.cluster.kv.revoke(lease);
     }
 
-    fn reach(&self) {
-        self.kv.blind.store(false, Ordering::SeqCst);
-        self.kv.down.store(false, Ordering::SeqCst);
+    fn reconnect(&self) {
+        self.kv.ends_watches.store(false, Ordering::SeqCst);
+        self.kv.is_down.store(false, Ordering::SeqCst);
     }
 
-    /// Until the job's owner is a boot of `a` that lives.
+    /// Waits until the current incarnation of node `a` owns the kept job.
     async fn until_owned_again(&self) {
-        let (owner, node) = (JobOwnerKey::new(&self.keep), NodeKey { node: "a".into() });
-        let scope = Scope::nodes().and_job(&self.keep);
+        let (owner, node) = (JobOwnerKey::new(&self.kept_job), NodeKey { node: "a".into() });
+        let scope = Scope::nodes().and_job(&self.kept_job);
         self.cluster
-            .until("the next boot goes on with it", scope, |view| {
+            .until("the node to own the kept job again", scope, |view| {
                 let node = view.get(&node).unwrap()?;
                 let owner = view.get(&owner).unwrap()?;
                 (owner.incarnation == node.create_revision).then_some(())
@@ -103,86 +109,102 @@ impl Scene {
             .await;
     }
 
-    async fn force(&self) {
-        let wish = Cancel { job: self.keep.clone(), reason: "cancelled".into(), retention: 0, now_ms: 0 };
-        let scope = Scope::default().and_job(&self.keep).and_nodes();
-        carry_out(&*self.cluster.kv, &scope, |view| cancel_by_force(view, &wish)).await.unwrap();
+    async fn force_cancel(&self) {
+        let request =
+            Cancel { job: self.kept_job.clone(), reason: "cancelled".into(), retention: 0, now_ms: 0 };
+        let scope = Scope::default().and_job(&self.kept_job).and_nodes();
+        commit(&*self.cluster.kv, &scope, |view| cancel_by_force(view, &request)).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_outlives_two_outages_and_ends_under_its_first_attempt() {
-    let s = Scene::start().await;
-    let (guard, job) = (s.guard(&s.keep), s.cluster.job(&s.keep).await);
+async fn a_kept_job_survives_two_outages_and_finishes_in_its_first_attempt() {
+    let fixture = Fixture::start().await;
+    let (guard_pid, job) =
+        (fixture.guard_pid(&fixture.kept_job), fixture.cluster.job(&fixture.kept_job).await);
     for round in 0..2 {
-        s.cut_off().await;
+        fixture.partition().await;
         if round == 0 {
-            // The other one died by its deadline, before the lease was over, and is started elsewhere.
-            let exit = s.attempt(&s.kill).read_exit().unwrap().expect("dead before its lease");
+            // The ordinary job was killed at its deadline, before the lease expired, and fails over.
+            let exit = fixture
+                .attempt(&fixture.ordinary_job)
+                .read_exit()
+                .unwrap()
+                .expect("the job ended before the lease expired");
             assert_eq!(exit.cause, Cause::Deadline);
-            let moved = s.cluster.until_job(&s.kill, "the move", |job| job.attempt == 2).await;
+            let moved = fixture
+                .cluster
+                .until_job(&fixture.ordinary_job, "the failover", |job| job.attempt == 2)
+                .await;
             assert_eq!(moved.attempts[1].owner.node, "b");
         }
-        assert!(s.lives(&s.keep), "killed by the outage");
-        s.reach();
-        s.until_owned_again().await;
-        let now = s.cluster.job(&s.keep).await;
-        assert_eq!((now.attempt, now.state, s.guard(&s.keep)), (1, JobState::Running, guard));
-        assert!(s.lives(&s.keep), "killed when its node was back");
+        assert!(fixture.is_running(&fixture.kept_job), "the outage killed the kept job");
+        fixture.reconnect();
+        fixture.until_owned_again().await;
+        let now = fixture.cluster.job(&fixture.kept_job).await;
+        assert_eq!(
+            (now.attempt, now.state, fixture.guard_pid(&fixture.kept_job)),
+            (1, JobState::Running, guard_pid)
+        );
+        assert!(fixture.is_running(&fixture.kept_job), "the node killed the kept job when it reconnected");
     }
-    std::fs::write(&s.go, "").unwrap();
-    let (state, _, done) = s.cluster.until_over(&s.keep).await;
+    std::fs::write(&fixture.finish_file, "").unwrap();
+    let (state, _, done) = fixture.cluster.until_ended(&fixture.kept_job).await;
     assert_eq!((state, done.attempt), (JobState::Finished, 1));
     assert_eq!(done.attempts, job.attempts);
-    s.cluster.until_over(&s.kill).await;
-    s.a.stop().await;
+    fixture.cluster.until_ended(&fixture.ordinary_job).await;
+    fixture.a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_ends_while_the_store_is_away_and_that_is_told_later() {
-    let s = Scene::start().await;
-    s.kv.down.store(true, Ordering::SeqCst);
-    std::fs::write(&s.go, "").unwrap();
-    s.cut_off().await;
-    s.until_over_here().await;
-    s.reach();
-    let (state, exit, done) = s.cluster.until_over(&s.keep).await;
+async fn a_kept_job_that_exits_during_an_outage_is_reported_afterwards() {
+    let fixture = Fixture::start().await;
+    fixture.kv.is_down.store(true, Ordering::SeqCst);
+    std::fs::write(&fixture.finish_file, "").unwrap();
+    fixture.partition().await;
+    fixture.until_kept_job_exits().await;
+    fixture.reconnect();
+    let (state, exit, done) = fixture.cluster.until_ended(&fixture.kept_job).await;
     assert_eq!((state, exit.code, done.attempt), (JobState::Finished, Some(0), 1));
-    s.a.stop().await;
+    fixture.a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cancelled_by_force_it_is_over_at_once_and_killed_when_its_node_is_back() {
-    let s = Scene::start().await;
-    s.cut_off().await;
-    s.force().await;
-    let (state, exit, _) = s.cluster.until_over(&s.keep).await;
+async fn a_force_cancelled_kept_job_ends_immediately_and_is_killed_when_its_node_reconnects() {
+    let fixture = Fixture::start().await;
+    fixture.partition().await;
+    fixture.force_cancel().await;
+    let (state, exit, _) = fixture.cluster.until_ended(&fixture.kept_job).await;
     assert_eq!(state, JobState::Canceled);
     assert!(exit.text.contains("node a was unreachable"), "{}", exit.text);
-    assert!(s.lives(&s.keep), "nobody can have told it");
-    let back = Instant::now();
-    s.reach();
-    s.until_over_here().await;
-    // How soon is measured on real processes, by `raft-tests/tests/system/kept.rs`.
-    println!("dead {:?} after the store was back", back.elapsed());
-    s.a.stop().await;
+    assert!(
+        fixture.is_running(&fixture.kept_job),
+        "the partitioned node cannot know of the cancellation yet"
+    );
+    let reconnected_at = Instant::now();
+    fixture.reconnect();
+    fixture.until_kept_job_exits().await;
+    // `raft-tests/tests/system/kept.rs` checks this latency with real node processes.
+    println!("the job was killed {:?} after the node reconnected", reconnected_at.elapsed());
+    fixture.a.stop().await;
 }
 
-/// Its process is started again on the same work directory: nothing of it is left, and it moves.
+/// The node stops during the outage, which ends the job. Only the node's next process, on the same work directory, can
+/// confirm that the job is dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn its_process_ends_in_an_outage_and_the_next_one_says_that_it_is_gone() {
-    let s = Scene::start().await;
-    s.cut_off().await;
-    s.a.stop().await;
-    assert!(!s.lives(&s.keep), "it ends with its process");
-    let waits = s.cluster.job(&s.keep).await;
-    assert_eq!((waits.attempt, waits.state), (1, JobState::Running), "nobody else starts it");
-    s.reach();
-    let again = s.cluster.node_with(options(&s.cluster, "a", 8)).await;
-    let moved = s.cluster.until_job(&s.keep, "the next start", |job| job.attempt == 2).await;
+async fn a_kept_job_whose_node_stops_in_an_outage_restarts_only_when_the_node_returns() {
+    let fixture = Fixture::start().await;
+    fixture.partition().await;
+    fixture.a.stop().await;
+    assert!(!fixture.is_running(&fixture.kept_job), "the job outlived its node");
+    let record = fixture.cluster.job(&fixture.kept_job).await;
+    assert_eq!((record.attempt, record.state), (1, JobState::Running), "no other node may start the job");
+    fixture.reconnect();
+    let restarted = fixture.cluster.node_with(options(&fixture.cluster, "a", 8)).await;
+    let moved = fixture.cluster.until_job(&fixture.kept_job, "the next start", |job| job.attempt == 2).await;
     assert_eq!(moved.failures, 0);
-    std::fs::write(&s.go, "").unwrap();
-    let (state, _, done) = s.cluster.until_over(&s.keep).await;
+    std::fs::write(&fixture.finish_file, "").unwrap();
+    let (state, _, done) = fixture.cluster.until_ended(&fixture.kept_job).await;
     assert_eq!((state, done.attempt), (JobState::Finished, 2));
-    again.stop().await;
+    restarted.stop().await;
 }

@@ -7,12 +7,13 @@ use records::record::{JobSpec, JobState, PackageRef};
 
 use crate::common::{Cluster, deploy, spec, unit};
 
+/// Adds configuration entries to a job's spec.
 pub fn configured(mut spec: JobSpec, pairs: &[(&str, &str)]) -> JobSpec {
     spec.configuration.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
     spec
 }
 
-/// Options of a node that runs a real JVM.
+/// Returns the options of a node that runs a real JVM.
 pub fn java_options(cluster: &Cluster) -> NodeOptions {
     let mut options = cluster.options("jvm");
     options.host.java = "java".into();
@@ -26,7 +27,7 @@ pub async fn hello(cluster: &Cluster, options: NodeOptions, pairs: &[(&str, &str
     assert_eq!(node.put(&unit, "", &[("app.jar", jar)]).await.0, 200);
     let op = cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().op.clone();
     let job = cluster.admit(configured(spec(&PackageRef { unit, op }, "Hello", &["0"]), pairs)).await;
-    let (state, _, _) = cluster.until_over(&job).await;
+    let (state, _, _) = cluster.until_ended(&job).await;
     let mut output = String::new();
     for stream in ["stdout", "stderr"] {
         output += &node.get(&format!("/jobs/{job}/attempts/1/{stream}")).await.1;
@@ -42,7 +43,7 @@ async fn options_and_variables_reach_the_program_and_secrets_stay_off_its_comman
     let program = deploy(&cluster, &node, "app", "").await;
     let run = async |pairs: &[(&str, &str)], argument: &str| {
         let job = cluster.admit(configured(spec(&program, "finish", &[argument]), pairs)).await;
-        let (_, exit, _) = cluster.until_over(&job).await;
+        let (_, exit, _) = cluster.until_ended(&job).await;
         (exit, node.get(&format!("/jobs/{job}/attempts/1/stdout")).await.1)
     };
     let options = ("env.java.opts.all", "-Da='b c' -Ddb.password=hunter2");

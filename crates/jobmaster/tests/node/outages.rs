@@ -1,4 +1,4 @@
-//! What a job's end is not decided by: a store that is away for a while.
+//! Tests that a short outage of the store does not change the outcome of a job.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,37 +9,41 @@ use records::record::JobState;
 use testkit::eventually_true;
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{BOUND, Cluster, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, deploy, spec};
 
-/// ray#65025, ray#65608: main() ends with 0 while every call to the store fails. That is told once it is back, within
-/// the lease, under the same attempt; no call that fails makes a job FAILED, or starts it again.
+/// main() exits with 0 while every call to the store fails. The store returns before the lease expires, and the node
+/// reports the exit under the same attempt. The failed calls must neither fail nor restart the job.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_main_that_ends_well_while_the_store_is_away_has_finished() {
+async fn a_job_that_succeeds_during_a_store_outage_is_recorded_as_finished() {
     let cluster = Cluster::new().await;
     let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let mut options = cluster.options("a");
     options.lease = Duration::from_secs(30);
-    let a = cluster.node_over(kv.clone(), options).await;
+    let a = cluster.node_with_store(kv.clone(), options).await;
     let b = cluster.node("b").await;
     let program = deploy(&cluster, &a, "app", "nodes=a").await;
-    let go = cluster.dir.path().join("go");
+    let finish_file = cluster.dir.path().join("go");
     cluster.drain("b").await;
-    let job = cluster.admit(spec(&program, "until", &[&go.to_string_lossy()])).await;
+    let job = cluster.admit(spec(&program, "until", &[&finish_file.to_string_lossy()])).await;
     assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
     cluster.cancel_drain("b").await;
 
-    kv.blind.store(true, Ordering::SeqCst);
-    kv.down.store(true, Ordering::SeqCst);
-    std::fs::write(&go, "").unwrap();
+    // Partition the node, and then let the program exit.
+    kv.ends_watches.store(true, Ordering::SeqCst);
+    kv.is_down.store(true, Ordering::SeqCst);
+    std::fs::write(&finish_file, "").unwrap();
     let dir = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join("1"));
-    eventually_true(BOUND, "no exit status", || dir.path().join("exit.json").exists()).await;
-    // Several calls fail after it: nobody has heard of its end yet.
-    let before = kv.cut_off.load(Ordering::SeqCst);
-    eventually_true(BOUND, "no further call", || kv.cut_off.load(Ordering::SeqCst) >= before + 3).await;
+    eventually_true(TIMEOUT, "the guard records the exit", || dir.path().join("exit.json").exists()).await;
+    // Let several more calls fail. The store still shows the job as running.
+    let before = kv.failed_calls.load(Ordering::SeqCst);
+    eventually_true(TIMEOUT, "three more calls fail", || {
+        kv.failed_calls.load(Ordering::SeqCst) >= before + 3
+    })
+    .await;
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
-    kv.blind.store(false, Ordering::SeqCst);
-    kv.down.store(false, Ordering::SeqCst);
-    let (state, exit, record) = cluster.until_over(&job).await;
+    kv.ends_watches.store(false, Ordering::SeqCst);
+    kv.is_down.store(false, Ordering::SeqCst);
+    let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!((state, exit.code, record.attempt, record.failures), (JobState::Finished, Some(0), 1, 0));
     a.stop().await;
     b.stop().await;

@@ -1,4 +1,7 @@
-//! Tests how a job's output is cut, read, found by time and linked for log shippers.
+//! Tests how a job's output is truncated, read, searched by time, and linked for log shippers.
+//!
+//! A stream is stored in segment files. Once it exceeds its limit, the writer keeps the head and the most recent
+//! segments.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,21 +38,22 @@ fn random_lines(rng: &mut StdRng, limit: usize) -> Vec<u8> {
     all
 }
 
-/// Checks the files after the first `written` bytes of `all`.
+/// Checks the segment files after the first `written` bytes of `all` were written: they respect the limit, are cut
+/// between lines, and have at most one gap.
 fn check_files(dir: &Path, all: &[u8], written: usize, limit: usize) {
     let files = segments(dir);
     assert_eq!(segments(&dir.join("shipped")), files);
     let kept: usize = files.iter().map(|(_, bytes)| bytes.len()).sum();
     assert!(kept <= limit, "{kept} bytes are kept");
     assert!(written > limit || kept == written, "output within the limit is dropped");
-    let line_at = |at: usize| {
+    let line_length_at = |at: usize| {
         let before = all[..at].iter().rev().take_while(|byte| **byte != b'\n').count();
         before + all[at..].iter().take_while(|byte| **byte != b'\n').count() + 1
     };
     for (start, bytes) in &files {
         assert_eq!(bytes[..], all[*start..start + bytes.len()]);
         for cut in [*start, start + bytes.len()].into_iter().filter(|cut| (1..written).contains(cut)) {
-            assert!(all[cut - 1] == b'\n' || line_at(cut) > limit / 4, "a line is cut at {cut}");
+            assert!(all[cut - 1] == b'\n' || line_length_at(cut) > limit / 4, "a line is cut at {cut}");
         }
     }
     assert_eq!((files[0].0, files.last().map(|(start, bytes)| start + bytes.len())), (0, Some(written)));
@@ -60,7 +64,8 @@ fn check_files(dir: &Path, all: &[u8], written: usize, limit: usize) {
     assert!(kept == written || recent + 2 * longest + 2 >= limit * 13 / 16, "{recent} recent bytes are kept");
 }
 
-/// Reads on from `at`, and checks that the bytes are those at the offset that the read reports.
+/// Reads from offset `at`, and checks that the bytes match the offset that the read reports. Returns the range that was
+/// read.
 fn follow(dir: &Path, all: &[u8], at: usize, limit: usize) -> (usize, usize) {
     let chunk = logs::read(dir, "stdout", at as i64, limit).unwrap();
     let (start, end) = (chunk.offset as usize, chunk.offset as usize + chunk.bytes.len());
@@ -139,20 +144,22 @@ async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
     failing.configuration.insert("engine.process.created".into(), "signal".into());
     failing.restart = RestartStrategy::FixedDelay { attempts: 6, delay_ms: 1 };
     let job = cluster.admit(failing).await;
-    let (_, _, record) = cluster.until_over(&job).await;
+    let (_, _, record) = cluster.until_ended(&job).await;
 
+    // Of the seven attempts, the last five keep their own directory and their directory for shippers.
     let shipped =
         |attempt| node.work_dir.join(format!("logs/deployment=,job={job},process=main,attempt={attempt}"));
     let own = |attempt| node.work_dir.join(format!("jobs/{job}/{attempt}"));
     let kept =
         |dir: &dyn Fn(u32) -> PathBuf| Vec::from_iter((1..=7).filter(|attempt| dir(*attempt).exists()));
     assert_eq!([kept(&own), kept(&shipped)], [[3, 4, 5, 6, 7]; 2]);
-    assert_eq!(fs::read_dir(shipped(7)).unwrap().count(), 1, "shippers see nothing but the output");
+    assert_eq!(fs::read_dir(shipped(7)).unwrap().count(), 1, "shippers must see only the output");
 
     let last = record.attempts.last().unwrap();
     let stored = stored_output(&cluster.view(output_scope(&job, last)).await, &job, last).unwrap().unwrap();
     assert!(stored.stdout.bytes().starts_with(b"a line of output\n"), "the stored tail starts inside a line");
 
+    // A search by time needs the index `times.stdout`, which earlier releases did not write.
     let since = format!("/jobs/{job}/attempts/7/stdout?since=0");
     assert_eq!(node.get(&since).await.0, 200);
     fs::remove_file(own(7).join("times.stdout")).unwrap();
@@ -163,10 +170,14 @@ async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
     // An earlier release deletes only the attempt's own directory.
     fs::remove_dir_all(own(3)).unwrap();
     let restarted = cluster.node("a").await;
-    // The first pass over the output begins 30 s after the start.
-    testkit::eventually_async(Duration::from_secs(90), "the orphan is deleted", || async {
-        if kept(&shipped) == [4, 5, 6, 7] { Ok(()) } else { Err(format!("{:?}", kept(&shipped))) }
-    })
+    // The node's first cleanup of output runs 30 s after its start.
+    testkit::eventually_async(
+        Duration::from_secs(90),
+        "the orphaned shipper directory is deleted",
+        || async {
+            if kept(&shipped) == [4, 5, 6, 7] { Ok(()) } else { Err(format!("{:?}", kept(&shipped))) }
+        },
+    )
     .await;
     restarted.stop().await;
 }

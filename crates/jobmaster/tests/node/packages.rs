@@ -1,4 +1,5 @@
-//! Packages across nodes: created everywhere or nowhere, removed only when nothing runs on them.
+//! Tests creating and removing packages across nodes. A create succeeds on all target nodes or on none, and a removal
+//! waits for running jobs unless it is forced.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use records::record::{CopyState, JobState, UnitState};
 use serde_json::Value;
 
 use crate::common;
-use crate::common::flaky::{Fate, FlakyKv};
-use crate::common::{BOUND, Cluster, deploy, spec, unit};
+use crate::common::flaky::{FlakyKv, PackageFault};
+use crate::common::{Cluster, TIMEOUT, deploy, spec, unit};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_create_ends_ready_and_present_on_both_nodes_with_the_same_tree() {
@@ -36,7 +37,7 @@ async fn a_create_ends_ready_and_present_on_both_nodes_with_the_same_tree() {
     let (_, manifest) = b.get("/packages/app/1.0.0/manifest").await;
     assert!(manifest.contains("a/b/c.jar"), "{manifest}");
 
-    // The same once more is fine, through the other node too; other content is not.
+    // Repeating the create succeeds, even through the other node. Different content is a conflict.
     let (status, body) = b.put(&app, "", &files).await;
     assert_eq!(status, 200, "{body}");
     let (status, body) = b.put(&app, "", &[("d.jar", b"other")]).await;
@@ -49,7 +50,7 @@ async fn a_create_ends_ready_and_present_on_both_nodes_with_the_same_tree() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_space_fails_the_create_with_its_reason_and_nothing_stays() {
+async fn a_node_without_disk_space_fails_the_create_which_is_rolled_back() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let mut full = cluster.options("full");
@@ -63,18 +64,18 @@ async fn a_node_without_space_fails_the_create_with_its_reason_and_nothing_stays
     cluster.until_absent(&app).await;
     assert!(!a.has(&app, "d.jar") && !full.has(&app, "d.jar"));
 
-    // As the coordinator it refuses too, and says why.
+    // The full node also rejects a create that it coordinates.
     let (status, body) = full.put(&app, "nodes=full", &[("d.jar", b"d")]).await;
     assert_eq!(status, 507, "{body}");
     assert!(body["errors"][0].as_str().unwrap().contains("not enough disk space"), "{body}");
-    // One copy is enough if the policy says so, and the name is free.
+    // The name is free again, and a create that needs only one copy succeeds.
     let (status, body) = a.put(&app, "copies=1", &[("d.jar", b"d")]).await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(deprecated, reason = "only tests upload a package as a form to a node")]
-async fn bad_uploads_are_refused_and_leave_nothing() {
+async fn invalid_uploads_are_rejected_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let app = unit("app");
@@ -93,14 +94,14 @@ async fn bad_uploads_are_refused_and_leave_nothing() {
     }
     let peer = icp_store::peer::Peer::new(icp_store::peer::client(), a.node.address().to_string());
     let none: Vec<(String, futures_util::stream::Empty<Result<bytes::Bytes, std::io::Error>>)> = Vec::new();
-    let (status, _) = peer.put_package("..%2F..", "1", "", none, common::BOUND).await.unwrap();
+    let (status, _) = peer.put_package("..%2F..", "1", "", none, common::TIMEOUT).await.unwrap();
     assert_eq!(status, 400);
     assert_eq!(a.get("/blobs/../../etc/passwd").await.0, 404);
     assert_eq!(a.get("/blobs/xyz").await.0, 400);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_hangs_up_leaves_no_create_behind() {
+async fn a_create_is_rolled_back_when_its_client_disconnects() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let app = unit("app");
@@ -134,11 +135,11 @@ async fn twenty_jobs_on_a_node_without_the_package_make_one_download() {
         jobs.push(cluster.admit(spec(&program, "finish", &[])).await);
     }
     for job in &jobs {
-        let (state, exit, _) = cluster.until_over(job).await;
+        let (state, exit, _) = cluster.until_ended(job).await;
         assert_eq!(state, JobState::Finished, "{exit:?}");
     }
-    let (_, figures) = b.get("/metrics").await;
-    assert!(figures.contains("metastore_icp_fetches_total{end=\"ok\"} 1\n"), "{figures}");
+    let (_, metrics) = b.get("/metrics").await;
+    assert!(metrics.contains("metastore_icp_fetches_total{end=\"ok\"} 1\n"), "{metrics}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,73 +158,74 @@ async fn a_safe_removal_waits_for_the_running_job() {
         })
         .await;
     let node = if owner == "a" { &a } else { &b };
-    assert!(node.has(&program.unit, "app.jar"), "its files were deleted under a running job");
+    assert!(node.has(&program.unit, "app.jar"), "the files of a running job were deleted");
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
-    // A new start on it is refused by the admission; the running one ends by itself.
+    // The removal completes once the job has ended.
     cluster.cancel(&job).await;
-    assert_eq!(cluster.until_over(&job).await.0, JobState::Canceled);
+    assert_eq!(cluster.until_ended(&job).await.0, JobState::Canceled);
     cluster.until_absent(&program.unit).await;
     assert!(!a.has(&program.unit, "app.jar") && !b.has(&program.unit, "app.jar"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forced_removal_ends_the_job_and_the_files() {
+async fn a_forced_removal_fails_the_running_job_and_deletes_the_files() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let program = deploy(&cluster, &a, "app", "").await;
     let job = cluster.admit(spec(&program, "stubborn", &[])).await;
     cluster.until_running(&job).await;
     cluster.remove(&program.unit, true).await;
-    let (state, exit, _) = cluster.until_over(&job).await;
+    let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("PACKAGE_REMOVED")), "{exit:?}");
     cluster.until_absent(&program.unit).await;
     assert!(!a.has(&program.unit, "app.jar"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_the_cluster_forgot_go_and_strangers_stay() {
+async fn a_restarted_node_deletes_removed_packages_and_keeps_unregistered_files() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let program = deploy(&cluster, &a, "app", "").await;
     a.stop().await;
-    // While the node is away its row is swept and the package removed.
+    // While the node is down, the package is removed and the record of the node's copy is deleted.
     cluster.remove(&program.unit, true).await;
     let row = CopyKey::new(&program.unit, &"a".to_owned());
-    records::carry_out(&*cluster.kv, &Scope::package(&program.unit), |view| {
+    records::commit(&*cluster.kv, &Scope::package(&program.unit), |view| {
         records::packages::dead_copy(view, &program.unit, &row.node)
     })
     .await
     .unwrap();
     cluster.until_absent(&program.unit).await;
-    let stranger = a.work_dir.join("icp/by-hand/1.0.0");
-    std::fs::create_dir_all(&stranger).unwrap();
-    std::fs::write(stranger.join("x.jar"), "x").unwrap();
+    let unregistered = a.work_dir.join("icp/by-hand/1.0.0");
+    std::fs::create_dir_all(&unregistered).unwrap();
+    std::fs::write(unregistered.join("x.jar"), "x").unwrap();
     assert!(a.has(&program.unit, "app.jar"));
 
-    let again = cluster.node("a").await;
-    testkit::eventually_true(BOUND, "the forgotten package is deleted", || {
-        !again.has(&program.unit, "app.jar")
+    let restarted = cluster.node("a").await;
+    testkit::eventually_true(TIMEOUT, "the removed package is deleted", || {
+        !restarted.has(&program.unit, "app.jar")
     })
     .await;
-    let (_, listed) = again.get("/packages").await;
+    let (_, listed) = restarted.get("/packages").await;
     assert!(listed.contains("by-hand") && listed.contains("UNREGISTERED"), "{listed}");
-    assert!(std::fs::metadata(stranger.join("x.jar")).unwrap().size() == 1);
+    assert!(std::fs::metadata(unregistered.join("x.jar")).unwrap().size() == 1);
 }
 
-/// A package that nobody carries any more would stay CREATING as long as its coordinator lives (P6).
+/// The write of the CREATING record (the reservation) has an unknown outcome, so the request fails. Unless the node
+/// rolls the create back, the package stays CREATING for as long as the node lives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_create_whose_reservation_was_not_answered_is_undone_by_its_node() {
+async fn a_node_rolls_back_a_create_whose_reservation_got_no_response() {
     let cluster = Cluster::new().await;
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
-    let a = cluster.node_over(store.clone(), cluster.options("a")).await;
+    let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let app = unit("app");
-    for fate in [Fate::AnswerLost, Fate::Late] {
-        *store.fate.lock() = fate;
+    for package_fault in [PackageFault::ResponseLost, PackageFault::RequestDelayed] {
+        *store.package_fault.lock() = package_fault;
         let (status, body) = a.put(&app, "nodes=all", &[("d.jar", b"d")]).await;
-        assert!(status >= 500, "{fate:?}: {status} {body}");
-        *store.fate.lock() = Fate::Fine;
-        if fate == Fate::Late {
-            assert_eq!(store.arrive(), 1);
+        assert!(status >= 500, "{package_fault:?}: {status} {body}");
+        *store.package_fault.lock() = PackageFault::Off;
+        if package_fault == PackageFault::RequestDelayed {
+            assert_eq!(store.apply_delayed(), 1);
         }
         cluster.until_absent(&app).await;
     }
@@ -232,27 +234,31 @@ async fn a_create_whose_reservation_was_not_answered_is_undone_by_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_undoing_that_ran_out_of_time_is_done_when_the_store_is_back() {
+async fn a_rollback_that_timed_out_completes_when_the_store_is_available_again() {
     let cluster = Cluster::new().await;
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
-    let a = cluster.node_over(store.clone(), cluster.options("a")).await;
+    let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let mut full = cluster.options("full");
     full.host.min_free = ByteSize(u64::MAX);
     let _full = cluster.node_with(full).await;
     let (app, key) = (unit("app"), UnitKey::new(&unit("app")));
     let files: [(&str, &[u8]); 1] = [("d.jar", b"d")];
-    *store.fate.lock() = Fate::NeverUndone;
+    *store.package_fault.lock() = PackageFault::FailRollback;
     let (status, body) = a.put(&app, "nodes=all", &files).await;
     assert_eq!(status, 507, "{body}");
     let left = cluster.view(Scope::package(&app)).await.get(&key).unwrap();
-    assert_eq!(left.map(|unit| unit.state), Some(UnitState::Creating), "the undoing got through");
-    *store.fate.lock() = Fate::Fine;
+    assert_eq!(
+        left.map(|unit| unit.state),
+        Some(UnitState::Creating),
+        "the injected fault did not block the rollback"
+    );
+    *store.package_fault.lock() = PackageFault::Off;
     cluster.until_absent(&app).await;
 }
 
-/// A copy that is lost with its node is made good by one of the others, when the node's row is given up.
+/// The copy is replaced only after a dispatcher has deleted the record of the dead node's copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_copy_is_made_good_elsewhere() {
+async fn a_copy_on_a_dead_node_is_replicated_to_another_node() {
     let cluster = Cluster::new().await;
     let mut nodes = Vec::new();
     for name in ["n1", "n2", "n3"] {
@@ -261,73 +267,74 @@ async fn a_lost_copy_is_made_good_elsewhere() {
     let app = unit("app");
     let (status, body) = nodes[0].put(&app, "copies=2", &[("d.jar", b"d")]).await;
     assert_eq!(status, 200, "{body}");
-    let (with, without): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.has(&app, "d.jar"));
-    assert_eq!((with.len(), without.len()), (2, 1));
-    let gone = with.iter().find(|node| node.name != "n1").unwrap();
-    gone.stop().await;
+    let (holders, spare): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.has(&app, "d.jar"));
+    assert_eq!((holders.len(), spare.len()), (2, 1));
+    let stopped = holders.iter().find(|node| node.name != "n1").unwrap();
+    stopped.stop().await;
     cluster
-        .until("the node's end", Scope::nodes(), |view| {
-            let there = records::nodes::current(view, &gone.name).unwrap();
-            there.is_none().then_some(())
+        .until("the node to deregister", Scope::nodes(), |view| {
+            let current = records::nodes::current(view, &stopped.name).unwrap();
+            current.is_none().then_some(())
         })
         .await;
-    assert!(!without[0].has(&app, "d.jar"), "its row counts until it is given up");
-    records::carry_out(&*cluster.kv, &Scope::package(&app), |view| dead_copy(view, &app, &gone.name))
+    assert!(!spare[0].has(&app, "d.jar"), "the dead node's copy must count until its record is deleted");
+    records::commit(&*cluster.kv, &Scope::package(&app), |view| dead_copy(view, &app, &stopped.name))
         .await
         .unwrap();
     let assign = |view: &records::View| records::packages::assign_copies(view, &app, false);
-    records::carry_out(&*cluster.kv, &Scope::package(&app), assign).await.unwrap();
-    let row = CopyKey::new(&app, &without[0].name);
+    records::commit(&*cluster.kv, &Scope::package(&app), assign).await.unwrap();
+    let row = CopyKey::new(&app, &spare[0].name);
     cluster
         .until("the copy", Scope::package(&app), |view| {
             view.get(&row).unwrap().filter(|row| row.state == CopyState::Present)
         })
         .await;
-    assert!(without[0].has(&app, "d.jar"));
+    assert!(spare[0].has(&app, "d.jar"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_package_whose_records_cannot_be_read_stops_no_other() {
+async fn a_package_with_unreadable_records_does_not_block_other_packages() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     deploy(&cluster, &a, "app", "").await;
     deploy(&cluster, &a, "lib", "").await;
+    // Overwrite one record of each package with an unknown format version.
     let (row, record) = ("/icp/node/app/1.0.0/b", "/icp/unit/lib/1.0.0");
     cluster.put(row, r#"{"v":99}"#.into()).await;
     cluster.put(record, r#"{"v":99}"#.into()).await;
     cluster.notify(&unit("app")).await;
     cluster.notify(&unit("lib")).await;
-    let agent = async || {
+    let agent_status = async || {
         let (_, text) = b.get("/reconcilers").await;
         let rows: Value = serde_json::from_str(&text).unwrap();
         let rows = rows["reconcilers"].as_array().unwrap().clone();
         rows.into_iter().find(|row| row["name"] == "package-agent").unwrap()
     };
-    // To be on all nodes, it needs the agent of b, which looks at everything again after it.
+    // These creates need the package agent of `b`, and make it reconcile all packages again.
     deploy(&cluster, &a, "new", "nodes=all").await;
     deploy(&cluster, &a, "newer", "nodes=all").await;
-    let named = tokio::time::timeout(BOUND, async {
+    let status = tokio::time::timeout(TIMEOUT, async {
         loop {
-            let named = agent().await;
-            if named["left-aside"]["/icp/unit/app/1.0.0"].is_string() {
-                return named;
+            let status = agent_status().await;
+            if status["left-aside"]["/icp/unit/app/1.0.0"].is_string() {
+                return status;
             }
         }
     });
-    let named = named.await.expect("the agent names it");
-    assert!(named["left-aside"][record].as_str().unwrap().contains("version 99"), "{named}");
-    assert!(named["rounds"].as_u64().unwrap() < 200, "it does not rest: {named}");
-    assert!(b.has(&unit("lib"), "app.jar"), "what cannot be read is not unknown");
+    let status = status.await.expect("the agent reports the skipped package");
+    assert!(status["left-aside"][record].as_str().unwrap().contains("version 99"), "{status}");
+    assert!(status["rounds"].as_u64().unwrap() < 200, "the agent is in a busy loop: {status}");
+    assert!(b.has(&unit("lib"), "app.jar"), "a package with an unreadable record must not be deleted");
     a.stop().await;
     b.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_node_cannot_read_is_refused_in_json() {
+async fn a_malformed_request_is_rejected_with_a_json_error() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let output = format!("/jobs/{}/attempts", "a".repeat(32));
-    for (path, named) in [
+    for (path, expected_text) in [
         (format!("{output}/1/stdout?offset=abc"), "offset"),
         (format!("{output}/1/stdout?limit=-1"), "limit"),
         (format!("{output}/1/stdout?limit=1&limit=2"), "limit"),
@@ -341,9 +348,12 @@ async fn what_a_node_cannot_read_is_refused_in_json() {
         ("/blobs/xyz".to_owned(), ""),
     ] {
         let (status, text) = a.get(&path).await;
-        let answer: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{path}: {text}"));
-        let error = answer["errors"][0].as_str().unwrap_or_default();
-        assert!(status == 400 && !error.is_empty() && error.contains(named), "{path}: {status} {text}");
+        let response: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{path}: {text}"));
+        let error = response["errors"][0].as_str().unwrap_or_default();
+        assert!(
+            status == 400 && !error.is_empty() && error.contains(expected_text),
+            "{path}: {status} {text}"
+        );
     }
     a.stop().await;
 }

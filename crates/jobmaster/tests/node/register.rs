@@ -1,4 +1,7 @@
-//! Registers across nodes: READY where every node has the same, and where it fails every file is as it was.
+//! Tests *register*, which makes a package of files that an operator has already copied to the nodes.
+//!
+//! If all nodes have equal files, they adopt them (make them read-only) and the package becomes READY. If the register
+//! fails, every file must be restored to its previous state.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,21 +14,22 @@ use meta_client::TypedKey;
 use records::keys::{CopyKey, NodeKey, UnitKey, below};
 use records::packages::{coordinator_lost, dead_copy, ready, take_over};
 use records::record::{CopyState, JobState, NodeRef, PackageRef, UnitState};
-use records::{Scope, View, carry_out};
+use records::{Scope, View, commit};
 use serde_json::Value;
 use testkit::eventually_true;
 
-use crate::common::flaky::{Fate, FlakyKv};
-use crate::common::{BOUND, Cluster, Picture, TestNode, picture, spec, unit};
+use crate::common::flaky::{FlakyKv, PackageFault};
+use crate::common::{Cluster, FileSnapshot, TIMEOUT, TestNode, snapshot_files, spec, unit};
 
 const FILES: [(&str, &str); 2] = [("app.jar", "not read"), ("lib/dep.jar", "dep")];
 
+/// Returns the directory of the package `app` on the node.
 fn root(node: &TestNode) -> PathBuf {
     node.work_dir.join("icp/app/1.0.0")
 }
 
-/// Files as somebody would have copied them there.
-fn put(root: &Path, files: &[(&str, &str)]) {
+/// Writes files below `root`, as an operator would copy them there.
+fn write_files(root: &Path, files: &[(&str, &str)]) {
     for (path, bytes) in files {
         let file = root.join(path);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -35,9 +39,10 @@ fn put(root: &Path, files: &[(&str, &str)]) {
 }
 
 fn is_read_only(root: &Path) -> bool {
-    picture(root).values().all(|(_, mode, _, _)| mode & 0o222 == 0)
+    snapshot_files(root).values().all(|(_, mode, _, _)| mode & 0o222 == 0)
 }
 
+/// Returns the content of the node's descriptor files, one for each package that it holds.
 fn descriptors(node: &TestNode) -> Vec<String> {
     let all = fs::read_dir(node.work_dir.join("icp-store/descriptors")).unwrap();
     all.map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap()).collect()
@@ -45,10 +50,11 @@ fn descriptors(node: &TestNode) -> Vec<String> {
 
 async fn register(node: &TestNode, query: &str) -> (u16, Value) {
     let url = node.url(&format!("/packages/app/1.0.0/register?{query}"));
-    let answer = peer::client().post(url).send().await.unwrap();
-    (answer.status().as_u16(), answer.json().await.unwrap())
+    let response = peer::client().post(url).send().await.unwrap();
+    (response.status().as_u16(), response.json().await.unwrap())
 }
 
+/// Returns the (node, file, state) rows of a register's response.
 fn rows<'a>(body: &'a Value) -> Vec<(&'a str, &'a str, &'a str)> {
     let rows = body["rows"].as_array().unwrap_or_else(|| panic!("no rows: {body}"));
     let [node, file, state] = ["node", "file", "state"];
@@ -60,22 +66,22 @@ fn rows<'a>(body: &'a Value) -> Vec<(&'a str, &'a str, &'a str)> {
     rows.iter().map(row).collect()
 }
 
-async fn record_of(cluster: &Cluster) -> Option<records::record::Unit> {
+async fn package_record(cluster: &Cluster) -> Option<records::record::Unit> {
     let app = unit("app");
     let view = cluster.view(Scope::package(&app)).await;
     view.get(&UnitKey::new(&app)).unwrap().map(|unit| unit.value)
 }
 
-/// Nothing of the package is in the store, and the node's files are as they were.
-async fn assert_untouched(cluster: &Cluster, nodes: &[(&TestNode, &Picture)]) {
+/// Asserts that the store has no record of the package, and that each node's files are unchanged.
+async fn assert_untouched(cluster: &Cluster, nodes: &[(&TestNode, &FileSnapshot)]) {
     cluster.until_absent(&unit("app")).await;
     let all = cluster.kv.snapshot();
     let left = all.scan(b"/icp/").filter(|kv| records::packages::noticed_package(kv).is_none());
-    assert_eq!(left.count(), 0, "something of it is left in the store");
+    assert_eq!(left.count(), 0, "records of the package are left in the store");
     for (node, before) in nodes {
-        assert_eq!(&picture(&root(node)), *before, "node {}", node.name);
+        assert_eq!(&snapshot_files(&root(node)), *before, "node {}", node.name);
         assert_eq!(descriptors(node), Vec::<String>::new());
-        // Still the user's to change.
+        // The file must still be writable.
         let file = root(node).join("app.jar");
         if file.is_file() {
             fs::File::options().append(true).open(file).unwrap();
@@ -84,24 +90,24 @@ async fn assert_untouched(cluster: &Cluster, nodes: &[(&TestNode, &Picture)]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_equal_on_three_nodes_is_ready_runs_and_is_removed_like_any_package() {
+async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_removed() {
     let cluster = Cluster::new().await;
     let nodes = [cluster.node("a").await, cluster.node("b").await, cluster.node("c").await];
-    nodes.iter().for_each(|node| put(&root(node), &FILES));
+    nodes.iter().for_each(|node| write_files(&root(node), &FILES));
     let (status, body) = register(&nodes[0], "").await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
     assert_eq!(rows(&body), [("a", "*", "OK"), ("b", "*", "OK"), ("c", "*", "OK")]);
     assert!(nodes.iter().all(|node| is_read_only(&root(node))));
     let digest = body["digest"].as_str().unwrap().to_owned();
 
-    // Again is fine, whatever node is asked; with another digest it is not.
+    // A repeated register succeeds on any node, unless it expects another digest.
     let (status, body) = register(&nodes[1], &format!("expect={digest}")).await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
     let (status, body) = register(&nodes[1], &format!("expect={}", "0".repeat(64))).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("EXISTS")), "{body}");
 
-    // A job starts from it; a node that comes later fetches it from where it lies.
-    let op = record_of(&cluster).await.unwrap().op;
+    // Jobs run from the package, and a node that joins later fetches it from its peers.
+    let op = package_record(&cluster).await.unwrap().op;
     let program = PackageRef { unit: unit("app"), op };
     let mut options = cluster.options("late");
     options.slots = 40;
@@ -111,7 +117,7 @@ async fn what_is_equal_on_three_nodes_is_ready_runs_and_is_removed_like_any_pack
         jobs.push(cluster.admit(spec(&program, "finish", &[])).await);
     }
     for job in &jobs {
-        let (state, exit, _) = cluster.until_over(job).await;
+        let (state, exit, _) = cluster.until_ended(job).await;
         assert_eq!(state, JobState::Finished, "{exit:?}");
     }
     assert_eq!(fs::read_to_string(root(&late).join("lib/dep.jar")).unwrap(), "dep");
@@ -120,7 +126,7 @@ async fn what_is_equal_on_three_nodes_is_ready_runs_and_is_removed_like_any_pack
     cluster.until_absent(&unit("app")).await;
     for node in nodes.iter().chain([&late]) {
         assert!(!root(node).exists(), "{}", node.name);
-        eventually_true(BOUND, "an empty trash", || {
+        eventually_true(TIMEOUT, "an empty trash", || {
             fs::read_dir(node.work_dir.join("icp-store/trash")).unwrap().next().is_none()
         })
         .await;
@@ -128,12 +134,12 @@ async fn what_is_equal_on_three_nodes_is_ready_runs_and_is_removed_like_any_pack
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_byte_on_one_of_three_nodes_fails_the_register_and_is_named() {
+async fn a_one_byte_difference_fails_the_register_and_the_error_names_the_node_and_file() {
     let cluster = Cluster::new().await;
     let nodes = [cluster.node("a").await, cluster.node("b").await, cluster.node("c").await];
-    nodes.iter().for_each(|node| put(&root(node), &FILES));
+    nodes.iter().for_each(|node| write_files(&root(node), &FILES));
     fs::write(root(&nodes[1]).join("lib/dep.jar"), "deq").unwrap();
-    let before: Vec<Picture> = nodes.iter().map(|node| picture(&root(node))).collect();
+    let before: Vec<FileSnapshot> = nodes.iter().map(|node| snapshot_files(&root(node))).collect();
     let untouched: Vec<_> = nodes.iter().zip(&before).collect();
     for coordinator in &nodes {
         let (status, body) = register(coordinator, "nodes=all").await;
@@ -142,25 +148,25 @@ async fn one_byte_on_one_of_three_nodes_fails_the_register_and_is_named() {
         assert_untouched(&cluster, &untouched).await;
     }
 
-    // Those that are equal can be named; the other node's files stay what they are, removal or not.
+    // A register of only the two equal nodes succeeds. Neither it nor the removal touches the third node's files.
     let (status, body) = register(&nodes[1], "nodes=c,a").await;
     assert_eq!((status, rows(&body)), (200, vec![("a", "*", "OK"), ("c", "*", "OK")]), "{body}");
     let digest = body["digest"].as_str().unwrap().to_owned();
     assert!(is_read_only(&root(&nodes[0])) && !is_read_only(&root(&nodes[1])));
-    assert_eq!(picture(&root(&nodes[1])), before[1]);
+    assert_eq!(snapshot_files(&root(&nodes[1])), before[1]);
     cluster.remove(&unit("app"), false).await;
     cluster.until_absent(&unit("app")).await;
-    assert_eq!(picture(&root(&nodes[1])), before[1]);
+    assert_eq!(snapshot_files(&root(&nodes[1])), before[1]);
     assert!(!root(&nodes[0]).exists());
 
-    // Equal to each other is not enough where somebody knows better.
-    nodes.iter().for_each(|node| put(&root(node), &[("app.jar", "other"), FILES[1]]));
+    // Equal files are rejected if they do not match the expected digest.
+    nodes.iter().for_each(|node| write_files(&root(node), &[("app.jar", "other"), FILES[1]]));
     let (status, body) = register(&nodes[2], &format!("expect={digest}")).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("NOT_EQUAL")), "{body}");
     assert!(body["errors"][0].as_str().unwrap().contains(&digest), "{body}");
     assert_eq!(rows(&body).len(), 3);
-    // Two of three are wrong: the expected digest says which.
-    put(&root(&nodes[0]), &FILES);
+    // Only `a` has the original files. Without an expected digest the majority wins; with it, `b` and `c` are reported.
+    write_files(&root(&nodes[0]), &FILES);
     let (status, body) = register(&nodes[2], "").await;
     assert_eq!((status, rows(&body)), (409, vec![("a", "app.jar", "DIFFERENT")]), "{body}");
     let (_, body) = register(&nodes[2], &format!("expect={digest}")).await;
@@ -168,7 +174,7 @@ async fn one_byte_on_one_of_three_nodes_fails_the_register_and_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_to_register_and_what_cannot_be_registered_is_told_by_node_and_file() {
+async fn missing_or_unusable_files_are_reported_by_node_and_file() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     fs::create_dir_all(root(&b).join("lib")).unwrap();
@@ -178,19 +184,20 @@ async fn nothing_to_register_and_what_cannot_be_registered_is_told_by_node_and_f
     cluster.until_absent(&unit("app")).await;
     assert!(root(&b).join("lib").is_dir() && !root(&a).exists());
 
-    put(&root(&a), &FILES);
-    for (spoil, row) in [("", ("b", "*", "EMPTY")), ("lib/link", ("b", "lib/link", "REFUSED"))] {
-        if !spoil.is_empty() {
-            put(&root(&b), &FILES);
-            std::os::unix::fs::symlink("/etc/passwd", root(&b).join(spoil)).unwrap();
+    write_files(&root(&a), &FILES);
+    // Node `b` first has an empty directory, and then one that contains a symbolic link.
+    for (symlink, row) in [("", ("b", "*", "EMPTY")), ("lib/link", ("b", "lib/link", "REFUSED"))] {
+        if !symlink.is_empty() {
+            write_files(&root(&b), &FILES);
+            std::os::unix::fs::symlink("/etc/passwd", root(&b).join(symlink)).unwrap();
         }
-        let before = [picture(&root(&a)), picture(&root(&b))];
+        let before = [snapshot_files(&root(&a)), snapshot_files(&root(&b))];
         let (status, body) = register(&b, "").await;
         assert_eq!((status, body["reason"].as_str()), (409, Some("UNUSABLE")), "{body}");
         assert_eq!(rows(&body), [row]);
         assert!(body["errors"][0].as_str().unwrap().starts_with("node b: "), "{body}");
         cluster.until_absent(&unit("app")).await;
-        assert_eq!([picture(&root(&a)), picture(&root(&b))], before);
+        assert_eq!([snapshot_files(&root(&a)), snapshot_files(&root(&b))], before);
     }
     for query in
         ["nodes=majority", "nodes=nobody", "nodes=", "expect=abc", "from=libs", "from=/a/../b", "origin=icp"]
@@ -198,16 +205,17 @@ async fn nothing_to_register_and_what_cannot_be_registered_is_told_by_node_and_f
         let (status, body) = register(&a, query).await;
         assert_eq!(status, 400, "{query}: {body}");
     }
-    assert_eq!(record_of(&cluster).await, None);
+    assert_eq!(package_record(&cluster).await, None);
     assert_eq!(a.get("/packages/app/1.0.0/inspection?op=none").await.0, 404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_an_allowed_directory_the_files_are_copied_and_stay_the_users() {
+async fn a_register_from_an_allowed_directory_copies_the_files_and_keeps_the_originals() {
     let cluster = Cluster::new().await;
     let libs = cluster.dir.path().join("libs");
-    put(&libs.join("app"), &FILES);
-    let before = picture(&libs);
+    write_files(&libs.join("app"), &FILES);
+    let before = snapshot_files(&libs);
+    // This node has no `icp.register-from`, so it may not read the directory.
     let closed = cluster.node("closed").await;
     let from = format!("from={}", libs.join("app").display());
     let (status, body) = register(&closed, &from).await;
@@ -215,12 +223,12 @@ async fn from_an_allowed_directory_the_files_are_copied_and_stay_the_users() {
     assert!(body["errors"][0].as_str().unwrap().contains("icp.register-from"), "{body}");
     cluster.until_absent(&unit("app")).await;
 
-    let open = |name: &str| {
+    let allowing_libs = |name: &str| {
         let mut options = cluster.options(name);
         options.host.register_from = vec![libs.display().to_string()];
         options
     };
-    let (a, b) = (cluster.node_with(open("a")).await, cluster.node_with(open("b")).await);
+    let (a, b) = (cluster.node_with(allowing_libs("a")).await, cluster.node_with(allowing_libs("b")).await);
     let (status, body) = register(&a, &from).await;
     assert_eq!((status, rows(&body)), (409, vec![("closed", "*", "NOT_ALLOWED")]), "{body}");
     cluster.until_absent(&unit("app")).await;
@@ -228,8 +236,8 @@ async fn from_an_allowed_directory_the_files_are_copied_and_stay_the_users() {
     let (status, body) = register(&closed, &named).await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
     assert!(is_read_only(&root(&a)) && is_read_only(&root(&b)));
-    assert_eq!(picture(&libs), before);
-    // The same directory again is fine; changed, it is other content, and does not reach the package.
+    assert_eq!(snapshot_files(&libs), before);
+    // Repeating the register succeeds. After the source has changed, it is a conflict and the package is unaffected.
     assert_eq!(register(&a, &named).await.0, 200);
     fs::write(libs.join("app/app.jar"), "changed").unwrap();
     let (status, body) = register(&a, &named).await;
@@ -240,76 +248,78 @@ async fn from_an_allowed_directory_the_files_are_copied_and_stay_the_users() {
     assert!(!root(&a).exists() && libs.join("app/lib/dep.jar").exists());
 }
 
-/// Two nodes whose files are taken over, each with its way to the store, and a coordinator `a` that cannot say READY.
-async fn stuck() -> (Cluster, [Arc<FlakyKv>; 2], TestNode, TestNode, [Picture; 2]) {
+/// Starts a register that stalls in CREATING: both nodes have adopted their files, but coordinator `a` cannot write
+/// READY. Returns the cluster, the nodes' store clients, the nodes, and the previous state of their files.
+async fn stalled_register() -> (Cluster, [Arc<FlakyKv>; 2], TestNode, TestNode, [FileSnapshot; 2]) {
     let cluster = Cluster::new().await;
-    let way = || Arc::new(FlakyKv::new(cluster.kv.clone()));
-    let (store, store_of_b) = (way(), way());
-    let a = cluster.node_over(store.clone(), cluster.options("a")).await;
-    let b = cluster.node_over(store_of_b.clone(), cluster.options("b")).await;
-    put(&root(&a), &FILES);
-    put(&root(&b), &FILES);
-    let before = [picture(&root(&a)), picture(&root(&b))];
-    *store.fate.lock() = Fate::NeverReady;
+    let new_client = || Arc::new(FlakyKv::new(cluster.kv.clone()));
+    let (store, store_of_b) = (new_client(), new_client());
+    let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
+    let b = cluster.node_with_store(store_of_b.clone(), cluster.options("b")).await;
+    write_files(&root(&a), &FILES);
+    write_files(&root(&b), &FILES);
+    let before = [snapshot_files(&root(&a)), snapshot_files(&root(&b))];
+    *store.package_fault.lock() = PackageFault::FailReady;
     let url = a.url("/packages/app/1.0.0/register?timeout_ms=600000");
     tokio::spawn(async move { peer::client().post(url).send().await });
-    let all_here = |view: &View| {
+    let both_adopted = |view: &View| {
         let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &unit("app"))).unwrap();
-        let here = rows.iter().filter(|(_, row)| row.state == CopyState::Present && row.digest.is_some());
-        (here.count() == 2).then_some(())
+        let adopted = rows.iter().filter(|(_, row)| row.state == CopyState::Present && row.digest.is_some());
+        (adopted.count() == 2).then_some(())
     };
-    cluster.until("both PRESENT", Scope::package(&unit("app")), all_here).await;
+    cluster.until("both PRESENT", Scope::package(&unit("app")), both_adopted).await;
     assert!(is_read_only(&root(&a)) && is_read_only(&root(&b)));
-    assert_eq!(record_of(&cluster).await.unwrap().state, UnitState::Creating);
+    assert_eq!(package_record(&cluster).await.unwrap().state, UnitState::Creating);
     (cluster, [store, store_of_b], a, b, before)
 }
 
-/// The node is cut off and its registration gone, as if it had died.
-async fn lose(cluster: &Cluster, store: &FlakyKv, node: &str) {
-    store.down.store(true, Ordering::SeqCst);
+/// Partitions the node and revokes its lease, so that it appears dead.
+async fn disconnect(cluster: &Cluster, store: &FlakyKv, node: &str) {
+    store.is_down.store(true, Ordering::SeqCst);
     let key = NodeKey { node: node.into() };
     let lease = cluster.view(Scope::nodes()).await.get(&key).unwrap().unwrap().lease;
     assert!(cluster.kv.revoke(lease));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_coordinator_lost_after_the_files_were_taken_over_is_undone_and_every_file_goes_back() {
-    let (cluster, [store, _], a, b, before) = stuck().await;
-    let op = record_of(&cluster).await.unwrap().op;
-    lose(&cluster, &store, "a").await;
-    // What a dispatcher does after the grace.
+async fn a_rollback_after_the_coordinators_death_restores_the_adopted_files() {
+    let (cluster, [store, _], a, b, before) = stalled_register().await;
+    let op = package_record(&cluster).await.unwrap().op;
+    disconnect(&cluster, &store, "a").await;
+    // Roll the register back, as a dispatcher does after its grace period.
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
-    carry_out(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
-    carry_out(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
     cluster.until_absent(&app).await;
-    assert_eq!(picture(&root(&b)), before[1]);
-    // The node that was away finds its register forgotten: it gives back too.
+    assert_eq!(snapshot_files(&root(&b)), before[1]);
+    // When node `a` reconnects, it finds no record of the register, and restores its files too.
     assert!(is_read_only(&root(&a)));
-    *store.fate.lock() = Fate::Fine;
-    store.down.store(false, Ordering::SeqCst);
-    eventually_true(BOUND, "the files of a", || descriptors(&a).is_empty()).await;
+    *store.package_fault.lock() = PackageFault::Off;
+    store.is_down.store(false, Ordering::SeqCst);
+    eventually_true(TIMEOUT, "node a restores its files", || descriptors(&a).is_empty()).await;
     assert_untouched(&cluster, &[(&a, &before[0]), (&b, &before[1])]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_coordinator_lost_after_the_files_were_taken_over_can_be_followed_by_another() {
-    let (cluster, [store, store_of_b], a, b, _) = stuck().await;
-    let op = record_of(&cluster).await.unwrap().op;
-    lose(&cluster, &store, "a").await;
+async fn another_node_can_complete_a_register_after_the_coordinators_death() {
+    let (cluster, [store, store_of_b], a, b, _) = stalled_register().await;
+    let op = package_record(&cluster).await.unwrap().op;
+    disconnect(&cluster, &store, "a").await;
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
     let key = NodeKey { node: "b".into() };
-    let b_now = cluster.view(Scope::nodes()).await.get(&key).unwrap().unwrap().create_revision;
-    let b_ref = NodeRef { node: "b".into(), incarnation: b_now };
-    // Node b itself knows nothing of what is done in its name, and would undo it.
-    store_of_b.down.store(true, Ordering::SeqCst);
-    let epoch = carry_out(&*cluster.kv, &scope, |view| take_over(view, &app, &op, &b_ref)).await.unwrap();
-    carry_out(&*cluster.kv, &scope, |view| ready(view, &app, &op, epoch.answer)).await.unwrap();
-    store_of_b.down.store(false, Ordering::SeqCst);
-    *store.fate.lock() = Fate::Fine;
-    store.down.store(false, Ordering::SeqCst);
-    // Both know that it was READY: the files are the package's now.
+    let b_incarnation = cluster.view(Scope::nodes()).await.get(&key).unwrap().unwrap().create_revision;
+    let b_ref = NodeRef { node: "b".into(), incarnation: b_incarnation };
+    // The test completes the register in the name of node `b`. Partition `b` meanwhile, or it would roll back an
+    // operation that it does not know.
+    store_of_b.is_down.store(true, Ordering::SeqCst);
+    let epoch = commit(&*cluster.kv, &scope, |view| take_over(view, &app, &op, &b_ref)).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| ready(view, &app, &op, epoch.result)).await.unwrap();
+    store_of_b.is_down.store(false, Ordering::SeqCst);
+    *store.package_fault.lock() = PackageFault::Off;
+    store.is_down.store(false, Ordering::SeqCst);
+    // Both nodes see that the package is READY, and make the adoption permanent.
     for node in [&a, &b] {
-        eventually_true(BOUND, "the confirmation", || {
+        eventually_true(TIMEOUT, "the confirmation", || {
             descriptors(node).iter().all(|text| text.contains("\"tentative\":false"))
         })
         .await;
@@ -321,33 +331,34 @@ async fn a_coordinator_lost_after_the_files_were_taken_over_can_be_followed_by_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_register_that_is_forced_away_gives_every_file_back() {
-    let (cluster, [store, _], a, b, before) = stuck().await;
+async fn a_forced_removal_during_a_register_restores_every_file() {
+    let (cluster, [store, _], a, b, before) = stalled_register().await;
     let app = unit("app");
     let (status, body) = register(&b, "").await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("IN_PROGRESS")), "{body}");
     cluster.remove(&app, true).await;
-    *store.fate.lock() = Fate::Fine;
+    *store.package_fault.lock() = PackageFault::Off;
     assert_untouched(&cluster, &[(&a, &before[0]), (&b, &before[1])]).await;
 }
 
-/// Targets that were away while the others registered: equal files are the package, other files stay the user's.
+/// Nodes `b` and `c` become targets after the register, as if they had been down. `b` has equal files and adopts them.
+/// `c` has different files, which it must not touch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_target_that_was_away_takes_part_if_its_files_are_equal() {
+async fn a_late_target_adopts_its_files_only_if_they_are_equal() {
     let cluster = Cluster::new().await;
     let nodes = [cluster.node("a").await, cluster.node("b").await, cluster.node("c").await];
-    nodes[..2].iter().for_each(|node| put(&root(node), &FILES));
-    put(&root(&nodes[2]), &[FILES[0]]);
-    let before = picture(&root(&nodes[2]));
+    nodes[..2].iter().for_each(|node| write_files(&root(node), &FILES));
+    write_files(&root(&nodes[2]), &[FILES[0]]);
+    let before = snapshot_files(&root(&nodes[2]));
     let (status, body) = register(&nodes[0], "nodes=a").await;
     assert_eq!(status, 200, "{body}");
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
-    carry_out(&*cluster.kv, &scope, |view| {
+    commit(&*cluster.kv, &scope, |view| {
         let key = UnitKey::new(&app);
         let found = view.get(&key)?.unwrap();
         let mut record = found.value.clone();
         record.targets = vec!["a".into(), "b".into(), "c".into()];
-        Ok(records::Steps::new().unchanged(&key, &found).put(&key, &record).answer(()))
+        Ok(records::TxnBuilder::new().if_unchanged(&key, &found).put(&key, &record).returning(()))
     })
     .await
     .unwrap();
@@ -363,24 +374,24 @@ async fn a_target_that_was_away_takes_part_if_its_files_are_equal() {
     assert!(why.contains("differ from the registered files") && why.contains("move them away"), "{why}");
     cluster.remove(&app, false).await;
     cluster.until_absent(&app).await;
-    assert_eq!(picture(&root(&nodes[2])), before);
+    assert_eq!(snapshot_files(&root(&nodes[2])), before);
     assert!(!root(&nodes[1]).exists());
 }
 
-/// A node that forgot to give back while it was down does so before anything else is registered in that place.
+/// Node `a` was partitioned during the rollback, so it still holds the files of the first register.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_earlier_register_left_behind_is_given_back_before_the_next() {
-    let (cluster, [store, _], a, b, _) = stuck().await;
-    let op = record_of(&cluster).await.unwrap().op;
-    lose(&cluster, &store, "a").await;
+async fn a_node_releases_the_files_of_a_rolled_back_register_before_the_next_one() {
+    let (cluster, [store, _], a, b, _) = stalled_register().await;
+    let op = package_record(&cluster).await.unwrap().op;
+    disconnect(&cluster, &store, "a").await;
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
-    carry_out(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
-    carry_out(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
     cluster.until_absent(&app).await;
-    *store.fate.lock() = Fate::Fine;
-    store.down.store(false, Ordering::SeqCst);
+    *store.package_fault.lock() = PackageFault::Off;
+    store.is_down.store(false, Ordering::SeqCst);
     cluster
-        .until("a registered anew", Scope::nodes(), |view| {
+        .until("node a to register again", Scope::nodes(), |view| {
             view.get(&NodeKey { node: "a".into() }).unwrap().map(|_| ())
         })
         .await;
@@ -388,35 +399,37 @@ async fn what_an_earlier_register_left_behind_is_given_back_before_the_next() {
     assert_eq!(status, 200, "{body}");
     cluster.remove(&app, true).await;
     cluster.until_absent(&app).await;
-    assert!(!root(&a).exists() && !root(&b).exists(), "it was READY");
+    assert!(!root(&a).exists() && !root(&b).exists(), "the removal of a READY package must delete its files");
 }
 
-/// It died after the files were taken over and before it heard that they are the package now, and they were damaged
-/// meanwhile: the package was READY, so they are replaced like any copy.
+/// Node `b` stopped while its adoption was still tentative, and a file was then corrupted. The package is READY, so the
+/// node replaces the files like any other damaged copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_copy_that_was_not_confirmed_yet_is_replaced() {
+async fn a_damaged_copy_whose_adoption_is_still_tentative_is_replaced() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    [&a, &b].into_iter().for_each(|node| put(&root(node), &FILES));
+    [&a, &b].into_iter().for_each(|node| write_files(&root(node), &FILES));
     let (status, body) = register(&a, "nodes=a,b").await;
     assert_eq!(status, 200, "{body}");
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
-    eventually_true(BOUND, "b's descriptor confirmed", || {
+    eventually_true(TIMEOUT, "b's descriptor confirmed", || {
         descriptors(&b).iter().all(|text| !text.contains(":true"))
     })
     .await;
     b.stop().await;
+    // Make the adoption tentative again, corrupt a file, and delete the record of the copy.
     let descriptor = fs::read_dir(b.work_dir.join("icp-store/descriptors")).unwrap().next().unwrap().unwrap();
-    let mut there: Value = serde_json::from_slice(&fs::read(descriptor.path()).unwrap()).unwrap();
-    (there["v"], there["adopted"]["tentative"]) = (2.into(), true.into());
-    fs::write(descriptor.path(), there.to_string()).unwrap();
+    let mut content: Value = serde_json::from_slice(&fs::read(descriptor.path()).unwrap()).unwrap();
+    content["v"] = 2.into();
+    content["adopted"]["tentative"] = true.into();
+    fs::write(descriptor.path(), content.to_string()).unwrap();
     let damaged = root(&b).join("app.jar");
     fs::set_permissions(&damaged, fs::Permissions::from_mode(0o644)).unwrap();
     fs::write(&damaged, "not what it was").unwrap();
     let key = CopyKey::new(&app, &"b".to_owned());
-    carry_out(&*cluster.kv, &scope, |view| {
+    commit(&*cluster.kv, &scope, |view| {
         let row = view.get(&key)?.unwrap();
-        Ok(records::Steps::new().unchanged(&key, &row).delete(&key).answer(()))
+        Ok(records::TxnBuilder::new().if_unchanged(&key, &row).delete(&key).returning(()))
     })
     .await
     .unwrap();

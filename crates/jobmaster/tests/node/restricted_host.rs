@@ -1,4 +1,5 @@
-//! Tests jobs on hosts that deny a step of the isolation, or control groups. `deny-steps.c` injects the faults.
+//! Tests jobs on hosts that deny cgroups, or one of the steps that isolate a job. The library `deny-steps.c` is
+//! preloaded into the job guard to inject the faults.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,31 +20,34 @@ fn compile_injector(cluster: &Cluster) -> PathBuf {
     library
 }
 
+/// Changes `options` so that the comma-separated `steps` fail in the node's job guards.
 fn denying(steps: &str, injector: &Path, mut options: NodeOptions) -> NodeOptions {
     let wrapper = ["env".to_owned(), format!("LD_PRELOAD={}", injector.display()), format!("DENY={steps}")];
     options.guard.splice(..0, wrapper.map(Into::into));
     options
 }
 
-/// Runs one job on a node of its own. Returns its end and the `guard.json` of its first attempt.
+/// Runs one job on a new node. Returns the job's final state, its exit, and the `guard.json` of its first attempt.
 async fn run(cluster: &Cluster, options: NodeOptions, class: &str) -> (JobState, Exit, Value) {
     let node = cluster.node_with(options).await;
     let program = deploy(cluster, &node, &node.name, "").await;
     let job = cluster.admit(spec(&program, class, &[])).await;
-    let (state, exit, _) = cluster.until_over(&job).await;
-    let note = std::fs::read(node.work_dir.join(format!("jobs/{job}/1/guard.json"))).unwrap_or_default();
+    let (state, exit, _) = cluster.until_ended(&job).await;
+    let guard_json =
+        std::fs::read(node.work_dir.join(format!("jobs/{job}/1/guard.json"))).unwrap_or_default();
     node.stop().await;
-    (state, exit, serde_json::from_slice(&note).unwrap_or_default())
+    (state, exit, serde_json::from_slice(&guard_json).unwrap_or_default())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_starts_whichever_step_of_the_isolation_fails() {
     let cluster = Cluster::new().await;
     let injector = compile_injector(&cluster);
+    // Find out whether this host allows user namespaces at all.
     let unprivileged = denying("root-clone,proc-mount", &injector, cluster.options("first"));
-    let (state, exit, note) = run(&cluster, unprivileged, "finish").await;
+    let (state, exit, guard_json) = run(&cluster, unprivileged, "finish").await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
-    let has_user_namespaces = note["isolation"] == "user-namespace";
+    let has_user_namespaces = guard_json["isolation"] == "user-namespace";
 
     for (step, reason) in [
         ("user-clone", "user-namespace: failed to clone"),
@@ -54,13 +58,16 @@ async fn a_job_starts_whichever_step_of_the_isolation_fails() {
     ] {
         let options = cluster.options(&step.replace('_', "-"));
         let options = denying(&format!("root-clone,{step}"), &injector, options);
-        let (state, exit, note) = run(&cluster, options, "finish").await;
+        let (state, exit, guard_json) = run(&cluster, options, "finish").await;
         assert_eq!(
-            (state, note["isolation"].as_str()),
+            (state, guard_json["isolation"].as_str()),
             (JobState::Finished, Some("subreaper")),
             "{step}: {exit:?}"
         );
-        assert!(!has_user_namespaces || note["failed"].to_string().contains(reason), "{step}: {note}");
+        assert!(
+            !has_user_namespaces || guard_json["failed"].to_string().contains(reason),
+            "{step}: {guard_json}"
+        );
     }
 }
 
@@ -69,8 +76,8 @@ async fn a_configured_isolation_is_used_and_never_weakened() {
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
     options.host.isolation = "subreaper".into();
-    let (state, _, note) = run(&cluster, options, "finish").await;
-    assert_eq!((state, note["isolation"].as_str()), (JobState::Finished, Some("subreaper")));
+    let (state, _, guard_json) = run(&cluster, options, "finish").await;
+    assert_eq!((state, guard_json["isolation"].as_str()), (JobState::Finished, Some("subreaper")));
 
     let mut options = denying("setgroups", &compile_injector(&cluster), cluster.options("b"));
     options.host.isolation = "user-namespace".into();

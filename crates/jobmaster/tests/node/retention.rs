@@ -15,7 +15,7 @@ async fn a_node_uses_the_longer_retention_of_a_node_that_has_stopped() {
     let odd = cluster.node_with(options).await;
     let program = deploy(&cluster, &odd, "app", "").await;
     let job = cluster.admit(spec(&program, "finish", &[])).await;
-    cluster.until_over(&job).await;
+    cluster.until_ended(&job).await;
     let left = cluster.kv.lease_time_to_live(cluster.job(&job).await.lease).await.unwrap().unwrap();
     assert!(left >= NodeOptions::default().job_retention, "{left:?}");
     odd.stop().await;

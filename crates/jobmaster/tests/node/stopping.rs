@@ -1,5 +1,7 @@
-//! Jobs leave a node: it stops, is drained, cannot start them, or is cut off. Each case is about what may run where,
-//! and for how long; a script stands in for java.
+//! Tests how jobs leave a node that stops, is drained, cannot start them, or is partitioned from the store.
+//!
+//! A script stands in for `java`. Its class `forever` runs until SIGTERM, `stubborn` ignores SIGTERM, and `until` runs
+//! until a file exists.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,10 +21,10 @@ use records::record::{Job, JobState, RestartStrategy};
 use records::{JobId, Scope};
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{BOUND, Cluster, TestNode, deploy, spec, until_guard_is_gone};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec, until_guard_is_gone};
 
-/// The node that jobs go to as long as it takes any.
-async fn roomy(cluster: &Cluster) -> TestNode {
+/// Starts node `a` with more slots than other nodes, so that the scheduler prefers it.
+async fn preferred_node(cluster: &Cluster) -> TestNode {
     cluster.node_with(NodeOptions { slots: 8, ..cluster.options("a") }).await
 }
 
@@ -30,19 +32,20 @@ fn first_attempt(node: &TestNode, job: &JobId) -> AttemptDir {
     AttemptDir::at(node.work_dir.canonicalize().unwrap().join("jobs").join(job.as_str()).join("1"))
 }
 
+/// Returns the exit record of an attempt that has ended.
 fn exit_of(dir: &AttemptDir) -> ExitRecord {
-    let exit = dir.read_exit().unwrap().expect("the attempt is over");
-    assert!(dir.lock().is_ok(), "its guard is gone");
+    let exit = dir.read_exit().unwrap().expect("the attempt has ended");
+    assert!(dir.lock().is_ok(), "the attempt's guard is still running");
     exit
 }
 
 async fn until_second_attempt(cluster: &Cluster, job: &JobId) -> Job {
-    let is = |job: &Job| job.attempt == 2 && job.state == JobState::Running;
-    cluster.until_job(job, "the second attempt", is).await
+    let is_running = |job: &Job| job.attempt == 2 && job.state == JobState::Running;
+    cluster.until_job(job, "the second attempt", is_running).await
 }
 
-/// Every version of a job's record from now on.
-async fn history(cluster: &Cluster, job: &JobId) -> impl FnMut() -> Vec<Job> {
+/// Watches a job's record. The returned closure yields the versions that were written since its last call.
+async fn watch_job(cluster: &Cluster, job: &JobId) -> impl FnMut() -> Vec<Job> {
     let range = KeyRange::one(JobKey::new(job).encode());
     let request = WatchRequest { range, ..WatchRequest::default() };
     let mut watcher = cluster.kv.watch(request).await.unwrap();
@@ -55,51 +58,54 @@ async fn history(cluster: &Cluster, job: &JobId) -> impl FnMut() -> Vec<Job> {
     }
 }
 
-/// Its place is never on the node that it leaves, though that one is still registered and has most slots; and its
-/// successor does not wait for a clock that nobody counts by.
+/// The job must not be placed on the stopping node again, although that node is still registered and has the most
+/// slots. The next attempt must not wait for a timeout, or for the node to finish stopping.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopping_nodes_jobs_start_elsewhere_at_once() {
+async fn a_stopping_nodes_jobs_start_elsewhere_immediately() {
     let cluster = Cluster::new().await;
-    let mut shortest = Duration::MAX;
+    let mut shortest_pause = Duration::MAX;
     let b = cluster.node("b").await;
-    // Once is enough; a busy machine gets more tries.
+    // One fast handover passes the test. The repetitions allow for a busy machine.
     for _ in 0..5 {
         let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
         options.host.stop_timeout = Duration::from_millis(1500);
         let a = cluster.node_with(options).await;
         let program = deploy(&cluster, &a, "app", "nodes=all").await;
         let job = cluster.admit(spec(&program, "forever", &[])).await;
-        // Keeps the node for a while.
+        // This job delays the node's shutdown until the stop timeout.
         let stubborn = cluster.admit(spec(&program, "stubborn", &[])).await;
         for job in [&job, &stubborn] {
             assert_eq!(cluster.until_running(job).await.attempts[0].owner.node, "a");
         }
-        let mut versions = history(&cluster, &job).await;
+        let mut versions = watch_job(&cluster, &job).await;
         a.stop().await;
         let moved = cluster.until_job(&job, "the second start", |job| job.attempt == 2).await;
         assert_eq!(moved.attempts[1].owner.node, "b");
-        let places = versions().into_iter().filter_map(|job| job.placed).map(|placed| placed.node);
-        assert_eq!(places.collect::<Vec<_>>().iter().find(|place| *place == "a"), None);
-        let left_at = exit_of(&first_attempt(&a, &job)).ended_at_ms;
-        let pause = Duration::from_millis(moved.attempts[1].started_at_ms.saturating_sub(left_at));
-        shortest = shortest.min(pause);
-        let stayed_until = exit_of(&first_attempt(&a, &stubborn)).ended_at_ms;
-        assert!(moved.attempts[1].started_at_ms < stayed_until, "it did not wait for the end of the node");
+        let placements = versions().into_iter().filter_map(|job| job.placed).map(|placed| placed.node);
+        assert_eq!(placements.collect::<Vec<_>>().iter().find(|node| *node == "a"), None);
+        let exited_at = exit_of(&first_attempt(&a, &job)).ended_at_ms;
+        let pause = Duration::from_millis(moved.attempts[1].started_at_ms.saturating_sub(exited_at));
+        shortest_pause = shortest_pause.min(pause);
+        let stubborn_exited_at = exit_of(&first_attempt(&a, &stubborn)).ended_at_ms;
+        assert!(
+            moved.attempts[1].started_at_ms < stubborn_exited_at,
+            "the job waited for the node's shutdown"
+        );
         for job in [&job, &stubborn] {
             cluster.cancel(job).await;
-            cluster.until_over(job).await;
+            cluster.until_ended(job).await;
         }
-        if shortest < Duration::from_secs(1) {
+        if shortest_pause < Duration::from_secs(1) {
             break;
         }
     }
-    assert!(shortest < Duration::from_secs(1), "the successor waited {shortest:?}");
+    assert!(shortest_pause < Duration::from_secs(1), "the successor waited {shortest_pause:?}");
     b.stop().await;
 }
 
-/// k8s#115844: what leaves may take its time, and no longer than the stop-timeout; its successor starts after it.
+/// A job on a stopping node has until the stop timeout to exit. Its next attempt starts only after it has exited.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_will_not_leave_is_killed_at_the_stop_timeout_and_overlaps_with_nothing() {
+async fn a_job_that_ignores_sigterm_is_killed_at_the_stop_timeout_before_its_next_attempt() {
     let cluster = Cluster::new().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
     options.host.stop_timeout = Duration::from_millis(1500);
@@ -107,14 +113,14 @@ async fn a_job_that_will_not_leave_is_killed_at_the_stop_timeout_and_overlaps_wi
     let b = cluster.node("b").await;
     let program = deploy(&cluster, &a, "app", "nodes=all").await;
     let stubborn = cluster.admit(spec(&program, "stubborn", &[])).await;
-    let polite = cluster.admit(spec(&program, "forever", &[])).await;
-    for job in [&stubborn, &polite] {
+    let cooperative = cluster.admit(spec(&program, "forever", &[])).await;
+    for job in [&stubborn, &cooperative] {
         assert_eq!(cluster.until_running(job).await.attempts[0].owner.node, "a");
     }
     let stopped_at = Instant::now();
     a.stop().await;
-    assert!(stopped_at.elapsed() >= Duration::from_millis(1500), "the stubborn one had its time");
-    for job in [&stubborn, &polite] {
+    assert!(stopped_at.elapsed() >= Duration::from_millis(1500), "the job was killed before the timeout");
+    for job in [&stubborn, &cooperative] {
         let second = until_second_attempt(&cluster, job).await;
         let exit = exit_of(&first_attempt(&a, job));
         assert_eq!(exit.cause, Cause::Cancelled);
@@ -125,46 +131,48 @@ async fn a_job_that_will_not_leave_is_killed_at_the_stop_timeout_and_overlaps_wi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_node_gives_back_what_may_start_again_and_waits_for_the_rest() {
+async fn a_drained_node_releases_restartable_jobs_and_waits_for_the_others() {
     let cluster = Cluster::new().await;
-    let a = roomy(&cluster).await;
+    let a = preferred_node(&cluster).await;
     let b = cluster.node("b").await;
     let program = deploy(&cluster, &a, "app", "nodes=all").await;
-    let file = cluster.dir.path().join("go");
-    let moving = cluster.admit(spec(&program, "forever", &[])).await;
-    let mut once = spec(&program, "until", &[&file.to_string_lossy()]);
-    once.restart = RestartStrategy::None;
-    let once = cluster.admit(once).await;
-    for job in [&moving, &once] {
+    let finish_file = cluster.dir.path().join("go");
+    let restartable = cluster.admit(spec(&program, "forever", &[])).await;
+    let mut no_restart = spec(&program, "until", &[&finish_file.to_string_lossy()]);
+    no_restart.restart = RestartStrategy::None;
+    let no_restart = cluster.admit(no_restart).await;
+    for job in [&restartable, &no_restart] {
         assert_eq!(cluster.until_running(job).await.attempts[0].owner.node, "a");
     }
     cluster.drain("a").await;
-    let moved = until_second_attempt(&cluster, &moving).await;
+    let moved = until_second_attempt(&cluster, &restartable).await;
     assert_eq!((moved.attempts[1].owner.node.as_str(), moved.failures), ("b", 0));
-    assert_eq!(exit_of(&first_attempt(&a, &moving)).cause, Cause::Cancelled);
-    // A new one does not go there either.
+    assert_eq!(exit_of(&first_attempt(&a, &restartable)).cause, Cause::Cancelled);
+    // A new job avoids the drained node, while the job that cannot restart keeps running there.
     let new = cluster.admit(spec(&program, "forever", &[])).await;
     assert_eq!(cluster.until_running(&new).await.attempts[0].owner.node, "b");
-    assert_eq!(cluster.job(&once).await.state, JobState::Running);
-    std::fs::write(&file, "").unwrap();
-    let (state, _, record) = cluster.until_over(&once).await;
+    assert_eq!(cluster.job(&no_restart).await.state, JobState::Running);
+    std::fs::write(&finish_file, "").unwrap();
+    let (state, _, record) = cluster.until_ended(&no_restart).await;
     assert_eq!((state, record.attempt), (JobState::Finished, 1));
     a.stop().await;
     b.stop().await;
 }
 
-/// nomad#17563: with nowhere to go it waits, and is never taken for ended.
+/// With no other node to move to, the job waits. It must never be recorded as ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_of_the_only_node_waits_for_the_end_of_its_drain() {
+async fn a_job_on_the_only_node_waits_until_the_drain_is_cancelled() {
     let cluster = Cluster::new().await;
-    let a = roomy(&cluster).await;
+    let a = preferred_node(&cluster).await;
     let program = deploy(&cluster, &a, "app", "").await;
     let job = cluster.admit(spec(&program, "forever", &[])).await;
     cluster.until_running(&job).await;
-    let mut versions = history(&cluster, &job).await;
+    let mut versions = watch_job(&cluster, &job).await;
     cluster.drain("a").await;
-    let says = "every server node is being drained, is stopping or has no Java";
-    let waiting = cluster.until_job(&job, "the wait", |job| job.waiting.as_deref() == Some(says)).await;
+    let expected_reason = "every server node is being drained, is stopping or has no Java";
+    let waiting = cluster
+        .until_job(&job, "the wait reason", |job| job.waiting.as_deref() == Some(expected_reason))
+        .await;
     assert_eq!(waiting.state, JobState::Restarting);
     assert_eq!(exit_of(&first_attempt(&a, &job)).cause, Cause::Cancelled);
     cluster.cancel_drain("a").await;
@@ -175,69 +183,72 @@ async fn a_job_of_the_only_node_waits_for_the_end_of_its_drain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_main_that_fails_starts_again_as_its_strategy_says() {
+async fn a_failed_main_restarts_according_to_its_restart_strategy() {
     let cluster = Cluster::new().await;
-    let a = roomy(&cluster).await;
+    let a = preferred_node(&cluster).await;
     let program = deploy(&cluster, &a, "app", "").await;
-    let with = |class: &str, args: &[&str]| {
+    let with_one_restart = |class: &str, args: &[&str]| {
         let mut spec = spec(&program, class, args);
         spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
         spec
     };
     let mark = cluster.dir.path().join("was-here");
-    let recovers = cluster.admit(with("once", &[&mark.to_string_lossy()])).await;
-    let fails = cluster.admit(with("exit", &["4", "1.3"])).await;
-    let early = cluster.admit(with("exit", &["4"])).await;
-    let (state, _, record) = cluster.until_over(&recovers).await;
+    // The first job fails only once. The second always exits with 4 after 1.3 s, and the third does so immediately.
+    let recovers = cluster.admit(with_one_restart("once", &[&mark.to_string_lossy()])).await;
+    let fails = cluster.admit(with_one_restart("exit", &["4", "1.3"])).await;
+    let early = cluster.admit(with_one_restart("exit", &["4"])).await;
+    let (state, _, record) = cluster.until_ended(&recovers).await;
     assert_eq!((state, record.attempt, record.failures), (JobState::Finished, 2, 1));
-    let (state, exit, record) = cluster.until_over(&fails).await;
+    let (state, exit, record) = cluster.until_ended(&fails).await;
     assert_eq!((state, exit.code, record.attempt), (JobState::Failed, Some(4), 2));
     assert!(record.attempts[1].epoch > record.attempts[0].epoch);
-    // Before main() made it a job its failure is the run's.
-    let (state, _, record) = cluster.until_over(&early).await;
+    // A program that fails before its job counts as created is a failed submission, and is not restarted.
+    let (state, _, record) = cluster.until_ended(&early).await;
     assert_eq!((state, record.attempt, record.is_created()), (JobState::Failed, 1, false));
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_cannot_start_a_guard_hands_the_job_on_or_ends_it() {
+async fn a_job_whose_guard_cannot_start_moves_to_another_node_or_fails() {
     let cluster = Cluster::new().await;
     let guard = vec!["/no/such/guard".into()];
     let a = cluster.node_with(NodeOptions { slots: 8, guard, ..cluster.options("a") }).await;
     let program = deploy(&cluster, &a, "app", "").await;
-    let mut once = spec(&program, "finish", &[]);
-    once.restart = RestartStrategy::None;
-    // Nobody else can have it: it does not try for ever, and main() was never started.
-    let (lost, tried) =
-        (cluster.admit(once.clone()).await, cluster.admit(spec(&program, "finish", &[])).await);
-    for job in [&lost, &tried] {
-        let (state, exit, record) = cluster.until_over(job).await;
+    let mut no_restart = spec(&program, "finish", &[]);
+    no_restart.restart = RestartStrategy::None;
+    // With no other node, a job fails after five attempts whatever its restart strategy, because main() never started.
+    let (without_restart, with_restart) =
+        (cluster.admit(no_restart.clone()).await, cluster.admit(spec(&program, "finish", &[])).await);
+    for job in [&without_restart, &with_restart] {
+        let (state, exit, record) = cluster.until_ended(job).await;
         assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("CANNOT_START")));
         assert!(exit.text.contains("node a failed to start the job guard"), "{}", exit.text);
         assert_eq!(record.attempt, 5);
         assert!(!record.is_created());
     }
+    // With a healthy second node, even a job that must not restart moves there.
     let b = cluster.node("b").await;
-    let job = cluster.admit(once).await;
-    let (state, exit, record) = cluster.until_over(&job).await;
+    let job = cluster.admit(no_restart).await;
+    let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     assert_eq!((record.attempt, record.main_starts(), record.attempts[1].owner.node.as_str()), (2, 1, "b"));
     a.stop().await;
     b.stop().await;
 }
 
-/// A lost container is no failure of the job, so nothing counts these: only the pause keeps them few.
+/// Losing the guard does not count as a failure of the job, so no restart limit applies. Only the backoff prevents a
+/// hot loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guard_that_dies_at_once_is_not_started_again_at_once() {
+async fn a_guard_that_exits_immediately_is_restarted_with_a_backoff() {
     let cluster = Cluster::new().await;
     let guard = vec!["/bin/false".into()];
     let a = cluster.node_with(NodeOptions { slots: 8, guard, ..cluster.options("a") }).await;
     let program = deploy(&cluster, &a, "app", "").await;
-    let mut once = spec(&program, "finish", &[]);
-    once.restart = RestartStrategy::None;
+    let mut no_restart = spec(&program, "finish", &[]);
+    no_restart.restart = RestartStrategy::None;
     let (state, exit, record) = {
-        let job = cluster.admit(once).await;
-        cluster.until_over(&job).await
+        let job = cluster.admit(no_restart).await;
+        cluster.until_ended(&job).await
     };
     assert_eq!((state, exit.class.as_deref(), record.attempt), (JobState::Failed, Some("OWNER_LOST"), 1));
     let job = cluster.admit(spec(&program, "finish", &[])).await;
@@ -248,10 +259,11 @@ async fn a_guard_that_dies_at_once_is_not_started_again_at_once() {
     a.stop().await;
 }
 
-/// A pipe in the place of the first file of an attempt: its start goes no further until somebody reads.
-struct Stuck(PathBuf);
+/// Blocks the start of a job's first attempt until it is dropped. It puts a FIFO where the node writes the attempt's
+/// first file.
+struct BlockedStart(PathBuf);
 
-impl Stuck {
+impl BlockedStart {
     fn at(node: &TestNode, job: &JobId) -> Self {
         let dir = first_attempt(node, job);
         std::fs::create_dir_all(dir.path()).unwrap();
@@ -262,79 +274,79 @@ impl Stuck {
     }
 }
 
-impl Drop for Stuck {
+impl Drop for BlockedStart {
     fn drop(&mut self) {
-        // Reading and writing: such an open never waits. Who waits goes on and finds that this is no file; who comes
-        // later finds nothing.
+        // Opening a FIFO for both reading and writing never blocks. It wakes a blocked writer, whose write then fails.
+        // A later writer finds the path free.
         let pipe = std::fs::OpenOptions::new().read(true).write(true).open(&self.0);
         let _ = std::fs::remove_file(&self.0);
         drop(pipe);
     }
 }
 
-/// Whoever hears that a job is cancelled may count on it that nothing of it comes to life afterwards.
+/// A client that sees the state CANCELED can rely on no process of the job starting afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_is_not_over_while_its_guard_is_being_started() {
+async fn a_cancelled_job_does_not_end_while_its_guard_is_starting() {
     let cluster = Cluster::new().await;
-    let a = roomy(&cluster).await;
+    let a = preferred_node(&cluster).await;
     let program = deploy(&cluster, &a, "app", "").await;
     let other = cluster.admit(spec(&program, "forever", &[])).await;
     cluster.until_running(&other).await;
     let job = {
-        // No place for it until the pipe is laid.
+        // The job needs all 8 slots, so it waits for `other` while the test creates the FIFO.
         let mut spec = spec(&program, "forever", &[]);
         spec.parallelism = 8;
         cluster.admit(spec).await
     };
-    let stuck = Stuck::at(&a, &job);
+    let blocked_start = BlockedStart::at(&a, &job);
     cluster.cancel(&other).await;
-    cluster.until_over(&other).await;
+    cluster.until_ended(&other).await;
     cluster.until_job(&job, "the start", |job| job.attempt == 1).await;
     cluster.cancel(&job).await;
-    // The node has seen the wish: it does as it is told afterwards about a package.
+    // Once the node has processed a later request, the removal of a package, it has also seen the cancellation.
     let witness = deploy(&cluster, &a, "witness", "").await;
     cluster.remove(&witness.unit, false).await;
     cluster.until_absent(&witness.unit).await;
-    assert!(!cluster.job(&job).await.state.is_terminal(), "its guard is on its way");
-    drop(stuck);
-    assert_eq!(cluster.until_over(&job).await.0, JobState::Canceled);
+    assert!(!cluster.job(&job).await.state.is_terminal(), "the job ended while its guard was starting");
+    drop(blocked_start);
+    assert_eq!(cluster.until_ended(&job).await.0, JobState::Canceled);
     a.stop().await;
 }
 
-/// nomad#14925: a node that was cut off comes back after its job went elsewhere. One attempt stays, the newer one, and
-/// wishes reach it.
+/// A partitioned node reconnects after its job has failed over. Only the newer attempt keeps running, and a
+/// cancellation reaches that attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_comes_back_leaves_the_job_where_it_is() {
+async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
     let cluster = Cluster::new().await;
     let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let mut options = NodeOptions { slots: 8, lease: Duration::from_secs(3), ..cluster.options("a") };
     options.host.keep_alive = Duration::from_millis(200);
     options.host.lease_margin = Duration::from_millis(500);
-    let a = cluster.node_over(kv.clone(), options).await;
+    let a = cluster.node_with_store(kv.clone(), options).await;
     let b = cluster.node("b").await;
     let program = deploy(&cluster, &a, "app", "nodes=all").await;
     let job = cluster.admit(spec(&program, "forever", &[])).await;
     assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
     let session = a.node.session().borrow().clone().unwrap();
-    kv.down.store(true, Ordering::SeqCst);
+    kv.is_down.store(true, Ordering::SeqCst);
     let first = first_attempt(&a, &job);
     until_guard_is_gone(&first).await;
     assert_eq!(exit_of(&first).cause, Cause::Deadline);
-    // The store's lease runs out after the guard's.
+    // The lease expires in the store only after the guard's deadline.
     cluster.kv.revoke(session.lease);
     let second = until_second_attempt(&cluster, &job).await;
     assert_eq!(second.attempts[1].owner.node, "b");
-    kv.down.store(false, Ordering::SeqCst);
+    kv.is_down.store(false, Ordering::SeqCst);
     let mut sessions = a.node.session();
     let again = sessions.wait_for(|s| s.as_ref().is_some_and(|s| s.me.incarnation > session.me.incarnation));
-    tokio::time::timeout(BOUND, again).await.unwrap().unwrap();
-    // It is back and runs other jobs; this one stays.
+    tokio::time::timeout(TIMEOUT, again).await.unwrap().unwrap();
+    // Node `a` has registered again and runs new jobs, but the first job stays on `b`.
     let new = cluster.admit(spec(&program, "forever", &[])).await;
     assert_eq!(cluster.until_running(&new).await.attempts[0].owner.node, "a");
     let now = cluster.job(&job).await;
     assert_eq!((now.attempt, now.state), (2, JobState::Running));
     cluster.cancel(&job).await;
-    let (state, _, record) = cluster.until_over(&job).await;
+    let (state, _, record) = cluster.until_ended(&job).await;
     assert_eq!((state, record.attempt), (JobState::Canceled, 2));
     let (_, output) = b.get(&format!("/jobs/{job}/attempts/2/stdout")).await;
     assert!(output.contains("terminated"), "{output}");
@@ -343,7 +355,7 @@ async fn a_node_that_comes_back_leaves_the_job_where_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_does_not_hand_the_name_to_another_work_directory() {
+async fn a_restarting_node_keeps_its_name_reserved_for_its_work_directory() {
     let cluster = Cluster::new().await;
     let mut node = cluster.node("a").await;
     let program = deploy(&cluster, &node, "app", "").await;
@@ -351,14 +363,16 @@ async fn a_restart_does_not_hand_the_name_to_another_work_directory() {
         if has_job {
             cluster.until_running(&cluster.admit(spec(&program, "forever", &[])).await).await;
         }
-        let mut stranger =
+        let mut other_node =
             cluster.view(Scope::nodes()).await.get(&NodeKey::new(&node.name)).unwrap().unwrap().value;
-        (stranger.boot, stranger.work_dir) = ("other".into(), Some("other".into()));
+        other_node.boot = "other".into();
+        other_node.work_dir = Some("other".into());
         node.shutdown.begin_restart();
         node.stop().await;
+        // A node with the same name but another work directory must wait.
         let (reasons, mut reason) = tokio::sync::mpsc::unbounded_channel();
         tokio::select! {
-            _ = until_free(&*cluster.kv, "a", &stranger, |why| drop(reasons.send(why.to_owned()))) => panic!("the name is free"),
+            _ = until_free(&*cluster.kv, "a", &other_node, |why| drop(reasons.send(why.to_owned()))) => panic!("the name is free"),
             why = reason.recv() => assert!(why.unwrap().contains("reserved for a restarting node")),
         }
         node = cluster.node("a").await;

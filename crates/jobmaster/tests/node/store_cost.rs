@@ -1,4 +1,4 @@
-//! Tests what a short job and a package's create cost the store.
+//! Tests how many transactions and leases a short job and the creation of a package need in the store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use records::{JobId, Scope};
 
 use crate::common::{Cluster, deploy, spec};
 
-/// Returns true if the first transaction that wrote a use of the job also wrote its record.
-async fn started_at_once(cluster: &Cluster, job: &JobId) -> bool {
+/// Returns true if the transaction that first recorded the job's use of its package also wrote the job's record.
+async fn started_in_one_transaction(cluster: &Cluster, job: &JobId) -> bool {
     let start_revision = cluster.job(job).await.create_revision;
     let request = WatchRequest { range: KeyRange::prefix("/"), start_revision, prev_kv: false };
     let mut batches = cluster.kv.watch(request).await.unwrap().batches;
@@ -38,12 +38,12 @@ async fn jobs_start_in_one_transaction_and_share_a_retention_lease() {
     let program = deploy(&cluster, &node, "app", "").await;
     let finish = async || {
         let job = cluster.admit(spec(&program, "finish", &[])).await;
-        cluster.until_over(&job).await;
+        cluster.until_ended(&job).await;
         job
     };
     // The first job may start before the watch cache shows the node's copy.
     let jobs = [finish().await, finish().await, finish().await];
-    assert!(started_at_once(&cluster, &jobs[2]).await);
+    assert!(started_in_one_transaction(&cluster, &jobs[2]).await);
     let view = cluster.view(Scope::package(&program.unit).and_all::<JobKey>()).await;
     assert!(view.snapshot().scan(UseKey::PREFIX.as_bytes()).next().is_none());
     let leases: BTreeSet<_> = view.all::<JobKey>().unwrap().iter().map(|(_, job)| job.lease).collect();
@@ -55,10 +55,10 @@ async fn jobs_start_in_one_transaction_and_share_a_retention_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_leaves_during_a_slow_claim_costs_no_write() {
+async fn a_job_cancelled_during_another_jobs_slow_claim_is_never_claimed() {
     let cluster = Cluster::new().await;
     let store = Arc::new(Faulty::new((*cluster.kv).clone(), []));
-    let node = cluster.node_over(store.clone(), cluster.options("a")).await;
+    let node = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let program = deploy(&cluster, &node, "app", "").await;
     let is_claim = |txn: &Txn| {
         let prefix = JobOwnerKey::PREFIX.as_bytes();
@@ -74,13 +74,13 @@ async fn a_job_that_leaves_during_a_slow_claim_costs_no_write() {
     store.slow_writes(Duration::from_secs(1));
     admit().await;
     next_claim().await;
-    // The node finds both in one view, after the claim of the first job.
-    let (staying, leaving) = (admit().await, admit().await);
+    // The node sees both jobs in one view, after it has claimed the first job. It then claims them in order.
+    let (second, cancelled) = (admit().await, admit().await);
     next_claim().await;
-    cluster.cancel(&leaving).await;
-    cluster.until_over(&leaving).await;
+    cluster.cancel(&cancelled).await;
+    cluster.until_ended(&cancelled).await;
     store.slow_writes(Duration::ZERO);
-    cluster.until_over(&staying).await;
+    cluster.until_ended(&second).await;
     assert!(!store.take_requests().iter().any(is_claim));
     node.stop().await;
 }
@@ -89,7 +89,7 @@ async fn a_job_that_leaves_during_a_slow_claim_costs_no_write() {
 async fn concurrent_creates_of_equal_content_write_their_manifest_once_each() {
     let cluster = Cluster::new().await;
     let store = Arc::new(Faulty::new((*cluster.kv).clone(), []));
-    let node = cluster.node_over(store.clone(), cluster.options("a")).await;
+    let node = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     store.take_requests();
     store.slow_writes(Duration::from_millis(30));
     let names = Vec::from_iter((0..16).map(|number| format!("app-{number}")));

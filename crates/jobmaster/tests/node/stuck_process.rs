@@ -1,5 +1,8 @@
-//! Restarts nodes and jobs beside a process whose command line and environment cannot be read, as when its memory map is locked.
-//! FIFOs that are mounted over those files stand in for the lock.
+//! Tests restarts of nodes and jobs beside a *stuck* process: one whose `/proc/PID/cmdline` and `environ` block on
+//! read, as when its memory map is locked. The tests simulate that by mounting FIFOs over those files.
+//!
+//! Before a restart, a job guard reads those files to find leftovers of the earlier attempt. Job processes have an
+//! `oom_score_adj` of 1000, so a stuck process with another score cannot be a leftover.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,8 +16,8 @@ use rustix::process::Pid;
 
 use crate::common::{Cluster, deploy, spec};
 
-/// Runs the named test again in its own mount namespace. True in that process, which runs the body of the test.
-fn in_own_mounts(test: &str) -> bool {
+/// Reruns the named test in a child process with its own mount namespace. Returns true only in that child.
+fn in_own_mount_namespace(test: &str) -> bool {
     let namespaces = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
     let unshare = ["unshare", namespaces, "--mount"];
     !testkit::lacks_namespaces(&unshare)
@@ -75,8 +78,8 @@ async fn fails_once(cluster: &Cluster, program: &PackageRef, name: &str) -> JobI
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_program_or_job_that_is_stuck_delays_no_restart() {
-    if !in_own_mounts("another_program_or_job_that_is_stuck_delays_no_restart") {
+async fn an_unrelated_stuck_process_does_not_delay_a_restart() {
+    if !in_own_mount_namespace("an_unrelated_stuck_process_does_not_delay_a_restart") {
         return;
     }
     let cluster = Cluster::new().await;
@@ -97,17 +100,17 @@ async fn another_program_or_job_that_is_stuck_delays_no_restart() {
     node.stop().await;
     drop(node);
     let node = cluster.node("a").await;
-    let (state, _, restarted) = cluster.until_over(&fails_once(&cluster, &program, "mark").await).await;
+    let (state, _, restarted) = cluster.until_ended(&fails_once(&cluster, &program, "mark").await).await;
     assert_eq!((state, restarted.attempt), (JobState::Finished, 2));
     assert_eq!((cluster.job(&running).await.attempt, attempt.read_exit()), (1, Ok(None)));
     cluster.cancel(&running).await;
-    assert_eq!(cluster.until_over(&running).await.0, JobState::Canceled);
+    assert_eq!(cluster.until_ended(&running).await.0, JobState::Canceled);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_waits_for_a_stuck_process_that_may_be_a_leftover() {
-    if !in_own_mounts("a_restart_waits_for_a_stuck_process_that_may_be_a_leftover") {
+    if !in_own_mount_namespace("a_restart_waits_for_a_stuck_process_that_may_be_a_leftover") {
         return;
     }
     let cluster = Cluster::new().await;
@@ -115,22 +118,23 @@ async fn a_restart_waits_for_a_stuck_process_that_may_be_a_leftover() {
     let program = deploy(&cluster, &node, "app", "").await;
     let mut orphan = Sleeper::with_oom_score("1000");
     let stuck = Stuck::new(orphan.pid(), cluster.dir.path());
-    let (cancelled, patient) =
+    let (cancelled, waiting_job) =
         (fails_once(&cluster, &program, "1").await, fails_once(&cluster, &program, "2").await);
     let cause = format!("on node a, process {} is stuck", orphan.pid());
-    for id in [&cancelled, &patient] {
-        let is_explained =
-            |job: &records::record::Job| job.waiting.as_ref().is_some_and(|it| it.starts_with(&cause));
+    for id in [&cancelled, &waiting_job] {
+        let is_explained = |job: &records::record::Job| {
+            job.waiting.as_ref().is_some_and(|reason| reason.starts_with(&cause))
+        };
         let job = cluster.until_job(id, "the wait reason", is_explained).await;
         assert_eq!((job.state, job.attempt), (JobState::Restarting, 2));
     }
     cluster.cancel(&cancelled).await;
-    assert_eq!(cluster.until_over(&cancelled).await.0, JobState::Canceled);
-    assert_eq!(cluster.job(&patient).await.state, JobState::Restarting);
+    assert_eq!(cluster.until_ended(&cancelled).await.0, JobState::Canceled);
+    assert_eq!(cluster.job(&waiting_job).await.state, JobState::Restarting);
 
     drop(stuck);
-    let (state, _, job) = cluster.until_over(&patient).await;
+    let (state, _, job) = cluster.until_ended(&waiting_job).await;
     assert_eq!((state, job.attempt, job.waiting), (JobState::Finished, 2, None));
-    assert!(orphan.0.try_wait().unwrap().is_none(), "it had no marker");
+    assert!(orphan.0.try_wait().unwrap().is_none(), "a process without the job's marker was killed");
     node.stop().await;
 }

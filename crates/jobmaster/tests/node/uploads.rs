@@ -1,5 +1,7 @@
-//! Packages whose files are listed first: only what no node has is sent, broken uploads go on where they ended, and a
-//! create whose coordinator is lost is finished by a node that has it all.
+//! Tests two-phase uploads, in which the client lists a package's files and then sends only those that no node has.
+//!
+//! The node that receives the upload is the *coordinator*. An interrupted upload resumes at its last offset. If the
+//! coordinator dies, a node that has all files completes the create.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,33 +11,36 @@ use process_kit::ByteSize;
 use records::keys::{CopyKey, ReqKey, UnitKey};
 use records::packages::{Reserve, Targets, reserve_package};
 use records::record::{CopyState, Node as NodeRecord, Policy, ReqOutcome, Role, UnitOrigin, UnitState};
-use records::{Scope, UnitId, carry_out};
+use records::{Scope, UnitId, commit};
 use serde_json::{Value, json};
 use testkit::eventually_async;
 
-use crate::common::flaky::{Fate, FlakyKv};
-use crate::common::wishes::{register_record, server_record};
-use crate::common::{BOUND, Cluster, TestNode, unit};
+use crate::common::flaky::{FlakyKv, PackageFault};
+use crate::common::requests::{register_record, server_record};
+use crate::common::{Cluster, TIMEOUT, TestNode, unit};
 
-/// One client of one node.
+/// A client that uploads one package to one node.
 struct Client<'a> {
     node: &'a TestNode,
     unit: UnitId,
 }
 
 impl Client<'_> {
+    /// Posts the list of files. The response has the operation's id and the files that are missing.
     async fn begin(&self, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
         let files: Vec<Value> = files
             .iter()
             .map(|(path, bytes)| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes) }))
             .collect();
         let url = self.node.url(&format!("/packages/{}/{}?{query}", self.unit.name, self.unit.version));
-        answer(peer::client().post(url).json(&json!({ "files": files }))).await
+        send_request(peer::client().post(url).json(&json!({ "files": files }))).await
     }
 
+    /// Asks which files of the upload `op` are still missing.
     async fn missing(&self, op: &str) -> (u16, Value) {
         let UnitId { name, version, .. } = &self.unit;
-        answer(peer::client().get(self.node.url(&format!("/packages/{name}/{version}/upload?op={op}")))).await
+        send_request(peer::client().get(self.node.url(&format!("/packages/{name}/{version}/upload?op={op}"))))
+            .await
     }
 
     fn file_url(&self, op: &str, bytes: &[u8], offset: usize) -> String {
@@ -43,22 +48,25 @@ impl Client<'_> {
         self.node.url(&format!("/packages/{name}/{version}/files/{digest}?op={op}&offset={offset}"))
     }
 
+    /// Sends `bytes` as the part of `file` that starts at `offset`.
     async fn send(&self, op: &str, file: &[u8], offset: usize, bytes: &[u8]) -> (u16, Value) {
-        answer(peer::client().put(self.file_url(op, file, offset)).body(bytes.to_vec())).await
+        send_request(peer::client().put(self.file_url(op, file, offset)).body(bytes.to_vec())).await
     }
 }
 
-async fn answer(request: reqwest::RequestBuilder) -> (u16, Value) {
-    let answer = request.timeout(BOUND).send().await.unwrap();
-    (answer.status().as_u16(), answer.json().await.unwrap_or_default())
+/// Sends a request, and returns the response's status and JSON body.
+async fn send_request(request: reqwest::RequestBuilder) -> (u16, Value) {
+    let response = request.timeout(TIMEOUT).send().await.unwrap();
+    (response.status().as_u16(), response.json().await.unwrap_or_default())
 }
 
-fn asked_for(answer: &Value) -> Vec<(Digest, u64)> {
-    let files = answer["missing"].as_array().unwrap();
-    let one = |file: &Value| {
+/// Returns the digest of each file that the response lists as missing, and the number of bytes received so far.
+fn missing_files(response: &Value) -> Vec<(Digest, u64)> {
+    let files = response["missing"].as_array().unwrap();
+    let parse = |file: &Value| {
         (file["blake3"].as_str().unwrap().parse().unwrap(), file["received"].as_u64().unwrap())
     };
-    files.iter().map(one).collect()
+    files.iter().map(parse).collect()
 }
 
 async fn until_state(cluster: &Cluster, unit: &UnitId, state: UnitState) -> records::record::Unit {
@@ -71,7 +79,7 @@ async fn until_state(cluster: &Cluster, unit: &UnitId, state: UnitState) -> reco
 
 async fn until_nothing_is_staged(node: &TestNode) {
     let staging = node.work_dir.join("icp-store/staging");
-    eventually_async(BOUND, "nothing is staged", || async {
+    eventually_async(TIMEOUT, "nothing is staged", || async {
         match std::fs::read_dir(&staging).unwrap().next() {
             Some(left) => Err(format!("{left:?}")),
             None => Ok(()),
@@ -81,11 +89,11 @@ async fn until_nothing_is_staged(node: &TestNode) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_files_that_no_node_has_are_asked_for() {
+async fn only_files_that_no_node_has_are_requested() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let lib = vec![7; 100_000];
-    // One file lies on b alone, under another package.
+    // Node `b` already has the content of one file, in another package.
     let (status, body) = b.put(&unit("other"), "nodes=b", &[("x.jar", b"on b")]).await;
     assert_eq!(status, 200, "{body}");
     let first = Client { node: &a, unit: unit("app") };
@@ -93,21 +101,23 @@ async fn only_files_that_no_node_has_are_asked_for() {
         [("lib/dep.jar", &lib), ("copy.jar", &lib), ("app.jar", b"one"), ("b.jar", b"on b"), ("empty", b"")];
     let (status, begun) = first.begin("request=r1", &files).await;
     assert_eq!((status, &begun["status"]), (202, &json!("CREATING")), "{begun}");
-    let mut wanted = [(Digest::of(&lib), 0), (Digest::of(b"one"), 0)];
-    wanted.sort();
-    let mut asked = asked_for(&begun);
-    asked.sort();
-    assert_eq!(asked, wanted, "each hash once, nothing that b has, no empty file");
+    let mut expected = [(Digest::of(&lib), 0), (Digest::of(b"one"), 0)];
+    expected.sort();
+    let mut missing = missing_files(&begun);
+    missing.sort();
+    assert_eq!(missing, expected, "duplicates, empty files and files that b has must not be requested");
     let op = begun["op"].as_str().unwrap();
 
-    // Nobody fetches what is not whole, and the same request again is the same create.
-    let row = cluster.view(Scope::package(&first.unit)).await;
-    assert!(row.get(&UnitKey::new(&first.unit)).unwrap().unwrap().uploading);
+    // The package is marked as uploading, so no node fetches it yet. A retry with the same request id joins the same
+    // create.
+    let view = cluster.view(Scope::package(&first.unit)).await;
+    assert!(view.get(&UnitKey::new(&first.unit)).unwrap().unwrap().uploading);
     let (status, again) = first.begin("request=r1", &files).await;
     assert_eq!((status, &again["op"]), (202, &begun["op"]), "{again}");
     let (status, other) = first.begin("request=r2", &files).await;
     assert_eq!((status, &other["reason"]), (409, &json!("IN_PROGRESS")), "{other}");
 
+    // Sending the two missing files completes the package on both nodes.
     for bytes in [&lib[..], b"one"] {
         let (status, sent) = first.send(op, bytes, 0, bytes).await;
         assert_eq!((status, sent["received"].as_u64()), (200, Some(bytes.len() as u64)), "{sent}");
@@ -125,11 +135,11 @@ async fn only_files_that_no_node_has_are_asked_for() {
     let (status, again) = first.begin("request=r1", &files).await;
     assert_eq!((status, &again["status"]), (200, &json!("READY")), "{again}");
 
-    // A second version that changes one file moves only that one; the same content once more moves nothing.
+    // A second version uploads only the file that changed. Repeating its create uploads nothing.
     let second = Client { node: &b, unit: UnitId::new("app", "2.0.0").unwrap() };
     let changed: [(&str, &[u8]); 3] = [("lib/dep.jar", &lib), ("copy.jar", &lib), ("app.jar", b"two")];
     let (_, begun) = second.begin("", &changed).await;
-    assert_eq!(asked_for(&begun), [(Digest::of(b"two"), 0)]);
+    assert_eq!(missing_files(&begun), [(Digest::of(b"two"), 0)]);
     second.send(begun["op"].as_str().unwrap(), b"two", 0, b"two").await;
     until_state(&cluster, &second.unit, UnitState::Ready).await;
     let (status, same) = second.begin("", &changed).await;
@@ -139,29 +149,33 @@ async fn only_files_that_no_node_has_are_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_upload_goes_on_where_it_ended() {
+async fn an_interrupted_upload_resumes_at_its_last_offset() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let client = Client { node: &a, unit: unit("app") };
     let bytes: Vec<u8> = (0..300_000u32).map(|i| (i % 251) as u8).collect();
     let (_, begun) = client.begin("", &[("big.jar", &bytes)]).await;
     let op = begun["op"].as_str().unwrap();
-    // The connection breaks after a third.
-    let half = 100_000;
+    // Send a third of the file, and then stall.
+    let sent_bytes = 100_000;
     let path = client.file_url(op, &bytes, 0);
     let path = path.split_once(&a.node.address().to_string()).unwrap().1;
     let head = format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", bytes.len());
     let mut socket = tokio::net::TcpStream::connect(a.node.address()).await.unwrap();
     tokio::io::AsyncWriteExt::write_all(&mut socket, head.as_bytes()).await.unwrap();
-    tokio::io::AsyncWriteExt::write_all(&mut socket, &bytes[..half]).await.unwrap();
-    let received = eventually_async(BOUND, "a third is there", || async {
-        let (_, answer) = client.missing(op).await;
-        let asked = asked_for(&answer);
-        assert_eq!(asked[0].0, Digest::of(&bytes));
-        if asked[0].1 == half as u64 { Ok(half) } else { Err(format!("{} bytes", asked[0].1)) }
+    tokio::io::AsyncWriteExt::write_all(&mut socket, &bytes[..sent_bytes]).await.unwrap();
+    let received = eventually_async(TIMEOUT, "the node has received a third of the file", || async {
+        let (_, response) = client.missing(op).await;
+        let missing = missing_files(&response);
+        assert_eq!(missing[0].0, Digest::of(&bytes));
+        if missing[0].1 == sent_bytes as u64 {
+            Ok(sent_bytes)
+        } else {
+            Err(format!("{} bytes", missing[0].1))
+        }
     })
     .await;
-    // The first sender is still connected: the later one replaces it.
+    // The first sender is still connected. A new sender replaces it, but only at the correct offset.
     let (status, wrong) = client.send(op, &bytes, received + 1, &bytes[received + 1..]).await;
     assert_eq!((status, &wrong["reason"]), (409, &json!("OFFSET")), "{wrong}");
     assert!(wrong["errors"][0].as_str().unwrap().contains("next byte of the file is 100000"), "{wrong}");
@@ -170,11 +184,11 @@ async fn a_broken_upload_goes_on_where_it_ended() {
     drop(socket);
     until_state(&cluster, &client.unit, UnitState::Ready).await;
     assert_eq!(std::fs::read(a.work_dir.join("icp/app/1.0.0/big.jar")).unwrap(), bytes);
-    assert_eq!(client.missing(op).await.0, 404, "over");
+    assert_eq!(client.missing(op).await.0, 404, "the completed upload still exists");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_bytes_are_refused_and_nothing_of_them_stays() {
+async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let client = Client { node: &a, unit: unit("app") };
@@ -185,7 +199,7 @@ async fn wrong_bytes_are_refused_and_nothing_of_them_stays() {
         (json!([{ "path": "x", "size": -1, "blake3": Digest::of(b"x") }]), "invalid file list"),
     ] {
         let url = a.url("/packages/app/1.0.0");
-        let (status, body) = answer(peer::client().post(url).json(&json!({ "files": files }))).await;
+        let (status, body) = send_request(peer::client().post(url).json(&json!({ "files": files }))).await;
         assert_eq!(status, 400, "{body}");
         assert!(body["errors"][0].as_str().unwrap().contains(why), "{body}");
     }
@@ -198,13 +212,13 @@ async fn wrong_bytes_are_refused_and_nothing_of_them_stays() {
     let op = begun["op"].as_str().unwrap().to_owned();
     let (status, body) = client.send(&op, b"right", 0, b"wrong").await;
     assert_eq!((status, &body["reason"]), (422, &json!("HASH")), "{body}");
-    assert_eq!(asked_for(&client.missing(&op).await.1), [(Digest::of(b"right"), 0)]);
+    assert_eq!(missing_files(&client.missing(&op).await.1), [(Digest::of(b"right"), 0)]);
     let (status, body) = client.send(&op, b"right", 0, b"right and more").await;
     assert_eq!(status, 400, "{body}");
     assert_eq!(client.send(&op, b"never listed", 0, b"x").await.0, 404);
     assert_eq!(client.send("another-op", b"right", 0, b"right").await.0, 404);
 
-    // Given up by its client: undone, and the request says so.
+    // A forced removal aborts the upload, and deletes its staged files.
     cluster.remove(&client.unit, true).await;
     cluster.until_absent(&client.unit).await;
     until_nothing_is_staged(&a).await;
@@ -212,7 +226,7 @@ async fn wrong_bytes_are_refused_and_nothing_of_them_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_coordinator_says_so_before_any_byte_moves() {
+async fn a_coordinator_without_disk_space_rejects_the_file_list() {
     let cluster = Cluster::new().await;
     let mut full = cluster.options("full");
     full.host.min_free = ByteSize(u64::MAX);
@@ -229,9 +243,9 @@ async fn a_full_coordinator_says_so_before_any_byte_moves() {
     until_nothing_is_staged(&full).await;
 }
 
-/// The coordinator gives a file to two nodes, they give it on.
+/// The coordinator serves the file to two nodes, and the remaining nodes fetch it from their peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_package_spreads_as_a_tree() {
+async fn a_package_is_distributed_along_a_tree() {
     let cluster = Cluster::new().await;
     let mut nodes = Vec::new();
     for name in ["n1", "n2", "n3", "n4", "n5"] {
@@ -243,23 +257,27 @@ async fn a_package_spreads_as_a_tree() {
     let (status, sent) = client.send(begun["op"].as_str().unwrap(), &bytes, 0, &bytes).await;
     assert_eq!(status, 200, "{sent}");
     until_state(&cluster, &client.unit, UnitState::Ready).await;
-    let mut given = Vec::new();
+    let mut served_bytes = Vec::new();
     for node in &nodes {
         assert!(node.has(&client.unit, "big.jar"), "{}", node.name);
-        let (_, figures) = node.get("/metrics").await;
-        let line = figures.lines().find_map(|line| line.strip_prefix("metastore_icp_blob_bytes_total "));
-        given.push(line.unwrap().parse::<usize>().unwrap());
+        let (_, metrics) = node.get("/metrics").await;
+        let line = metrics.lines().find_map(|line| line.strip_prefix("metastore_icp_blob_bytes_total "));
+        served_bytes.push(line.unwrap().parse::<usize>().unwrap());
     }
-    assert_eq!(given.iter().sum::<usize>(), 4 * bytes.len(), "each of the others once: {given:?}");
-    assert_eq!(given[0], 2 * bytes.len(), "{given:?}");
+    assert_eq!(
+        served_bytes.iter().sum::<usize>(),
+        4 * bytes.len(),
+        "each of the other four nodes must fetch the file once: {served_bytes:?}"
+    );
+    assert_eq!(served_bytes[0], 2 * bytes.len(), "{served_bytes:?}");
 }
 
 /// Registers a node `x`, which announces package `app` for request `r` and serves no file. Returns the node's lease.
 async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8])) -> meta_types::LeaseId {
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
-    let kept = cluster.kv.grant(Duration::from_secs(3600)).id;
+    let request_lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     let node = server_record("x", Some("127.0.0.1:1".into()));
-    let lost = register_record(&*cluster.kv, "x", node, lease).await.unwrap();
+    let coordinator = register_record(&*cluster.kv, "x", node, lease).await.unwrap();
     let entry =
         FileEntry { path: content.0.into(), size: content.1.len() as u64, blake3: Digest::of(content.1) };
     let manifest = Manifest::new(vec![entry]).unwrap();
@@ -269,17 +287,17 @@ async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8]
         unit: app.clone(),
         op: "0".repeat(32),
         origin: UnitOrigin::Icp,
-        coordinator: lost,
+        coordinator,
         manifest: Some((digest.clone(), jobmaster::manifest_record(&manifest))),
         uploading: false,
         targets: Targets::Live,
         policy: Policy::All,
-        request: Some(("r".into(), kept)),
+        request: Some(("r".into(), request_lease)),
         now_ms: 0,
         from: None,
     };
     let scope = Scope::package(&app).and_manifest(&digest).and_request("r");
-    carry_out(&*cluster.kv, &scope, |view| reserve_package(view, &intent)).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| reserve_package(view, &intent)).await.unwrap();
     lease
 }
 
@@ -296,23 +314,24 @@ async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
     };
     cluster.until("both fetches fail", Scope::packages(), both_failed).await;
 
+    // The coordinator dies. The client retries on node `b`, which takes the create over in epoch 2.
     assert!(cluster.kv.revoke(lease));
     let (status, begun) = client.begin("request=r", &[content]).await;
-    assert_eq!((status, asked_for(&begun)), (202, vec![(Digest::of(content.1), 0)]), "{begun}");
+    assert_eq!((status, missing_files(&begun)), (202, vec![(Digest::of(content.1), 0)]), "{begun}");
     assert_eq!(client.send(&"0".repeat(32), content.1, 0, content.1).await.0, 200);
     assert_eq!(until_state(&cluster, &client.unit, UnitState::Ready).await.epoch, 2);
     assert!(b.has(&client.unit, "app.jar") && c.has(&client.unit, "app.jar"));
 }
 
-/// The node that has the whole package finishes what its lost coordinator began.
+/// The node takes the create over only after the coordinator's lease has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
+async fn a_node_with_all_files_completes_the_create_of_a_dead_coordinator() {
     let cluster = Cluster::new().await;
     let b = cluster.node("b").await;
     let content: (&str, &[u8]) = ("app.jar", b"everything");
     assert_eq!(b.put(&unit("same"), "", &[content]).await.0, 200);
 
-    // b has the bytes already.
+    // Node `b` already has the content, so its copy becomes PRESENT without a fetch.
     let (app, lease) = (unit("app"), announce_from_unreachable_node(&cluster, content).await);
     let row = CopyKey::new(&app, &"b".to_owned());
     cluster
@@ -321,7 +340,7 @@ async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
         })
         .await;
     let unit = cluster.view(Scope::package(&app)).await.get(&UnitKey::new(&app)).unwrap().unwrap();
-    assert_eq!((unit.state, unit.epoch), (UnitState::Creating, 1), "its coordinator lives");
+    assert_eq!((unit.state, unit.epoch), (UnitState::Creating, 1), "b took over from a live coordinator");
 
     assert!(cluster.kv.revoke(lease));
     let unit = until_state(&cluster, &app, UnitState::Ready).await;
@@ -331,41 +350,43 @@ async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
     assert_eq!(view.get(&ReqKey { request: "r".into() }).unwrap().unwrap().outcome, ReqOutcome::Ok);
 }
 
-/// How often the package agent has looked.
-async fn looks(node: &TestNode) -> u64 {
-    let told: Value = serde_json::from_str(&node.get("/reconcilers").await.1).unwrap();
-    let rows = told["reconcilers"].as_array().unwrap();
+/// Returns how many rounds the node's package agent, which reconciles its copies, has run.
+async fn agent_rounds(node: &TestNode) -> u64 {
+    let response: Value = serde_json::from_str(&node.get("/reconcilers").await.1).unwrap();
+    let rows = response["reconcilers"].as_array().unwrap();
     rows.iter().find(|row| row["name"] == "package-agent").unwrap()["rounds"].as_u64().unwrap()
 }
 
-/// The agent sees the reservation before who made it has the answer: it is not taken for one that nobody carries.
+/// The package agent sees the new CREATING record (the reservation) before the request handler gets the store's
+/// response. The agent must not roll the create back as abandoned.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reservation_whose_answer_is_slow_is_not_undone() {
+async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
     let cluster = Cluster::new().await;
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
-    let a = cluster.node_over(store.clone(), cluster.options("a")).await;
+    let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let client = Client { node: &a, unit: unit("app") };
-    *store.fate.lock() = Fate::AnswerSlow;
-    let seen = async {
+    *store.package_fault.lock() = PackageFault::ResponseDelayed;
+    let release_after_agent_rounds = async {
         let key = UnitKey::new(&client.unit);
-        let there = |view: &records::View| view.get(&key).unwrap().map(|_| ());
-        cluster.until("the reservation", Scope::package(&client.unit), there).await;
-        let before = looks(&a).await;
-        eventually_async(BOUND, "the agent looks", || async {
-            if looks(&a).await >= before + 2 {
+        let exists = |view: &records::View| view.get(&key).unwrap().map(|_| ());
+        cluster.until("the reservation", Scope::package(&client.unit), exists).await;
+        let before = agent_rounds(&a).await;
+        eventually_async(TIMEOUT, "the agent runs two more rounds", || async {
+            if agent_rounds(&a).await >= before + 2 {
                 return Ok(());
             }
-            // Something of its own changes, so that it looks.
-            let lease = cluster.kv.grant(BOUND).id;
+            // Register another dispatcher, because that change wakes the agent.
+            let lease = cluster.kv.grant(TIMEOUT).id;
             let name = format!("x{lease}");
             let other = NodeRecord { roles: vec![Role::Dispatcher], ..server_record(&name, None) };
             register_record(&*cluster.kv, &name, other, lease).await.unwrap();
             Err("not yet".to_owned())
         })
         .await;
-        store.answer.notify_one();
+        store.release_response.notify_one();
     };
-    let ((status, begun), ()) = tokio::join!(client.begin("nodes=a", &[("a.jar", b"one")]), seen);
+    let ((status, begun), ()) =
+        tokio::join!(client.begin("nodes=a", &[("a.jar", b"one")]), release_after_agent_rounds);
     assert_eq!(status, 202, "{begun}");
     let op = begun["op"].as_str().unwrap();
     assert_eq!(client.send(op, b"one", 0, b"one").await.0, 200);

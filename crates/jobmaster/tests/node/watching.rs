@@ -1,4 +1,7 @@
-//! Tests what a node receives from the store, with and without a trusted index and notices.
+//! Tests that a node receives only the records of its own jobs and packages from the store.
+//!
+//! A node finds its jobs through an index, and learns of package changes through notices. Earlier releases write
+//! neither, so a node must watch all jobs while such a release is registered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,33 +10,35 @@ use meta_client::{Kv, TypedKey};
 use records::index::assigned_to;
 use records::keys::{CopyKey, JobAssignedKey, JobCancelKey, JobKey, NodeDrainKey};
 use records::record::{Capabilities, JobSpec, JobState, Placed, RestartStrategy};
-use records::{JobId, Scope, Steps, carry_out};
+use records::{JobId, Scope, TxnBuilder, commit};
 use testkit::eventually_async;
 
 use crate::common::flaky::FlakyKv;
-use crate::common::wishes::register_as;
-use crate::common::{BOUND, Cluster, TestNode, deploy, spec, unit};
+use crate::common::requests::register_as;
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec, unit};
 
 /// Starts node `a`, and records what it receives.
 async fn recorded_node(cluster: &Cluster) -> (Arc<FlakyKv>, TestNode) {
     let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
-    (kv.clone(), cluster.node_over(kv, cluster.options("a")).await)
+    (kv.clone(), cluster.node_with_store(kv, cluster.options("a")).await)
 }
 
+/// Returns the received keys that contain `part`.
 fn received(kv: &FlakyKv, part: &str) -> Vec<String> {
     kv.received.lock().iter().filter(|key| key.contains(part)).cloned().collect()
 }
 
+/// Waits until the node has opened `times` watches that start at `first_key`.
 async fn until_watched(kv: &FlakyKv, first_key: &str, times: usize) {
-    eventually_async(BOUND, first_key, || async {
+    eventually_async(TIMEOUT, first_key, || async {
         let count = kv.watched.lock().iter().filter(|key| *key == first_key).count();
         if count >= times { Ok(()) } else { Err(format!("watched {count} times")) }
     })
     .await;
 }
 
-async fn write(cluster: &Cluster, steps: Steps) {
-    cluster.kv.txn(steps.answer(()).txn().clone()).await.unwrap();
+async fn write(cluster: &Cluster, txn: TxnBuilder) {
+    cluster.kv.txn(txn.returning(()).txn().clone()).await.unwrap();
 }
 
 /// Admits a job and places it on `node` as an earlier release does, without an index entry.
@@ -43,7 +48,8 @@ async fn place_without_entry(cluster: &Cluster, node: &TestNode, spec: JobSpec) 
     let mut job = cluster.until_job(&id, "the wait reason", |job| job.waiting.is_some()).await;
     let me = node.node.session().borrow().clone().unwrap().me;
     job.placed = Some(Placed { node: me.node, incarnation: me.incarnation, at_ms: 0 });
-    write(cluster, Steps::new().put(&JobKey::new(&id), &job).delete(&NodeDrainKey::new(&node.name))).await;
+    write(cluster, TxnBuilder::new().put(&JobKey::new(&id), &job).delete(&NodeDrainKey::new(&node.name)))
+        .await;
     id
 }
 
@@ -56,13 +62,13 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
     cluster.drain("a").await;
     kv.received.lock().clear();
 
-    let stays = JobSpec { restart: RestartStrategy::None, ..spec(&program, "forever", &[]) };
-    let foreign = cluster.admit(stays).await;
+    let no_restart = JobSpec { restart: RestartStrategy::None, ..spec(&program, "forever", &[]) };
+    let foreign = cluster.admit(no_restart).await;
     assert_eq!(cluster.until_running(&foreign).await.attempts[0].owner.node, "b");
     cluster.drain("b").await;
     cluster.cancel_drain("a").await;
     let own = cluster.admit(spec(&program, "finish", &[])).await;
-    let (state, _, job) = cluster.until_over(&own).await;
+    let (state, _, job) = cluster.until_ended(&own).await;
     assert_eq!((state, job.attempts[0].owner.node.as_str()), (JobState::Finished, "a"));
     assert!(!received(&kv, own.as_str()).is_empty());
     assert_eq!(received(&kv, foreign.as_str()), [""; 0]);
@@ -76,17 +82,17 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_outlives_its_entry_and_obeys_a_cancel_request_of_an_earlier_release() {
+async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_cancel_it() {
     let cluster = Cluster::without_node_identity().await;
     let a = cluster.node("a").await;
     let program = deploy(&cluster, &a, "app", "").await;
     let id = cluster.admit(spec(&program, "forever", &[])).await;
     cluster.until_running(&id).await;
-    write(&cluster, Steps::new().delete(&JobAssignedKey::new(&a.name, &id))).await;
+    write(&cluster, TxnBuilder::new().delete(&JobAssignedKey::new(&a.name, &id))).await;
     // The node has seen the deletion once it has run a later job.
-    cluster.until_over(&cluster.admit(spec(&program, "finish", &[])).await).await;
+    cluster.until_ended(&cluster.admit(spec(&program, "finish", &[])).await).await;
     cluster.put(&JobCancelKey::new(&id).encode(), r#"{"v":1,"reason":"by metactl"}"#.into()).await;
-    let (state, exit, job) = cluster.until_over(&id).await;
+    let (state, exit, job) = cluster.until_ended(&id).await;
     assert_eq!((state, exit.text.as_str(), job.attempt), (JobState::Canceled, "by metactl", 1));
     a.stop().await;
 }
@@ -97,18 +103,20 @@ async fn a_node_watches_all_jobs_only_while_an_earlier_release_is_registered() {
     let (kv, a) = recorded_node(&cluster).await;
     let program = deploy(&cluster, &a, "app", "").await;
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
+    // A dispatcher without capabilities stands in for an earlier release.
     register_as(&*cluster.kv, "released", lease, Capabilities::default()).await.unwrap();
     until_watched(&kv, JobCancelKey::PREFIX, 1).await;
-    let stays = JobSpec { restart: RestartStrategy::None, ..spec(&program, "forever", &[]) };
-    let id = place_without_entry(&cluster, &a, stays).await;
+    let no_restart = JobSpec { restart: RestartStrategy::None, ..spec(&program, "forever", &[]) };
+    let id = place_without_entry(&cluster, &a, no_restart).await;
     cluster.until_running(&id).await;
 
+    // Once that dispatcher is gone, the node watches its index again.
     cluster.kv.revoke(lease);
     until_watched(&kv, &assigned_to("a"), 2).await;
     let later = cluster.admit(spec(&program, "finish", &[])).await;
-    assert_eq!(cluster.until_over(&later).await.0, JobState::Finished);
+    assert_eq!(cluster.until_ended(&later).await.0, JobState::Finished);
     cluster.cancel(&id).await;
-    let (state, _, job) = cluster.until_over(&id).await;
+    let (state, _, job) = cluster.until_ended(&id).await;
     assert_eq!((state, job.attempt), (JobState::Canceled, 1));
     a.stop().await;
 }
@@ -123,7 +131,7 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     kv.received.lock().clear();
 
     let foreign = deploy(&cluster, &b, "foreign", "nodes=b,c").await;
-    cluster.until_over(&cluster.admit(spec(&foreign, "finish", &[])).await).await;
+    cluster.until_ended(&cluster.admit(spec(&foreign, "finish", &[])).await).await;
     cluster.remove(&foreign.unit, false).await;
     cluster.until_absent(&foreign.unit).await;
     // A node that restarts reports each of its copies again.
@@ -136,23 +144,24 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     assert_eq!(
         received(&kv, "/node/b").iter().filter(|key| key.starts_with("/node/")).count(),
         0,
-        "a fetch reads no node"
+        "a fetch must not read the records of other nodes"
     );
     tokio::join!(a.stop(), b.stop(), c.stop());
 }
 
-/// It is no target, and its record was deleted while it was down, so only its disk tells it about the package.
+/// Node `b` fetched the package only for a job, and the record of its copy was deleted while it was down. Only its disk
+/// shows that it has the package.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_returns_with_a_fetched_copy_reports_it_and_obeys_its_removal() {
+async fn a_restarted_node_reports_a_fetched_copy_and_deletes_it_on_removal() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let (app, copy) = (unit("app"), CopyKey::new(&unit("app"), &b.name));
     let program = deploy(&cluster, &a, "app", "nodes=a").await;
     cluster.drain("a").await;
-    cluster.until_over(&cluster.admit(spec(&program, "finish", &[])).await).await;
+    cluster.until_ended(&cluster.admit(spec(&program, "finish", &[])).await).await;
     b.stop().await;
     let scope = Scope::package(&app);
-    carry_out(&*cluster.kv, &scope, |view| records::packages::dead_copy(view, &app, "b")).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| records::packages::dead_copy(view, &app, "b")).await.unwrap();
 
     let b = cluster.node("b").await;
     cluster.until("the copy's record", scope, |view| view.get(&copy).unwrap()).await;

@@ -13,17 +13,17 @@ use records::record::PackageRef;
 use records::{Failure, JobId, UnitId};
 use tokio::time::{sleep, timeout};
 
-use crate::judge::{self, BOUND, FILES};
+use crate::checks::{self, FILES, TIMEOUT};
 use crate::points::Operation::{
     self, Create, CreateListed, OnDemand, Register, RegisterUnequal, Remove, RemoveByForce, RemovePinned,
 };
 use crate::points::Outcome::{Either, Everywhere, Undone};
-use crate::points::Who::{First, Leader, Second};
+use crate::points::Process::{First, Leader, Second};
 use crate::points::{Outcome, Point, points};
 use crate::summary::PointResult;
 use crate::trap::When::After;
 use crate::world::{NODES, World};
-use crate::{client, wishes};
+use crate::{client, requests};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -80,7 +80,7 @@ impl Crash<'_> {
         let killed_replica = self.pause_and_kill().await?;
         // At `After` points, the survivors finish or roll back the operation before the victim restarts.
         if when == After && operation != OnDemand {
-            self.world.wait_until("settled", |view| judge::is_settled(view, &self.app)).await?;
+            self.world.wait_until("settled", |view| checks::is_settled(view, &self.app)).await?;
         }
         match victim {
             First => self.world.coordinator = self.world.restart_node(NODES[0]).await?,
@@ -96,7 +96,7 @@ impl Crash<'_> {
             let retried = client::create_again(&self.app, &self.world.coordinator.target()).await;
             retried.map_err(|error| anyhow!(error))?;
             let (app, disks) = (&self.app, self.world.disks());
-            let is_ready = |view: &_| judge::is_everywhere(view, app, &disks);
+            let is_ready = |view: &_| checks::is_everywhere(view, app, &disks);
             self.world.wait_until("READY after a retry", is_ready).await?;
         }
         self.world.doctor()?; // `metactl doctor` must find no problem.
@@ -110,12 +110,12 @@ impl Crash<'_> {
         let created = match operation {
             Create | CreateListed => return Ok(()),
             Register => {
-                world.disks().iter().for_each(|disk| disk.lay(app, &FILES));
+                world.disks().iter().for_each(|disk| disk.write_files(app, &FILES));
                 return Ok(());
             }
             RegisterUnequal => {
-                world.coordinator.disk().lay(app, &FILES);
-                world.target_node.disk().lay(app, &FILES[..1]);
+                world.coordinator.disk().write_files(app, &FILES);
+                world.target_node.disk().write_files(app, &FILES[..1]);
                 return Ok(());
             }
             Remove | RemovePinned | RemoveByForce => {
@@ -148,7 +148,7 @@ impl Crash<'_> {
             node.resume().await?;
         }
         if let Some(job) = pinning_job {
-            self.retry_write(async || wishes::cancel(&*self.world.kv, &job).await).await?;
+            self.retry_write(async || requests::cancel(&*self.world.kv, &job).await).await?;
         }
         Ok(killed_replica)
     }
@@ -163,16 +163,16 @@ impl Crash<'_> {
                 drop(tokio::spawn(client::post(app, node, "/register")));
             }
             OnDemand => self.start_fetch(),
-            Remove => wishes::remove(kv, &app, false).await?,
-            RemoveByForce => wishes::remove(kv, &app, true).await?,
+            Remove => requests::remove(kv, &app, false).await?,
+            RemoveByForce => requests::remove(kv, &app, true).await?,
             RemovePinned => {
                 let op = self.package_op_id().await?.context("the package does not exist")?;
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
-                let mut spec = wishes::spec(&PackageRef { unit: app.clone(), op }, "finish", &[]);
+                let mut spec = requests::spec(&PackageRef { unit: app.clone(), op }, "finish", &[]);
                 spec.parallelism = 1000;
                 let job =
-                    wishes::admit(kv, &self.world.dispatcher, self.world.dispatcher_lease, &spec).await?;
-                wishes::remove(kv, &app, false).await?;
+                    requests::admit(kv, &self.world.dispatcher, self.world.dispatcher_lease, &spec).await?;
+                requests::remove(kv, &app, false).await?;
                 return Ok(Some(job));
             }
         }
@@ -194,8 +194,8 @@ impl Crash<'_> {
     async fn check_outcome(&self) -> Result<Outcome> {
         let (operation, .., expected) = self.point;
         let (app, disks) = (&self.app, self.world.disks());
-        let is_everywhere = |view: &_| judge::is_everywhere(view, app, &disks);
-        let is_nowhere = |view: &_| judge::is_nowhere(view, operation, &disks);
+        let is_everywhere = |view: &_| checks::is_everywhere(view, app, &disks);
+        let is_nowhere = |view: &_| checks::is_nowhere(view, operation, &disks);
         self.world
             .wait_until(&format!("{expected:?}"), |view| match expected {
                 Everywhere => is_everywhere(view),
@@ -212,11 +212,11 @@ impl Crash<'_> {
     /// Removes the package, and waits until no record or file is left for the next point.
     async fn clean_up(&self) -> Result<()> {
         if self.package_op_id().await?.is_some() {
-            self.retry_write(async || wishes::remove(&*self.world.kv, &self.app, true).await).await?;
+            self.retry_write(async || requests::remove(&*self.world.kv, &self.app, true).await).await?;
         }
         let disks = self.world.disks();
         let is_clean = |view: &_| {
-            judge::records_left(view) == 0 && disks.iter().all(|disk| disk.left_over(0).is_empty())
+            checks::records_left(view) == 0 && disks.iter().all(|disk| disk.leftovers(0).is_empty())
         };
         self.world.wait_until("gone", is_clean).await?;
         for disk in disks {
@@ -239,6 +239,6 @@ impl Crash<'_> {
                 }
             }
         };
-        timeout(BOUND, retries).await.context("timed out retrying a write")?
+        timeout(TIMEOUT, retries).await.context("timed out retrying a write")?
     }
 }

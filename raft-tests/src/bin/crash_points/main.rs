@@ -10,22 +10,22 @@
 //! Run `cargo run -p raft-tests --features tools --bin crash_points`. It exits with 1 if a point fails or is not run.
 //! `CRASH_POINT=TEXT` selects the points whose description contains TEXT. Each node is this binary, run with `node`.
 
+#[path = "../../../../crates/jobmaster/tests/node/crashes/checks.rs"]
+mod checks;
 #[path = "../../../../crates/jobmaster/tests/node/crashes/client.rs"]
 mod client;
 mod crash;
-#[path = "../../../../crates/jobmaster/tests/node/crashes/judge.rs"]
-mod judge;
 mod node;
 mod node_process;
 #[path = "../../../../crates/jobmaster/tests/node/crashes/points.rs"]
 mod points;
 mod summary;
 // `trap` pauses a node at a step. Its simulated crash is unused, because nodes die by SIGKILL here.
+#[path = "../../../../crates/jobmaster/tests/node/common/requests.rs"]
+mod requests;
 #[allow(dead_code)]
 #[path = "../../../../crates/jobmaster/tests/node/crashes/trap.rs"]
 mod trap;
-#[path = "../../../../crates/jobmaster/tests/node/common/wishes.rs"]
-mod wishes;
 mod world;
 
 use std::collections::VecDeque;

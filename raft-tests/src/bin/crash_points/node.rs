@@ -20,10 +20,10 @@ use process_kit::{ByteSize, Shutdown};
 use testkit::rest::connector_of;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::points::Who::Leader;
+use crate::points::Process::Leader;
 use crate::points::{Point, points};
 use crate::trap::When::After;
-use crate::trap::{Fate, Trap, TrapKv};
+use crate::trap::{Trap, TrapAction, TrapKv};
 
 /// Short, so that a dead node is detected soon.
 pub const LEASE_TTL: Duration = Duration::from_secs(3);
@@ -70,7 +70,7 @@ pub async fn run(arguments: &[String]) -> Result<()> {
     while let Some(line) = commands.next_line().await? {
         match line.split_once(' ') {
             Some(("trap", index)) => set_trap(kv.clone(), index)?,
-            None if line == "go" => kv.go_on(),
+            None if line == "go" => kv.resume(),
             _ => bail!("unknown command {line:?}"),
         }
     }
@@ -82,7 +82,7 @@ fn set_trap(kv: Arc<TrapKv>, index: &str) -> Result<()> {
     kv.set(trap_of(point));
     println!("armed");
     tokio::spawn(async move {
-        kv.sprung().await;
+        kv.triggered().await;
         println!("sprung");
     });
     Ok(())
@@ -91,7 +91,11 @@ fn set_trap(kv: Arc<TrapKv>, index: &str) -> Result<()> {
 /// The node always pauses. If the store's leader is killed after the step's write, the node also loses the response.
 fn trap_of(point: Point) -> Trap {
     let (_operation, _paused_node, step, when, victim, _expected_outcome) = point;
-    // `away: 0`: the trap need not fail any later call to imitate an election, because the leader really dies.
-    let fate = if victim == Leader && when == After { Fate::Unanswered { away: 0 } } else { Fate::Held };
-    Trap { step, when, fate }
+    // `failed_calls: 0`: the trap need not fail any later call to imitate an election, because the leader really dies.
+    let action = if victim == Leader && when == After {
+        TrapAction::LoseResponse { failed_calls: 0 }
+    } else {
+        TrapAction::Pause
+    };
+    Trap { step, when, action }
 }

@@ -12,8 +12,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
+use crate::checks::{Disk, TIMEOUT};
 use crate::client::Target;
-use crate::judge::{BOUND as TIMEOUT, Disk};
 
 /// A running node. Dropping it kills the process.
 pub struct NodeProcess {

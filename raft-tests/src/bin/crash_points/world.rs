@@ -14,9 +14,9 @@ use rustix::process::Signal;
 use testkit::{Cluster, ClusterOptions};
 use tokio::time::{sleep, timeout};
 
-use crate::judge::{self, BOUND, Disk};
+use crate::checks::{self, Disk, TIMEOUT};
 use crate::node_process::NodeProcess;
-use crate::wishes;
+use crate::requests;
 
 /// The node that coordinates each package operation, and the *target* node, which receives a copy of the package.
 pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
@@ -54,7 +54,7 @@ impl World {
         testkit::fake_java::write(cluster.path());
         let kv = Arc::new(store_client(&cluster, &cluster.endpoints, EtcdOptions::default()));
         let dispatcher_lease = kv.lease_grant(0, DISPATCHER_TTL).await?.id;
-        let dispatcher = wishes::register_dispatcher(&*kv, dispatcher_lease).await?;
+        let dispatcher = requests::register_dispatcher(&*kv, dispatcher_lease).await?;
         let coordinator = NodeProcess::start(NODES[0], &cluster).await?;
         let target_node = NodeProcess::start(NODES[1], &cluster).await?;
         Ok(Self { kv, dispatcher, dispatcher_lease, coordinator, target_node, cluster })
@@ -92,8 +92,11 @@ impl World {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(BOUND, poll).await.is_err() {
-            bail!("not {what} within {BOUND:?}:\n{}", judge::told(&self.view().await?, &self.disks()));
+        if timeout(TIMEOUT, poll).await.is_err() {
+            bail!(
+                "not {what} within {TIMEOUT:?}:\n{}",
+                checks::describe_state(&self.view().await?, &self.disks())
+            );
         }
         Ok(())
     }
@@ -106,7 +109,7 @@ impl World {
     }
 
     pub async fn wait_for_blob_collection(&self) -> Result<()> {
-        let blobs = || self.disks().map(|disk| judge::tree(&disk.work_dir.join("icp-store/blobs"))).concat();
+        let blobs = || self.disks().map(|disk| checks::tree(&disk.work_dir.join("icp-store/blobs"))).concat();
         let poll = async {
             while !blobs().is_empty() {
                 sleep(POLL_INTERVAL).await;

@@ -1,4 +1,7 @@
-//! Tests which records a node's watch cache holds, with and without the index and the notices.
+//! Tests that a node's watch cache holds exactly that node's jobs and packages.
+//!
+//! The cache finds jobs through an index once that index is verified (*trusted*), and learns of package changes through
+//! notices. It must also be correct with earlier releases, which write neither.
 
 use std::time::Duration;
 
@@ -15,6 +18,7 @@ fn id(number: u128) -> JobId {
     JobId::from_random(number)
 }
 
+/// Returns a write of a job that is placed on `node`.
 fn job(number: u128, node: &str, state: &str) -> Op {
     let program = PackageRef { unit: UnitId::new("p", "1").unwrap(), op: "op".into() };
     let record = json!({
@@ -30,6 +34,7 @@ fn owner(number: u128, node: &str) -> Op {
     Op::put(JobOwnerKey::new(&id(number)).encode(), record.to_string())
 }
 
+/// Returns a write of the index entry that assigns a job to `node`.
 fn entry(number: u128, node: &str) -> Op {
     Op::put(JobAssignedKey::new(&node.into(), &id(number)).encode(), r#"{"v":1}"#)
 }
@@ -58,18 +63,18 @@ async fn a_view_has_exactly_the_jobs_of_this_node() {
             write(&kv, vec![Op::put(IndexStatusKey::current().encode(), r#"{"v":1,"verified":1}"#)]);
         }
         write(&kv, vec![job(1, "a", "RUNNING"), entry(1, "a"), job(2, "b", "RUNNING"), owner(2, "b")]);
-        // A stale entry, and a damaged job that is kept here and has no entry.
+        // Job 3 has a stale index entry. Job 4 has a corrupt record and no entry, but this node owns it.
         let damaged = Op::put(JobKey::new(&id(4)).encode(), "{");
         write(&kv, vec![job(3, "a", "FINISHED"), entry(3, "a"), damaged, owner(4, "a")]);
         let (mut views, _rereads) = start(Arc::new(kv.clone()), "a", Readiness::new(), &shutdown);
         let view = view_after(&kv, &mut views, Vec::new()).await;
         assert_eq!(jobs_in(&view), [id(1), id(4)]);
 
-        // No event announces a claim while the index is trusted.
+        // With a trusted index, the node does not watch owner keys. The view must still show the claim.
         let view = view_after(&kv, &mut views, vec![owner(1, "a")]).await;
         assert_eq!(view.created_at(&JobOwnerKey::new(&id(1))).unwrap(), Some(view.revision()));
 
-        // More than one transaction can read.
+        // Add more jobs than one transaction can read.
         for number in 10..60 {
             let entry = is_trusted.then(|| entry(number, "a"));
             write(&kv, [job(number, "a", "INITIALIZING")].into_iter().chain(entry).collect());
@@ -77,6 +82,7 @@ async fn a_view_has_exactly_the_jobs_of_this_node() {
         let view = view_after(&kv, &mut views, vec![job(5, "b", "RUNNING")]).await;
         assert_eq!(jobs_in(&view).len(), 52);
 
+        // Jobs leave the view when they move to another node or end.
         let mut ends: Vec<Op> = (10..60).map(|number| job(number, "b", "RUNNING")).collect();
         ends.extend([job(1, "a", "FINISHED"), Op::delete(JobOwnerKey::new(&id(1)).encode())]);
         let view = view_after(&kv, &mut views, ends).await;
@@ -90,7 +96,7 @@ fn package_key(name: &str) -> UnitKey {
     UnitKey::new(&UnitId::new(name, "1").unwrap())
 }
 
-/// Writes a package as an earlier release does, without a notice.
+/// Returns a write of a package as an earlier release does it, without a notice.
 fn package(name: &str, target: &str, state: &str) -> Op {
     let record = json!({
         "v": 1, "op": "op", "state": state, "origin": "icp", "coordinator": { "node": "c", "incarnation": 1 }, "epoch": 1,
@@ -110,19 +116,22 @@ async fn until(views: &mut watch::Receiver<View>, limit: Duration, is_expected: 
 #[tokio::test(start_paused = true)]
 async fn a_view_has_exactly_the_packages_of_this_node_and_misses_no_removal() {
     let (kv, shutdown) = (MemKv::new(), Shutdown::new());
+    // Node `a` is the target of one package, has fetched another, and runs a job that uses `p`.
     let copy = Op::put(CopyKey::new(&package_key("fetched").unit, &"a".into()).encode(), "{}");
     write(&kv, vec![package("target", "a", "READY"), package("fetched", "b", "READY"), copy]);
     write(&kv, vec![package("p", "b", "READY"), job(1, "a", "RUNNING"), entry(1, "a")]);
-    // More than one page.
+    // Add more packages of other nodes than fit in one page of a read.
     write(&kv, (0..100).map(|number| package(&format!("foreign{number}"), "b", "READY")).collect());
     let (mut views, rereads) = start(Arc::new(kv.clone()), "a", Readiness::new(), &shutdown);
     let view = view_after(&kv, &mut views, Vec::new()).await;
     assert_eq!(packages_in(&view), ["fetched", "p", "target"]);
-    assert!(view.get(&package_key("foreign0")).is_err(), "it must not look removed");
+    assert!(view.get(&package_key("foreign0")).is_err(), "an uncached package must not appear to be removed");
 
+    // An explicit read adds a package to the cache.
     rereads.read(&package_key("foreign0").unit).await;
     assert_eq!(packages_in(&views.borrow()), ["fetched", "foreign0", "p", "target"]);
 
+    // The periodic recheck finds a removal that had no notice, and drops the packages that are no longer needed.
     write(&kv, vec![package("fetched", "b", "PURGING"), job(1, "a", "FINISHED")]);
     let is_purging =
         |view: &View| view.get(&package_key("fetched")).unwrap().unwrap().state == UnitState::Purging;

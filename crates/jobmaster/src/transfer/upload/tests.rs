@@ -9,9 +9,10 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-/// Chunks of one byte that the client sends.
+/// The number of one-byte chunks that the client sends.
 const CHUNKS: u64 = 5;
 
+/// Returns an upload of one file, and the file's digest. The file is longer than what the client sends.
 fn upload(dir: &std::path::Path) -> (Arc<Upload>, Digest) {
     let digest = Digest::of(b"xxxxxxxxxx");
     let size = CHUNKS * 2;
@@ -37,18 +38,18 @@ fn upload(dir: &std::path::Path) -> (Arc<Upload>, Digest) {
 }
 
 impl Upload {
-    /// As if nothing had been heard for so long; who waits for the whole looks again.
-    fn was_silent(&self, time: Duration) {
+    /// Backdates the last activity by `time`, and wakes the task that waits for the upload to complete.
+    fn simulate_idle_for(&self, time: Duration) {
         self.state.lock().last_activity =
-            Instant::now().checked_sub(time).expect("a host that is up for a minute");
+            Instant::now().checked_sub(time).expect("the host has been up for a minute");
         self.changed.notify_one();
     }
 }
 
-/// ray#29070: each chunk counts, so an upload that takes many times the longest silence goes on.
+/// Each chunk resets the idle timer, so an upload may take much longer than the idle timeout.
 #[tokio::test]
-async fn a_slow_client_is_waited_for_as_long_as_it_sends() {
-    const BOUND: Duration = Duration::from_secs(60);
+async fn a_slow_upload_does_not_time_out_while_chunks_arrive() {
+    const TIMEOUT: Duration = Duration::from_secs(60);
     let dir = tempfile::tempdir().unwrap();
     let (upload, digest) = upload(dir.path());
     let (chunks, incoming) = mpsc::channel::<Bytes>(1);
@@ -60,21 +61,21 @@ async fn a_slow_client_is_waited_for_as_long_as_it_sends() {
     let receiving = tokio::spawn(async move { receiver.receive("n1", digest, 0, body).await });
     let waiting = tokio::spawn(async move { waiter.wait().await });
     for sent in 1..=CHUNKS {
-        upload.was_silent(UPLOAD_ABANDONED / 2);
+        upload.simulate_idle_for(UPLOAD_ABANDONED / 2);
         chunks.send(Bytes::from_static(b"x")).await.unwrap();
-        testkit::eventually_async(BOUND, "the chunk arrives", || async {
+        testkit::eventually_async(TIMEOUT, "the chunk arrives", || async {
             let received = upload.received(&digest);
             if received < sent { Err(format!("{received} of {sent}")) } else { Ok(()) }
         })
         .await;
-        let silent = upload.state.lock().last_activity.elapsed();
-        assert!(silent < UPLOAD_ABANDONED / 2, "chunk {sent} does not count: {silent:?}");
-        assert!(!waiting.is_finished(), "given up at chunk {sent}");
+        let idle = upload.state.lock().last_activity.elapsed();
+        assert!(idle < UPLOAD_ABANDONED / 2, "chunk {sent} did not reset the idle timer: {idle:?}");
+        assert!(!waiting.is_finished(), "the upload timed out at chunk {sent}");
     }
-    upload.was_silent(UPLOAD_ABANDONED);
-    let given_up = tokio::time::timeout(BOUND, waiting).await.expect("a silent one is given up").unwrap();
-    let Err(CreateError::Undone(reason)) = given_up else { panic!("{given_up:?}") };
+    upload.simulate_idle_for(UPLOAD_ABANDONED);
+    let result = tokio::time::timeout(TIMEOUT, waiting).await.expect("an idle upload times out").unwrap();
+    let Err(CreateError::Undone(reason)) = result else { panic!("{result:?}") };
     assert!(reason.contains("sent nothing for 60s"), "{reason}");
     drop(chunks);
-    assert_eq!(receiving.await.unwrap().unwrap(), CHUNKS, "what came is kept");
+    assert_eq!(receiving.await.unwrap().unwrap(), CHUNKS, "the received bytes must be kept");
 }

@@ -1,4 +1,5 @@
-//! A store that can be cut off, and that can lose what is written about packages.
+//! Wraps one node's store client to inject faults: a network partition, and lost, delayed or failed writes of package
+//! records. It also records which keys the node receives.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -17,49 +18,52 @@ use parking_lot::Mutex;
 use records::keys::UnitKey;
 use tokio::sync::Notify;
 
-/// The store as one node sees it; while `down` nothing gets through.
+/// One node's client of the in-memory store.
 pub struct FlakyKv {
     pub inner: Arc<MemKv>,
-    pub down: AtomicBool,
-    /// Calls that did not get through for that.
-    pub cut_off: AtomicUsize,
-    /// What happens is not seen either: watches end.
-    pub blind: Arc<AtomicBool>,
-    pub fate: Mutex<Fate>,
-    late: Mutex<Vec<Txn>>,
-    /// Lets the answer go that [`Fate::AnswerSlow`] holds.
-    pub answer: Notify,
+    /// While true, every call fails as if the node were partitioned from the store.
+    pub is_down: AtomicBool,
+    /// The number of calls that have failed because of `is_down`.
+    pub failed_calls: AtomicUsize,
+    /// While true, an open watch ends instead of delivering its next event.
+    pub ends_watches: Arc<AtomicBool>,
+    pub package_fault: Mutex<PackageFault>,
+    /// The transactions that [`PackageFault::RequestDelayed`] holds back.
+    delayed: Mutex<Vec<Txn>>,
+    /// Releases the response that [`PackageFault::ResponseDelayed`] holds back.
+    pub release_response: Notify,
     /// The keys that reads and watches have delivered.
     pub received: Arc<Mutex<Vec<String>>>,
     /// The first key of each watch that was opened.
     pub watched: Mutex<Vec<String>>,
 }
 
-/// What becomes of transactions that write the record of a package.
+/// The fault that is injected into transactions that write a package's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// They are answered.
-    Fine,
-    /// The next one takes place, its answer is lost, and the store stays away.
-    AnswerLost,
-    /// The next one takes place, and its answer waits for `answer`; the others are fine.
-    AnswerSlow,
-    /// The next one is on its way, nobody knows for how long, and the store stays away.
-    Late,
-    /// None gets through.
-    Refused,
-    /// Those that make a package READY do not get through.
-    NeverReady,
-    /// Those that undo its creation do not get through.
-    NeverUndone,
+pub enum PackageFault {
+    /// No fault is injected.
+    Off,
+    /// The next transaction is applied, but its response is lost. Later ones fail.
+    ResponseLost,
+    /// The next transaction is applied, but its response waits for `release_response`. Later ones succeed.
+    ResponseDelayed,
+    /// The next transaction stays in flight until [`FlakyKv::apply_delayed`], and its outcome is unknown. Later ones
+    /// fail.
+    RequestDelayed,
+    /// All transactions fail.
+    FailAll,
+    /// Transactions that make a package READY fail.
+    FailReady,
+    /// Transactions that roll back a create fail.
+    FailRollback,
 }
 
 fn text(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-fn nobody_knows() -> KvError {
-    KvError::Unknown("the answer is lost".into())
+fn outcome_unknown() -> KvError {
+    KvError::Unknown("the response was lost".into())
 }
 
 fn writes_a_package(txn: &Txn) -> bool {
@@ -67,7 +71,7 @@ fn writes_a_package(txn: &Txn) -> bool {
     txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(prefix)))
 }
 
-fn makes(state: &str, txn: &Txn) -> bool {
+fn sets_state(state: &str, txn: &Txn) -> bool {
     let field = format!("\"state\":\"{state}\"");
     txn.success.iter().any(|op| match op {
         Op::Put(put) => put.value.windows(field.len()).any(|window| window == field.as_bytes()),
@@ -79,27 +83,31 @@ impl FlakyKv {
     pub fn new(inner: Arc<MemKv>) -> Self {
         Self {
             inner,
-            down: AtomicBool::new(false),
-            cut_off: AtomicUsize::new(0),
-            blind: Arc::default(),
-            fate: Mutex::new(Fate::Fine),
-            late: Mutex::default(),
-            answer: Notify::new(),
+            is_down: AtomicBool::new(false),
+            failed_calls: AtomicUsize::new(0),
+            ends_watches: Arc::default(),
+            package_fault: Mutex::new(PackageFault::Off),
+            delayed: Mutex::default(),
+            release_response: Notify::new(),
             received: Arc::default(),
             watched: Mutex::default(),
         }
     }
 
-    /// What was on its way arrives; answers how much of it still took place.
-    pub fn arrive(&self) -> usize {
-        let late = std::mem::take(&mut *self.late.lock());
-        late.iter().filter(|txn| self.inner.apply_txn(txn).is_ok_and(|reply| reply.value.succeeded)).count()
+    /// Applies the delayed transactions. Returns how many of them succeeded.
+    pub fn apply_delayed(&self) -> usize {
+        let delayed = std::mem::take(&mut *self.delayed.lock());
+        delayed
+            .iter()
+            .filter(|txn| self.inner.apply_txn(txn).is_ok_and(|reply| reply.value.succeeded))
+            .count()
     }
 
-    fn reach(&self) -> Result<&MemKv, KvError> {
-        if self.down.load(Ordering::SeqCst) {
-            self.cut_off.fetch_add(1, Ordering::SeqCst);
-            return Err(KvError::NotSent("the store is cut off".into()));
+    /// Returns the store, or an error during a partition.
+    fn store(&self) -> Result<&MemKv, KvError> {
+        if self.is_down.load(Ordering::SeqCst) {
+            self.failed_calls.fetch_add(1, Ordering::SeqCst);
+            return Err(KvError::NotSent("the node is partitioned from the store".into()));
         }
         Ok(&self.inner)
     }
@@ -108,21 +116,21 @@ impl FlakyKv {
 #[async_trait]
 impl Kv for FlakyKv {
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
-        let reply = self.reach()?.range(request).await?;
+        let reply = self.store()?.range(request).await?;
         self.received.lock().extend(reply.value.kvs.iter().map(|kv| text(&kv.key)));
         Ok(reply)
     }
     async fn put(&self, request: PutRequest) -> Result<Revisioned<PutReply>, KvError> {
-        self.reach()?.put(request).await
+        self.store()?.put(request).await
     }
     async fn delete_range(
         &self,
         request: DeleteRangeRequest,
     ) -> Result<Revisioned<DeleteRangeReply>, KvError> {
-        self.reach()?.delete_range(request).await
+        self.store()?.delete_range(request).await
     }
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
-        let store = self.reach()?;
+        let store = self.store()?;
         if !writes_a_package(&txn) {
             let reply = store.txn(txn).await?;
             for reply in &reply.value.replies {
@@ -132,63 +140,67 @@ impl Kv for FlakyKv {
             }
             return Ok(reply);
         }
-        let fate = {
-            let mut fate = self.fate.lock();
-            let now = *fate;
-            *fate = match now {
-                Fate::Fine | Fate::AnswerSlow => Fate::Fine,
-                Fate::NeverReady | Fate::NeverUndone => now,
-                Fate::AnswerLost | Fate::Late | Fate::Refused => Fate::Refused,
+        let fault = {
+            let mut next = self.package_fault.lock();
+            let current = *next;
+            *next = match current {
+                PackageFault::Off | PackageFault::ResponseDelayed => PackageFault::Off,
+                PackageFault::FailReady | PackageFault::FailRollback => current,
+                PackageFault::ResponseLost | PackageFault::RequestDelayed | PackageFault::FailAll => {
+                    PackageFault::FailAll
+                }
             };
-            now
+            current
         };
-        match fate {
-            Fate::NeverReady if makes("READY", &txn) => Err(KvError::NotSent("no leader".into())),
-            Fate::NeverUndone if makes("PURGING", &txn) => Err(KvError::NotSent("no leader".into())),
-            Fate::Fine | Fate::NeverReady | Fate::NeverUndone => store.txn(txn).await,
-            Fate::Refused => Err(KvError::NotSent("no leader".into())),
-            Fate::AnswerSlow => {
-                let answered = store.txn(txn).await;
-                self.answer.notified().await;
-                answered
+        match fault {
+            PackageFault::FailReady if sets_state("READY", &txn) => Err(KvError::NotSent("no leader".into())),
+            PackageFault::FailRollback if sets_state("PURGING", &txn) => {
+                Err(KvError::NotSent("no leader".into()))
             }
-            Fate::AnswerLost => {
+            PackageFault::Off | PackageFault::FailReady | PackageFault::FailRollback => store.txn(txn).await,
+            PackageFault::FailAll => Err(KvError::NotSent("no leader".into())),
+            PackageFault::ResponseDelayed => {
+                let response = store.txn(txn).await;
+                self.release_response.notified().await;
+                response
+            }
+            PackageFault::ResponseLost => {
                 store.txn(txn).await?;
-                Err(nobody_knows())
+                Err(outcome_unknown())
             }
-            Fate::Late => {
-                self.late.lock().push(txn);
-                Err(nobody_knows())
+            PackageFault::RequestDelayed => {
+                self.delayed.lock().push(txn);
+                Err(outcome_unknown())
             }
         }
     }
     async fn compact(&self, revision: Revision) -> Result<(), KvError> {
-        self.reach()?.compact(revision).await
+        self.store()?.compact(revision).await
     }
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
-        self.reach()?.lease_grant(id, ttl).await
+        self.store()?.lease_grant(id, ttl).await
     }
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        self.reach()?.lease_keep_alive(id).await
+        self.store()?.lease_keep_alive(id).await
     }
     async fn lease_revoke(&self, id: LeaseId) -> Result<(), KvError> {
-        self.reach()?.lease_revoke(id).await
+        self.store()?.lease_revoke(id).await
     }
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        self.reach()?.lease_time_to_live(id).await
+        self.store()?.lease_time_to_live(id).await
     }
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
         let first_key = text(&request.range.key);
-        let mut watcher = self.reach()?.watch(request).await?;
+        let mut watcher = self.store()?.watch(request).await?;
         self.watched.lock().push(first_key);
         let received = self.received.clone();
         let record = move |batch: &Result<WatchBatch, KvError>| {
             let events = batch.iter().flat_map(|batch| &batch.events);
             received.lock().extend(events.map(|event| text(&event.kv.key)));
         };
-        let blind = self.blind.clone();
-        let sees = move |_: &_| std::future::ready(!blind.load(Ordering::SeqCst));
-        watcher.batches = watcher.batches.take_while(sees).inspect(record).boxed();
+        let ends_watches = self.ends_watches.clone();
+        let stays_open = move |_: &_| std::future::ready(!ends_watches.load(Ordering::SeqCst));
+        watcher.batches = watcher.batches.take_while(stays_open).inspect(record).boxed();
         Ok(watcher)
     }
 }

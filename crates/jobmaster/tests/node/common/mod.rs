@@ -1,7 +1,10 @@
-//! A little cluster in one process: a store in memory, nodes, and the part of a dispatcher that places jobs.
+//! Runs a small cluster in one process: an in-memory store, jobmaster nodes, and a stand-in for the dispatcher's
+//! scheduler.
+//!
+//! Jobs are real processes. `tests/fake-java.sh` stands in for `java`, and a job's entry class selects what it does.
 
 pub mod flaky;
-pub mod wishes;
+pub mod requests;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -23,19 +26,20 @@ use records::packages::finish;
 use records::record::{Exit, Job, JobSpec, JobState, NodeRef, PackageRef, UnitState};
 use records::runs::Admission;
 use records::testing::{Caller, Roles};
-use records::{JobId, Scope, UnitId, View, carry_out};
+use records::{JobId, Scope, UnitId, View, commit};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-// Not every test has jobs.
+// Not every test runs jobs.
 #[allow(unused_imports)]
-pub use wishes::spec;
+pub use requests::spec;
 
-/// Every wait ends.
-pub const BOUND: Duration = Duration::from_secs(40);
-/// Pause between two looks at a condition.
-const LOOK: Duration = Duration::from_millis(10);
+/// The time limit of every wait.
+pub const TIMEOUT: Duration = Duration::from_secs(40);
+/// The pause between two polls of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The store, and a temporary directory for the nodes. The dispatcher has a record in the store, but no process.
 pub struct Cluster {
     pub kv: Arc<MemKv>,
     pub dir: tempfile::TempDir,
@@ -46,6 +50,7 @@ pub struct Cluster {
     roles: Option<Roles>,
 }
 
+/// A running node.
 pub struct TestNode {
     pub name: String,
     pub node: Node,
@@ -53,34 +58,38 @@ pub struct TestNode {
     pub work_dir: PathBuf,
 }
 
+/// Returns the path of the script that stands in for `java`.
 pub fn fake_java() -> String {
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake-java.sh").to_owned()
 }
 
 impl Cluster {
+    /// Creates a cluster without nodes, and starts a task that places its jobs.
     pub async fn new() -> Self {
         let cluster = Self::without_placement().await;
         tokio::spawn(place_jobs(cluster.kv.clone(), cluster.end.clone()));
         cluster
     }
 
-    /// For a test that runs the scheduler itself.
+    /// Creates a cluster that places no jobs, for a test that runs the scheduler itself.
     pub async fn without_placement() -> Self {
         let kv = Arc::new(MemKv::new());
         let lease = kv.grant(Duration::from_secs(3600)).id;
-        let dispatcher = wishes::register_dispatcher(&*kv, lease).await.unwrap();
+        let dispatcher = requests::register_dispatcher(&*kv, lease).await.unwrap();
         let end = Shutdown::new();
         let roles = Some(Roles::new((*kv).clone()));
         Self { kv, dir: tempfile::tempdir().unwrap(), dispatcher, dispatcher_lease: lease, end, roles }
     }
 
-    /// For a cluster in which an earlier release writes no index entries. `security.node-identity` needs those.
+    /// Creates a cluster whose nodes may access every key. The access rules of `security.node-identity` need index
+    /// entries, which an earlier release does not write.
     pub async fn without_node_identity() -> Self {
         let mut cluster = Self::new().await;
         cluster.roles = None;
         cluster
     }
 
+    /// Returns the default options of a test node.
     pub fn options(&self, name: &str) -> NodeOptions {
         NodeOptions {
             name: name.into(),
@@ -104,21 +113,22 @@ impl Cluster {
     }
 
     pub async fn node_with(&self, options: NodeOptions) -> TestNode {
-        self.node_over(self.kv.clone(), options).await
+        self.node_with_store(self.kv.clone(), options).await
     }
 
-    pub async fn node_over(&self, kv: Arc<dyn Kv>, options: NodeOptions) -> TestNode {
+    /// Starts a node that uses `kv` as its store client, and waits until the node has registered.
+    pub async fn node_with_store(&self, kv: Arc<dyn Kv>, options: NodeOptions) -> TestNode {
         let (name, work_dir) = (options.name.clone(), options.host.work_dir.clone());
         let kv = match &self.roles {
             Some(roles) => roles.restrict(Caller::Node(name.clone()), kv),
             None => kv,
         };
         let shutdown = Shutdown::new();
-        let give_up = Instant::now() + BOUND;
+        let deadline = Instant::now() + TIMEOUT;
         let node = loop {
             match Box::pin(Node::start(kv.clone(), options.clone(), shutdown.clone())).await {
                 // A child that another test has forked shares a stopped node's lock until it calls exec.
-                Err(NodeError::InUse { .. }) if Instant::now() < give_up => {
+                Err(NodeError::InUse { .. }) if Instant::now() < deadline => {
                     sleep(Duration::from_millis(20)).await;
                 }
                 started => break started.unwrap(),
@@ -126,7 +136,7 @@ impl Cluster {
         };
         let mut session = node.session();
         let registered = session.wait_for(Option::is_some);
-        tokio::time::timeout(BOUND, registered).await.expect("registered in time").unwrap();
+        tokio::time::timeout(TIMEOUT, registered).await.expect("the node registers in time").unwrap();
         TestNode { name, node, shutdown, work_dir }
     }
 
@@ -134,24 +144,24 @@ impl Cluster {
         View::load(&*self.kv, scope).await.unwrap()
     }
 
-    /// Waits until the records say what is wanted.
-    pub async fn until<T>(&self, what: &str, scope: Scope, mut look: impl FnMut(&View) -> Option<T>) -> T {
-        let give_up = Instant::now() + BOUND;
+    /// Polls the records in `scope` until `probe` returns a value. On a timeout, the panic lists those records.
+    pub async fn until<T>(&self, what: &str, scope: Scope, mut probe: impl FnMut(&View) -> Option<T>) -> T {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let view = self.view(scope.clone()).await;
-            if let Some(found) = look(&view) {
+            if let Some(found) = probe(&view) {
                 return found;
             }
-            if Instant::now() > give_up {
+            if Instant::now() > deadline {
                 let keys: Vec<String> =
                     view.snapshot().iter().map(|kv| format!("{:?} = {:?}", kv.key, kv.value)).collect();
-                panic!("waited {BOUND:?} for {what}; the store holds\n{}", keys.join("\n"));
+                panic!("waited {TIMEOUT:?} for {what}; the store holds\n{}", keys.join("\n"));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Writes a value as somebody by hand would; answers what was there.
+    /// Overwrites a key without validation, as an operator might. Returns the previous value.
     pub async fn put(&self, key: &str, value: Bytes) -> Bytes {
         let request =
             PutRequest { key: key.to_owned().into(), value, prev_kv: true, ..PutRequest::default() };
@@ -159,26 +169,28 @@ impl Cluster {
         before.map(|before| before.value.clone()).unwrap_or_default()
     }
 
+    /// Submits a job, as a dispatcher does.
     pub async fn admit(&self, spec: JobSpec) -> JobId {
-        wishes::admit(&*self.kv, &self.dispatcher, self.dispatcher_lease, &spec).await.unwrap()
+        requests::admit(&*self.kv, &self.dispatcher, self.dispatcher_lease, &spec).await.unwrap()
     }
 
     pub async fn admit_with(&self, spec: JobSpec, change: impl FnOnce(&mut Admission)) -> JobId {
-        wishes::admit_with(&*self.kv, &self.dispatcher, self.dispatcher_lease, &spec, change).await.unwrap()
+        requests::admit_with(&*self.kv, &self.dispatcher, self.dispatcher_lease, &spec, change).await.unwrap()
     }
 
     pub async fn job(&self, id: &JobId) -> Stored<Job> {
-        self.view(Scope::default().and_job(id)).await.get(&JobKey::new(id)).unwrap().expect("a job")
+        self.view(Scope::default().and_job(id)).await.get(&JobKey::new(id)).unwrap().expect("the job exists")
     }
 
-    pub async fn until_job(&self, id: &JobId, what: &str, mut is: impl FnMut(&Job) -> bool) -> Job {
+    pub async fn until_job(&self, id: &JobId, what: &str, mut condition: impl FnMut(&Job) -> bool) -> Job {
         let key = JobKey::new(id);
         let scope = Scope::default().and_job(id);
-        let found = self.until(what, scope, |view| view.get(&key).unwrap().filter(|job| is(job)));
+        let found = self.until(what, scope, |view| view.get(&key).unwrap().filter(|job| condition(job)));
         found.await.value
     }
 
-    pub async fn until_over(&self, id: &JobId) -> (JobState, Exit, Job) {
+    /// Waits until the job is in a terminal state. Returns that state, the job's exit and its record.
+    pub async fn until_ended(&self, id: &JobId) -> (JobState, Exit, Job) {
         let job = self.until_job(id, "the job's end", |job| job.state.is_terminal()).await;
         (job.state, job.exit.clone().unwrap(), job)
     }
@@ -188,32 +200,35 @@ impl Cluster {
     }
 
     pub async fn cancel(&self, id: &JobId) {
-        wishes::cancel(&*self.kv, id).await.unwrap();
+        requests::cancel(&*self.kv, id).await.unwrap();
     }
 
     pub async fn drain(&self, node: &str) {
-        carry_out(&*self.kv, &Scope::nodes(), |view| drain(view, node, 0)).await.unwrap();
+        commit(&*self.kv, &Scope::nodes(), |view| drain(view, node, 0)).await.unwrap();
     }
 
     pub async fn cancel_drain(&self, node: &str) {
-        carry_out(&*self.kv, &Scope::nodes(), |view| cancel_drain(view, node)).await.unwrap();
+        commit(&*self.kv, &Scope::nodes(), |view| cancel_drain(view, node)).await.unwrap();
     }
 
+    /// Requests the removal of a package. Without `force`, the removal waits for the jobs that use the package.
     pub async fn remove(&self, unit: &UnitId, force: bool) {
-        wishes::remove(&*self.kv, unit, force).await.unwrap();
+        requests::remove(&*self.kv, unit, force).await.unwrap();
     }
 
     /// Makes the nodes read a package whose records were edited by hand, which saves the wait for their periodic read.
     pub async fn notify(&self, unit: &UnitId) {
         let notice = serde_json::json!({ "v": 1, "kind": "notice", "unit": unit, "op": "", "outcome": "OK" });
         let notice: records::record::Req = serde_json::from_value(notice).unwrap();
-        let put = records::Steps::new().put(&records::packages::shared_notice_key(), &notice).answer(());
+        let put =
+            records::TxnBuilder::new().put(&records::packages::shared_notice_key(), &notice).returning(());
         self.kv.txn(put.txn().clone()).await.unwrap();
     }
 
+    /// Waits until the package has no record.
     pub async fn until_absent(&self, unit: &UnitId) {
         let key = UnitKey::new(unit);
-        self.until("the package's end", Scope::package(unit), |view| {
+        self.until("the package's removal", Scope::package(unit), |view| {
             view.get(&key).unwrap().is_none().then_some(())
         })
         .await;
@@ -231,6 +246,7 @@ impl TestNode {
         format!("http://{}{path}", self.node.address())
     }
 
+    /// Creates a package by uploading `files` to this node. Returns the response's status and body.
     #[allow(deprecated, reason = "only tests upload a package as a form to a node")]
     pub async fn put(&self, unit: &UnitId, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
         let files = files.iter().map(|(path, bytes)| {
@@ -238,52 +254,59 @@ impl TestNode {
             ((*path).to_owned(), futures_util::stream::iter([chunk]))
         });
         let peer = Peer::new(peer::client(), self.node.address().to_string());
-        peer.put_package(&unit.name, &unit.version, query, files.collect(), BOUND).await.unwrap()
+        peer.put_package(&unit.name, &unit.version, query, files.collect(), TIMEOUT).await.unwrap()
     }
 
     pub async fn get(&self, path: &str) -> (u16, String) {
-        let answer = peer::client().get(self.url(path)).send().await.unwrap();
-        (answer.status().as_u16(), answer.text().await.unwrap())
+        let response = peer::client().get(self.url(path)).send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
     }
 
     pub async fn stop(&self) {
-        assert_eq!(self.shutdown.finish(BOUND).await, Vec::<&str>::new(), "late at shutdown");
+        assert_eq!(
+            self.shutdown.finish(TIMEOUT).await,
+            Vec::<&str>::new(),
+            "these tasks did not stop in time"
+        );
     }
 
+    /// Returns true if this node's copy of the package contains `file`.
     pub fn has(&self, unit: &UnitId, file: &str) -> bool {
         self.work_dir.join("icp").join(&unit.name).join(&unit.version).join(file).is_file()
     }
 }
 
-pub type Picture = BTreeMap<PathBuf, (u64, u32, (i64, i64), Vec<u8>)>;
+/// The inode, mode, modification time and content of each path.
+pub type FileSnapshot = BTreeMap<PathBuf, (u64, u32, (i64, i64), Vec<u8>)>;
 
-/// All that a user could miss: inodes, modes, times of change, bytes.
-pub fn picture(at: &Path) -> Picture {
-    let metadata = at.symlink_metadata().unwrap();
-    let mut found = Picture::new();
+/// Records the state of `root` and everything below it, so that a test can check that nothing was modified.
+pub fn snapshot_files(root: &Path) -> FileSnapshot {
+    let metadata = root.symlink_metadata().unwrap();
+    let mut found = FileSnapshot::new();
     let mut bytes = Vec::new();
     if metadata.is_dir() {
-        for entry in std::fs::read_dir(at).unwrap() {
-            found.extend(picture(&entry.unwrap().path()));
+        for entry in std::fs::read_dir(root).unwrap() {
+            found.extend(snapshot_files(&entry.unwrap().path()));
         }
     } else if metadata.is_file() {
-        bytes = std::fs::read(at).unwrap();
+        bytes = std::fs::read(root).unwrap();
     }
     let times = (metadata.mtime(), metadata.mtime_nsec());
-    found.insert(at.into(), (metadata.ino(), metadata.mode(), times, bytes));
+    found.insert(root.into(), (metadata.ino(), metadata.mode(), times, bytes));
     found
 }
 
-/// Returns when the guard of a started attempt is gone: it holds the lock as long as it lives.
+/// Waits until the job guard of a started attempt has exited. A guard holds the attempt's lock for as long as it lives.
 pub async fn until_guard_is_gone(dir: &AttemptDir) {
-    testkit::eventually_true(BOUND, "the guard exits", || dir.lock().is_ok()).await;
+    testkit::eventually_true(TIMEOUT, "the guard exits", || dir.lock().is_ok()).await;
 }
 
+/// Returns the id of version 1.0.0 of the package `name`.
 pub fn unit(name: &str) -> UnitId {
     UnitId::new(name, "1.0.0").unwrap()
 }
 
-/// Creates `app` from a node and answers its reference.
+/// Creates a package of two small files through `node`. `query` selects the nodes that get a copy, as in `nodes=all`.
 pub async fn deploy(cluster: &Cluster, node: &TestNode, name: &str, query: &str) -> PackageRef {
     let unit = unit(name);
     let (status, body) = node.put(&unit, query, &[("app.jar", b"not read"), ("lib/dep.jar", b"dep")]).await;
@@ -292,15 +315,15 @@ pub async fn deploy(cluster: &Cluster, node: &TestNode, name: &str, query: &str)
     PackageRef { unit, op }
 }
 
-/// What dispatchers do: places ownerless jobs, finishes removals.
+/// Stands in for a dispatcher: places the jobs that have no owner, and completes the removals of packages.
 async fn place_jobs(kv: Arc<MemKv>, end: Shutdown) {
     let token = end.token();
     let mut seen: BTreeMap<JobId, (i64, Instant)> = BTreeMap::new();
-    // The revision at which no job was waiting, so that only a write can give it work.
+    // The last revision at which no job was waiting. There is nothing to do until the store changes.
     let mut idle_at = None;
     while !token.is_cancelled() {
         if idle_at == Some(kv.revision()) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         }
         let view = View::load(&*kv, Scope::jobs()).await.unwrap();
@@ -312,8 +335,8 @@ async fn place_jobs(kv: Arc<MemKv>, end: Shutdown) {
                 (*revision, *since) = (found.mod_revision, Instant::now());
             }
             let waited_ms = since.elapsed().as_millis() as u64;
-            let wish = Drive { job, waited_ms, give_up_on: None, retention: 0, now_ms: 0 };
-            let _ = carry_out(&*kv, &Scope::jobs(), |view| drive(view, &wish)).await;
+            let request = Drive { job, waited_ms, give_up_on: None, retention: 0, now_ms: 0 };
+            let _ = commit(&*kv, &Scope::jobs(), |view| drive(view, &request)).await;
         }
         let view = View::load(&*kv, Scope::packages()).await.unwrap();
         for (key, found) in view.all::<UnitKey>().unwrap() {
@@ -324,8 +347,8 @@ async fn place_jobs(kv: Arc<MemKv>, end: Shutdown) {
             if let Some(digest) = &found.manifest {
                 scope = scope.and_manifest(digest);
             }
-            let _ = carry_out(&*kv, &scope, |view| finish(view, &key.unit, &found.op)).await;
+            let _ = commit(&*kv, &scope, |view| finish(view, &key.unit, &found.op)).await;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

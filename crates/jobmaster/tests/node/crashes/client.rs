@@ -1,4 +1,4 @@
-//! What clients send to the nodes.
+//! Sends a client's package requests to a node.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use records::UnitId;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::judge::{BOUND, FILES};
+use super::checks::{FILES, TIMEOUT};
 
-/// A node, and how a client reaches it.
+/// The node that receives a request.
 #[derive(Clone)]
 pub struct Target {
     pub transport: Transport,
-    /// HOST:PORT of its node API.
+    /// HOST:PORT of the node's API.
     pub address: String,
 }
 
@@ -25,60 +25,60 @@ impl Target {
         self.transport.client().build().expect("an HTTP client")
     }
 
-    /// Where the node takes requests about the package.
-    fn url(&self, unit: &UnitId, what: &str) -> String {
-        self.transport.url(&self.address, &format!("/packages/{}/{}{what}", unit.name, unit.version))
+    /// Returns the URL of one of the package's routes.
+    fn url(&self, unit: &UnitId, route: &str) -> String {
+        self.transport.url(&self.address, &format!("/packages/{}/{}{route}", unit.name, unit.version))
     }
 }
 
-/// Creates the package on `nodes`; the answer's status, if there was one.
+/// Creates the package on `nodes`. Returns the response's status, or `None` if the request failed.
 #[allow(deprecated, reason = "only tests upload a package as a form to a node")]
 pub async fn create_on(unit: UnitId, node: Target, nodes: &str) -> Option<u16> {
     let files = FILES
         .map(|(path, bytes)| (path.to_owned(), iter([Ok::<_, std::io::Error>(bytes::Bytes::from(bytes))])));
     let (peer, query) = (Peers::new(node.transport).at(node.address), format!("nodes={nodes}"));
-    let sent = peer.put_package(&unit.name, &unit.version, &query, files.into(), BOUND).await;
+    let sent = peer.put_package(&unit.name, &unit.version, &query, files.into(), TIMEOUT).await;
     sent.ok().map(|(status, _)| status)
 }
 
-/// Creates it on the live nodes.
+/// Creates the package on all live nodes.
 pub async fn create(unit: UnitId, node: Target) -> Option<u16> {
     create_on(unit, node, "all").await
 }
 
-/// A client that lists the files, sends what is missing, and does not come back.
+/// Creates the package in two phases: posts the list of files, and then uploads each file. It never retries.
 pub async fn create_listed(app: UnitId, node: Target) -> Option<()> {
     let files: Vec<_> = FILES
         .iter()
         .map(|(path, bytes)| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes.as_bytes()) }))
         .collect();
     let (client, unit) = (node.client(), node.url(&app, ""));
-    let begun = client.post(&unit).json(&json!({ "files": files })).timeout(BOUND).send().await.ok()?;
-    let begun: Value = begun.json().await.ok()?;
-    let op = begun["op"].as_str()?;
+    let response = client.post(&unit).json(&json!({ "files": files })).timeout(TIMEOUT).send().await.ok()?;
+    let response: Value = response.json().await.ok()?;
+    let op = response["op"].as_str()?;
     for (_, bytes) in FILES {
         let file = format!("{unit}/files/{}?op={op}&offset=0", Digest::of(bytes.as_bytes()));
-        client.put(file).body(bytes).timeout(BOUND).send().await.ok()?;
+        client.put(file).body(bytes).timeout(TIMEOUT).send().await.ok()?;
     }
     Some(())
 }
 
-/// Posts to a route of the package; the answer's status.
-pub async fn post(unit: UnitId, node: Target, what: &str) -> Option<u16> {
-    let sent = node.client().post(node.url(&unit, what)).timeout(BOUND).send().await;
-    sent.ok().map(|answer| answer.status().as_u16())
+/// Posts to one of the package's routes. Returns the response's status, or `None` if the request failed.
+pub async fn post(unit: UnitId, node: Target, route: &str) -> Option<u16> {
+    let sent = node.client().post(node.url(&unit, route)).timeout(TIMEOUT).send().await;
+    sent.ok().map(|response| response.status().as_u16())
 }
 
-/// The client tries again, as long as the store is away.
+/// Creates the package, and retries while the node or the store is unavailable.
 pub async fn create_again(unit: &UnitId, node: &Target) -> Result<(), String> {
-    let trying = async {
+    let retries = async {
         loop {
             match create(unit.clone(), node.clone()).await {
                 Some(200) => return Ok(()),
                 Some(503) | None => sleep(Duration::from_millis(50)).await,
-                Some(other) => return Err(format!("the next try is answered {other}")),
+                Some(other) => return Err(format!("the retry failed with status {other}")),
             }
         }
     };
-    timeout(BOUND, trying).await.map_err(|_| "the next try does not end".to_owned())?
+    timeout(TIMEOUT, retries).await.map_err(|_| "the retry timed out".to_owned())?
 }

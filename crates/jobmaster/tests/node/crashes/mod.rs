@@ -1,91 +1,103 @@
-//! A crash at every numbered step of every operation on packages, before and after the store's write, times
-//! {coordinator, target, the store's leader}: afterwards the package is READY everywhere or undone everywhere, nothing
-//! of it is left in the store or on a disk, and the client's next try goes through.
+//! Tests that every operation on a package is atomic under crashes. At each *crash point*, a node pauses just before or
+//! after one of its writes to the store. Then the coordinating node, the target node or the store's leader dies.
 //!
-//! A failing point is named; `CRASH_POINT=TEXT` runs those alone that are printed with this text.
+//! The package must end up READY on all nodes or rolled back on all nodes. A rollback must leave no record and no file,
+//! and the client's retry must succeed.
 //!
-//! What lies between two steps on one node is its disk's; `icp_store` has crash tests after each of those.
+//! A failure prints its crash point. `CRASH_POINT=TEXT` runs only the points whose description contains TEXT.
+//!
+//! Crashes between two disk operations of one node are tested in `icp_store`.
 
+mod checks;
 mod client;
-mod judge;
+mod fixture;
 mod points;
-mod scene;
 mod trap;
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 use tokio::time::timeout;
 
-use judge::BOUND;
+use checks::TIMEOUT;
+use fixture::{Fixture, KillableNode};
 use points::Operation::{OnDemand, Register, RegisterUnequal};
 use points::Outcome::{Either, Everywhere, Undone};
 use points::Point;
-use points::Who::{First, Leader, Second};
-use scene::{Party, Scene};
+use points::Process::{First, Leader, Second};
 use trap::When::After;
-use trap::{Fate, Trap};
+use trap::{Trap, TrapAction};
 
-/// Whoever comes to the step is stopped there, and dies or loses the store.
-async fn stop_at(scene: &mut Scene, point: Point) -> Result<(), String> {
-    let (operation, at, step, when, dies, _) = point;
-    let fate = if dies == Leader { Fate::Unanswered { away: AWAY } } else { Fate::Held };
-    let kv = scene.party(at).kv.clone();
-    kv.set(Trap { step, when, fate });
-    scene.ask(operation).await;
-    timeout(BOUND, kv.sprung()).await.map_err(|_| format!("{point:?} was not reached"))?;
-    match dies {
-        First => scene.first.kill(&scene.cluster),
-        Second => scene.second.kill(&scene.cluster),
+/// Starts the operation, waits until the node has paused at the point's step, and kills the victim. The leader's death
+/// is simulated: the node loses the response, and its next calls fail.
+async fn pause_and_kill(fixture: &mut Fixture, point: Point) -> Result<(), String> {
+    let (operation, paused_node, step, when, victim, _) = point;
+    let action = if victim == Leader {
+        TrapAction::LoseResponse { failed_calls: FAILED_CALLS_PER_ELECTION }
+    } else {
+        TrapAction::Pause
+    };
+    let kv = fixture.node(paused_node).kv.clone();
+    kv.set(Trap { step, when, action });
+    fixture.start_operation(operation).await;
+    timeout(TIMEOUT, kv.triggered()).await.map_err(|_| format!("{point:?} was not reached"))?;
+    match victim {
+        First => fixture.first.kill(&fixture.cluster),
+        Second => fixture.second.kill(&fixture.cluster),
         Leader => {}
     }
-    kv.go_on();
-    scene.unpin().await;
+    kv.resume();
+    fixture.unpin().await;
     Ok(())
 }
 
+/// Runs one crash point on a new cluster, and checks the outcome.
 async fn crash(point: Point) -> Result<(), String> {
-    let (operation, _, _, when, dies, outcome) = point;
-    let mut scene = Scene::new(operation).await;
-    stop_at(&mut scene, point).await?;
-    let undo = outcome != Everywhere;
-    // The survivors come to an end of it first, or the dead one comes back at once: each half of the points.
+    let (operation, _, _, when, victim, outcome) = point;
+    let mut fixture = Fixture::new(operation).await;
+    pause_and_kill(&mut fixture, point).await?;
+    let roll_back = outcome != Everywhere;
+    // At `After` points, the survivors complete or roll back the operation before the victim restarts. At `Before`
+    // points, the victim restarts immediately.
     if when == After && operation != OnDemand {
-        scene.until(&format!("over after {point:?}"), undo, || scene.is_settled()).await?;
+        fixture.until(&format!("settled after {point:?}"), roll_back, || fixture.is_settled()).await?;
     }
-    match dies {
-        First => scene.first = Party::start(&scene.cluster, "a").await,
-        Second => scene.second = Party::start(&scene.cluster, "b").await,
+    match victim {
+        First => fixture.first = KillableNode::start(&fixture.cluster, "a").await,
+        Second => fixture.second = KillableNode::start(&fixture.cluster, "b").await,
         Leader => {}
     }
-    if operation == OnDemand && dies != Leader {
-        scene.pull();
+    // The kill may have ended the first fetch.
+    if operation == OnDemand && victim != Leader {
+        fixture.pull();
     }
-    let is = || match outcome {
-        Everywhere => scene.is_everywhere(),
-        Undone => scene.is_nowhere(operation),
-        Either => scene.is_everywhere() || scene.is_nowhere(operation),
+    let has_outcome = || match outcome {
+        Everywhere => fixture.is_everywhere(),
+        Undone => fixture.is_nowhere(operation),
+        Either => fixture.is_everywhere() || fixture.is_nowhere(operation),
     };
-    scene.until(&format!("{outcome:?} after {point:?}"), undo, is).await?;
+    fixture.until(&format!("{outcome:?} after {point:?}"), roll_back, has_outcome).await?;
+    // It must be possible to create the package again. A failed register is exempt, because its files stay on disk.
     if outcome == Undone && operation != RegisterUnequal && operation != Register {
-        scene.create_again().await.map_err(|why| format!("{why} after {point:?}"))?;
-        let is = || scene.is_everywhere();
-        scene.until(&format!("READY by the next try after {point:?}"), undo, is).await?;
+        fixture.create_again().await.map_err(|why| format!("{why} after {point:?}"))?;
+        let has_outcome = || fixture.is_everywhere();
+        fixture.until(&format!("READY on a retry after {point:?}"), roll_back, has_outcome).await?;
     }
-    let wrong = records::invariants(&scene.cluster.kv.snapshot().into());
-    if wrong.is_empty() { Ok(()) } else { Err(format!("{point:?}: {wrong:#?}")) }
+    let violations = records::invariants(&fixture.cluster.kv.snapshot().into());
+    if violations.is_empty() { Ok(()) } else { Err(format!("{point:?}: {violations:#?}")) }
 }
 
-/// Calls that do not get through after the leader died.
-const AWAY: u32 = 3;
-/// Scenes at a time: they wait more than they work.
-const AT_ONCE: usize = 20;
+/// The number of store calls that fail after the leader has died.
+const FAILED_CALLS_PER_ELECTION: u32 = 3;
+/// The points mostly wait, so many of them can run concurrently.
+const CONCURRENT_POINTS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_crash_ends_ready_everywhere_or_undone_everywhere() {
+async fn after_every_crash_a_package_is_ready_everywhere_or_rolled_back_everywhere() {
     let points = points::chosen();
     assert!(!points.is_empty(), "CRASH_POINT matches no point");
     println!("{} points", points.len());
-    let ended = iter(points.clone()).map(crash).buffer_unordered(AT_ONCE).collect::<Vec<_>>().await;
-    let wrong: Vec<String> = ended.into_iter().filter_map(Result::err).collect();
-    assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), points.len(), wrong.join("\n\n"));
+    let results =
+        iter(points.clone()).map(crash).buffer_unordered(CONCURRENT_POINTS).collect::<Vec<_>>().await;
+    let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+    assert!(failures.is_empty(), "{} of {}:\n{}", failures.len(), points.len(), failures.join("\n\n"));
 }

@@ -1,11 +1,14 @@
-//! The numbered steps of every operation on packages, who dies at each, and what must become of the package: one table
-//! for crashes in process (`crates/jobmaster/tests/node/crashes`) and of real processes (`raft-tests/src/bin/crash_points`).
+//! Lists the *crash points* of all package operations: where a node pauses, which process dies, and the expected
+//! outcome.
+//!
+//! The table is shared by the in-process tests (`crates/jobmaster/tests/node/crashes`) and the tests of real processes
+//! (`raft-tests/src/bin/crash_points`).
 
 use Operation::{
     Create, CreateListed, OnDemand, Register, RegisterUnequal, Remove, RemoveByForce, RemovePinned,
 };
 use Outcome::{Either, Everywhere, Undone};
-use Who::{First, Leader, Second};
+use Process::{First, Leader, Second};
 
 use super::trap::Step::{
     self, Abort, Adopted, Announce, Draining, Dropped, Fetching, Inspected, Present, Ready, Reserve,
@@ -14,52 +17,65 @@ use super::trap::When::{self, After, Before};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
+    /// The client uploads all files in one request.
     Create,
-    /// The list of the files first, then the files that no node has.
+    /// The client posts the list of files, and then uploads the files that no node has.
     CreateListed,
+    /// Makes a package of files that are already on the nodes' disks.
     Register,
-    /// The nodes hold different files.
+    /// A register that must fail, because the nodes hold different files.
     RegisterUnequal,
     Remove,
-    /// A job pins the package for a while.
+    /// A removal that has to wait for a job that pins the package.
     RemovePinned,
     RemoveByForce,
-    /// The package is on the first node, and the second is asked to have it.
+    /// The second node fetches a package that only the first node has.
     OnDemand,
 }
 
-/// The first node coordinates; the second is a target.
+/// `First` is the node that coordinates the operation, `Second` is the target node, and `Leader` is the store's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Who {
+pub enum Process {
     First,
     Second,
     Leader,
 }
 
-/// What must become of the package.
+/// The expected state of the package after the crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
+    /// READY, with a complete copy on both nodes.
     Everywhere,
+    /// Rolled back or removed on both nodes.
     Undone,
-    /// The coordinator may have seen the step before it died.
+    /// Both outcomes are legal, because the crash races with the operation's progress.
     Either,
 }
 
-/// Operation; whose step; which; on which side of it; who dies; what must become of the package.
-pub type Point = (Operation, Who, Step, When, Who, Outcome);
+/// (operation, paused node, step, `Before` or `After` the step's write, victim, expected outcome)
+pub type Point = (Operation, Process, Step, When, Process, Outcome);
 
-/// The outcome of a step's two sides, for each who may die at it.
-const fn both(of: Operation, at: Who, step: Step, dies: Who, outcomes: [Outcome; 2]) -> [Point; 2] {
-    [(of, at, step, Before, dies, outcomes[0]), (of, at, step, After, dies, outcomes[1])]
+/// Returns the points before and after one step. `outcomes` is in the same order.
+const fn both(
+    operation: Operation,
+    paused: Process,
+    step: Step,
+    victim: Process,
+    outcomes: [Outcome; 2],
+) -> [Point; 2] {
+    [
+        (operation, paused, step, Before, victim, outcomes[0]),
+        (operation, paused, step, After, victim, outcomes[1]),
+    ]
 }
 
-/// All of them.
+/// Returns all crash points.
 pub fn points() -> Vec<Point> {
     let (ready, undone) = ([Everywhere; 2], [Undone; 2]);
     let rows = [
-        // The coordinator's steps, and it dies: until a node has the bytes there is nobody to go on.
+        // The coordinator pauses. If it dies before another node has the files, no node can complete the create.
         both(Create, First, Reserve, First, undone),
-        // The others may have fetched all of it before the coordinator dies: then they go on.
+        // The target may fetch all files before the coordinator dies, and then completes the create.
         both(Create, First, Announce, First, [Undone, Either]),
         both(Create, First, Ready, First, ready),
         both(Create, First, Reserve, Leader, ready),
@@ -68,14 +84,14 @@ pub fn points() -> Vec<Point> {
         both(Create, First, Ready, Leader, ready),
         both(Create, First, Announce, Second, ready),
         both(Create, First, Ready, Second, ready),
-        // The target's. A coordinator that returns with its copy before the rollback finishes the create.
+        // The target pauses. A coordinator that restarts with its copy before the rollback completes the create.
         both(Create, Second, Fetching, First, [Either, Undone]),
         both(Create, Second, Present, First, ready),
         both(Create, Second, Fetching, Second, ready),
         both(Create, Second, Present, Second, ready),
         both(Create, Second, Fetching, Leader, ready),
         both(Create, Second, Present, Leader, ready),
-        // The same with the list of the files first. What was sent to a coordinator is lost with it.
+        // The same for a create that lists its files first. Uploaded files are lost if the coordinator dies.
         both(CreateListed, First, Reserve, First, undone),
         both(CreateListed, First, Announce, First, [Undone, Either]),
         both(CreateListed, First, Ready, First, ready),
@@ -89,7 +105,7 @@ pub fn points() -> Vec<Point> {
         both(CreateListed, Second, Fetching, Second, ready),
         both(CreateListed, Second, Present, Second, ready),
         both(CreateListed, Second, Present, Leader, ready),
-        // Nobody goes on with a register but its coordinator; what it made READY stays.
+        // Only its coordinator can complete a register. A package that is already READY stays READY.
         both(Register, First, Reserve, First, undone),
         both(Register, First, Inspected, First, undone),
         both(Register, First, Announce, First, undone),
@@ -112,7 +128,7 @@ pub fn points() -> Vec<Point> {
         both(RegisterUnequal, First, Abort, Leader, undone),
         both(RegisterUnequal, Second, Dropped, Second, undone),
         both(RegisterUnequal, Second, Dropped, Leader, undone),
-        // A removal has no coordinator: each node does its part, whoever else is gone.
+        // A removal has no coordinator: each node deletes its own copy, even if the other node is dead.
         both(Remove, First, Dropped, First, undone),
         both(Remove, Second, Dropped, First, undone),
         both(Remove, Second, Dropped, Leader, undone),
@@ -122,7 +138,7 @@ pub fn points() -> Vec<Point> {
         both(RemoveByForce, First, Dropped, First, undone),
         both(RemoveByForce, Second, Dropped, First, undone),
         both(RemoveByForce, Second, Dropped, Leader, undone),
-        // The source dies, the target dies, the leader dies.
+        // During a fetch, the source, the target or the leader dies.
         both(OnDemand, Second, Fetching, First, ready),
         both(OnDemand, Second, Present, First, ready),
         both(OnDemand, Second, Fetching, Second, ready),
@@ -133,8 +149,8 @@ pub fn points() -> Vec<Point> {
     rows.concat()
 }
 
-/// Those that are printed with the text in `CRASH_POINT`, or all of them.
+/// Returns the points whose description contains `$CRASH_POINT`, or all points if the variable is not set.
 pub fn chosen() -> Vec<Point> {
-    let only = std::env::var("CRASH_POINT").unwrap_or_default();
-    points().into_iter().filter(|point| format!("{point:?}").contains(&only)).collect()
+    let filter = std::env::var("CRASH_POINT").unwrap_or_default();
+    points().into_iter().filter(|point| format!("{point:?}").contains(&filter)).collect()
 }

@@ -1,5 +1,6 @@
-//! The store as one node sees it, with a trap at one numbered step of a package's life: whoever comes to it is held
-//! there, to be killed or let go on, or loses its answer, as when the store's leader dies.
+//! Wraps one node's store client with a *trap*, which pauses the node just before or after one write of a package
+//! operation. The test can then kill the node, or resume it. A trap can also lose the write's response, as when the
+//! store's leader dies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,65 +23,66 @@ const NOT_FOUND: i32 = 5;
 /// The steps of a package's life (docs/design/packages.md), each identified by its transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// T1: absent -> CREATING.
+    /// The coordinator creates the package's record, in state CREATING.
     Reserve,
-    /// The content is known and here.
+    /// The coordinator has the files, and publishes their manifest.
     Announce,
-    /// T3: CREATING -> READY.
+    /// The coordinator commits the package: CREATING -> READY.
     Ready,
-    /// T4: CREATING -> PURGING.
+    /// The coordinator rolls the package back: CREATING -> PURGING.
     Abort,
-    /// N1: FETCHING.
+    /// A node marks its copy as FETCHING.
     Fetching,
-    /// N1: PRESENT.
+    /// A node marks its copy as PRESENT.
     Present,
-    /// N1 of a register: what was found.
+    /// During a register, a node reports the digest of the files on its disk.
     Inspected,
-    /// N1 of a register: what was found is the copy.
+    /// During a register, a node adopts those files as its copy.
     Adopted,
-    /// N2.
+    /// During a removal, a node marks a copy that is still needed as DRAINING.
     Draining,
-    /// N3.
+    /// A node deletes the record of its copy.
     Dropped,
 }
 
-/// On which side of the store's write.
+/// Whether the trap triggers before or after the store applies the write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
     Before,
     After,
 }
 
-/// What becomes of who comes to the step.
+/// What the trap does to the node that reaches the step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// It is held.
-    Held,
-    /// The store's leader dies meanwhile: the answer is lost, and so many of the next calls do not get through.
-    Unanswered { away: u32 },
+pub enum TrapAction {
+    /// The node pauses until it is resumed.
+    Pause,
+    /// The node pauses and then loses the response, as if the leader had died. Its next `failed_calls` calls fail.
+    LoseResponse { failed_calls: u32 },
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct Trap {
     pub step: Step,
     pub when: When,
-    pub fate: Fate,
+    pub action: TrapAction,
 }
 
 pub struct TrapKv {
     inner: Arc<dyn Kv>,
     trap: Mutex<Option<Trap>>,
-    away: Mutex<u32>,
+    /// The number of calls that will still fail.
+    failed_calls: Mutex<u32>,
     dead: AtomicBool,
-    sprung: Notify,
-    go_on: Notify,
+    triggered: Notify,
+    resume: Notify,
 }
 
 fn read<T: Record>(bytes: &[u8]) -> Option<T> {
     meta_client::record::from_bytes(bytes).ok()
 }
 
-/// Which step a transaction is.
+/// Returns the step that a transaction performs, if any.
 fn step_of(txn: &Txn) -> Option<Step> {
     txn.success.iter().find_map(|op| match op {
         Op::Put(put) if put.key.starts_with(UnitKey::PREFIX.as_bytes()) => {
@@ -116,10 +118,10 @@ impl TrapKv {
         Self {
             inner,
             trap: Mutex::default(),
-            away: Mutex::default(),
+            failed_calls: Mutex::default(),
             dead: AtomicBool::new(false),
-            sprung: Notify::new(),
-            go_on: Notify::new(),
+            triggered: Notify::new(),
+            resume: Notify::new(),
         }
     }
 
@@ -127,100 +129,102 @@ impl TrapKv {
         *self.trap.lock() = Some(trap);
     }
 
-    /// Somebody came to the step.
-    pub async fn sprung(&self) {
-        self.sprung.notified().await;
+    /// Waits until the node has reached the trap.
+    pub async fn triggered(&self) {
+        self.triggered.notified().await;
     }
 
-    /// Whoever is held goes on.
-    pub fn go_on(&self) {
-        self.go_on.notify_one();
+    /// Resumes the paused node.
+    pub fn resume(&self) {
+        self.resume.notify_one();
     }
 
-    /// The node is dead: nothing of it reaches the store any more.
+    /// Makes all later calls fail, so that a killed node's remaining tasks cannot write to the store.
     pub fn die(&self) {
         self.dead.store(true, Ordering::SeqCst);
     }
 
-    fn reach(&self) -> Result<&dyn Kv, KvError> {
+    /// Returns the store, or the error that the next call must get.
+    fn store(&self) -> Result<&dyn Kv, KvError> {
         if self.dead.load(Ordering::SeqCst) {
             return Err(KvError::Rejected { code: NOT_FOUND, message: "this node is dead".into() });
         }
-        let mut away = self.away.lock();
-        if *away > 0 {
-            *away -= 1;
+        let mut failed_calls = self.failed_calls.lock();
+        if *failed_calls > 0 {
+            *failed_calls -= 1;
             return Err(KvError::NotSent("no leader".into()));
         }
         Ok(&*self.inner)
     }
 
-    fn spring(&self, txn: &Txn) -> Option<Trap> {
+    /// Removes and returns the trap if `txn` performs its step. A trap triggers only once.
+    fn take_trap(&self, txn: &Txn) -> Option<Trap> {
         let step = step_of(txn)?;
         self.trap.lock().take_if(|trap| trap.step == step)
     }
 
-    async fn held(&self) {
-        self.sprung.notify_one();
-        self.go_on.notified().await;
+    async fn pause(&self) {
+        self.triggered.notify_one();
+        self.resume.notified().await;
     }
 }
 
 #[async_trait]
 impl Kv for TrapKv {
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
-        self.reach()?.range(request).await
+        self.store()?.range(request).await
     }
     async fn put(&self, request: PutRequest) -> Result<Revisioned<PutReply>, KvError> {
-        self.reach()?.put(request).await
+        self.store()?.put(request).await
     }
     async fn delete_range(
         &self,
         request: DeleteRangeRequest,
     ) -> Result<Revisioned<DeleteRangeReply>, KvError> {
-        self.reach()?.delete_range(request).await
+        self.store()?.delete_range(request).await
     }
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
-        self.reach()?;
-        let Some(trap) = self.spring(&txn) else { return self.inner.txn(txn).await };
-        match (trap.fate, trap.when) {
-            (Fate::Held, When::Before) => {
-                self.held().await;
-                self.reach()?.txn(txn).await
+        self.store()?;
+        let Some(trap) = self.take_trap(&txn) else { return self.inner.txn(txn).await };
+        match (trap.action, trap.when) {
+            (TrapAction::Pause, When::Before) => {
+                self.pause().await;
+                self.store()?.txn(txn).await
             }
-            (Fate::Held, When::After) => {
+            (TrapAction::Pause, When::After) => {
                 let reply = self.inner.txn(txn).await;
-                self.held().await;
+                self.pause().await;
                 reply
             }
-            (Fate::Unanswered { away }, when) => {
+            (TrapAction::LoseResponse { failed_calls }, when) => {
                 if when == When::After {
                     self.inner.txn(txn).await?;
                 }
-                *self.away.lock() = away;
-                self.held().await;
+                *self.failed_calls.lock() = failed_calls;
+                self.pause().await;
                 Err(KvError::Unknown("the leader died".into()))
             }
         }
     }
     async fn compact(&self, revision: Revision) -> Result<(), KvError> {
-        self.reach()?.compact(revision).await
+        self.store()?.compact(revision).await
     }
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
-        self.reach()?.lease_grant(id, ttl).await
+        self.store()?.lease_grant(id, ttl).await
     }
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        self.reach()?.lease_keep_alive(id).await
+        self.store()?.lease_keep_alive(id).await
     }
     async fn lease_revoke(&self, id: LeaseId) -> Result<(), KvError> {
-        self.reach()?.lease_revoke(id).await
+        self.store()?.lease_revoke(id).await
     }
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        self.reach()?.lease_time_to_live(id).await
+        self.store()?.lease_time_to_live(id).await
     }
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
-        self.reach()?.watch(request).await
+        self.store()?.watch(request).await
     }
-    /// Leases pass no trap.
+    /// Returns the separate client for leases, which bypasses the trap.
     fn apart(&self) -> Option<Arc<dyn Kv>> {
         self.inner.apart()
     }

@@ -1,4 +1,7 @@
-//! Tests a main() that continues after Flink has its job, and the status of a job on the cluster.
+//! Tests what happens after Flink has accepted a job: a main() that keeps running or fails, and the job's status in
+//! Flink.
+//!
+//! A node runs main() with one of two *drivers*: Flink's CLI, or an upload of the JAR to the JobManager.
 
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -7,29 +10,31 @@ use std::time::Duration;
 use records::JobId;
 use records::record::{Job, JobState, PackageRef};
 
-use super::Scene;
+use super::Fixture;
 use crate::common::{TestNode, deploy};
 
-impl Scene {
-    /// A node with one submission permit that completes a run as soon as Flink lists its job.
+impl Fixture {
+    /// Starts a node with one submission permit, which completes a run as soon as Flink lists its job.
+    /// `has_installation` selects the CLI driver.
     async fn without_grace(has_installation: bool) -> (Self, TestNode, PackageRef) {
-        let scene = Self::new().await;
-        let mut options = scene.options("a");
+        let fixture = Self::new().await;
+        let mut options = fixture.options("a");
         options.host.flink_submissions = 1;
         options.host.flink_main_grace = Duration::ZERO;
         options.host.flink_forgotten_after = Duration::from_millis(1);
         if !has_installation {
             options.host.flink_home.clear();
         }
-        let node = scene.cluster.node_with(options).await;
-        let program = deploy(&scene.cluster, &node, "app", "").await;
-        (scene, node, program)
+        let node = fixture.cluster.node_with(options).await;
+        let program = deploy(&fixture.cluster, &node, "app", "").await;
+        (fixture, node, program)
     }
 
     fn file(&self, name: &str) -> String {
         self.flink.path().join(name).display().to_string()
     }
 
+    /// Waits until the job's wait reason contains `text`.
     async fn until_waiting(&self, job: &JobId, text: &str) -> Job {
         let has_reason = |job: &Job| job.waiting.as_ref().is_some_and(|why| why.contains(text));
         self.cluster.until_job(job, text, has_reason).await
@@ -43,17 +48,18 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_main_that_fails_after_its_job_is_reported_by_both_drivers() {
-    for (scene, node, program) in [Scene::with_a_node().await, Scene::with_a_bare_node().await] {
-        let two = scene.admit(&program, "two", &[]).await;
-        let throws = scene.admit(&program, "run-then-throw", &[]).await;
-        let cause = scene.until_main_failure(&two).await;
+async fn a_main_that_fails_after_submitting_its_job_is_reported_by_both_drivers() {
+    for (fixture, node, program) in [Fixture::with_a_node().await, Fixture::with_a_node_without_cli().await] {
+        // The class `two` submits a second job, which Flink rejects.
+        let two = fixture.admit(&program, "two", &[]).await;
+        let throws = fixture.admit(&program, "run-then-throw", &[]).await;
+        let cause = fixture.until_main_failure(&two).await;
         assert!(cause.contains("a run submits one job") && cause.contains("StatementSet"), "{cause}");
-        let cause = scene.until_main_failure(&throws).await;
+        let cause = fixture.until_main_failure(&throws).await;
         assert!(cause.contains("boom") && !cause.contains("StatementSet"), "{cause}");
-        assert_eq!(scene.flink.state(&two).as_deref(), Some("RUNNING"), "the first job is not cancelled");
-        scene.flink.set(&two, "FINISHED");
-        let (state, exit, _) = scene.cluster.until_over(&two).await;
+        assert_eq!(fixture.flink.state(&two).as_deref(), Some("RUNNING"), "the first job must keep running");
+        fixture.flink.set(&two, "FINISHED");
+        let (state, exit, _) = fixture.cluster.until_ended(&two).await;
         assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("MAIN_FAILED")));
         node.stop().await;
     }
@@ -61,11 +67,12 @@ async fn a_main_that_fails_after_its_job_is_reported_by_both_drivers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_response_or_connection_is_not_a_failure_of_main() {
-    let (scene, node, program) = Scene::with_a_node().await;
-    let jobs = [scene.admit(&program, "resent", &[]).await, scene.admit(&program, "disconnected", &[]).await];
+    let (fixture, node, program) = Fixture::with_a_node().await;
+    let jobs =
+        [fixture.admit(&program, "resent", &[]).await, fixture.admit(&program, "disconnected", &[]).await];
     for job in &jobs {
-        scene.until_state(job, "FINISHED").await;
-        let (state, exit, _) = scene.cluster.until_over(job).await;
+        fixture.until_state(job, "FINISHED").await;
+        let (state, exit, _) = fixture.cluster.until_ended(job).await;
         assert_eq!(
             (state, exit.class.as_deref()),
             (JobState::Finished, Some("MAIN_INTERRUPTED")),
@@ -78,15 +85,15 @@ async fn a_lost_response_or_connection_is_not_a_failure_of_main() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_main_that_awaits_its_job_releases_its_permit_and_can_still_fail() {
     let awaits = async |has_installation| {
-        let (scene, node, program) = Scene::without_grace(has_installation).await;
-        let resume = scene.file("resume");
-        let job = scene.admit(&program, "await-then-throw", &[&resume]).await;
-        scene.cluster.until_running(&job).await;
-        scene.flink.set(&job, "FINISHED");
-        scene.cluster.until_running(&scene.admit(&program, "run", &[]).await).await;
-        scene.until_waiting(&job, "waiting for main() to return").await;
+        let (fixture, node, program) = Fixture::without_grace(has_installation).await;
+        let resume = fixture.file("resume");
+        let job = fixture.admit(&program, "await-then-throw", &[&resume]).await;
+        fixture.cluster.until_running(&job).await;
+        fixture.flink.set(&job, "FINISHED");
+        fixture.cluster.until_running(&fixture.admit(&program, "run", &[]).await).await;
+        fixture.until_waiting(&job, "waiting for main() to return").await;
         fs::write(resume, "").unwrap();
-        let (state, exit, _) = scene.cluster.until_over(&job).await;
+        let (state, exit, _) = fixture.cluster.until_ended(&job).await;
         assert!(state == JobState::Failed && exit.text.contains("boom"), "{exit:?}");
         node.stop().await;
     };
@@ -94,81 +101,84 @@ async fn a_main_that_awaits_its_job_releases_its_permit_and_can_still_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_without_a_submission_permit_reports_that() {
-    let (scene, node, program) = Scene::without_grace(true).await;
-    let resume = scene.file("resume");
-    scene.admit(&program, "slow", &[&resume]).await;
-    scene.until_mains(1).await;
-    let job = scene.admit(&program, "run", &[]).await;
-    scene.until_waiting(&job, "engine.flink.submissions = 1").await;
+async fn a_run_that_waits_for_a_submission_permit_reports_the_limit() {
+    let (fixture, node, program) = Fixture::without_grace(true).await;
+    let resume = fixture.file("resume");
+    fixture.admit(&program, "slow", &[&resume]).await;
+    fixture.until_main_starts(1).await;
+    let job = fixture.admit(&program, "run", &[]).await;
+    fixture.until_waiting(&job, "engine.flink.submissions = 1").await;
     fs::write(resume, "").unwrap();
-    assert_eq!(scene.cluster.until_running(&job).await.waiting, None);
+    assert_eq!(fixture.cluster.until_running(&job).await.waiting, None);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarting_job_shows_its_last_failure() {
-    let (scene, node, program) = Scene::with_a_node().await;
-    let job = scene.admit(&program, "run", &[]).await;
-    scene.cluster.until_running(&job).await;
-    scene.flink.set(&job, "RESTARTING");
-    assert_eq!(scene.until_waiting(&job, "last failure: c.D: boom").await.state, JobState::Restarting);
-    scene.flink.set(&job, "RUNNING");
-    assert_eq!(scene.cluster.until_running(&job).await.waiting, None);
+    let (fixture, node, program) = Fixture::with_a_node().await;
+    let job = fixture.admit(&program, "run", &[]).await;
+    fixture.cluster.until_running(&job).await;
+    fixture.flink.set(&job, "RESTARTING");
+    assert_eq!(fixture.until_waiting(&job, "last failure: c.D: boom").await.state, JobState::Restarting);
+    fixture.flink.set(&job, "RUNNING");
+    assert_eq!(fixture.cluster.until_running(&job).await.waiting, None);
     // From now on every restart falls between two polls.
-    scene.flink.is_looping.store(true, Ordering::SeqCst);
-    assert_eq!(scene.until_waiting(&job, "restarting").await.state, JobState::Restarting);
+    fixture.flink.is_looping.store(true, Ordering::SeqCst);
+    assert_eq!(fixture.until_waiting(&job, "restarting").await.state, JobState::Restarting);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_the_list_omits_is_monitored_and_cancelled_by_its_status() {
-    let (scene, node, program) = Scene::without_grace(true).await;
-    let (live, lost) = (scene.admit(&program, "run", &[]).await, scene.admit(&program, "run", &[]).await);
-    scene.cluster.until_running(&live).await;
-    scene.cluster.until_running(&lost).await;
-    scene.flink.omits_jobs.store(true, Ordering::SeqCst);
-    fs::remove_file(scene.file(&format!("job.{lost}"))).unwrap();
-    assert_eq!(scene.cluster.until_over(&lost).await.1.class.as_deref(), Some("ENGINE_FORGOT"));
-    scene.cluster.cancel(&live).await;
-    assert_eq!(scene.cluster.until_over(&live).await.0, JobState::Canceled);
-    assert_eq!(scene.flink.state(&live).as_deref(), Some("CANCELED"));
+async fn a_job_missing_from_flinks_job_list_is_still_monitored_and_cancelled() {
+    let (fixture, node, program) = Fixture::without_grace(true).await;
+    let (live, lost) = (fixture.admit(&program, "run", &[]).await, fixture.admit(&program, "run", &[]).await);
+    fixture.cluster.until_running(&live).await;
+    fixture.cluster.until_running(&lost).await;
+    fixture.flink.omits_jobs.store(true, Ordering::SeqCst);
+    fs::remove_file(fixture.file(&format!("job.{lost}"))).unwrap();
+    assert_eq!(fixture.cluster.until_ended(&lost).await.1.class.as_deref(), Some("ENGINE_FORGOT"));
+    fixture.cluster.cancel(&live).await;
+    assert_eq!(fixture.cluster.until_ended(&live).await.0, JobState::Canceled);
+    assert_eq!(fixture.flink.state(&live).as_deref(), Some("CANCELED"));
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_has_time_to_recover_a_job_after_an_outage() {
-    let (scene, node, program) = Scene::without_grace(true).await;
-    let job = scene.admit(&program, "run", &[]).await;
-    scene.cluster.until_running(&job).await;
-    scene.flink.is_away.store(true, Ordering::SeqCst);
-    scene.until_waiting(&job, "state there is unknown").await;
-    fs::remove_file(scene.file(&format!("job.{job}"))).unwrap();
-    scene.flink.is_away.store(false, Ordering::SeqCst);
+    let (fixture, node, program) = Fixture::without_grace(true).await;
+    let job = fixture.admit(&program, "run", &[]).await;
+    fixture.cluster.until_running(&job).await;
+    fixture.flink.has_no_leader.store(true, Ordering::SeqCst);
+    fixture.until_waiting(&job, "state there is unknown").await;
+    fs::remove_file(fixture.file(&format!("job.{job}"))).unwrap();
+    fixture.flink.has_no_leader.store(false, Ordering::SeqCst);
     // The outage was longer than `forgotten-after`, but does not count.
-    scene.until_waiting(&job, "recover the job").await;
+    fixture.until_waiting(&job, "recover the job").await;
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn further_jobs_under_derived_ids_belong_to_the_run() {
-    let (scene, node, program) = Scene::with_a_node().await;
-    let with_further_job = async || {
-        let job = scene.admit(&program, "run", &[]).await;
+async fn additional_jobs_with_derived_ids_belong_to_the_same_run() {
+    let (fixture, node, program) = Fixture::with_a_node().await;
+    let with_additional_job = async || {
+        let job = fixture.admit(&program, "run", &[]).await;
+        // The id of an additional job of the same main() is the first job's id, with the same offset added to both
+        // halves.
         let id = u128::from_str_radix(job.as_str(), 16).unwrap() + (7 << 64) + 7;
-        let further: JobId = format!("{id:032x}").parse().unwrap();
-        scene.cluster.until_running(&job).await;
-        scene.flink.set(&further, "RUNNING");
-        scene.flink.set(&job, "FINISHED");
-        scene.until_waiting(&job, further.as_str()).await;
-        (job, further)
+        let additional: JobId = format!("{id:032x}").parse().unwrap();
+        fixture.cluster.until_running(&job).await;
+        fixture.flink.set(&additional, "RUNNING");
+        fixture.flink.set(&job, "FINISHED");
+        fixture.until_waiting(&job, additional.as_str()).await;
+        (job, additional)
     };
-    let ((failing, further), (cancelled, its_further)) = tokio::join!(with_further_job(), with_further_job());
-    scene.flink.set(&further, "FAILED");
-    scene.cluster.cancel(&cancelled).await;
-    let (state, exit, _) = scene.cluster.until_over(&failing).await;
+    let ((failing, additional), (cancelled, additional_of_cancelled)) =
+        tokio::join!(with_additional_job(), with_additional_job());
+    fixture.flink.set(&additional, "FAILED");
+    fixture.cluster.cancel(&cancelled).await;
+    let (state, exit, _) = fixture.cluster.until_ended(&failing).await;
     assert!(state == JobState::Failed && exit.text.contains("boom"), "{exit:?}");
-    assert_eq!(scene.cluster.until_over(&cancelled).await.0, JobState::Canceled);
-    assert_eq!(scene.flink.state(&its_further).as_deref(), Some("CANCELED"));
+    assert_eq!(fixture.cluster.until_ended(&cancelled).await.0, JobState::Canceled);
+    assert_eq!(fixture.flink.state(&additional_of_cancelled).as_deref(), Some("CANCELED"));
     node.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Tests a deployment whose job has Flink processes of its own.
+//! Tests deployments in application mode, where nodes start a dedicated JobManager and TaskManagers for each job. The
+//! Flink processes are fakes.
 
 use std::fs;
 use std::sync::Arc;
@@ -14,11 +15,12 @@ use super::deployment::{Orders, until_is};
 use super::fake::processes::Processes;
 use crate::common::{Cluster, unit};
 
+/// Starts a node with 8 slots and a fake Flink installation. The deployment is not applied yet.
 pub async fn start() -> (Orders, Arc<Processes>) {
     start_with_watchdog(Duration::from_secs(180)).await
 }
 
-/// A process that does not start or respond for `limit` is killed.
+/// Like [`start`], but the node kills a process that does not start or respond within `limit`.
 async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
     let cluster = Cluster::without_placement().await;
     let (home, state) = (cluster.dir.path().join("flink"), cluster.dir.path().join("state"));
@@ -45,6 +47,7 @@ async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
     (orders, processes)
 }
 
+/// Waits until the application's live processes are exactly `names`.
 pub async fn until_processes(processes: &Processes, job: &JobId, names: &[&str]) {
     until_is("the processes", async || processes.of(job), |live| live == names).await;
 }
@@ -54,6 +57,7 @@ async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers()
     let (orders, processes) = start().await;
     let first = orders.apply("v1").await;
     let (flink, _) = processes.cluster(&first).await;
+    // While this lock is held, the next job's second TaskManager cannot register.
     let slow_start = processes.later_task_managers.lock().await;
     orders.request(orders.change_to("v2"), None).await;
     let next =
@@ -89,7 +93,7 @@ async fn a_failed_job_stops_counting_as_running_before_its_end_is_recorded() {
     let (orders, processes) = start().await;
     let job = orders.apply("v1").await;
     processes.cluster(&job).await.0.set(&job, "FAILED");
-    let history = json!(orders.cluster.until_over(&job).await.2).to_string();
+    let history = json!(orders.cluster.until_ended(&job).await.2).to_string();
     assert!(history.contains("the job is FAILED on the Flink cluster"), "{history}");
     orders.end().await;
 }
@@ -128,7 +132,7 @@ async fn a_task_manager_that_is_not_registered_is_replaced() {
     let job = orders.apply("v1").await;
     let (flink, _) = processes.cluster(&job).await;
     until_is(
-        "its registration",
+        "the TaskManager's registration",
         async || flink.memory().task_managers.remove("taskmanager-2"),
         Option::is_some,
     )
@@ -146,7 +150,7 @@ async fn a_rescale_adds_task_managers_and_releases_only_the_empty_ones() {
     let job = orders.apply("v1").await;
     let (flink, _) = processes.cluster(&job).await;
     orders.run.spec.parallelism = 3;
-    assert_eq!(orders.apply("v1").await, job, "it is rescaled in place");
+    assert_eq!(orders.apply("v1").await, job, "the job must be rescaled in place");
     assert_eq!(flink.memory().executions[&job].placement.len(), 3);
     orders.request_rescale(&job, 4).await;
     orders.until_rescaled(&job).await;
@@ -157,27 +161,29 @@ async fn a_rescale_adds_task_managers_and_releases_only_the_empty_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shrink_stops_task_managers_with_tasks_if_the_job_restarts_and_that_is_no_restart_loop() {
+async fn a_scale_down_stops_busy_task_managers_only_if_restarts_are_unlimited_and_reports_no_loop() {
     let (mut orders, processes) = start().await;
     orders.run.spec.parallelism = 8;
     orders.run.spec.configuration.insert("taskmanager.numberOfTaskSlots".into(), "2".into());
     let job = orders.apply("v1").await;
     let (flink, _) = processes.cluster(&job).await;
+    // Stopping a TaskManager that has tasks would use up one of the job's three restarts, so all four must stay.
     flink.memory().restart_strategy = Some("Restart with fixed delay (PT1S). #3 restart attempts.");
     orders.request_rescale(&job, 6).await;
     orders.until_job(&job, "fewer slots", |job| job.application().unwrap().slots == 6).await;
-    // The owner looks for surplus TaskManagers after each sample.
-    let samples = || tokio::time::sleep(Duration::from_secs(5));
-    samples().await;
+    // The node checks for surplus TaskManagers after each metrics sample, which it takes every 2 s.
+    let wait_for_samples = || tokio::time::sleep(Duration::from_secs(5));
+    wait_for_samples().await;
     assert_eq!(flink.memory().task_managers.len(), 4);
 
+    // With the default strategy, each scale-down stops one TaskManager. The resulting failures are not a restart loop.
     flink.memory().restart_strategy = None;
     for (parallelism, failures) in [(6, 1), (4, 2), (2, 3)] {
         orders.request_rescale(&job, parallelism).await;
         let count = async || flink.memory().executions[&job].failures.len();
         until_is("the stop of a TaskManager", count, |count| *count == failures).await;
     }
-    samples().await;
+    wait_for_samples().await;
     assert_eq!(orders.cluster.job(&job).await.problems(), []);
     orders.end().await;
 }
@@ -199,8 +205,8 @@ async fn a_drain_moves_an_application_after_a_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_that_does_not_fit_fails_the_upgrade_while_the_job_runs() {
-    // With five of the node's eight slots, only a check fits beside the job.
+async fn incompatible_state_fails_the_upgrade_and_the_old_job_keeps_running() {
+    // At parallelism 5 of 8 slots, the next job does not fit beside the old one, so only a state check runs.
     for parallelism in [1, 5] {
         let (mut orders, processes) = start().await;
         orders.run.spec.parallelism = parallelism;
@@ -212,6 +218,7 @@ async fn state_that_does_not_fit_fails_the_upgrade_while_the_job_runs() {
         assert!(failure.contains("No operator takes the state of \"sum\" (7 B, id ab)"), "{failure}");
         assert!(orders.cluster.job(&first).await.snapshots().requests.is_empty());
 
+        // State that the new version is allowed to drop only causes an event.
         *processes.graph.lock() = graph("dropped");
         assert_ne!(orders.apply("v3").await, first);
         let events = orders.record().await.events;
@@ -238,11 +245,11 @@ async fn a_job_gets_the_slots_of_its_graph_or_leaves_its_predecessor_running() {
     orders.request(orders.change_to("v2"), None).await;
     let numbers = "needs 9 slots, and its run has a parallelism of 2";
     orders
-        .until("the obstacle", |record| record.waits_for("").is_some_and(|text| text.contains(numbers)))
+        .until("the wait reason", |record| record.waits_for("").is_some_and(|text| text.contains(numbers)))
         .await;
     assert!(processes.cluster(&first).await.0.is_running(&first));
 
-    // These fit only in place of the first job's.
+    // Six slots are available only once the first job has released its three.
     *processes.graph.lock() = json!({"slots": 6});
     let third = orders.apply("v3").await;
     assert_eq!(orders.cluster.job(&third).await.application().unwrap().task_managers.len(), 6);
@@ -270,7 +277,7 @@ async fn every_process_has_the_files_of_the_run_and_pins_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_never_ran_blocks_nothing() {
+async fn a_job_that_never_started_does_not_block_the_next_upgrade() {
     let (mut orders, _processes) = start().await;
     let class = orders.run.spec.entry_class.replace("-not a class".into());
     orders.request(orders.change_to("v1"), None).await;

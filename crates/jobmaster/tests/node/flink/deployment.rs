@@ -1,4 +1,7 @@
-//! Runs one deployment of `Contract.java` with a real node and the real planners.
+//! Provides the fixture for tests of *deployments*, the long-lived Flink jobs that are upgraded through savepoints.
+//!
+//! It runs one deployment of `Contract.java`, named `orders`, on a real node. A background task stands in for the
+//! dispatcher, and uses the dispatcher's real decision logic.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,30 +25,30 @@ use records::record::{
 };
 use records::scaling::request_rescale;
 use records::secrets::Cipher;
-use records::{JobId, Scope, View, carry_out, nodes};
+use records::{JobId, Scope, View, commit, nodes};
 use tokio::time::{Instant, sleep};
 
 use super::fake::local;
-use crate::common::{Cluster, TestNode, spec, unit, wishes};
+use crate::common::{Cluster, TestNode, requests, spec, unit};
 
 /// Covers three timeouts of a request to a JobManager that hangs, and a real Flink on a busy machine.
-const BOUND: Duration = Duration::from_secs(100);
+const TIMEOUT: Duration = Duration::from_secs(100);
 const POLL: Duration = Duration::from_millis(100);
 const NAME: &str = "orders";
 
 /// Polls until `probe` returns a value.
 pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + BOUND;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match probe().await {
             Ok(found) => return found,
-            Err(last) => assert!(Instant::now() < deadline, "waited {BOUND:?} for {what}: {last}"),
+            Err(last) => assert!(Instant::now() < deadline, "waited {TIMEOUT:?} for {what}: {last}"),
         }
         sleep(POLL).await;
     }
 }
 
-/// Polls until what `read` returns is as wanted.
+/// Polls `read` until its result satisfies `is_wanted`, and returns that result.
 pub async fn until_is<T: std::fmt::Debug>(
     what: &str,
     read: impl AsyncFn() -> T,
@@ -71,6 +74,7 @@ pub fn settings(dir: &Path) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
+/// The deployment `orders`, with its store and its node. Changes to `policy` and `run` take effect at the next `apply`.
 pub struct Orders {
     pub cluster: Cluster,
     pub node: TestNode,
@@ -117,7 +121,7 @@ impl Orders {
         self.cluster.dir.path().join(name)
     }
 
-    /// Makes the job `fail` or `hang`, or work again.
+    /// Writes the job's control file: `fail` or `hang` injects that fault, and an empty command clears it.
     pub fn control(&self, command: &str) {
         fs::write(self.path("control"), command).unwrap();
     }
@@ -129,16 +133,17 @@ impl Orders {
         self.cluster.node_with(options).await
     }
 
+    /// Requests a change of the deployment, without waiting for its effect.
     pub async fn request(&self, change: Change, start: Option<StartFrom>) {
         let mut request = ChangeRequest::new(NAME.into(), change, Actor::ANONYMOUS, rand::random(), now_ms());
         request.start = start;
-        carry_out(&*self.cluster.kv, &Scope::namespaces(|_| true), |view| {
-            deployments::change(view, &request)
-        })
-        .await
-        .unwrap();
+        commit(&*self.cluster.kv, &Scope::namespaces(|_| true), |view| deployments::change(view, &request))
+            .await
+            .unwrap();
     }
 
+    /// Returns a change that applies `policy` and `run`. `version` is a program argument, so a new version causes an
+    /// upgrade.
     pub fn change_to(&self, version: &str) -> Change {
         let mut run = self.run.clone();
         run.spec.args[1] = version.into();
@@ -147,7 +152,7 @@ impl Orders {
         Change::Apply(self.policy.clone(), Box::new(run))
     }
 
-    /// Returns the job once the deployment runs again.
+    /// Applies `version`, waits until the deployment is running, and returns its job.
     pub async fn apply(&self, version: &str) -> JobId {
         self.request(self.change_to(version), None).await;
         self.until_running().await
@@ -158,6 +163,7 @@ impl Orders {
         self.cluster.view(Scope::default().and_key(&key)).await.get(&key).unwrap().unwrap().value
     }
 
+    /// Polls the deployment's record until `is_wanted` holds. On a timeout, the panic shows its events and its job.
     pub async fn until(&self, what: &str, is_wanted: impl Fn(&Deployment) -> bool) -> Deployment {
         until(what, async || {
             let record = self.record().await;
@@ -202,7 +208,7 @@ impl Orders {
     pub async fn request_savepoint(&self, job: &JobId) {
         let mut request = TakeSavepoint::new(job.clone(), rand::random::<u64>().to_string(), now_ms());
         request.dir.clone_from(&self.policy.savepoint_dir);
-        carry_out(&*self.cluster.kv, &Scope::jobs(), |view| request_savepoint(view, &request)).await.unwrap();
+        commit(&*self.cluster.kv, &Scope::jobs(), |view| request_savepoint(view, &request)).await.unwrap();
     }
 
     /// Returns the path of the savepoint that was last requested.
@@ -214,9 +220,7 @@ impl Orders {
 
     pub async fn request_rescale(&self, job: &JobId, parallelism: u32) {
         let request = RescaleRequest { operator: None, parallelism, user: None };
-        carry_out(&*self.cluster.kv, &Scope::jobs(), |view| request_rescale(view, job, &request))
-            .await
-            .unwrap();
+        commit(&*self.cluster.kv, &Scope::jobs(), |view| request_rescale(view, job, &request)).await.unwrap();
     }
 
     pub async fn until_rescaled(&self, job: &JobId) -> Job {
@@ -240,7 +244,7 @@ impl Orders {
         let job = self.record().await.job().cloned();
         self.request(Change::ForceDelete, None).await;
         if let Some(job) = job {
-            self.cluster.until_over(&job).await;
+            self.cluster.until_ended(&job).await;
         }
         self.node.stop().await;
     }
@@ -258,7 +262,8 @@ impl Cipher for NoSecrets {
     }
 }
 
-/// Does what a dispatcher's scheduler and its reconcilers of deployments and applications do. A rejected step is planned again.
+/// Stands in for a dispatcher: runs its scheduler and its reconcilers of deployments and applications. A rejected
+/// transaction is planned again in the next round.
 async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
     let (kv, all, key) = (&*kv, &Scope::namespaces(|_| true), DeploymentKey { name: NAME.into() });
     let advertise = |view: &View| {
@@ -269,7 +274,7 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
         record.advertise(Capability::AUTOSCALING);
         nodes::update(view, &me, &record)
     };
-    carry_out(kv, all, advertise).await.unwrap();
+    commit(kv, all, advertise).await.unwrap();
     let (mut tracker, mut scheduler, began) = (Tracker::default(), Scheduler::default(), Instant::now());
     loop {
         sleep(POLL).await;
@@ -277,37 +282,32 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
         let view = View::load(kv, all.clone()).await.unwrap();
         if let Some(record) = view.get(&key).unwrap() {
             let scope = deployments::reconcile_scope(&key, &record).unwrap();
-            let _ = carry_out(kv, &scope, |read| deployments::step(read, &key, &tick, Some(&view))).await;
+            let _ = commit(kv, &scope, |read| deployments::step(read, &key, &tick, Some(&view))).await;
         }
         let round = Round::new(&me.node, began.elapsed().as_millis() as u64, now_ms(), &NoSecrets);
         for planned in scheduler.plan(&view, round).unwrap().steps {
-            kv.apply_txn(planned.step.writes.answer(()).txn()).unwrap();
+            kv.apply_txn(planned.step.writes.returning(()).txn()).unwrap();
         }
         for id in tracker.lacking_slots() {
-            let _ =
-                carry_out(kv, all, |read| applications::grant_graph_slots(read, id, &view, now_ms())).await;
+            let _ = commit(kv, all, |read| applications::grant_graph_slots(read, id, &view, now_ms())).await;
         }
         for (id, due) in tracker.replacements(&view).unwrap() {
-            let _ = carry_out(kv, all, |view| applications::replace(view, &id, &due, now_ms())).await;
+            let _ = commit(kv, all, |view| applications::replace(view, &id, &due, now_ms())).await;
         }
         for id in tracker.releasable(&view).unwrap() {
-            let _ = carry_out(kv, all, |view| applications::release(view, &id)).await;
+            let _ = commit(kv, all, |view| applications::release(view, &id)).await;
         }
         for (id, due) in tracker.due(&view).unwrap() {
             let inputs = Preparation::new(rand::random(), None, now_ms());
             match due {
-                Due::Prepare => {
-                    drop(carry_out(kv, all, |view| applications::prepare(view, &id, &inputs)).await)
-                }
+                Due::Prepare => drop(commit(kv, all, |view| applications::prepare(view, &id, &inputs)).await),
                 Due::Resize(_) => {
-                    drop(carry_out(kv, all, |view| applications::resize(view, &id, now_ms())).await)
+                    drop(commit(kv, all, |view| applications::resize(view, &id, now_ms())).await)
                 }
-                Due::Cancel => drop(wishes::cancel(kv, &id).await),
+                Due::Cancel => drop(requests::cancel(kv, &id).await),
                 Due::CleanUp => drop(
-                    carry_out(kv, &applications::clean_up_scope(&id), |view| {
-                        applications::clean_up(view, &id)
-                    })
-                    .await,
+                    commit(kv, &applications::clean_up_scope(&id), |view| applications::clean_up(view, &id))
+                        .await,
                 ),
             }
         }

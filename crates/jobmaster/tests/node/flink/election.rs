@@ -1,4 +1,5 @@
-//! Tests nodes that know only the id of their Flink cluster.
+//! Tests a node that is configured with only the id of its Flink cluster, and finds the leading JobManager in the
+//! store.
 
 use meta_client::Kv as _;
 use meta_types::PutRequest;
@@ -9,25 +10,27 @@ const LEADER: &str = include_str!("../../../../records/testdata/flink-leader.jso
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_waits_for_a_leader_and_is_submitted_to_the_current_one() {
-    let scene = Scene::new().await;
-    let mut options = scene.options("a");
+    let fixture = Fixture::new().await;
+    let mut options = fixture.options("a");
     options.host.flink_cluster_id = "/prices".into();
     assert!(options.host.flink_cluster().unwrap_err().to_string().contains("engine.flink.rest is set too"));
     options.host.flink_rest.clear();
-    let node = scene.cluster.node_with(options).await;
-    let program = deploy(&scene.cluster, &node, "app", "").await;
+    let node = fixture.cluster.node_with(options).await;
+    let program = deploy(&fixture.cluster, &node, "app", "").await;
     let elect = async |address: &str| {
         let (key, value) = ("/flink-leader/prices".into(), LEADER.replace("flink-1:8081", address).into());
-        scene.cluster.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
+        fixture.cluster.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     };
-    let job = scene.cluster.admit(scene.spec(&program, "settings", &[])).await;
-    let waits = |job: &Job| job.waiting.as_ref().is_some_and(|reason| reason.contains("cluster prices: "));
-    scene.cluster.until_job(&job, "it waits for a leader", waits).await;
+    // The class `settings` fails with the CLI's command line, which shows where the job was submitted.
+    let job = fixture.cluster.admit(fixture.spec(&program, "settings", &[])).await;
+    let has_wait_reason =
+        |job: &Job| job.waiting.as_ref().is_some_and(|reason| reason.contains("cluster prices: "));
+    fixture.cluster.until_job(&job, "the wait for a leader", has_wait_reason).await;
 
     elect("not an address").await;
-    elect(&scene.address).await;
-    let line = scene.cluster.until_over(&job).await.1.text;
-    assert!(line.contains(&format!(" -m {} ", scene.address)), "{line}");
-    assert!(line.contains(" -Dhigh-availability.type=NONE "), "{line}");
+    elect(&fixture.address).await;
+    let command_line = fixture.cluster.until_ended(&job).await.1.text;
+    assert!(command_line.contains(&format!(" -m {} ", fixture.address)), "{command_line}");
+    assert!(command_line.contains(" -Dhigh-availability.type=NONE "), "{command_line}");
     node.stop().await;
 }

@@ -22,12 +22,13 @@ async fn start() -> (Orders, Arc<FakeFlink>) {
     )
 }
 
+/// Waits until Flink has received an asynchronous operation, such as a savepoint.
 async fn until_triggered(flink: &FakeFlink) {
     until_is("the operation", async || flink.memory().operations.len(), |count| *count > 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_job_is_followed_from_the_checkpoint_on_the_disk_and_cancelled_if_it_returns() {
+async fn a_lost_job_is_replaced_from_its_last_checkpoint_and_cancelled_if_it_reappears() {
     let (orders, flink) = start().await;
     let lost = orders.apply("v1").await;
     flink.lose(&lost);
@@ -40,7 +41,7 @@ async fn a_lost_job_is_followed_from_the_checkpoint_on_the_disk_and_cancelled_if
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_job_is_submitted_beside_an_earlier_one_that_the_list_omits() {
+async fn no_job_is_submitted_beside_a_predecessor_that_flinks_job_list_omits() {
     let (orders, flink) = start().await;
     let lost = orders.apply("v1").await;
     flink.lose(&lost);
@@ -56,7 +57,7 @@ async fn no_job_is_submitted_beside_an_earlier_one_that_the_list_omits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_owner_joins_a_savepoint_in_progress() {
+async fn a_new_owner_waits_for_the_savepoint_in_progress_instead_of_taking_another() {
     let (mut orders, flink) = start().await;
     let job = orders.apply("v1").await;
     flink.memory().withholds_results = true;
@@ -71,7 +72,7 @@ async fn the_next_owner_joins_a_savepoint_in_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_savepoint_whose_operation_is_lost_is_taken_again_and_such_a_stop_is_found() {
+async fn after_flink_loses_an_operation_a_savepoint_is_retried_and_a_completed_stop_is_found() {
     let (orders, flink) = start().await;
     let job = orders.apply("v1").await;
     let lose_operation = async || {
@@ -85,6 +86,8 @@ async fn a_savepoint_whose_operation_is_lost_is_taken_again_and_such_a_stop_is_f
     lose_operation().await;
     orders.until_savepoint(&job).await;
 
+    // The upgrade's stop-with-savepoint takes effect, but its result is lost. The next job must still start from that
+    // savepoint.
     flink.memory().operations.clear();
     flink.memory().withholds_results = true;
     let (next, ()) = tokio::join!(orders.apply("v2"), lose_operation());
@@ -97,7 +100,7 @@ async fn a_savepoint_whose_operation_is_lost_is_taken_again_and_such_a_stop_is_f
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_without_checkpoints_is_verified_after_flinks_clock_has_stepped_back() {
+async fn a_restart_without_checkpoints_is_detected_after_flinks_clock_has_stepped_back() {
     let (mut orders, flink) = start().await;
     orders.run.spec.configuration.remove("execution.checkpointing.interval");
     orders.policy.healthy_after = "1s".parse().unwrap();
@@ -129,20 +132,20 @@ async fn a_job_that_has_not_restored_its_savepoint_is_cancelled() {
     flink.memory().ignores_savepoints = true;
     orders.request(orders.change_to("v2"), None).await;
     let record = orders.until("the next job", |record| record.job().is_some_and(|job| *job != first)).await;
-    let (state, _, wrong) = orders.cluster.until_over(record.job().unwrap()).await;
+    let (state, _, wrong) = orders.cluster.until_ended(record.job().unwrap()).await;
     assert_eq!((state, wrong.snapshots().checkpoint), (JobState::Canceled, None));
     assert!(wrong.tracking().rejection.is_some());
     orders.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rescale_gets_the_free_slots_and_waits_while_a_number_is_unknown() {
-    let without = async |field| {
+async fn a_rescale_waits_while_flink_omits_a_field_and_then_uses_the_free_slots() {
+    let rescale_without = async |field| {
         let (orders, flink) = start().await;
         let job = orders.apply("v1").await;
         flink.memory().omitted_field = Some(field);
         orders.request_rescale(&job, 8).await;
-        // The node takes a step each second, and decides in its second.
+        // The node advances a rescale once a second, and would decide in the second step.
         tokio::time::sleep(Duration::from_secs(4)).await;
         assert_eq!(flink.memory().executions[&job].upper_bound, 2, "{field}");
         flink.memory().omitted_field = None;
@@ -154,7 +157,7 @@ async fn a_rescale_gets_the_free_slots_and_waits_while_a_number_is_unknown() {
         assert_eq!(flink.memory().executions[&job].upper_bound, 4, "{field}");
         orders.end().await;
     };
-    tokio::join!(Box::pin(without("slots-available")), Box::pin(without("maxParallelism")));
+    tokio::join!(Box::pin(rescale_without("slots-available")), Box::pin(rescale_without("maxParallelism")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,7 +172,9 @@ async fn each_failure_counts_once_towards_a_restart_loop() {
         orders.until_sample("the next sample", |sample| sample.totals.at > seen.totals.at).await;
     }
     orders
-        .until("the problem", |record| record.problems().iter().any(|it| it.kind == ProblemKind::Restarts))
+        .until("the problem", |record| {
+            record.problems().iter().any(|problem| problem.kind == ProblemKind::Restarts)
+        })
         .await;
     orders.end().await;
 }

@@ -4,6 +4,7 @@ use records::record::{Job, JobState};
 
 use super::applications::start;
 
+/// The plugin's report on a main() that tried to submit a second job.
 const SECOND_JOB: &str = "failed\na.B: an application can run only one job";
 
 fn cause(job: &Job) -> &str {
@@ -44,7 +45,7 @@ async fn a_finished_job_waits_for_its_main_and_fails_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_main_that_lacks_a_class_has_lost_no_state() {
+async fn a_main_that_fails_on_a_missing_class_does_not_block_the_next_upgrade() {
     let (orders, processes) = start().await;
     *processes.lacks_class.lock() = true;
     orders.request(orders.change_to("v1"), None).await;

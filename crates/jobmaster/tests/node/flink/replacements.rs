@@ -14,7 +14,8 @@ use crate::common::TestNode;
 
 const WITH_STANDBY: [&str; 4] = ["jobmanager", "standby", "taskmanager-1", "taskmanager-2"];
 
-/// Runs a job on node `a`, and its standby on `b`. Returns that node and the jobs of both.
+/// Runs a job on node `a`, and its standby JobManager on `b`. Also returns node `b`, and the ids of the job and the
+/// standby.
 async fn with_standby() -> (Orders, Arc<Processes>, TestNode, [JobId; 2]) {
     let (mut orders, processes) = start().await;
     orders.run.spec.configuration.insert("jobmanager.standby".into(), "true".into());
@@ -42,7 +43,7 @@ async fn a_standby_becomes_the_next_attempt_and_is_replaced_on_another_node() {
         processes.kill(&job, "jobmanager");
         let record = until_runs(&orders, &job, attempt).await;
         assert_eq!((node_of(&record), *processes.promotions.lock()), (leader, attempt - 1));
-        // The node's next process would kill an attempt of another epoch.
+        // The spec on disk needs the new epoch, because a restarted node kills an attempt with another epoch.
         let spec =
             AttemptDir::at(orders.path(&format!("{leader}/jobs/{job}/{attempt}"))).read_spec().unwrap();
         assert_eq!(spec.epoch, record.attempts.last().unwrap().epoch);
@@ -73,7 +74,7 @@ async fn a_standby_does_not_recover_a_job_whose_stop_was_interrupted() {
     orders.request(records::deployments::Change::Suspend, None).await;
     orders.until_job(&job, "the stop", Job::has_unsettled_stop).await;
     processes.kill(&job, "jobmanager");
-    orders.cluster.until_over(&job).await;
+    orders.cluster.until_ended(&job).await;
     assert_eq!((orders.cluster.job(&job).await.attempt, *processes.promotions.lock()), (2, 0));
     orders.end().await;
     second.stop().await;
@@ -84,11 +85,12 @@ async fn a_drain_moves_an_application_only_when_all_replacements_have_started() 
     let (mut orders, processes) = start().await;
     orders.run.spec.parallelism = 1;
     let job = orders.apply("v1").await;
+    // While `slow_start` is held, the replacement TaskManager cannot register.
     let (second, slow_start) = (orders.second_node().await, processes.later_task_managers.lock().await);
     orders.cluster.drain("a").await;
     let both = ["jobmanager", "standby", "taskmanager-1", "taskmanager-3"];
     until_processes(&processes, &job, &both).await;
-    // Longer than a process waits for a replacement that has no node.
+    // Wait for longer than a process would wait for a replacement that cannot be placed.
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert_eq!(processes.of(&job), both);
     drop(slow_start);

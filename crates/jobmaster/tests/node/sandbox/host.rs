@@ -1,4 +1,4 @@
-//! Runs a test's node as another kind of user, and jobs that are shell scripts on it.
+//! Helps sandbox tests to run their node as different users, and to run shell scripts as jobs on that node.
 
 use std::fs::{self, File, Permissions};
 use std::os::fd::AsRawFd;
@@ -21,7 +21,7 @@ use crate::common::{Cluster, TestNode, deploy, spec};
 const GUARD: &str = "SANDBOX_TEST_GUARD";
 const UNPRIVILEGED_ID: u32 = 65533;
 
-/// Who the node runs as.
+/// The user that the node runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeUser {
     Root,
@@ -48,7 +48,7 @@ pub fn is_child_as(users: &[NodeUser]) -> bool {
         command.env(GUARD, guard.as_raw_fd().to_string());
         command.envs([("NODE_SECRET", "sesame"), ("JVM_ARGS", "-Dsesame"), ("SHARED_NAME", "passed")]);
         if is_root {
-            // Other users may not be able to reach it.
+            // Other users may have no access to root's temporary directory.
             command.env_remove("TMPDIR");
         }
         if is_root && user == NodeUser::Unprivileged {
@@ -60,7 +60,7 @@ pub fn is_child_as(users: &[NodeUser]) -> bool {
                 if user == NodeUser::ContainerRoot {
                     remove_capability_from_bounding_set(CapabilitySet::SYS_ADMIN)?;
                     remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE)?;
-                    // It also opens other users' /proc/PID/environ. Old kernels do not know it.
+                    // This capability also grants access to other users' /proc/PID/environ. Old kernels do not have it.
                     let _ = remove_capability_from_bounding_set(CapabilitySet::PERFMON);
                 }
                 Ok(fcntl_setfd(&guard, FdFlags::empty())?)
@@ -85,7 +85,8 @@ pub fn inherited_descriptor() -> String {
     std::env::var(GUARD).unwrap()
 }
 
-/// Asks util-linux, so that a defect of the sandbox cannot pass for a limit of the machine.
+/// Returns true if this host allows namespaces. It probes with `unshare`, so that a bug in the sandbox cannot cause a
+/// skip.
 pub fn allows_namespaces() -> bool {
     let user = if geteuid().is_root() { "--mount" } else { "--map-root-user" };
     !testkit::lacks_namespaces(&["unshare", user, "--mount", "--pid", "--ipc", "--fork", "--mount-proc"])
@@ -145,7 +146,7 @@ impl Host {
         self.top.join(name).display().to_string()
     }
 
-    /// The options of node `a`, which requires the full sandbox.
+    /// Returns the options of node `a`, which requires the full sandbox.
     pub fn options(&self) -> NodeOptions {
         let mut options = self.cluster.options("a");
         if let Ok(descriptor) = std::env::var(GUARD) {
@@ -159,7 +160,7 @@ impl Host {
 
     /// Starts node `a`, and returns it with a package.
     pub async fn start(&self, options: NodeOptions) -> (TestNode, PackageRef) {
-        // A node without TLS takes the upload, on the same work directory.
+        // Upload the package through a node without TLS on the same work directory, because `options` may enable TLS.
         let plain = self.cluster.node("a").await;
         let program = deploy(&self.cluster, &plain, "app", "").await;
         plain.stop().await;
@@ -180,20 +181,29 @@ impl Host {
 
     /// Returns the stdout of a job that finishes.
     pub async fn output(&self, node: &TestNode, job: &JobId) -> String {
-        let (state, exit, _) = self.cluster.until_over(job).await;
+        let (state, exit, _) = self.cluster.until_ended(job).await;
         let output = logs::last_lines(&node.work_dir.join(format!("jobs/{job}/1")), "stdout", usize::MAX);
         assert_eq!(state, JobState::Finished, "{exit:?}\n{output}");
         output
     }
 
     /// Runs `prelude`, then checks in the same job that each command of `allowed` succeeds and each of `denied` fails.
-    pub async fn check(&self, at: &(TestNode, PackageRef), prelude: &str, allowed: &[&str], denied: &[&str]) {
-        let allowed =
-            allowed.iter().map(|it| format!("({it}) > /dev/null || cat <<'END'\ndenied: {it}\nEND\n"));
-        let denied =
-            denied.iter().map(|it| format!("! ({it}) > /dev/null || cat <<'END'\nallowed: {it}\nEND\n"));
+    pub async fn check(
+        &self,
+        node: &TestNode,
+        program: &PackageRef,
+        prelude: &str,
+        allowed: &[&str],
+        denied: &[&str],
+    ) {
+        let allowed = allowed
+            .iter()
+            .map(|command| format!("({command}) > /dev/null || cat <<'END'\ndenied: {command}\nEND\n"));
+        let denied = denied
+            .iter()
+            .map(|command| format!("! ({command}) > /dev/null || cat <<'END'\nallowed: {command}\nEND\n"));
         let script = format!("{prelude}\n{}echo checked", allowed.chain(denied).collect::<String>());
-        let output = self.output(&at.0, &self.submit(&at.1, &script).await).await;
+        let output = self.output(node, &self.submit(program, &script).await).await;
         assert!(output == "checked", "{output}");
     }
 

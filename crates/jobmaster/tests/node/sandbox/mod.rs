@@ -1,4 +1,7 @@
-//! Tests what sandboxed jobs can and cannot reach. They try only files and processes that the test set up.
+//! Tests which files and processes a sandboxed job can access. Jobs are shell scripts, and they try only files and
+//! processes that the test set up.
+//!
+//! `$TOP` is the test's directory, and `sesame` is the content of every secret.
 
 mod host;
 mod restricted;
@@ -13,13 +16,13 @@ use records::record::{Engine, JobSpec, JobState, PackageRef};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use self::host::{Host, NodeUser, allows_namespaces, is_child_as};
-use crate::common::{TestNode, deploy, picture, spec};
+use crate::common::{TestNode, deploy, snapshot_files, spec};
 use crate::flink::fake::FakeFlink;
 use crate::launch::{configured, hello};
 
-const BOTH: [NodeUser; 2] = [NodeUser::Root, NodeUser::Unprivileged];
+const ROOT_AND_UNPRIVILEGED: [NodeUser; 2] = [NodeUser::Root, NodeUser::Unprivileged];
 
-/// Checks that hold at every level of the sandbox.
+/// Commands that must succeed at every level of the sandbox.
 const ALWAYS_ALLOWED: [&str; 5] = [
     "echo x > own && echo x > $TMPDIR/own && echo x > $HOME/own",
     "cat $TOP/a/icp/app/1.0.0/lib/dep.jar",
@@ -27,17 +30,18 @@ const ALWAYS_ALLOWED: [&str; 5] = [
     "grep -E '^NoNewPrivs:.1' /proc/self/status",
     "[ $(grep -cE '^Cap(Inh|Prm|Eff|Amb):.0+$' /proc/self/status) = 4 ]",
 ];
+/// Commands that must fail at every level of the sandbox.
 const ALWAYS_DENIED: [&str; 3] =
     ["env | grep sesame", "env | grep JOB_GUARD", "[ -e /proc/self/fd/$INHERITED ]"];
 
-/// Sets the variables that the checks use.
+/// Returns shell assignments of the node's process id, and of a descriptor that must not leak into jobs.
 fn prelude() -> String {
     format!("NODE={} INHERITED={}", std::process::id(), host::inherited_descriptor())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
-    if !is_child_as(&BOTH) || !allows_namespaces() {
+    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
@@ -50,13 +54,14 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     options.host.sandbox.read_paths = vec![host.path("etc")];
     options.host.sandbox.hidden_paths = vec![host.path("etc/node/password"), host.path("etc/other")];
     options.host.sandbox.pass_env = vec!["SHARED_*".into()];
-    let at = host.start(options).await;
+    let (node, program) = host.start(options).await;
     assert_eq!(host.warning().await, None);
-    deploy(&host.cluster, &at.0, "foreign", "").await;
+    deploy(&host.cluster, &node, "foreign", "").await;
+    // Start another job, whose files the job under test must not see.
     let neighbor = "echo x | tee mine /tmp/neighbor /dev/shm/$JOB_ID > $TOP/shared/started; await never";
-    let neighbor = host.submit(&at.1, neighbor).await;
+    let neighbor = host.submit(&program, neighbor).await;
     host.until_shared("started").await;
-    let packages = picture(&at.0.work_dir.join("icp"));
+    let packages = snapshot_files(&node.work_dir.join("icp"));
 
     let allowed = [
         "cat $TOP/etc/open",
@@ -64,7 +69,8 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
         "[ $SHARED_NAME = passed ]",
         "echo x > /dev/shm/own && head -c 1 /dev/urandom",
         "[ $(id -u) != 0 ] && [ $(id -un) = $USER ]",
-        // The guard's process group would show as 0, and a signal to the job's own would reach it.
+        // The job needs its own process group, or a signal to its group would reach the guard. The guard's group would
+        // show as 0.
         "[ $(cut -d ' ' -f 5 /proc/self/stat) != 0 ]",
     ];
     let mut denied = vec![
@@ -97,16 +103,17 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     let ipc = fs::read_link("/proc/self/ns/ipc").unwrap();
     let prelude = format!("{} NEIGHBOR={neighbor} IPC='{}'", prelude(), ipc.display());
     host.check(
-        &at,
+        &node,
+        &program,
         &prelude,
         &[&allowed[..], &ALWAYS_ALLOWED].concat(),
         &[&denied[..], &ALWAYS_DENIED].concat(),
     )
     .await;
-    assert_eq!(picture(&at.0.work_dir.join("icp")), packages);
+    assert_eq!(snapshot_files(&node.work_dir.join("icp")), packages);
     host.cluster.cancel(&neighbor).await;
-    assert_eq!(host.cluster.until_over(&neighbor).await.0, JobState::Canceled);
-    at.0.stop().await;
+    assert_eq!(host.cluster.until_ended(&neighbor).await.0, JobState::Canceled);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,13 +141,13 @@ async fn a_secret_stays_hidden_when_it_is_renewed_while_a_job_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_node_follows_no_link_that_a_job_leaves() {
-    if !is_child_as(&BOTH) || !allows_namespaces() {
+async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
+    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
     host.write("replica/wal", "sesame", 0o644);
-    let before = picture(&host.top.join("replica"));
+    let before = snapshot_files(&host.top.join("replica"));
     let mut options = host.options();
     options.host.created = "signal".into();
     let (node, program) = host.start(options).await;
@@ -151,7 +158,7 @@ async fn the_node_follows_no_link_that_a_job_leaves() {
         ln -s $TOP/missing $JOB_CREATED_FILE; echo done";
     let job = host.submit(&program, script).await;
     assert_eq!(host.output(&node, &job).await, "done");
-    assert_eq!(picture(&host.top.join("replica")), before);
+    assert_eq!(snapshot_files(&host.top.join("replica")), before);
     let attempt = node.work_dir.join(format!("jobs/{job}/1"));
     let entries = fs::read_dir(&attempt).unwrap().map(|entry| entry.unwrap().path());
     // The only link is the node's own, to the directory for log shippers.
@@ -163,7 +170,7 @@ async fn the_node_follows_no_link_that_a_job_leaves() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_guard_leaves_no_process_and_the_memory_limit_holds() {
-    if !is_child_as(&BOTH) || !allows_namespaces() {
+    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
@@ -172,12 +179,13 @@ async fn a_killed_guard_leaves_no_process_and_the_memory_limit_holds() {
     let (node, program) = host.start(options).await;
     kill_guard_and_expect_no_overlap(&host, &node, &program, "env -i").await;
     let job = host.submit(&program, "x=$(head -c 64000000 /dev/zero | tr '\\0' x); sleep 1000").await;
-    let (_, exit, _) = host.cluster.until_over(&job).await;
+    let (_, exit, _) = host.cluster.until_ended(&job).await;
     assert!(exit.text.contains("memory limit of 24MiB"), "{exit:?}");
     node.stop().await;
 }
 
-/// The first attempt leaves a detached process, started through `wrapper`, that holds a lock. The second needs it.
+/// Kills the guard of a first attempt whose detached child, started through `wrapper`, holds a lock. The second attempt
+/// finishes only if that lock is free.
 async fn kill_guard_and_expect_no_overlap(host: &Host, node: &TestNode, program: &PackageRef, wrapper: &str) {
     let script = format!(
         "exec 9>> $TOP/shared/lock; flock -n 9 || exit 1; [ $JOB_ATTEMPT = 1 ] || exit 0
@@ -189,16 +197,18 @@ async fn kill_guard_and_expect_no_overlap(host: &Host, node: &TestNode, program:
     host.cluster.until_running(&job).await;
     let guard = AttemptDir::at(node.work_dir.join(format!("jobs/{job}/1"))).holder().unwrap();
     kill_process(Pid::from_raw(guard).unwrap(), Signal::KILL).unwrap();
-    let (state, exit, record) = host.cluster.until_over(&job).await;
+    let (state, exit, record) = host.cluster.until_ended(&job).await;
     assert_eq!((state, record.attempt), (JobState::Finished, 2), "{exit:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flinks_client_runs_in_the_sandbox() {
-    if !is_child_as(&BOTH) || !allows_namespaces() {
+    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let (host, (_flink, address)) = (Host::new().await, FakeFlink::start().await);
+    // The fake client prints the files and the secrets that it can see, and fails so that they appear in the job's
+    // exit.
     let client = "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\ncd \"$(dirname \"$0\")/..\" && : > \"$FLINK_LOG_DIR/client.log\" &&
         echo $(ls -d */* \"$FLINK_CONF_DIR\"/* | sed 's,^/.*/,copy/,' | sort) $JVM_ARGS $NODE_SECRET \
         $(cat \"$HOME/../jvm-options\" \"$FLINK_CONF_DIR/config.yaml\") >&2; exit 1\n";
@@ -208,12 +218,13 @@ async fn flinks_client_runs_in_the_sandbox() {
         host.write(file, "", 0o644);
     }
     let mut options = host.options();
-    (options.host.flink_rest, options.host.flink_home) = (vec![address], host.top.join("flink"));
+    options.host.flink_rest = vec![address];
+    options.host.flink_home = host.top.join("flink");
     options.host.sandbox.hidden_paths = vec![host.path("flink/conf/client.key")];
     let (node, program) = host.start(options).await;
     let run = JobSpec { engine: Engine::Flink, ..spec(&program, "Main", &[]) };
     let run = configured(run, &[("s3.secret-key", "k"), ("env.java.opts.all", "-Ddb.password=p")]);
-    let (_, exit, _) = host.cluster.until_over(&host.cluster.admit(run).await).await;
+    let (_, exit, _) = host.cluster.until_ended(&host.cluster.admit(run).await).await;
     let files = "bin/flink conf/config.yaml copy/config.yaml lib/a.jar";
     assert_eq!(exit.text, format!(r#"{files} @../jvm-options "-Ddb.password=p" "s3.secret-key": "k""#));
     node.stop().await;
@@ -265,7 +276,11 @@ async fn settings_that_would_undermine_the_sandbox_are_rejected() {
     }
     let mut options = host.options();
     options.host.isolation = "user-namespace".into();
-    assert_eq!(Node::check(&options).is_err(), geteuid().is_root(), "it would map only root");
+    assert_eq!(
+        Node::check(&options).is_err(),
+        geteuid().is_root(),
+        "a root node must reject a user namespace, which would map only root"
+    );
     assert!(error(&|config| config.mode = "on".into()).contains("auto, required or off"));
     let error = error(&|config| config.pass_env = vec!["TOKEN=sesame".into()]);
     assert!(error.contains("TOKEN") && !error.contains("sesame"), "{error}");

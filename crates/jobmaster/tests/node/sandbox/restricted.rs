@@ -8,12 +8,13 @@ use tls_kit::Role;
 use super::host::{Host, NodeUser, deny_call, is_child_as, landlock_abi};
 use super::{ALWAYS_ALLOWED, ALWAYS_DENIED, kill_guard_and_expect_no_overlap, prelude};
 
-/// The options of a node with `security.enable` and this `job.sandbox.mode`.
+/// Returns the options of a node with `security.enable` and this `job.sandbox.mode`.
 fn secured(host: &Host, pki: &TestPki, mode: &str) -> NodeOptions {
     let mut options = host.options();
     let (security, cert) = (&mut options.host.security, pki.issue("a", Some(Role::Node)));
-    (security.cert_file, security.key_file, security.ca_file) =
-        (cert.cert.clone(), cert.key.clone(), pki.ca_file());
+    security.cert_file = cert.cert.clone();
+    security.key_file = cert.key.clone();
+    security.ca_file = pki.ca_file();
     security.enable = true;
     // The certificate names no other loopback address.
     options.host.listen_node = Some(([127, 0, 0, 1], 0).into());
@@ -28,11 +29,11 @@ async fn root_without_namespaces_runs_jobs_as_another_user_and_warns() {
     }
     let (host, pki) = (Host::new().await, TestPki::new());
     host.write("tls.key", "sesame", 0o600);
-    let at = host.start(secured(&host, &pki, "auto")).await;
+    let (node, program) = host.start(secured(&host, &pki, "auto")).await;
     let warning = host.warning().await.unwrap();
     assert!(warning.contains("as user nobody without a mount namespace"), "{warning}");
     let neighbor = "echo x > mine; echo $$ > $TOP/shared/pid; : > $TOP/shared/started; await never";
-    let neighbor = host.submit(&at.1, neighbor).await;
+    let neighbor = host.submit(&program, neighbor).await;
     host.until_shared("started").await;
     let denied = [
         "cat $TOP/tls.key",
@@ -47,10 +48,11 @@ async fn root_without_namespaces_runs_jobs_as_another_user_and_warns() {
         "cat /proc/$(cat $TOP/shared/pid)/cwd/mine",
     ];
     let prelude = format!("{} NEIGHBOR={neighbor}", prelude());
-    host.check(&at, &prelude, &ALWAYS_ALLOWED, &[&denied[..], &ALWAYS_DENIED].concat()).await;
-    // Only its mark leads to the detached process: this test's node adopts no orphans.
-    kill_guard_and_expect_no_overlap(&host, &at.0, &at.1, "").await;
-    at.0.stop().await;
+    host.check(&node, &program, &prelude, &ALWAYS_ALLOWED, &[&denied[..], &ALWAYS_DENIED].concat()).await;
+    // This test's node adopts no orphans, so the detached process must keep the environment marker by which it is
+    // found.
+    kill_guard_and_expect_no_overlap(&host, &node, &program, "").await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,11 +68,11 @@ async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
     let mut options = secured(&host, &pki, "confined");
     options.host.isolation = "subreaper".into();
     let key = options.host.security.key_file.display().to_string();
-    let at = host.start(options).await;
+    let (node, program) = host.start(options).await;
     let warning = host.warning().await.unwrap();
     assert!(warning.contains("under Landlock"), "{warning}");
     let neighbor = "echo x > mine; echo $$ > $TOP/shared/pid; : > $TOP/shared/started; await never";
-    let neighbor = host.submit(&at.1, neighbor).await;
+    let neighbor = host.submit(&program, neighbor).await;
     host.until_shared("started").await;
     let mut allowed = vec!["echo x > $TOP/shared/result", "echo x > /dev/null", "[ $(id -u) != 0 ]"];
     let mut denied = vec![
@@ -95,13 +97,13 @@ async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
     let prelude = format!("{} NEIGHBOR={neighbor} KEY={key} JAR=$TOP/a/icp/app/1.0.0/app.jar", prelude());
     allowed.extend(ALWAYS_ALLOWED);
     denied.extend(ALWAYS_DENIED);
-    host.check(&at, &prelude, &allowed, &denied).await;
-    kill_guard_and_expect_no_overlap(&host, &at.0, &at.1, "").await;
-    at.0.stop().await;
+    host.check(&node, &program, &prelude, &allowed, &denied).await;
+    kill_guard_and_expect_no_overlap(&host, &node, &program, "").await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_allows_neither_way_is_reported_or_rejected() {
+async fn a_host_without_namespaces_and_landlock_gets_a_warning_or_an_error() {
     if !is_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
@@ -120,23 +122,24 @@ async fn a_host_that_allows_neither_way_is_reported_or_rejected() {
     let error = started.err().unwrap().to_string();
     assert!(error.contains("job.sandbox.mode") && error.contains("Landlock is not available"), "{error}");
 
-    let at = host.start(without_namespaces("auto")).await;
+    let (node, program) = host.start(without_namespaces("auto")).await;
     let warning = host.warning().await.unwrap();
     assert!(warning.contains("can read its keys") && warning.contains("allow user namespaces"), "{warning}");
-    host.check(&at, &prelude(), &ALWAYS_ALLOWED, &ALWAYS_DENIED).await;
-    at.0.stop().await;
+    host.check(&node, &program, &prelude(), &ALWAYS_ALLOWED, &ALWAYS_DENIED).await;
+    node.stop().await;
 
     let node = host.cluster.node_with(secured(&host, &pki, "off")).await;
     assert!(host.warning().await.unwrap().contains("job.sandbox.mode is off"));
     node.stop().await;
 
-    // Without security.enable nothing changes.
+    // Without `security.enable`, the mode `auto` uses no sandbox and gives no warning.
     let mut options = host.options();
     options.host.sandbox.mode = "auto".into();
-    let at = (host.cluster.node_with(options).await, at.1);
+    let node = host.cluster.node_with(options).await;
     assert_eq!(host.warning().await, None);
-    host.check(&at, &prelude(), &[ALWAYS_DENIED[0], ALWAYS_DENIED[2], "cat ../spec.json"], &[]).await;
-    at.0.stop().await;
+    host.check(&node, &program, &prelude(), &[ALWAYS_DENIED[0], ALWAYS_DENIED[2], "cat ../spec.json"], &[])
+        .await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,7 +154,8 @@ async fn a_job_under_landlock_reads_a_file_that_the_host_has_replaced() {
     let hosts = host.write("etc/hosts", "old\n", 0o644);
     host.write("etc/hosts.secret", "secret\n", 0o644);
     let mut options = host.options();
-    (options.host.sandbox.mode, options.host.isolation) = ("confined".into(), "subreaper".into());
+    options.host.sandbox.mode = "confined".into();
+    options.host.isolation = "subreaper".into();
     options.host.sandbox.read_paths = vec![host.path("etc/hosts")];
     let (node, program) = host.start(options).await;
     let script = "cat $TOP/etc/hosts; : > $TOP/shared/started; await replaced; cat $TOP/etc/hosts; \

@@ -1,4 +1,5 @@
-//! Tests what a node reports about a savepoint, and what the processes of an application that starts from it can reach.
+//! Tests the sandbox of a Flink application that starts from a savepoint or checkpoint. The node reports which
+//! directories that snapshot needs, and the application's processes may read only those.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,17 +8,17 @@ use jobmaster::NodeOptions;
 use records::applications::{self, Preparation};
 use records::keys::JobOwnerKey;
 use records::record::{Engine, JobSpec, Mode, PackageRef};
-use records::{JobId, Scope, carry_out};
+use records::{JobId, Scope, commit};
 use rustix::process::geteuid;
 use serde_json::{Value, json};
 
-use super::BOTH;
+use super::ROOT_AND_UNPRIVILEGED;
 use super::host::{Host, NodeUser, allows_namespaces, is_child_as, landlock_abi};
 use crate::common::{TestNode, spec};
 use crate::launch::configured;
 
-const JOB: &str = "0123456789abcdef0123456789abcdef";
-const EARLIER: &str = "ffffffffffffffffffffffffffffffff";
+const JOB_ID: &str = "0123456789abcdef0123456789abcdef";
+const EARLIER_JOB_ID: &str = "ffffffffffffffffffffffffffffffff";
 const SAVEPOINT: &str = "deployments/old/savepoints/savepoint-012345-0123456789ab";
 
 /// Returns the options of a node whose Flink runs `shared/script`, and whose state directory is reached through a link.
@@ -40,9 +41,10 @@ fn with_flink(host: &Host) -> NodeOptions {
     options
 }
 
-/// Writes a snapshot whose metadata names these `files`, and has states `inline` that are named after paths.
+/// Writes a Flink `_metadata` file that refers to `files`. It also has inline state handles whose names are the paths
+/// in `inline`; those need no file.
 fn snapshot(host: &Host, directory: &str, files: &[String], inline: &[String]) {
-    // The first path lies across the end of the node's first chunk.
+    // Flink's magic number, and padding so that the first path spans two of the 256 KiB chunks that the node reads.
     let mut bytes = vec![0x49, 0x60, 0x67, 0x2d];
     bytes.resize((256 << 10) - 30, 0);
     for (head, paths) in [(&[2, 0, 0, 0, 0, 0, 0, 64, 0][..], files), (&[1][..], inline)] {
@@ -53,6 +55,7 @@ fn snapshot(host: &Host, directory: &str, files: &[String], inline: &[String]) {
     fs::write(host.write(&format!("{directory}/_metadata"), "", 0o644), bytes).unwrap();
 }
 
+/// Returns the node's report on the snapshot at `path`.
 async fn inspect(node: &TestNode, path: &str) -> Value {
     let request = reqwest::Client::builder().no_proxy().build().unwrap().post(node.url("/state/start"));
     let request =
@@ -69,6 +72,7 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
     let node = host.cluster.node_with(with_flink(&host)).await;
     snapshot(&host, &format!("state/{SAVEPOINT}"), &[], &[]);
     fs::create_dir_all(host.path("state/deployments/empty/checkpoints")).unwrap();
+    // A directory is occupied only if it contains state.
     let used = SAVEPOINT.split_once("/savepoints").unwrap().0;
     for (directory, expected) in
         [(used, "true"), ("deployments/empty", "false"), ("deployments/absent", "false")]
@@ -78,6 +82,7 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
         let response = request.json(&json!({ "directory": directory })).send().await.unwrap();
         assert_eq!(response.text().await.unwrap(), expected, "{directory}");
     }
+    // Every spelling of the savepoint's path resolves to the same directory.
     for path in ["state/X", "volume/X/", "state/X/_metadata", "keys/../state//X"] {
         for scheme in ["", "file:", "file://"] {
             let report =
@@ -90,28 +95,38 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
         }
     }
 
-    let needed =
-        [format!("old/{JOB}/shared"), format!("old/{JOB}/taskowned"), format!("old/{EARLIER}/shared")];
+    // A checkpoint also needs the directories of the shared files that it refers to.
+    let needed = [
+        format!("old/{JOB_ID}/shared"),
+        format!("old/{JOB_ID}/taskowned"),
+        format!("old/{EARLIER_JOB_ID}/shared"),
+    ];
     let mut files = Vec::from_iter(needed.iter().map(|directory| format!("{directory}/file")));
-    files.extend([format!("shared/{EARLIER}/shared/file"), "data/shared/input".into()]);
+    files.extend([format!("shared/{EARLIER_JOB_ID}/shared/file"), "data/shared/input".into()]);
     files.iter().for_each(|file| drop(host.write(file, "", 0o644)));
-    snapshot(&host, &format!("old/{JOB}/chk-7"), &files, &[format!("deleted/{EARLIER}/shared/inline")]);
-    let report = inspect(&node, &host.path(&format!("old/{JOB}/chk-7"))).await;
+    snapshot(
+        &host,
+        &format!("old/{JOB_ID}/chk-7"),
+        &files,
+        &[format!("deleted/{EARLIER_JOB_ID}/shared/inline")],
+    );
+    let report = inspect(&node, &host.path(&format!("old/{JOB_ID}/chk-7"))).await;
     let references = needed.map(|directory| host.path(&directory));
-    let directory = host.path(&format!("old/{JOB}/chk-7"));
+    let directory = host.path(&format!("old/{JOB_ID}/chk-7"));
     assert_eq!(report, json!({ "directory": directory, "references": references, "problem": null }));
-    // A copy does not need its original.
+    // A copied savepoint does not need the original that its inline state is named after.
     snapshot(&host, "shared/s", &[], &[format!("state/{SAVEPOINT}/inline")]);
     let report = inspect(&node, &host.path("shared/s")).await;
     assert_eq!(report, json!({ "directory": null, "references": [], "problem": null }));
 
+    // Each unusable snapshot is reported with its cause.
     host.write("old/text/_metadata", "not Flink's", 0o644);
     for directory in ["keys/s", "state", "old/private"] {
         snapshot(&host, directory, &[], &[]);
     }
-    snapshot(&host, "old/moved", &[format!("deleted/{JOB}/shared/file")], &[]);
-    snapshot(&host, "old/forged", &[format!("state/../keys/{JOB}/shared/file")], &[]);
-    symlink(host.path(&format!("old/{JOB}")), host.path("state/deployments/old/savepoints/link")).unwrap();
+    snapshot(&host, "old/moved", &[format!("deleted/{JOB_ID}/shared/file")], &[]);
+    snapshot(&host, "old/forged", &[format!("state/../keys/{JOB_ID}/shared/file")], &[]);
+    symlink(host.path(&format!("old/{JOB_ID}")), host.path("state/deployments/old/savepoints/link")).unwrap();
     symlink(host.path(&format!("state/{SAVEPOINT}")), host.path("shared/link")).unwrap();
     let encoded = format!("state/{}", SAVEPOINT.replace("old", "%6fld"));
     let mut unusable = vec![
@@ -144,6 +159,7 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
     node.stop().await;
 }
 
+/// Submits an application that may read the directories in `readable`.
 async fn start_application(host: &Host, program: &PackageRef, readable: &[String]) -> JobId {
     let sizes = [("jobmanager.memory.process.size", "256m"), ("taskmanager.memory.process.size", "256m")];
     let run = configured(JobSpec { engine: Engine::Flink, ..spec(program, "Main", &[]) }, &sizes);
@@ -156,13 +172,13 @@ async fn start_application(host: &Host, program: &PackageRef, readable: &[String
         })
         .await;
     let (scope, inputs) = (applications::prepare_scope(&job), Preparation::new(7, None, 0));
-    carry_out(&*host.cluster.kv, &scope, |view| applications::prepare(view, &job, &inputs)).await.unwrap();
+    commit(&*host.cluster.kv, &scope, |view| applications::prepare(view, &job, &inputs)).await.unwrap();
     job
 }
 
-/// Checks what a JobManager and a TaskManager can reach.
+/// Checks that a JobManager and a TaskManager can read their start state, but cannot modify it or read other files.
 async fn check_processes(host: &Host, options: NodeOptions) {
-    let (foreign, linked) = (format!("old/{JOB}/shared"), "deployments/old/savepoints/link");
+    let (foreign, linked) = (format!("old/{JOB_ID}/shared"), "deployments/old/savepoints/link");
     for file in
         [format!("state/{SAVEPOINT}"), foreign.clone(), "state/deployments/old/ha".into(), "old".into()]
     {
@@ -189,10 +205,12 @@ async fn check_processes(host: &Host, options: NodeOptions) {
     // The scheduler of these tests places only the JobManager.
     let (kv, scope) = (&*host.cluster.kv, Scope::jobs());
     let epoch = host.cluster.view(scope.clone()).await.created_at(&JobOwnerKey::new(&job)).unwrap().unwrap();
-    carry_out(kv, &scope, |view| applications::report(view, &job, epoch, |it| it.last_number = 1))
-        .await
-        .unwrap();
-    carry_out(kv, &scope, |view| applications::resize(view, &job, 0)).await.unwrap();
+    commit(kv, &scope, |view| {
+        applications::report(view, &job, epoch, |application| application.last_number = 1)
+    })
+    .await
+    .unwrap();
+    commit(kv, &scope, |view| applications::resize(view, &job, 0)).await.unwrap();
     host.until_shared("taskmanager.sh").await;
     for process in ["standalone-job.sh", "taskmanager.sh"] {
         assert_eq!(
@@ -205,8 +223,8 @@ async fn check_processes(host: &Host, options: NodeOptions) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_reads_its_start_state_and_nothing_beside_it() {
-    if !is_child_as(&BOTH) || !allows_namespaces() {
+async fn an_application_can_read_only_its_start_state() {
+    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
@@ -214,7 +232,7 @@ async fn an_application_reads_its_start_state_and_nothing_beside_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_holds_under_landlock() {
+async fn an_application_can_read_only_its_start_state_under_landlock() {
     if !is_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
@@ -238,7 +256,8 @@ async fn a_directory_that_becomes_a_link_after_the_nodes_check_is_not_mounted() 
     let savepoint = host.path(&format!("state/{SAVEPOINT}"));
     host.write(&format!("state/{SAVEPOINT}/file"), "", 0o644);
     host.write("shared/script", "", 0o644);
-    // It stands in for the job that owns the directory.
+    // This wrapper of the guard swaps the directory for a symlink after the node's check, as the job that owns the
+    // directory could.
     let swap = format!(
         "case $1 in *sandbox-probe* | *self-test*) ;; *) rm -r {savepoint}; ln -s {} {savepoint};; esac; exec \"$0\" \"$@\"",
         host.path("keys")

@@ -46,7 +46,7 @@ async fn an_upgrade_continues_from_the_savepoint_of_a_stop_that_does_not_drain()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancelled_job_is_followed_from_its_very_last_checkpoint() {
+async fn the_successor_of_a_cancelled_job_starts_from_its_latest_checkpoint() {
     let (mut orders, flink) = start().await;
     orders.policy.upgrade_mode = UpgradeMode::LastState;
     let first = orders.apply("v1").await;
@@ -58,7 +58,7 @@ async fn a_cancelled_job_is_followed_from_its_very_last_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_checkpoint_follows_a_savepoint_so_that_no_restart_goes_back_before_it() {
+async fn a_checkpoint_follows_each_savepoint_so_that_a_restart_cannot_restore_older_state() {
     let (mut orders, _) = start().await;
     orders.run.spec.configuration.insert("execution.checkpointing.interval".into(), "365d".into());
     orders.request(orders.change_to("v1"), None).await;
@@ -88,13 +88,14 @@ async fn old_savepoints_are_deleted_unless_they_are_needed_or_manual() {
     orders.apply("v2").await;
     let listed =
         orders.until("two periodic savepoints", |record| record.savepoints.len() >= 4).await.savepoints;
+    // The first two savepoints are `needed` and `manual`. Of the periodic ones, one is deleted behind the node's back.
     let (gone, surplus) = (&listed[2].path, &listed[3].path);
     fs::remove_dir_all(local(gone)).unwrap();
     orders.policy.savepoint_keep = Some(1);
     orders.apply("v2").await;
     orders
         .until("their deletion", |record| {
-            record.savepoints.iter().all(|it| ![gone, surplus].contains(&&it.path))
+            record.savepoints.iter().all(|savepoint| ![gone, surplus].contains(&&savepoint.path))
         })
         .await;
     assert_eq!([&needed, &manual, surplus].map(|path| local(path).is_dir()), [true, true, false]);
@@ -160,11 +161,11 @@ async fn a_task_that_hangs_stalls_the_checkpoints_until_it_continues() {
     orders.policy.stall_timeout = "3s".parse().ok();
     orders.apply("v1").await;
     orders.control("hang");
-    let names_task = |record: &Deployment| {
+    let cause_names_task = |record: &Deployment| {
         cause_of(record, ProblemKind::StalledCheckpoints)
             .is_some_and(|cause| cause.contains("is waiting for enrich"))
     };
-    let record = orders.until("the stall", names_task).await;
+    let record = orders.until("the stall", cause_names_task).await;
     let lasted_ms = record.events.last().unwrap().at - record.problems()[0].since;
     assert!(lasted_ms < 30_000, "the default stall-timeout has applied: {lasted_ms} ms");
     orders.control("");
@@ -173,7 +174,7 @@ async fn a_task_that_hangs_stalls_the_checkpoints_until_it_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tasks_that_keep_failing_are_a_restart_loop_with_their_root_cause() {
+async fn repeated_task_failures_are_reported_as_a_restart_loop_with_their_root_cause() {
     let (orders, _) = start().await;
     let job = orders.apply("v1").await;
     orders.control("fail");
@@ -209,7 +210,8 @@ async fn a_rescale_changes_only_the_operators_that_the_program_has_not_fixed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_replaces_a_job_that_has_only_just_hung() {
     let (mut orders, _) = start().await;
-    // Longer than the pauses between the three stops, and shorter than two of them.
+    // An upgrade tries three times to stop the job. This timeout is longer than one pause between those tries, and
+    // shorter than two.
     orders.policy.stall_timeout = "12s".parse().ok();
     for (key, value) in [("timeout", "8s"), ("tolerable-failed-checkpoints", "1000")] {
         orders.run.spec.configuration.insert(format!("execution.checkpointing.{key}"), value.into());

@@ -1,7 +1,7 @@
-//! Takes one job through every route that nodes use, and collects the responses.
+//! Takes one job through every Flink REST route that nodes use, and collects the responses.
 //!
-//! Those of a real Flink become its recording if `METASTORE_RECORD_FLINK` is set. Those of the fake may have only
-//! fields that every recording has.
+//! Against a real Flink, `METASTORE_RECORD_FLINK` saves the responses as the recording of that version. Against the
+//! fake, the test checks that the responses contain only fields that every recording has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,8 @@ use crate::flink::deployment::{settings, until, until_is};
 
 const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../flink-rest/testdata/responses");
 
-struct Tour {
+/// The job under test, and the responses collected so far.
+struct Recorder {
     flink: Cluster,
     job: String,
     dir: PathBuf,
@@ -27,6 +28,7 @@ fn random_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
+/// Polls an asynchronous operation until it ends, and returns its result.
 async fn result_of(read: impl AsyncFn() -> Result<Progress, ClusterError>) -> Result<String, String> {
     until("the operation", async || match read().await.unwrap() {
         Progress::Ended(result) => Ok(result),
@@ -35,8 +37,8 @@ async fn result_of(read: impl AsyncFn() -> Result<Progress, ClusterError>) -> Re
     .await
 }
 
-impl Tour {
-    /// A path without a leading slash is below the job's.
+impl Recorder {
+    /// Gets `path`, and stores the response under `name`. A path without a leading slash is relative to the job's URL.
     async fn record(&mut self, name: &'static str, path: &str) {
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/jobs/{}/{path}", self.job) };
         let read = async || self.flink.get(path.trim_end_matches('/')).await.unwrap();
@@ -121,7 +123,8 @@ impl Tour {
         }
     }
 
-    /// Sends the request twice, as two owners of a job may.
+    /// Takes a savepoint, or stops the job if `name` is `stop`. It repeats a successful request, as a job's next owner
+    /// may.
     async fn savepoint(&mut self, name: &'static str, dir: &str) -> Result<String, String> {
         let (flink, job, trigger) = (&self.flink, &self.job, &random_id());
         assert_eq!(flink.savepoint_progress(job, trigger).await, Ok(Progress::Unknown));
@@ -203,32 +206,37 @@ fn fields(value: &Value, path: &str) -> BTreeSet<String> {
 async fn a_job_passes_through_every_route() {
     let (target, dir) = (Target::start().await, tempfile::tempdir().unwrap());
     fs::write(dir.path().join("app.jar"), &target.jar).unwrap();
-    let mut tour =
-        Tour { flink: target.client, job: random_id(), dir: dir.path().into(), responses: BTreeMap::new() };
-    tour.start_and_fail_once().await;
-    tour.read_running_job().await;
+    let mut recorder = Recorder {
+        flink: target.client,
+        job: random_id(),
+        dir: dir.path().into(),
+        responses: BTreeMap::new(),
+    };
+    recorder.start_and_fail_once().await;
+    recorder.read_running_job().await;
     // contract.py gives its cluster a fixed delay.
-    assert_eq!(tour.flink.has_exponential_restarts(&tour.job).await, Ok(!target.is_real));
-    tour.take_snapshots_and_stop().await;
-    tour.fail_to_restore().await;
+    assert_eq!(recorder.flink.has_exponential_restarts(&recorder.job).await, Ok(!target.is_real));
+    recorder.take_snapshots_and_stop().await;
+    recorder.fail_to_restore().await;
     if !target.is_real {
         for file in fs::read_dir(RECORDINGS).unwrap().map(|entry| entry.unwrap().path()) {
             let recorded = fields(&serde_json::from_slice(&fs::read(&file).unwrap()).unwrap(), "");
             assert_eq!(
-                &fields(&json!(tour.responses), "") - &recorded,
+                &fields(&json!(recorder.responses), "") - &recorded,
                 BTreeSet::new(),
                 "{}",
                 file.display()
             );
         }
     } else if env::var_os("METASTORE_RECORD_FLINK").is_some() {
-        // The other settings have paths of the machine.
-        let settings = tour.responses.get_mut("settings").unwrap().as_array_mut().unwrap();
+        // Drop the other settings, which contain paths of the recording machine.
+        let settings = recorder.responses.get_mut("settings").unwrap().as_array_mut().unwrap();
         settings.retain(|setting| setting["key"] == "jobmanager.scheduler");
-        tour.responses.values_mut().for_each(shorten);
+        recorder.responses.values_mut().for_each(shorten);
         let lines: Vec<_> =
-            tour.responses.iter().map(|(name, response)| format!("{name:?}: {response}")).collect();
-        let file = Path::new(RECORDINGS).join(format!("{}.json", tour.flink.about().await.unwrap().version));
+            recorder.responses.iter().map(|(name, response)| format!("{name:?}: {response}")).collect();
+        let file =
+            Path::new(RECORDINGS).join(format!("{}.json", recorder.flink.about().await.unwrap().version));
         fs::write(file, format!("{{\n{}\n}}\n", lines.join(",\n"))).unwrap();
     }
 }

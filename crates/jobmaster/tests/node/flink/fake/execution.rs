@@ -1,4 +1,4 @@
-//! Behaves like `Contract.java` under Flink's adaptive scheduler: it takes checkpoints, restarts and rescales.
+//! Simulates a job of `Contract.java` under Flink's adaptive scheduler: its checkpoints, restarts and rescales.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -76,12 +76,13 @@ pub struct Execution {
     pub history: Vec<Snapshot>,
     /// The time and the stack trace of each failure.
     pub failures: Vec<(u64, String)>,
-    /// Only the job's result has it.
+    /// The failure to restore the savepoint. Flink reports it only in the job's execution result.
     pub restore_failure: Option<String>,
     pub restarts: u64,
     last_id: u64,
 }
 
+/// Converts a `file:` URL to a path.
 pub fn local(url: &str) -> &Path {
     Path::new(url.strip_prefix("file://").or(url.strip_prefix("file:")).unwrap_or(url))
 }
@@ -117,6 +118,8 @@ impl Execution {
         }
     }
 
+    /// Brings the job up to date: places its subtasks, and then fails, hangs or takes a checkpoint as its control file
+    /// says.
     pub fn advance(&mut self, task_managers: &BTreeMap<String, u32>) {
         // The newest TaskManagers come first, so that a shrink does not simply empty the last one.
         let mut slots: Vec<_> = task_managers
@@ -152,6 +155,7 @@ impl Execution {
         }
     }
 
+    /// Returns the content of the control file.
     pub fn command(&self) -> String {
         fs::read_to_string(&self.submission.control).unwrap_or_default()
     }
@@ -194,7 +198,8 @@ impl Execution {
         }
     }
 
-    /// `name` is the type with which Flink ends the savepoint's metadata.
+    /// Takes a savepoint below `parent`, and returns its path. `name` is the savepoint type that Flink writes at the
+    /// end of the metadata.
     pub fn savepoint(&mut self, parent: &str, name: &str) -> Result<String, String> {
         if !parent.starts_with("file:") {
             return Err(format!("a.UnsupportedFileSystemSchemeException: no file system for {parent}"));

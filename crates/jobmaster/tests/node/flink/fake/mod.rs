@@ -25,9 +25,9 @@ use records::JobId;
 use serde_json::{Value, json};
 
 pub use self::execution::{Execution, Submission, local};
-use crate::common::BOUND;
+use crate::common::TIMEOUT;
 
-/// For how long the details, the statistics and the exceptions of a job are cached.
+/// How long the responses with a job's details, checkpoint statistics and exceptions are cached.
 const CACHE_MS: u64 = 1000;
 
 /// What a JobManager has in memory, and the faults that a test has turned on.
@@ -38,7 +38,7 @@ pub struct Memory {
     pub task_managers: BTreeMap<String, u32>,
     /// The result of each operation by its trigger id.
     pub operations: BTreeMap<String, Value>,
-    /// Until then, an operation is in progress on a job that hangs.
+    /// Operations on a hanging job are reported as in progress until this time.
     hangs_until_ms: u64,
     cache: BTreeMap<String, (u64, Value)>,
     /// No request gets a response.
@@ -47,21 +47,21 @@ pub struct Memory {
     pub withholds_results: bool,
     /// Jobs start empty, as if their program overrode the savepoint.
     pub ignores_savepoints: bool,
-    /// A field that no response about a job or the slots has.
+    /// A field that is removed from all responses about jobs and slots.
     pub omitted_field: Option<&'static str>,
     /// Flink's description of a restart strategy that the program sets.
     pub restart_strategy: Option<&'static str>,
-    /// main() throws an `Error`. As in Flink 1.20, the job in its place is listed, but has no details.
-    pub lists_stand_in: bool,
+    /// True if main() has thrown an `Error`. As in Flink 1.20, a placeholder job is then listed, which has no details.
+    pub lists_placeholder_job: bool,
     pub is_shut_down: bool,
 }
 
-/// What a JobManager answers from the files of a directory.
+/// A fake JobManager, which keeps the states of its jobs in the files of a directory.
 pub struct FakeFlink {
     dir: tempfile::TempDir,
-    /// Whether nobody leads.
-    pub is_away: AtomicBool,
-    /// JobManager processes that there were.
+    /// While true, `GET /jobs` fails as during a leader election.
+    pub has_no_leader: AtomicBool,
+    /// The number of JobManager starts. A test increments it to simulate a restart.
     pub starts: AtomicUsize,
     /// Whether `GET /jobs` omits all jobs.
     pub omits_jobs: AtomicBool,
@@ -74,10 +74,11 @@ pub struct FakeFlink {
 type Shared = State<Arc<FakeFlink>>;
 
 impl FakeFlink {
+    /// Starts the server, and returns it with its address.
     pub async fn start() -> (Arc<Self>, String) {
         let flink = Arc::new(Self {
             dir: tempfile::tempdir().unwrap(),
-            is_away: AtomicBool::new(false),
+            has_no_leader: AtomicBool::new(false),
             starts: AtomicUsize::new(1),
             omits_jobs: AtomicBool::new(false),
             is_looping: AtomicBool::new(false),
@@ -107,7 +108,7 @@ impl FakeFlink {
         (flink, address)
     }
 
-    /// Returns the memory after all that the running jobs have done since the last call.
+    /// Advances the running jobs to the present, and returns the locked state.
     pub fn memory(&self) -> MutexGuard<'_, Memory> {
         let mut memory = self.memory.lock();
         let Memory { executions, task_managers, .. } = &mut *memory;
@@ -121,7 +122,7 @@ impl FakeFlink {
         self.state(job).as_deref() == Some("RUNNING")
     }
 
-    /// Starts a job of the class `Contract`. One whose savepoint is missing fails.
+    /// Starts a job of the class `Contract`. The job fails if its savepoint is missing.
     pub fn submit(&self, id: &JobId, mut submission: Submission) {
         let mut memory = self.memory();
         submission.savepoint.take_if(|_| memory.ignores_savepoints);
@@ -134,26 +135,27 @@ impl FakeFlink {
     pub fn lose(&self, job: &JobId) {
         let mut memory = self.memory();
         memory.executions.remove(job).unwrap().checkpoint();
-        fs::remove_file(self.of(job)).unwrap();
+        fs::remove_file(self.state_file(job)).unwrap();
     }
 
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
 
-    fn of(&self, job: &JobId) -> PathBuf {
+    fn state_file(&self, job: &JobId) -> PathBuf {
         self.path().join(format!("job.{job}"))
     }
 
+    /// Sets the job's state, and creates the job if necessary.
     pub fn set(&self, job: &JobId, state: &str) {
         // A request must not see an empty file.
         let file = tempfile::NamedTempFile::new_in(self.path()).unwrap();
         fs::write(&file, state).unwrap();
-        file.persist(self.of(job)).unwrap();
+        file.persist(self.state_file(job)).unwrap();
     }
 
     pub fn state(&self, job: &JobId) -> Option<String> {
-        fs::read_to_string(self.of(job)).ok().map(|state| state.trim().to_owned())
+        fs::read_to_string(self.state_file(job)).ok().map(|state| state.trim().to_owned())
     }
 
     fn ids(&self) -> Vec<JobId> {
@@ -166,25 +168,26 @@ impl FakeFlink {
         self.path().join(format!("jar.{id}"))
     }
 
-    /// JARs that were uploaded and not removed.
+    /// Counts the JARs that were uploaded and not deleted.
     pub fn jars(&self) -> usize {
         let files = fs::read_dir(self.path()).unwrap();
         files.filter(|file| file.as_ref().unwrap().file_name().to_str().unwrap().starts_with("jar.")).count()
     }
 
-    /// How often main() was started.
-    pub fn mains(&self) -> usize {
+    /// Returns how often main() was started.
+    pub fn main_starts(&self) -> usize {
         fs::read_to_string(self.path().join("starts")).unwrap_or_default().lines().count()
     }
 }
 
+/// `GET /jobmanager/config`: `web.tmpdir` changes with each start, which is how a node detects a restart.
 async fn settings(State(flink): Shared) -> Json<Value> {
     let directory = format!("/tmp/flink-web-{}", flink.starts.load(Ordering::SeqCst));
     Json(json!([{ "key": "web.tmpdir", "value": directory }]))
 }
 
 async fn jobs(State(flink): Shared) -> Response {
-    if flink.is_away.load(Ordering::SeqCst) {
+    if flink.has_no_leader.load(Ordering::SeqCst) {
         let why = json!({ "errors": ["Service temporarily unavailable due to an ongoing leader election."] });
         return (StatusCode::SERVICE_UNAVAILABLE, Json(why)).into_response();
     }
@@ -204,7 +207,7 @@ async fn overview(State(flink): Shared) -> Json<Value> {
             "total": 2, "running": 2, "created": 0, "scheduled": 0, "deploying": 0, "initializing": 0, "finished": 0,
         });
         let name = memory.executions.contains_key(id).then_some("contract");
-        let name = if memory.lists_stand_in { Some("(application driver)") } else { name };
+        let name = if memory.lists_placeholder_job { Some("(application driver)") } else { name };
         json!({ "jid": id.as_str(), "name": name, "state": flink.state(id), "last-modification": modified, "tasks": tasks })
     };
     Json(json!({ "jobs": flink.ids().iter().map(row).collect::<Value>() }))
@@ -226,15 +229,15 @@ async fn cancel(State(flink): Shared, UrlPath(id): UrlPath<String>) -> (StatusCo
     (StatusCode::ACCEPTED, Json(json!({})))
 }
 
-/// The class of the exception is in a file of its own, or `a.B`.
+/// `GET /jobs/:id/exceptions`: the exception's class is read from the file `class.<id>`, and defaults to `a.B`.
 async fn exceptions(State(flink): Shared, UrlPath(id): UrlPath<String>) -> Json<Value> {
-    let stated = fs::read_to_string(flink.path().join(format!("class.{id}")));
-    let class = stated.as_deref().unwrap_or("a.B").trim();
+    let class_file = fs::read_to_string(flink.path().join(format!("class.{id}")));
+    let class = class_file.as_deref().unwrap_or("a.B").trim();
     let trace = format!("{class}: a task failed\n\tat x\nCaused by: c.D: boom\n\tat y");
     Json(json!({ "exceptionHistory": { "entries": [{ "exceptionName": class, "stacktrace": trace }] } }))
 }
 
-/// `POST /jars/upload`: an id that ends in the file's name.
+/// `POST /jars/upload`: stores the JAR under an id that ends in the file's name.
 async fn upload(State(flink): Shared, mut form: Multipart) -> Json<Value> {
     let part = form.next_field().await.unwrap().unwrap();
     let id = format!("{:x}_{}", rand::random::<u64>(), part.file_name().unwrap());
@@ -247,42 +250,43 @@ async fn remove(State(flink): Shared, UrlPath(id): UrlPath<String>) -> Json<Valu
     Json(json!({}))
 }
 
-/// `POST /jars/:id/run`: main() runs here, and goes on though nobody waits for it any more. Its class says what it does.
+/// `POST /jars/:id/run`: runs main(), which continues even if the client disconnects. The entry class selects what it
+/// does.
 async fn run(
     State(flink): Shared,
     UrlPath(id): UrlPath<String>,
     Json(request): Json<Value>,
 ) -> (StatusCode, Json<Value>) {
     assert!(flink.jar(&id).exists(), "{id} was not uploaded");
-    tokio::spawn(main_of(flink, request)).await.unwrap()
+    tokio::spawn(run_main(flink, request)).await.unwrap()
 }
 
-async fn main_of(flink: Arc<FakeFlink>, request: Value) -> (StatusCode, Json<Value>) {
+async fn run_main(flink: Arc<FakeFlink>, request: Value) -> (StatusCode, Json<Value>) {
     let class = request["entryClass"].as_str().unwrap();
     let mut starts = OpenOptions::new().create(true).append(true).open(flink.path().join("starts")).unwrap();
     writeln!(starts, "{class}").unwrap();
     fs::write(flink.path().join("request"), request.to_string()).unwrap();
     let until_resumed = async || {
         let file = PathBuf::from(request["programArgsList"][1].as_str().unwrap());
-        testkit::eventually_async(BOUND, "main() may go on", || async {
+        testkit::eventually_async(TIMEOUT, "main() is resumed", || async {
             if file.exists() { Ok(()) } else { Err(String::new()) }
         })
         .await;
     };
-    let refused = |cause: &str| {
+    let error_response = |cause: &str| {
         let trace = format!("a.B: Could not execute application.\n\tat x\nCaused by: {cause}\n\tat y");
         (StatusCode::BAD_REQUEST, Json(json!({ "errors": [trace] })))
     };
     match class {
-        // As of a JobManager that this main() ends.
+        // The response of a proxy after main() has killed the JobManager.
         "exit" => return (StatusCode::BAD_GATEWAY, Json(json!({ "errors": ["gone"] }))),
-        "throw" => return refused("java.lang.IllegalStateException: boom"),
+        "throw" => return error_response("java.lang.IllegalStateException: boom"),
         "slow" => until_resumed().await,
         _ => {}
     }
     let job = request["jobId"].as_str().unwrap();
     if flink.state(&job.parse().unwrap()).is_some() {
-        return refused("org.apache.flink.runtime.client.DuplicateJobSubmissionException");
+        return error_response("org.apache.flink.runtime.client.DuplicateJobSubmissionException");
     }
     if class != "Contract" {
         flink.set(&job.parse().unwrap(), "RUNNING");
@@ -293,8 +297,8 @@ async fn main_of(flink: Arc<FakeFlink>, request: Value) -> (StatusCode, Json<Val
         until_resumed().await;
     }
     match class {
-        "two" => refused("org.apache.flink.runtime.client.DuplicateApplicationSubmissionException"),
-        "run-then-throw" | "await-then-throw" => refused("java.lang.IllegalStateException: boom"),
+        "two" => error_response("org.apache.flink.runtime.client.DuplicateApplicationSubmissionException"),
+        "run-then-throw" | "await-then-throw" => error_response("java.lang.IllegalStateException: boom"),
         _ => (StatusCode::OK, Json(json!({ "jobid": job }))),
     }
 }

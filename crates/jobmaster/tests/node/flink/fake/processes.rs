@@ -1,7 +1,8 @@
-//! Stands in for the JobManagers and TaskManagers of applications, and for the plugin in them.
+//! Fakes the JobManager and TaskManager processes of applications, including metastore's plugin in them.
 //!
-//! A node starts a script, which connects to the test and lives as long as that connection. The test serves a
-//! [`FakeFlink`] for each application, which outlives its JobManagers as the data of high availability does.
+//! The node starts a script, which connects to the test and lives as long as that connection. The test serves one
+//! [`FakeFlink`] for each application. It outlives the application's JobManagers, as Flink's high-availability data
+//! does.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,17 +24,19 @@ use tokio_util::sync::CancellationToken;
 use super::{FakeFlink, Submission};
 
 const POLL: Duration = Duration::from_millis(50);
+/// The savepoint path of a JobManager that starts early during an upgrade, and waits for its real savepoint.
 const HELD_BACK: &str = "/metastore/held-back";
 
 pub struct Processes {
     kv: Arc<MemKv>,
     clusters: tokio::sync::Mutex<BTreeMap<JobId, (Arc<FakeFlink>, String)>>,
-    /// By the application and the name: `jobmanager`, `standby` or `taskmanager-N`. The token kills the process.
+    /// The live processes, by application and name (`jobmanager`, `standby` or `taskmanager-N`). Cancelling a token
+    /// kills its process.
     live: Mutex<BTreeMap<(JobId, String), CancellationToken>>,
     /// What the next JobManagers report of their job's graph.
     pub graph: Mutex<Value>,
     /// The file in which each application's JobManager reports on main(), and the exit code that ends that process.
-    mains: Mutex<BTreeMap<JobId, (String, &'static str)>>,
+    main_reports: Mutex<BTreeMap<JobId, (String, &'static str)>>,
     /// True if the main() of the next JobManagers throws an `Error`.
     pub lacks_class: Mutex<bool>,
     /// How many standbys have taken over.
@@ -72,7 +75,7 @@ impl Processes {
             clusters: Default::default(),
             live: Default::default(),
             graph: json!({}).into(),
-            mains: Default::default(),
+            main_reports: Default::default(),
             lacks_class: false.into(),
             promotions: 0.into(),
             later_task_managers: Default::default(),
@@ -86,6 +89,7 @@ impl Processes {
         processes
     }
 
+    /// Returns the application's fake Flink and its address, and starts it on first use.
     pub async fn cluster(&self, application: &JobId) -> (Arc<FakeFlink>, String) {
         let mut clusters = self.clusters.lock().await;
         if !clusters.contains_key(application) {
@@ -104,16 +108,17 @@ impl Processes {
     }
 
     pub fn report_main(&self, application: &JobId, report: &str) {
-        fs::write(&self.mains.lock()[application].0, report).unwrap();
+        fs::write(&self.main_reports.lock()[application].0, report).unwrap();
     }
 
     /// Ends the JobManager after a last report on its main().
     pub fn exit(&self, application: &JobId, report: &str, code: &'static str) {
         self.report_main(application, report);
-        self.mains.lock().get_mut(application).unwrap().1 = code;
+        self.main_reports.lock().get_mut(application).unwrap().1 = code;
         self.kill(application, "jobmanager");
     }
 
+    /// Plays the role of the process that opened `connection`, and finally sends its exit code to the script.
     async fn run(self: Arc<Self>, mut connection: TcpStream) {
         let (reader, mut writer) = connection.split();
         let mut lines = BufReader::new(reader).lines();
@@ -164,7 +169,7 @@ impl Processes {
             () = killed.cancelled() => "137",
             _ = lines.next_line() => "",
         };
-        let main = if name == "jobmanager" { self.mains.lock().remove(&id) } else { None };
+        let main = if name == "jobmanager" { self.main_reports.lock().remove(&id) } else { None };
         let exit_code = main.map(|(_, code)| code).filter(|code| !code.is_empty()).unwrap_or(exit_code);
         let exit_code = if exit_code.is_empty() { String::new() } else { format!("{exit_code}\n") };
         self.kv.revoke(lease);
@@ -183,7 +188,7 @@ impl Processes {
     ) {
         flink.memory().is_hung = false;
         let report_file = submission.settings["high-availability.metastore.main.report-file"].clone();
-        self.mains.lock().insert(id.clone(), (report_file, ""));
+        self.main_reports.lock().insert(id.clone(), (report_file, ""));
         self.report_main(id, "returned");
         let is_recovered =
             flink.memory().executions.get_mut(id).map(|execution| execution.restart()).is_some();
@@ -203,7 +208,7 @@ impl Processes {
             submission.savepoint = self.until_released(id).await;
         }
         if *self.lacks_class.lock() {
-            flink.memory().lists_stand_in = true;
+            flink.memory().lists_placeholder_job = true;
             flink.set(id, "FAILED");
         } else if !is_recovered {
             flink.submit(id, submission);
@@ -213,6 +218,7 @@ impl Processes {
         }
     }
 
+    /// Waits until a held-back job may start, and returns the path of its savepoint.
     async fn until_released(&self, id: &JobId) -> Option<String> {
         loop {
             let range = KeyRange::one(format!("/flink-ha/{id}/start"));
@@ -227,7 +233,7 @@ impl Processes {
     }
 }
 
-/// A node writes each key and value as a JSON string.
+/// Parses `config.yaml`, in which the node writes each key and value as a JSON string.
 fn read_settings(directory: &Path) -> BTreeMap<String, String> {
     let text = fs::read_to_string(directory.join("config.yaml")).unwrap();
     let setting = |line| serde_json::from_str::<BTreeMap<String, String>>(&format!("{{{line}}}")).ok();

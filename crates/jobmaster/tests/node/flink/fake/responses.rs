@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::execution::{Execution, Snapshot};
 
+/// The ids of the job's two vertices.
 pub const SOURCE: &str = "000000000000000000000000000000a1";
 pub const ENRICH: &str = "000000000000000000000000000000a2";
 
@@ -13,7 +14,7 @@ impl Execution {
         if vertex == SOURCE { &self.placement[..self.placement.len().min(1)] } else { &self.placement }
     }
 
-    /// The source reads 100 records a second, and the sink gets every second one.
+    /// Returns a vertex's metrics. The source reads 100 records a second, and the sink receives half of them.
     pub fn metrics(&self, vertex: &str) -> Vec<(&'static str, u64)> {
         let ms = now_ms() - self.running_since_ms;
         let (records, task_ms) = (ms / 10, ms * self.subtasks_of(vertex).len() as u64);

@@ -1,4 +1,5 @@
-//! Serves the routes about executions, operations and TaskManagers.
+//! Serves the fake Flink's routes for job details, asynchronous operations (savepoints and checkpoints) and
+//! TaskManagers.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 use super::responses::{ENRICH, SOURCE};
 use super::{CACHE_MS, FakeFlink, Memory, Shared, local};
 
-/// Passes a request on if it is for none of these routes.
+/// Middleware that handles these routes, and passes every other request on to the router.
 pub async fn serve(State(flink): Shared, request: Request, next: Next) -> Response {
     while flink.memory().is_hung {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -41,6 +42,7 @@ pub async fn serve(State(flink): Shared, request: Request, next: Next) -> Respon
     }
 }
 
+/// Removes `field` from a JSON value, at every depth.
 fn omit(value: &mut Value, field: &str) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| omit(item, field)),
@@ -57,6 +59,7 @@ fn failure(trace: &str) -> Value {
 }
 
 impl Memory {
+    /// Handles a GET request. Returns `None` for an unknown route.
     fn read(&mut self, flink: &FakeFlink, path: &[&str], query: &Query) -> Option<Value> {
         Some(match *path {
             ["overview"] => {
@@ -124,6 +127,7 @@ impl Memory {
         })
     }
 
+    /// Handles a request of any other method. Returns `None` for an unknown route.
     fn change(&mut self, flink: &FakeFlink, method: &str, path: &[&str], body: &Value) -> Option<Value> {
         match (method, path) {
             ("POST", _) => {
@@ -157,7 +161,7 @@ impl Memory {
         Some(json!({}))
     }
 
-    /// Returns the result of an asynchronous operation.
+    /// Performs an asynchronous operation, and returns its result.
     fn operate(&mut self, flink: &FakeFlink, path: &[&str], body: &Value) -> Option<Value> {
         if path == ["savepoint-disposal"] {
             let deleted = std::fs::remove_dir_all(local(body["savepoint-path"].as_str()?));

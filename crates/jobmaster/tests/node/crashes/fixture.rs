@@ -1,4 +1,4 @@
-//! Two nodes, one operation on a package, and how it stands with it afterwards: in the store and on the disks.
+//! Sets up two nodes for one crash point, starts the operation on the package `app`, and inspects the result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,35 +9,35 @@ use process_kit::Shutdown;
 use records::keys::UnitKey;
 use records::packages::{coordinator_lost, dead_copy};
 use records::record::PackageRef;
-use records::{JobId, Scope, View, carry_out};
+use records::{JobId, Scope, View, commit};
 use testkit::eventually_async;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
+use super::checks::{self, Disk, FILES, TIMEOUT};
 use super::client::{self, Target};
-use super::judge::{self, BOUND, Disk, FILES};
 use super::points::Operation::{
     self, Create, CreateListed, OnDemand, Register, RegisterUnequal, Remove, RemoveByForce, RemovePinned,
 };
-use super::points::Who::{self, First, Leader, Second};
+use super::points::Process::{self, First, Leader, Second};
 use super::trap::TrapKv;
 use crate::common::{Cluster, TestNode, spec, unit};
 
-/// A node in a runtime of its own, so that it can be killed without its doing anything about it.
-pub struct Party {
+/// A node with its own Tokio runtime. Shutting that runtime down kills the node without letting it clean up.
+pub struct KillableNode {
     pub kv: Arc<TrapKv>,
     runtime: Option<Runtime>,
     pub node: TestNode,
 }
 
-impl Party {
+impl KillableNode {
     pub async fn start(cluster: &Cluster, name: &str) -> Self {
         let kv = Arc::new(TrapKv::new(cluster.kv.clone()));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let options = cluster.options(name);
         let (shutdown, work_dir) = (Shutdown::new(), options.host.work_dir.clone());
-        // What a killed node still had in the hands of the disk holds the directory for a moment.
-        let node = eventually_async(BOUND, "the node starts", || async {
+        // A killed node's pending disk operations can keep the work directory locked for a moment.
+        let node = eventually_async(TIMEOUT, "the node starts", || async {
             match runtime.spawn(Node::start(kv.clone(), options.clone(), shutdown.clone())).await.unwrap() {
                 Err(error @ jobmaster::NodeError::InUse { .. }) => Err(error.to_string()),
                 started => Ok(started.unwrap()),
@@ -45,7 +45,10 @@ impl Party {
         })
         .await;
         let mut session = node.session();
-        timeout(BOUND, session.wait_for(Option::is_some)).await.expect("registered in time").unwrap();
+        timeout(TIMEOUT, session.wait_for(Option::is_some))
+            .await
+            .expect("the node registers in time")
+            .unwrap();
         let node = TestNode { name: name.into(), node, shutdown, work_dir };
         Self { kv, runtime: Some(runtime), node }
     }
@@ -58,7 +61,7 @@ impl Party {
         Disk { node: &self.node.name, work_dir: &self.node.work_dir }
     }
 
-    /// Dies between two instructions; its lease runs out a moment later.
+    /// Kills the node, and revokes its lease as if the lease had expired.
     pub fn kill(&mut self, cluster: &Cluster) {
         let lease = self.node.node.session().borrow().as_ref().map(|session| session.lease);
         self.kv.die();
@@ -71,7 +74,7 @@ impl Party {
     }
 }
 
-impl Drop for Party {
+impl Drop for KillableNode {
     fn drop(&mut self) {
         self.kv.die();
         if let Some(runtime) = self.runtime.take() {
@@ -80,25 +83,28 @@ impl Drop for Party {
     }
 }
 
-pub struct Scene {
+/// A cluster of two nodes. `first` coordinates the operation, and `second` is its target.
+pub struct Fixture {
     pub cluster: Cluster,
-    pub first: Party,
-    pub second: Party,
-    /// A job that pins the package and waits.
+    pub first: KillableNode,
+    pub second: KillableNode,
+    /// A pending job that pins the package, which delays its removal.
     pinned: Option<JobId>,
 }
 
-impl Scene {
+impl Fixture {
+    /// Starts the nodes, and creates the files or the package that `operation` requires.
     pub async fn new(operation: Operation) -> Self {
         let cluster = Cluster::new().await;
-        let (first, second) = (Party::start(&cluster, "a").await, Party::start(&cluster, "b").await);
+        let (first, second) =
+            (KillableNode::start(&cluster, "a").await, KillableNode::start(&cluster, "b").await);
         let app = unit("app");
         match operation {
             Create | CreateListed => {}
-            Register => [&first, &second].iter().for_each(|party| party.disk().lay(&app, &FILES)),
+            Register => [&first, &second].iter().for_each(|node| node.disk().write_files(&app, &FILES)),
             RegisterUnequal => {
-                first.disk().lay(&app, &FILES);
-                second.disk().lay(&app, &FILES[..1]);
+                first.disk().write_files(&app, &FILES);
+                second.disk().write_files(&app, &FILES[..1]);
             }
             Remove | RemovePinned | RemoveByForce => {
                 assert_eq!(client::create(app, first.target()).await, Some(200));
@@ -110,15 +116,15 @@ impl Scene {
         Self { cluster, first, second, pinned: None }
     }
 
-    pub fn party(&mut self, who: Who) -> &mut Party {
-        match who {
+    pub fn node(&mut self, process: Process) -> &mut KillableNode {
+        match process {
             First => &mut self.first,
             Second | Leader => &mut self.second,
         }
     }
 
-    /// Asks for the operation; whoever answers, or not.
-    pub async fn ask(&mut self, operation: Operation) {
+    /// Starts the operation without waiting for its result.
+    pub async fn start_operation(&mut self, operation: Operation) {
         let app = unit("app");
         match operation {
             Create => drop(tokio::spawn(client::create(app, self.first.target()))),
@@ -130,8 +136,8 @@ impl Scene {
             Remove => self.cluster.remove(&app, false).await,
             RemoveByForce => self.cluster.remove(&app, true).await,
             RemovePinned => {
-                let op = self.unit_op().await.expect("it is there");
-                // No node has so many slots: the job waits, and may start here as long as it waits.
+                let op = self.unit_op().await.expect("the package exists");
+                // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
                 let mut spec = spec(&PackageRef { unit: app.clone(), op }, "finish", &[]);
                 spec.parallelism = 1000;
                 let job = self.cluster.admit(spec).await;
@@ -141,12 +147,12 @@ impl Scene {
         }
     }
 
-    /// The second node is asked to have it.
+    /// Asks the second node to fetch the package.
     pub fn pull(&self) {
         drop(tokio::spawn(client::post(unit("app"), self.second.target(), "/pull")));
     }
 
-    /// The job that pins the package is cancelled.
+    /// Cancels the job that pins the package, if there is one.
     pub async fn unpin(&mut self) {
         if let Some(job) = self.pinned.take() {
             self.cluster.cancel(&job).await;
@@ -157,38 +163,46 @@ impl Scene {
         client::create_again(&unit("app"), &self.first.target()).await
     }
 
+    /// Returns the id of the operation that created the package, if the package exists.
     async fn unit_op(&self) -> Option<String> {
         let view = self.cluster.view(Scope::package(&unit("app"))).await;
         view.get(&UnitKey::new(&unit("app"))).unwrap().map(|found| found.op.clone())
     }
 
     pub fn is_settled(&self) -> bool {
-        judge::is_settled(&self.view(), &unit("app"))
+        checks::is_settled(&self.view(), &unit("app"))
     }
 
-    /// What a dispatcher does after its grace. A create that a node can go on with is left to it.
-    async fn reconcile(&self, undo: bool) {
+    /// Cleans up after dead nodes, as a dispatcher does after its grace period: deletes the records of their copies
+    /// and, with `roll_back`, rolls back a create whose coordinator is dead. Without `roll_back`, a surviving node can
+    /// complete the create.
+    async fn reconcile(&self, roll_back: bool) {
         let (app, kv) = (unit("app"), &*self.cluster.kv);
         let scope = Scope::package(&app);
-        if let Some(op) = self.unit_op().await.filter(|_| undo) {
-            let _ = carry_out(kv, &scope, |view| coordinator_lost(view, &app, &op)).await;
+        if let Some(op) = self.unit_op().await.filter(|_| roll_back) {
+            let _ = commit(kv, &scope, |view| coordinator_lost(view, &app, &op)).await;
         }
         for node in ["a", "b"] {
-            let _ = carry_out(kv, &scope, |view| dead_copy(view, &app, node)).await;
+            let _ = commit(kv, &scope, |view| dead_copy(view, &app, node)).await;
         }
     }
 
-    /// Reconciles until `is` says so.
-    pub async fn until(&self, what: &str, undo: bool, is: impl Fn() -> bool) -> Result<(), String> {
-        let look = async {
-            while !is() {
-                self.reconcile(undo).await;
+    /// Reconciles until `condition` holds. On a timeout, the error lists all records and files.
+    pub async fn until(
+        &self,
+        what: &str,
+        roll_back: bool,
+        condition: impl Fn() -> bool,
+    ) -> Result<(), String> {
+        let poll = async {
+            while !condition() {
+                self.reconcile(roll_back).await;
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(BOUND, look)
+        timeout(TIMEOUT, poll)
             .await
-            .map_err(|_| format!("not {what}:\n{}", judge::told(&self.view(), &self.disks())))
+            .map_err(|_| format!("not {what}:\n{}", checks::describe_state(&self.view(), &self.disks())))
     }
 
     fn view(&self) -> View {
@@ -196,14 +210,14 @@ impl Scene {
     }
 
     fn disks(&self) -> [Disk<'_>; 2] {
-        [&self.first, &self.second].map(Party::disk)
+        [&self.first, &self.second].map(KillableNode::disk)
     }
 
     pub fn is_everywhere(&self) -> bool {
-        judge::is_everywhere(&self.view(), &unit("app"), &self.disks())
+        checks::is_everywhere(&self.view(), &unit("app"), &self.disks())
     }
 
-    pub fn is_nowhere(&self, of: Operation) -> bool {
-        judge::is_nowhere(&self.view(), of, &self.disks())
+    pub fn is_nowhere(&self, operation: Operation) -> bool {
+        checks::is_nowhere(&self.view(), operation, &self.disks())
     }
 }

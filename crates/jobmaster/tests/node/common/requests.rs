@@ -1,4 +1,4 @@
-//! What a dispatcher is asked for, written as it writes it, to any store.
+//! Writes requests to a store as a dispatcher does: registrations, job submissions, cancellations and package removals.
 
 use meta_client::Kv;
 use meta_types::LeaseId;
@@ -12,11 +12,11 @@ use records::record::{
     Capabilities, Capability, JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest,
 };
 use records::runs::{Admission, admit_run};
-use records::{Failure, JobId, Scope, Steps, TriggerId, UnitId, carry_out};
+use records::{Failure, JobId, Scope, TriggerId, TxnBuilder, UnitId, commit};
 
 /// Registers a dispatcher that writes index entries and notices, and marks the indexes as complete.
 pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef, Failure> {
-    let status = Steps::new().put(&IndexStatusKey::current(), &IndexStatus::default()).answer(());
+    let status = TxnBuilder::new().put(&IndexStatusKey::current(), &IndexStatus::default()).returning(());
     kv.txn(status.txn().clone()).await?;
     register_as(kv, "d", lease, [Capability::INDEXES, Capability::PACKAGE_NOTICES].into_iter().collect())
         .await
@@ -39,7 +39,7 @@ pub async fn register_as(
     register_record(kv, name, node, lease).await
 }
 
-/// The record of a node that has no process and no slots.
+/// Returns the record of a jobmaster node that has no process and no slots.
 pub fn server_record(boot: &str, node_address: Option<String>) -> Node {
     Node {
         roles: vec![Role::Jobmaster],
@@ -59,6 +59,7 @@ pub fn server_record(boot: &str, node_address: Option<String>) -> Node {
     }
 }
 
+/// Registers `node` under `name`, attached to `lease`.
 pub async fn register_record(
     kv: &dyn Kv,
     name: &str,
@@ -66,10 +67,10 @@ pub async fn register_record(
     lease: LeaseId,
 ) -> Result<NodeRef, Failure> {
     let request = Register { name: name.into(), node, lease };
-    Ok(carry_out(kv, &Scope::registration(), |view| register(view, &request)).await?.answer)
+    Ok(commit(kv, &Scope::registration(), |view| register(view, &request)).await?.result)
 }
 
-/// A run of its own for the job.
+/// Submits a job under a new, random trigger id.
 pub async fn admit(
     kv: &dyn Kv,
     dispatcher: &NodeRef,
@@ -79,6 +80,7 @@ pub async fn admit(
     admit_with(kv, dispatcher, lease, spec, |_| ()).await
 }
 
+/// Like [`admit`], but lets `change` modify the request first.
 pub async fn admit_with(
     kv: &dyn Kv,
     dispatcher: &NodeRef,
@@ -94,14 +96,14 @@ pub async fn admit_with(
     for package in std::iter::once(&spec.program).chain(&spec.class_path) {
         scope = scope.and_key(&UnitKey::new(&package.unit));
     }
-    carry_out(kv, &scope, |view| admit_run(view, &intent)).await?;
+    commit(kv, &scope, |view| admit_run(view, &intent)).await?;
     Ok(job)
 }
 
 pub async fn cancel(kv: &dyn Kv, id: &JobId) -> Result<(), Failure> {
     let intent = Cancel { job: id.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     let scope = Scope::default().and_job(id);
-    carry_out(kv, &scope, |view| request_cancel(view, &intent)).await.map(drop)
+    commit(kv, &scope, |view| request_cancel(view, &intent)).await.map(drop)
 }
 
 pub async fn remove(kv: &dyn Kv, unit: &UnitId, force: bool) -> Result<(), Failure> {
@@ -110,9 +112,10 @@ pub async fn remove(kv: &dyn Kv, unit: &UnitId, force: bool) -> Result<(), Failu
         true => force_remove_as(view, &intent, &Actor::ANONYMOUS),
         false => remove_safely(view, &intent),
     };
-    carry_out(kv, &Scope::package(unit), planner).await.map(drop)
+    commit(kv, &Scope::package(unit), planner).await.map(drop)
 }
 
+/// Returns the spec of a job that runs `class` from the package's `app.jar`, and restarts only if its process is lost.
 pub fn spec(program: &PackageRef, class: &str, args: &[&str]) -> JobSpec {
     JobSpec {
         engine: Default::default(),

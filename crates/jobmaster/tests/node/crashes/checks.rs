@@ -1,0 +1,126 @@
+//! Checks the state of a package after a crash, both in the store and on the nodes' disks.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use records::keys::{CopyKey, UnitKey};
+use records::record::{CopyState, UnitState};
+use records::{UnitId, View, nodes};
+
+use super::points::Operation::{self, Register, RegisterUnequal};
+
+/// The time limit of every wait.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+/// The path and the content of each file of the package.
+pub const FILES: [(&str, &str); 2] = [("app.jar", "not read"), ("lib/dep.jar", "dep")];
+
+/// A node's files.
+#[derive(Clone, Copy)]
+pub struct Disk<'a> {
+    /// The node's name.
+    pub node: &'a str,
+    /// The node's work directory.
+    pub work_dir: &'a Path,
+}
+
+impl Disk<'_> {
+    /// Returns the directory of the node's copy of the package.
+    pub fn root(&self, unit: &UnitId) -> PathBuf {
+        self.work_dir.join("icp").join(&unit.name).join(&unit.version)
+    }
+
+    /// Writes files into the package's directory, as an operator does before a register.
+    pub fn write_files(&self, unit: &UnitId, files: &[(&str, &str)]) {
+        for (path, bytes) in files {
+            let path = self.root(unit).join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, bytes).unwrap();
+        }
+    }
+
+    /// Lists what operations have left behind: staged files, trash, and tentative descriptors. A node keeps one
+    /// descriptor file for each package, so it also reports a count that differs from `packages`.
+    pub fn leftovers(&self, packages: usize) -> Vec<String> {
+        let store = self.work_dir.join("icp-store");
+        let list =
+            |dir: &str| fs::read_dir(store.join(dir)).into_iter().flatten().flatten().map(|e| e.path());
+        let descriptors: Vec<_> = list("descriptors").collect();
+        let tentative = descriptors
+            .iter()
+            .filter(|path| fs::read_to_string(path).is_ok_and(|text| text.contains("\"tentative\":true")));
+        let mut left: Vec<String> = tentative.map(|path| path.display().to_string()).collect();
+        left.extend(list("staging").chain(list("trash")).map(|path| path.display().to_string()));
+        if descriptors.len() != packages {
+            left.push(format!("{} descriptors", descriptors.len()));
+        }
+        left
+    }
+
+    /// Lists all files in the work directory.
+    pub fn files(&self) -> Vec<String> {
+        tree(self.work_dir)
+    }
+}
+
+/// Returns true if the package is READY, and each node has a complete copy that its current incarnation has reported as
+/// PRESENT.
+pub fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) -> bool {
+    let Some(found) = view.get(&UnitKey::new(app)).unwrap() else { return false };
+    let has_copy = |disk: &Disk<'_>| {
+        let copy = view.get(&CopyKey::new(app, &disk.node.to_owned())).unwrap();
+        let current = nodes::current(view, disk.node).unwrap();
+        let is_complete = FILES.iter().all(|(path, bytes)| {
+            fs::read_to_string(disk.root(app).join(path)).is_ok_and(|text| text == *bytes)
+        });
+        let is_reported = copy.is_some_and(|copy| {
+            copy.state == CopyState::Present
+                && current.is_some_and(|current| current.incarnation == copy.incarnation)
+        });
+        is_complete && is_reported && disk.leftovers(1).is_empty()
+    };
+    found.state == UnitState::Ready && disks.iter().all(has_copy)
+}
+
+/// Returns true if no package has a record in the store or a file on a disk. The files that a user provided for a
+/// register must still exist. `view` must cover the whole store.
+pub fn is_nowhere(view: &View, operation: Operation, disks: &[Disk<'_>; 2]) -> bool {
+    let clean = |disk: &Disk<'_>| {
+        let files = tree(&disk.work_dir.join("icp"));
+        let kept = match operation {
+            Register => files.iter().filter(|path| path.ends_with(".jar")).count() == 2,
+            RegisterUnequal => !files.is_empty(),
+            _ => !files.iter().any(|path| path.ends_with(".jar")),
+        };
+        kept && disk.leftovers(0).is_empty()
+    };
+    records_left(view) == 0 && disks.iter().all(clean)
+}
+
+/// Counts the records of packages. It skips each node's last change notice, which lasts as long as the node.
+pub fn records_left(view: &View) -> usize {
+    view.snapshot().scan(b"/icp/").filter(|kv| records::packages::noticed_package(kv).is_none()).count()
+}
+
+/// Returns true if no operation is in progress: the package is READY or has no record.
+pub fn is_settled(view: &View, app: &UnitId) -> bool {
+    view.get(&UnitKey::new(app)).unwrap().is_none_or(|found| found.state == UnitState::Ready)
+}
+
+/// Lists all records and files, for a failure message.
+pub fn describe_state(view: &View, disks: &[Disk<'_>; 2]) -> String {
+    let keys: Vec<String> =
+        view.snapshot().iter().map(|kv| format!("{:?} = {:?}", kv.key, kv.value)).collect();
+    let disks = disks.map(|disk| disk.files());
+    format!("{}\n{disks:#?}", keys.join("\n"))
+}
+
+/// Lists all files below a directory.
+pub fn tree(path: &Path) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if path.is_dir() { found.extend(tree(&path)) } else { found.push(path.display().to_string()) }
+    }
+    found
+}
