@@ -50,6 +50,7 @@ pub mod deploy_coordinator {
 
     pub use crate::packages::deploy::{Create, Listed, take_over};
     use crate::packages::deploy::{create_from_form, create_from_list};
+    use crate::packages::modes::FileModes;
     use crate::state::Host;
     pub use crate::transfer::error::{CreateError, reason_of};
     pub use crate::transfer::upload::{MissingFile, Upload, UploadError, Uploads};
@@ -63,8 +64,8 @@ pub mod deploy_coordinator {
         params: Create,
         manifest: Manifest,
     ) -> Result<Listed, CreateError> {
-        let records_modes = !manifest.modes().is_empty();
-        create_from_list(host, params, manifest, records_modes, Actor::ANONYMOUS).await
+        let modes = if manifest.modes().is_empty() { FileModes::Omitted } else { FileModes::Recorded };
+        create_from_list(host, params, manifest, modes, Actor::ANONYMOUS).await
     }
 }
 
@@ -238,7 +239,44 @@ pub mod node_api {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod operation {
+    use records::{Plan, Rejection, Scope, View};
+
     pub use crate::packages::operation::Operation;
+    use crate::packages::retry::{RetryOn, retry};
+    use crate::transfer::error::CreateError;
+
+    #[doc(hidden)]
+    impl Operation {
+        #[deprecated = "internal to the node"]
+        pub async fn write<T: Send>(
+            &self,
+            scope: &Scope,
+            retry_transient: bool,
+            planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+        ) -> Result<T, CreateError> {
+            let call = || async { Ok(records::commit(&*self.host.kv, scope, &planner).await?.result) };
+            retry(if retry_transient { RetryOn::Both } else { RetryOn::StoreErrors }, self.deadline, call)
+                .await
+        }
+
+        #[deprecated = "internal to the node"]
+        pub async fn next<T>(
+            &self,
+            check: impl FnMut(&View) -> Result<Option<T>, Rejection>,
+        ) -> Result<Option<T>, CreateError> {
+            self.wait_for(check).await
+        }
+
+        #[deprecated = "internal to the node"]
+        pub async fn until_ready(&self) -> Result<(), CreateError> {
+            self.wait_and_mark_ready().await
+        }
+
+        #[deprecated = "internal to the node"]
+        pub async fn undo(&self, reason: &str) {
+            self.roll_back(reason).await;
+        }
+    }
 }
 
 #[doc(hidden)]
@@ -323,8 +361,8 @@ pub mod register_coordinator {
 
     use records::ownership::Actor;
 
-    use crate::packages::register::coordinator::register_package;
-    pub use crate::packages::register::coordinator::{Register, RegisterError, Registered};
+    use crate::packages::register::register_package;
+    pub use crate::packages::register::{Register, RegisterError, Registered};
     use crate::state::Host;
 
     pub async fn register(host: Arc<Host>, params: Register) -> Result<Registered, RegisterError> {
@@ -353,7 +391,8 @@ pub mod register_target {
         from: String,
     ) -> Result<String, records::Rejection> {
         let package = records::record::PackageRef { unit: unit.clone(), op: "compare".into() };
-        let found = crate::packages::register::target::inspect(host, &package, Some(from), false).await;
+        let modes = crate::packages::modes::FileModes::Omitted;
+        let found = crate::packages::register::target::inspect(host, &package, Some(from), modes).await;
         found
             .map(|found| found.digest().to_string())
             .map_err(|e| records::Rejection::bad_request(e.to_string()))

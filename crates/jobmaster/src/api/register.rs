@@ -18,8 +18,8 @@ use serde::Deserialize;
 
 use crate::api::error::{ApiError, bad_request, not_found};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX};
-use crate::packages::register::coordinator::{Register, RegisterError, register_package};
 use crate::packages::register::report::{FailureKind, Report, Row};
+use crate::packages::register::{Register, RegisterError, register_package};
 use crate::state::Host;
 
 /// Maximum length of the `from` path.

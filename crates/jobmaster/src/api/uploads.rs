@@ -16,6 +16,7 @@ use serde::Deserialize;
 use crate::api::create_query::PutQuery;
 use crate::api::error::{ApiError, bad_request, no_upload};
 use crate::packages::deploy::{Listed, create_from_list};
+use crate::packages::modes::FileModes;
 use crate::state::Host;
 use crate::transfer::upload::Upload;
 
@@ -36,12 +37,13 @@ pub async fn begin(
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let Json(list) = list.map_err(|e| bad_request(format!("invalid file list: {}", e.body_text())))?;
-    let records_modes = list.directories.is_some() || list.files.iter().any(|file| file.executable.is_some());
+    let lists_modes = list.directories.is_some() || list.files.iter().any(|file| file.executable.is_some());
+    let modes = if lists_modes { FileModes::Recorded } else { FileModes::Omitted };
     let manifest = manifest_of(list).map_err(|e| bad_request(e.to_string()))?;
     let digest = manifest.digest();
     let actor = query.actor();
     let params = query.create(unit.clone(), 0)?;
-    Ok(match create_from_list(host.clone(), params, manifest, records_modes, actor).await? {
+    Ok(match create_from_list(host.clone(), params, manifest, modes, actor).await? {
         Listed::Ready(status) => Json(status).into_response(),
         Listed::Begun { op, missing } => {
             let body = Begun::new(unit, digest, &host.options.name, Missing::new(op, missing));

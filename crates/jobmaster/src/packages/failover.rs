@@ -60,12 +60,11 @@ async fn try_resume(
         .with_request(found.request.clone());
     let scope = operation.scope();
     if !is_repeated(&view, &found, request, new.request.as_deref())? {
-        operation.write(&scope, false, |view| coordinator_lost(view, unit, op)).await?;
+        operation.commit(&scope, |view| coordinator_lost(view, unit, op)).await?;
         tracing::info!(package = %unit, op, lost, "rolled back an operation whose coordinator is lost");
         return Ok(None);
     }
-    operation.epoch =
-        operation.write(&scope, false, |view| resume(view, unit, op, &request.coordinator)).await?;
+    operation.epoch = operation.commit(&scope, |view| resume(view, unit, op, &request.coordinator)).await?;
     tracing::info!(package = %unit, op, lost, epoch = operation.epoch, "resumed an operation whose coordinator is lost");
     Ok(Some(Resumed { operation, targets: found.targets.clone() }))
 }

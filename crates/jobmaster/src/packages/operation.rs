@@ -1,20 +1,25 @@
-//! Provides the steps that the deploy and register coordinators share: writing within a deadline, waiting for the
-//! targets, marking the package READY and rolling back.
+//! Provides the steps that a create and a register share: announcing the manifest, waiting for the targets, marking the
+//! package READY, and rolling back.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use icp_store::Manifest;
 use meta_client::TypedKey;
 use records::keys::{CopyKey, UnitKey, below};
-use records::packages::{PackageStatus, Progress, abort, finish, package_status, progress, ready, stand_in};
+use records::packages::{
+    PackageStatus, Progress, abort, announce, finish, package_status, progress, ready, stand_in,
+};
 use records::record::PackageRef;
-use records::{Class, Failure, Plan, Rejection, Scope, UnitId, View, commit};
+use records::{Class, Failure, Plan, Rejection, Scope, UnitId, View};
 use retry_policy::Policy;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::limits::UNDO_WAIT;
+use crate::packages::copy::to_record;
 use crate::packages::package_watch::PackageWatch;
+use crate::packages::retry::{RetryOn, retry};
 use crate::state::Host;
 use crate::state::usage::UsageGuard;
 use crate::transfer::error::CreateError;
@@ -101,31 +106,28 @@ impl Operation {
         })
     }
 
-    /// Commits a plan, retrying store errors until the deadline. With `retry_transient`, also retries transient
-    /// rejections.
-    pub async fn write<T: Send>(
+    /// Commits a plan. Retries store errors until the deadline.
+    pub(crate) async fn commit<T: Send>(
         &self,
         scope: &Scope,
-        retry_transient: bool,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, CreateError> {
-        let mut backoff = Policy::UNAVAILABLE.start();
-        loop {
-            let in_time = Instant::now() < self.deadline;
-            match commit(&*self.host.kv, scope, &planner).await {
-                Ok(done) => return Ok(done.result),
-                Err(Failure::Refused(rejection)) if !(retry_transient && rejection.transient && in_time) => {
-                    return Err(rejection.into());
-                }
-                Err(failure) if !in_time => return Err(CreateError::Unknown(failure.to_string())),
-                Err(_) => sleep(backoff.next_delay()).await,
-            }
-        }
+        let call = || async { Ok(records::commit(&*self.host.kv, scope, &planner).await?.result) };
+        retry(RetryOn::StoreErrors, self.deadline, call).await
+    }
+
+    /// Stores the manifest, and adds its digest to the package's record. The targets watch that record, so this is their
+    /// signal to fetch or adopt the files.
+    pub(crate) async fn announce(&self, manifest: &Manifest) -> Result<(), CreateError> {
+        let (digest, record) = (manifest.digest().to_string(), to_record(manifest));
+        let scope = self.scope().and_manifest(&digest);
+        let _manifest_lock = self.lock_manifest(&digest).await?;
+        self.commit(&scope, |view| announce(view, &self.unit, &self.op, self.epoch, &digest, &record)).await
     }
 
     /// Waits for the first view in which `check` returns a value, ignoring views from before the call. Returns `None`
     /// at the deadline.
-    pub async fn next<T>(
+    pub(crate) async fn wait_for<T>(
         &self,
         mut check: impl FnMut(&View) -> Result<Option<T>, Rejection>,
     ) -> Result<Option<T>, CreateError> {
@@ -142,25 +144,26 @@ impl Operation {
         Ok(None)
     }
 
-    /// Waits until enough targets hold the package, then marks it READY.
-    pub async fn until_ready(&self) -> Result<(), CreateError> {
+    /// Waits until enough targets hold the package, then marks it READY. Replaces a target that fails, if the
+    /// request allows another node.
+    pub(crate) async fn wait_and_mark_ready(&self) -> Result<(), CreateError> {
         let (unit, op) = (&self.unit, &self.op);
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             let mut waiting = Vec::new();
-            let step = self
-                .next(|view| match progress(view, unit, op)? {
+            let progress = self
+                .wait_for(|view| match progress(view, unit, op)? {
                     Progress::Waiting { on } => {
                         waiting = on;
                         Ok(None)
                     }
-                    step => Ok(Some(step)),
+                    decided => Ok(Some(decided)),
                 })
                 .await?;
-            match step {
+            match progress {
                 Some(Progress::Enough) => {
                     let scope = self.scope();
-                    match self.write(&scope, false, |view| ready(view, unit, op, self.epoch)).await {
+                    match self.commit(&scope, |view| ready(view, unit, op, self.epoch)).await {
                         // A target died or failed in the meantime, so check again.
                         Err(CreateError::Refused(rejection)) if rejection.class == Class::NotYet => {
                             sleep(backoff.next_delay()).await;
@@ -170,7 +173,7 @@ impl Operation {
                 }
                 Some(Progress::Failed { reason, disk_full }) => {
                     let scope = self.scope();
-                    if !self.write(&scope, false, |view| stand_in(view, unit, op, self.epoch)).await? {
+                    if !self.commit(&scope, |view| stand_in(view, unit, op, self.epoch)).await? {
                         let error = if disk_full { CreateError::Full } else { CreateError::Undone };
                         return Err(error(reason));
                     }
@@ -197,41 +200,30 @@ impl Operation {
 
     /// Rolls the operation back. Waits briefly for the nodes to delete or return their files, so that the name is free
     /// when the client gets the response. If that takes longer, a dispatcher finishes the rollback.
-    pub async fn undo(&self, reason: &str) {
+    pub(crate) async fn roll_back(&self, reason: &str) {
         let (unit, op, epoch) = (&self.unit, &self.op, self.epoch);
         tracing::warn!(package = %unit, op, reason, "package operation failed; rolling it back on every node");
-        let until = Instant::now() + UNDO_WAIT;
-        let giving_up = self.commit(|view| abort(view, unit, op, epoch, reason));
-        match timeout_at(until, giving_up).await {
-            Ok(Ok(())) => {}
-            Ok(Err(rejection)) => {
+        // The operation's own deadline may have passed.
+        let (scope, deadline) = (self.scope(), Instant::now() + UNDO_WAIT);
+        let planner = |view: &View| abort(view, unit, op, epoch, reason);
+        let commit_abort = || async { Ok(records::commit(&*self.host.kv, &scope, planner).await?) };
+        match timeout_at(deadline, retry(RetryOn::StoreErrors, deadline, commit_abort)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(CreateError::Refused(rejection))) => {
                 tracing::warn!(package = %unit, %rejection, "rollback rejected; another node will complete it");
                 return;
             }
-            Err(_) => {
+            Ok(Err(_)) | Err(_) => {
                 tracing::warn!(package = %unit, "timed out starting the rollback; the package agent will retry it")
             }
         }
-        if timeout_at(until, self.finish_when_empty()).await.is_err() {
+        if timeout_at(deadline, self.delete_record_after_copies()).await.is_err() {
             tracing::info!(package = %unit, "the rollback continues in the background");
         }
     }
 
-    async fn commit<T: Send>(
-        &self,
-        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
-    ) -> Result<T, Rejection> {
-        let mut backoff = Policy::UNAVAILABLE.start();
-        loop {
-            match commit(&*self.host.kv, &self.scope(), &planner).await {
-                Ok(done) => return Ok(done.result),
-                Err(Failure::Refused(rejection)) => return Err(rejection),
-                Err(_) => sleep(backoff.next_delay()).await,
-            }
-        }
-    }
-
-    async fn finish_when_empty(&self) {
+    /// Waits until every node has deleted its copy, then deletes the package's record.
+    async fn delete_record_after_copies(&self) {
         let (unit, op) = (&self.unit, &self.op);
         let mut watch = PackageWatch::new(&self.host, unit);
         while let Some(view) = watch.next().await {
@@ -242,7 +234,7 @@ impl Operation {
                     Some(digest) => Scope::package(unit).and_manifest(digest),
                     None => Scope::package(unit),
                 };
-                match commit(&*self.host.kv, &scope, |view| finish(view, unit, op)).await {
+                match records::commit(&*self.host.kv, &scope, |view| finish(view, unit, op)).await {
                     Ok(_) => return,
                     Err(Failure::Refused(rejection)) if rejection.class != Class::NotYet => return,
                     Err(_) => {}

@@ -13,30 +13,30 @@ use records::{Rejection, View, nodes};
 use tokio::time::{Instant, sleep};
 
 use crate::packages::operation::Operation;
-use crate::packages::restore::{Holder, Restore, load_ready, restore};
+use crate::packages::restore::{Call, Holder, Restore, Source, load_ready, restore};
 use crate::transfer::error::CreateError;
 
 /// How long a second copy is retried. It outlasts the lease of a node that has just died, after which one copy may suffice.
 const SECOND_COPY_WAIT: Duration = Duration::from_secs(30);
 const SECOND_COPY_POLL: Duration = Duration::from_secs(1);
 
-/// Returns the package's status once it meets the create's `policy`. `staged` is as for [`restore`].
+/// Returns the package's status once it meets the create's `policy`.
 pub(crate) async fn accept_again(
     operation: &Operation,
     policy: Policy,
-    staged: bool,
+    source: Source,
 ) -> Result<PackageStatus, CreateError> {
-    let Policy::Copies(copies) = policy else { return restore(operation, staged).await };
+    let Policy::Copies(copies) = policy else { return restore(operation, source).await };
     let give_up_at = (Instant::now() + SECOND_COPY_WAIT).min(operation.deadline);
     let mut is_restored = false;
     loop {
         match gather(operation, copies).await? {
             Gathered::Enough => return operation.status().await,
             Gathered::NoSource if !is_restored => {
-                restore(operation, staged).await?;
+                restore(operation, source).await?;
                 is_restored = true;
             }
-            Gathered::NoSource => return restore(operation, staged).await,
+            Gathered::NoSource => return restore(operation, source).await,
             Gathered::Single(reason) if Instant::now() >= give_up_at => {
                 return Err(CreateError::Undone(reason));
             }
@@ -59,11 +59,12 @@ async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateEr
     let (mut view, found) = load_ready(operation).await?;
     let restore = &Restore::new(operation, &found)?;
     let ask = async |holder: Holder| {
-        let outcome = restore.on(&holder, true).await;
+        let outcome = restore.on(&holder, holder.first_call).await;
         (holder.node, outcome)
     };
     let mut asked = package_status(&view, unit)?.holders();
-    let mut requests: FuturesUnordered<_> = holders_at(&view, &asked, true)?.into_iter().map(ask).collect();
+    let mut requests: FuturesUnordered<_> =
+        holders_at(&view, &asked, Call::Verify)?.into_iter().map(ask).collect();
     let (mut intact, mut failures) = (Vec::new(), Vec::new());
     while let Some((node, outcome)) = requests.next().await {
         match outcome {
@@ -91,7 +92,7 @@ async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateEr
         let expected: Vec<&str> =
             asked.iter().map(String::as_str).filter(|node| !failed.contains(node)).collect();
         let further = lacking_holders(&view, unit, copies, &expected, &failed)?;
-        requests.extend(holders_at(&view, &further, false)?.into_iter().map(ask));
+        requests.extend(holders_at(&view, &further, Call::Pull)?.into_iter().map(ask));
         asked.extend(further);
     }
     if intact.is_empty() {
@@ -108,11 +109,11 @@ async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateEr
     Ok(Gathered::Enough)
 }
 
-fn holders_at(view: &View, names: &[String], is_present: bool) -> Result<Vec<Holder>, Rejection> {
+fn holders_at(view: &View, names: &[String], first_call: Call) -> Result<Vec<Holder>, Rejection> {
     let mut holders = Vec::new();
     for node in names {
         let address = view.readable(&NodeKey::new(node))?.and_then(|found| found.value.node_address);
-        holders.extend(address.map(|address| Holder { node: node.clone(), address, is_present }));
+        holders.extend(address.map(|address| Holder { node: node.clone(), address, first_call }));
     }
     Ok(holders)
 }

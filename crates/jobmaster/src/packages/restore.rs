@@ -17,6 +17,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::packages::copy::manifest_of;
+use crate::packages::modes::FileModes;
 use crate::packages::operation::Operation;
 use crate::state::request_session;
 use crate::transfer::error::CreateError;
@@ -32,23 +33,24 @@ pub(crate) async fn load_ready(operation: &Operation) -> Result<(View, Unit), Cr
     Ok((view, found.value))
 }
 
-/// Fails with EXISTS unless the stored package has the `offered` content. Modes count only if both sides record them.
+/// Returns the stored package, or fails with EXISTS if it does not have the `offered` content. Modes count only if both sides
+/// record them.
 pub(crate) async fn check_same_content(
     operation: &Operation,
     offered: &Manifest,
-    records_modes: bool,
-) -> Result<(), CreateError> {
+    offered_modes: FileModes,
+) -> Result<Unit, CreateError> {
     let (_, found) = load_ready(operation).await?;
     if found.manifest == Some(offered.digest().to_string()) {
-        return Ok(());
+        return Ok(found);
     }
     let session = request_session(&operation.host).ok_or(CreateError::NotRegistered)?;
     let _done = session.lost.clone().drop_guard();
     let stored = manifest_of(&operation.host, &session, &found).await;
     let difference = match stored {
         Ok(stored) if stored.files() == offered.files() => {
-            if !(records_modes && found.records_modes()) {
-                return Ok(());
+            if offered_modes == FileModes::Omitted || FileModes::of(&found) == FileModes::Omitted {
+                return Ok(found);
             }
             "other executable bits or empty directories"
         }
@@ -61,9 +63,18 @@ pub(crate) async fn check_same_content(
     Err(Rejection::new(Class::Exists, text).into())
 }
 
-/// Verifies and repairs every copy, and returns the package's status. `staged` means that this node has all the files
-/// in a staging directory. Fails with UNIT_NOT_READY if no node has an intact copy afterwards.
-pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<PackageStatus, CreateError> {
+/// Where the nodes can fetch the files that their copies lack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// This node has all the files in a staging directory.
+    StagedFiles,
+    /// The request brought no files.
+    OtherCopies,
+}
+
+/// Verifies and repairs every copy, and returns the package's status. Fails with UNIT_NOT_READY if no node has an intact
+/// copy afterwards.
+pub(crate) async fn restore(operation: &Operation, source: Source) -> Result<PackageStatus, CreateError> {
     let Operation { host, unit, .. } = operation;
     let (view, found) = load_ready(operation).await?;
     let restore = Restore::new(operation, &found)?;
@@ -71,30 +82,37 @@ pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<Packa
     for (server, node) in live_servers(&view)? {
         let Some(address) = node.value.node_address else { continue };
         let state = view.readable(&CopyKey::new(unit, &server.node))?.map(|row| row.state);
-        let holder = Holder { node: server.node, address, is_present: state == Some(CopyState::Present) };
+        let first_call = if state == Some(CopyState::Present) { Call::Verify } else { Call::Pull };
+        let holder = Holder { node: server.node, address, first_call };
         if state.is_some() || found.targets.contains(&holder.node) {
             holders.push(holder);
         } else if holder.node == host.options.name {
             bystander = Some(holder);
         }
     }
-    let mut failures = restore.on_each(holders.iter().collect(), true).await;
-    if let Some(bystander) = bystander.filter(|_| staged && failures.len() == holders.len()) {
+    let mut failures =
+        restore.on_each(holders.iter().map(|holder| (holder, holder.first_call)).collect()).await;
+    if source == Source::StagedFiles
+        && failures.len() == holders.len()
+        && let Some(bystander) = bystander
+    {
         // Only the staged bytes are left: this node keeps a copy until the targets can fetch it.
-        failures.extend(restore.on_each(vec![&bystander], false).await);
+        failures.extend(restore.on_each(vec![(&bystander, Call::Pull)]).await);
         holders.push(bystander);
     }
     if failures.len() == holders.len() {
         let reasons: String =
             failures.iter().map(|(node, reason)| format!("; node {node}: {reason}")).collect();
-        let advice =
-            if staged { "" } else { "; send its files to restore it, for example with metactl icp create" };
+        let advice = match source {
+            Source::StagedFiles => "",
+            Source::OtherCopies => "; send its files to restore it, for example with metactl icp create",
+        };
         let text = format!("{unit} is LOST: no live node has an intact copy{advice}{reasons}");
         return Err(Rejection::new(Class::UnitNotReady, text).into());
     }
     // A node that had no source at first has one now.
     let failed = holders.iter().filter(|holder| failures.contains_key(&holder.node));
-    for (node, reason) in restore.on_each(failed.collect(), false).await {
+    for (node, reason) in restore.on_each(failed.map(|holder| (holder, Call::Pull)).collect()).await {
         tracing::warn!(package = %unit, node, reason, "failed to restore a copy");
     }
     operation.status().await
@@ -104,8 +122,16 @@ pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<Packa
 pub(super) struct Holder {
     pub node: String,
     pub address: String,
-    /// Its record says PRESENT.
-    pub is_present: bool,
+    pub first_call: Call,
+}
+
+/// What a node is asked to do with its copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Call {
+    /// Hash a copy that is recorded as PRESENT, and fetch the package if the copy is damaged.
+    Verify,
+    /// Fetch the package.
+    Pull,
 }
 
 pub(super) struct Restore<'a> {
@@ -127,16 +153,16 @@ impl<'a> Restore<'a> {
     }
 
     /// Restores the copies concurrently. Returns the errors by node.
-    async fn on_each(&self, holders: Vec<&Holder>, verify: bool) -> BTreeMap<String, String> {
+    async fn on_each(&self, calls: Vec<(&Holder, Call)>) -> BTreeMap<String, String> {
         let mut restores = Vec::new();
-        for holder in holders {
-            restores.push(async move { Some((holder.node.clone(), self.on(holder, verify).await.err()?)) });
+        for (holder, call) in calls {
+            restores.push(async move { Some((holder.node.clone(), self.on(holder, call).await.err()?)) });
         }
         join_all(restores).await.into_iter().flatten().collect()
     }
 
-    pub(super) async fn on(&self, holder: &Holder, verify: bool) -> Result<(), String> {
-        if verify && holder.is_present {
+    pub(super) async fn on(&self, holder: &Holder, call: Call) -> Result<(), String> {
+        if call == Call::Verify {
             let verified =
                 self.post(holder, &format!("verify?op={}&repair=true", encode_value(self.op))).await?;
             if verified["rows"].as_array().is_some_and(Vec::is_empty) {
@@ -146,10 +172,10 @@ impl<'a> Restore<'a> {
         self.post(holder, "pull").await.map(drop)
     }
 
-    async fn post(&self, holder: &Holder, call: &str) -> Result<Value, String> {
+    async fn post(&self, holder: &Holder, action: &str) -> Result<Value, String> {
         let unit = &self.operation.unit;
         let path =
-            format!("/packages/{}/{}/{call}", encode_segment(&unit.name), encode_segment(&unit.version));
+            format!("/packages/{}/{}/{action}", encode_segment(&unit.name), encode_segment(&unit.version));
         let limit = self.operation.deadline.saturating_duration_since(Instant::now());
         let response =
             self.client.post(&holder.address, &path, limit).await.map_err(|error| error.to_string())?;

@@ -20,6 +20,7 @@ use records::record::{CopyState, PackageRef, Unit, UnitOrigin, UnitState};
 use records::{Scope, UnitId};
 
 use crate::packages::copy::{CopyError, EnsureError, delete, installed, load, report};
+use crate::packages::modes::FileModes;
 use crate::state::Host;
 use crate::state::inspections::InspectionResult;
 
@@ -82,14 +83,14 @@ async fn clear_and_inspect(
     {
         delete(host, &package.unit, &op).await.map_err(later)?;
     }
-    Ok(inspect(host, package, unit.from.clone(), unit.records_modes()).await)
+    Ok(inspect(host, package, unit.from.clone(), FileModes::of(unit)).await)
 }
 
 pub(crate) async fn inspect(
     host: &Host,
     package: &PackageRef,
     from: Option<String>,
-    with_modes: bool,
+    modes: FileModes,
 ) -> Result<Arc<Inspection>, InspectError> {
     let roots = register_roots(host);
     let PackageRef { unit, op } = package.clone();
@@ -98,7 +99,7 @@ pub(crate) async fn inspect(
         Some(dir) => store.inspect_elsewhere(&unit.name, &unit.version, dir.as_ref(), &roots),
     });
     let found = found.await?;
-    Ok(Arc::new(if with_modes { found.with_modes()? } else { found }))
+    Ok(Arc::new(if modes == FileModes::Recorded { found.with_modes()? } else { found }))
 }
 
 /// Returns the directories of `icp.register-from`.
@@ -176,7 +177,7 @@ pub async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Opti
         return Ok(None);
     }
     let package = PackageRef { unit: unit.clone(), op: found.op.clone() };
-    let here = match inspect(host, &package, None, found.records_modes()).await {
+    let here = match inspect(host, &package, None, FileModes::of(found)).await {
         Ok(here) => here,
         Err(InspectError::Missing(_)) => return Ok(None),
         Err(error) => return Err(occupied(unit, &error.to_string())),
