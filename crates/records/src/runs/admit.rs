@@ -262,32 +262,40 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
         ));
     }
     nodes::check_alive(view, &request.dispatcher)?;
-    let (run_key, owner_key) = (RunKey::new(&request.trigger), RunOwnerKey::new(&request.trigger));
-    // The injected bug relies on the lookup above, and omits the precondition that the trigger id is new.
-    let checks_trigger = !active(Control::TriggerOutsideTxn);
-    let txn = TxnBuilder::new()
-        .when(checks_trigger, |txn| txn.if_absent(&run_key).if_absent(&RunTokenKey::new(&request.trigger)))
-        .if_absent(&job_key)
-        .if_created_at(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
-    let txn = pin_packages(view, txn, request)?;
+
+    // The compares. The trigger id must have neither a run nor a token, the record that outlives a run to reject late
+    // retries. A mutation test omits these two, to show that the simulator then finds two jobs for one id.
+    let mut txn = TxnBuilder::new();
+    if !active(Control::TriggerOutsideTxn) {
+        txn = txn.if_absent(&RunKey::new(&request.trigger)).if_absent(&RunTokenKey::new(&request.trigger));
+    }
+    // The job id must be unused, and the dispatcher must still have the session in which it will own the run.
+    let dispatcher = &request.dispatcher;
+    txn = txn.if_absent(&job_key).if_created_at(&NodeKey::new(&dispatcher.node), dispatcher.incarnation);
+
+    // What the job needs until it ends: its packages, and the right to its secrets.
+    txn = pin_packages(view, txn, request)?;
     let secret_names = options.secret_names(&request.spec.configuration);
     let rights_of = request.rights_of.as_deref().or(secrets::restriction(&request.actor));
-    let txn = secrets::grant(txn, &request.job, secret_names, rights_of);
+    txn = secrets::grant(txn, &request.job, secret_names, rights_of);
+
+    // The run, its job, and its owner. The owner's key expires with the dispatcher's lease, and another one then adopts the run.
     let mut extra = request.actor.stamp();
     extra.extend(options.stated());
+    let run = Run { extra, ..new_run(request) };
     let job = new_job(view, request)?;
     let owner = RunOwner {
-        node: request.dispatcher.node.clone(),
-        incarnation: request.dispatcher.incarnation,
+        node: dispatcher.node.clone(),
+        incarnation: dispatcher.incarnation,
         extra: Default::default(),
     };
-    let outcome =
+    let admitted =
         Admitted { job: request.job.clone(), program: Some(request.spec.program.clone()), new: true };
     Ok(txn
-        .put_new_run(&request.trigger, &Run { extra, ..new_run(request) })
+        .put_new_run(&request.trigger, &run)
         .put_job(&request.job, None, &job)
-        .put_leased(&owner_key, &owner, request.lease)
-        .returning(outcome))
+        .put_leased(&RunOwnerKey::new(&request.trigger), &owner, request.lease)
+        .returning(admitted))
 }
 
 /// Returns the job that [`admit_run`] creates. Scope: the key of every package of the spec.
@@ -329,7 +337,7 @@ fn leaves_parallelism_to_flink(Admission { stated, spec, options, .. }: &Admissi
     !spec.engine.is_process() && !options.is_application() && !is_stated && spec.parallelism == 1
 }
 
-/// Requires that every package is READY, and pins it for the job.
+/// Requires that every package is READY, and writes a pin for each: a key that makes a safe removal wait for this job.
 fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result<TxnBuilder, Rejection> {
     let packages: BTreeMap<_, _> = std::iter::once(&request.spec.program)
         .chain(&request.spec.class_path)
