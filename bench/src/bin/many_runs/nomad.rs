@@ -1,5 +1,5 @@
 //! Measures how many short JVM jobs per second Metastore, Nomad and `xargs` complete, four at a time. `xargs` is the upper
-//! bound. Also measures Nomad's rate of `job dispatch`, which is the baseline of the benchmark `submissions`.
+//! bound. Also measures Nomad's dispatches and status queries, which are the baselines of the benchmark `submissions`.
 //!
 //! In the job comparison, Metastore and Nomad are single processes that keep their state on disk. Each job requests 1 CPU and
 //! 512 MiB. Nomad runs in a network namespace of its own, so it can reach no other address.
@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use testkit::Rest;
 use tokio::process::{Child, Command};
 
-use crate::clients::{self, Client};
+use crate::clients::{self, Client, Throughput};
 use crate::report;
+use crate::submissions::{QUERIED_RUNS, QUERIES, SUBMISSIONS, WARM_UP};
 
 const JOBS: usize = 200;
 /// The options that Metastore gives such a job's JVM. They select the garbage collector, so Nomad and xargs get them too.
@@ -130,8 +131,21 @@ async fn time_nomad(jar: &Path) -> Result<Duration> {
     stop(server, started.elapsed()).await
 }
 
-/// Returns the dispatches per second of a parameterized job, on three servers without clients, TLS or ACLs.
-pub async fn dispatches(warm_up: usize, count: usize) -> Result<f64> {
+/// Whether a dispatch has an idempotency token, which is Nomad's counterpart of a trigger id.
+#[derive(Clone, Copy)]
+pub enum Token {
+    Without,
+    Unique,
+}
+
+pub struct Rates {
+    pub dispatches: Throughput,
+    pub queries_per_second: f64,
+}
+
+/// Dispatches a parameterized job on three new servers without clients, TLS or ACLs, and queries the dispatched jobs. The
+/// numbers of requests are those of the benchmark `submissions`.
+pub async fn measure_servers(token: Token) -> Result<Rates> {
     let (mut servers, mut addresses) = (Vec::new(), Vec::new());
     for port in [4646, 4656, 4666] {
         let join = json!({ "retry_join": ["127.0.0.1:4648"], "retry_interval": "1s" });
@@ -149,14 +163,28 @@ pub async fn dispatches(warm_up: usize, count: usize) -> Result<f64> {
     let job = json!({ "ID": "t", "Type": "batch", "ParameterizedJob": {}, "TaskGroups": [{ "Name": "g", "Tasks": [task] }] });
     ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected the job");
     let mut clients = Client::connect_all(&addresses, None, &HeaderMap::new()).await?;
-    let dispatch =
-        async |client: &mut Client, _| client.send(Method::POST, "/v1/job/t/dispatch", "{}".into()).await;
-    clients::measure(&mut clients, warm_up, dispatch).await?;
-    let measured = clients::measure(&mut clients, count, dispatch).await?;
+    let dispatch = async |client: &mut Client, _| {
+        let path = match token {
+            Token::Without => "/v1/job/t/dispatch".to_owned(),
+            Token::Unique => format!("/v1/job/t/dispatch?idempotency_token={:x}", rand::random::<u64>()),
+        };
+        client.send(Method::POST, &path, "{}".into()).await
+    };
+    clients::measure(&mut clients, WARM_UP, dispatch).await?;
+    let (_, jobs) = rest.get(&format!("/jobs?prefix=t/dispatch&per_page={QUERIED_RUNS}")).await?;
+    let ids = jobs.as_array().into_iter().flatten().filter_map(|job| job["ID"].as_str());
+    let paths: Vec<String> = ids.map(|id| format!("/v1/job/{}/summary", id.replace('/', "%2F"))).collect();
+    ensure!(paths.len() == QUERIED_RUNS, "Nomad lists only {} dispatched jobs", paths.len());
+    let query = async |client: &mut Client, number: usize| {
+        client.send(Method::GET, &paths[number % QUERIED_RUNS], String::new()).await
+    };
+    clients::measure(&mut clients, WARM_UP, query).await?;
+    let queries_per_second = clients::measure(&mut clients, QUERIES, query).await?.per_second;
+    let dispatches = clients::measure(&mut clients, SUBMISSIONS, dispatch).await?;
     for (mut server, _dir) in servers {
         server.kill().await?;
     }
-    Ok(measured.per_second)
+    Ok(Rates { dispatches, queries_per_second })
 }
 
 /// Starts an agent that listens on loopback and contacts no other service.

@@ -19,12 +19,13 @@ use tls_kit::Connector;
 
 use crate::clients::{self, CLIENTS, Client, Throughput};
 use crate::load::{TRIGGER, Target};
-use crate::{nomad, report_median};
+use crate::nomad::{self, Token};
+use crate::report_median;
 
-const WARM_UP: usize = 500;
-const SUBMISSIONS: usize = 10_000;
-const QUERIES: usize = 20_000;
-const QUERIED_RUNS: usize = 100;
+pub const WARM_UP: usize = 500;
+pub const SUBMISSIONS: usize = 10_000;
+pub const QUERIES: usize = 20_000;
+pub const QUERIED_RUNS: usize = 100;
 const CHANNELS_PER_REPLICA: usize = 3;
 
 /// The results of one build in one repetition.
@@ -39,12 +40,15 @@ struct Round {
 
 /// `released` and `bin` are the directories of the latest release's binaries and of this build's.
 pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
-    let (mut pairs, mut versus_nomad) = (Vec::new(), Vec::new());
+    let mut pairs = Vec::new();
+    let mut without_token = Vec::new();
+    let mut with_token = Vec::new();
     let has_nomad = nomad::is_installed().await;
     for _ in 0..rounds.max(1) {
         let (old, new) = (measure_build(released).await?, measure_build(bin).await?);
         if has_nomad {
-            versus_nomad.push((nomad::dispatches(WARM_UP, SUBMISSIONS).await?, new.submissions.per_second));
+            without_token.push(nomad::measure_servers(Token::Without).await?);
+            with_token.push(nomad::measure_servers(Token::Unique).await?);
         }
         pairs.push((old, new));
     }
@@ -54,10 +58,24 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     report_median(label, old_and_new(|round| round.submissions.per_second), "at least 1");
     report_median("their p99, ms", old_and_new(|round| round.submissions.p99_ms), "at most 1");
     report_median("the servers' CPU per submission, µs", old_and_new(|round| round.cpu_micros), "");
-    report_median("submissions per second, compared with Nomad's dispatches", versus_nomad, "at least 3");
+    let our_rounds = || pairs.iter().map(|(_, new)| new);
+    for (kind, nomad_rounds) in [("without", &without_token), ("with", &with_token)] {
+        let versus_nomad = |metric: fn(&Throughput) -> f64| {
+            let rounds = nomad_rounds.iter().zip(our_rounds());
+            rounds.map(|(nomad, ours)| (metric(&nomad.dispatches), metric(&ours.submissions))).collect()
+        };
+        let label =
+            format!("submissions per second, compared with Nomad's dispatches {kind} an idempotency token");
+        report_median(&label, versus_nomad(|rate| rate.per_second), "at least 3");
+        report_median("their p99, ms", versus_nomad(|rate| rate.p99_ms), "");
+    }
     let label = "status queries per second at the replicas, compared with the latest release";
     report_median(label, old_and_new(|round| round.queries_per_second), "");
     report_median("the same for running runs", old_and_new(|round| round.running_queries_per_second), "");
+    let rounds = without_token.iter().zip(our_rounds());
+    let versus_nomad =
+        rounds.map(|(nomad, ours)| (nomad.queries_per_second, ours.queries_per_second)).collect();
+    report_median("status queries per second, compared with Nomad's job summaries", versus_nomad, "");
     let versus_gets = pairs.iter().map(|(_, new)| (new.gets_per_second, new.queries_per_second)).collect();
     report_median("status queries of finished runs, compared with gets", versus_gets, "at least 0.5");
     Ok(())
