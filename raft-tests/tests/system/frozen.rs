@@ -129,8 +129,7 @@ async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
     // The test writes as the former node would. Its earlier transaction fails, and so does one built from a new read.
     assert_eq!(commit(&kv, finish_plan.txn(), read_revision).await.unwrap(), Commit::Conflict);
     let replanned =
-        commit(&kv, &Scope::default().and_job(&id), |view| ended(view, &id, epoch, &successful_exit()))
-            .await;
+        commit(&kv, &Scope::default().and_job(&id), |view| ended(view, &id, epoch, &successful_exit())).await;
     assert!(
         matches!(&replanned, Err(Failure::Refused(rejection)) if rejection.class == Class::Fenced),
         "{replanned:?}"

@@ -112,7 +112,7 @@ impl Increment {
             sets[Kind::Versions as usize] = Default::default();
         }
         let table_bytes = storage.options.table_bytes();
-        // The last term lets a table fit that one large value has taken far beyond its size.
+        // One large value can make a table exceed `table_bytes` by the size of a request. Such a table must still be mergeable.
         let merge_bytes = 2 * table_bytes + MOST_REQUEST_BYTES as u64;
         let merges = sets.each_mut().map(|set| {
             set.remove(&delta.dropped);

@@ -43,17 +43,24 @@ impl AttemptEnd {
         Some(exit.map_or_else(|| Self::bare(outcome), |exit| Self::of_exit(outcome, exit)))
     }
 
-    /// The attempt's owner released the job: after a failure of main(), or for the reason in `waiting`.
+    /// Infers why the attempt's owner released the job. The record keeps only its latest failure (`last_failure`) and its latest
+    /// reason to wait (`waiting`), so each counts only if it can be attributed to this attempt.
     fn of_release(job: &Job, attempt: &Attempt) -> Self {
+        // No later attempt or placement has overwritten `waiting` or `pause_ms`.
         let is_latest_write = attempt.number == job.attempt && job.placed.is_none();
+        // Every attempt so far has failed, or the job is in the backoff that only a failure starts.
         let has_failed = job.failures == attempt.number || (is_latest_write && job.pause_ms.is_some());
+        // Only an attempt that ran main() can have an exit status.
         let ran_main = job.role() != JobRole::SessionJob && !attempt.not_started;
         match (&job.last_failure, &job.waiting) {
             (Some(exit), _) if has_failed && ran_main => Self::of_exit(AttemptOutcome::Failed, exit),
+            // The owner stopped the attempt, such as for a drain, and stored the reason.
             (_, Some(reason)) if is_latest_write => {
                 Self { text: one_line(reason), ..Self::bare(AttemptOutcome::Stopped) }
             }
+            // Some attempt has failed, but the record no longer shows which.
             (Some(_), _) if ran_main => Self::bare(AttemptOutcome::Unknown),
+            // The attempt did not fail, and the reason for its stop has been overwritten.
             _ => Self::bare(AttemptOutcome::Stopped),
         }
     }

@@ -291,7 +291,10 @@ fn apply(
     let mut differences =
         between(&record.run.stored_fields(view, &pin_holder(&request.name))?, &run_fields(run));
     if !differences.is_empty() {
-        (record.run, record.user, record.restricted, record.failures) = (run.clone(), user, restricted, 0);
+        record.run = run.clone();
+        record.user = user;
+        record.restricted = restricted;
+        record.failures = 0;
     }
     let policy = SchedulePolicy { extra: record.policy.extra.clone(), ..policy.clone() };
     differences.extend(between(&policy_fields(&record.policy), &policy_fields(&policy)));
