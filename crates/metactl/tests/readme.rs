@@ -31,14 +31,15 @@ async fn retry_until_ok(what: &str, request: impl AsyncFn() -> reqwest::Result<(
 #[tokio::test]
 async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica() {
     let files = sandbox::writable_directory();
-    let options = ClusterOptions::new(3, 2, 2)
+    let (replicas, dispatchers, nodes) = (3, 2, 2);
+    let options = ClusterOptions::new(replicas, dispatchers, nodes)
         .java(JAVA)
         .share(files.path())
         .set("raft.election.min", "3s")
         .set("raft.election.max", "5s")
         .set("node.lease", "2m");
     let cluster = Cluster::start(&options);
-    // A machine that stalls has the same effect as an outage.
+    // Tolerate "store unavailable" errors in the logs, because a machine that stalls has the same effect as an outage.
     cluster.faults().injects_outage();
 
     // Submit the same trigger id to both dispatchers. The job must run exactly once.
@@ -63,7 +64,9 @@ async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica
     cluster.kill("dispatcher-1");
     cluster.kill("dispatcher-2");
     for endpoint in &cluster.endpoints {
-        let replica = Rest::secured(&cluster.url(endpoint), cluster.context().parent().unwrap(), None);
+        // Without a token, the client presents the administrator's certificate.
+        let token = None;
+        let replica = Rest::secured(&cluster.url(endpoint), cluster.context().parent().unwrap(), token);
         let run = retry_until_ok("the run's status", async || replica.get("/run-async/first").await).await;
         assert_eq!(run["operation"]["jobid"], job, "at {endpoint}: {run}");
         let jobs = retry_until_ok("the list of jobs", async || replica.get("/jobs").await).await;

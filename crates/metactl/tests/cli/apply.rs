@@ -5,9 +5,10 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::process_cluster::ProcessCluster;
+use crate::{exit, process_cluster::ProcessCluster};
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
+const NO_FLAGS: &str = "";
 
 /// Writes a file below the directory `jobs`.
 fn write(cluster: &ProcessCluster, name: &str, text: &str) {
@@ -16,44 +17,66 @@ fn write(cluster: &ProcessCluster, name: &str, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-/// Returns the YAML of a deployment whose job keeps running. `run` has additional fields for its `run` section.
-fn deployment_yaml(name: &str, run: &str) -> String {
+/// Returns the YAML of a deployment whose job keeps running.
+fn deployment_yaml(name: &str) -> String {
+    deployment_yaml_with(name, "")
+}
+
+/// Like [`deployment_yaml`], with additional fields for the `run` section.
+fn deployment_yaml_with(name: &str, run: &str) -> String {
+    // The arguments `until FILE` make the fake Java wait for a file (`FakeJob::WaitsFor`). This file never appears.
     format!("name: {name}\nhealthy-after: 1s\nrun: {{jar: {JAR}, args: [until, never], {run}}}\n")
 }
 
 /// Applies the directory `jobs`, and asserts the exit code and a part of the output.
-fn apply(cluster: &ProcessCluster, flags: &str, code: i32, expected: &str) {
+fn expect_apply(cluster: &ProcessCluster, flags: &str, code: i32, expected: &str) {
     cluster.expect(format!("apply -f {} {flags}", cluster.path("jobs").display()).trim_end(), code, expected);
+}
+
+fn apply_succeeds(cluster: &ProcessCluster, flags: &str) {
+    expect_apply(cluster, flags, exit::OK, "");
 }
 
 #[test]
 fn one_invalid_file_prevents_all_changes() {
     let cluster = ProcessCluster::start();
-    write(&cluster, "a.yaml", &deployment_yaml("a", ""));
+    write(&cluster, "a.yaml", &deployment_yaml("a"));
     for (text, code, expected) in [
         (
-            deployment_yaml("b", "secret-env: {A: absent}"),
-            4,
+            deployment_yaml_with("b", "secret-env: {A: absent}"),
+            exit::CONFLICT,
             "deployment b: the job would not start: secret absent does not exist",
         ),
-        (deployment_yaml("b", "memory: 4000GiB"), 4, "it needs 4000GiB of memory"),
-        (deployment_yaml("b", "require: {disk: ssd}"), 4, "has the labels disk=ssd"),
-        (deployment_yaml("b", "mode: application, flink-version: '1.2'"), 4, "no node has Flink 1.2"),
-        (deployment_yaml("b", "engine: flink"), 4, "without mode: application"),
+        (deployment_yaml_with("b", "memory: 4000GiB"), exit::CONFLICT, "it needs 4000GiB of memory"),
+        (deployment_yaml_with("b", "require: {disk: ssd}"), exit::CONFLICT, "has the labels disk=ssd"),
+        (
+            deployment_yaml_with("b", "mode: application, flink-version: '1.2'"),
+            exit::CONFLICT,
+            "no node has Flink 1.2",
+        ),
+        (deployment_yaml_with("b", "engine: flink"), exit::CONFLICT, "without mode: application"),
         (
             format!("name: b\ncron: '@yearly'\nrun: {{jar: {JAR}, parallelism: 9999}}"),
-            4,
+            exit::CONFLICT,
             "schedule b: the job would not start",
         ),
-        (deployment_yaml("b", "files: [absent.txt]"), 2, "b.yml:3: files: there is no file"),
-        (deployment_yaml("b", "files: [b.yml], secret-files: {b.yml: s}"), 2, "two files would be b.yml"),
-        (deployment_yaml("b", "classpath: ['s3://jars/a.jar']"), 2, "found a URL"),
-        (deployment_yaml("b", "flink-version: v1_20"), 2, "flink-version: expected two numbers"),
-        (deployment_yaml("a", ""), 2, "b.yml:1: deployment a is also defined in"),
-        ("kind: FlinkDeployment\nspec: {}".into(), 2, "a resource of Kubernetes"),
+        (deployment_yaml_with("b", "files: [absent.txt]"), exit::USAGE, "b.yml:3: files: there is no file"),
+        (
+            deployment_yaml_with("b", "files: [b.yml], secret-files: {b.yml: s}"),
+            exit::USAGE,
+            "two files would be b.yml",
+        ),
+        (deployment_yaml_with("b", "classpath: ['s3://jars/a.jar']"), exit::USAGE, "found a URL"),
+        (
+            deployment_yaml_with("b", "flink-version: v1_20"),
+            exit::USAGE,
+            "flink-version: expected two numbers",
+        ),
+        (deployment_yaml("a"), exit::USAGE, "b.yml:1: deployment a is also defined in"),
+        ("kind: FlinkDeployment\nspec: {}".into(), exit::USAGE, "a resource of Kubernetes"),
     ] {
         write(&cluster, "b.yml", &text);
-        apply(&cluster, "", code, expected);
+        expect_apply(&cluster, NO_FLAGS, code, expected);
     }
     assert_eq!(cluster.ctl.json(&["deployment", "list"]), json!([]));
 }
@@ -66,28 +89,29 @@ fn a_directory_is_applied_compared_and_never_pruned() {
         "all.yaml",
         &format!(
             "{}---\nname: a\ncron: '@yearly'\nrun: {{jar: {JAR}}}\n---\n",
-            deployment_yaml("a", "files: [conf]")
+            deployment_yaml_with("a", "files: [conf]")
         ),
     );
     write(&cluster, "conf/app.yaml", "not: a deployment");
     write(&cluster, ".github/ci.yml", "on: push");
-    write(&cluster, "more/b.yaml", &deployment_yaml("b", ""));
-    // Only the two deployments and the schedule are applied. Exit code 7 means that a file differs from the cluster.
-    apply(&cluster, "--dry-run --exit-code", 7, "would be deployed");
-    apply(&cluster, "--wait", 0, "deployment b is running");
-    apply(&cluster, "--dry-run --exit-code", 0, "");
+    write(&cluster, "more/b.yaml", &deployment_yaml("b"));
+    // Only the two deployments and the schedule are applied. The other two files are not job definitions.
+    expect_apply(&cluster, "--dry-run --exit-code", exit::DIFFERS, "would be deployed");
+    expect_apply(&cluster, "--wait", exit::OK, "deployment b is running");
+    apply_succeeds(&cluster, "--dry-run --exit-code");
 
-    // A failed generation is reported with exit code 10 until `--retry` is passed. Other files are still applied.
-    write(&cluster, "more/b.yaml", &deployment_yaml("b", "class: Absent"));
-    apply(&cluster, "--wait", 10, "deployment b: generation 2 failed");
-    apply(&cluster, "--dry-run", 10, "generation 2 has failed");
+    // The JAR has no class `Absent`, so b's next generation fails. Each later apply reports that failure, but still applies
+    // the other files. Only `--retry` starts another generation.
+    write(&cluster, "more/b.yaml", &deployment_yaml_with("b", "class: Absent"));
+    expect_apply(&cluster, "--wait", exit::JOB_FAILED, "deployment b: generation 2 failed");
+    expect_apply(&cluster, "--dry-run", exit::JOB_FAILED, "generation 2 has failed");
     write(&cluster, "conf/app.yaml", "changed: true");
-    apply(&cluster, "--wait", 10, "deployment b: generation 2 has failed; pass --retry");
+    expect_apply(&cluster, "--wait", exit::JOB_FAILED, "deployment b: generation 2 has failed; pass --retry");
     assert_eq!(
         cluster.ctl.json(&["deployment", "describe", "a"])["generations"][1]["changed"],
         json!(["run.files"])
     );
-    apply(&cluster, "--wait --retry", 10, "deployment b: generation 3 failed");
+    expect_apply(&cluster, "--wait --retry", exit::JOB_FAILED, "deployment b: generation 3 failed");
 
     // A deployment whose file was deleted is reported, but not removed.
     fs::remove_dir_all(cluster.path("jobs/more")).unwrap();
@@ -105,31 +129,32 @@ fn jar_timestamps_and_python_caches_do_not_count_as_changes() {
     write(&cluster, "lib/a.properties", "");
     let mut jar = fs::read(JAR).unwrap();
     fs::write(cluster.path("jobs/job.jar"), &jar).unwrap();
-    apply(&cluster, "", 0, "cp-lib");
+    expect_apply(&cluster, NO_FLAGS, exit::OK, "cp-lib");
 
     // Byte 10 of a ZIP file is part of its first entry's modification time.
     jar[10] ^= 1;
     fs::write(cluster.path("jobs/job.jar"), &jar).unwrap();
     write(&cluster, "rules/__pycache__/prices.pyc", "");
     write(&cluster, "rules/deleted/__pycache__/old.pyc", "");
-    apply(&cluster, "--dry-run --exit-code", 0, "");
+    apply_succeeds(&cluster, "--dry-run --exit-code");
 
+    // A new symbolic link does count as a change.
     std::os::unix::fs::symlink("../lib", cluster.path("jobs/rules/shortcut")).unwrap();
-    apply(&cluster, "--dry-run --exit-code", 7, "shortcut is a symbolic link that leaves");
+    expect_apply(&cluster, "--dry-run --exit-code", exit::DIFFERS, "shortcut is a symbolic link that leaves");
 }
 
 #[test]
 fn symlink_loops_and_named_pipes_do_not_hang_the_directory_scan() {
     let cluster = ProcessCluster::start();
-    write(&cluster, "a.yaml", &deployment_yaml("a", ""));
+    write(&cluster, "a.yaml", &deployment_yaml("a"));
     for name in ["jobs/x", "jobs/y", "jobs/z"] {
         std::os::unix::fs::symlink(".", cluster.path(name)).unwrap();
     }
-    apply(&cluster, "--dry-run", 0, "");
+    apply_succeeds(&cluster, "--dry-run");
     assert!(
         std::process::Command::new("mkfifo").arg(cluster.path("jobs/b.yaml")).status().unwrap().success()
     );
-    apply(&cluster, "--dry-run", 2, "b.yaml is not a regular file");
+    expect_apply(&cluster, "--dry-run", exit::USAGE, "b.yaml is not a regular file");
 }
 
 #[test]
@@ -137,6 +162,7 @@ fn a_job_finds_an_uploaded_file_in_its_working_directory() {
     let cluster = ProcessCluster::start();
     write(&cluster, "conf/ready", "");
     let conf = cluster.path("jobs/conf");
+    // The arguments `until conf/ready` make the job wait for that file, so it finishes only if it finds the file.
     cluster.ctl.ok(&[
         "run",
         "submit",

@@ -10,6 +10,7 @@ use std::{
 use serde_json::Value;
 
 use crate::{
+    exit,
     test_cluster::{start_with_package, stop_all},
     user::User,
 };
@@ -52,7 +53,7 @@ fn age_files(backup: &Path) -> Vec<String> {
 
 /// Runs a command that writes a backup, and returns the backup's path.
 fn write_backup(user: &User, line: &str) -> PathBuf {
-    let saved: Value = serde_json::from_str(&user.expect(&format!("{line} -o json"), 0, "")).unwrap();
+    let saved: Value = serde_json::from_str(&user.succeeds(&format!("{line} -o json"))).unwrap();
     user.path(saved["backup"].as_str().unwrap())
 }
 
@@ -60,29 +61,37 @@ fn write_backup(user: &User, line: &str) -> PathBuf {
 fn a_stored_encrypted_backup_decrypts_to_its_original() {
     let user = with_backup();
     let plain = write_backup(&user, "backup copy backup plain --identity key");
-    let original =
+    let diff =
         Command::new("diff").args(["-r", "-x", "backup.json*"]).args([plain, testdata("backup-v1")]).status();
-    assert!(original.unwrap().success());
-    user.expect("backup copy backup plain --identity key", 4, "already exists");
+    assert!(diff.unwrap().success());
+    user.expect("backup copy backup plain --identity key", exit::CONFLICT, "already exists");
 
     // The names of the files depend only on the content and the recipients.
     let again = write_backup(&user, &format!("backup copy plain again --recipient {RECIPIENT}"));
     assert!(age_files(&again).iter().all(|name| user.path("backup").join(name).exists()));
-    user.expect("backup list again", 0, "yes");
+    // The column ENCRYPTED says "yes".
+    user.expect("backup list again", exit::OK, "yes");
 }
 
 #[test]
 fn a_restore_names_a_changed_truncated_or_swapped_file() {
     let user = with_backup();
     let names = age_files(&user.path("backup"));
-    assert_eq!(names.len(), 5);
-    for (name, other) in names.iter().zip(names.iter().cycle().skip(1)) {
+    assert_eq!(names.len(), 5, "{names:?}");
+    for (index, name) in names.iter().enumerate() {
+        let other = &names[(index + 1) % names.len()];
         let [intact, swapped] = [name, other].map(|file| fs::read(user.path("backup").join(file)).unwrap());
         let mut changed = intact.clone();
         *changed.last_mut().unwrap() ^= 1;
-        for bytes in [&changed[..], &intact[..intact.len() - 1], &intact[..30], &swapped] {
+        let without_last_byte = &intact[..intact.len() - 1];
+        let cut_in_header = &intact[..30];
+        for bytes in [&changed[..], without_last_byte, cut_in_header, &swapped] {
             user.write(&format!("backup/{name}"), bytes);
-            user.expect("backup restore backup --identity key --set data-dir=new --work-dir new", 1, name);
+            user.expect(
+                "backup restore backup --identity key --set data-dir=new --work-dir new",
+                exit::FAILED,
+                name,
+            );
             assert!(!user.path("new").exists());
         }
         user.write(&format!("backup/{name}"), intact);
@@ -98,16 +107,25 @@ fn bad_keys_are_rejected_and_never_printed() {
     let other = age::x25519::Identity::generate();
     user.write("other", age::secrecy::ExposeSecret::expose_secret(&other.to_string()));
     for (line, code, text) in [
-        ("verify backup", 2, "pass --identity"),
-        ("verify backup --identity other", 1, "no given identity can decrypt it"),
-        ("verify backup --identity other --identity key", 0, "is intact"),
-        ("verify backup --identity public", 2, "public:1: expected an X25519 private key"),
-        (&format!("verify backup --identity {key}"), 2, "not the private key itself"),
-        ("copy backup out --identity key --recipients-file empty", 2, "has no key"),
-        ("copy backup out --identity key --recipients-file key", 2, "expected an X25519 public key"),
-        (&format!("copy backup out --identity key --recipient {key}"), 2, "expected an X25519 public key"),
+        ("verify backup", exit::USAGE, "pass --identity"),
+        ("verify backup --identity other", exit::FAILED, "no given identity can decrypt it"),
+        ("verify backup --identity other --identity key", exit::OK, "is intact"),
+        ("verify backup --identity public", exit::USAGE, "public:1: expected an X25519 private key"),
+        (&format!("verify backup --identity {key}"), exit::USAGE, "not the private key itself"),
+        ("copy backup out --identity key --recipients-file empty", exit::USAGE, "has no key"),
+        (
+            "copy backup out --identity key --recipients-file key",
+            exit::USAGE,
+            "expected an X25519 public key",
+        ),
+        (
+            &format!("copy backup out --identity key --recipient {key}"),
+            exit::USAGE,
+            "expected an X25519 public key",
+        ),
     ] {
-        assert!(!user.expect(&format!("backup {line}"), code, text).contains(&key), "{line}");
+        let printed = user.expect(&format!("backup {line}"), code, text);
+        assert!(!printed.contains(&key), "{line}");
     }
     assert!(!user.path("out").exists());
 }
@@ -129,11 +147,12 @@ fn the_age_program_decrypts_every_file_for_each_recipient() {
         "backup copy backup both --identity key --recipients-file recipients --recipient {RECIPIENT}"
     );
     let backup = write_backup(&user, &line);
-    user.expect("backup verify both --identity second", 0, "is intact");
+    user.expect("backup verify both --identity second", exit::OK, "is intact");
     for key in ["key", "second"] {
         let decrypt = |name: &String| run("age", &["-d", "-i", key, backup.join(name).to_str().unwrap()]);
         let contents: Vec<_> = age_files(&backup).iter().map(decrypt).collect();
         assert!(contents.contains(&fs::read(testdata("backup-v1/store.snap")).unwrap()));
+        // This is the content of the package's `a.jar`.
         assert!(contents.contains(&b"one".to_vec()));
     }
 }
@@ -151,12 +170,15 @@ async fn encrypted_backups_share_the_intact_files_of_the_same_recipients() {
         (backup.join(&file).metadata().unwrap().ino(), backup.join(file))
     };
     let (first_inode, file) = save(RECIPIENT).await;
-    assert_eq!(save(RECIPIENT).await.0, first_inode);
-    let other = save(&age::x25519::Identity::generate().to_public().to_string()).await;
-    assert_ne!(other.1.file_name(), file.file_name());
+    let (second_inode, _) = save(RECIPIENT).await;
+    assert_eq!(second_inode, first_inode);
+    let other_recipient = age::x25519::Identity::generate().to_public().to_string();
+    let (_, other_recipients_file) = save(&other_recipient).await;
+    assert_ne!(other_recipients_file.file_name(), file.file_name());
     // A damaged file is not shared with the next backup.
     crate::test_cluster::corrupt_file(&file);
-    assert_ne!(save(RECIPIENT).await.0, first_inode);
+    let (inode_after_damage, _) = save(RECIPIENT).await;
+    assert_ne!(inode_after_damage, first_inode);
     cluster
         .ok(&format!(
             "backup verify {} --identity {}",

@@ -9,10 +9,10 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::user::User;
+use crate::{exit, user::User};
 
 /// Copies the stored backup to `backup` in a user's directory. Its package `lib:1.0` has `a.jar`, an executable
-/// `bin/run` and an empty directory `logs`.
+/// `bin/run` and an empty directory `logs`. The content of `a.jar` is "one".
 fn with_backup() -> (User, PathBuf) {
     let user = User::new();
     let (stored, backup) =
@@ -26,7 +26,7 @@ fn file_of(content: &str) -> String {
     format!("files/{}", blake3::hash(content.as_bytes()))
 }
 
-/// Changes the index, and gives it a valid checksum.
+/// Changes the index `backup.json`, and gives it a valid checksum.
 fn edit_index(backup: &Path, edit: impl FnOnce(&mut Value)) {
     let mut index = serde_json::from_slice(&fs::read(backup.join("backup.json")).unwrap()).unwrap();
     edit(&mut index);
@@ -43,7 +43,10 @@ fn assert_rejected(user: &User, texts: &[&str]) {
     for command in [format!("verify {home}backup"), restore] {
         let result = user.run(&format!("backup {command}"));
         let has_texts = texts.iter().all(|text| result.stderr.contains(text));
-        assert!(result.code == 1 && result.stderr.lines().count() == 1 && has_texts, "{texts:?}: {result:?}");
+        assert!(
+            result.code == exit::FAILED && result.stderr.lines().count() == 1 && has_texts,
+            "{texts:?}: {result:?}"
+        );
         assert!(!user.path("new").exists());
     }
 }
@@ -58,12 +61,13 @@ fn a_stored_backup_is_restored_with_its_file_modes() {
         data.display()
     );
     let result = user.run(&restore_all);
+    // A restore adds a billion to the revision, so the new revision starts with these digits.
     assert!(result.code == 0 && result.stdout.contains("begins at revision 10000000"), "{result:?}");
     assert!(result.stderr.trim_end().ends_with("metactl cluster unfreeze"), "{result:?}");
     let package = work.join("icp/lib/1.0");
     let mode = |path| package.join(path).metadata().unwrap().permissions().mode() & 0o777;
     assert_eq!(["a.jar", "bin/run", "logs"].map(mode), [0o444, 0o555, 0o555]);
-    user.expect(&restore_all, 1, "not empty");
+    user.expect(&restore_all, exit::FAILED, "not empty");
 
     // Restoring only the packages again replaces a damaged copy, and also a copy that has another operation id.
     crate::test_cluster::corrupt_file(&package.join("a.jar"));
@@ -72,23 +76,34 @@ fn a_stored_backup_is_restored_with_its_file_modes() {
     edit_index(&backup, |index| index["packages"][0]["op"] = json!("another"));
     assert_eq!(user.run(&restore_packages).code, 0);
     assert!(fs::read_to_string(work.join("icp-store/descriptors/lib@1.0.json")).unwrap().contains("another"));
+    // Package files are read-only, so make them writable before the cleanup.
     assert!(Command::new("chmod").args(["-R", "u+w"]).arg(work).status().unwrap().success());
 }
 
 #[test]
 fn a_work_dir_that_belongs_to_no_node_causes_an_error_or_a_warning() {
     let (user, _) = with_backup();
-    let (right, wrong) = (user.path("data/jobmaster-1/work"), user.path("data/dispatcher-1/work"));
+    let node_dir = user.path("data/jobmaster-1/work");
+    let dispatcher_dir = user.path("data/dispatcher-1/work");
     user.write("etc/replica.toml", "data-dir = 'data/replica'\ncluster.initial = ['r1=127.0.0.1:2380']\n");
+    // The restore also reads the configs beside the replica's. With `single.enable = true`, the dispatcher runs no jobs.
     user.write(
         "etc/dispatcher.toml",
-        format!("work-dir = {wrong:?}\njobmanager.jobmaster.single.enable = true\n"),
+        format!("work-dir = {dispatcher_dir:?}\njobmanager.jobmaster.single.enable = true\n"),
     );
     let restore = "backup restore backup --config etc/replica.toml --work-dir";
-    user.expect(&format!("{restore} data/dispatcher-1/work"), 2, "etc/dispatcher.toml runs no jobs");
-    user.write("etc/jobmaster.toml", format!("work-dir = {right:?}\n"));
+    user.expect(
+        &format!("{restore} data/dispatcher-1/work"),
+        exit::USAGE,
+        "etc/dispatcher.toml runs no jobs",
+    );
+    user.write("etc/jobmaster.toml", format!("work-dir = {node_dir:?}\n"));
     for dir in ["data/dispatcher-1/work", "data/jobmaster-1"] {
-        user.expect(&format!("{restore} {dir}"), 2, &format!("etc/jobmaster.toml sets {}", right.display()));
+        user.expect(
+            &format!("{restore} {dir}"),
+            exit::USAGE,
+            &format!("etc/jobmaster.toml sets {}", node_dir.display()),
+        );
     }
     assert!(!user.path("data").exists());
 
@@ -97,18 +112,22 @@ fn a_work_dir_that_belongs_to_no_node_causes_an_error_or_a_warning() {
     symlink("data", user.path("link")).unwrap();
     let result = user.run(&format!("{restore} link/jobmaster-1/work/"));
     assert!(
-        result.code == 0 && !result.stderr.contains("warning") && right.join("icp/lib/1.0").exists(),
+        result.code == 0 && !result.stderr.contains("warning") && node_dir.join("icp/lib/1.0").exists(),
         "{result:?}"
     );
     user.expect(
         &format!("{restore} data/forced --force --set data-dir=data/second"),
-        0,
+        exit::OK,
         "restored 1 packages",
     );
     // Without a config file, the directory cannot be checked, so the command only warns.
     let unconfirmed =
         "backup restore backup --set data-dir=data/third --set cluster.initial=r1=127.0.0.1:2380";
-    user.expect(&format!("{unconfirmed} --work-dir data/new"), 0, "warning: no node has used data/new");
+    user.expect(
+        &format!("{unconfirmed} --work-dir data/new"),
+        exit::OK,
+        "warning: no node has used data/new",
+    );
     assert!(Command::new("chmod").args(["-R", "u+w"]).arg(user.path("data")).status().unwrap().success());
 }
 
@@ -156,6 +175,10 @@ fn an_invalid_index_and_path_traversal_are_rejected() {
     let manifest = fs::read_dir(backup.join("manifests")).unwrap().next().unwrap().unwrap().path();
     fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace("a.jar", "../a.jar")).unwrap();
     assert_rejected(&user, &["damaged manifest of lib:1.0", "../a.jar"]);
-    user.expect(&format!("backup verify {}/store.snap", backup.display()), 1, "use metactl snapshot");
-    user.expect(&format!("backup restore {}", backup.display()), 2, "--work-dir");
+    user.expect(
+        &format!("backup verify {}/store.snap", backup.display()),
+        exit::FAILED,
+        "use metactl snapshot",
+    );
+    user.expect(&format!("backup restore {}", backup.display()), exit::USAGE, "--work-dir");
 }

@@ -17,7 +17,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::test_cluster::{TIMEOUT, TestCluster, corrupt_keeping_mtime, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{TIMEOUT, TestCluster, corrupt_keeping_mtime, start_with_package, stop_all},
+};
 
 /// Returns the names in a directory, except that of the lock.
 fn names(directory: &Path) -> Vec<String> {
@@ -28,7 +31,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// Returns the path of the file `a.jar` in a backup that `-o json` described.
+/// Returns the path of `a.jar` in a backup that `-o json` described. A backup names a file by the hash of its content.
 fn a_jar_path(saved: &Value) -> PathBuf {
     format!("{}/files/{}", saved["backup"].as_str().unwrap(), blake3::hash(b"one")).into()
 }
@@ -61,12 +64,16 @@ async fn backups_are_private_share_intact_files_and_report_lost_packages() {
     let save = format!("backup save {home}/backups");
     // Only the READY package is saved. Two backups share its files by hard links, and only the owner can read them.
     let (first, second) = (cluster.json(&save).await, cluster.json(&save).await);
-    assert_eq!((first["packages"].as_u64(), first["package_bytes"].as_u64()), (Some(1), Some(6)));
+    assert_eq!(first["packages"], 1);
+    assert_eq!(first["package_bytes"], "one".len() + "two".len());
     let inode = |saved| a_jar_path(saved).metadata().unwrap().ino();
     assert_eq!(inode(&first), inode(&second));
     let exposed = Command::new("find").arg(format!("{home}/backups")).args(["-perm", "/077"]).output().await;
     assert_eq!(String::from_utf8(exposed.unwrap().stdout).unwrap(), "");
-    cluster.exits(&format!("backup restore {home}/backups --work-dir {home}/n1"), 4, "is in use").await;
+    // A restore does not write to the directory of a running node.
+    cluster
+        .exits(&format!("backup restore {home}/backups --work-dir {home}/n1"), exit::CONFLICT, "is in use")
+        .await;
 
     // A damaged file is downloaded again.
     corrupt_keeping_mtime(&a_jar_path(&first));
@@ -74,16 +81,22 @@ async fn backups_are_private_share_intact_files_and_report_lost_packages() {
     cluster.ok(&format!("backup verify {home}/backups")).await;
 
     // If every node's copy is damaged, the file comes from an earlier backup. Without an earlier backup, the save fails.
-    ["n1", "n2"].iter().for_each(|node| corrupt_keeping_mtime(&cluster.package_file(node, "a.jar")));
+    for node in ["n1", "n2"] {
+        corrupt_keeping_mtime(&cluster.package_file(node, "a.jar"));
+    }
     cluster.ok(&save).await;
     assert_eq!(cluster.json(&format!("backup list {home}/backups")).await.as_array().unwrap().len(), 4);
     let result = cluster.ctl(&format!("backup save {home}/fresh")).await;
     assert!(result.code != 0 && result.stderr.contains("failed to back up package lib:1.0"), "{result:?}");
     assert!(names(&cluster.dir.path().join("fresh")).is_empty());
     cluster
-        .exits(&format!("backup save {home}/fresh --allow-missing-packages"), 0, "lacks package lib:1.0")
+        .exits(
+            &format!("backup save {home}/fresh --allow-missing-packages"),
+            exit::OK,
+            "lacks package lib:1.0",
+        )
         .await;
-    cluster.exits(&format!("backup verify {home}/fresh"), 0, "lacks package lib:1.0").await;
+    cluster.exits(&format!("backup verify {home}/fresh"), exit::OK, "lacks package lib:1.0").await;
     stop_all(cluster, nodes).await;
 }
 
@@ -97,16 +110,19 @@ async fn an_interrupted_save_leaves_no_backup_and_a_package_removal_restarts_the
         directory.display(),
         dispatcher.local_addr().unwrap()
     );
-    // The mock dispatcher never responds, so each save is interrupted while it downloads a package.
+    // The mock dispatcher never responds, so each save is interrupted while it downloads a package. After SIGTERM the
+    // save cleans up and fails. SIGKILL leaves no exit code, and a partial directory.
     for (signal, code, remaining) in
-        [(Signal::TERM, Some(1), &[][..]), (Signal::KILL, None, &[".metastore-partial"])]
+        [(Signal::TERM, Some(exit::FAILED), &[][..]), (Signal::KILL, None, &[".metastore-partial"])]
     {
         let child = spawn(&cluster, &save);
         let _download = next_request(&dispatcher).await;
-        cluster.exits(&save, 4, "another backup is being written").await;
+        cluster.exits(&save, exit::CONFLICT, "another backup is being written").await;
         assert_eq!(stop(child, signal).await, code);
         assert_eq!(names(&directory), remaining);
-        cluster.exits(&format!("backup verify {}", directory.display()), 1, "contains no backup").await;
+        cluster
+            .exits(&format!("backup verify {}", directory.display()), exit::FAILED, "contains no backup")
+            .await;
     }
 
     // If the package is removed during its download, the save starts again with a new snapshot.
@@ -119,11 +135,12 @@ async fn an_interrupted_save_leaves_no_backup_and_a_package_removal_restarts_the
     assert!(output.status.success() && err.contains("lib:1.0 was removed during the backup"), "{err}");
     assert_eq!(names(&directory).len(), 1);
     let verified = cluster.json(&format!("backup verify {}", directory.display())).await;
-    assert_eq!((verified["packages"].as_u64(), &verified["missing"]), (Some(0), &serde_json::json!([])));
+    assert_eq!(verified["packages"], 0);
+    assert_eq!(verified["missing"], serde_json::json!([]));
     stop_all(cluster, nodes).await;
 }
 
-/// Starts a schedule, and returns the URL of its metrics.
+/// Starts a schedule, and returns its process and the URL of its metrics, which ends its first line on stderr.
 async fn schedule(cluster: &TestCluster, arguments: &str) -> (Child, String) {
     let mut child =
         spawn(cluster, &format!("backup schedule {arguments} --listen-metrics {}", testkit::own_port()));
@@ -134,7 +151,8 @@ async fn schedule(cluster: &TestCluster, arguments: &str) -> (Child, String) {
 
 /// Returns the value of the metric `metastore_backup_NAME`.
 async fn metric(url: &str, name: &str) -> u64 {
-    let (address, mut text) = (url.split('/').nth(2).unwrap(), String::new());
+    let address = url.split('/').nth(2).unwrap();
+    let mut text = String::new();
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(format!("GET /metrics HTTP/1.0\r\nhost: {address}\r\n\r\n").as_bytes()).await.unwrap();
     stream.read_to_string(&mut text).await.unwrap();
@@ -157,8 +175,8 @@ async fn a_schedule_counts_failures_expires_its_backups_and_remembers_its_last_s
     let cluster = TestCluster::start().await;
     let directory = cluster.dir.path().join("backups");
     let path = directory.display();
-    cluster.exits(&format!("backup schedule {path} --keep 0"), 2, "--keep").await;
-    cluster.exits(&format!("backup schedule {path} --every 0"), 2, "the minimum is 1s").await;
+    cluster.exits(&format!("backup schedule {path} --keep 0"), exit::USAGE, "--keep").await;
+    cluster.exits(&format!("backup schedule {path} --every 0"), exit::USAGE, "the minimum is 1s").await;
     cluster.ok(&format!("backup save {path}")).await;
     let manual = names(&directory).remove(0);
 
@@ -170,8 +188,8 @@ async fn a_schedule_counts_failures_expires_its_backups_and_remembers_its_last_s
     assert_eq!(metric(&url, LAST_SUCCESS).await, 0);
     lock.unlock().unwrap();
     wait_until(async || metric(&url, LAST_SUCCESS).await > 0).await;
-    let first = names(&directory).pop().unwrap();
-    wait_until(async || !directory.join(&first).exists()).await;
+    let first_scheduled = names(&directory).pop().unwrap();
+    wait_until(async || !directory.join(&first_scheduled).exists()).await;
     assert_eq!(stop(child, Signal::TERM).await, Some(0));
     let remaining = names(&directory);
     assert!(remaining.len() == 2 && remaining[0] == manual, "{remaining:?}");
@@ -180,10 +198,8 @@ async fn a_schedule_counts_failures_expires_its_backups_and_remembers_its_last_s
     let newest = cluster.json(&format!("backup verify {path}")).await;
     let created_ms = records::time::parse_rfc3339(newest["created"].as_str().unwrap()).unwrap();
     let (child, url) = schedule(&cluster, &format!("{path} --every 1h")).await;
-    assert_eq!(
-        (metric(&url, LAST_SUCCESS).await, metric(&url, "interval_seconds").await),
-        (created_ms / 1000, 3600)
-    );
+    assert_eq!(metric(&url, LAST_SUCCESS).await, created_ms / 1000);
+    assert_eq!(metric(&url, "interval_seconds").await, 3600);
     assert_eq!(stop(child, Signal::INT).await, Some(0));
     assert_eq!(names(&directory), remaining);
     cluster.stop().await;

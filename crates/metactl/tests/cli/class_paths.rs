@@ -3,8 +3,12 @@
 
 use serde_json::json;
 
-use crate::test_cluster::{CommandResult, TIMEOUT, TestCluster, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{CommandResult, TIMEOUT, TestCluster, start_with_package, stop_all},
+};
 
+/// Creates a package from the directory that [`start_with_package`] wrote.
 async fn create(cluster: &TestCluster, package: &str) -> CommandResult {
     cluster.ctl(&format!("icp create {package} {}", cluster.dir.path().join("tree").display())).await
 }
@@ -26,9 +30,11 @@ async fn a_run_records_the_resolved_versions_of_its_packages() {
         "`latest` is resolved only once"
     );
     assert!(cluster.ok("run status T1").await.contains("packages: lib:1.0, other:2.0.0\n"));
-    cluster.exits(&submit("T2", "-C lib:1.0 -C other:9.0.0"), 5, "there is no package other:9.0.0").await;
-    cluster.exits(&submit("T2", "-C lib:1.0 -C con:1"), 2, "device name").await;
-    cluster.exits("run status T2", 5, "there is no run T2").await;
+    cluster
+        .exits(&submit("T2", "-C lib:1.0 -C other:9.0.0"), exit::NOT_FOUND, "there is no package other:9.0.0")
+        .await;
+    cluster.exits(&submit("T2", "-C lib:1.0 -C con:1"), exit::USAGE, "device name").await;
+    cluster.exits("run status T2", exit::NOT_FOUND, "there is no run T2").await;
     stop_all(cluster, nodes).await;
 }
 
@@ -37,29 +43,30 @@ async fn a_run_records_the_resolved_versions_of_its_packages() {
 async fn invalid_names_are_usage_errors() {
     let (cluster, nodes) = start_with_package().await;
     let long = "x".repeat(300);
+    // `con` is a device name on Windows.
     for name in ["..", "a/b", "con", long.as_str(), ".", "-a"] {
-        // `U` stands for the package, and `PATH` for its directory.
+        // `PACKAGE` and `PATH` are placeholders.
         for line in [
-            "create U PATH",
-            "register U",
-            "check U",
-            "remove U",
-            "refs U",
-            "status U",
-            "wait U",
-            "pull U --node n1",
+            "create PACKAGE PATH",
+            "register PACKAGE",
+            "check PACKAGE",
+            "remove PACKAGE",
+            "refs PACKAGE",
+            "status PACKAGE",
+            "wait PACKAGE",
+            "pull PACKAGE --node n1",
         ] {
             let tree = cluster.dir.path().join("tree").display().to_string();
-            let line = line.replace('U', &format!("{name}:1.0")).replace("PATH", &tree);
+            let line = line.replace("PACKAGE", &format!("{name}:1.0")).replace("PATH", &tree);
             let result = cluster.ctl(&format!("icp {line}")).await;
-            assert_eq!(result.code, 2, "{line}: {result:?}");
+            assert_eq!(result.code, exit::USAGE, "{line}: {result:?}");
         }
     }
     let other_case = create(&cluster, "LIB:2.0").await;
-    assert_eq!(other_case.code, 4, "{other_case:?}");
+    assert_eq!(other_case.code, exit::CONFLICT, "{other_case:?}");
     assert!(other_case.stderr.contains("only in letter case"), "{other_case:?}");
-    cluster.exits("icp status LIB:1.0", 5, "there is no package LIB:1.0").await;
-    cluster.exits("icp remove LIB:1.0", 5, "there is no package LIB:1.0").await;
+    cluster.exits("icp status LIB:1.0", exit::NOT_FOUND, "there is no package LIB:1.0").await;
+    cluster.exits("icp remove LIB:1.0", exit::NOT_FOUND, "there is no package LIB:1.0").await;
     assert!(cluster.ok("icp status lib:1.0").await.starts_with("lib:1.0 READY"));
     stop_all(cluster, nodes).await;
 }

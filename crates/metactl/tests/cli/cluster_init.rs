@@ -9,6 +9,8 @@ use std::process::Command;
 
 use tls_kit::{Identity, Role, Setting, Tls, TlsOptions, pki};
 
+use crate::exit;
+
 /// A temporary `METASTORE_HOME`. The cluster directory is its subdirectory `secure`.
 struct Home(tempfile::TempDir);
 
@@ -25,7 +27,8 @@ impl Home {
         std::fs::read_to_string(self.path(file)).unwrap()
     }
 
-    /// Runs `metactl cluster LINE` with umask 0 and a broken context. Returns the exit code and all output.
+    /// Runs `metactl cluster LINE` and returns the exit code and all output. With umask 0, only the command can make a
+    /// file private. The context file is missing, because these commands must not need one.
     fn run(&self, line: &str) -> (i32, String) {
         let mut command = Command::new("sh");
         command.args(["-c", "umask 0; exec \"$0\" cluster \"$@\" 2>&1", env!("CARGO_BIN_EXE_metactl")]);
@@ -45,8 +48,8 @@ impl Home {
     #[track_caller]
     fn fails(&self, line: &str, code: i32, text: &str) {
         let before = files(self.0.path());
-        let result = self.run(line);
-        assert!(result.0 == code && result.1.contains(text), "{line}: {result:?}");
+        let (actual_code, printed) = self.run(line);
+        assert!(actual_code == code && printed.contains(text), "{line}: exit {actual_code}: {printed}");
         assert_eq!(before, files(self.0.path()), "{line} changed files");
     }
 
@@ -58,8 +61,10 @@ impl Home {
     fn accepts(&self, verifier: &str, holder: &str) -> bool {
         let file = |folder: &str, name| Setting::new(name, self.path(folder).join(name));
         let mut options = TlsOptions::default();
-        (options.cert, options.key) = (file(holder, "tls.crt"), file(holder, "tls.key"));
-        (options.ca, options.crl) = (file(verifier, "ca.crt"), file(verifier, "crl.pem"));
+        options.cert = file(holder, "tls.crt");
+        options.key = file(holder, "tls.key");
+        options.ca = file(verifier, "ca.crt");
+        options.crl = file(verifier, "crl.pem");
         Tls::load(options).unwrap().check_mutual().is_ok()
     }
 
@@ -103,9 +108,15 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     home.ok("init --hosts a.example --replicas [fd00::2],r3=10.0.0.3:3000 --rest-names lb.example,10.0.0.9");
     let ca_key = home.read("ca/ca-1.key");
     for (path, (mode, content)) in files(home.0.path()) {
-        assert!(!path.is_dir() || mode == 0o700, "{path:?} has mode {mode:o}");
-        assert!(!content.contains("PRIVATE KEY") || mode == 0o600, "{path:?} has mode {mode:o}");
-        assert!(!content.contains(&ca_key) || path == home.path("ca/ca-1.key"), "{path:?} has the CA's key");
+        if path.is_dir() {
+            assert!(mode == 0o700, "{path:?} has mode {mode:o}");
+        }
+        if content.contains("PRIVATE KEY") {
+            assert!(mode == 0o600, "{path:?} has mode {mode:o}");
+        }
+        if content.contains(&ca_key) {
+            assert!(path == home.path("ca/ca-1.key"), "{path:?} has the CA's key");
+        }
     }
     for (folder, role, hosts) in [
         (REPLICA_1, Role::Replica, &["a.example"][..]),
@@ -124,35 +135,37 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     let config = home.read("processes/r3/config.toml");
     assert!(config.contains(r#"["replica-1=a.example:2380","replica-2=[fd00::2]:2380","r3=10.0.0.3:3001"]"#));
     assert!(config.contains("security.enable = true") && !config.contains("insecure"), "{config}");
-    home.fails("init --replicas b", 4, "already contains a cluster");
+    home.fails("init --replicas b", exit::CONFLICT, "already contains a cluster");
 
     // Issue and revoke a user's certificate.
     home.ok("cert issue alice --role submitter");
     let context = home.read("users/alice/context.toml");
     assert!(context.contains("https://a.example:8081") && !context.contains("endpoints"), "{context}");
     assert_eq!(home.read("users/alice/crl.pem"), home.read("crl.pem"));
-    home.fails("cert issue alice --role admin", 4, "already exists");
-    home.fails("cert issue replica-1 --role viewer", 4, "already exists");
-    home.fails("cert issue ../ca --role viewer", 2, "is invalid");
-    home.fails("cert issue root --role viewer", 2, "superuser");
+    home.fails("cert issue alice --role admin", exit::CONFLICT, "already exists");
+    home.fails("cert issue replica-1 --role viewer", exit::CONFLICT, "already exists");
+    home.fails("cert issue ../ca --role viewer", exit::USAGE, "is invalid");
+    home.fails("cert issue root --role viewer", exit::USAGE, "superuser");
+    // A user may also have tokens, so the command says how to revoke those. A process has none.
     assert!(home.ok("cert revoke alice").contains("metactl token revoke alice"));
     assert!(!home.ok("cert revoke r3").contains("token"));
-    home.fails("cert revoke bob", 5, "metactl token revoke bob");
+    home.fails("cert revoke bob", exit::NOT_FOUND, "metactl token revoke bob");
 }
 
-/// Returns the concatenated host names of the replicas, of the dispatchers and of the nodes.
-fn placement(home: &Home) -> [String; 3] {
+/// Returns the hosts of the processes that have this role. Each line of `PROCESSES` starts with `NAME ROLE HOST`.
+fn hosts_of(home: &Home, role: &str) -> Vec<String> {
     let inventory = home.read("PROCESSES");
-    let rows: Vec<Vec<_>> = inventory.lines().skip(1).map(|line| line.split(' ').collect()).collect();
-    ["replica", "dispatcher", "jobmaster"]
-        .map(|role| rows.iter().filter(|row| row[1] == role).map(|row| row[2]).collect())
+    let rows = inventory.lines().skip(1).map(|line| line.split(' ').collect::<Vec<_>>());
+    rows.filter(|row| row[1] == role).map(|row| row[2].to_owned()).collect()
 }
 
 #[test]
 fn init_separates_dispatchers_from_replicas_and_reports_the_fault_tolerance() {
     let home = Home::new();
     let printed = home.ok("init --hosts a,b,c,d,e");
-    assert_eq!(placement(&home), ["abc", "de", "abcde"]);
+    assert_eq!(hosts_of(&home, "replica"), ["a", "b", "c"]);
+    assert_eq!(hosts_of(&home, "dispatcher"), ["d", "e"]);
+    assert_eq!(hosts_of(&home, "jobmaster"), ["a", "b", "c", "d", "e"]);
     for expected in [
         "layout: if any one of the 5 hosts fails, the jobs there move",
         "layout: if the hosts of all replicas fail, the jobs on the other hosts keep running",
@@ -166,12 +179,15 @@ fn init_separates_dispatchers_from_replicas_and_reports_the_fault_tolerance() {
 fn an_added_host_gets_every_role_and_the_layout_is_reported_again() {
     let home = Home::new();
     let layout = |line| serde_json::from_str::<serde_json::Value>(&home.ok(line)).unwrap()["layout"].take();
+    // `survivesReplicaHosts` says whether the jobs on other hosts survive the loss of any of the replicas' hosts.
     assert_eq!(
         layout("init --replicas a --dispatchers b --jobmasters b -o json")["survivesReplicaHosts"],
         true
     );
     assert_eq!(layout("add-host --hosts c -o json")["survivesReplicaHosts"], false);
-    assert_eq!(placement(&home), ["ac", "bc", "bc"]);
+    assert_eq!(hosts_of(&home, "replica"), ["a", "c"]);
+    assert_eq!(hosts_of(&home, "dispatcher"), ["b", "c"]);
+    assert_eq!(hosts_of(&home, "jobmaster"), ["b", "c"]);
 }
 
 #[test]
@@ -188,6 +204,7 @@ fn configs_and_contexts_are_updated_when_replicas_are_added_or_removed() {
         ["processes/replica-1/config.toml", "processes/dispatcher-1/config.toml", "users/admin/context.toml"]
     {
         let text = home.read(file);
+        // "23" matches both the client port 2379 and the peer port 2380.
         assert!(text.contains("f:23") && !text.contains("b:23"), "{file}: {text}");
     }
 }
@@ -204,6 +221,7 @@ fn the_manual_and_the_examples_name_the_directories_that_init_configures() {
         include_str!("../../../../docs/jobs/logs.md"),
     ] {
         assert!(text.contains(work_dir));
+        // Every path under /var/lib/metastore in the text is the work directory.
         assert_eq!(text.matches("/var/lib/metastore").count(), text.matches(work_dir).count());
     }
 }
@@ -212,24 +230,24 @@ fn the_manual_and_the_examples_name_the_directories_that_init_configures() {
 fn invalid_input_writes_nothing() {
     let home = Home::new();
     for (line, code, text) in [
-        ("init", 2, "name the hosts with --hosts"),
-        ("init --jobmasters a", 2, "needs a replica"),
-        ("init --hosts a:1", 2, "must be only a host"),
-        ("init --replicas a:2379,a:2380", 2, "replica-1 already uses that port"),
-        ("init --replicas a:65535", 2, "65534"),
-        ("init --replicas 0.0.0.0", 2, "other hosts can connect to"),
-        ("init --replicas fd00::1:2379", 2, "brackets"),
-        ("init --replicas 10.0.0.300", 2, "10.0.0.300"),
-        ("init --replicas x=a,x=b", 4, "already exists"),
-        ("init --replicas admin=a", 4, "already exists"),
-        ("init --replicas a --valid-for 0", 2, "minimum"),
-        ("cert renew", 5, "not a cluster directory"),
+        ("init", exit::USAGE, "name the hosts with --hosts"),
+        ("init --jobmasters a", exit::USAGE, "needs a replica"),
+        ("init --hosts a:1", exit::USAGE, "must be only a host"),
+        ("init --replicas a:2379,a:2380", exit::USAGE, "replica-1 already uses that port"),
+        ("init --replicas a:65535", exit::USAGE, "65534"),
+        ("init --replicas 0.0.0.0", exit::USAGE, "other hosts can connect to"),
+        ("init --replicas fd00::1:2379", exit::USAGE, "brackets"),
+        ("init --replicas 10.0.0.300", exit::USAGE, "10.0.0.300"),
+        ("init --replicas x=a,x=b", exit::CONFLICT, "already exists"),
+        ("init --replicas admin=a", exit::CONFLICT, "already exists"),
+        ("init --replicas a --valid-for 0", exit::USAGE, "minimum"),
+        ("cert renew", exit::NOT_FOUND, "not a cluster directory"),
     ] {
         home.fails(line, code, text);
     }
     std::fs::create_dir(home.path("")).unwrap();
     std::fs::write(home.path("ca.crt"), "someone else's").unwrap();
-    home.fails("init --replicas a", 4, "is not empty");
+    home.fails("init --replicas a", exit::CONFLICT, "is not empty");
 }
 
 #[test]
@@ -237,6 +255,8 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
     let home = Home::new();
     let conf = home.0.path().join("conf");
     std::fs::create_dir(&conf).unwrap();
+    // The first list has a byte order mark, CRLF and comments. `single.enable = true` puts the JobMasters into separate
+    // processes, on the hosts of JOB_MASTERS.
     for (file, text) in [
         ("REPLICAS", "\u{feff}# two\r\nlocalhost\r\n\r\n http://127.0.0.1 # again\r\n"),
         ("DISPATCHERS", ""),
@@ -261,7 +281,7 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
     ];
     assert_eq!(home.read("PROCESSES").lines().skip(1).collect::<Vec<_>>(), expected);
     home.ok("remove-host b");
-    home.fails("remove-host localhost", 4, "no replica");
+    home.fails("remove-host localhost", exit::CONFLICT, "no replica");
 }
 
 #[test]
@@ -288,10 +308,10 @@ fn renewal_keeps_the_old_certificate_valid_until_it_is_revoked() {
     home.ok("cert revoke replica-1");
     home.ok("cert renew");
     assert!(!home.accepts(REPLICA_2, REPLICA_1), "renewing all must not undo a revocation");
-    home.fails("cert renew replica-1 nobody", 5, "nobody");
+    home.fails("cert renew replica-1 nobody", exit::NOT_FOUND, "nobody");
     home.ok("cert renew replica-1");
     assert!(home.accepts(REPLICA_2, REPLICA_1));
-    assert_eq!(home.ok("cert list").matches("revoked").count(), 2);
+    assert_eq!(home.ok("cert list").matches("revoked").count(), 2, "the first two certificates of replica-1");
 }
 
 #[test]
@@ -299,8 +319,9 @@ fn each_step_of_a_ca_rotation_is_compatible_with_the_previous_step() {
     let home = Home::new();
     home.ok("init --replicas a,b,c");
     home.ok("cert revoke replica-3");
-    for (step, wrong) in [("start", "reissue"), ("reissue", "finish"), ("finish", "start")] {
-        home.fails(&format!("rotate-ca {wrong}"), 4, step);
+    for (step, out_of_order_step) in [("start", "reissue"), ("reissue", "finish"), ("finish", "start")] {
+        // The error names the step that is due.
+        home.fails(&format!("rotate-ca {out_of_order_step}"), exit::CONFLICT, step);
         let previous = format!("before-{step}");
         home.copy_replica_1(&previous);
         home.ok(&format!("rotate-ca {step}"));
@@ -315,8 +336,8 @@ fn each_step_of_a_ca_rotation_is_compatible_with_the_previous_step() {
 fn a_flink_cluster_gets_a_certificate_for_its_id_and_lines_for_its_config() {
     let home = Home::new();
     home.ok("init --hosts 10.0.0.1");
-    home.fails("cert issue a/b --role flink", 2, "the cluster id \"a/b\" is invalid");
-    home.fails("cert issue root --role flink", 2, "superuser");
+    home.fails("cert issue a/b --role flink", exit::USAGE, "the cluster id \"a/b\" is invalid");
+    home.fails("cert issue root --role flink", exit::USAGE, "superuser");
     assert!(home.ok("cert issue /prices --role flink").ends_with("users/prices/flink.yaml\n"));
     let holder = pki::inspect(home.read("users/prices/tls.crt").as_bytes()).unwrap().remove(0);
     assert_eq!((holder.common_name.as_str(), holder.role), ("prices", Some(Role::Flink)));

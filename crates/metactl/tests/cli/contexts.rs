@@ -2,9 +2,13 @@
 //! addresses to which their credential may be sent.
 
 use crate::{
-    lone,
+    exit, lone,
     user::{DEFAULT_CONTEXT, Mock, NO_RECORDS, User, closed_port},
 };
+
+/// What [`Mock::tokens`] returns for a request without a token, and if there was no request.
+const NO_TOKEN: &str = "";
+const NO_REQUESTS: [&str; 0] = [];
 
 /// Returns the contents of a context file with one dispatcher and a token.
 fn context(dispatcher: &Mock, token: &str) -> String {
@@ -22,6 +26,7 @@ fn flags_override_environment_variables_which_override_the_context() {
     user.write("t", "Bearer file\n");
     std::os::unix::fs::symlink(user.path("team"), user.path("linked")).unwrap();
     let xdg = format!("XDG_CONFIG_HOME={} ", user.path("xdg").display());
+    // The token that the mock receives shows which source won.
     for (settings, token) in [
         ("", "default"),
         (&xdg, "xdg"),
@@ -37,9 +42,9 @@ fn flags_override_environment_variables_which_override_the_context() {
     }
     // Endpoints from a source with higher precedence replace the dispatchers, so the mock gets no request.
     let (store, url) = (closed_port(), dispatcher.url());
-    user.expect(&format!("METACTL_ENDPOINTS={store} --context a.toml job list"), 3, &store);
-    user.expect(&format!("METACTL_DISPATCHER={url} job list --endpoints {store}"), 3, &store);
-    assert_eq!(dispatcher.tokens(), [""; 0]);
+    user.expect(&format!("METACTL_ENDPOINTS={store} --context a.toml job list"), exit::UNAVAILABLE, &store);
+    user.expect(&format!("METACTL_DISPATCHER={url} job list --endpoints {store}"), exit::UNAVAILABLE, &store);
+    assert_eq!(dispatcher.tokens(), NO_REQUESTS);
 }
 
 #[test]
@@ -47,30 +52,34 @@ fn the_default_context_is_used_only_for_its_own_addresses() {
     let (user, own) = (User::new(), Mock::dispatcher());
     let other = Mock::start("401 Unauthorized", r#"{"errors":["authentication required"]}"#);
     user.write(DEFAULT_CONTEXT, context(&own, "sesame"));
-    user.expect(&format!("--dispatcher {}/ job list", own.url()), 0, "");
+    user.succeeds(&format!("--dispatcher {}/ job list", own.url()));
     assert_eq!(own.tokens(), ["sesame"]);
     // No token is sent if the context is disabled, or if any address is not in it.
-    user.expect(&format!("METACTL_CONTEXT= --dispatcher {} job list", own.url()), 0, "");
-    user.expect(&format!("--dispatcher {},{} job list", own.url(), other.url()), 0, "");
-    assert_eq!(own.tokens(), ["", ""]);
+    user.succeeds(&format!("METACTL_CONTEXT= --dispatcher {} job list", own.url()));
+    user.succeeds(&format!("--dispatcher {},{} job list", own.url(), other.url()));
+    assert_eq!(own.tokens(), [NO_TOKEN, NO_TOKEN]);
 
-    let printed =
-        user.expect(&format!("METACTL_DISPATCHER={} job list", other.url()), 1, "set METACTL_TOKEN");
+    let printed = user.expect(
+        &format!("METACTL_DISPATCHER={} job list", other.url()),
+        exit::FAILED,
+        "set METACTL_TOKEN",
+    );
     assert!(printed.contains("the default context does not list this address"), "{printed}");
+    // A context that is named explicitly applies to any address. The mock rejects its token.
     user.expect(
         &format!("--context {DEFAULT_CONTEXT} --dispatcher {} job list", other.url()),
-        1,
+        exit::FAILED,
         "token create",
     );
-    assert_eq!(other.tokens(), ["", "sesame"]);
+    assert_eq!(other.tokens(), [NO_TOKEN, "sesame"]);
 }
 
 #[test]
 fn a_write_to_a_remote_cluster_through_the_default_context_prints_a_notice() {
-    // Linux connects 0.0.0.0 to 127.0.0.1, but it is not a loopback address.
+    // 0.0.0.0 stands in for a remote host: it is not a loopback address, but Linux connects it to 127.0.0.1.
     let port = testkit::loopback::PortBlock::reserve(1);
-    let (user, dispatcher) =
-        (User::new(), Mock::start_at(([127, 0, 0, 1], port.first).into(), "200 OK", NO_RECORDS));
+    let user = User::new();
+    let dispatcher = Mock::start_at(([127, 0, 0, 1], port.first).into(), "200 OK", NO_RECORDS);
     let remote = dispatcher.url().replace("127.0.0.1", "0.0.0.0");
     let notice =
         format!("using the cluster at 0.0.0.0 (default context {})\n", user.path(DEFAULT_CONTEXT).display());
@@ -100,12 +109,16 @@ fn a_write_to_a_remote_cluster_through_the_default_context_prints_a_notice() {
 fn a_token_is_sent_neither_in_plain_text_to_another_host_nor_after_a_redirect() {
     let (user, ports) = (User::new(), testkit::loopback::PortBlock::reserve(1));
     let target = Mock::start_at(([127, 0, 0, 1], ports.first).into(), "200 OK", NO_RECORDS);
-    // Linux connects 0.0.0.0 to 127.0.0.1, but it is not a loopback address.
+    // 0.0.0.0 stands in for a remote host: it is not a loopback address, but Linux connects it to 127.0.0.1.
     let line = format!("METACTL_TOKEN=sesame --dispatcher http://0.0.0.0:{} job list", ports.first);
-    user.expect(&line, 2, "refusing to send a token over plain HTTP");
+    user.expect(&line, exit::USAGE, "refusing to send a token over plain HTTP");
     let proxy = Mock::start(&format!("307 Temporary Redirect\r\nlocation: {}/records", target.url()), "");
-    user.expect(&format!("METACTL_TOKEN=sesame --dispatcher {} job list", proxy.url()), 1, "not redirected");
-    assert_eq!(target.tokens(), [""; 0]);
+    user.expect(
+        &format!("METACTL_TOKEN=sesame --dispatcher {} job list", proxy.url()),
+        exit::FAILED,
+        "not redirected",
+    );
+    assert_eq!(target.tokens(), NO_REQUESTS);
 }
 
 #[test]
@@ -126,16 +139,20 @@ fn an_invalid_context_is_a_usage_error_that_prints_no_secret() {
         ("endpoints = [\"r1:2379/v3\"]", "c.toml: endpoints: a path"),
     ] {
         user.write("c.toml", format!("dispatchers = [\"{}\"]\n{content}\n", dispatcher.url()));
-        let printed = user.expect("--context c.toml job list", 2, cause);
+        let printed = user.expect("--context c.toml job list", exit::USAGE, cause);
         assert!(!printed.contains("sesame") && printed.lines().count() == 1, "{printed}");
     }
     user.write("c.toml", "# nothing");
-    user.expect("--context c.toml job list", 2, "the context is empty");
-    user.expect("--context none.toml job list", 2, "cannot read the context file none.toml");
-    user.expect("--context none.toml completion bash", 0, "metactl");
-    user.expect(&format!("--dispatcher {} member list", dispatcher.url()), 2, "needs the store");
+    user.expect("--context c.toml job list", exit::USAGE, "the context is empty");
+    user.expect("--context none.toml job list", exit::USAGE, "cannot read the context file none.toml");
+    user.expect("--context none.toml completion bash", exit::OK, "metactl");
+    user.expect(&format!("--dispatcher {} member list", dispatcher.url()), exit::USAGE, "needs the store");
     user.write(DEFAULT_CONTEXT, "broken");
-    user.expect(&format!("--dispatcher {} job list", dispatcher.url()), 0, "ignoring the default context");
+    user.expect(
+        &format!("--dispatcher {} job list", dispatcher.url()),
+        exit::OK,
+        "ignoring the default context",
+    );
 }
 
 #[test]
@@ -152,7 +169,7 @@ fn a_token_file_that_other_users_can_read_causes_a_warning() {
         user.chmod(file, 0o640);
         user.expect(
             line,
-            0,
+            exit::OK,
             &format!("other users can read the token in {file} (mode 0640): run chmod 600 {file}"),
         );
         user.chmod(file, 0o600);
@@ -161,7 +178,8 @@ fn a_token_file_that_other_users_can_read_causes_a_warning() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_can_come_from_a_file_a_variable_or_the_context() {
-    let (user, (_dir, replica)) = (User::new(), lone::replica().await);
+    let user = User::new();
+    let (_dir, replica) = lone::replica().await;
     let store = format!("--endpoints {}", replica.client_addr());
     let request = meta_api::pb::etcdserverpb::AuthUserAddRequest {
         name: "root".into(),
@@ -171,19 +189,19 @@ async fn a_password_can_come_from_a_file_a_variable_or_the_context() {
     let url = format!("http://{}", replica.client_addr());
     let auth = meta_api::pb::etcdserverpb::auth_client::AuthClient::connect(url).await;
     auth.unwrap().user_add(request).await.unwrap();
-    user.expect(&format!("{store} user grant-role root root"), 0, "");
-    user.expect(&format!("{store} auth enable"), 0, "");
+    user.succeeds(&format!("{store} user grant-role root root"));
+    user.succeeds(&format!("{store} auth enable"));
     user.write("pw", "sesame\r\n");
     let context =
         format!("endpoints = [\"{}\"]\nuser = \"root\"\npassword-file = \"~/pw\"", replica.client_addr());
     user.write("c.toml", context);
 
-    user.expect(&format!("{store} get k"), 1, "requires authentication");
-    user.expect(&format!("METACTL_USER=root:wrong {store} --password-file pw get k"), 0, "");
-    user.expect(&format!("METACTL_PASSWORD=sesame {store} --user root get k"), 0, "");
-    user.expect("--context c.toml --user other get k", 2, "has no password");
-    user.expect("METACTL_PASSWORD=wrong --context c.toml get k", 1, "authentication failed");
-    let status = user.expect("--context c.toml cluster status", 0, "security: not secured");
+    user.expect(&format!("{store} get k"), exit::FAILED, "requires authentication");
+    user.succeeds(&format!("METACTL_USER=root:wrong {store} --password-file pw get k"));
+    user.succeeds(&format!("METACTL_PASSWORD=sesame {store} --user root get k"));
+    user.expect("--context c.toml --user other get k", exit::USAGE, "has no password");
+    user.expect("METACTL_PASSWORD=wrong --context c.toml get k", exit::FAILED, "authentication failed");
+    let status = user.expect("--context c.toml cluster status", exit::OK, "security: not secured");
     assert!(status.contains("store authentication is enabled, but any client of the peer port"), "{status}");
     replica.shutdown().await;
 }

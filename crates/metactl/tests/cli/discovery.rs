@@ -2,11 +2,12 @@
 
 use serde_json::json;
 
+use crate::exit;
 use crate::lone;
 use crate::user::{User, closed_port};
 
 /// Writes the node record of a dispatcher that has these capabilities.
-fn register(store: &str, name: &str, capabilities: &[&str]) {
+fn register_dispatcher(store: &str, name: &str, capabilities: &[&str]) {
     let node = json!({
         "v": 1, "roles": ["dispatcher"], "rest_address": format!("{name}.invalid:8081"), "slots": 0, "version": "",
         "boot": name, "started_at_ms": 0, "capabilities": capabilities,
@@ -25,16 +26,19 @@ async fn an_upgrade_is_suggested_only_if_every_live_dispatcher_is_too_old() {
         for command in
             ["deployment list", "schedule describe nightly", "secret list", "quota list", "team list"]
         {
-            let error = user.expect(&format!("{store} {command}"), 3, "no dispatcher is alive");
+            let error =
+                user.expect(&format!("{store} {command}"), exit::UNAVAILABLE, "no dispatcher is alive");
             assert!(!error.contains("upgrade"), "{error}");
         }
 
-        register(&store, "old", &[]);
-        user.expect(&format!("{store} deployment list"), 3, "upgrade one");
+        // This dispatcher lacks the capability `deployments`.
+        register_dispatcher(&store, "old", &[]);
+        user.expect(&format!("{store} deployment list"), exit::UNAVAILABLE, "upgrade one");
 
-        register(&store, "new", &["deployments"]);
-        let through_proxy = format!("{store} --dispatcher http://{} deployment list", closed_port());
-        user.expect(&through_proxy, 3, "pass --dispatcher http://new.invalid:8081");
+        // This one has it. If the user's own `--dispatcher` is unreachable, the error suggests the registered address.
+        register_dispatcher(&store, "new", &["deployments"]);
+        let through_closed_port = format!("{store} --dispatcher http://{} deployment list", closed_port());
+        user.expect(&through_closed_port, exit::UNAVAILABLE, "pass --dispatcher http://new.invalid:8081");
     });
     replica.shutdown().await;
 }

@@ -14,21 +14,27 @@ use records::{
 };
 use serde_json::{Value, json};
 
-use crate::test_cluster::{TIMEOUT, TestCluster};
+use crate::{
+    exit,
+    test_cluster::{TIMEOUT, TestCluster},
+};
 
 /// Enough runs for their index entries to fill two pages.
 const RUNS: u64 = 700;
 
 /// Returns the consistent records of a run that has ended or, for every tenth, is running on the node `n1`.
 fn records_of(number: u64, node_revision: i64) -> Vec<(String, Value)> {
-    let (trigger, id, is_live) = (format!("t{number}"), format!("{number:032x}"), number.is_multiple_of(10));
+    let trigger = format!("t{number}");
+    let id = format!("{number:032x}");
+    let is_live = number.is_multiple_of(10);
     let package = json!({ "unit": { "name": "app", "version": "1" }, "op": "o" });
     let mut job = json!({
         "v": 1, "spec": { "name": "Main", "program": package, "jar_file": "a.jar", "parallelism": 1 },
         "trigger": trigger, "state": "RUNNING", "admitted_at_ms": number, "created_by": "alice",
     });
     let mut run = json!({ "v": 1, "stated": {}, "program": package, "job": id, "phase": "SUBMITTED", "accepted_at_ms": number });
-    let (entry, time) = (json!({ "v": 1 }), NewestFirst::of(number));
+    let entry = json!({ "v": 1 });
+    let time = NewestFirst::of(number);
     let owner = json!({ "v": 1, "node": "n1", "incarnation": node_revision });
     let mut records = Vec::new();
     if is_live {
@@ -41,10 +47,13 @@ fn records_of(number: u64, node_revision: i64) -> Vec<(String, Value)> {
         records.push((format!("/icp/pin/app/1/{id}"), json!({ "v": 1, "op": "o", "trigger": trigger })));
     } else {
         let result = json!({ "jobid": id });
-        (job["state"], job["exit"], job["ended_at_ms"]) =
-            (json!("FINISHED"), json!({ "text": "" }), json!(1));
-        (run["phase"], run["result"], run["completed_at_ms"]) =
-            (json!("COMPLETED"), result.clone(), json!(1));
+        job["state"] = json!("FINISHED");
+        job["exit"] = json!({ "text": "" });
+        job["ended_at_ms"] = json!(1);
+        run["phase"] = json!("COMPLETED");
+        run["result"] = result.clone();
+        run["completed_at_ms"] = json!(1);
+        // The job index has an entry for each facet, which is a value that lists can filter by.
         for facet in facets(&serde_json::from_value(job.clone()).unwrap()) {
             records.push((JobIndexKey::new(&facet, &time, &id.parse().unwrap()).encode(), entry.clone()));
         }
@@ -60,18 +69,23 @@ fn records_of(number: u64, node_revision: i64) -> Vec<(String, Value)> {
 
 /// Returns the put of a record. About one record in ten is randomly dropped, damaged or altered.
 fn corrupt((key, mut record): (String, Value), random: &mut StdRng) -> Option<Op> {
-    let other = random.random_range(0..20);
+    let other_run = random.random_range(0..20);
     match random.random_range(0..60) {
+        // The record is missing, or unreadable.
         0 => return None,
         1 => record = json!("damaged"),
-        2 if key.starts_with("/run") => record["job"] = json!(format!("{other:032x}")),
-        2 => record["trigger"] = json!(format!("t{other}")),
+        // It refers to the job or the run of another number.
+        2 if key.starts_with("/run") => record["job"] = json!(format!("{other_run:032x}")),
+        2 => record["trigger"] = json!(format!("t{other_run}")),
+        // Its owner is not the registered incarnation of the node.
         3..=5 if key.contains("-owner/") => record["incarnation"] = json!(0),
+        // One field contradicts the other fields or records.
         3 => record["state"] = json!("FAILED"),
         4 => record["attempt"] = json!(3),
         5 => record["pause_ms"] = json!(1),
         6 => record["end"] = json!("deleted"),
         7 => record["completed_at_ms"] = Value::Null,
+        // Most records stay intact.
         _ => {}
     }
     Some(Op::put(key, record.to_string()))
@@ -92,6 +106,7 @@ async fn the_layout_is_derived_from_the_node_records_and_does_not_fail_the_check
             .unwrap();
     };
     let elsewhere = testkit::closed_port();
+    // Without nodes, there is no layout to report.
     assert_eq!(cluster.json("doctor").await["layout"], Value::Null);
     register("n1", "jobmaster", elsewhere.to_string()).await;
     register("d2", "dispatcher", elsewhere.to_string()).await;
@@ -101,7 +116,7 @@ async fn the_layout_is_derived_from_the_node_records_and_does_not_fail_the_check
         "{report}"
     );
 
-    // This dispatcher shares the replica's host.
+    // This dispatcher shares the replica's host, so the loss of that one host now stops all jobs.
     register("d3", "dispatcher", cluster.replica.client_addr().to_string()).await;
     let layout = &cluster.json("doctor").await["layout"];
     assert_eq!(layout["jobsStopWithout"], json!([cluster.replica.client_addr().ip()]), "{layout}");
@@ -123,24 +138,25 @@ async fn the_paged_check_finds_the_same_violations_as_a_full_check() {
     let mut random = StdRng::seed_from_u64(1);
     let records = (0..RUNS).flat_map(|number| records_of(number, revision));
     let mut puts: Vec<_> = records.filter_map(|record| corrupt(record, &mut random)).collect();
+    // Add three malformed keys.
     puts.extend([&b"/icp/other"[..], b"/icp/req/\xff", b"/job/short"].map(|key| Op::put(key, "")));
     for success in puts.chunks(MAX_TXN_OPS) {
         cluster.kv.txn(Txn { success: success.to_vec(), ..Txn::default() }).await.unwrap();
     }
 
-    // The reference result, from all records at once. It must cover many different invariants.
+    // The reference result, from all records at once. It must cover many different invariants. Their numbers
+    // are explained in `records::invariants`.
     let violations = invariants(&View::load(&*cluster.kv, Scope::everything().and_indexes()).await.unwrap());
     let broken: BTreeSet<_> = violations.iter().map(|violation| violation.invariant).collect();
     for invariant in ["I1", "I5", "I7", "I8", "I9", "I10", "I11", "I13", "I15", "I16", "I18", "I19"] {
         assert!(broken.contains(invariant), "the records break only {broken:?}");
     }
-    assert!(
-        violations.iter().any(|violation| violation.text.contains("has the same job"))
-            && violations.len() < puts.len() / 4
-    );
+    assert!(violations.iter().any(|violation| violation.text.contains("has the same job")));
+    assert!(violations.len() < puts.len() / 4, "most records must be consistent");
     let expected: BTreeSet<_> = violations.iter().map(ToString::to_string).collect();
-    let report = cluster.exits("doctor", 1, "").await;
+    let report = cluster.exits_with("doctor", exit::FAILED).await;
     let found: BTreeSet<_> = report.lines().filter(|line| line.starts_with('I')).map(str::to_owned).collect();
-    assert_eq!(Vec::from_iter(found.symmetric_difference(&expected)), [""; 0]);
+    let differences: Vec<_> = found.symmetric_difference(&expected).collect();
+    assert!(differences.is_empty(), "{differences:?}");
     cluster.replica.shutdown().await;
 }

@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::user::{User, closed_port};
+use crate::{
+    exit,
+    user::{User, closed_port},
+};
 
 fn metactl(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_metactl")).args(args).env_remove("METACTL_ENDPOINTS").output().unwrap()
@@ -30,7 +33,7 @@ fn a_dead_endpoint_is_an_error_that_names_address_and_reason() {
     ] {
         let start = Instant::now();
         let output = metactl(&[&["--endpoints", &endpoint], command.as_slice()].concat());
-        assert_eq!(output.status.code(), Some(3), "{command:?}: {}", stderr(&output));
+        assert_eq!(output.status.code(), Some(exit::UNAVAILABLE), "{command:?}: {}", stderr(&output));
         assert!(start.elapsed() < Duration::from_secs(5), "{command:?} took {:?}", start.elapsed());
         let printed = stderr(&output) + &String::from_utf8_lossy(&output.stdout);
         assert!(
@@ -47,7 +50,7 @@ fn an_unresponsive_endpoint_times_out_within_five_seconds() {
     let endpoint = silent.local_addr().unwrap().to_string();
     let start = Instant::now();
     let output = metactl(&["--endpoints", &endpoint, "--command-timeout", "1s", "get", "k"]);
-    assert_eq!(output.status.code(), Some(3), "{}", stderr(&output));
+    assert_eq!(output.status.code(), Some(exit::UNAVAILABLE), "{}", stderr(&output));
     assert!(start.elapsed() < Duration::from_secs(5));
     assert!(stderr(&output).contains(&endpoint), "{}", stderr(&output));
 }
@@ -70,6 +73,7 @@ fn invalid_arguments_exit_with_code_2_and_print_only_to_stderr() {
         vec!["run", "submit", "-C", "no/such.jar", "job.jar"],
         vec!["run", "submit", "no/such.jar"],
         vec!["node", "drain"],
+        // A duration needs a unit.
         vec!["node", "drain", "n1", "--timeout", "5"],
         vec!["icp", "status"],
         vec!["icp", "status", "lib:"],
@@ -80,6 +84,7 @@ fn invalid_arguments_exit_with_code_2_and_print_only_to_stderr() {
         vec!["icp", "pull", "lib:1.0"],
         vec!["icp", "pull", "lib:1.0", "--node", "a/b"],
         vec!["icp", "pull", "lib:1.0", "--node", "n1", "--timeout", "soon"],
+        // `con` is a device name on Windows.
         vec!["icp", "refs", "con:1"],
         vec!["icp", "wait", "lib:1.0", "--nodes", ""],
         vec!["icp", "wait", "lib:1.0", "--nodes", "n1,,n2"],
@@ -87,7 +92,7 @@ fn invalid_arguments_exit_with_code_2_and_print_only_to_stderr() {
         vec!["--command-timeout", "5", "get", "k"],
     ] {
         let output = metactl(&args);
-        assert_eq!(output.status.code(), Some(2), "{args:?}: {}", stderr(&output));
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{args:?}: {}", stderr(&output));
         assert!(output.stdout.is_empty() && !output.stderr.is_empty(), "{args:?}");
     }
 }
@@ -105,7 +110,10 @@ fn help_version_and_completions_go_to_stdout() {
     for command in ["create", "list", "status", "check", "pull", "refs", "wait", "remove"] {
         let help = String::from_utf8(metactl(&["icp", command, "--help"]).stdout).unwrap();
         let has_examples = help.contains(&format!("metactl icp {command} "));
-        assert!(has_examples || ["create", "list"].contains(&command), "{help}");
+        let needs_examples = !["create", "list"].contains(&command);
+        if needs_examples {
+            assert!(has_examples, "{help}");
+        }
         assert!(bash.contains(&format!("icp,{command})")), "completion of {command}");
     }
     let help = String::from_utf8(metactl(&["run", "submit", "--help"]).stdout).unwrap();
@@ -116,25 +124,23 @@ fn help_version_and_completions_go_to_stdout() {
 fn errors_are_one_line_of_json_on_stderr_under_json_output() {
     let (user, endpoint) = (User::new(), closed_port());
     for (line, code, text) in [
-        (format!("--endpoints {endpoint} get k -o json"), 3, endpoint.as_str()),
-        ("--nosuch get k -o json".to_owned(), 2, "unexpected argument '--nosuch'"),
-        ("get --output=JSON".to_owned(), 2, "not provided: <KEY>"),
-        ("-ojson node lst".to_owned(), 2, "'list'"),
-        ("METACTL_OUTPUT=json node".to_owned(), 2, "subcommand"),
-        ("--context no-such.toml -o json get k".to_owned(), 2, "no-such.toml"),
+        (format!("--endpoints {endpoint} get k -o json"), exit::UNAVAILABLE, endpoint.as_str()),
+        ("--nosuch get k -o json".to_owned(), exit::USAGE, "unexpected argument '--nosuch'"),
+        ("get --output=JSON".to_owned(), exit::USAGE, "not provided: <KEY>"),
+        ("-ojson node lst".to_owned(), exit::USAGE, "'list'"),
+        ("METACTL_OUTPUT=json node".to_owned(), exit::USAGE, "subcommand"),
+        ("--context no-such.toml -o json get k".to_owned(), exit::USAGE, "no-such.toml"),
     ] {
         let result = user.run(&line);
         let error: serde_json::Value =
             serde_json::from_str(&result.stderr).unwrap_or_else(|_| panic!("{line}: {result:?}"));
-        assert_eq!(
-            (result.code, result.stdout.as_str(), result.stderr.lines().count()),
-            (code, "", 1),
-            "{line}: {result:?}"
-        );
+        assert_eq!(result.code, code, "{line}: {result:?}");
+        assert!(result.stdout.is_empty() && result.stderr.lines().count() == 1, "{line}: {result:?}");
         assert_eq!(error["exitCode"], code, "{line}");
         let message = error["error"].as_str().unwrap();
         assert!(message.contains(text) && !message.contains("Usage:"), "{line}: {message}");
     }
+    // The error is plain text if a flag overrides the variable, or if `-o json` follows `--`.
     for line in ["METACTL_OUTPUT=json get -o table", "get --nosuch -- -o json"] {
         assert!(user.run(line).stderr.starts_with("error: "), "{line}");
     }
@@ -168,7 +174,7 @@ fn global_options_parse_and_complete_at_every_position() {
     for line in [format!("{flag} member list"), format!("member {flag} list"), format!("member list {flag}")]
     {
         let result = user.run(&line);
-        assert!(result.code == 3 && result.stderr.contains(&endpoint), "{line}: {result:?}");
+        assert!(result.code == exit::UNAVAILABLE && result.stderr.contains(&endpoint), "{line}: {result:?}");
     }
     let bash = user.run("completion bash").stdout;
     let drain = bash.lines().find(|line| line.contains("opts=") && line.contains("--cancel"));

@@ -8,7 +8,10 @@ use std::{
 
 use records::{Scope, TxnBuilder, commit, keys::NodeKey};
 
-use crate::test_cluster::{TestCluster, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{TestCluster, start_with_package, stop_all},
+};
 
 fn chmod(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
@@ -37,16 +40,16 @@ async fn modes_survive_create_export_import_register_pull_and_repair() {
     let nodes = vec![cluster.start_node("n1").await, cluster.start_node("n2").await];
     let (root, dir) = (cluster.dir.path(), cluster.dir.path().display());
     write_tools(&root.join("tools"));
-    cluster.exits(&format!("icp create tools:1 {dir}/tools"), 0, "").await;
+    cluster.exits_with(&format!("icp create tools:1 {dir}/tools"), exit::OK).await;
     cluster.ok(&format!("icp export tools:1 {dir}/tools.tar")).await;
-    cluster.exits(&format!("icp import {dir}/tools.tar --as tools:2"), 0, "").await;
+    cluster.exits_with(&format!("icp import {dir}/tools.tar --as tools:2"), exit::OK).await;
     write_tools(&root.join("n1/icp/tools/3"));
     cluster.ok("icp register tools:3 --nodes n1").await;
     cluster.ok("icp pull tools:3 --node n2").await;
 
     // A lost executable bit counts as damage.
     chmod(&root.join("n2/icp/tools/1/run"), 0o444);
-    cluster.exits("icp check tools:1 --repair", 0, "n2: repaired run CORRUPT").await;
+    cluster.exits("icp check tools:1 --repair", exit::OK, "n2: repaired run CORRUPT").await;
     let digest = cluster.json("icp status tools:1").await["digest"].clone();
     for version in ["1", "2", "3"] {
         assert_modes(&cluster, "n1", version);
@@ -54,7 +57,7 @@ async fn modes_survive_create_export_import_register_pull_and_repair() {
         assert_eq!(cluster.json(&format!("icp status tools:{version}")).await["digest"], digest);
     }
     chmod(&root.join("tools/run.txt"), 0o755);
-    cluster.exits(&format!("icp create tools:1 {dir}/tools"), 4, "other executable bits").await;
+    cluster.exits(&format!("icp create tools:1 {dir}/tools"), exit::CONFLICT, "other executable bits").await;
     stop_all(cluster, nodes).await;
 }
 
@@ -64,9 +67,11 @@ async fn older_packages_keep_their_digests_and_older_nodes_get_no_modes() {
     let (root, dir) = (cluster.dir.path(), cluster.dir.path().display());
     write_tools(&root.join("tools"));
     // `--ignore-modes` stores only the files' contents, as an older release did.
-    cluster.exits(&format!("icp create tools:1 {dir}/tools --ignore-modes"), 0, "").await;
+    cluster.exits_with(&format!("icp create tools:1 {dir}/tools --ignore-modes"), exit::OK).await;
     let before = cluster.json("icp status tools:1").await;
-    cluster.exits(&format!("icp create tools:1 {dir}/tools"), 0, "was stored without executable bits").await;
+    cluster
+        .exits(&format!("icp create tools:1 {dir}/tools"), exit::OK, "was stored without executable bits")
+        .await;
     assert_eq!(cluster.json("icp status tools:1").await, before);
 
     // Make n2 look like a node of an older release, by removing the capabilities from its record.
@@ -78,9 +83,15 @@ async fn older_packages_keep_their_digests_and_older_nodes_get_no_modes() {
         Ok(TxnBuilder::new().put_leased(&key, &node.value, node.lease).returning(()))
     });
     downgrade.await.unwrap();
-    cluster.exits(&format!("icp create tools:2 {dir}/tools --nodes n2"), 4, "node n2 does not support").await;
-    cluster.exits(&format!("icp create tools:2 {dir}/tools"), 0, "node n2 does not support").await;
-    cluster.exits("icp pull tools:2 --node n2", 4, "node n2 does not support").await;
+    cluster
+        .exits(
+            &format!("icp create tools:2 {dir}/tools --nodes n2"),
+            exit::CONFLICT,
+            "node n2 does not support",
+        )
+        .await;
+    cluster.exits(&format!("icp create tools:2 {dir}/tools"), exit::OK, "node n2 does not support").await;
+    cluster.exits("icp pull tools:2 --node n2", exit::CONFLICT, "node n2 does not support").await;
     assert_modes(&cluster, "n1", "2");
     assert!(!root.join("n2/icp/tools/2").exists());
     stop_all(cluster, nodes).await;

@@ -9,9 +9,11 @@ async fn status_lists_flink_leaders_and_doctor_warns_of_ha_data_without_a_leader
     let cluster = TestCluster::start().await;
     let leader = include_str!("../../../records/testdata/flink-leader.json").trim();
     cluster.ok(&format!("put /flink-leader/prices {leader}")).await;
+    // Only `prices-old` has HA data without a leader. The key `stray` is in no cluster's directory.
     for key in ["prices/plans/1", "prices-old/plans/1", "prices-old/plans/2", "stray"] {
         cluster.ok(&format!("put /flink-ha/{key} x")).await;
     }
+    // These values are from `flink-leader.json`.
     let row = json!({
         "id": "prices", "leader": "http://flink-1:8081", "version": "2.3.0", "elected-at-ms": 1_798_524_000_000_u64
     });

@@ -7,11 +7,15 @@ use records::record::{Engine, Exit, Job, JobOwner, JobState};
 use records::{JobId, Scope, TxnBuilder, commit};
 use serde_json::Value;
 
-use crate::test_cluster::{TIMEOUT, TestCluster, stop_all};
+use crate::{
+    exit,
+    test_cluster::{TIMEOUT, TestCluster, stop_all},
+};
 
 /// Rewrites the job's record as its owner would.
 async fn update_job(cluster: &TestCluster, id: &JobId, change: impl Fn(&mut Job) + Sync) {
-    let lease = cluster.kv.lease_grant(0, TIMEOUT * 10).await.unwrap().id;
+    let any_id = 0;
+    let lease = cluster.kv.lease_grant(any_id, TIMEOUT * 10).await.unwrap().id;
     let owner =
         JobOwner { node: "a".into(), incarnation: 1, slots: 0, work_dir: None, extra: Default::default() };
     let (key, scope) = (JobKey::new(id), Scope::default().and_job(id));
@@ -25,8 +29,9 @@ async fn update_job(cluster: &TestCluster, id: &JobId, change: impl Fn(&mut Job)
     written.await.unwrap();
 }
 
-async fn rest(cluster: &TestCluster, path: &str) -> Value {
-    cluster.rest().get(path).await.unwrap().1
+async fn get_json(cluster: &TestCluster, path: &str) -> Value {
+    let (_status, body) = cluster.rest().get(path).await.unwrap();
+    body
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,27 +46,25 @@ async fn a_completed_run_shows_what_its_job_waits_for_and_a_late_failure_of_main
     update_job(&cluster, &id, |job| {
         job.spec.engine = Engine::Flink;
         job.state = JobState::Running;
+        // A run completes when its job has been created.
         job.created_at_ms = Some(1);
         job.waiting = Some(reason.into());
     })
     .await;
-    let run = rest(&cluster, "/run-async/t?wait=30s").await;
-    assert_eq!(
-        (&run["status"]["id"], &run["run"]["waiting"]),
-        (&"COMPLETED".into(), &reason.into()),
-        "{run}"
-    );
-    assert_eq!(rest(&cluster, &format!("/jobs/{id}/status")).await["waiting"], reason);
+    let run = get_json(&cluster, "/run-async/t?wait=30s").await;
+    assert_eq!(run["status"]["id"], "COMPLETED", "{run}");
+    assert_eq!(run["run"]["waiting"], reason, "{run}");
+    assert_eq!(get_json(&cluster, &format!("/jobs/{id}/status")).await["waiting"], reason);
     for command in ["run status t", "run list", "job list"] {
         assert!(cluster.ok(command).await.contains(reason), "{command}");
     }
-    cluster.exits("run wait t --timeout 3s", 3, reason).await;
+    cluster.exits("run wait t --timeout 3s", exit::UNAVAILABLE, reason).await;
 
     // main() fails after the run has completed.
     update_job(&cluster, &id, |job| job.last_failure = Some(Exit { text: "boom".into(), ..Exit::default() }))
         .await;
     let waited = cluster.ctl("run wait t --timeout 30s").await;
-    assert!(waited.code == 10 && waited.stdout.contains("boom"), "{waited:?}");
-    assert_eq!(rest(&cluster, "/run-async/t").await["run"]["main-failure"]["stack-trace"], "boom");
+    assert!(waited.code == exit::JOB_FAILED && waited.stdout.contains("boom"), "{waited:?}");
+    assert_eq!(get_json(&cluster, "/run-async/t").await["run"]["main-failure"]["stack-trace"], "boom");
     stop_all(cluster, nodes).await;
 }

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use dispatcher::{Dispatcher, DispatcherOptions};
 use jobmaster::HostConfig;
 use meta_client::{EtcdKv, Kv, KvError};
-use meta_types::{Op, RangeRequest, Txn};
+use meta_types::{Op, RangeRequest, Txn, limits::MAX_TXN_OPS};
 use process_kit::{ByteSize, Shutdown};
 use serde_json::json;
 
 use crate::lone;
 use crate::test_cluster::{TIMEOUT, TestCluster};
+
+const QUOTA_BYTES: u64 = 512 << 10;
 
 async fn commit(kv: &dyn Kv, success: Vec<Op>) -> Result<(), KvError> {
     kv.txn(Txn { success, ..Txn::default() }).await.map(drop)
@@ -22,6 +24,7 @@ async fn start_dispatcher(kv: Arc<dyn Kv>, dir: &Path, shutdown: &Shutdown) -> D
     let options = DispatcherOptions {
         listen_rest: testkit::own_port(),
         web_tmpdir: dir.join("spool"),
+        // No node runs inside the dispatcher.
         single_enable: true,
         ..DispatcherOptions::default()
     };
@@ -41,11 +44,11 @@ fn failed_job(number: usize) -> (String, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dispatcher_prunes_the_oldest_jobs_of_a_store_that_an_older_release_filled() {
-    let (dir, replica) = lone::replica_with(|options| options.quota = ByteSize(512 << 10)).await;
+    let (dir, replica) = lone::replica_with(|options| options.quota = ByteSize(QUOTA_BYTES)).await;
     let kv = Arc::new(EtcdKv::connect([replica.client_addr().to_string()], Default::default()).unwrap());
     let mut jobs = Vec::new();
     for (key, record) in (0..100).map(failed_job) {
-        match commit(&*kv, vec![Op::put_leased(key.clone(), record, 0)]).await {
+        match commit(&*kv, vec![Op::put(key.clone(), record)]).await {
             Ok(()) => jobs.push(key),
             Err(error) => assert!(error.to_string().contains("database space exceeded"), "{error}"),
         }
@@ -57,7 +60,8 @@ async fn a_dispatcher_prunes_the_oldest_jobs_of_a_store_that_an_older_release_fi
     let kept = testkit::eventually_async(TIMEOUT, "the history is within its limit and indexed", || async {
         let status = kv.range(RangeRequest::prefix("/job-index-status/")).await.unwrap().value;
         let used = kv.usage().await.unwrap().unwrap().value.used;
-        if status.count == 0 || used > 256 << 10 {
+        let is_indexed = status.count != 0;
+        if !is_indexed || used > QUOTA_BYTES / 2 {
             return Err(format!("{used} bytes are in use; {status:?}"));
         }
         Ok(kv.range(RangeRequest::prefix("/job/")).await.unwrap().value.kvs)
@@ -71,17 +75,19 @@ async fn a_dispatcher_prunes_the_oldest_jobs_of_a_store_that_an_older_release_fi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_nearly_full_store_rejects_new_runs_but_accepts_other_writes() {
-    let (dir, replica) = lone::replica_with(|options| options.quota = ByteSize(512 << 10)).await;
+    let (dir, replica) = lone::replica_with(|options| options.quota = ByteSize(QUOTA_BYTES)).await;
     let kv = Arc::new(EtcdKv::connect([replica.client_addr().to_string()], Default::default()).unwrap());
-    commit(&*kv, vec![Op::put_leased("other", "x".repeat(475 << 10), 0)]).await.unwrap();
+    // Fill 475 of the 512 KiB.
+    commit(&*kv, vec![Op::put("other", "x".repeat(475 << 10))]).await.unwrap();
     let shutdown = Shutdown::new();
     let dispatcher = start_dispatcher(kv.clone(), dir.path(), &shutdown).await;
     let url = format!("http://{}/run-async?jarId=a.jar", dispatcher.rest_address);
     let submit = async || icp_store::peer::client().post(&url).send().await.unwrap();
     let rejected = submit().await;
-    assert_eq!(rejected.status(), 507);
+    assert_eq!(rejected.status(), 507, "Insufficient Storage");
     assert!(rejected.text().await.unwrap().contains("run.token-retention"));
-    commit(&*kv, vec![Op::put_leased("other", "", 0)]).await.unwrap();
+    // Overwriting the large value is accepted, and frees the space.
+    commit(&*kv, vec![Op::put("other", "")]).await.unwrap();
     assert_eq!(
         submit().await.status(),
         404,
@@ -97,9 +103,9 @@ async fn doctor_reads_every_page_of_the_indexes() {
     let cluster = TestCluster::start().await;
     // Stop the dispatcher, which would delete the index entries below because they have no run.
     cluster.shutdown.finish(TIMEOUT).await;
-    let entry = |number: usize| Op::put_leased(format!("/run-index/ffffffffffff/t{number}"), r#"{"v":1}"#, 0);
-    for first in (0..ENTRIES).step_by(128) {
-        commit(&*cluster.kv, (first..first + 128).map(entry).collect()).await.unwrap();
+    let entry = |number: usize| Op::put(format!("/run-index/ffffffffffff/t{number}"), r#"{"v":1}"#);
+    for first in (0..ENTRIES).step_by(MAX_TXN_OPS) {
+        commit(&*cluster.kv, (first..first + MAX_TXN_OPS).map(entry).collect()).await.unwrap();
     }
     // The entries are violations only once the indexes are marked as verified.
     cluster.ok("del /job-index-status/v1").await;
@@ -107,6 +113,7 @@ async fn doctor_reads_every_page_of_the_indexes() {
     cluster.ok(r#"put /job-index-status/v1 {"v":1,"verified":1}"#).await;
     let report = cluster.json("doctor").await;
     let violations = report["violations"].as_array().unwrap();
-    assert_eq!((violations.len(), &violations[0]["invariant"]), (ENTRIES, &json!("I19")));
+    assert_eq!(violations.len(), ENTRIES);
+    assert_eq!(violations[0]["invariant"], "I19", "the invariant that index entries match the records");
     cluster.replica.shutdown().await;
 }

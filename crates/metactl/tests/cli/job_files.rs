@@ -1,6 +1,9 @@
 //! Tests what `apply --dry-run` and `describe` print for deployments and schedules.
 
-use crate::test_cluster::{TestCluster, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{TestCluster, start_with_package, stop_all},
+};
 
 /// Each kind of resource, with the additional settings that its file needs.
 const KINDS: [(&str, &str); 2] = [("deployment", ""), ("schedule", "cron: '@yearly'")];
@@ -16,22 +19,28 @@ async fn a_dry_run_stores_nothing_and_reports_the_same_differences_as_apply() {
     let (cluster, nodes) = start_with_package().await;
     let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
     for (kind, settings) in KINDS {
+        // Each kind gets different content, so that the file is not stored yet. No node has 99 slots, so no job starts.
         write(&cluster, "dep.jar", kind);
-        let apply = |packages: &str| {
+        let apply_line = |packages: &str| {
             let text =
                 format!("name: a\n{settings}\nrun: {{jar: {jar}, parallelism: 99, classpath: [{packages}]}}");
             format!("{kind} apply -f {}", write(&cluster, "a.yaml", &text))
         };
-        let keys = "get /icp/unit/ --prefix --keys-only";
-        let before = cluster.ok(keys).await;
+        let list_package_keys = "get /icp/unit/ --prefix --keys-only";
+        let before = cluster.ok(list_package_keys).await;
         cluster
-            .exits(&format!("{} --dry-run", apply("dep.jar, lib:9")), 5, "there is no package lib:9")
+            .exits(
+                &format!("{} --dry-run", apply_line("dep.jar, lib:9")),
+                exit::NOT_FOUND,
+                "there is no package lib:9",
+            )
             .await;
-        let line = apply("dep.jar, lib:1.0");
+        let line = apply_line("dep.jar, lib:1.0");
         let preview = cluster.json(&format!("{line} --dry-run")).await;
-        assert_eq!(cluster.ok(keys).await, before);
-        cluster.exits(&format!("{kind} describe a"), 5, "there is no").await;
+        assert_eq!(cluster.ok(list_package_keys).await, before);
+        cluster.exits(&format!("{kind} describe a"), exit::NOT_FOUND, "there is no").await;
 
+        // The preview names the package in which `dep.jar` would be stored.
         assert!(preview.to_string().contains("cp-dep.jar.of-"), "{preview}");
         assert_eq!(cluster.json(&line).await["differences"], preview["differences"]);
         assert_eq!(cluster.json(&format!("{line} --dry-run")).await["differences"], serde_json::json!([]));
@@ -43,8 +52,9 @@ async fn a_dry_run_stores_nothing_and_reports_the_same_differences_as_apply() {
 async fn a_dry_run_shows_the_diff_of_a_script_and_describe_shows_the_whole_script() {
     let (cluster, nodes) = start_with_package().await;
     // The script has a password, which must be masked, and an escape sequence, which must be escaped.
-    let script =
-        |password: &str, last: &str| format!("1\n2\n3\n4\n5 \u{1b}[2J\n'password' = '{password}'\n{last}\n");
+    let script = |password: &str, last_line: &str| {
+        format!("1\n2\n3\n4\n5 \u{1b}[2J\n'password' = '{password}'\n{last_line}\n")
+    };
     let expected_script = "Script\n  1\n  2\n  3\n  4\n  5 \\u{1b}[2J\n  'password' = '******'\n  old\n";
     let expected_diff = "  @@ -3,5 +3,5 @@\n   3\n   4\n   5 \\u{1b}[2J\n  -'password' = '******'\n  -old\n  \
                    +'password' = '******'\n  +new\n";

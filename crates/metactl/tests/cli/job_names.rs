@@ -4,6 +4,7 @@
 use serde_json::json;
 
 use crate::{
+    exit,
     test_cluster::{TestCluster, stop_all},
     user::User,
 };
@@ -25,27 +26,35 @@ async fn a_job_is_identified_by_its_trigger_id_or_a_unique_id_prefix() {
     // The trigger id of the third run is a prefix of the second job's id. No node has nine slots, so the jobs wait.
     for (trigger, job) in [("first", &first), ("second", &second), ("abcd2", &third)] {
         let body = json!({ "jarId": jar, "triggerId": trigger, "jobId": job, "parallelism": 9 });
-        assert_eq!(rest.post("/run-async", &body).await.unwrap().0, 200);
+        let (status, _) = rest.post("/run-async", &body).await.unwrap();
+        assert_eq!(status, 200);
     }
     for source in [cluster.via_store(), cluster.via_dispatcher()] {
         for (line, code, text) in [
-            ("job status ABCD1", 0, "trigger: first\n".to_owned()),
-            ("job status first", 0, format!("job: {first}\n")),
-            ("job status abcd2", 0, format!("job: {third}\n")),
-            ("job cancel abcd", 2, format!("ambiguous: it matches the jobs {first}, {second};")),
-            ("job cancel 123", 5, "at least 4 digits".to_owned()),
-            ("job logs ffff", 5, "there is no job ffff".to_owned()),
-            ("run describe abcd22", 0, "Trigger id:     second\n".to_owned()),
-            ("run status abcd2222", 0, "trigger: second\n".to_owned()),
-            ("run status 1234", 5, "there is no run 1234".to_owned()),
-            ("run delete 1234", 5, "there is no run 1234".to_owned()),
+            ("job status ABCD1", exit::OK, "trigger: first\n".to_owned()),
+            ("job status first", exit::OK, format!("job: {first}\n")),
+            // An exact trigger id wins over a prefix of a job id.
+            ("job status abcd2", exit::OK, format!("job: {third}\n")),
+            ("job cancel abcd", exit::USAGE, format!("ambiguous: it matches the jobs {first}, {second};")),
+            ("job cancel 123", exit::NOT_FOUND, "at least 4 digits".to_owned()),
+            ("job logs ffff", exit::NOT_FOUND, "there is no job ffff".to_owned()),
+            ("run describe abcd22", exit::OK, "Trigger id:     second\n".to_owned()),
+            ("run status abcd2222", exit::OK, "trigger: second\n".to_owned()),
+            // A short prefix of the third job's id does not identify its run.
+            ("run status 1234", exit::NOT_FOUND, "there is no run 1234".to_owned()),
+            ("run delete 1234", exit::NOT_FOUND, "there is no run 1234".to_owned()),
         ] {
             user.expect(&format!("{source} {line}"), code, &text);
         }
     }
-    cluster.exits("run cancel abcd1", 0, &format!("job {first} is being cancelled")).await;
-    assert!(cluster.exits("run wait abcd1111", 11, "").await.starts_with("CANCELED: cancelled by a user\n"));
-    cluster.exits("run delete abcd2222", 0, "").await;
+    cluster.exits("run cancel abcd1", exit::OK, &format!("job {first} is being cancelled")).await;
+    assert!(
+        cluster
+            .exits_with("run wait abcd1111", exit::JOB_CANCELLED)
+            .await
+            .starts_with("CANCELED: cancelled by a user\n")
+    );
+    cluster.exits_with("run delete abcd2222", exit::OK).await;
     assert_eq!(cluster.json("run status second").await["status"], "DELETED");
     stop_all(cluster, nodes).await;
 }
@@ -54,11 +63,13 @@ async fn a_job_is_identified_by_its_trigger_id_or_a_unique_id_prefix() {
 async fn a_run_is_described_from_the_records_that_are_left() {
     let (user, cluster) = (User::new(), TestCluster::start().await);
     let nodes = vec![cluster.start_node("n1").await];
+    // No node has nine slots, so the job waits. The argument `it's` needs quoting, and the password needs masking.
     let submit =
         format!("run submit --trigger-id t -p 9 --label team=a=b --env DB_PASSWORD=sesame {JAR} it's");
     cluster.ok(&submit).await;
-    assert_eq!(cluster.exits(&submit, 0, "this request is a replay").await, "t\n");
-    cluster.exits(&submit.replace("a=b", "c"), 4, "labels").await;
+    assert_eq!(cluster.exits(&submit, exit::OK, "this request is a replay").await, "t\n");
+    // The same trigger id with another label is a different request.
+    cluster.exits(&submit.replace("a=b", "c"), exit::CONFLICT, "labels").await;
     let job = cluster.json("run status t").await["job"].as_str().unwrap().to_owned();
     let shows_reason = || async {
         let status = cluster.ok("run status t").await;
@@ -69,10 +80,12 @@ async fn a_run_is_described_from_the_records_that_are_left() {
             .await;
     assert!(status.starts_with("INITIALIZING: ") && status.contains("\nlabels: team=a=b\n"), "{status}");
     let through_dispatcher = format!("{} run describe t", cluster.via_dispatcher());
-    assert!(!user.expect(&through_dispatcher, 0, "not served through a dispatcher").contains("PASSWORD"));
+    assert!(
+        !user.expect(&through_dispatcher, exit::OK, "not served through a dispatcher").contains("PASSWORD")
+    );
 
-    cluster.exits("run cancel t", 0, "").await;
-    cluster.exits("--command-timeout 30s run wait t", 11, "").await;
+    cluster.exits_with("run cancel t", exit::OK).await;
+    cluster.exits_with("--command-timeout 30s run wait t", exit::JOB_CANCELLED).await;
     let stored = cluster.ok(&format!("get /job/{job} --print-value-only")).await;
     let describe = async |name: &str| {
         let text = cluster.ok(&format!("run describe {name}")).await;
@@ -90,7 +103,7 @@ async fn a_run_is_described_from_the_records_that_are_left() {
     cluster.ok(&format!("del /job/{job}")).await;
     assert!(!describe("t").await.contains("\nTimeline\n"), "only the idempotency record is left");
     cluster.ok("del /run-token/t").await;
-    cluster.exits("run describe t", 5, "there is no run t").await;
+    cluster.exits("run describe t", exit::NOT_FOUND, "there is no run t").await;
     // Put only the job's record back.
     let put = meta_types::PutRequest {
         key: format!("/job/{job}").into(),
@@ -99,6 +112,8 @@ async fn a_run_is_described_from_the_records_that_are_left() {
     };
     cluster.kv.put(put).await.unwrap();
     assert!(describe(&job[..6]).await.contains("\nTimeline\n"), "only the job is left");
-    cluster.exits(&format!("run status {job}"), 5, "has expired: see metactl job describe").await;
+    cluster
+        .exits(&format!("run status {job}"), exit::NOT_FOUND, "has expired: see metactl job describe")
+        .await;
     stop_all(cluster, nodes).await;
 }

@@ -1,10 +1,15 @@
 //! Tests the filters, limits and orders of `run list` and `job list`, from the store and through a dispatcher.
 
 use meta_client::Kv;
-use meta_types::{Op, PutRequest, Txn};
+use meta_types::{Op, PutRequest, Txn, limits::MAX_TXN_OPS};
 use serde_json::{Value, json};
 
-use crate::{pty::Session, test_cluster::TestCluster, user::User};
+use crate::{
+    exit,
+    pty::{Session, Size},
+    test_cluster::TestCluster,
+    user::User,
+};
 
 /// More runs than fit into one page.
 const RUNS: u64 = 1010;
@@ -14,9 +19,11 @@ fn put(key: String, record: &Value) -> Op {
 }
 
 /// Returns the writes of a finished run that was accepted `number` seconds after 1970. Every 400th has failed.
+/// The runs below 500 have the label `team=a`, and the others `team=b`.
 fn finished_run(number: u64) -> [Op; 2] {
-    let (trigger, id, has_failed) =
-        (format!("t{number:04}"), format!("{number:032x}"), number.is_multiple_of(400));
+    let trigger = format!("t{number:04}");
+    let id = format!("{number:032x}");
+    let has_failed = number.is_multiple_of(400);
     let package = json!({ "unit": { "name": "app", "version": "1" }, "op": "o" });
     let attempt =
         json!({ "number": 1, "owner": { "node": "n1", "incarnation": 1 }, "epoch": 1, "started_at_ms": 1 });
@@ -33,7 +40,7 @@ fn finished_run(number: u64) -> [Op; 2] {
 }
 
 async fn write(kv: &dyn Kv, writes: &[Op]) {
-    for writes in writes.chunks(128) {
+    for writes in writes.chunks(MAX_TXN_OPS) {
         kv.txn(Txn { success: writes.to_vec(), ..Txn::default() }).await.unwrap();
     }
 }
@@ -44,35 +51,43 @@ fn check_filters(source: &str) {
     // Returns the numbers of the listed runs, such as 400 for `t0400`.
     let triggers = |line: &str| -> Vec<u64> {
         let rows: Vec<Value> =
-            serde_json::from_str(&user.expect(&format!("{source} {line} -o json"), 0, "")).unwrap();
+            serde_json::from_str(&user.succeeds(&format!("{source} {line} -o json"))).unwrap();
         rows.iter().map(|row| row["trigger"].as_str().unwrap()[1..].parse().unwrap()).collect()
     };
+    // Without a filter or a limit, the JSON is in the order of the trigger ids. Otherwise the newest run comes first.
     assert_eq!(triggers("run list"), Vec::from_iter(0..RUNS));
     assert_eq!(triggers("job list --limit 1005"), Vec::from_iter((5..RUNS).rev()));
     assert_eq!(triggers("run list --state failed --label team=a --status completed"), [400, 0]);
+    // `--since` is inclusive. `--until` is exclusive, and is given here in milliseconds since 1970.
     assert_eq!(
         triggers("job list --node n1 --submitter alice --since 1970-01-01T00:00:02Z --until 4000"),
         [3, 2]
     );
-    assert_eq!(triggers("run list --since 1h --limit 1"), [0; 0]);
+    assert_eq!(triggers("run list --since 1h --limit 1"), Vec::<u64>::new());
 }
 
 /// Checks that a pipe gets all rows and a terminal only the newest, and that invalid filters are rejected.
 fn check_tables(store: &str) {
     let user = User::new();
     let piped = user.run(&format!("{store} run list"));
-    assert_eq!((piped.stdout.lines().count() as u64, piped.stderr.as_str()), (RUNS + 1, ""));
+    assert_eq!(piped.stdout.lines().count() as u64, RUNS + 1, "a header, and a row for each run");
+    assert_eq!(piped.stderr, "");
+    // The table starts with the newest run, t1009, so its 210th row is the failed run t0800.
     let row: Vec<_> = piped.stdout.lines().nth(210).unwrap().split_whitespace().collect();
-    assert_eq!([row[0], row[4], row[5], row[7]], ["t0800", "FAILED", "n1", "team=b"]);
-    assert!(row[6].contains('d') && row[8..].join(" ") == "exit code 1: boom", "{row:?}");
+    let [trigger, _status, _phase, _job, job_state, node, age, labels, ref reason @ ..] = row[..] else {
+        panic!("{row:?}")
+    };
+    assert_eq!([trigger, job_state, node, labels], ["t0800", "FAILED", "n1", "team=b"]);
+    assert!(age.contains('d'), "the age is in days: {row:?}");
+    assert_eq!(reason.join(" "), "exit code 1: boom");
     assert_eq!(user.run(&format!("{store} job list --limit 1")).stderr, "", "a pipe gets no note");
 
-    let shown = Session::on_terminal(&format!("{store} run list"), 200, 24)
-        .through_line("showing the newest 50 runs");
+    let shown = Session::on_terminal(&format!("{store} run list"), Size { columns: 200, rows: 24 })
+        .until_line_with("showing the newest 50 runs");
     assert!(shown.contains("t0960") && !shown.contains("t0959"), "{shown}");
-    user.expect(&format!("{store} run list --state done"), 2, "expected one of INITIALIZING");
-    user.expect(&format!("{store} job list --since yesterday"), 2, "expected an age such as 2h");
-    user.expect(&format!("{store} job list --since 1h --until 2h"), 2, "not before since");
+    user.expect(&format!("{store} run list --state done"), exit::USAGE, "expected one of INITIALIZING");
+    user.expect(&format!("{store} job list --since yesterday"), exit::USAGE, "expected an age such as 2h");
+    user.expect(&format!("{store} job list --since 1h --until 2h"), exit::USAGE, "not before since");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,12 +105,12 @@ async fn lists_are_filtered_limited_and_complete_in_a_pipe() {
         check_filters(&dispatcher);
         check_tables(&store);
         let mut watch = Session::on_pipe(&format!("{store} run list --limit 1 --watch"));
-        watch.through_line("t1009");
+        watch.until_line_with("t1009");
         watch
     };
     let mut watch = tokio::task::spawn_blocking(checks).await.unwrap();
     // A new run appears in the running `--watch`.
     write(&*cluster.kv, &finished_run(RUNS)).await;
-    tokio::task::spawn_blocking(move || watch.through_line("t1010")).await.unwrap();
+    tokio::task::spawn_blocking(move || watch.until_line_with("t1010")).await.unwrap();
     cluster.stop().await;
 }

@@ -16,25 +16,26 @@ use crate::test_cluster::{TIMEOUT, TestCluster, start_with_package, stop_all};
 const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 const JAR_BYTES: usize = 4 << 20;
 
-/// A TCP proxy to the dispatcher that counts the bytes from clients. While `open` is false, it stops forwarding after
+/// A TCP proxy to the dispatcher that counts the bytes from clients. While `is_open` is false, it stops forwarding after
 /// half a JAR.
 struct Proxy {
     url: String,
     sent: Arc<AtomicUsize>,
-    open: watch::Sender<bool>,
+    is_open: watch::Sender<bool>,
 }
 
 impl Proxy {
     async fn start(cluster: &TestCluster) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (url, target) = (format!("https://{}", listener.local_addr().unwrap()), cluster.url());
-        let (sent, (open, opened)) = (Arc::new(AtomicUsize::new(0)), watch::channel(true));
+        let sent = Arc::new(AtomicUsize::new(0));
+        let (is_open, opened) = watch::channel(true);
         let counter = sent.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let server = TcpStream::connect(target.trim_start_matches("https://")).await.unwrap();
-                let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-                    (client.into_split(), server.into_split());
+                let (mut from_client, mut to_client) = client.into_split();
+                let (mut from_server, mut to_server) = server.into_split();
                 tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
                 let (counter, mut opened) = (counter.clone(), opened.clone());
                 tokio::spawn(async move {
@@ -50,7 +51,7 @@ impl Proxy {
                 });
             }
         });
-        Self { url, sent, open }
+        Self { url, sent, is_open }
     }
 
     /// Returns how many JARs' worth of bytes were sent since the last call.
@@ -68,7 +69,8 @@ fn write_job(cluster: &TestCluster) -> String {
     dir.display().to_string()
 }
 
-/// Returns the status of the package in which the submission's local file is stored.
+/// Returns the status of the package in which the submission's local file is stored. The names of such packages start
+/// with `cp-`.
 async fn local_file(cluster: &TestCluster) -> Value {
     let listed = cluster.json("icp list cp-").await;
     cluster.json(&format!("icp status {}", id_of(&listed[0]))).await
@@ -96,7 +98,8 @@ async fn a_jar_is_sent_once_although_its_request_is_checked_first() {
         [format!("run submit --file {dir}/app.conf {dir}/job.jar"), format!("apply -f {dir}/job.yaml")]
     {
         let result = cluster.ctl(&format!("--dispatcher {} {command}", proxy.url)).await;
-        assert_eq!((result.code, proxy.jars_sent()), (0, 1), "{command}: {result:?}");
+        assert_eq!(result.code, 0, "{command}: {result:?}");
+        assert_eq!(proxy.jars_sent(), 1, "{command}: {result:?}");
     }
     stop_all(cluster, nodes).await;
 }
@@ -105,47 +108,50 @@ async fn a_jar_is_sent_once_although_its_request_is_checked_first() {
 async fn a_file_that_is_removed_during_the_upload_of_the_jar_is_deployed_again() {
     let (cluster, nodes) = start_with_package().await;
     let (proxy, dir) = (Proxy::start(&cluster).await, write_job(&cluster));
-    proxy.open.send_replace(false);
+    proxy.is_open.send_replace(false);
     let command = format!("--dispatcher {} run submit --file {dir}/app.conf {dir}/job.jar", proxy.url);
     let remove = async {
         let is_held = || async {
-            (proxy.sent.load(Ordering::SeqCst) > JAR_BYTES / 2).then_some(()).ok_or(String::new())
+            let sent = proxy.sent.load(Ordering::SeqCst);
+            if sent > JAR_BYTES / 2 { Ok(()) } else { Err(format!("{sent} bytes were sent")) }
         };
         testkit::eventually_async(TIMEOUT, "the JAR is being sent", is_held).await;
         let id = id_of(&local_file(&cluster).await);
         assert_eq!(cluster.ctl(&format!("icp remove {id}")).await.code, 0);
-        proxy.open.send_replace(true);
+        proxy.is_open.send_replace(true);
     };
     let (result, ()) = tokio::join!(cluster.ctl(&command), remove);
-    assert_eq!(
-        (result.code, result.stderr.contains("deploying the local files again")),
-        (0, true),
-        "{result:?}"
-    );
+    assert!(result.code == 0 && result.stderr.contains("deploying the local files again"), "{result:?}");
     stop_all(cluster, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_local_file_gets_four_copies_and_is_replicated_again_when_it_is_reused() {
     let cluster = TestCluster::start().await;
-    let (dir, mut nodes) = (write_job(&cluster), Vec::new());
+    let dir = write_job(&cluster);
+    let mut nodes = Vec::new();
     for number in 0..6 {
         nodes.push((format!("n{number}"), cluster.start_node(&format!("n{number}")).await));
     }
     // A seventh node has too little free space to take a copy.
-    let ((mut options, connect), shutdown) = (cluster.node_setup("full"), Shutdown::new());
+    let (mut options, connect) = cluster.node_setup("full");
+    let shutdown = Shutdown::new();
     options.host.min_free = ByteSize(1 << 60);
-    nodes.push(("full".into(), (Node::start(connect(), options, shutdown.clone()).await.unwrap(), shutdown)));
+    let full_node = Node::start(connect(), options, shutdown.clone()).await.unwrap();
+    nodes.push(("full".into(), (full_node, shutdown)));
+    // No node has the required label, so the job keeps waiting.
     let submit = format!("run submit --require zone=none --file {dir}/app.conf {HELLO}");
     assert_eq!(cluster.ctl(&submit).await.code, 0);
     let first_holders = testkit::eventually_async(TIMEOUT, "four copies", || async {
         let package = local_file(&cluster).await;
-        Some(holders(&package)).filter(|holders| holders.len() == 4).ok_or(package.to_string())
+        let holders = holders(&package);
+        if holders.len() == 4 { Ok(holders) } else { Err(package.to_string()) }
     })
     .await;
 
     // Stop three of the four holders. The next submission must create a second copy before it returns.
-    for (_, (_, shutdown)) in nodes.extract_if(.., |(name, _)| first_holders[1..].contains(name)) {
+    let to_stop = &first_holders[1..];
+    for (_name, (_, shutdown)) in nodes.extract_if(.., |(name, _)| to_stop.contains(name)) {
         shutdown.finish(TIMEOUT).await;
     }
     assert_eq!(local_file(&cluster).await["status"], "DEGRADED");

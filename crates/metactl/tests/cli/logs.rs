@@ -13,17 +13,21 @@ use records::time::rfc3339;
 use serde_json::Value;
 use testkit::{Missing, eventually};
 
-use crate::process_cluster::{ProcessCluster, assert_exit, read_line};
+use crate::{
+    exit,
+    process_cluster::{FakeJob, ProcessCluster, Submission, read_line, words},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The variable with the path of `syslog-ng`.
 const SYSLOG_NG: &str = "METASTORE_TEST_SYSLOG_NG";
 
-fn start() -> ProcessCluster {
+fn start_with_64_kib_of_output() -> ProcessCluster {
     ProcessCluster::start_with(&[("job.output.max-bytes", "64KiB")])
 }
 
-/// Creates the named pipe `create_input_pipe`. A job that was submitted with the action `until` copies it to its stdout.
+/// Creates and opens the named pipe `input`. A [`FakeJob::WaitsFor`] on that pipe copies it to the job's stdout, and
+/// ends when the returned file is dropped.
 fn create_input_pipe(cluster: &ProcessCluster) -> File {
     testkit::sandbox::make_fifo(&cluster.path("input"));
     File::options().read(true).write(true).open(cluster.path("input")).unwrap()
@@ -34,14 +38,10 @@ fn lines(numbers: Range<usize>) -> String {
     numbers.map(|number| format!("line {number:06} of \"the\" job, é\n")).collect()
 }
 
-fn words(line: &str) -> Vec<String> {
-    line.split(' ').map(str::to_owned).collect()
-}
-
 /// Returns the stdout of a command that succeeds.
 fn stdout(cluster: &ProcessCluster, line: &str) -> String {
     let output = cluster.run(&words(line));
-    assert_exit(line, &output, 0, "");
+    assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -62,14 +62,10 @@ fn next_second() -> String {
 
 #[test]
 fn output_is_selected_by_time_and_a_slow_follower_is_notified_of_dropped_bytes() {
-    let cluster = start();
+    let cluster = start_with_64_kib_of_output();
     let mut job_stdout = create_input_pipe(&cluster);
-    assert_exit(
-        "submit",
-        &cluster.run(&cluster.submit_args("t", "until", &[], &[cluster.path("input").to_str().unwrap()])),
-        0,
-        "",
-    );
+    let submitted = cluster.run(&Submission::new("t", FakeJob::WaitsFor(&cluster.path("input"))).words());
+    assert!(submitted.status.success(), "{submitted:?}");
     // `--since` shows a whole line if the line ends after the given time.
     job_stdout.write_all(b"old\nbegun ").unwrap();
     wait_for_output(&cluster, "begun ");
@@ -81,13 +77,13 @@ fn output_is_selected_by_time_and_a_slow_follower_is_notified_of_dropped_bytes()
     assert_eq!([read_line(&mut followed), read_line(&mut followed)], ["begun and ended\n", "new\n"]);
     assert_eq!(stdout(&cluster, &format!("run logs t --since {time}")), "begun and ended\nnew\n");
     assert_eq!(stdout(&cluster, "run logs t --since 1h"), "attempt 1\nold\nbegun and ended\nnew\n");
-    cluster.expect("run logs t --since yesterday", 2, "expected an age such as 2h");
+    cluster.expect("run logs t --since yesterday", exit::USAGE, "expected an age such as 2h");
 
     // The follower's pipe fills up, so it falls behind by more than the limit.
     let flood = lines(0..100_000);
     job_stdout.write_all(flood.as_bytes()).unwrap();
     wait_for_output(&cluster, &lines(99_999..100_000));
-    cluster.expect(&format!("run logs t --since {time}"), 0, "bytes of output were dropped here");
+    cluster.expect(&format!("run logs t --since {time}"), exit::OK, "bytes of output were dropped here");
     assert!(
         stdout(&cluster, "run logs t").ends_with(&lines(98_300..100_000)),
         "three quarters of the limit hold the newest output"
@@ -97,30 +93,35 @@ fn output_is_selected_by_time_and_a_slow_follower_is_notified_of_dropped_bytes()
     let mut rest = String::new();
     followed.read_to_string(&mut rest).unwrap();
     let notes = String::from_utf8(follower.wait_with_output().unwrap().stderr).unwrap();
+    // The second word of each note is a number of dropped bytes.
     let dropped = notes.lines().map(|note| note.split(' ').nth(1).unwrap().parse::<usize>().expect(note));
     // If the rest of a partly read line is dropped, the follower ends that line with an extra line break.
+    let line_length = lines(0..1).len();
     let (whole, cut): (Vec<_>, Vec<_>) =
-        rest.split_inclusive('\n').partition(|text| text.len() == lines(0..1).len());
+        rest.split_inclusive('\n').partition(|text| text.len() == line_length);
     assert!(whole.is_sorted_by(|earlier, later| earlier < later), "a line is repeated");
     let not_dropped = flood.len() - dropped.sum::<usize>();
-    assert!((not_dropped..=not_dropped + notes.lines().count()).contains(&rest.len()), "{notes}{cut:?}");
+    let max_extra_line_breaks = notes.lines().count();
+    assert!((not_dropped..=not_dropped + max_extra_line_breaks).contains(&rest.len()), "{notes}{cut:?}");
 }
 
 #[test]
 fn since_reads_every_attempt_from_that_time_on() {
-    let cluster = start();
-    fs::write(cluster.path("error"), "").unwrap();
-    let flags = words(
-        "--wait -D restart-strategy.type=fixed-delay -D restart-strategy.fixed-delay.attempts=1 \
-         -D restart-strategy.fixed-delay.delay=10ms",
-    );
-    let flags = Vec::from_iter(flags.iter().map(String::as_str));
-    cluster.run(&cluster.submit_args("t", "fail_after", &flags, &[cluster.path("error").to_str().unwrap()]));
+    let cluster = start_with_64_kib_of_output();
+    // The file already exists, so each attempt fails at once. The job is restarted once.
+    let error_file = cluster.path("error");
+    fs::write(&error_file, "").unwrap();
+    let submission = Submission::new("t", FakeJob::WaitsThenFails(&error_file))
+        .flags(&["--wait"])
+        .flags(&["-D", "restart-strategy.type=fixed-delay"])
+        .flags(&["-D", "restart-strategy.fixed-delay.attempts=1"])
+        .flags(&["-D", "restart-strategy.fixed-delay.delay=10ms"]);
+    cluster.run(&submission.words());
     assert_eq!(stdout(&cluster, "run logs t"), "attempt 2\n");
     assert_eq!(stdout(&cluster, "run logs t --since 1h"), "attempt 1\nattempt 2\n");
     assert_eq!(stdout(&cluster, "run logs t --since 1h --attempt 1"), "attempt 1\n");
     assert_eq!(stdout(&cluster, &format!("run logs t --since {}", next_second())), "");
-    cluster.expect("run logs t --since 1h --attempt 9", 5, "no attempt 9");
+    cluster.expect("run logs t --since 1h --attempt 9", exit::NOT_FOUND, "no attempt 9");
 }
 
 /// A running syslog-ng, which is killed when it is dropped.
@@ -154,9 +155,10 @@ fn syslog_ng_ships_each_line_once_with_its_labels() {
     let Some(program) = std::env::var_os(SYSLOG_NG) else {
         return testkit::skip(Missing::Service(SYSLOG_NG));
     };
-    let (cluster, target) = (start(), TcpListener::bind(testkit::own_port()).unwrap());
+    let (cluster, target) = (start_with_64_kib_of_output(), TcpListener::bind(testkit::own_port()).unwrap());
     let mut job_stdout = create_input_pipe(&cluster);
     let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
+    // The argument `until` selects `FakeJob::WaitsFor`.
     let file =
         format!("name: prices\nrun:\n  jar: {jar}\n  args: [until, {}]\n", cluster.path("input").display());
     fs::write(cluster.path("prices.yaml"), file).unwrap();
@@ -177,15 +179,23 @@ fn syslog_ng_ships_each_line_once_with_its_labels() {
     let mut received = BufReader::new(connection);
     let mut next_line = || {
         let event: Value = serde_json::from_str(&read_line(&mut received)).unwrap();
-        let labels =
-            ["deployment", "job", "process", "attempt", "stream"].map(|label| event[label].as_str().unwrap());
-        assert_eq!(labels, ["prices", &id, "main", "1", "stdout"]);
+        let labels = [
+            ("deployment", "prices"),
+            ("job", &id),
+            ("process", "main"),
+            ("attempt", "1"),
+            ("stream", "stdout"),
+        ];
+        for (label, value) in labels {
+            assert_eq!(event[label], value, "{label}");
+        }
         format!("{}\n", event["line"].as_str().unwrap())
     };
     assert_eq!(next_line(), "attempt 1\n");
     // Each batch fills several segment files, but stays below the limit. Together the batches are ten times the limit.
     for batch in 0..20 {
         let text = lines(batch * 1100..(batch + 1) * 1100);
+        // The writes end in the middle of lines.
         text.as_bytes().chunks(999).for_each(|chunk| job_stdout.write_all(chunk).unwrap());
         // Lines of different files may arrive in any order.
         let mut shipped = Vec::from_iter((0..1100).map(|_| next_line()));
@@ -194,5 +204,6 @@ fn syslog_ng_ships_each_line_once_with_its_labels() {
     }
     job_stdout.write_all(b"\tat the end\n\n").unwrap();
     assert_eq!([next_line(), next_line()], ["\tat the end\n", "\n"]);
-    cluster.expect("deployment logs prices", 0, "bytes of output were dropped here");
+    // syslog-ng got every line, although the node has dropped the older ones.
+    cluster.expect("deployment logs prices", exit::OK, "bytes of output were dropped here");
 }

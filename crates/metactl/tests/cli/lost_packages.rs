@@ -5,7 +5,10 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 use serde_json::Value;
 
-use crate::test_cluster::{TIMEOUT, TestCluster, corrupt_file, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{TIMEOUT, TestCluster, corrupt_file, start_with_package, stop_all},
+};
 
 /// Deletes the packages and the package store of both running nodes.
 fn wipe(cluster: &TestCluster) {
@@ -34,7 +37,9 @@ async fn assert_lost(cluster: &TestCluster) {
     wait_for_json(cluster, "icp list", |listed| listed[0]["status"] == "LOST" && listed[0]["copies"] == 0)
         .await;
     wait_for_json(cluster, "icp status lib:1.0", |package| package["status"] == "LOST").await;
-    assert!(cluster.exits("doctor", 1, "").await.contains("no node has an intact copy of lib:1.0"));
+    assert!(
+        cluster.exits_with("doctor", exit::FAILED).await.contains("no node has an intact copy of lib:1.0")
+    );
 }
 
 async fn assert_intact(cluster: &TestCluster) {
@@ -53,11 +58,11 @@ async fn a_lost_package_is_reported_and_restored_from_the_same_bytes() {
     // Both copies are deleted. Only a create with the same content restores the package.
     wipe(&cluster);
     assert_lost(&cluster).await;
-    cluster.exits("icp check lib:1.0 --repair", 1, "n1: not repaired").await;
-    cluster.exits(&format!("icp create lib:1.0 {dir}/tree/a.jar"), 4, "other content").await;
-    cluster.exits("icp register lib:1.0", 4, "is LOST").await;
+    cluster.exits("icp check lib:1.0 --repair", exit::FAILED, "n1: not repaired").await;
+    cluster.exits(&format!("icp create lib:1.0 {dir}/tree/a.jar"), exit::CONFLICT, "other content").await;
+    cluster.exits("icp register lib:1.0", exit::CONFLICT, "is LOST").await;
     assert_eq!(
-        cluster.exits(&format!("icp create lib:1.0 {dir}/tree"), 0, "restoring").await,
+        cluster.exits(&format!("icp create lib:1.0 {dir}/tree"), exit::OK, "restoring").await,
         "lib:1.0 READY\n"
     );
     assert_intact(&cluster).await;
@@ -66,7 +71,7 @@ async fn a_lost_package_is_reported_and_restored_from_the_same_bytes() {
     truncate(&cluster.package_file("n1", "a.jar"));
     corrupt_file(&cluster.package_file("n2", "a.jar"));
     assert_lost(&cluster).await;
-    cluster.exits(&format!("icp import {dir}/lib.tar"), 0, "restoring").await;
+    cluster.exits(&format!("icp import {dir}/lib.tar"), exit::OK, "restoring").await;
     assert_intact(&cluster).await;
 
     // If one copy is intact, a create repairs the other without an upload.
@@ -80,7 +85,7 @@ async fn a_lost_package_is_reported_and_restored_from_the_same_bytes() {
     // Two copies that are damaged in different files repair each other.
     corrupt_file(&cluster.package_file("n1", "a.jar"));
     truncate(&cluster.package_file("n2", "lib/b.jar"));
-    cluster.exits("icp check lib:1.0 --repair", 0, "n1: repaired a.jar").await;
+    cluster.exits("icp check lib:1.0 --repair", exit::OK, "n1: repaired a.jar").await;
     assert_intact(&cluster).await;
     cluster.ok("doctor").await;
     stop_all(cluster, nodes).await;
@@ -94,10 +99,11 @@ async fn an_apply_uploads_a_lost_jar_again() {
     fs::write(&file, format!("name: s\ncron: '@yearly'\nrun: {{jar: {jar}}}")).unwrap();
     let apply = format!("schedule apply -f {}", file.display());
     cluster.ok(&apply).await;
+    // The apply has stored the schedule's JAR as a package, which is the first in the list.
     let package = format!("{}:1", cluster.json("icp list --all").await[0]["name"].as_str().unwrap());
     wipe(&cluster);
     // The check records the loss in the store, as the nodes' periodic check would.
-    cluster.exits(&format!("icp check {package} --repair"), 1, "not repaired").await;
+    cluster.exits(&format!("icp check {package} --repair"), exit::FAILED, "not repaired").await;
     cluster.ok(&apply).await;
     wait_for_json(&cluster, &format!("icp status {package}"), |shown| shown["status"] == "READY").await;
     stop_all(cluster, nodes).await;

@@ -7,13 +7,17 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use reqwest::{Method, StatusCode};
 
-use crate::test_cluster::{CommandResult, TestCluster, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{CommandResult, TestCluster, start_with_package, stop_all},
+};
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 
 /// The commands, in order: each needs the effects of those before it. The runs require a label that no node has, so they
 /// stay active. `prepare` expands `JAR`, `UPLOADED` and `DIR`.
 const COMMANDS: [&str; 25] = [
+    // The last word is an argument of the program. It must not be mistaken for the flag `--trigger-id`.
     "run submit --require gpu=yes JAR --trigger-id-of-the-program",
     "run submit --trigger-id first --require gpu=yes JAR",
     "run cancel first",
@@ -83,13 +87,7 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Response {
 }
 
 async fn run(words: Vec<String>) -> CommandResult {
-    let output = tokio::process::Command::new(&words[0]).args(&words[1..]).output().await.unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    CommandResult {
-        code: output.status.code().unwrap(),
-        stdout: text(output.stdout),
-        stderr: text(output.stderr),
-    }
+    tokio::process::Command::new(&words[0]).args(&words[1..]).output().await.unwrap().into()
 }
 
 /// Creates the files and the JAR that the commands need. Returns a function that expands a command's placeholders.
@@ -119,21 +117,24 @@ async fn run_all(fault: Fault) {
         *proxy.fault.lock().unwrap() = fault;
         let result = run(shlex::split(&format!("{metactl} {}", expand(line))).unwrap()).await;
         // The proxy changes its state when it injects the fault.
-        assert!(
-            std::mem::replace(&mut *proxy.fault.lock().unwrap(), Fault::None) != fault,
-            "{line}: {result:?}"
-        );
+        let state_after = std::mem::replace(&mut *proxy.fault.lock().unwrap(), Fault::None);
+        assert!(state_after != fault, "the fault was not injected: {line}: {result:?}");
         if fault == Fault::LoseResponse {
             assert_eq!(result.code, 0, "{line}: {result:?}");
         } else {
             assert!(
-                result.code == 3 && result.stderr.contains("the outcome is unknown"),
+                result.code == exit::UNAVAILABLE && result.stderr.contains("the outcome is unknown"),
                 "{line}: {result:?}"
             );
-            let command = result.stderr.lines().find_map(|line| line.split_once("safe to repeat: "));
-            let repeated = run(shlex::split(command.expect(line).1).unwrap()).await;
+            let advice = result.stderr.lines().find_map(|line| line.split_once("safe to repeat: "));
+            let (_, command) = advice.expect(line);
+            let repeated = run(shlex::split(command).unwrap()).await;
+            // The first attempt took effect, so a repeated deletion may find nothing.
             let is_deletion = line.contains(" delete ") || line.contains(" remove ");
-            assert!(repeated.code == 0 || (is_deletion && repeated.code == 5), "{line}: {repeated:?}");
+            assert!(
+                repeated.code == 0 || (is_deletion && repeated.code == exit::NOT_FOUND),
+                "{line}: {repeated:?}"
+            );
         }
         // Retries must not have created an extra run or generation.
         match line {
@@ -142,14 +143,11 @@ async fn run_all(fault: Fault) {
                 assert_eq!(cluster.json("deployment describe service").await["generation"], 2);
             }
             "deployment resume service" => {
-                for (flags, generation) in [("", 3), ("", 3), (" --without-state", 4)] {
-                    assert_eq!(
-                        cluster
-                            .ctl(&format!("deployment restart service --request-id ci.1{flags}"))
-                            .await
-                            .code,
-                        0
-                    );
+                // Repeating a restart with the same request id changes nothing. With another flag, it is a new request.
+                let restart = "deployment restart service --request-id ci.1";
+                let without_state = format!("{restart} --without-state");
+                for (command, generation) in [(restart, 3), (restart, 3), (&without_state, 4)] {
+                    assert_eq!(cluster.ctl(command).await.code, 0);
                     assert_eq!(cluster.json("deployment describe service").await["generation"], generation);
                 }
             }

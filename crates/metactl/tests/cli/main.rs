@@ -2,9 +2,6 @@
 //!
 //! The tests use three kinds of cluster. `lone` is one replica in the test's process. `test_cluster` adds TLS, a
 //! dispatcher and nodes, but runs no jobs. `process_cluster` has separate processes, and runs jobs.
-//!
-//! The exit codes are listed in `docs/reference/metactl-usage.md`. The most common here are 1 (other failure), 2
-//! (invalid input), 3 (unavailable or timed out), 4 (conflict), 5 (not found), 10 (job failed) and 11 (job cancelled).
 
 mod alarms;
 mod apply;
@@ -20,6 +17,7 @@ mod coordinator_loss;
 mod describe;
 mod discovery;
 mod doctor;
+mod exit;
 mod exit_codes;
 mod file_modes;
 mod flink_leaders;

@@ -10,7 +10,7 @@ use meta_types::{DeleteRangeRequest, EventKind, KeyRange, PutRequest, RangeReque
 use testkit::eventually_async;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::{alarms::raise_alarm, lone};
+use crate::{alarms::raise_alarm, exit, lone};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -36,36 +36,45 @@ impl Stores {
     }
 }
 
-/// Writes a key. The lease 0 means no lease.
-async fn put(kv: &EtcdKv, key: &str, value: &str, lease: i64) {
+async fn put(kv: &EtcdKv, key: &str, value: &str) {
+    const NO_LEASE: i64 = 0;
+    put_leased(kv, key, value, NO_LEASE).await;
+}
+
+async fn put_leased(kv: &EtcdKv, key: &str, value: &str, lease: i64) {
     let key = key.to_owned().into();
     kv.put(PutRequest { key, value: value.to_owned().into(), lease, ..PutRequest::default() }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_mirror_copies_keys_and_leases_and_follows_concurrent_writes() {
-    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
-    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
+    let (_from_dir, source_replica) = lone::replica().await;
+    let (_to_dir, target_replica) = lone::replica().await;
+    let stores = Stores {
+        from: source_replica.client_addr().to_string(),
+        to: target_replica.client_addr().to_string(),
+    };
     let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
     let target = EtcdKv::connect([&stores.to], Default::default()).unwrap();
     // Write more keys than fit into one page or one transaction.
     for i in 0..1_100 {
-        put(&source, &format!("app/{i:04}"), &format!("value {i}"), 0).await;
+        put(&source, &format!("app/{i:04}"), &format!("value {i}")).await;
     }
-    put(&source, "big", &"x".repeat(700_000), 0).await;
-    source.lease_grant(77, Duration::from_secs(3600)).await.unwrap();
-    put(&source, "leased", "", 77).await;
+    put(&source, "big", &"x".repeat(700_000)).await;
+    let lease = 77;
+    source.lease_grant(lease, Duration::from_secs(3600)).await.unwrap();
+    put_leased(&source, "leased", "", lease).await;
     let (code, printed) = stores.run(&["--once"]).await;
     assert!(
         code == 0 && printed.contains("equal as of revision") && printed.contains("1102 keys"),
         "{printed}"
     );
-    assert!(target.lease_time_to_live(77).await.unwrap().unwrap() > Duration::from_secs(3000));
+    assert!(target.lease_time_to_live(lease).await.unwrap().unwrap() > Duration::from_secs(3000));
 
     // A target that is not empty needs `--overwrite`.
-    put(&target, "app/5000", "not from there", 0).await;
+    put(&target, "app/5000", "not from there").await;
     let (code, printed) = stores.run(&["--once"]).await;
-    assert!(code == 4 && printed.contains("already has 1103 keys"), "{printed}");
+    assert!(code == exit::CONFLICT && printed.contains("already has 1103 keys"), "{printed}");
     let (code, printed) = stores.run(&["--once", "--prefix", "app/", "--overwrite"]).await;
     assert!(code == 0 && printed.contains("1100 keys"), "{printed}");
 
@@ -73,12 +82,12 @@ async fn the_mirror_copies_keys_and_leases_and_follows_concurrent_writes() {
     let mirror =
         stores.mirror(&["--overwrite"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     for i in 0..300 {
-        put(&source, &format!("app/{:04}", i % 50), &format!("newer {i}"), 0).await;
+        put(&source, &format!("app/{:04}", i % 50), &format!("newer {i}")).await;
     }
     let range = KeyRange::between("app/0100", "app/0200");
     source.delete_range(DeleteRangeRequest { range, prev_kv: false }).await.unwrap();
-    source.lease_revoke(77).await.unwrap();
-    put(&source, "last", "one", 0).await;
+    source.lease_revoke(lease).await.unwrap();
+    put(&source, "last", "one").await;
     eventually_async(TIMEOUT, "the last write arrives", || async {
         let found = target.range(RangeRequest::get("last")).await.map_err(|error| error.to_string())?;
         if found.value.count == 1 { Ok(()) } else { Err("not yet".to_owned()) }
@@ -88,46 +97,56 @@ async fn the_mirror_copies_keys_and_leases_and_follows_concurrent_writes() {
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     let output = tokio::task::spawn_blocking(move || mirror.wait_with_output().unwrap()).await.unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    // Of the 1102 keys, 100 were deleted and one lost its lease. The key `last` is new.
     assert!(output.status.code() == Some(0) && printed.contains("1002 keys"), "{printed}");
     assert_eq!(target.range(RangeRequest::get("leased")).await.unwrap().value.count, 0);
-    old.shutdown().await;
-    new.shutdown().await;
+    source_replica.shutdown().await;
+    target_replica.shutdown().await;
 }
 
 /// The source gets writes without a pause, for four times the lease's TTL. The mirror must still renew the copied lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copied_lease_is_kept_alive_under_continuous_writes() {
-    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
-    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
+    let (_from_dir, source_replica) = lone::replica().await;
+    let (_to_dir, target_replica) = lone::replica().await;
+    let stores = Stores {
+        from: source_replica.client_addr().to_string(),
+        to: target_replica.client_addr().to_string(),
+    };
     let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
     let target = EtcdKv::connect([&stores.to], Default::default()).unwrap();
-    let ttl = source.lease_grant(78, Duration::from_secs(2)).await.unwrap().ttl;
-    put(&source, "leased", "", 78).await;
+    let lease = 78;
+    let ttl = source.lease_grant(lease, Duration::from_secs(2)).await.unwrap().ttl;
+    put_leased(&source, "leased", "", lease).await;
     let request = WatchRequest { range: KeyRange::one("leased"), start_revision: 1, ..Default::default() };
     let mut changes = target.watch(request).await.unwrap().batches;
     let mut mirror = stores.mirror(&[]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let writes = tokio::spawn(async move {
         for number in 0_u64.. {
-            put(&source, "busy", &number.to_string(), 0).await;
-            assert!(source.lease_keep_alive(78).await.unwrap().is_some(), "the source's lease expired");
+            put(&source, "busy", &number.to_string()).await;
+            assert!(source.lease_keep_alive(lease).await.unwrap().is_some(), "the source's lease expired");
         }
     });
     let copied = tokio::time::timeout(TIMEOUT, changes.next()).await.expect("the key arrives");
     assert_eq!(copied.unwrap().unwrap().events[0].kind, EventKind::Put);
     let later = tokio::time::timeout(ttl * 4, changes.next()).await;
     assert!(later.is_err(), "the copied key was changed or has expired: {later:?}");
-    assert!(!writes.is_finished() && target.lease_time_to_live(78).await.unwrap().is_some());
+    assert!(!writes.is_finished() && target.lease_time_to_live(lease).await.unwrap().is_some());
     writes.abort();
     mirror.kill().unwrap();
     mirror.wait().unwrap();
-    old.shutdown().await;
-    new.shutdown().await;
+    source_replica.shutdown().await;
+    target_replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_the_target_rejects_is_reported_as_the_targets_error() {
-    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
-    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
+    let (_from_dir, source_replica) = lone::replica().await;
+    let (_to_dir, target_replica) = lone::replica().await;
+    let stores = Stores {
+        from: source_replica.client_addr().to_string(),
+        to: target_replica.client_addr().to_string(),
+    };
     let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
     let mut mirror = tokio::process::Command::from(stores.mirror(&[]));
     let mut mirror = mirror.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
@@ -139,22 +158,26 @@ async fn a_write_that_the_target_rejects_is_reported_as_the_targets_error() {
         }
     };
     line_with("copied 0 keys").await;
-    raise_alarm(&new, AlarmType::Nospace).await;
-    put(&source, "k", "v", 0).await;
+    raise_alarm(&target_replica, AlarmType::Nospace).await;
+    put(&source, "k", "v").await;
     let error = line_with("metactl: ").await;
     assert!(error.contains("to the target store") && error.contains("space exceeded"), "{error}");
-    assert_eq!(mirror.wait().await.unwrap().code(), Some(1));
-    old.shutdown().await;
-    new.shutdown().await;
+    assert_eq!(mirror.wait().await.unwrap().code(), Some(exit::FAILED));
+    source_replica.shutdown().await;
+    target_replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_records_of_a_running_cluster_are_not_overwritten() {
-    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
-    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
-    put(&EtcdKv::connect([&stores.to], Default::default()).unwrap(), "/node/n1", "{}", 0).await;
-    // The target has a node record, so a prefix that covers the cluster's records is rejected with exit code 4.
-    for (prefix, expected) in [("", 4), ("/", 4), ("/app/", 0)] {
+    let (_from_dir, source_replica) = lone::replica().await;
+    let (_to_dir, target_replica) = lone::replica().await;
+    let stores = Stores {
+        from: source_replica.client_addr().to_string(),
+        to: target_replica.client_addr().to_string(),
+    };
+    put(&EtcdKv::connect([&stores.to], Default::default()).unwrap(), "/node/n1", "{}").await;
+    // The target has a node record, so a prefix that covers the cluster's records is rejected.
+    for (prefix, expected) in [("", exit::CONFLICT), ("/", exit::CONFLICT), ("/app/", exit::OK)] {
         let (code, printed) = stores.run(&["--once", "--overwrite", "--prefix", prefix]).await;
         assert_eq!(code, expected, "{printed}");
     }

@@ -3,7 +3,10 @@
 
 use serde_json::json;
 
-use crate::test_cluster::{TIMEOUT, corrupt_keeping_mtime, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{TIMEOUT, corrupt_keeping_mtime, start_with_package, stop_all},
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_copy_is_found_and_repaired() {
@@ -11,41 +14,50 @@ async fn a_damaged_copy_is_found_and_repaired() {
     assert_eq!(cluster.ok("icp check lib:1.0").await, "NODE  FILE  STATE\nn1    *     OK\nn2    *     OK\n");
     corrupt_keeping_mtime(&cluster.package_file("n2", "lib/b.jar"));
     let table = "NODE  FILE       STATE\nn1    *          OK\nn2    lib/b.jar  CORRUPT\n";
-    assert_eq!(cluster.exits("icp check lib:1.0", 1, "").await, table);
+    assert_eq!(cluster.exits_with("icp check lib:1.0", exit::FAILED).await, table);
     let found = cluster.json("icp check lib:1.0").await;
-    assert_eq!((&found["clean"], &found["rows"][1]["file"]), (&json!(false), &json!("lib/b.jar")));
-    let repaired = cluster.exits("icp check lib:1.0 --repair", 0, "n2: repaired lib/b.jar CORRUPT").await;
+    assert_eq!(found["clean"], false);
+    assert_eq!(found["rows"][1]["file"], "lib/b.jar");
+    let repaired =
+        cluster.exits("icp check lib:1.0 --repair", exit::OK, "n2: repaired lib/b.jar CORRUPT").await;
     assert_eq!(repaired, "NODE  FILE  STATE\nn1    *     OK\nn2    *     OK\n");
     assert_eq!(std::fs::read(cluster.package_file("n2", "lib/b.jar")).unwrap(), b"two");
-    cluster.exits("icp check lib:2.0", 5, "there is no package lib:2.0").await;
+    cluster.exits("icp check lib:2.0", exit::NOT_FOUND, "there is no package lib:2.0").await;
     stop_all(cluster, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_package_is_pulled_and_waited_for() {
     let (cluster, mut nodes) = start_with_package().await;
+    // Create the package again, this time only for n1 and n2.
     assert_eq!(cluster.ctl("icp remove lib:1.0 --wait").await.code, 0);
     let create = format!("icp create lib:1.0 --nodes n1,n2 {}", cluster.dir.path().join("tree").display());
     assert_eq!(cluster.ctl(&create).await.code, 0);
     assert_eq!(cluster.ok("icp wait lib:1.0").await, "lib:1.0 READY on n1,n2\n");
     nodes.push(cluster.start_node("n3").await);
     // A node that was not in `--nodes` gets the package only when a job needs it, or through `icp pull`.
-    cluster.exits("icp wait lib:1.0 --nodes n3 --timeout 300ms", 3, "icp pull lib:1.0 --node n3").await;
+    cluster
+        .exits("icp wait lib:1.0 --nodes n3 --timeout 300ms", exit::UNAVAILABLE, "icp pull lib:1.0 --node n3")
+        .await;
     assert_eq!(cluster.ok("icp pull lib:1.0 --node n3").await, "lib:1.0 PRESENT on n3\n");
     assert_eq!(cluster.ok("icp wait lib:1.0 --nodes n3").await, "lib:1.0 READY on n3\n");
     let waited = cluster.json("icp wait lib:1.0 --nodes majority").await;
-    assert_eq!((&waited["status"], &waited["nodes"]), (&json!("READY"), &json!(["n1", "n2"])));
-    cluster.exits("icp wait lib:1.0 --nodes n1,n9", 5, "no node n9; live nodes: n1, n2, n3").await;
-    cluster.exits("icp pull lib:1.0 --node n9", 5, "live nodes: n1, n2, n3").await;
-    cluster.exits("icp pull lib:1.0 --node d1", 2, "not a node").await;
-    cluster.exits("icp pull lib:9.0 --node n3", 5, "there is no package lib:9.0").await;
+    assert_eq!(waited["status"], "READY");
+    assert_eq!(waited["nodes"], json!(["n1", "n2"]));
+    cluster
+        .exits("icp wait lib:1.0 --nodes n1,n9", exit::NOT_FOUND, "no node n9; live nodes: n1, n2, n3")
+        .await;
+    cluster.exits("icp pull lib:1.0 --node n9", exit::NOT_FOUND, "live nodes: n1, n2, n3").await;
+    cluster.exits("icp pull lib:1.0 --node d1", exit::USAGE, "not a node").await;
+    cluster.exits("icp pull lib:9.0 --node n3", exit::NOT_FOUND, "there is no package lib:9.0").await;
 
     // A package that stays CREATING cannot be pulled, and waiting for it times out.
     cluster.add_stuck_package().await;
-    let output =
-        cluster.exits("icp wait slow:1 --timeout 300ms", 3, "slow:1 is CREATING, on 0 of 1 nodes").await;
+    let output = cluster
+        .exits("icp wait slow:1 --timeout 300ms", exit::UNAVAILABLE, "slow:1 is CREATING, on 0 of 1 nodes")
+        .await;
     assert_eq!(output, "");
-    cluster.exits("icp pull slow:1 --node n3", 4, "not READY: it is CREATING").await;
+    cluster.exits("icp pull slow:1 --node n3", exit::CONFLICT, "not READY: it is CREATING").await;
     // A wait fails if the package is removed meanwhile.
     let waiting = cluster.ctl("icp wait slow:1 --timeout 30s");
     let removed = async {
@@ -54,8 +66,8 @@ async fn a_package_is_pulled_and_waited_for() {
     };
     let (waited, removed) = tokio::join!(waiting, removed);
     assert_eq!(removed.code, 0, "{removed:?}");
-    // The exit code is 5 (not found) if the removal finished before the wait started.
-    assert!(waited.code == 1 || waited.code == 5, "{waited:?}");
+    // The package is not found if the removal finished before the wait started.
+    assert!(waited.code == exit::FAILED || waited.code == exit::NOT_FOUND, "{waited:?}");
     assert!(waited.stderr.contains("slow:1"), "{waited:?}");
     stop_all(cluster, nodes).await;
 }
@@ -84,11 +96,12 @@ async fn status_shows_versions_copies_and_the_contents_of_a_nodes_disk() {
     assert_eq!(lines[0], ["n1", "ALIVE"]);
     assert_eq!(lines[1], ["PACKAGE", "STATUS", "DISK", "OP", "USES", "BYTES", "DRIFT", "ERROR"]);
     assert_eq!(lines[2], ["by-hand:2", "-", "UNREGISTERED", "-", "0", "0", "no", "-"]);
-    assert_eq!((lines[3][0], lines[3][1], lines[3][2], lines[3][6]), ("lib:1.0", "PRESENT", "PRESENT", "no"));
+    let [package, status, disk, _op, _uses, _bytes, drift, ..] = lines[3][..] else { panic!("{node}") };
+    assert_eq!([package, status, disk, drift], ["lib:1.0", "PRESENT", "PRESENT", "no"]);
     let filtered = cluster.json("icp status lib:1.0 --node n1").await;
     assert_eq!(filtered["packages"].as_array().unwrap().len(), 1);
-    cluster.exits("icp status lib:2.0 --node n1", 5, "node n1 has no lib:2.0").await;
-    cluster.exits("icp status --node n9", 5, "there is no node n9").await;
+    cluster.exits("icp status lib:2.0 --node n1", exit::NOT_FOUND, "node n1 has no lib:2.0").await;
+    cluster.exits("icp status --node n9", exit::NOT_FOUND, "there is no node n9").await;
     // With one live node, one copy is enough. The package becomes DEGRADED when a second node could hold a copy.
     let (_, n2_shutdown) = nodes.remove(1);
     n2_shutdown.finish(TIMEOUT).await;
@@ -122,17 +135,16 @@ async fn remove_supports_a_dry_run_and_explains_a_rejection() {
         )
     );
     let forced = cluster.json("icp remove lib:1.0 --dry-run --force").await;
-    assert_eq!(
-        (&forced["from"], &forced["to"], &forced["refs"]),
-        (&json!("READY"), &json!("PURGING"), &before)
-    );
+    assert_eq!(forced["from"], "READY");
+    assert_eq!(forced["to"], "PURGING");
+    assert_eq!(forced["refs"], before);
     assert_eq!(cluster.json("icp refs lib:1.0").await, before, "a dry run changes nothing");
 
     // A rejected removal prints the package's references and the reason.
     cluster.add_stuck_package().await;
     for line in ["icp remove slow:1", "icp remove slow:1 --dry-run"] {
         assert_eq!(
-            cluster.exits(line, 4, "slow:1 is being created").await,
+            cluster.exits(line, exit::CONFLICT, "slow:1 is being created").await,
             "KIND  JOB  RUN  NODE  STATE\n",
             "{line}"
         );
@@ -140,10 +152,10 @@ async fn remove_supports_a_dry_run_and_explains_a_rejection() {
         assert!(output["refused"].as_str().unwrap().contains("being created"), "{output}");
         assert_eq!(output["refs"]["status"], "CREATING");
     }
-    cluster.exits("icp remove lib:2.0 --dry-run", 5, "there is no package lib:2.0").await;
+    cluster.exits("icp remove lib:2.0 --dry-run", exit::NOT_FOUND, "there is no package lib:2.0").await;
     let removed = cluster.ctl("icp remove lib:1.0 --wait --timeout 30s").await;
     assert_eq!(removed.code, 0, "{removed:?}");
-    cluster.exits("icp refs lib:1.0", 5, "there is no package lib:1.0").await;
+    cluster.exits("icp refs lib:1.0", exit::NOT_FOUND, "there is no package lib:1.0").await;
     assert!(!cluster.package_file("n1", "a.jar").exists() && !cluster.package_file("n2", "a.jar").exists());
     stop_all(cluster, nodes).await;
 }
@@ -155,10 +167,13 @@ async fn an_exported_package_is_imported_with_the_same_digest() {
     let archive = cluster.dir.path().join("lib.tar").display().to_string();
     let printed = cluster.ok(&format!("icp export lib:1.0 {archive}")).await;
     assert_eq!(printed, format!("lib:1.0: 2 files, 6 bytes, in {archive}\n"));
-    cluster.exits(&format!("icp export lib:1.0 {archive}"), 2, "already exists").await;
-    cluster.exits(&format!("icp export lib:9.0 {archive}-9"), 5, "there is no package lib:9.0").await;
+    cluster.exits(&format!("icp export lib:1.0 {archive}"), exit::USAGE, "already exists").await;
+    cluster
+        .exits(&format!("icp export lib:9.0 {archive}-9"), exit::NOT_FOUND, "there is no package lib:9.0")
+        .await;
     let second = cluster.json(&format!("icp export lib:1.0 {archive}-2")).await;
-    assert_eq!((&second["digest"], &second["files"]), (&digest, &json!(2)));
+    assert_eq!(second["digest"], digest);
+    assert_eq!(second["files"], 2);
     assert_eq!(std::fs::read(&archive).unwrap(), std::fs::read(format!("{archive}-2")).unwrap());
 
     let removed = cluster.ctl("icp remove lib:1.0 --wait --timeout 30s").await;
@@ -170,19 +185,21 @@ async fn an_exported_package_is_imported_with_the_same_digest() {
     let renamed = cluster.ctl(&format!("icp import {archive} --as other:2.0")).await;
     assert_eq!((renamed.code, renamed.stdout.as_str()), (0, "other:2.0 READY\n"), "{renamed:?}");
 
-    // A damaged archive creates no package.
+    // A damaged archive creates no package. Flip a bit in "two", the content of `lib/b.jar`.
     let mut bytes = std::fs::read(&archive).unwrap();
     let offset = bytes.windows(3).rposition(|window| window == b"two").unwrap();
     bytes[offset] ^= 1;
     std::fs::write(&archive, bytes).unwrap();
-    cluster.exits(&format!("icp import {archive} --as bad:1"), 2, "lib/b.jar is damaged").await;
-    cluster.exits("icp status bad:1", 5, "there is no package bad:1").await;
+    cluster.exits(&format!("icp import {archive} --as bad:1"), exit::USAGE, "lib/b.jar is damaged").await;
+    cluster.exits("icp status bad:1", exit::NOT_FOUND, "there is no package bad:1").await;
 
     // If every copy is damaged, the export fails and leaves no file.
     for node in ["n1", "n2"] {
         corrupt_keeping_mtime(&cluster.package_file(node, "lib/b.jar"));
     }
-    cluster.exits(&format!("icp export lib:1.0 {archive}-3"), 1, "lib/b.jar failed its checksum").await;
+    cluster
+        .exits(&format!("icp export lib:1.0 {archive}-3"), exit::FAILED, "lib/b.jar failed its checksum")
+        .await;
     assert!(!std::path::Path::new(&format!("{archive}-3")).exists());
     assert!(!std::path::Path::new(&format!("{archive}-3.partial")).exists());
     stop_all(cluster, nodes).await;

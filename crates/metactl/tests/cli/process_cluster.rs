@@ -7,12 +7,13 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::{Cluster, ClusterOptions, Ctl, eventually};
 
+use crate::exit;
+
 /// The longest wait for any condition.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Replaces Java. The job's first argument selects an action. Every action except `throw` and `stuck` first signals that
-/// the job was created, which completes its run. `until` and `fail_after` wait for the file that the next argument
-/// names.
+/// Replaces Java. The job's first argument selects one of the behaviours of [`FakeJob`]. Creating the file
+/// `JOB_CREATED_FILE` signals that the job was created, which completes its run.
 const JAVA: &str = r#"#!/bin/sh
 [ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
 while [ $# -gt 0 ]; do case $1 in -cp) class_path=$2; shift 2;; -*) shift;; *) break;; esac; done
@@ -30,6 +31,77 @@ case $verb in
 esac
 "#;
 
+/// What a job does under the fake Java. Unless noted, it first signals its creation, which completes its run.
+#[derive(Clone, Copy)]
+pub enum FakeJob<'a> {
+    /// Prints its arguments, and succeeds.
+    Finishes,
+    /// Prints "it broke" on stderr, and exits with code 3.
+    Fails,
+    /// Prints "boom" on stderr, and exits with code 1 before it signals its creation.
+    FailsBeforeCreation,
+    /// Runs forever, and never signals its creation.
+    HangsBeforeCreation,
+    /// Prints the value of this environment variable, or "unset".
+    PrintsVariable(&'a str),
+    /// Prints the numbers from 1 to this one, each on its own line.
+    CountsTo(u32),
+    PrintsClassPath,
+    /// Prints "attempt N", and waits until this file exists. Then copies the file to stdout, and succeeds.
+    WaitsFor(&'a Path),
+    /// Prints "attempt N", and waits until this file exists. Then copies the file to stderr, and exits with code 3.
+    WaitsThenFails(&'a Path),
+}
+
+impl FakeJob<'_> {
+    /// Returns the program arguments that select this behaviour in [`JAVA`].
+    pub fn args(self) -> Vec<String> {
+        match self {
+            Self::Finishes => vec!["finish".into()],
+            Self::Fails => vec!["fail".into()],
+            Self::FailsBeforeCreation => vec!["throw".into()],
+            Self::HangsBeforeCreation => vec!["stuck".into()],
+            Self::PrintsVariable(name) => vec!["variable".into(), name.into()],
+            Self::CountsTo(last) => vec!["flood".into(), last.to_string()],
+            Self::PrintsClassPath => vec!["class_path".into()],
+            Self::WaitsFor(file) => vec!["until".into(), file.display().to_string()],
+            Self::WaitsThenFails(file) => vec!["fail_after".into(), file.display().to_string()],
+        }
+    }
+}
+
+/// Builds the arguments of a `run submit` of a [`FakeJob`].
+pub struct Submission {
+    trigger: String,
+    flags: Vec<String>,
+    program_args: Vec<String>,
+}
+
+impl Submission {
+    pub fn new(trigger: &str, job: FakeJob<'_>) -> Self {
+        Self { trigger: trigger.to_owned(), flags: Vec::new(), program_args: job.args() }
+    }
+
+    pub fn flags(mut self, flags: &[&str]) -> Self {
+        self.flags.extend(flags.iter().copied().map(str::to_owned));
+        self
+    }
+
+    pub fn program_arg(mut self, arg: &str) -> Self {
+        self.program_args.push(arg.to_owned());
+        self
+    }
+
+    pub fn words(&self) -> Vec<String> {
+        let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
+        let mut words = Vec::from(["run", "submit", "--trigger-id", &self.trigger].map(str::to_owned));
+        words.extend_from_slice(&self.flags);
+        words.extend([jar, "--"].map(str::to_owned));
+        words.extend_from_slice(&self.program_args);
+        words
+    }
+}
+
 /// One replica, one dispatcher, and two nodes with four slots each.
 pub struct ProcessCluster {
     dir: tempfile::TempDir,
@@ -45,7 +117,8 @@ impl ProcessCluster {
     /// Starts the cluster with additional config settings.
     pub fn start_with(settings: &[(&str, &str)]) -> Self {
         let dir = testkit::sandbox::writable_directory();
-        let options = ClusterOptions::new(1, 1, 2)
+        let (replicas, dispatchers, nodes) = (1, 1, 2);
+        let mut options = ClusterOptions::new(replicas, dispatchers, nodes)
             .java(JAVA)
             .share(dir.path())
             .set("engine.process.created", "signal")
@@ -53,7 +126,9 @@ impl ProcessCluster {
             .set("node.lease", "4s")
             .set("node.keep-alive", "500ms")
             .set("node.lease.margin", "1s");
-        let options = settings.iter().fold(options, |options, (key, value)| options.set(key, *value));
+        for (key, value) in settings {
+            options = options.set(key, *value);
+        }
         let processes = Cluster::start(&options);
         let ctl = processes.ctl();
         Self { dir, processes, ctl }
@@ -69,14 +144,6 @@ impl ProcessCluster {
         format!("{} --dispatcher {}", self.processes.credential_flags(), self.processes.dispatchers[0])
     }
 
-    /// Builds the arguments of a `run submit` whose job performs an action of `JAVA`. It does not run the command.
-    pub fn submit_args(&self, trigger: &str, action: &str, flags: &[&str], args: &[&str]) -> Vec<String> {
-        let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
-        let words = ["run", "submit", "--trigger-id", trigger];
-        let words = [&words, flags, &[jar, "--", action], args].concat();
-        words.into_iter().map(str::to_owned).collect()
-    }
-
     pub fn run(&self, words: &[String]) -> Output {
         self.ctl.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
@@ -84,8 +151,20 @@ impl ProcessCluster {
     /// Runs a command line, and asserts that it exits with `code` and prints `expected` on stdout or stderr.
     #[track_caller]
     pub fn expect(&self, line: &str, code: i32, expected: &str) {
-        let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        assert_exit(line, &self.run(&words), code, expected);
+        assert_exit(line, &self.run(&words(line)), code, expected);
+    }
+
+    /// Runs a command line, and asserts that it succeeds.
+    #[track_caller]
+    pub fn succeeds(&self, line: &str) {
+        self.expect(line, exit::OK, "");
+    }
+
+    /// Submits a run, and asserts that the command exits with `code` and prints `expected` on stdout or stderr.
+    #[track_caller]
+    pub fn expect_submit(&self, submission: &Submission, code: i32, expected: &str) {
+        let words = submission.words();
+        assert_exit(&words.join(" "), &self.run(&words), code, expected);
     }
 
     /// Starts `metactl` with stdout and stderr on pipes.
@@ -127,6 +206,11 @@ pub fn assert_exit(what: &str, output: &Output, code: i32, expected: &str) {
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{what}: {out}{err}");
     assert!(out.contains(expected) || err.contains(expected), "{what}: expected \"{expected}\": {out}{err}");
+}
+
+/// Splits a command line at its spaces.
+pub fn words(line: &str) -> Vec<String> {
+    line.split(' ').map(str::to_owned).collect()
 }
 
 /// Reads one line, including its line break.

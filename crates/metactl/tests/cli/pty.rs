@@ -14,6 +14,12 @@ use rustix::io::{FdFlags, fcntl_setfd};
 
 use crate::test_cluster::TIMEOUT;
 
+/// The size of a terminal, in characters.
+pub struct Size {
+    pub columns: u16,
+    pub rows: u16,
+}
+
 /// A running `metactl`. Dropping it kills the process.
 pub struct Session {
     child: Child,
@@ -23,7 +29,7 @@ pub struct Session {
 
 impl Session {
     /// Starts a command line on a terminal of that size. Leading `NAME=VALUE` words are variables.
-    pub fn on_terminal(line: &str, columns: u16, rows: u16) -> Self {
+    pub fn on_terminal(line: &str, Size { columns, rows }: Size) -> Self {
         let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         let (mut controller, mut terminal) = (0, 0);
         // SAFETY: the pointers are valid or null, and on success nothing else owns the two descriptors.
@@ -77,7 +83,7 @@ impl Session {
 
     /// Returns the output so far, once it has a complete line that contains `text`.
     #[track_caller]
-    pub fn through_line(&mut self, text: &str) -> String {
+    pub fn until_line_with(&mut self, text: &str) -> String {
         self.until(|printed| printed.split_once(text).is_some_and(|(_, rest)| rest.contains('\n')))
     }
 }

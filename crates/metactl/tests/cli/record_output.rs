@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::lone;
+use crate::{exit, lone};
 
 const JOB: &str = "0000000000000000000000000000000a";
 
@@ -71,11 +71,10 @@ fn control_characters_are_escaped(ctl: &Ctl, name: &str) {
     }
     assert_eq!(ctl.json(&["job", "status", JOB])["name"], name, "JSON output has the original name");
     // `get` prints a value unchanged.
-    ctl.ok(&["put", "raw", name.trim_end_matches(|c| c != '[')]);
+    ctl.ok(&["put", "raw", "Evil\u{1b}["]);
     assert_eq!(ctl.ok(&["get", "raw", "--print-value-only"]), "Evil\u{1b}[\n");
 }
 
-/// Exit code 141 is what a shell reports for SIGPIPE.
 fn a_closed_stdout_ends_the_command_silently(ctl: &Ctl) {
     for args in [
         vec!["job", "list"],
@@ -91,7 +90,7 @@ fn a_closed_stdout_ends_the_command_silently(ctl: &Ctl) {
         drop(reader);
         let output = ctl.command(&args).stdout(Stdio::from(writer)).stderr(Stdio::piped()).output().unwrap();
         let printed = String::from_utf8_lossy(&output.stderr);
-        assert_eq!((output.status.code(), printed.as_ref()), (Some(141), ""), "{args:?}");
+        assert_eq!((output.status.code(), printed.as_ref()), (Some(exit::PIPE_CLOSED), ""), "{args:?}");
     }
 }
 

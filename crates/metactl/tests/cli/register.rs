@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::lone;
+use crate::{exit, lone, test_cluster::CommandResult};
 
 const DIFFER: &str = r#"{"errors":["they differ"],"reason":"NOT_EQUAL","rows-left-out":3,
     "rows":[{"node":"b","file":"lib/dep.jar","state":"DIFFERENT"}]}"#;
@@ -34,12 +34,9 @@ fn serve_responses(listener: TcpListener) -> Vec<String> {
     requests
 }
 
-/// Returns the exit code, stdout and stderr.
-fn metactl(endpoint: &str, args: &[&str]) -> (i32, String, String) {
+fn metactl(endpoint: &str, args: &[&str]) -> CommandResult {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
-    let output = command.args(["--endpoints", endpoint]).args(args).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+    command.args(["--endpoints", endpoint]).args(args).output().unwrap().into()
 }
 
 /// Registers the mock as a dispatcher, and runs `icp register` once for each of `RESPONSES`.
@@ -49,23 +46,44 @@ fn check_responses(endpoint: &str) {
     let record = format!(
         r#"{{"v":1,"roles":["dispatcher"],"rest_address":"{address}","slots":0,"version":"x","boot":"b"}}"#
     );
-    assert_eq!(metactl(endpoint, &["put", "/node/d1", &record]).0, 0);
+    assert_eq!(metactl(endpoint, &["put", "/node/d1", &record]).code, 0);
     let requests = std::thread::spawn(move || serve_responses(listener));
     let register = |flags: &[&str]| metactl(endpoint, &[&["icp", "register", "lib:1.0"], flags].concat());
 
+    // The mock responds with READY.
     let ready = register(&["--from", "/opt/my lib++", "--nodes", "a,b", "--timeout", "7s"]);
-    assert_eq!(ready, (0, "NODE  FILE  STATE\na     *     OK\n".into(), String::new()));
-    let (code, stdout, stderr) = register(&[]);
-    assert_eq!((code, stdout.as_str()), (1, "NODE  FILE         STATE\nb     lib/dep.jar  DIFFERENT\n"));
-    assert!(stderr.contains("they differ") && stderr.contains("3 more rows"), "{stderr}");
-    let (code, stdout, stderr) = register(&[]);
-    assert_eq!((code, stdout.as_str()), (5, "NODE  FILE  STATE\na     *     MISSING\n"), "{stderr}");
-    let (code, stdout, stderr) = register(&[]);
-    assert_eq!((code, stdout.as_str()), (4, ""), "{stderr}");
-    assert!(stderr.contains("already exists"), "{stderr}");
-    let (code, stdout, _) = register(&["-o", "json"]);
-    assert!(code == 1 && stdout.lines().count() == 1 && stdout.contains("\"DIFFERENT\""), "{stdout}");
+    assert!(ready.code == 0 && ready.stderr.is_empty(), "{ready:?}");
+    assert_eq!(ready.stdout, "NODE  FILE  STATE\na     *     OK\n");
 
+    // With DIFFER.
+    let CommandResult { code, stdout, stderr } = register(&[]);
+    assert_eq!(
+        (code, stdout.as_str()),
+        (exit::FAILED, "NODE  FILE         STATE\nb     lib/dep.jar  DIFFERENT\n")
+    );
+    assert!(stderr.contains("they differ") && stderr.contains("3 more rows"), "{stderr}");
+
+    // With MISSING.
+    let CommandResult { code, stdout, stderr } = register(&[]);
+    assert_eq!(
+        (code, stdout.as_str()),
+        (exit::NOT_FOUND, "NODE  FILE  STATE\na     *     MISSING\n"),
+        "{stderr}"
+    );
+
+    // With EXISTS, which has no rows.
+    let CommandResult { code, stdout, stderr } = register(&[]);
+    assert_eq!((code, stdout.as_str()), (exit::CONFLICT, ""), "{stderr}");
+    assert!(stderr.contains("already exists"), "{stderr}");
+
+    // With DIFFER again.
+    let CommandResult { code, stdout, .. } = register(&["-o", "json"]);
+    assert!(
+        code == exit::FAILED && stdout.lines().count() == 1 && stdout.contains("\"DIFFERENT\""),
+        "{stdout}"
+    );
+
+    // The first request has the flags in its query, and the second has their defaults.
     let requests = requests.join().unwrap();
     let first = &requests[0];
     assert!(

@@ -2,11 +2,15 @@
 //! followed logs, local files on the class path, and node drains.
 
 use std::io::{BufReader, Read as _};
+use std::path::Path;
 
 use serde_json::{Value, json};
 use testkit::{binaries, eventually};
 
-use crate::process_cluster::{ProcessCluster, TIMEOUT, assert_exit, read_line, write_atomically};
+use crate::exit;
+use crate::process_cluster::{
+    FakeJob, ProcessCluster, Submission, TIMEOUT, assert_exit, read_line, words, write_atomically,
+};
 use crate::user::User;
 
 /// The environment variable with a node's Flink URLs, which may contain a password.
@@ -16,6 +20,7 @@ const FLINK_URLS: &str = "METASTORED_ENGINE_FLINK_REST";
 /// `FLINK_URLS`.
 #[test]
 fn runs_jobs_and_nodes_of_a_live_cluster() {
+    // The parent process only checks the result of the child, which runs the rest of this function.
     if !testkit::in_own_process("runs::runs_jobs_and_nodes_of_a_live_cluster", &[&format!("{FLINK_URLS}=")]) {
         return;
     }
@@ -32,56 +37,58 @@ fn runs_jobs_and_nodes_of_a_live_cluster() {
 }
 
 fn wait_fails_if_the_job_record_has_expired(cluster: &ProcessCluster) {
-    let submit = |flag| cluster.run(&cluster.submit_args("expired", "finish", &[flag], &[]));
-    assert_exit("the first submission", &submit("--wait"), 0, "FINISHED");
-    cluster.ctl.ok(&["del", &format!("/job/{}", cluster.wait_for_job_state("expired", "FINISHED"))]);
-    cluster.expect("run wait expired --timeout 10s", 5, "no longer retained");
+    let submission = |flag| Submission::new("expired", FakeJob::Finishes).flags(&[flag]);
+    cluster.expect_submit(&submission("--wait"), exit::OK, "FINISHED");
+    // Delete the job's record, as retention would.
+    let job = cluster.wait_for_job_state("expired", "FINISHED");
+    cluster.ctl.ok(&["del", &format!("/job/{job}")]);
+    cluster.expect("run wait expired --timeout 10s", exit::NOT_FOUND, "no longer retained");
     for flag in ["--wait", "--follow"] {
-        assert_exit(flag, &submit(flag), 5, "no longer retained");
+        cluster.expect_submit(&submission(flag), exit::NOT_FOUND, "no longer retained");
     }
 }
 
 fn commands_work_with_only_a_dispatcher(cluster: &ProcessCluster) {
     let (user, dispatcher) = (User::new(), cluster.via_dispatcher());
-    user.expect(&format!("{dispatcher} run wait fail"), 10, "it broke");
-    user.expect(
-        &format!("{dispatcher} {}", cluster.submit_args("rest", "finish", &[], &["followed"]).join(" ")),
-        0,
-        "rest",
-    );
-    user.expect(&format!("{dispatcher} run logs rest -f"), 0, "followed");
-    user.expect(&format!("{dispatcher} run wait rest"), 0, "jobState: FINISHED");
-    user.expect(&format!("{dispatcher} run delete rest"), 0, "");
+    // The run `fail` is from `wait_exits_with_the_jobs_result`.
+    user.expect(&format!("{dispatcher} run wait fail"), exit::JOB_FAILED, "it broke");
+    let submission = Submission::new("rest", FakeJob::Finishes).program_arg("followed");
+    user.expect(&format!("{dispatcher} {}", submission.words().join(" ")), exit::OK, "rest");
+    user.expect(&format!("{dispatcher} run logs rest -f"), exit::OK, "followed");
+    user.expect(&format!("{dispatcher} run wait rest"), exit::OK, "jobState: FINISHED");
+    user.succeeds(&format!("{dispatcher} run delete rest"));
 }
 
 fn wait_exits_with_the_jobs_result(cluster: &ProcessCluster) {
-    for (action, code, expected) in
-        [("finish", 0, "jobState: FINISHED"), ("fail", 10, "jobState: FAILED"), ("throw", 10, "boom")]
-    {
-        let words = cluster.submit_args(action, action, &["--wait"], &["a b"]);
-        assert_exit(action, &cluster.run(&words), code, expected);
+    for (trigger, job, code, expected) in [
+        ("finish", FakeJob::Finishes, exit::OK, "jobState: FINISHED"),
+        ("fail", FakeJob::Fails, exit::JOB_FAILED, "jobState: FAILED"),
+        ("throw", FakeJob::FailsBeforeCreation, exit::JOB_FAILED, "boom"),
+    ] {
+        let submission = Submission::new(trigger, job).flags(&["--wait"]).program_arg("a b");
+        cluster.expect_submit(&submission, code, expected);
         // Repeating the submission does not run the job again. It reports the same result, and so does `run wait`.
-        assert_exit(action, &cluster.run(&words), code, expected);
-        cluster.expect(&format!("run wait {action}"), code, expected);
+        cluster.expect_submit(&submission, code, expected);
+        cluster.expect(&format!("run wait {trigger}"), code, expected);
     }
     assert_eq!(cluster.ctl.ok(&["run", "logs", "finish"]), "a b");
-    cluster.expect("run logs fail --stderr", 0, "it broke");
+    cluster.expect("run logs fail --stderr", exit::OK, "it broke");
     for flags in ["", " -f"] {
         cluster.expect(
             &format!("run logs fail{flags}"),
-            0,
+            exit::OK,
             "is empty, but stderr has 9 bytes: pass --stderr",
         );
     }
-    cluster.expect("run wait fail", 10, "\nfailure: MAIN_FAILED, exit code 3\n  it broke\n");
+    cluster.expect("run wait fail", exit::JOB_FAILED, "\nfailure: MAIN_FAILED, exit code 3\n  it broke\n");
     cluster.expect(
         "run wait fail -o json",
-        10,
+        exit::JOB_FAILED,
         "FAILED: exit code 3: it broke (attempt 1 on node jobmaster-",
     );
-    cluster.expect("job status fail", 0, "\nexit: MAIN_FAILED, exit code 3\n  it broke\n");
-    cluster.expect("run cancel fail", 4, "already FAILED");
-    let progress = cluster.run(&cluster.submit_args("progress", "finish", &["--wait"], &[]));
+    cluster.expect("job status fail", exit::OK, "\nexit: MAIN_FAILED, exit code 3\n  it broke\n");
+    cluster.expect("run cancel fail", exit::CONFLICT, "already FAILED");
+    let progress = cluster.run(&Submission::new("progress", FakeJob::Finishes).flags(&["--wait"]).words());
     assert!(
         String::from_utf8_lossy(&progress.stderr).contains("\nattempt 1 started on node"),
         "{progress:?}"
@@ -89,73 +96,71 @@ fn wait_exits_with_the_jobs_result(cluster: &ProcessCluster) {
     assert!(progress.stdout.starts_with(b"FINISHED: attempt 1 on node jobmaster-"), "{progress:?}");
 
     // This job waits for a file that never appears, until it is cancelled.
-    let never = cluster.path("never").display().to_string();
-    let waiting = cluster.spawn(&cluster.submit_args("cancelled", "until", &["--wait"], &[&never]));
+    let never = cluster.path("never");
+    let submission = Submission::new("cancelled", FakeJob::WaitsFor(&never)).flags(&["--wait"]);
+    let waiting = cluster.spawn(&submission.words());
     let job = cluster.wait_for_job_state("cancelled", "RUNNING");
     cluster.expect(
         "run wait cancelled --timeout 200ms",
-        3,
+        exit::UNAVAILABLE,
         "has not ended yet: check with metactl run status cancelled",
     );
-    cluster.expect(&format!("job status {job}"), 0, "node: jobmaster-");
-    cluster.expect("job list", 0, &job);
-    cluster.expect(&format!("job cancel {job}"), 0, "is being cancelled");
-    assert_exit("cancelled", &waiting.wait_with_output().unwrap(), 11, "jobState: CANCELED");
-    cluster.expect("run wait cancelled", 11, "CANCELED");
-    cluster.expect(&format!("job status {job}"), 0, "state: CANCELED");
-    cluster.expect("run list", 0, &job);
+    cluster.expect(&format!("job status {job}"), exit::OK, "node: jobmaster-");
+    cluster.expect("job list", exit::OK, &job);
+    cluster.expect(&format!("job cancel {job}"), exit::OK, "is being cancelled");
+    assert_exit("cancelled", &waiting.wait_with_output().unwrap(), exit::JOB_CANCELLED, "jobState: CANCELED");
+    cluster.expect("run wait cancelled", exit::JOB_CANCELLED, "CANCELED");
+    cluster.expect(&format!("job status {job}"), exit::OK, "state: CANCELED");
+    cluster.expect("run list", exit::OK, &job);
 
-    // Unknown runs, jobs and attempts exit with code 5.
-    cluster.expect("run wait nosuch", 5, "there is no run nosuch");
-    cluster.expect("job logs 00000000000000000000000000000001", 5, "there is no job");
-    cluster.expect("job logs 00000000000000000000000000000001 -f", 5, "there is no job");
-    cluster.expect("job cancel 00000000000000000000000000000001", 5, "there is no job 0000");
-    cluster.expect(&format!("job logs {job} --attempt 9"), 5, "no attempt 9");
-    cluster.expect(&format!("job logs {job} --attempt 9 -f"), 5, "no attempt 9");
+    // Unknown runs, jobs and attempts are reported as not found.
+    cluster.expect("run wait nosuch", exit::NOT_FOUND, "there is no run nosuch");
+    cluster.expect("job logs 00000000000000000000000000000001", exit::NOT_FOUND, "there is no job");
+    cluster.expect("job logs 00000000000000000000000000000001 -f", exit::NOT_FOUND, "there is no job");
+    cluster.expect("job cancel 00000000000000000000000000000001", exit::NOT_FOUND, "there is no job 0000");
+    cluster.expect(&format!("job logs {job} --attempt 9"), exit::NOT_FOUND, "no attempt 9");
+    cluster.expect(&format!("job logs {job} --attempt 9 -f"), exit::NOT_FOUND, "no attempt 9");
 }
 
 fn a_deleted_run_stays_deleted(cluster: &ProcessCluster) {
-    let wait = |trigger: &str| cluster.spawn(&["run".into(), "wait".into(), trigger.into()]);
+    let wait = |trigger: &str| cluster.spawn(&words(&format!("run wait {trigger}")));
     // Deleting a run in progress cancels its job. A waiting client is notified, although the run's record is gone.
-    let submit = cluster.submit_args("stuck", "stuck", &[], &[]);
-    assert_exit("submit", &cluster.run(&submit), 0, "stuck");
+    let submission = Submission::new("stuck", FakeJob::HangsBeforeCreation);
+    cluster.expect_submit(&submission, exit::OK, "stuck");
     let job = cluster.status("stuck")["job"].as_str().unwrap().to_owned();
     let waiting = wait("stuck");
-    cluster.expect("--command-timeout 25s run delete stuck", 0, "");
-    assert_exit("wait", &waiting.wait_with_output().unwrap(), 11, "DELETED");
-    cluster.expect(&format!("job status {job}"), 0, "state: CANCELED");
-    cluster.expect("run status stuck", 0, "status: DELETED");
-    cluster.expect("run delete stuck", 0, "");
-    assert_exit("submit", &cluster.run(&submit), 4, "deleted");
-    cluster.expect("run delete nosuch", 5, "nosuch");
+    cluster.succeeds("--command-timeout 25s run delete stuck");
+    assert_exit("wait", &waiting.wait_with_output().unwrap(), exit::JOB_CANCELLED, "DELETED");
+    cluster.expect(&format!("job status {job}"), exit::OK, "state: CANCELED");
+    cluster.expect("run status stuck", exit::OK, "status: DELETED");
+    // Deleting the run again succeeds, but its trigger id cannot be used again.
+    cluster.succeeds("run delete stuck");
+    cluster.expect_submit(&submission, exit::CONFLICT, "deleted");
+    cluster.expect("run delete nosuch", exit::NOT_FOUND, "nosuch");
 
     // Deleting a completed run leaves its job running, and a waiting client keeps waiting for the job.
-    let never = cluster.path("never").display().to_string();
-    assert_exit("submit", &cluster.run(&cluster.submit_args("made", "until", &[], &[&never])), 0, "made");
+    let never = cluster.path("never");
+    cluster.expect_submit(&Submission::new("made", FakeJob::WaitsFor(&never)), exit::OK, "made");
     let job = cluster.wait_for_job_state("made", "RUNNING");
     cluster.wait_until_run_completes("made");
     let waiting = wait("made");
-    cluster.expect("run delete made", 0, "");
-    cluster.expect(&format!("job status {job}"), 0, "state: RUNNING");
-    cluster.expect(&format!("job cancel {job}"), 0, "");
-    assert_exit("wait", &waiting.wait_with_output().unwrap(), 11, "CANCELED");
+    cluster.succeeds("run delete made");
+    cluster.expect(&format!("job status {job}"), exit::OK, "state: RUNNING");
+    cluster.succeeds(&format!("job cancel {job}"));
+    assert_exit("wait", &waiting.wait_with_output().unwrap(), exit::JOB_CANCELLED, "CANCELED");
 }
 
 fn a_job_does_not_inherit_the_flink_urls(cluster: &ProcessCluster) {
-    assert_exit(
-        "variable",
-        &cluster.run(&cluster.submit_args("variable", "variable", &["--wait"], &[FLINK_URLS])),
-        0,
-        "FINISHED",
-    );
-    cluster.expect("run logs variable", 0, "unset");
+    let submission = Submission::new("variable", FakeJob::PrintsVariable(FLINK_URLS)).flags(&["--wait"]);
+    cluster.expect_submit(&submission, exit::OK, "FINISHED");
+    cluster.expect("run logs variable", exit::OK, "unset");
 }
 
 /// The log has 6.9 MB, which is more than fits into one response of a node.
 fn a_large_log_is_returned_completely(cluster: &ProcessCluster) {
     const LINES: u32 = 1_000_000;
-    let words = cluster.submit_args("flood", "flood", &["--wait"], &[&LINES.to_string()]);
-    assert_exit("flood", &cluster.run(&words), 0, "FINISHED");
+    let submission = Submission::new("flood", FakeJob::CountsTo(LINES)).flags(&["--wait"]);
+    cluster.expect_submit(&submission, exit::OK, "FINISHED");
     let expected_log: String = (1..=LINES).map(|line| format!("{line}\n")).collect();
     let job = cluster.status("flood")["job"].as_str().unwrap().to_owned();
     for words in [vec!["run", "logs", "flood"], vec!["job", "logs", &job], vec!["run", "logs", "flood", "-f"]]
@@ -170,98 +175,96 @@ fn a_local_class_path_file_is_deployed_as_a_package(cluster: &ProcessCluster) {
     let dep = cluster.path("Dep 1.jar");
     std::fs::write(&dep, "a JAR").unwrap();
     let dep = dep.display().to_string();
-    let words = cluster.submit_args("dep", "class_path", &["-C", &dep, "--wait"], &[]);
-    assert_exit("dep", &cluster.run(&words), 0, "Dep 1.jar is deployed as package cp-dep_1.jar.of-");
+    let with_dep =
+        |trigger| Submission::new(trigger, FakeJob::PrintsClassPath).flags(&["-C", &dep, "--wait"]);
+    cluster.expect_submit(&with_dep("dep"), exit::OK, "Dep 1.jar is deployed as package cp-dep_1.jar.of-");
     let packages = cluster.status("dep")["packages"].clone();
     let package = packages[0].as_str().unwrap();
     let class_path = cluster.ctl.ok(&["run", "logs", "dep"]);
     let path = format!("/icp/{}/Dep 1.jar", package.replace(':', "/"));
     assert!(class_path.contains(&path), "{path} in {class_path}");
     // Repeating the submission is idempotent, and another run reuses the package.
-    assert_exit("dep", &cluster.run(&words), 0, "FINISHED");
-    assert_exit(
-        "dep2",
-        &cluster.run(&cluster.submit_args("dep2", "class_path", &["-C", &dep, "--wait"], &[])),
-        0,
-        "FINISHED",
-    );
+    cluster.expect_submit(&with_dep("dep"), exit::OK, "FINISHED");
+    cluster.expect_submit(&with_dep("dep2"), exit::OK, "FINISHED");
     assert_eq!(cluster.status("dep2")["packages"], packages);
     // Compare the lists as JSON, because the table has ages, which change.
     let list = || cluster.ctl.json(&["icp", "list", "cp-"]);
-    let (before, table) = (list(), cluster.ctl.ok(&["icp", "list", "--all"]));
+    let before = list();
+    let table = cluster.ctl.ok(&["icp", "list", "--all"]);
     assert_eq!(table.matches("cp-").count(), 1, "{table}");
     let private = table.lines().any(|row| row.starts_with("cp-") && row.contains(" private "));
     assert!(private, "the package must be private, so that it is removed when no job needs it: {table}");
     // If one file is missing, no other file is deployed.
     let other = cluster.path("other.jar");
     std::fs::write(&other, "another JAR").unwrap();
-    let words = cluster.submit_args(
-        "dep3",
-        "class_path",
-        &["-C", &other.display().to_string(), "-C", "./nosuch.jar"],
-        &[],
-    );
-    assert_exit("dep3", &cluster.run(&words), 2, "there is no file ./nosuch.jar");
+    let with_missing_file = Submission::new("dep3", FakeJob::PrintsClassPath).flags(&[
+        "-C",
+        &other.display().to_string(),
+        "-C",
+        "./nosuch.jar",
+    ]);
+    cluster.expect_submit(&with_missing_file, exit::USAGE, "there is no file ./nosuch.jar");
     assert_eq!(list(), before);
 }
 
 /// A job whose restart strategy is `none` is never moved, so the drain waits until the job ends.
 fn a_drain_waits_for_running_jobs_and_blocks_new_ones(cluster: &ProcessCluster) {
-    let never = cluster.path("never").display().to_string();
+    let never = cluster.path("never");
     submit_without_restarts(cluster, "stays", &never);
     let job = cluster.wait_for_job_state("stays", "RUNNING");
     let node = cluster.ctl.json(&["job", "status", &job])["node"].as_str().unwrap().to_owned();
     let drain = format!("node drain {node}");
     cluster.expect(
         &format!("{drain} --timeout 300ms"),
-        3,
+        exit::UNAVAILABLE,
         &format!("1 job is left on {node}: {job}; the drain continues"),
     );
     assert_eq!(draining(cluster), [node.as_str()]);
-    let waiting = cluster.spawn(&["node".into(), "drain".into(), node.clone()]);
+    let waiting = cluster.spawn(&words(&drain));
     // New jobs go elsewhere.
-    assert_exit(
-        "elsewhere",
-        &cluster.run(&cluster.submit_args("elsewhere", "finish", &["--wait"], &[])),
-        0,
+    cluster.expect_submit(
+        &Submission::new("elsewhere", FakeJob::Finishes).flags(&["--wait"]),
+        exit::OK,
         "FINISHED",
     );
     let elsewhere = attempt_node(cluster, "elsewhere");
     assert_ne!(elsewhere, node);
-    cluster.expect(&format!("job cancel {job}"), 0, "");
-    assert_exit("drain", &waiting.wait_with_output().unwrap(), 0, &format!("{node} DRAINED"));
-    cluster.expect(&drain, 0, "DRAINED");
+    cluster.succeeds(&format!("job cancel {job}"));
+    assert_exit("drain", &waiting.wait_with_output().unwrap(), exit::OK, &format!("{node} DRAINED"));
+    cluster.expect(&drain, exit::OK, "DRAINED");
 
     // With both nodes drained, a new job waits until the drains are cancelled.
-    cluster.expect(&format!("node drain {elsewhere}"), 0, "DRAINED");
-    let waits = cluster.spawn(&cluster.submit_args("waits", "finish", &["--wait"], &[]));
+    cluster.expect(&format!("node drain {elsewhere}"), exit::OK, "DRAINED");
+    let waits = cluster.spawn(&Submission::new("waits", FakeJob::Finishes).flags(&["--wait"]).words());
     eventually(TIMEOUT, "the run waits", || {
         let list = cluster.ctl.ok(&["run", "list"]);
         let row = list.lines().find(|row| row.starts_with("waits")).unwrap_or_default().to_owned();
-        if row.contains("INITIALIZING") && !row.ends_with('-') { Ok(()) } else { Err(list) }
+        // The last column has the reason for the wait, or `-`.
+        let has_reason = !row.ends_with('-');
+        if row.contains("INITIALIZING") && has_reason { Ok(()) } else { Err(list) }
     });
     for node in [&node, &elsewhere] {
-        cluster.expect(&format!("node drain {node} --cancel"), 0, &format!("{node} NOT DRAINED"));
+        cluster.expect(&format!("node drain {node} --cancel"), exit::OK, &format!("{node} NOT DRAINED"));
     }
-    assert_exit("waits", &waits.wait_with_output().unwrap(), 0, "FINISHED");
+    assert_exit("waits", &waits.wait_with_output().unwrap(), exit::OK, "FINISHED");
     assert!(draining(cluster).is_empty());
-    cluster.expect(&format!("node drain {node} --cancel"), 0, "NOT DRAINED");
+    cluster.expect(&format!("node drain {node} --cancel"), exit::OK, "NOT DRAINED");
 
-    cluster.expect("node drain nosuch", 5, "nosuch");
-    cluster.expect("node drain nosuch --cancel", 5, "there is no node nosuch");
-    cluster.expect("node drain dispatcher-1", 4, "a dispatcher without JobMasters");
-    cluster.expect("node drain n1 --timeout soon", 2, "not a valid duration");
-    cluster.expect("node drain", 2, "Usage");
+    cluster.expect("node drain nosuch", exit::NOT_FOUND, "nosuch");
+    cluster.expect("node drain nosuch --cancel", exit::NOT_FOUND, "there is no node nosuch");
+    cluster.expect("node drain dispatcher-1", exit::CONFLICT, "a dispatcher without JobMasters");
+    cluster.expect("node drain n1 --timeout soon", exit::USAGE, "not a valid duration");
+    cluster.expect("node drain", exit::USAGE, "Usage");
 }
 
 /// Submits a job with the restart strategy `none`, which runs until `file` exists.
-fn submit_without_restarts(cluster: &ProcessCluster, trigger: &str, file: &str) {
+fn submit_without_restarts(cluster: &ProcessCluster, trigger: &str, file: &Path) {
     let jar = binaries::root().join("examples/hello.jar");
     let rest = cluster.processes.rest(0);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let jar = rest.upload("hello.jar", std::fs::read(jar).unwrap()).await;
-        let body = json!({ "jarId": jar, "triggerId": trigger, "programArgsList": ["until", file],
+        let body = json!({ "jarId": jar, "triggerId": trigger, "programArgsList": FakeJob::WaitsFor(file).args(),
             "flinkConfiguration": { "restart-strategy": "none" } });
         let (status, response) = rest.post("/run-async", &body).await.unwrap();
         assert_eq!(status, 200, "{response}");
@@ -285,10 +288,8 @@ fn attempt_node(cluster: &ProcessCluster, trigger: &str) -> String {
 
 fn logs_are_followed_from_attempt_to_attempt(cluster: &ProcessCluster) {
     let file = cluster.path("last-words");
-    let words = cluster.submit_args("followed", "until", &[], &[&file.display().to_string()]);
-    assert_exit("submit", &cluster.run(&words), 0, "followed");
-    let words: Vec<_> = ["run", "logs", "followed", "-f"].map(str::to_owned).into();
-    let mut follower = cluster.spawn(&words);
+    cluster.expect_submit(&Submission::new("followed", FakeJob::WaitsFor(&file)), exit::OK, "followed");
+    let mut follower = cluster.spawn(&words("run logs followed -f"));
     let mut lines = BufReader::new(follower.stdout.take().unwrap());
     assert_eq!(read_line(&mut lines), "attempt 1\n");
     let job = cluster.wait_for_job_state("followed", "RUNNING");
@@ -299,8 +300,8 @@ fn logs_are_followed_from_attempt_to_attempt(cluster: &ProcessCluster) {
     lines.read_to_string(&mut rest).unwrap();
     assert_eq!(rest, "the end\n");
     let output = follower.wait_with_output().unwrap();
-    assert_exit("logs -f", &output, 0, "attempt 2 is on node jobmaster-");
-    cluster.expect("run logs followed --attempt 2 -f", 0, "attempt 2\nthe end\n");
+    assert_exit("logs -f", &output, exit::OK, "attempt 2 is on node jobmaster-");
+    cluster.expect("run logs followed --attempt 2 -f", exit::OK, "attempt 2\nthe end\n");
     // The first attempt's log is on the killed node, and the error says that the node is down.
-    cluster.expect("run logs followed --attempt 1", 3, "is not alive");
+    cluster.expect("run logs followed --attempt 1", exit::UNAVAILABLE, "is not alive");
 }

@@ -18,7 +18,7 @@ use testkit::{
 use tls_kit::Role;
 
 use crate::{
-    lone,
+    exit, lone,
     test_cluster::{TIMEOUT, security},
     user::User,
 };
@@ -34,7 +34,7 @@ struct Secured {
 }
 
 /// Returns the flags that present `cert`.
-fn flags(cert: &TestCert) -> String {
+fn cert_flags(cert: &TestCert) -> String {
     format!("--cert {} --key {}", cert.cert.display(), cert.key.display())
 }
 
@@ -55,7 +55,8 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
     let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
     replica.ready().await;
     let store = replica.client_addr().to_string();
-    let process = |name: &str, role| {
+    // Returns the store client and the host config of a process.
+    let client_and_host = |name: &str, role| {
         let cert = pki.issue(name, Some(role));
         let kv = EtcdKv::connect_with(
             [format!("https://{store}")],
@@ -78,12 +79,13 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
         node_name: "d1".into(),
         listen_rest: any_port,
         web_tmpdir: user.path("spool"),
+        // No node runs inside the dispatcher.
         single_enable: true,
         ..DispatcherOptions::default()
     };
-    let (kv, host) = process("d1", Role::Dispatcher);
+    let (kv, host) = client_and_host("d1", Role::Dispatcher);
     let dispatcher = Dispatcher::start(kv, options, host, shutdown.clone()).await.unwrap();
-    let (kv, host) = process("n1", Role::Node);
+    let (kv, host) = client_and_host("n1", Role::Node);
     let options = NodeOptions { name: "n1".into(), slots: 1, host, ..NodeOptions::default() };
     let node = Node::start(kv, options, shutdown.clone()).await.unwrap();
     for mut session in [dispatcher.session.clone(), node.session()] {
@@ -125,7 +127,13 @@ impl Secured {
     /// Runs a command line as the administrator, and asserts that it succeeds and prints `text`.
     #[track_caller]
     fn admin(&self, line: &str, text: &str) -> String {
-        self.user.expect(&format!("--context admin.toml {line}"), 0, text)
+        self.user.expect(&format!("--context admin.toml {line}"), exit::OK, text)
+    }
+
+    /// Like [`Self::admin`], without a check of the output.
+    #[track_caller]
+    fn admin_ok(&self, line: &str) -> String {
+        self.admin(line, "")
     }
 
     fn addresses_from_the_store_use_tls(&self) {
@@ -133,14 +141,14 @@ impl Secured {
         self.admin("endpoint health --cluster", &format!("https://{}", self.store));
         self.admin("defrag --cluster", &format!("defragmented https://{}", self.store));
         self.admin("move-leader r1", "leadership moved");
-        self.admin("snapshot save s.snap", "");
+        self.admin_ok("snapshot save s.snap");
         self.admin(&format!("icp create base:1 {JAR}"), "READY");
         self.admin("doctor", "0 violations");
     }
 
     fn the_production_checklist_names_what_is_missing(&self) {
         let check = |flags, text| {
-            self.user.expect(&format!("--context admin.toml doctor --production {flags}"), 1, text)
+            self.user.expect(&format!("--context admin.toml doctor --production {flags}"), exit::FAILED, text)
         };
         let report = check("-o table", "FAILED  backups: not checked");
         for line in ["FAILED  layout", "FAILED  capacity", "ok      versions", "ok      ports"] {
@@ -153,31 +161,34 @@ impl Secured {
 
     fn a_written_context_works_in_another_home(&self) {
         let (user, colleague) = (&self.user, User::new());
+        // "expires: 2" matches the first digit of the year.
         self.admin("whoami", "user: admin\nrole: admin\nexpires: 2");
         // The CA bundle also contains a private key, which must not be copied into the written context.
         let bundle = ["admin.key", "ca.crt"].map(|name| std::fs::read(user.path(name)).unwrap());
         user.write("bundle.pem", bundle.concat());
         let create = "--cacert bundle.pem token create carol --role submitter --ttl 1h --write-context";
-        user.expect(&format!("--context admin.toml {create} admin.toml"), 4, "already exists");
-        user.expect(&format!("--context admin.toml {create} absent/carol.toml"), 1, "absent");
+        user.expect(&format!("--context admin.toml {create} admin.toml"), exit::CONFLICT, "already exists");
+        user.expect(&format!("--context admin.toml {create} absent/carol.toml"), exit::FAILED, "absent");
         user.expect(
             &format!("--context admin.toml {create} x --context-dispatcher http://d1"),
-            2,
+            exit::USAGE,
             "plain HTTP",
         );
-        assert!(!self.admin("token list", "").contains("carol"), "a failed command created a token");
-        assert!(!self.admin(&format!("{create} carol.toml"), "loopback").contains("mst_"));
+        assert!(!self.admin_ok("token list").contains("carol"), "a failed command created a token");
+        // The command warns that the context has a loopback address, and does not print the token, which starts with `mst_`.
+        let printed = self.admin(&format!("{create} carol.toml"), "loopback");
+        assert!(!printed.contains("mst_"));
         assert_eq!(user.path("carol.toml").metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
         let context = std::fs::read_to_string(user.path("carol.toml")).unwrap();
         assert!(!context.contains("-file") && !context.contains("PRIVATE"), "{context}");
         colleague.write(crate::user::DEFAULT_CONTEXT, context);
-        let shown = colleague.expect("whoami", 0, "user: carol\nrole: submitter\nexpires: 2");
+        let shown = colleague.expect("whoami", exit::OK, "user: carol\nrole: submitter\nexpires: 2");
         assert!(shown.ends_with(&format!("credential: token\nserver: https://{}\n", self.rest)), "{shown}");
-        colleague.expect("icp list", 0, "base");
-        self.admin("token revoke carol", "");
+        colleague.expect("icp list", exit::OK, "base");
+        self.admin_ok("token revoke carol");
         eventually(TIMEOUT, "the token is rejected", || match colleague.run("whoami") {
-            result if result.code == 1 => Ok(()),
+            result if result.code == exit::FAILED => Ok(()),
             result => Err(format!("{result:?}")),
         });
     }
@@ -193,30 +204,32 @@ impl Secured {
         // This file is larger than a socket's buffer, so the rejection arrives during the upload.
         user.write("big.jar", vec![0; 8 << 20]);
         user.write("lib.txt", "text");
+        // No node has nine slots, so the job keeps waiting.
         let submit = format!("run submit --trigger-id t -p 9 -C base:1 -C lib.txt --env A=b {JAR}");
+        // The error of a denied command names the role that the command requires.
         for (role, line, code, text) in [
-            ("submitter", "icp create lib:1 lib.txt", 0, "READY"),
-            ("submitter", &submit, 0, "t"),
-            ("viewer", "run status t", 0, "IN_PROGRESS"),
-            ("viewer", "run describe t", 0, "not served through a dispatcher"),
-            ("viewer", "job status 0123abcd", 5, "there is no job"),
-            ("viewer", "jar list", 0, "AGE"),
-            ("viewer", "jar upload big.jar", 1, "submitter"),
-            ("viewer", "run cancel t", 1, "submitter"),
-            ("viewer", "run wait t --timeout 100ms", 3, "has not ended"),
-            ("viewer", "icp status lib:1", 0, "PRESENT"),
-            ("viewer", "icp export lib:1 lib.tar", 0, "1 files"),
-            ("viewer", "run submit big.jar", 1, "submitter"),
-            ("viewer", "run delete t", 1, "submitter"),
-            ("submitter", "icp remove base:1", 1, "admin"),
-            ("submitter", "run delete t", 0, ""),
-            ("submitter", "icp remove lib:1", 0, "lib:1"),
+            ("submitter", "icp create lib:1 lib.txt", exit::OK, "READY"),
+            ("submitter", &submit, exit::OK, "t"),
+            ("viewer", "run status t", exit::OK, "IN_PROGRESS"),
+            ("viewer", "run describe t", exit::OK, "not served through a dispatcher"),
+            ("viewer", "job status 0123abcd", exit::NOT_FOUND, "there is no job"),
+            ("viewer", "jar list", exit::OK, "AGE"),
+            ("viewer", "jar upload big.jar", exit::FAILED, "submitter"),
+            ("viewer", "run cancel t", exit::FAILED, "submitter"),
+            ("viewer", "run wait t --timeout 100ms", exit::UNAVAILABLE, "has not ended"),
+            ("viewer", "icp status lib:1", exit::OK, "PRESENT"),
+            ("viewer", "icp export lib:1 lib.tar", exit::OK, "1 files"),
+            ("viewer", "run submit big.jar", exit::FAILED, "submitter"),
+            ("viewer", "run delete t", exit::FAILED, "submitter"),
+            ("submitter", "icp remove base:1", exit::FAILED, "admin"),
+            ("submitter", "run delete t", exit::OK, ""),
+            ("submitter", "icp remove lib:1", exit::OK, "lib:1"),
         ] {
             user.expect(&format!("--context {role}.toml {line}"), code, text);
         }
-        self.admin("token revoke viewer", "");
+        self.admin_ok("token revoke viewer");
         eventually(TIMEOUT, "the token is rejected", || match user.run("--context viewer.toml job list") {
-            result if result.code == 1 && result.stderr.contains("metactl token create") => Ok(()),
+            result if result.code == exit::FAILED && result.stderr.contains("metactl token create") => Ok(()),
             result => Err(format!("{result:?}")),
         });
     }
@@ -224,17 +237,17 @@ impl Secured {
     fn a_team_owns_what_its_member_creates(&self) {
         self.admin("team create pay --private", "team pay is private");
         self.admin("team add pay submitter --role submitter", "has the role");
-        self.user.expect("--context admin.toml team remove pay ..", 2, "is not a valid name");
+        self.user.expect("--context admin.toml team remove pay ..", exit::USAGE, "is not a valid name");
         let member = |line: &str, code, text| {
             self.user.expect(&format!("--context submitter.toml {line}"), code, text)
         };
-        member("team list", 0, "submitter=submitter");
-        member(&format!("--team pay run submit --trigger-id paid -p 9 {JAR}"), 0, "paid");
-        member("run status paid", 0, "team: pay");
+        member("team list", exit::OK, "submitter=submitter");
+        member(&format!("--team pay run submit --trigger-id paid -p 9 {JAR}"), exit::OK, "paid");
+        member("run status paid", exit::OK, "team: pay");
         self.admin("team remove pay submitter", "removed");
-        member("run status paid", 5, "paid");
-        self.user.expect("--context admin.toml team delete pay", 4, "still owns");
-        self.admin("run delete paid", "");
+        member("run status paid", exit::NOT_FOUND, "paid");
+        self.user.expect("--context admin.toml team delete pay", exit::CONFLICT, "still owns");
+        self.admin_ok("run delete paid");
     }
 
     fn a_rejected_request_uploads_nothing(&self) {
@@ -247,59 +260,76 @@ impl Secured {
             "schedule apply -f s.yaml",
             &format!("run submit -C rates.jar -C absent:1 {JAR}"),
         ] {
-            self.user.expect(&format!("--context submitter.toml {line}"), 5, "absent");
-            assert!(!self.admin("icp list --all", "").contains("rates"), "{line}");
+            self.user.expect(&format!("--context submitter.toml {line}"), exit::NOT_FOUND, "absent");
+            assert!(!self.admin_ok("icp list --all").contains("rates"), "{line}");
         }
     }
 
     fn an_admin_with_only_a_token_checks_the_cluster(&self) {
-        self.admin("token create operator --role admin --write-context operator.toml", "");
+        self.admin_ok("token create operator --role admin --write-context operator.toml");
+        // Give `doctor` two findings: a quota that names a team as if it were a user, and a damaged record.
         self.admin(r#"put /run-quota/pay {"v":1,"caps":{}}"#, "OK");
         self.admin("put /run-schedule/damaged {", "OK");
-        let report = self.user.expect("--context operator.toml doctor", 1, "/run-schedule/damaged");
+        let report =
+            self.user.expect("--context operator.toml doctor", exit::FAILED, "/run-schedule/damaged");
         assert!(
             report.contains("the quota pay: pay is a team, and no known user: write team:pay"),
             "{report}"
         );
-        self.admin("del /run-schedule/damaged", "");
-        self.admin("quota delete pay", "");
-        let status = self.user.expect("--context operator.toml cluster status", 0, "security: secured");
+        self.admin_ok("del /run-schedule/damaged");
+        self.admin_ok("quota delete pay");
+        let status =
+            self.user.expect("--context operator.toml cluster status", exit::OK, "security: secured");
         assert!(
             status.contains("r1") && status.contains("leader") && status.contains("nodes: 1"),
             "{status}"
         );
         for command in ["doctor", "cluster status"] {
-            self.user.expect(&format!("--context submitter.toml {command}"), 1, "requires the role admin");
+            self.user.expect(
+                &format!("--context submitter.toml {command}"),
+                exit::FAILED,
+                "requires the role admin",
+            );
         }
     }
 
     fn errors_name_the_cause_and_the_remedy(&self) {
-        let (store, rest, other) = (&self.store, &self.rest, TestPki::new());
+        let (store, rest) = (&self.store, &self.rest);
+        let other = TestPki::new();
         let revoked = self.pki.issue("revoked", Some(Role::Admin));
         self.pki.revoke(&revoked);
-        let (foreign_ca, expired) =
-            (other.ca_file(), flags(&self.pki.issue_expired("old", Some(Role::Admin))));
+        let foreign_ca = other.ca_file();
+        let expired = cert_flags(&self.pki.issue_expired("old", Some(Role::Admin)));
         for (target, command) in
             [(format!("--endpoints {store}"), "put k v"), (format!("--dispatcher {rest}"), "job list")]
         {
             for (settings, code, text) in [
-                (String::new(), 1, "requires TLS: pass --context"),
-                (format!(" --cacert {}", foreign_ca.display()), 1, "not signed by a trusted CA; configure"),
-                (" --cacert ca.crt".to_owned(), 1, "--context"),
-                (format!(" --cacert ca.crt {expired}"), 2, "expired"),
+                (String::new(), exit::FAILED, "requires TLS: pass --context"),
+                (
+                    format!(" --cacert {}", foreign_ca.display()),
+                    exit::FAILED,
+                    "not signed by a trusted CA; configure",
+                ),
+                (" --cacert ca.crt".to_owned(), exit::FAILED, "--context"),
+                (format!(" --cacert ca.crt {expired}"), exit::USAGE, "expired"),
             ] {
                 self.user.expect(&format!("{target}{settings} {command}"), code, text);
             }
             // In TLS 1.3 this rejection arrives after the handshake.
-            let line = format!("{target} --cacert ca.crt {} {command}", flags(&revoked));
+            let line = format!("{target} --cacert ca.crt {} {command}", cert_flags(&revoked));
             eventually(TIMEOUT, "the CRL is reloaded", || match self.user.run(&line) {
-                result if result.code == 1 && result.stderr.contains("our certificate is revoked") => Ok(()),
+                result
+                    if result.code == exit::FAILED
+                        && result.stderr.contains("our certificate is revoked") =>
+                {
+                    Ok(())
+                }
                 result => Err(format!("{result:?}")),
             });
         }
-        self.user.expect(&format!("--endpoints {store} token list"), 1, "requires TLS");
-        self.user.expect(&format!("--endpoints {store},{store} member list"), 1, "requires TLS");
-        self.user.expect(&format!("--endpoints {store} watch k"), 1, "requires TLS");
+        self.user.expect(&format!("--endpoints {store} token list"), exit::FAILED, "requires TLS");
+        self.user.expect(&format!("--endpoints {store},{store} member list"), exit::FAILED, "requires TLS");
+        self.user.expect(&format!("--endpoints {store} watch k"), exit::FAILED, "requires TLS");
     }
 
     fn a_revoked_server_is_rejected(&self) {
@@ -310,6 +340,7 @@ impl Secured {
         user.write("team/crl.pem", self.pki.revocation_list(&served));
         user.write("team/ca.crt", std::fs::read(self.pki.ca_file()).unwrap());
         let context = std::fs::read_to_string(user.path("admin.toml")).unwrap();
+        // One context names the CRL. The other finds it beside its CA file.
         user.write("named.toml", format!("{context}\ncrl-file = 'team/crl.pem'"));
         user.write("beside.toml", context.replace("ca.crt", "team/ca.crt"));
         for command in ["put k v".to_owned(), format!("--dispatcher {} job list", self.rest)] {
@@ -319,38 +350,38 @@ impl Secured {
                 "--context named.toml",
                 "--context beside.toml",
             ] {
-                user.expect(&format!("{settings} {command}"), 1, "the certificate is revoked");
+                user.expect(&format!("{settings} {command}"), exit::FAILED, "the certificate is revoked");
             }
-            user.expect(
-                &format!("--context named.toml --crl {} {command}", self.pki.crl_file().display()),
-                0,
-                "",
-            );
+            // The flag overrides the context's CRL with one that does not list the servers.
+            user.succeeds(&format!("--context named.toml --crl {} {command}", self.pki.crl_file().display()));
         }
         let mirror = "--context admin.toml mirror --once --prefix k --from-context admin.toml";
-        user.expect(&format!("{mirror} --from-crl team/crl.pem"), 1, "the certificate is revoked");
-        user.expect("--context admin.toml --crl ca.crt get k", 2, "contains no CRL");
+        user.expect(&format!("{mirror} --from-crl team/crl.pem"), exit::FAILED, "the certificate is revoked");
+        user.expect("--context admin.toml --crl ca.crt get k", exit::USAGE, "contains no CRL");
     }
 
     fn a_node_cannot_pose_as_a_dispatcher(&self, node: &str) {
         self.user.expect(
             &format!("--context submitter.toml --dispatcher {node} job list"),
-            1,
+            exit::FAILED,
             "has the role node",
         );
     }
 
     fn each_side_of_a_mirror_has_its_own_tls_settings(&self, plain: &str) {
         let (store, once) = (&self.store, "mirror --once --overwrite --prefix k");
-        self.user.expect(&format!("--endpoints {plain} {once} --from-context admin.toml"), 0, "1 keys");
-        self.admin(&format!("{once} --from {plain}"), "1 keys");
-        let inherited = format!("--context admin.toml {once} --from https://{store}");
-        self.user.expect(&inherited, 1, "--from-cacert");
         self.user.expect(
-            &format!("{inherited} --from-cacert ca.crt --from-cert admin.crt --from-key admin.key"),
-            0,
-            "",
+            &format!("--endpoints {plain} {once} --from-context admin.toml"),
+            exit::OK,
+            "1 keys",
         );
+        self.admin(&format!("{once} --from {plain}"), "1 keys");
+        // The source does not inherit the target's TLS settings.
+        let without_source_tls = format!("--context admin.toml {once} --from https://{store}");
+        self.user.expect(&without_source_tls, exit::FAILED, "--from-cacert");
+        self.user.succeeds(&format!(
+            "{without_source_tls} --from-cacert ca.crt --from-cert admin.crt --from-key admin.key"
+        ));
     }
 
     fn status_warns_of_reloaded_certificates_that_expire_soon(&self) {
@@ -365,11 +396,12 @@ impl Secured {
         let processes = [("r1", Role::Replica), ("d1", Role::Dispatcher), ("n1", Role::Node)];
         for (name, role) in processes {
             let mut request = TestPki::request(name, Some(role));
+            // The extra hour keeps the remaining time above 10 days during the test.
             request.not_after = SystemTime::now() + Duration::from_secs(10 * 24 * 3600 + 3600);
             self.pki.issue_request(&request);
         }
         eventually(TIMEOUT, "each process reports its new certificate", || {
-            let status = self.admin("cluster status", "");
+            let status = self.admin_ok("cluster status");
             let warns =
                 |(name, role)| status.contains(&format!("certificate of {role} {name} expires in 10 days"));
             if processes.into_iter().all(warns) { Ok(()) } else { Err(status) }

@@ -5,13 +5,10 @@ use std::process::Command;
 use meta_replica::{Replica, ReplicaOptions, SnapshotFormat};
 use process_kit::Shutdown;
 
-use crate::lone;
+use crate::{exit, lone, test_cluster::CommandResult};
 
-/// Returns the exit code, stdout and stderr.
-fn metactl(args: &[&str]) -> (i32, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_metactl")).args(args).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+fn metactl(args: &[&str]) -> CommandResult {
+    Command::new(env!("CARGO_BIN_EXE_metactl")).args(args).output().unwrap().into()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,12 +22,14 @@ async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
     let initial = "cluster.initial=r1=127.0.0.1:2380";
 
     let commands = tokio::task::spawn_blocking(move || {
-        assert_eq!(metactl(&["--endpoints", &endpoint, "put", "k", "v"]).0, 0);
-        assert_eq!(metactl(&["--endpoints", &endpoint, "put", "/run/t1", "{}"]).0, 0);
-        let (code, saved, stderr) = metactl(&["--endpoints", &endpoint, "snapshot", "save", &file]);
+        assert_eq!(metactl(&["--endpoints", &endpoint, "put", "k", "v"]).code, 0);
+        assert_eq!(metactl(&["--endpoints", &endpoint, "put", "/run/t1", "{}"]).code, 0);
+        let CommandResult { code, stdout: saved, stderr } =
+            metactl(&["--endpoints", &endpoint, "snapshot", "save", &file]);
         assert!(code == 0 && saved.starts_with("FILE") && saved.contains("metastore"), "{saved}{stderr}");
-        assert_eq!(metactl(&["snapshot", "status", &file]).1, saved);
-        let (code, status, _) = metactl(&["snapshot", "status", &file, "-o", "json"]);
+        assert_eq!(metactl(&["snapshot", "status", &file]).stdout, saved);
+        let CommandResult { code, stdout: status, .. } =
+            metactl(&["snapshot", "status", &file, "-o", "json"]);
         assert!(code == 0 && status.contains("\"keys\":2") && status.contains("\"revision\":3"), "{status}");
 
         // A damaged snapshot is rejected.
@@ -41,19 +40,22 @@ async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
         std::fs::write(&bad, damaged).unwrap();
         for args in [vec!["snapshot", "status", &bad], vec!["snapshot", "restore", &bad, "--set", &data_dir]]
         {
-            let (code, _, stderr) = metactl(&args);
-            assert!(code == 1 && stderr.contains("damaged") && stderr.lines().count() == 1, "{stderr}");
+            let CommandResult { code, stderr, .. } = metactl(&args);
+            assert!(
+                code == exit::FAILED && stderr.contains("damaged") && stderr.lines().count() == 1,
+                "{stderr}"
+            );
         }
         // The restore adds a billion to the revision, and never overwrites a data directory.
         let restore = ["snapshot", "restore", &file, "--set", &data_dir, "--set", initial];
-        let (code, stdout, stderr) = metactl(&restore);
+        let CommandResult { code, stdout, stderr } = metactl(&restore);
         assert!(code == 0 && stdout.contains("begins at revision 1000000004"), "{stdout}{stderr}");
         assert!(
             stderr.contains("metactl cluster unfreeze"),
             "a snapshot with a run is restored frozen: {stderr}"
         );
-        let (code, _, stderr) = metactl(&restore);
-        assert!(code == 1 && stderr.contains("not empty"), "{stderr}");
+        let CommandResult { code, stderr, .. } = metactl(&restore);
+        assert!(code == exit::FAILED && stderr.contains("not empty"), "{stderr}");
     });
     commands.await.unwrap();
     replica.shutdown().await;
@@ -70,10 +72,10 @@ async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
     replica.ready().await;
     let endpoint = replica.client_addr().to_string();
     let read = tokio::task::spawn_blocking(move || {
-        assert_eq!(metactl(&["--endpoints", &endpoint, "get", "k", "--print-value-only"]).1, "v\n");
+        assert_eq!(metactl(&["--endpoints", &endpoint, "get", "k", "--print-value-only"]).stdout, "v\n");
         let frozen =
             metactl(&["--endpoints", &endpoint, "get", "/cluster-frozen/", "--prefix", "--count-only"]);
-        assert_eq!(frozen.1, "1\n");
+        assert_eq!(frozen.stdout, "1\n", "the store has the record that freezes the cluster");
     });
     read.await.unwrap();
     replica.shutdown().await;
@@ -82,16 +84,21 @@ async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
 #[test]
 fn etcd_snapshots_and_database_files_are_verified_and_restored() {
     let testdata = concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-snapshot/testdata");
-    let (code, status, _) = metactl(&["snapshot", "status", &format!("{testdata}/v3.7.db"), "-o", "json"]);
+    let CommandResult { code, stdout: status, .. } =
+        metactl(&["snapshot", "status", &format!("{testdata}/v3.7.db"), "-o", "json"]);
     let fields = ["\"keys\":53", "\"revision\":12", "\"compact_revision\":7", "\"version\":\"etcd 3.7.0\""];
     assert!(code == 0 && fields.iter().all(|field| status.contains(field)), "{status}");
 
     let dir = tempfile::tempdir().unwrap();
-    let (db, data_dir) =
-        (format!("{testdata}/stopped/member/snap/db"), format!("data-dir={}", dir.path().display()));
-    let (code, _, stderr) = metactl(&["snapshot", "status", &db]);
-    assert!(code == 1 && stderr.contains("offset 32768: the snapshot ends without a checksum"), "{stderr}");
-    let (code, stdout, stderr) =
+    // The database file of a stopped etcd has no checksum, unlike a snapshot. This one is at revision 3.
+    let db = format!("{testdata}/stopped/member/snap/db");
+    let data_dir = format!("data-dir={}", dir.path().display());
+    let CommandResult { code, stderr, .. } = metactl(&["snapshot", "status", &db]);
+    assert!(
+        code == exit::FAILED && stderr.contains("offset 32768: the snapshot ends without a checksum"),
+        "{stderr}"
+    );
+    let CommandResult { code, stdout, stderr } =
         metactl(&["snapshot", "restore", &db, "--skip-hash-check", "--set", &data_dir]);
     assert!(code == 0 && stdout.ends_with("begins at revision 3\n"), "{stdout}{stderr}");
 }
@@ -102,7 +109,8 @@ async fn the_snapshot_format_does_not_depend_on_the_replicas_default() {
     let endpoint = replica.client_addr().to_string();
     let commands = tokio::task::spawn_blocking(move || {
         let ok = |args: &[&str]| {
-            let (code, stdout, stderr) = metactl(&[&["--endpoints", &endpoint], args].concat());
+            let CommandResult { code, stdout, stderr } =
+                metactl(&[&["--endpoints", &endpoint], args].concat());
             assert_eq!(code, 0, "{args:?}: {stderr}");
             stdout
         };
@@ -110,12 +118,12 @@ async fn the_snapshot_format_does_not_depend_on_the_replicas_default() {
         let is_native = |file: &str| std::fs::read(file).unwrap().starts_with(b"metastore snapshot 1\n");
         let file = path("file");
         ok(&["put", "k", "v"]);
-        for (flags, native) in
+        for (flags, expect_native) in
             [(&[][..], true), (&["--format", "native"], true), (&["--format", "etcd"], false)]
         {
             let saved = ok(&[&["snapshot", "save", &file, "-o", "json"], flags].concat());
             assert!(saved.contains("\"keys\":1") && saved.contains("\"revision\":2"), "{saved}");
-            assert_eq!(is_native(&file), native, "{flags:?}");
+            assert_eq!(is_native(&file), expect_native, "{flags:?}");
         }
         // `backup save` accepts only the native format, so its success shows that it requested that format.
         ok(&["backup", "save", &path("backups")]);

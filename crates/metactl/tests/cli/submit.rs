@@ -6,7 +6,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testkit::eventually_async;
 
-use crate::test_cluster::{TestCluster, start_with_package, stop_all};
+use crate::{
+    exit,
+    test_cluster::{TestCluster, start_with_package, stop_all},
+};
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 
@@ -32,15 +35,15 @@ async fn each_flag_reaches_the_job_spec() {
     );
     for (trigger, line) in [("T1", &short), ("T2", &long)] {
         let result = cluster.ctl(&format!("run submit --trigger-id {trigger} {line}")).await;
-        assert_eq!((result.code, result.stdout.contains(trigger)), (0, true), "{result:?}");
+        assert!(result.code == 0 && result.stdout.contains(trigger), "{result:?}");
         let spec = spec_of(&cluster, trigger).await;
         let actual = json!({
             "class": spec["entry_class"], "packages": spec["class_path"][0]["unit"]["name"], "parallelism": spec["parallelism"],
-            "savepoint": spec["savepoint_path"], "drops": spec["allow_non_restored_state"], "args": spec["args"],
+            "savepoint": spec["savepoint_path"], "allow_non_restored_state": spec["allow_non_restored_state"], "args": spec["args"],
         });
         let expected = json!({
             "class": "a.Main", "packages": "lib", "parallelism": 7,
-            "savepoint": "/tmp/sp-1", "drops": true, "args": ["--date", "2025-01-01", "-p", "3"],
+            "savepoint": "/tmp/sp-1", "allow_non_restored_state": true, "args": ["--date", "2025-01-01", "-p", "3"],
         });
         assert_eq!(actual, expected, "{line}: {spec}");
         // Repeating the request is a retry. Omitting a flag makes it a different request with the same id, which is a
@@ -48,26 +51,32 @@ async fn each_flag_reaches_the_job_spec() {
         assert_eq!(cluster.ctl(&format!("run submit --trigger-id {trigger} {line}")).await.code, 0);
         let other = line.replace("-n ", "").replace("--allow-non-restored-state ", "");
         cluster
-            .exits(&format!("run submit --trigger-id {trigger} {other}"), 4, "allowNonRestoredState")
+            .exits(
+                &format!("run submit --trigger-id {trigger} {other}"),
+                exit::CONFLICT,
+                "allowNonRestoredState",
+            )
             .await;
     }
-    cluster.exits("run submit ./nosuch.jar", 2, "there is no file ./nosuch.jar").await;
-    cluster.exits("run submit /flink-web-upload/nosuch.jar", 5, "there is no JAR \"nosuch.jar\"").await;
-    cluster.exits("run submit nosuch.jar", 5, "there is no JAR \"nosuch.jar\"").await;
-    cluster.exits(&format!("run submit -p 0 {JAR}"), 2, "at least 1").await;
+    cluster.exits("run submit ./nosuch.jar", exit::USAGE, "there is no file ./nosuch.jar").await;
+    cluster
+        .exits("run submit /flink-web-upload/nosuch.jar", exit::NOT_FOUND, "there is no JAR \"nosuch.jar\"")
+        .await;
+    cluster.exits("run submit nosuch.jar", exit::NOT_FOUND, "there is no JAR \"nosuch.jar\"").await;
+    cluster.exits(&format!("run submit -p 0 {JAR}"), exit::USAGE, "at least 1").await;
 
     // For a job that has no node, `--force` is the same as a normal cancellation.
     for (trigger, flag) in [("T1", ""), ("T2", " --force")] {
         let job = cluster.json(&format!("run status {trigger}")).await["job"].as_str().unwrap().to_owned();
         assert_eq!(cluster.ctl(&format!("job cancel {job}{flag}")).await.code, 0);
-        // `run wait` exits with 11 (cancelled), whether it starts before or after the run has completed.
-        cluster.exits(&format!("run wait {trigger}"), 11, "").await;
+        // `run wait` reports the cancellation, whether it starts before or after the run has completed.
+        cluster.exits_with(&format!("run wait {trigger}"), exit::JOB_CANCELLED).await;
         let has_completed = || async {
             let status = cluster.json(&format!("run status {trigger}")).await;
             if status["status"] == "COMPLETED" { Ok(()) } else { Err(status.to_string()) }
         };
         eventually_async(Duration::from_secs(60), "the run completes", has_completed).await;
-        cluster.exits(&format!("run wait {trigger}"), 11, "").await;
+        cluster.exits_with(&format!("run wait {trigger}"), exit::JOB_CANCELLED).await;
     }
     // Without `--trigger-id`, each submission generates and prints a new id.
     let generated_ids =
@@ -82,24 +91,33 @@ async fn each_flag_reaches_the_job_spec() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flags_before_the_jar_configure_the_run_and_flags_after_it_go_to_the_job() {
     let (cluster, nodes) = start_with_package().await;
+    // The last value of a key wins. `--env NAME` without a value copies the variable, which Cargo sets here.
     let flags = "-D a=1 -Da=2=3 -D env.java.opts.all=-Xmx1g --env TZ=UTC --env CARGO_PKG_NAME -p 7";
     let result = cluster.ctl(&format!("run submit --trigger-id T1 {flags} {JAR} -n --env prod -Dx=y")).await;
-    assert_eq!((result.code, result.stderr.contains("before the JAR")), (0, true), "{result:?}");
+    // A note says that `--env` would have to come before the JAR to apply to the run.
+    assert!(result.code == 0 && result.stderr.contains("before the JAR"), "{result:?}");
     let spec = spec_of(&cluster, "T1").await;
     let expected = json!({
         "a": "2=3", "env.java.opts.all": "-Xmx1g",
         "containerized.master.env.TZ": "UTC", "containerized.master.env.CARGO_PKG_NAME": "metactl",
     });
-    assert_eq!((&spec["configuration"], &spec["args"]), (&expected, &json!(["--env", "prod", "-Dx=y"])));
+    assert_eq!(spec["configuration"], expected);
+    // `-n` directly after the JAR is still a flag of the run. The program's arguments start at `--env`.
+    assert_eq!(spec["args"], json!(["--env", "prod", "-Dx=y"]));
 
     cluster
-        .exits(&format!("run submit --trigger-id T2 -p 7 {JAR} --follow --label x"), 0, "before the JAR")
+        .exits(
+            &format!("run submit --trigger-id T2 -p 7 {JAR} --follow --label x"),
+            exit::OK,
+            "before the JAR",
+        )
         .await;
     assert_eq!(spec_of(&cluster, "T2").await["args"], json!(["--follow", "--label", "x"]));
 
-    cluster.exits(&format!("run submit -D a {JAR}"), 2, "expected KEY=VALUE").await;
-    cluster.exits(&format!("run submit --env NO_SUCH_VARIABLE {JAR}"), 2, "not set").await;
-    cluster.exits(&format!("run submit --env JOB_ID=1 {JAR}"), 2, "JOB_ID is reserved").await;
+    cluster.exits(&format!("run submit -D a {JAR}"), exit::USAGE, "expected KEY=VALUE").await;
+    cluster.exits(&format!("run submit --env NO_SUCH_VARIABLE {JAR}"), exit::USAGE, "not set").await;
+    cluster.exits(&format!("run submit --env JOB_ID=1 {JAR}"), exit::USAGE, "JOB_ID is reserved").await;
+    // `node list` shows the processes' capabilities.
     let listed = cluster.json("node list").await.to_string();
     assert!(listed.contains("placement") && listed.contains("jvm-options"), "{listed}");
     stop_all(cluster, nodes).await;

@@ -7,9 +7,11 @@ use std::process::{Command, Stdio};
 use meta_replica::{Replica, ReplicaOptions};
 use process_kit::Shutdown;
 
-use crate::lone;
+use crate::{exit, lone};
 
-/// Returns the exit code, and stdout followed by stderr.
+const NO_INPUT: &[u8] = b"";
+
+/// Returns the exit code, and stdout followed by stderr. The timeout is deliberately written with a space and a CR.
 fn metactl(endpoints: &str, args: &[&str], stdin: &[u8]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
     command.env("METACTL_ENDPOINTS", endpoints).env("METACTL_COMMAND_TIMEOUT", "15 seconds\r").args(args);
@@ -27,6 +29,7 @@ fn ok(endpoints: &str, args: &[&str], stdin: &[u8]) -> String {
     printed
 }
 
+/// Encodes text as UTF-16 with a byte order mark.
 fn utf16(text: &str) -> Vec<u8> {
     format!("\u{FEFF}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
@@ -48,20 +51,20 @@ async fn endpoints_timeouts_and_transactions_are_parsed_leniently() {
     for endpoints in
         [host.to_string(), format!(" {endpoint}, \r"), format!("\"HTTP://{endpoint}/,{endpoint}\"")]
     {
-        assert_eq!(ok(&endpoints, &["get", "k"], b""), "k\né\n");
+        assert_eq!(ok(&endpoints, &["get", "k"], NO_INPUT), "k\né\n");
     }
     // The largest possible timeout must not overflow.
-    let forever = "18446744073709551615s";
-    ok(&endpoint, &["endpoint", "health", "--wait", forever, "--command-timeout", forever], b"");
+    let forever = &format!("{}s", u64::MAX);
+    ok(&endpoint, &["endpoint", "health", "--wait", forever, "--command-timeout", forever], NO_INPUT);
 
     let https = format!("https://{endpoint}");
-    for (endpoints, args, expected, cause) in [
-        (&https, &["get", "k"][..], 1, "does not speak TLS"),
-        (&endpoint, &["mirror", "--once", "--from", &https], 1, "does not speak TLS"),
-        (&endpoint, &["member", "add", "r2", "--peer", &host.to_string()], 1, "the port is missing"),
+    for (endpoints, args, cause) in [
+        (&https, &["get", "k"][..], "does not speak TLS"),
+        (&endpoint, &["mirror", "--once", "--from", &https], "does not speak TLS"),
+        (&endpoint, &["member", "add", "r2", "--peer", &host.to_string()], "the port is missing"),
     ] {
-        let (code, printed) = metactl(endpoints, args, b"");
-        assert!(code == expected && printed.contains(cause), "{args:?}: {printed}");
+        let (code, printed) = metactl(endpoints, args, NO_INPUT);
+        assert!(code == exit::FAILED && printed.contains(cause), "{args:?}: {printed}");
     }
 }
 
@@ -70,7 +73,8 @@ async fn a_password_ignores_a_byte_order_mark_and_line_ending_but_not_a_space() 
     let (_dir, replica) = lone::replica().await;
     let endpoint = replica.client_addr().to_string();
     ok(&endpoint, &["user", "add", "root"], &utf16("sésame\r\n"));
-    ok(&endpoint, &["user", "grant-role", "root", "root"], b"");
+    ok(&endpoint, &["user", "grant-role", "root", "root"], NO_INPUT);
+    // The input starts with a byte order mark. Its trailing space stays in the password, and causes a warning.
     assert!(ok(&endpoint, &["user", "add", "spaced"], b"\xEF\xBB\xBFpw \r\n").contains("whitespace"));
     // The first release stored the byte order mark of a file as part of the password.
     let request = meta_api::pb::etcdserverpb::AuthUserAddRequest {
@@ -81,8 +85,9 @@ async fn a_password_ignores_a_byte_order_mark_and_line_ending_but_not_a_space() 
     let auth =
         meta_api::pb::etcdserverpb::auth_client::AuthClient::connect(format!("http://{endpoint}")).await;
     auth.unwrap().user_add(request).await.unwrap();
-    ok(&endpoint, &["auth", "enable"], b"");
+    ok(&endpoint, &["auth", "enable"], NO_INPUT);
 
+    // A password is accepted if it matches either as typed or after cleaning. A missing space is never added.
     for (login, accepted) in [
         ("root:sésame", true),
         ("root:\u{FEFF}sésame \r", true),
@@ -90,7 +95,7 @@ async fn a_password_ignores_a_byte_order_mark_and_line_ending_but_not_a_space() 
         ("marked:\u{FEFF}pw", true),
         ("spaced:pw", false),
     ] {
-        let (code, printed) = metactl(&endpoint, &["--user", login, "member", "list"], b"");
+        let (code, printed) = metactl(&endpoint, &["--user", login, "member", "list"], NO_INPUT);
         assert_eq!(code == 0, accepted, "{login:?}: {printed}");
     }
 }

@@ -27,7 +27,7 @@ impl Coordinator {
         Self { process: command.spawn().unwrap(), output }
     }
 
-    /// Waits for a line with `event`, and returns its epoch.
+    /// Waits for a line with `event`, and returns its last word: the epoch, which is the fencing token.
     fn epoch_of(&self, event: &str) -> u64 {
         eventually(TIMEOUT, event, || {
             let output = fs::read_to_string(&self.output).unwrap();
@@ -54,7 +54,8 @@ fn a_paused_coordinator_is_replaced_and_fenced() {
     if testkit::lacks_program("python3") {
         return;
     }
-    let cluster = Cluster::start(&ClusterOptions::new(3, 1, 0));
+    let (replicas, dispatchers, nodes) = (3, 1, 0);
+    let cluster = Cluster::start(&ClusterOptions::new(replicas, dispatchers, nodes));
     let ctl = |line: &str| cluster.ctl().ok(&line.split(' ').collect::<Vec<_>>());
     // Enable store authentication, with a user `shop` that may use only the prefix `shop/`.
     for line in [

@@ -19,7 +19,8 @@ fn in_own_process_fails_if_its_name_matches_no_test() {
 fn only_a_test_named_as_a_campaign_may_scale_its_size() {
     let call_from_test = |name: &str| {
         let thread = std::thread::Builder::new().name(name.to_owned());
-        thread.spawn(|| testkit::campaign_size(1, 1)).unwrap().join()
+        let (quick, full) = (1, 1);
+        thread.spawn(move || testkit::campaign_size(quick, full)).unwrap().join()
     };
     assert!(call_from_test("rounds::many_rounds").is_err());
     assert!(call_from_test("rounds::campaign_many_rounds").is_ok());
@@ -28,8 +29,12 @@ fn only_a_test_named_as_a_campaign_may_scale_its_size() {
 /// The log lines come from real processes, so this test also fails if their wording changes.
 #[test]
 fn dropping_a_cluster_fails_the_test_if_its_logs_have_an_undeclared_fault() {
-    let cluster =
-        Cluster::start(&ClusterOptions::new(1, 1, 1).java(testkit::fake_java::SCRIPT).set("quota", "1MiB"));
+    let (replicas, dispatchers, nodes) = (1, 1, 1);
+    let cluster = Cluster::start(
+        &ClusterOptions::new(replicas, dispatchers, nodes)
+            .java(testkit::fake_java::SCRIPT)
+            .set("quota", "1MiB"),
+    );
     let logs = || logs_in(cluster.path());
     assert_eq!(cluster.faults().check(&logs()), Ok(()));
     let is_sandboxed = logs()["jobmaster-1.log"].contains("jobs run in a sandbox");
@@ -44,22 +49,24 @@ fn dropping_a_cluster_fails_the_test_if_its_logs_have_an_undeclared_fault() {
     let (input, jar) = (cluster.path().join("input"), testkit::binaries::root().join("examples/hello.jar"));
     std::fs::write(&input, format!("name: tick\ncron: '@every 1s'\nrun: {{jar: {jar:?}}}\n")).unwrap();
     cluster.ctl().ok(&["schedule", "apply", "-f", input.to_str().unwrap()]);
+    // This value alone exceeds the quota of 1 MiB.
     std::fs::write(&input, vec![b'v'; 1100 << 10]).unwrap();
     let filled =
         cluster.ctl().command(&["put", "large"]).stdin(File::open(&input).unwrap()).output().unwrap();
     assert!(filled.status.success(), "{filled:?}");
-    let injected = [r#"role="node" action="Put""#, "database space exceeded"];
+    let denial = r#"role="node" action="Put""#;
+    let full_store = "database space exceeded";
     eventually(Duration::from_secs(60), "the check finds both faults", || {
         let found = cluster.faults().check(&logs()).err().unwrap_or_default();
-        if injected.iter().all(|text| found.contains(text)) { Ok(()) } else { Err(found) }
+        if found.contains(denial) && found.contains(full_store) { Ok(()) } else { Err(found) }
     });
 
     // Declare only the second fault. Dropping the cluster must then report the first.
-    cluster.faults().injects(injected[1]);
+    cluster.faults().injects(full_store);
     let directory = cluster.path().to_owned();
     let panic = catch_unwind(AssertUnwindSafe(|| drop(cluster))).expect_err("the denial was not declared");
     let message = panic.downcast_ref::<String>().unwrap();
-    assert!(message.contains(injected[0]) && !message.contains(injected[1]), "{message}");
+    assert!(message.contains(denial) && !message.contains(full_store), "{message}");
     // Package files are read-only, so make them writable before the cleanup.
     assert!(Command::new("chmod").args(["-R", "u+w"]).arg(&directory).status().unwrap().success());
     std::fs::remove_dir_all(directory).expect("a failed test keeps its directory");
@@ -71,15 +78,17 @@ fn repeated_store_unavailable_errors_are_faults_unless_an_outage_was_declared() 
         format!("WARN reconciler round failed; retrying reconciler=\"runs\" error=\"{error}\"\n")
     };
     let passes = |faults: &OwnFaults, log: String| faults.check(&[("d1".to_owned(), log)].into()).is_ok();
-    let (faults, unavailable) =
-        (OwnFaults::default(), failed_round("the metastore is unavailable (no leader)"));
-    assert!(passes(&faults, unavailable.repeat(2)) && !passes(&faults, unavailable.repeat(3)));
+    let faults = OwnFaults::default();
+    let unavailable = failed_round("the metastore is unavailable (no leader)");
+    // Two failed rounds are tolerated, because a busy machine causes an occasional election. A third is a fault.
+    assert!(passes(&faults, unavailable.repeat(2)));
+    assert!(!passes(&faults, unavailable.repeat(3)));
+    // Failures before the process reports that it is ready do not count.
     assert!(passes(&faults, unavailable.repeat(3) + "ready dispatcher\n"));
+    // A declared outage excuses any number of them, but no other error.
     faults.injects_outage();
-    assert!(
-        passes(&faults, unavailable.repeat(3))
-            && !passes(&faults, failed_round("etcdserver: permission denied"))
-    );
+    assert!(passes(&faults, unavailable.repeat(3)));
+    assert!(!passes(&faults, failed_round("etcdserver: permission denied")));
 
     // A denied request is a fault, unless the client has a user's role, such as viewer.
     let denial = |role: &str| format!(r#"{{"message":"request denied","user":"u","role":"{role}"}}"#);

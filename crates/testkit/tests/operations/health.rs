@@ -4,9 +4,14 @@ use std::time::Duration;
 
 use testkit::{Cluster, ClusterOptions, eventually};
 
+const EXIT_OK: i32 = 0;
+const EXIT_UNAVAILABLE: i32 = 3;
+const EXIT_DEGRADED: i32 = 6;
+
 #[test]
 fn a_degraded_cluster_and_one_without_a_quorum_get_different_verdicts() {
-    let cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
+    let (replicas, dispatchers, nodes) = (3, 0, 0);
+    let cluster = Cluster::start(&ClusterOptions::new(replicas, dispatchers, nodes));
     let await_verdict = |command: &str, code: i32, verdict: &str| {
         let args: Vec<&str> = ["--command-timeout", "2s"].into_iter().chain(command.split(' ')).collect();
         // An election may be in progress at first.
@@ -16,11 +21,12 @@ fn a_degraded_cluster_and_one_without_a_quorum_get_different_verdicts() {
             if output.status.code() == Some(code) && text.contains(verdict) { Ok(()) } else { Err(text) }
         });
     };
+    // `endpoint health` fails if any replica is down. While there is a quorum, `cluster status` fails only with `--check`.
     cluster.kill("replica-3");
-    await_verdict("endpoint health", 3, "degraded: 2 of 3");
-    await_verdict("cluster status", 0, "verdict: degraded\nreason: 2 of 3");
-    await_verdict("cluster status --check", 6, " is down: cannot reach ");
+    await_verdict("endpoint health", EXIT_UNAVAILABLE, "degraded: 2 of 3");
+    await_verdict("cluster status", EXIT_OK, "verdict: degraded\nreason: 2 of 3");
+    await_verdict("cluster status --check", EXIT_DEGRADED, " is down: cannot reach ");
     cluster.kill("replica-2");
-    await_verdict("endpoint health --cluster", 3, "no quorum: 1 of 3");
-    await_verdict("cluster status", 3, "verdict: no quorum\nreason: 1 of 3");
+    await_verdict("endpoint health --cluster", EXIT_UNAVAILABLE, "no quorum: 1 of 3");
+    await_verdict("cluster status", EXIT_UNAVAILABLE, "verdict: no quorum\nreason: 1 of 3");
 }

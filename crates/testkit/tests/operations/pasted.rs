@@ -42,12 +42,13 @@ trap clean_up EXIT
 
 /// Returns the contents of the page's fenced code blocks in `language`.
 fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
+    // Every second part is inside a fence.
     page.split("\n```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
 }
 
 /// Runs the `sh` blocks of `files` in order in one shell, checks the output against the `text` blocks, and returns the
 /// output. Returns `None` if the test is skipped because a program in `required_programs` is missing.
-fn paste(files: &[&str], required_programs: &[&str]) -> Option<String> {
+fn paste_and_check(files: &[&str], required_programs: &[&str]) -> Option<String> {
     if required_programs.iter().copied().any(testkit::lacks_program) {
         return None;
     }
@@ -100,15 +101,18 @@ fn paste(files: &[&str], required_programs: &[&str]) -> Option<String> {
     // The documented output must appear in the same order.
     let mut unread = output.as_str();
     for part in blocks(&page, "text").flat_map(str::lines).flat_map(|line| line.split("...")) {
-        unread =
-            unread.split_once(part).unwrap_or_else(|| panic!("{file} shows {part:?}, but got:\n{output}")).1;
+        let Some((_, after_part)) = unread.split_once(part) else {
+            panic!("{file} shows {part:?}, but got:\n{output}")
+        };
+        unread = after_part;
     }
     Some(output)
 }
 
 #[test]
 fn the_readme_works_as_pasted() {
-    if let Some(output) = paste(&["README.md"], &["java", "curl"]) {
+    if let Some(output) = paste_and_check(&["README.md"], &["java", "curl"]) {
+        // The README's last command lists the jobs.
         let jobs: serde_json::Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
         assert_eq!(jobs["jobs"].as_array().unwrap().len(), 1, "{output}");
         assert!(output.lines().all(|line| line.len() <= 200), "a line is too long to read:\n{output}");
@@ -117,17 +121,17 @@ fn the_readme_works_as_pasted() {
 
 #[test]
 fn getting_started_works_as_pasted() {
-    paste(&["docs/learn/getting-started.md"], &["java", "curl"]);
+    paste_and_check(&["docs/learn/getting-started.md"], &["java", "curl"]);
 }
 
 #[test]
 fn records_and_protocols_works_as_pasted() {
-    paste(&["docs/learn/records.md"], &["java", "curl"]);
+    paste_and_check(&["docs/learn/records.md"], &["java", "curl"]);
 }
 
 #[test]
 fn the_pages_on_the_store_work_as_pasted() {
     let pages =
         ["data-model", "transactions", "watches", "leases"].map(|page| format!("docs/store/{page}.md"));
-    paste(&pages.each_ref().map(String::as_str), &["curl", "python3"]);
+    paste_and_check(&pages.each_ref().map(String::as_str), &["curl", "python3"]);
 }

@@ -99,7 +99,8 @@ impl Minio {
 
     /// Writes an object that is listed like any other, but is encrypted with a key that no reader has. Needs TLS.
     pub fn put_with_lost_key(&self, key: &str, content: &[u8]) {
-        let client = self.settings.clone().with_ssec_encryption("A".repeat(43) + "=").build().unwrap();
+        let zero_key_base64 = "A".repeat(43) + "=";
+        let client = self.settings.clone().with_ssec_encryption(zero_key_base64).build().unwrap();
         self.runtime.block_on(client.put(&key.into(), content.to_vec().into())).unwrap();
     }
 
@@ -110,14 +111,16 @@ impl Minio {
     /// Starts a proxy that stops forwarding a connection after `limit` bytes from the client. Returns its URL, and a
     /// channel that receives each stalled connection, still open.
     pub fn stalling_proxy(&self, limit: u64) -> (String, mpsc::Receiver<TcpStream>) {
-        let (listener, address) = (TcpListener::bind(testkit::own_port()).unwrap(), self.address.clone());
-        let (url, (stalled, receiver)) =
-            (format!("http://{}", listener.local_addr().unwrap()), mpsc::channel());
+        let listener = TcpListener::bind(testkit::own_port()).unwrap();
+        let address = self.address.clone();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (stalled, receiver) = mpsc::channel();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let (mut server, stalled) = (TcpStream::connect(&address).unwrap(), stalled.clone());
-                let (mut responses, mut back) = (server.try_clone().unwrap(), client.try_clone().unwrap());
-                thread::spawn(move || io::copy(&mut responses, &mut back));
+                let (mut responses, mut to_client) =
+                    (server.try_clone().unwrap(), client.try_clone().unwrap());
+                thread::spawn(move || io::copy(&mut responses, &mut to_client));
                 thread::spawn(move || {
                     if io::copy(&mut (&client).take(limit), &mut server).is_ok_and(|count| count == limit) {
                         let _ = stalled.send(client);
@@ -131,6 +134,7 @@ impl Minio {
 
 impl Drop for Minio {
     fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }

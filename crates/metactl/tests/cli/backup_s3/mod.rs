@@ -4,6 +4,7 @@ mod minio;
 
 use std::{
     fs,
+    io::{BufRead as _, BufReader},
     process::{Child, Command, Stdio},
 };
 
@@ -13,6 +14,7 @@ use testkit::{Cluster, ClusterOptions, eventually, lacks_program, pki::TestPki};
 use self::minio::{BUCKET, Minio};
 use crate::{
     backup_encryption::{RECIPIENT, testdata},
+    exit,
     test_cluster::TIMEOUT,
     user::User,
 };
@@ -38,11 +40,13 @@ struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
 impl Operator {
+    /// With a `pki`, the MinIO server uses TLS.
     fn new(pki: Option<&TestPki>) -> Self {
         let user = User::new();
         user.write("key", fs::read(testdata("backup-v2.key")).unwrap());
@@ -62,6 +66,11 @@ impl Operator {
     }
 
     #[track_caller]
+    fn succeeds(&self, line: &str) -> String {
+        self.user.succeeds(&self.line(line))
+    }
+
+    #[track_caller]
     fn json(&self, line: &str) -> Value {
         let result = self.user.run(&self.line(&format!("{line} -o json")));
         assert_eq!(result.code, 0, "{line}: {result:?}");
@@ -73,6 +82,14 @@ impl Operator {
             self.user.command(&self.line(line)).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(),
         )
     }
+}
+
+/// Starts one replica, and one dispatcher that stores the packages itself.
+fn start_cluster_without_java() -> Cluster {
+    let (replicas, dispatchers, nodes) = (1, 1, 0);
+    Cluster::start(
+        &ClusterOptions::new(replicas, dispatchers, nodes).set("engine.process.java", "/no/such/java"),
+    )
 }
 
 /// Returns the variables with which `metactl` acts as the administrator.
@@ -103,18 +120,21 @@ fn a_cluster_that_lost_every_disk_is_restored_from_an_encrypted_backup() {
     }
     let operator = Operator::new(None);
     let (user, minio) = (&operator.user, &operator.minio);
-    let mut cluster = Cluster::start(&ClusterOptions::new(3, 1, 1).java(JAVA).set("node.slots", "2"));
+    let (replicas, dispatchers, nodes) = (3, 1, 1);
+    let mut cluster =
+        Cluster::start(&ClusterOptions::new(replicas, dispatchers, nodes).java(JAVA).set("node.slots", "2"));
     let admin = admin_variables(&cluster);
-    let ctl = |line: &str, text: &str| operator.expect(&format!("{admin} {line}"), 0, text);
+    let ctl = |line: &str, text: &str| operator.expect(&format!("{admin} {line}"), exit::OK, text);
 
     // Create a package, two jobs and a key. The package is large enough for a multipart upload with two parts.
     user.write("lib.jar", [&b"content of lib\n"[..], &vec![b'\n'; 9 << 20]].concat());
     ctl("icp create lib:1 lib.jar", "READY");
-    let submit = |id: &str, wait: &str| {
-        ctl(&format!("run submit --trigger-id {id} -C lib:1{wait} hello.jar {id}"), "")
+    // A job's argument is its trigger id, so only the job `forever` keeps running.
+    let submit_and_wait = |id: &str| {
+        operator.succeeds(&format!("{admin} run submit --trigger-id {id} -C lib:1 --wait hello.jar {id}"))
     };
-    submit("ended", " --wait");
-    submit("forever", "");
+    submit_and_wait("ended");
+    operator.succeeds(&format!("{admin} run submit --trigger-id forever -C lib:1 hello.jar forever"));
     ctl("put password sesame-in-the-store", "OK");
     let job = |id: &str| operator.json(&format!("{admin} run status {id}"))["job"].clone();
     let jobs = ["ended", "forever"].map(job);
@@ -131,11 +151,12 @@ fn a_cluster_that_lost_every_disk_is_restored_from_an_encrypted_backup() {
         "the save was killed before it had uploaded the snapshot"
     );
     assert_eq!(operator.json(&format!("backup list {url}")), serde_json::json!([]));
-    operator.expect(&format!("backup verify {url} --identity key"), 1, "contains no backup");
+    operator.expect(&format!("backup verify {url} --identity key"), exit::FAILED, "contains no backup");
 
     // A complete save contains no plaintext, and a second save uploads no package again.
     let saved = operator.json(&save);
-    assert_eq!((&saved["encrypted"], saved["packages"].as_u64() >= Some(2)), (&true.into(), true), "{saved}");
+    assert_eq!(saved["encrypted"], true, "{saved}");
+    assert!(saved["packages"].as_u64().unwrap() >= 2, "the library and the JAR of a job: {saved}");
     let uploaded = minio.list("site/metastore-packages");
     operator.json(&save);
     assert_eq!(minio.list("site/metastore-packages"), uploaded, "unchanged packages were uploaded again");
@@ -153,17 +174,17 @@ fn a_cluster_that_lost_every_disk_is_restored_from_an_encrypted_backup() {
     let dir = cluster.path().display();
     let restore =
         format!("backup restore {url} --config {dir}/replica-1.toml --work-dir {dir}/jobmaster-1/work");
-    operator.expect(&restore, 2, "pass --identity");
-    operator.expect(&format!("{restore} --identity key"), 0, "metactl cluster unfreeze");
+    operator.expect(&restore, exit::USAGE, "pass --identity");
+    operator.expect(&format!("{restore} --identity key"), exit::OK, "metactl cluster unfreeze");
     cluster.restart_all(&["replica-1", "replica-2", "replica-3"]);
-    ctl("cluster unfreeze --resume", "");
+    operator.succeeds(&format!("{admin} cluster unfreeze --resume"));
     cluster.restart_all(&["dispatcher-1", "jobmaster-1"]);
 
     // The key, the job ids and the package have survived.
     ctl("get password", "sesame-in-the-store");
-    submit("ended", " --wait");
+    submit_and_wait("ended");
     assert_eq!(["ended", "forever"].map(job), jobs);
-    submit("new", " --wait");
+    submit_and_wait("new");
     for id in ["new", "forever"] {
         eventually(2 * TIMEOUT, "the job reads its package", || {
             match user.run(&format!("{admin} run logs {id}")) {
@@ -183,13 +204,13 @@ fn retention_deletes_only_unreferenced_objects_and_waits_for_writers() {
     let pki = TestPki::new();
     let operator = Operator::new(Some(&pki));
     let (minio, url) = (&operator.minio, format!("s3://{BUCKET}"));
-    let cluster = Cluster::start(&ClusterOptions::new(1, 1, 0).set("engine.process.java", "/no/such/java"));
+    let cluster = start_cluster_without_java();
     let store = admin_variables(&cluster);
     let file_of = |content: &str| format!("metastore-packages/files/{}", blake3::hash(content.as_bytes()));
     let exists = |key: &str| minio.list("").contains_key(key);
     let wait_until = |what, condition: &dyn Fn() -> bool| {
         eventually(4 * TIMEOUT, what, || {
-            condition().then_some(()).ok_or_else(|| format!("{:#?}", minio.list("")))
+            if condition() { Ok(()) } else { Err(format!("{:#?}", minio.list(""))) }
         });
     };
 
@@ -198,21 +219,24 @@ fn retention_deletes_only_unreferenced_objects_and_waits_for_writers() {
     let copied = operator.json(&format!("backup copy {} {url}", testdata("backup-v1").display()));
     let copied = copied["backup"].as_str().unwrap();
     let (abandoned, writer_marker) = ("backup-20200101T000000.000Z/store.snap", ".metastore-writers/write-0");
-    let foreign = ["notes", "metastore-packages/files/notes", "backup-20200102T000000.000Z/notes"];
-    foreign.iter().chain(&[abandoned, writer_marker]).for_each(|key| minio.put(key, b""));
+    let unrelated = ["notes", "metastore-packages/files/notes", "backup-20200102T000000.000Z/notes"];
+    for key in unrelated.iter().chain(&[abandoned, writer_marker]) {
+        minio.put(key, b"");
+    }
     operator.user.write("old.jar", "old");
-    operator.expect(&format!("{store} icp create old:1 old.jar"), 0, "READY");
+    operator.expect(&format!("{store} icp create old:1 old.jar"), exit::OK, "READY");
 
     // When the last backup with a package expires, the package's file is deleted, but only after the marker is gone.
     let schedule = operator.spawn(&format!("{store} backup schedule {url} --every 1s --keep 1"));
-    let packages = || {
+    // Returns the number of packages in each scheduled backup.
+    let package_counts = || {
         let listed = operator.json(&format!("backup list {url}"));
         let scheduled = listed.as_array().unwrap().iter().filter(|backup| backup["scheduled"] == true);
         scheduled.map(|backup| backup["packages"].as_u64().unwrap()).collect::<Vec<_>>()
     };
-    wait_until("a backup has the package", &|| packages().contains(&1));
-    operator.expect(&format!("{store} icp remove old:1 --wait"), 0, "");
-    wait_until("that backup has expired", &|| packages() == [0]);
+    wait_until("a backup has the package", &|| package_counts().contains(&1));
+    operator.succeeds(&format!("{store} icp remove old:1 --wait"));
+    wait_until("that backup has expired", &|| package_counts() == [0]);
     assert!(
         exists(&file_of("old")) && exists(abandoned),
         "objects were deleted while a save was in progress"
@@ -220,23 +244,31 @@ fn retention_deletes_only_unreferenced_objects_and_waits_for_writers() {
     minio.delete(writer_marker);
     wait_until("the sweep has run", &|| !exists(&file_of("old")) && !exists(abandoned));
     drop(schedule);
-    assert!(foreign.iter().all(|key| exists(key)));
-    operator.expect(&format!("backup verify {copied}"), 0, "1 packages");
-    operator.expect(&format!("backup verify {url}"), 2, "several clusters");
+    assert!(unrelated.iter().all(|key| exists(key)));
+    operator.expect(&format!("backup verify {copied}"), exit::OK, "1 packages");
+    operator.expect(&format!("backup verify {url}"), exit::USAGE, "several clusters");
 
     // Each error names its cause.
     minio.put(&file_of("one"), b"ONE");
-    operator.expect(&format!("backup verify {copied}"), 1, &format!("{url}/{}: damaged", file_of("one")));
-    operator.expect(&format!("backup copy {copied} local"), 1, "checksum mismatch");
+    operator.expect(
+        &format!("backup verify {copied}"),
+        exit::FAILED,
+        &format!("{url}/{}: damaged", file_of("one")),
+    );
+    operator.expect(&format!("backup copy {copied} local"), exit::FAILED, "checksum mismatch");
     operator.expect(
         &format!("backup copy {} {copied}", testdata("backup-v1").display()),
-        1,
+        exit::FAILED,
         "this is a backup",
     );
-    operator.expect(&format!("AWS_SECRET_ACCESS_KEY=wrong backup verify {url}"), 1, "SignatureDoesNotMatch");
-    operator.expect("backup list s3://absent", 1, "NoSuchBucket");
-    operator.expect("backup list s3://host:9000/bucket", 2, "AWS_ENDPOINT_URL");
-    operator.expect("backup list gs://bucket", 2, "gs:// is not supported");
+    operator.expect(
+        &format!("AWS_SECRET_ACCESS_KEY=wrong backup verify {url}"),
+        exit::FAILED,
+        "SignatureDoesNotMatch",
+    );
+    operator.expect("backup list s3://absent", exit::FAILED, "NoSuchBucket");
+    operator.expect("backup list s3://host:9000/bucket", exit::USAGE, "AWS_ENDPOINT_URL");
+    operator.expect("backup list gs://bucket", exit::USAGE, "gs:// is not supported");
 }
 
 #[test]
@@ -250,7 +282,8 @@ fn uploads_have_the_checksum_that_object_lock_requires() {
         );
         let copy = format!("{variables} backup copy {} s3://locked", testdata("backup-v1").display());
         let _running = KillOnDrop(user.command(&copy).stderr(Stdio::null()).spawn().unwrap());
-        let lines = std::io::BufRead::lines(std::io::BufReader::new(server.accept().unwrap().0));
+        let (connection, _) = server.accept().unwrap();
+        let lines = BufReader::new(connection).lines();
         let head: Vec<_> = lines.map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
         assert!(head[0].starts_with("PUT "), "{head:?}");
         assert_eq!(
@@ -269,40 +302,40 @@ fn a_schedule_reloads_rotated_credentials_and_replaces_an_unreadable_object() {
     let pki = TestPki::new();
     let operator = Operator::new(Some(&pki));
     let (user, minio, url) = (&operator.user, &operator.minio, format!("s3://{BUCKET}"));
-    let cluster = Cluster::start(&ClusterOptions::new(1, 1, 0).set("engine.process.java", "/no/such/java"));
+    let cluster = start_cluster_without_java();
     let store = admin_variables(&cluster);
     user.write("lib.jar", "lib");
-    operator.expect(&format!("{store} icp create lib:1 lib.jar"), 0, "READY");
+    operator.expect(&format!("{store} icp create lib:1 lib.jar"), exit::OK, "READY");
 
-    let value = |name: &str| &minio.variables.iter().find(|(variable, _)| *variable == name).unwrap().1;
+    let valid = |name: &str| &minio.variables.iter().find(|(variable, _)| *variable == name).unwrap().1;
     let profile = |key: &str| {
-        format!("[default]\naws_access_key_id={}\naws_secret_access_key={key}\n", value("AWS_ACCESS_KEY_ID"))
+        format!("[default]\naws_access_key_id={}\naws_secret_access_key={key}\n", valid("AWS_ACCESS_KEY_ID"))
     };
     // Backups fail until the credentials file gets the valid key. The schedule must reload that file.
     user.write("keys", profile("expired"));
     let from_file = "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_SHARED_CREDENTIALS_FILE=keys";
     let schedule = operator
         .spawn(&format!("{store} {from_file} backup schedule {url} --every 1s --metrics-file backup.prom"));
-    let wait_for_metrics = |text: &str, is_present: bool| {
-        eventually(4 * TIMEOUT, text, || {
+    let wait_for_metrics = |what: &str, is_expected: &dyn Fn(&str) -> bool| {
+        eventually(4 * TIMEOUT, what, || {
             let metrics = fs::read_to_string(user.path("backup.prom")).map_err(|error| error.to_string())?;
-            (metrics.contains(text) == is_present).then_some(()).ok_or(metrics)
+            if is_expected(&metrics) { Ok(()) } else { Err(metrics) }
         });
     };
     let no_success = "metastore_backup_last_success_timestamp_seconds 0\n";
-    wait_for_metrics(no_success, true);
-    user.write("keys", profile(value("AWS_SECRET_ACCESS_KEY")));
-    wait_for_metrics(no_success, false);
+    wait_for_metrics("the metrics show no success", &|metrics| metrics.contains(no_success));
+    user.write("keys", profile(valid("AWS_SECRET_ACCESS_KEY")));
+    wait_for_metrics("a backup succeeds", &|metrics| !metrics.contains(no_success));
     drop(schedule);
 
     // The next backup replaces an object that is listed but cannot be read.
     let file = format!("metastore-packages/files/{}", blake3::hash(b"lib"));
     let readable = format!("backup verify --readable {url}");
-    operator.expect(&readable, 0, "can be read");
+    operator.expect(&readable, exit::OK, "can be read");
     minio.put_with_lost_key(&file, b"lib");
-    operator.expect(&readable, 1, &file);
-    operator.expect(&format!("backup verify {url}"), 1, &file);
-    operator.expect(&format!("{store} backup schedule {url} --once"), 0, "saved");
-    operator.expect(&readable, 0, "can be read");
-    operator.expect(&format!("backup verify {url}"), 0, "is intact");
+    operator.expect(&readable, exit::FAILED, &file);
+    operator.expect(&format!("backup verify {url}"), exit::FAILED, &file);
+    operator.expect(&format!("{store} backup schedule {url} --once"), exit::OK, "saved");
+    operator.expect(&readable, exit::OK, "can be read");
+    operator.expect(&format!("backup verify {url}"), exit::OK, "is intact");
 }

@@ -40,6 +40,7 @@ impl KillableNode {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (mut options, connect) = cluster.node_setup(name);
         options.lease = ttl;
+        // The renewal interval and the safety margin must fit into a short lease.
         options.host.keep_alive = options.host.keep_alive.min(ttl / 5);
         options.host.lease_margin = ttl / 4;
         let node =
@@ -92,8 +93,8 @@ impl StallingProxy {
                 let (forwarded, close) = (forwarded.clone(), close.clone());
                 tokio::spawn(async move {
                     let Ok(mut server) = TcpStream::connect(target).await else { return };
-                    let ((requests, mut to_client), (mut responses, mut to_server)) =
-                        (client.split(), server.split());
+                    let (requests, mut to_client) = client.split();
+                    let (mut responses, mut to_server) = server.split();
                     let mut requests = InspectReader::new(requests.take(limit), |bytes: &[u8]| {
                         forwarded.fetch_add(bytes.len() as u64, Ordering::SeqCst);
                     });

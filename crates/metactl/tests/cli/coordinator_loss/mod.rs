@@ -22,28 +22,31 @@ use rustix::process::{Pid, Signal, kill_process};
 use testkit::eventually_async;
 
 use self::fixtures::{KillableNode, StallingProxy};
-use crate::test_cluster::{CommandResult, TIMEOUT, TestCluster};
+use crate::{
+    exit,
+    test_cluster::{CommandResult, TIMEOUT, TestCluster},
+};
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 const MIB: u64 = 1 << 20;
 /// The size of the uploaded file.
-const SIZE: u64 = 3 * MIB;
+const FILE_BYTES: u64 = 3 * MIB;
 /// How much of it the coordinator receives before the upload stalls, give or take the HTTP framing.
 const STALLS_AT: u64 = 2 * MIB;
 
 /// A cluster whose nodes can be killed.
-struct Fixture {
+struct KillableCluster {
     cluster: TestCluster,
     nodes: BTreeMap<String, KillableNode>,
 }
 
-impl Fixture {
+impl KillableCluster {
     async fn start(names: &[&str]) -> Self {
-        let mut fixture = Self { cluster: TestCluster::start().await, nodes: BTreeMap::new() };
+        let mut killable = Self { cluster: TestCluster::start().await, nodes: BTreeMap::new() };
         for name in names {
-            fixture.add_node(name).await;
+            killable.add_node(name).await;
         }
-        fixture
+        killable
     }
 
     async fn add_node(&mut self, name: &str) {
@@ -62,15 +65,16 @@ impl Fixture {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 
-    /// Waits until the only package is CREATING and has this many copy records.
-    async fn wait_until_creating(&self, copies: usize) -> Unit {
+    /// Waits until the only package is CREATING and this many nodes have recorded their copy.
+    async fn wait_until_creating_with_copies(&self, copies: usize) -> Unit {
         eventually_async(TIMEOUT, "the operation is in progress", || async {
             let view = View::load(&*self.cluster.kv, Scope::packages()).await.unwrap();
             let package = view.all::<UnitKey>().unwrap().pop().map(|(_, package)| package.value);
             let has_copies = view.all::<CopyKey>().unwrap().len() == copies;
-            package
-                .filter(|package| package.state == UnitState::Creating && has_copies)
-                .ok_or("not yet".to_owned())
+            match package {
+                Some(package) if package.state == UnitState::Creating && has_copies => Ok(package),
+                _ => Err("not yet".to_owned()),
+            }
         })
         .await
     }
@@ -82,12 +86,13 @@ impl Fixture {
         let proxy = StallingProxy::start(self.cluster.dispatcher.rest_address, STALLS_AT).await;
         let child =
             self.spawn(&format!("--dispatcher {} icp create lib:1.0 big.jar --timeout 1m", proxy.url));
-        let package = self.wait_until_creating(0).await;
+        let package = self.wait_until_creating_with_copies(0).await;
         let part = format!("icp-store/staging/{}/parts/{}", package.op, blake3::hash(&content()));
         for node in self.nodes.keys() {
             eventually_async(TIMEOUT, "the node has the first bytes", || async {
                 let bytes = fs::metadata(self.cluster.dir.path().join(node).join(&part))
                     .map_or(0, |metadata| metadata.len());
+                // Allow for the bytes of the TLS and HTTP framing.
                 if bytes > STALLS_AT - MIB / 8 { Ok(()) } else { Err(format!("{node}: {bytes}")) }
             })
             .await;
@@ -106,7 +111,7 @@ impl Fixture {
         self.nodes.get_mut("n3").unwrap().crash().await;
         let store = self.cluster.replica.client_addr();
         let child = self.spawn(&format!("--endpoints {store} icp register lib:1.0 --timeout 1m"));
-        (child, self.wait_until_creating(2).await)
+        (child, self.wait_until_creating_with_copies(2).await)
     }
 
     async fn stop(mut self) {
@@ -119,7 +124,7 @@ impl Fixture {
 
 /// Returns the content of the uploaded file.
 fn content() -> Vec<u8> {
-    (0..SIZE).map(|offset| (offset % 251) as u8).collect()
+    (0..FILE_BYTES).map(|offset| (offset % 251) as u8).collect()
 }
 
 /// Waits for a command to exit, and returns its result.
@@ -137,95 +142,97 @@ async fn wait_for_exit(child: Child) -> CommandResult {
 async fn a_create_resumes_on_another_node_without_uploading_everything_again() {
     // If the dispatcher ran on the lost host, the client's connection stays open but silent. Test both cases.
     for is_silent in [false, true] {
-        let mut fixture = Fixture::start(&["n1", "n2"]).await;
-        let (child, proxy, original) = fixture.stalled_create().await;
+        let mut killable = KillableCluster::start(&["n1", "n2"]).await;
+        let (child, proxy, original) = killable.stalled_create().await;
         let lost = &original.coordinator.node;
-        fixture.kill(lost).await;
+        killable.kill(lost).await;
         if !is_silent {
             proxy.close.cancel();
         }
         let result = wait_for_exit(child).await;
         assert_eq!((result.code, result.stdout.as_str()), (0, "lib:1.0 READY\n"), "{result:?}");
-        let survivor = fixture.nodes.keys().next().unwrap();
+        let survivor = killable.nodes.keys().next().unwrap();
         for text in [format!("coordinator {lost} was lost"), format!("node {survivor} took over")] {
             assert!(result.stderr.contains(&text), "{result:?}");
         }
         let forwarded = proxy.forwarded.load(Ordering::SeqCst);
-        assert!(forwarded < SIZE + MIB / 2, "{forwarded} bytes were sent");
-        assert_eq!(fs::read(fixture.cluster.package_file(survivor, "big.jar")).unwrap(), content());
-        assert_eq!(fixture.cluster.json("icp status lib:1.0").await["op"], original.op);
-        fixture.stop().await;
+        // Sending the whole file again would add `STALLS_AT` bytes.
+        assert!(forwarded < FILE_BYTES + MIB / 2, "{forwarded} bytes were sent");
+        assert_eq!(fs::read(killable.cluster.package_file(survivor, "big.jar")).unwrap(), content());
+        assert_eq!(killable.cluster.json("icp status lib:1.0").await["op"], original.op);
+        killable.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_create_frees_its_name() {
-    let fixture = Fixture::start(&["n1", "n2"]).await;
-    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
-        let (child, _proxy, _) = fixture.stalled_create().await;
+    let killable = KillableCluster::start(&["n1", "n2"]).await;
+    for (signal, code) in [(Signal::INT, exit::INTERRUPTED), (Signal::TERM, exit::TERMINATED)] {
+        let (child, _proxy, _) = killable.stalled_create().await;
         kill_process(Pid::from_child(&child), signal).unwrap();
         let result = wait_for_exit(child).await;
         assert!(result.code == code && result.stderr.contains("lib:1.0 was not created"), "{result:?}");
-        fixture.cluster.exits("icp status lib:1.0", 5, "there is no package").await;
+        killable.cluster.exits("icp status lib:1.0", exit::NOT_FOUND, "there is no package").await;
     }
-    fixture.cluster.exits(&format!("icp create lib:1.0 {JAR}"), 0, "").await;
+    killable.cluster.exits_with(&format!("icp create lib:1.0 {JAR}"), exit::OK).await;
 
     // Aborting a create that has already finished is rejected, and removes nothing.
-    assert_eq!(fixture.cluster.rest().delete("/icp/lib/1.0?mode=abort").await.unwrap().0, 409);
-    assert_eq!(fixture.cluster.json("icp status lib:1.0").await["status"], "READY");
-    fixture.stop().await;
+    let (status, _) = killable.cluster.rest().delete("/icp/lib/1.0?mode=abort").await.unwrap();
+    assert_eq!(status, 409);
+    assert_eq!(killable.cluster.json("icp status lib:1.0").await["status"], "READY");
+    killable.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_create_replaces_one_whose_client_and_coordinator_are_dead() {
-    let mut fixture = Fixture::start(&["n1", "n2"]).await;
+    let mut killable = KillableCluster::start(&["n1", "n2"]).await;
     // The coordinator has recorded its copy, and waits for n2.
-    fixture.nodes.get_mut("n2").unwrap().crash().await;
-    fixture.cluster.exits(&format!("icp create lib:1.0 {JAR} --no-wait"), 0, "").await;
-    fixture.wait_until_creating(1).await;
-    fixture.kill("n1").await;
-    fixture.kill("n2").await;
-    fixture.add_node("n3").await;
-    fixture.cluster.exits(&format!("icp create lib:1.0 {JAR} --timeout 30s"), 0, "").await;
-    fixture.stop().await;
+    killable.nodes.get_mut("n2").unwrap().crash().await;
+    killable.cluster.exits_with(&format!("icp create lib:1.0 {JAR} --no-wait"), exit::OK).await;
+    killable.wait_until_creating_with_copies(1).await;
+    killable.kill("n1").await;
+    killable.kill("n2").await;
+    killable.add_node("n3").await;
+    killable.cluster.exits_with(&format!("icp create lib:1.0 {JAR} --timeout 30s"), exit::OK).await;
+    killable.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_register_continues_on_another_node() {
-    let mut fixture = Fixture::start(&["n1", "n2", "n3"]).await;
-    let (child, original) = fixture.stalled_register().await;
+    let mut killable = KillableCluster::start(&["n1", "n2", "n3"]).await;
+    let (child, original) = killable.stalled_register().await;
     let lost = &original.coordinator.node;
-    fixture.kill(lost).await;
-    fixture.kill("n3").await;
+    killable.kill(lost).await;
+    killable.kill("n3").await;
     let result = wait_for_exit(child).await;
     assert!(
         result.code == 0 && result.stderr.contains(&format!("coordinator {lost} was lost")),
         "{result:?}"
     );
-    let status = fixture.cluster.json("icp status lib:1.0").await;
+    let status = killable.cluster.json("icp status lib:1.0").await;
     assert_eq!(status["op"], original.op, "the operation id is kept, so the nodes can reuse their hashes");
     assert_ne!(status["coordinator"], *lost);
-    assert_eq!(fs::read(fixture.cluster.package_file(lost, "a.jar")).unwrap(), b"one");
-    fixture.stop().await;
+    assert_eq!(fs::read(killable.cluster.package_file(lost, "a.jar")).unwrap(), b"one");
+    killable.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_jar_upload_continues_on_another_node() {
-    let mut fixture = Fixture::start(&["n1", "n2", "n3"]).await;
+    let mut killable = KillableCluster::start(&["n1", "n2", "n3"]).await;
     // With two crashed nodes, n1 coordinates and waits for its second target.
     for node in ["n2", "n3"] {
-        fixture.nodes.get_mut(node).unwrap().crash().await;
+        killable.nodes.get_mut(node).unwrap().crash().await;
     }
     let child =
-        fixture.spawn(&format!("--endpoints {} jar upload {JAR}", fixture.cluster.replica.client_addr()));
-    fixture.wait_until_creating(1).await;
-    fixture.add_node("n4").await;
+        killable.spawn(&format!("--endpoints {} jar upload {JAR}", killable.cluster.replica.client_addr()));
+    killable.wait_until_creating_with_copies(1).await;
+    killable.add_node("n4").await;
     for node in ["n1", "n2", "n3"] {
-        fixture.kill(node).await;
+        killable.kill(node).await;
     }
     let result = wait_for_exit(child).await;
     assert!(result.code == 0 && result.stdout.contains("hello.jar"), "{result:?}");
-    fixture.stop().await;
+    killable.stop().await;
 }
 
 /// A keep-alive thread that outlived its node would keep the node registered. It would also keep connecting to this

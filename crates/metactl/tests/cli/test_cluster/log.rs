@@ -21,6 +21,7 @@ static LOGS: LazyLock<Mutex<HashMap<Id, Vec<u8>>>> = LazyLock::new(|| {
     Mutex::default()
 });
 
+/// Appends to the log of the current runtime, if a test has started one.
 struct Writer;
 
 impl Write for Writer {
@@ -55,6 +56,7 @@ impl Log {
 impl Drop for Log {
     fn drop(&mut self) {
         let log = LOGS.lock().unwrap().get_mut(&self.runtime).map(std::mem::take).unwrap_or_default();
-        self.faults.assert_none(&[("site".to_owned(), String::from_utf8_lossy(&log).into_owned())].into());
+        let logs_by_name = [("test cluster".to_owned(), String::from_utf8_lossy(&log).into_owned())];
+        self.faults.assert_none(&logs_by_name.into());
     }
 }

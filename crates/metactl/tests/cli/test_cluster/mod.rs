@@ -9,7 +9,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Output},
     sync::Arc,
     time::Duration,
 };
@@ -58,28 +58,45 @@ pub struct CommandResult {
     pub stderr: String,
 }
 
+impl From<Output> for CommandResult {
+    /// Panics if a signal killed the command.
+    fn from(output: Output) -> Self {
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Self { code: output.status.code().unwrap(), stdout: text(output.stdout), stderr: text(output.stderr) }
+    }
+}
+
 impl TestCluster {
     pub async fn start() -> Self {
         let (pki, log) = (TestPki::new(), Log::start());
         log.faults.runs_without_sandbox("this binary cannot act as a job guard");
         let (dir, replica) = lone::replica_with(|options| {
-            (options.listen_client, options.listen_peer) = (ANY_PORT, ANY_PORT);
+            options.listen_client = ANY_PORT;
+            options.listen_peer = ANY_PORT;
             options.security = security(&pki, &pki.issue("r1", Some(Role::Replica)));
         })
         .await;
-        let (admin, cert) = (pki.issue("admin", Some(Role::Admin)), pki.issue("d1", Some(Role::Dispatcher)));
-        let [kv, dispatcher_kv] = [&admin, &cert].map(|cert| connector(&pki, cert, &replica)());
-        let host = HostConfig { security: security(&pki, &cert), ..HostConfig::default() };
+        let admin = pki.issue("admin", Some(Role::Admin));
+        let dispatcher_cert = pki.issue("d1", Some(Role::Dispatcher));
+        let connect_as = |cert: &TestCert| {
+            let connect = connector(&pki, cert, &replica);
+            connect()
+        };
+        let kv = connect_as(&admin);
+        let dispatcher_kv = connect_as(&dispatcher_cert);
+        let host = HostConfig { security: security(&pki, &dispatcher_cert), ..HostConfig::default() };
         let shutdown = Shutdown::new();
         let options = DispatcherOptions {
             node_name: "d1".into(),
             listen_rest: ANY_PORT,
             web_tmpdir: dir.path().join("spool"),
+            // No node runs inside the dispatcher.
             single_enable: true,
             icp_grace: Duration::from_secs(600),
             ..DispatcherOptions::default()
         };
         let dispatcher = Dispatcher::start(dispatcher_kv, options, host, shutdown.clone()).await.unwrap();
+        // The dispatcher has a session once it has registered in the store.
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         Self { dir, replica, kv, dispatcher, shutdown, pki, admin, _log: log }
@@ -103,7 +120,8 @@ impl TestCluster {
 
     /// Starts a node with one slot, and waits until it has registered.
     pub async fn start_node(&self, name: &str) -> (Node, Shutdown) {
-        let ((options, connect), shutdown) = (self.node_setup(name), Shutdown::new());
+        let (options, connect) = self.node_setup(name);
+        let shutdown = Shutdown::new();
         let node = Node::start(connect(), options, shutdown.clone()).await.unwrap();
         let mut session = node.session();
         tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
@@ -117,7 +135,8 @@ impl TestCluster {
 
     /// The flags with which `metactl` acts as the administrator.
     pub fn credential(&self) -> String {
-        let (ca, TestCert { cert, key }) = (self.pki.ca_file(), &self.admin);
+        let ca = self.pki.ca_file();
+        let TestCert { cert, key } = &self.admin;
         format!("--cacert {} --cert {} --key {}", ca.display(), cert.display(), key.display())
     }
 
@@ -176,11 +195,16 @@ impl TestCluster {
         result.stdout
     }
 
+    /// Runs a command line, asserts only its exit code, and returns its stdout.
+    pub async fn exits_with(&self, line: &str, code: i32) -> String {
+        self.exits(line, code, "").await
+    }
+
     /// Writes the record of a package `slow:1` that stays CREATING, because its coordinator is alive but is not working
     /// on it. The record is a copy of that of `lib:1.0`, which must exist.
     pub async fn add_stuck_package(&self) {
-        let (template_key, key) =
-            (UnitKey { unit: "lib:1.0".parse().unwrap() }, UnitKey { unit: "slow:1".parse().unwrap() });
+        let template_key = UnitKey { unit: "lib:1.0".parse().unwrap() };
+        let key = UnitKey { unit: "slow:1".parse().unwrap() };
         let view = View::load(&*self.kv, Scope::default().and_key(&template_key)).await.unwrap();
         let mut unit = view.get(&template_key).unwrap().unwrap().value;
         unit.state = UnitState::Creating;
@@ -212,6 +236,7 @@ pub fn security(pki: &TestPki, cert: &TestCert) -> SecurityOptions {
     }
 }
 
+/// Returns a function that connects to the replica with `cert`, in the runtime that calls it.
 fn connector(pki: &TestPki, cert: &TestCert, replica: &Replica) -> impl FnOnce() -> Arc<dyn Kv> + use<> {
     let (url, connector) = (format!("https://{}", replica.client_addr()), pki.connector(Some(cert)));
     move || Arc::new(EtcdKv::connect_with([url], Default::default(), connector).unwrap()) as Arc<dyn Kv>
@@ -219,13 +244,7 @@ fn connector(pki: &TestPki, cert: &TestCert, replica: &Replica) -> impl FnOnce()
 
 fn run(line: &str) -> CommandResult {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
-    let output = command.args(line.split(' ')).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    CommandResult {
-        code: output.status.code().unwrap(),
-        stdout: text(output.stdout),
-        stderr: text(output.stderr),
-    }
+    command.args(line.split(' ')).output().unwrap().into()
 }
 
 /// Corrupts a file by flipping one bit.

@@ -9,7 +9,7 @@ use std::{
     sync::mpsc,
 };
 
-use crate::test_cluster::CommandResult;
+use crate::{exit, test_cluster::CommandResult};
 
 /// The default context, relative to the home directory.
 pub const DEFAULT_CONTEXT: &str = ".config/metastore/context.toml";
@@ -55,13 +55,7 @@ impl User {
     }
 
     pub fn run(&self, line: &str) -> CommandResult {
-        let output = self.command(line).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        CommandResult {
-            code: output.status.code().unwrap(),
-            stdout: text(output.stdout),
-            stderr: text(output.stderr),
-        }
+        self.command(line).output().unwrap().into()
     }
 
     /// Runs a command line, and asserts that it exits with `code` and prints `text`. Returns stdout followed by stderr.
@@ -71,6 +65,12 @@ impl User {
         let printed = result.stdout + &result.stderr;
         assert!(result.code == code && printed.contains(text), "{line}: exit {}: {printed}", result.code);
         printed
+    }
+
+    /// Runs a command line, and asserts that it succeeds. Returns stdout followed by stderr.
+    #[track_caller]
+    pub fn succeeds(&self, line: &str) -> String {
+        self.expect(line, exit::OK, "")
     }
 }
 
@@ -88,13 +88,15 @@ impl Mock {
 
     pub fn start_at(address: SocketAddr, head: &str, body: &str) -> Self {
         let listener = TcpListener::bind(address).unwrap();
-        let (address, (sender, requests)) = (listener.local_addr().unwrap(), mpsc::channel());
+        let address = listener.local_addr().unwrap();
+        let (sender, requests) = mpsc::channel();
         let response =
             format!("HTTP/1.1 {head}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-                let _ = sender.send(lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n"));
+                let request_head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+                let _ = sender.send(request_head.join("\n"));
                 let _ = stream.write_all(response.as_bytes());
             }
         });

@@ -26,16 +26,16 @@ impl Hosts {
     /// Prepares the hosts' environment. Each mount is a pair of a local path and its path on every host. Returns `None`
     /// if the test is skipped because a prerequisite is missing.
     pub fn start(mounts: &[(&Path, &Path)]) -> Option<Self> {
-        let missing = Command::new(script()).arg("lacking").output().unwrap().stdout;
-        match String::from_utf8_lossy(&missing).trim() {
-            "" if testkit::lacks_namespaces(&["unshare", "--mount", "--net", "--pid", "--fork"]) => {
-                return None;
-            }
-            "" => {}
-            missing => {
-                testkit::skip(if missing == "root" { Missing::Root } else { Missing::Program(missing) });
-                return None;
-            }
+        // `hosts.sh lacking` prints a missing prerequisite: a program, or "root".
+        let output = Command::new(script()).arg("lacking").output().unwrap();
+        let missing = String::from_utf8_lossy(&output.stdout);
+        let missing = missing.trim();
+        if !missing.is_empty() {
+            testkit::skip(if missing == "root" { Missing::Root } else { Missing::Program(missing) });
+            return None;
+        }
+        if testkit::lacks_namespaces(&["unshare", "--mount", "--net", "--pid", "--fork"]) {
+            return None;
         }
         let directory = tempfile::Builder::new().prefix("hosts-").tempdir().unwrap();
         let mut serve = Command::new(script());
@@ -93,9 +93,14 @@ impl Drop for Hosts {
             (name, String::from_utf8_lossy(&journal.stdout).into_owned())
         };
         let journals: BTreeMap<_, _> = booted.into_iter().map(journal).collect();
-        for (name, journal) in journals.iter().filter(|_| std::thread::panicking()) {
-            let lines: Vec<_> = journal.lines().collect();
-            eprintln!("--- the journal of {name}\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));
+        if std::thread::panicking() {
+            for (name, journal) in &journals {
+                let lines: Vec<_> = journal.lines().collect();
+                eprintln!(
+                    "--- the journal of {name}\n{}",
+                    lines[lines.len().saturating_sub(30)..].join("\n")
+                );
+            }
         }
         drop(self.supervisor.stdin.take());
         let _ = self.supervisor.wait();

@@ -1,5 +1,8 @@
 //! Runs the manual's procedures under real systemd, as an operator would. Each test causes a problem, follows a section of a
-//! page, and checks the result. `page` has the conventions for writing a procedure, and `site` runs the machines.
+//! page, and checks the result. `page` has the conventions for writing a procedure, and `systemd_cluster` runs the
+//! machines.
+//!
+//! The tests need root and systemd-nspawn, and are skipped without them.
 
 mod archive;
 mod disasters;
@@ -7,36 +10,37 @@ mod hosts;
 mod installation;
 mod output_pattern;
 mod page;
-mod site;
+mod systemd_cluster;
 mod tls;
 
 use std::path::Path;
 use std::process::Command;
 
-use site::{CLUSTER_DIRECTORY, HOSTS, JAR, Site};
+use systemd_cluster::{CLUSTER_DIRECTORY, HOSTS, JAR, SystemdCluster};
 
 /// The second host has a small disk, which an unrelated file fills.
 #[test]
 fn a_replica_with_a_full_disk_serves_reads_and_deletes_and_recovers() {
-    let Some(site) = Site::install() else { return };
-    site.ok_on("10.0.0.2", SMALL_DISK);
-    site.ok("for i in $(seq 10 19); do metactl put old/$i v; done; metactl put new v; metactl put gone v");
-    site.ok_on(
+    let Some(cluster) = SystemdCluster::install_or_skip() else { return };
+    cluster.ok_on("10.0.0.2", SMALL_DISK);
+    cluster.ok("for i in $(seq 10 19); do metactl put old/$i v; done; metactl put new v; metactl put gone v");
+    cluster.ok_on(
         "10.0.0.2",
         "systemctl stop metastore-replica; cat /dev/zero > /var/lib/metastore/copy.tar || true",
     );
-    site.ok_on("10.0.0.2", "systemctl start metastore-replica");
-    site.ok("metactl endpoint health --cluster --wait 1m");
-    site.retry_until_ok("! metactl put new w");
+    cluster.ok_on("10.0.0.2", "systemctl start metastore-replica");
+    cluster.ok("metactl endpoint health --cluster --wait 1m");
+    // The full disk makes the store reject puts.
+    cluster.retry_until_ok("! metactl put new w");
     // With replica-1 stopped, every commit needs the replica whose disk is full.
-    site.ok_on("10.0.0.1", "systemctl stop metastore-replica");
+    cluster.ok_on("10.0.0.1", "systemctl stop metastore-replica");
     let through_full = "metactl --endpoints 10.0.0.2:2379";
-    assert_eq!(site.ok(&format!("{through_full} get new --print-value-only")), "v");
-    assert_eq!(site.ok(&format!("{through_full} del gone")), "1");
-    site.ok(&format!("{through_full} compact"));
-    site.ok_on("10.0.0.1", "systemctl start metastore-replica");
-    site.ok("metactl endpoint health --cluster --wait 1m");
-    site.follow("operate/disks.md#recover-from-a-full-disk");
+    assert_eq!(cluster.ok(&format!("{through_full} get new --print-value-only")), "v");
+    assert_eq!(cluster.ok(&format!("{through_full} del gone")), "1");
+    cluster.ok(&format!("{through_full} compact"));
+    cluster.ok_on("10.0.0.1", "systemctl start metastore-replica");
+    cluster.ok("metactl endpoint health --cluster --wait 1m");
+    cluster.follow("operate/disks.md#recover-from-a-full-disk");
 }
 
 /// Moves the second host's data to a file system of 256 MiB.
@@ -50,45 +54,47 @@ const SMALL_DISK: &str = "
 /// A job that started before store authentication was enabled keeps running, and a new job starts.
 #[test]
 fn users_are_added_and_revoked_and_store_authentication_is_enabled() {
-    let Some(mut site) = Site::install() else { return };
-    start_a_job(&site);
-    site.follow("operate/secure-cluster.md#users");
+    let Some(mut cluster) = SystemdCluster::install_or_skip() else { return };
+    start_a_job(&cluster);
+    cluster.follow("operate/secure-cluster.md#users");
     let as_alice =
         format!("metactl --context {CLUSTER_DIRECTORY}/users/alice/context.toml --command-timeout 2s whoami");
-    site.ok(&as_alice);
-    site.follow("operate/secure-cluster.md#changes");
-    site.ok(&format!("! {as_alice}"));
+    cluster.ok(&as_alice);
+    cluster.follow("operate/secure-cluster.md#changes");
+    cluster.ok(&format!("! {as_alice}"));
 
-    installation::connect_an_application(&mut site);
-    site.follow("operate/secure-cluster.md#enable-store-authentication");
-    site.retry_until_ok("metactl job list | grep RUNNING");
-    site.ok(&format!("metactl run submit --trigger-id after {JAR}"));
-    site.retry_until_ok("metactl job list | grep -c RUNNING | grep 2");
+    installation::connect_an_application(&mut cluster);
+    cluster.follow("operate/secure-cluster.md#enable-store-authentication");
+    cluster.retry_until_ok("metactl job list | grep RUNNING");
+    cluster.ok(&format!("metactl run submit --trigger-id after {JAR}"));
+    cluster.retry_until_ok("metactl job list | grep -c RUNNING | grep 2");
 }
 
 /// A replica stands in for etcd: it has the same API, and needs no download. `cargo xtask conformance` compares the two.
 #[test]
 fn data_moves_from_etcd_by_mirror_or_snapshot_and_back() {
-    let Some(site) = Site::install() else { return };
-    archive::start_replica(&site, "10.0.0.4", "old", "");
+    let Some(cluster) = SystemdCluster::install_or_skip() else { return };
+    let no_other_settings = "";
+    archive::start_replica(&cluster, "10.0.0.4", "old", no_other_settings);
     let old = "metactl --endpoints 10.0.0.4:2379";
-    site.retry_until_ok(&format!("{old} endpoint health"));
-    site.ok(&format!("for i in $(seq 10 29); do {old} put app/$i v$i; done"));
+    cluster.retry_until_ok(&format!("{old} endpoint health"));
+    cluster.ok(&format!("for i in $(seq 10 29); do {old} put app/$i v$i; done"));
 
-    start_a_job(&site);
-    site.follow("operate/from-etcd.md#move-with-a-mirror");
-    assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
-    site.ok("metactl job list | grep RUNNING");
-    site.ok("metactl del --prefix app/");
+    start_a_job(&cluster);
+    cluster.follow("operate/from-etcd.md#move-with-a-mirror");
+    assert_eq!(cluster.ok("metactl get app/17 --print-value-only"), "v17");
+    cluster.ok("metactl job list | grep RUNNING");
+    cluster.ok("metactl del --prefix app/");
 
-    site.follow("operate/from-etcd.md#move-with-a-snapshot");
-    assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
-    // The eighth put had revision 9.
-    assert_eq!(site.ok("metactl get app/ --prefix --rev 9 --count-only"), "8");
-    site.ok(&format!("metactl run submit --wait --trigger-id moved {JAR} -- finish"));
+    cluster.follow("operate/from-etcd.md#move-with-a-snapshot");
+    assert_eq!(cluster.ok("metactl get app/17 --print-value-only"), "v17");
+    // The snapshot keeps the history: at revision 9, only eight keys had been put.
+    assert_eq!(cluster.ok("metactl get app/ --prefix --rev 9 --count-only"), "8");
+    cluster.ok(&format!("metactl run submit --wait --trigger-id moved {JAR} -- finish"));
 
-    site.follow("operate/from-etcd.md#move-back-to-etcd");
-    assert_eq!(site.ok("od -An -tx1 -j16 -N4 metastore.db").trim(), "ed da 0c ed", "not a bbolt file");
+    cluster.follow("operate/from-etcd.md#move-back-to-etcd");
+    // The exported file has the magic number of bbolt, etcd's database format, at offset 16.
+    assert_eq!(cluster.ok("od -An -tx1 -j16 -N4 metastore.db").trim(), "ed da 0c ed", "not a bbolt file");
 }
 
 /// Runs the procedure for a Flink session cluster. `FLINK_REST` is the address of a running Flink cluster, `FLINK_HOME`
@@ -100,33 +106,34 @@ fn flink() {
     };
     let shared = tempfile::tempdir().unwrap();
     let mounts = [(Path::new(&home), Path::new("/opt/flink")), (shared.path(), shared.path())];
-    let Some(mut site) = Site::install_with(&mounts) else { return };
+    let Some(mut cluster) = SystemdCluster::install_with_mounts_or_skip(&mounts) else { return };
     std::fs::copy(jar, shared.path().join("prices.jar")).unwrap();
     // Flink is outside the machines' network, so its REST port is forwarded through a Unix socket.
-    let (socket, proxy) =
-        (shared.path().join("flink.sock").display().to_string(), "/lib/systemd/systemd-socket-proxyd");
+    let socket = shared.path().join("flink.sock").display().to_string();
+    let proxy = "/lib/systemd/systemd-socket-proxyd";
     let _outer_proxy = KillOnDrop(
         Command::new("systemd-socket-activate").args(["-l", &socket, proxy, &rest]).spawn().unwrap(),
     );
-    site.ok_on(
+    cluster.ok_on(
         "10.0.0.1",
         &format!("systemd-run systemd-socket-activate -l 10.0.0.1:18081 {proxy} {socket}"),
     );
-    site.substitute("flink-1:8081", "10.0.0.1:18081");
-    site.substitute("/var/backups/savepoints", &shared.path().join("savepoints").display().to_string());
-    site.ok(&format!("sudo install -o admin {}/prices.jar .", shared.path().display()));
+    cluster.substitute("flink-1:8081", "10.0.0.1:18081");
+    cluster.substitute("/var/backups/savepoints", &shared.path().join("savepoints").display().to_string());
+    cluster.ok(&format!("sudo install -o admin {}/prices.jar .", shared.path().display()));
     // Configure the session cluster on every host, as the manual says.
     let setting = page::block(&page::section("jobs/flink.md#connect-the-session-cluster"), "toml");
     for host in HOSTS {
-        site.ok_on(host, &format!("echo '{setting}' | tee -a /etc/metastore/{{dispatcher,jobmaster}}.toml"));
-        site.ok_on(host, r#"echo 'engine.flink.home = "/opt/flink"' >> /etc/metastore/jobmaster.toml"#);
+        cluster
+            .ok_on(host, &format!("echo '{setting}' | tee -a /etc/metastore/{{dispatcher,jobmaster}}.toml"));
+        cluster.ok_on(host, r#"echo 'engine.flink.home = "/opt/flink"' >> /etc/metastore/jobmaster.toml"#);
     }
-    site.ok("metactl cluster restart");
-    site.follow("jobs/flink.md#run-and-upgrade-a-job");
-    site.ok(&format!("cp -r {CLUSTER_DIRECTORY}/users/admin .; {WRITE_KEY_STORES}"));
-    site.retry_until_ok(&format!("{FLINK_LIST} | grep '(RUNNING)'"));
-    site.ok("metactl deployment delete prices --force");
-    site.retry_until_ok("metactl job list | grep CANCELED");
+    cluster.ok("metactl cluster restart");
+    cluster.follow("jobs/flink.md#run-and-upgrade-a-job");
+    cluster.ok(&format!("cp -r {CLUSTER_DIRECTORY}/users/admin .; {WRITE_KEY_STORES}"));
+    cluster.retry_until_ok(&format!("{FLINK_LIST} | grep '(RUNNING)'"));
+    cluster.ok("metactl deployment delete prices --force");
+    cluster.retry_until_ok("metactl job list | grep CANCELED");
 }
 
 /// Converts the administrator's certificate to the key stores that Flink's client needs.
@@ -146,46 +153,49 @@ struct KillOnDrop(std::process::Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
 #[test]
 fn a_schedule_is_created_and_backfilled() {
-    let Some(site) = Site::install() else { return };
-    site.ok(&format!("cp {JAR} report.jar"));
-    site.follow("jobs/schedules.md#create-a-schedule");
-    site.follow("jobs/schedules.md#run-past-due-times");
-    // The triggered job never ends, and the backfill waits for it.
-    site.ok("metactl run cancel $(metactl run list | grep -o '^nightly-[^ ]*-m1')");
-    site.retry_until_ok("metactl schedule describe nightly | grep nightly-20260101T013000Z");
+    let Some(cluster) = SystemdCluster::install_or_skip() else { return };
+    cluster.ok(&format!("cp {JAR} report.jar"));
+    cluster.follow("jobs/schedules.md#create-a-schedule");
+    cluster.follow("jobs/schedules.md#run-past-due-times");
+    // The triggered job never ends, and the backfill waits for it. Its trigger id ends in `-m1`.
+    cluster.ok("metactl run cancel $(metactl run list | grep -o '^nightly-[^ ]*-m1')");
+    cluster.retry_until_ok("metactl schedule describe nightly | grep nightly-20260101T013000Z");
 }
 
 /// Submits a job that never ends, and waits until its run has recorded the start.
-fn start_a_job(site: &Site) {
-    site.ok(&format!("metactl run submit --trigger-id nightly {JAR}"));
-    site.retry_until_ok("metactl job list | grep RUNNING");
-    site.retry_until_ok("metactl run list | grep STARTED");
+fn start_a_job(cluster: &SystemdCluster) {
+    cluster.ok(&format!("metactl run submit --trigger-id nightly {JAR}"));
+    cluster.retry_until_ok("metactl job list | grep RUNNING");
+    cluster.retry_until_ok("metactl run list | grep STARTED");
 }
 
 /// The first restore resumes the unfinished job, and the second fails it.
 #[test]
 fn a_restore_resumes_or_fails_an_unfinished_job() {
-    let Some(site) = Site::install() else { return };
-    start_a_job(&site);
-    site.follow("operate/backup.md#save-backups");
-    site.ok("metactl put later v");
-    site.follow("operate/restore.md#restore-a-backup");
-    assert_eq!(site.ok("metactl get later --count-only"), "0");
-    site.retry_until_ok("metactl run status nightly | grep 'attempt: 2'");
-    site.retry_until_ok("metactl job list | grep RUNNING");
+    let Some(cluster) = SystemdCluster::install_or_skip() else { return };
+    start_a_job(&cluster);
+    cluster.follow("operate/backup.md#save-backups");
+    cluster.ok("metactl put later v");
+    cluster.follow("operate/restore.md#restore-a-backup");
+    assert_eq!(cluster.ok("metactl get later --count-only"), "0");
+    cluster.retry_until_ok("metactl run status nightly | grep 'attempt: 2'");
+    cluster.retry_until_ok("metactl job list | grep RUNNING");
 
-    site.follow_alternative("operate/restore.md#restore-a-backup");
-    site.retry_until_ok("metactl job list | grep FAILED");
+    cluster.follow_alternative("operate/restore.md#restore-a-backup");
+    cluster.retry_until_ok("metactl job list | grep FAILED");
     // The failed job's record has a lease of 30 days, which the procedure sets with `--job-retention`.
-    let lease = site.ok(r#"metactl get /job/ --prefix -o json | grep -o '"lease":[0-9]*' | cut -d : -f 2"#);
-    let lease = site.ok(&format!("metactl lease timetolive $(printf %x {lease})"));
-    assert!(lease.contains("2592000"), "--job-retention was ignored: {lease}");
+    let lease =
+        cluster.ok(r#"metactl get /job/ --prefix -o json | grep -o '"lease":[0-9]*' | cut -d : -f 2"#);
+    let lease = cluster.ok(&format!("metactl lease timetolive $(printf %x {lease})"));
+    let thirty_days_secs = 30 * 24 * 3600;
+    assert!(lease.contains(&thirty_days_secs.to_string()), "--job-retention was ignored: {lease}");
 }
 
 #[test]

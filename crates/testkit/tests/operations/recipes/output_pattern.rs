@@ -9,9 +9,11 @@ const WILDCARD: &str = "...";
 /// Whether `printed` matches the pattern `shown`.
 pub fn output_matches(shown: &str, printed: &str) -> bool {
     let (shown, printed) = (lines(shown), lines(printed));
-    glob(&shown, &printed, &|shown| shown == WILDCARD, &|shown, printed| {
-        glob(&tokens(shown), &tokens(printed), &|token| token.is_none(), &|token, char| token == char)
-    })
+    glob(&shown, &printed, &|line| line == WILDCARD, &|shown, printed| line_matches(shown, printed))
+}
+
+fn line_matches(shown: &str, printed: &str) -> bool {
+    glob(&tokens(shown), &tokens(printed), &|token| token.is_none(), &|shown, printed| shown == printed)
 }
 
 /// Returns the non-empty lines, with each run of whitespace collapsed to one space.
@@ -25,7 +27,8 @@ fn tokens(line: &str) -> Vec<Option<char>> {
     line.replace(WILDCARD, "\0").chars().map(|char| (char != '\0').then_some(char)).collect()
 }
 
-/// Whether `text` matches `pattern`, in which a wildcard matches any number of elements.
+/// Whether `text` matches `pattern`, in which a wildcard matches any number of elements. The elements are either lines or
+/// characters.
 fn glob<P, T>(
     pattern: &[P],
     text: &[T],
@@ -36,8 +39,8 @@ fn glob<P, T>(
     if is_wildcard(first) {
         return (0..=text.len()).any(|skipped| glob(pattern_rest, &text[skipped..], is_wildcard, same));
     }
-    text.split_first()
-        .is_some_and(|(next, rest)| same(first, next) && glob(pattern_rest, rest, is_wildcard, same))
+    let Some((next, text_rest)) = text.split_first() else { return false };
+    same(first, next) && glob(pattern_rest, text_rest, is_wildcard, same)
 }
 
 #[test]

@@ -12,7 +12,7 @@
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use super::site::HOSTS;
+use super::systemd_cluster::HOSTS;
 
 /// Commands that run together in one shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +69,8 @@ fn sections(page: &str) -> Vec<(String, String)> {
 pub fn section(link: &str) -> String {
     let (page, _) = link.split_once('#').expect("a link has an anchor");
     let found = sections(page).into_iter().find(|(other, _)| other == link);
-    found.unwrap_or_else(|| panic!("the manual has no section {link}")).1
+    let (_, text) = found.unwrap_or_else(|| panic!("the manual has no section {link}"));
+    text
 }
 
 /// Returns the links of all sections that name a machine for a step, or show a step's output.
@@ -78,14 +79,14 @@ pub fn procedures() -> Vec<String> {
         let entries = std::fs::read_dir(manual().join(folder)).unwrap();
         entries.map(move |entry| format!("{folder}/{}", entry.unwrap().file_name().to_string_lossy()))
     });
-    let is_marked = |link: &str, block: &Block| match block.kind.as_str() {
+    let belongs_to_procedure = |link: &str, block: &Block| match block.kind.as_str() {
         "console" if FULLY_TESTED.iter().any(|page| link.starts_with(page)) => true,
-        "sh" | "console" => !machines(&block.intro).is_empty(),
+        "sh" | "console" => !named_hosts(&block.intro).is_empty(),
         _ => [SEE, SEE_SOON].contains(&block.intro.as_str()),
     };
     let sections = pages.flat_map(|page| sections(&page));
     sections
-        .filter(|(link, text)| blocks(text).iter().any(|block| is_marked(link, block)))
+        .filter(|(link, text)| blocks(text).iter().any(|block| belongs_to_procedure(link, block)))
         .map(|(link, _)| link)
         .collect()
 }
@@ -101,7 +102,7 @@ pub fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for Block { intro, kind, text } in blocks(page) {
         let step = |commands, expected| Step {
-            hosts: machines(&intro),
+            hosts: named_hosts(&intro),
             commands,
             expected,
             is_alternative: intro.starts_with("Or "),
@@ -157,6 +158,7 @@ fn blocks(page: &str) -> Vec<Block> {
         } else if !line.is_empty() {
             intro = if intro.is_empty() { line.to_owned() } else { format!("{intro} {line}") };
         } else if lines.peek().is_some_and(|next| !next.starts_with("```")) {
+            // The paragraph has ended, and no block follows it.
             intro.clear();
         }
     }
@@ -164,17 +166,16 @@ fn blocks(page: &str) -> Vec<Block> {
 }
 
 /// Returns the addresses of the hosts that the end of a paragraph names.
-fn machines(intro: &str) -> Vec<String> {
+fn named_hosts(intro: &str) -> Vec<String> {
     let Some(intro) = intro.strip_suffix(':') else { return Vec::new() };
     let intro = intro.replace("all three hosts", &HOSTS.join(", "));
-    let is_machine = |word: &str| word.parse::<Ipv4Addr>().is_ok();
-    let mut words = intro.rsplit([' ', ',']).filter(|word| !["", "and"].contains(word)).peekable();
-    let mut machines: Vec<_> = std::iter::from_fn(|| words.next_if(|word| is_machine(word))).collect();
-    machines.reverse();
-    match words.next() {
-        Some("On" | "on") => machines.into_iter().map(str::to_owned).collect(),
-        _ => Vec::new(),
+    let mut words: Vec<_> = intro.split([' ', ',']).filter(|word| !["", "and"].contains(word)).collect();
+    // Take the addresses from the end. They name the hosts only if "on" precedes them.
+    let mut hosts = Vec::new();
+    while let Some(address) = words.pop_if(|word| word.parse::<Ipv4Addr>().is_ok()) {
+        hosts.insert(0, address.to_owned());
     }
+    if matches!(words.last(), Some(&("On" | "on"))) { hosts } else { Vec::new() }
 }
 
 #[test]

@@ -4,6 +4,8 @@ use std::process::{Command, Output};
 
 use testkit::binaries;
 
+use super::home::EXIT_USAGE;
+
 /// Runs the function `bin_dir` of `deploy/lib.sh`, with a `cargo` that only prints its arguments. `prebuilt` is the
 /// value of `METASTORE_BIN`.
 fn bin_dir(profile: &str, prebuilt: &str) -> Output {
@@ -21,7 +23,8 @@ fn a_checkout_builds_the_shipped_packages() {
         ("debug", "--bin metastored --bin metactl --examples"),
         ("release", "--release -p metastored -p metactl"),
     ] {
-        let output = bin_dir(profile, "");
+        let no_prebuilt_binaries = "";
+        let output = bin_dir(profile, no_prebuilt_binaries);
         let build = format!(
             "cargo build --manifest-path {} --config {} --target-dir /built",
             manifest.display(),
@@ -39,7 +42,7 @@ fn a_checkout_builds_the_shipped_packages() {
 fn a_system_other_than_linux_is_rejected_before_the_build() {
     let mut demo = Command::new(binaries::root().join("deploy/demo.sh"));
     let output = demo.env("OSTYPE", "darwin24").env("METASTORE_BIN", "/nowhere").output().unwrap();
-    assert_eq!(output.status.code(), Some(2));
+    assert_eq!(output.status.code(), Some(EXIT_USAGE));
     assert!(String::from_utf8_lossy(&output.stderr).contains("needs Linux, but this system is darwin24"));
 }
 

@@ -19,6 +19,7 @@ fn a_script_survives_a_connection_reset_during_its_request() {
         let _ = connection.read(&mut [0; 1]);
     });
     let lib = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/lib.sh");
+    // The request must fail, and the script must continue after it.
     let script = format!(
         "set -euo pipefail; . {lib}; path=$(printf '%0{PATH_LENGTH}d' 0)
         if http GET http://{address}/$path > /dev/null 2>&1; then exit 9; fi
@@ -26,6 +27,7 @@ fn a_script_survives_a_connection_reset_during_its_request() {
     );
     let output = Command::new("bash").args(["-c", &script]).output().unwrap();
     server.join().unwrap();
-    assert_eq!((output.status.signal(), output.status.code()), (None, Some(0)), "{output:?}");
+    assert_eq!(output.status.signal(), None, "{output:?}");
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert_eq!(output.stdout, b"goes on\n");
 }

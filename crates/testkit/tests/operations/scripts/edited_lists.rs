@@ -5,7 +5,7 @@ use std::fs;
 
 use testkit::{Ctl, own_address};
 
-use super::home::{Home, JobMasters, ScriptResult, is_metastored};
+use super::home::{Home, HostLists, JobMasters, ScriptResult, is_metastored};
 
 /// Replaces ssh. Every host has its own data directory, and one that has no directory is unreachable.
 const SSH: &str = r#"#!/bin/sh
@@ -21,8 +21,11 @@ const HOSTS: [(&str, &str); 4] =
 
 /// Returns an installation in which each of `hosts` is reachable, and has an empty data directory.
 fn with_disks<'a>(hosts: impl IntoIterator<Item = &'a str>) -> Home {
-    let mut home = Home::new(JobMasters::Separate, "localhost\n", "", "")
-        .unsecured("only an unsecured cluster reads the lists at each start");
+    let mut home = Home::new(
+        JobMasters::Separate,
+        HostLists { replicas: "localhost\n", dispatchers: "", jobmasters: "" },
+    )
+    .unsecured("only an unsecured cluster reads the lists at each start");
     home.fake_program("ssh", SSH);
     hosts.into_iter().for_each(|host| fs::create_dir_all(home.path("disks").join(host)).unwrap());
     home
@@ -33,7 +36,13 @@ fn expand_hosts(text: &str) -> String {
     HOSTS.iter().fold(text.to_owned(), |text, (letter, number)| text.replace(letter, number))
 }
 
-/// Writes files such as `disks/A/replica-1/identity`; a file without `=CONTENT` contains its own path.
+/// Replaces the addresses of `HOSTS` with their letters.
+fn abbreviate_hosts(text: &str) -> String {
+    HOSTS.iter().fold(text.to_owned(), |text, (letter, number)| text.replace(number, letter))
+}
+
+/// Writes files, each given as `PATH=CONTENT`, or only as `PATH` if the content does not matter. Both may contain the
+/// letters of `HOSTS`.
 fn write_files(home: &Home, files: &[&str]) {
     for file in files {
         let (path, content) = file.split_once('=').unwrap_or((file, file));
@@ -44,29 +53,33 @@ fn write_files(home: &Home, files: &[&str]) {
 }
 
 /// Writes `lines` to the host list `list`, and runs `start-cluster.sh --dry-run`. Returns a summary and the full output.
-/// The summary has `NAME=HOST:PORT/INDEX` or `failed` for each process of that list. `INDEX` is a dispatcher's position
-/// among those of its host, and 0 for other roles.
+/// The summary has `NAME=HOST:PORT` or `failed` for each process of that list. For a dispatcher, `,node=PORT` follows.
 fn plan(home: &Home, list: &str, lines: &[u8]) -> (String, String) {
     fs::write(home.path("conf").join(list), lines).unwrap();
     let mut command = home.command("start-cluster.sh --dry-run");
-    // Only a dispatcher that runs jobs has a node port, from which its index can be computed.
-    command.env("METASTORED_JOBMANAGER_JOBMASTER_SINGLE_ENABLE", (list != "DISPATCHERS").to_string());
+    // Only a dispatcher that runs jobs has a node port, and JOB_MASTERS is read only if the JobMasters are separate.
+    let has_separate_jobmasters = list != "DISPATCHERS";
+    command.env("METASTORED_JOBMANAGER_JOBMASTER_SINGLE_ENABLE", has_separate_jobmasters.to_string());
     let result = ScriptResult::from_output(command.output().unwrap());
     assert_eq!(result.code, 0, "{result:?}");
-    let role = list.to_lowercase().replace('_', "");
-    let planned = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
-        ["would", "start", name, "at", address, ref rest @ ..]
-            if name.starts_with(role.trim_end_matches('s')) =>
-        {
-            let index = rest.last().map_or(0, |port| (port.parse::<u16>().unwrap() - 8093) / 10);
-            Some(format!("{name}={address}/{index}"))
+    let role = match list {
+        "REPLICAS" => "replica",
+        "DISPATCHERS" => "dispatcher",
+        "JOB_MASTERS" => "jobmaster",
+        other => panic!("there is no host list {other}"),
+    };
+    let summarize = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+        ["would", "start", name, "at", address] if name.starts_with(role) => {
+            Some(format!("{name}={address}"))
+        }
+        ["would", "start", name, "at", address, .., node_port] if name.starts_with(role) => {
+            Some(format!("{name}={address},node={node_port}"))
         }
         ["would", "not", ..] => Some("failed".to_owned()),
         _ => None,
     };
-    let letters =
-        |text: String| HOSTS.iter().fold(text, |text, (letter, number)| text.replace(number, letter));
-    (letters(result.stdout.lines().filter_map(planned).collect::<Vec<_>>().join(" ")), letters(result.stdout))
+    let summary: Vec<_> = result.stdout.lines().filter_map(summarize).collect();
+    (abbreviate_hosts(&summary.join(" ")), abbreviate_hosts(&result.stdout))
 }
 
 /// Asserts the summary of [`plan`] for a list whose lines are given separated by spaces. Returns the full output.
@@ -87,10 +100,10 @@ fn commenting_out_the_first_lines_keeps_the_store_and_the_names() {
     let hosts = addresses.map(|address| u32::from(address).to_string());
     let [a, b, c] = &hosts;
     let home = with_disks(hosts.iter().map(String::as_str));
-    let write_lists = |first: &str| {
-        home.write_list("REPLICAS", &format!("{first}{a}\n{b}\n{c}\n"));
-        home.write_list("DISPATCHERS", &format!("{first}{a}\n{b}\n"));
-        home.write_list("JOB_MASTERS", &format!("{first}{b}:9000\n{b}\n"));
+    let write_lists = |first_line_prefix: &str| {
+        home.write_list("REPLICAS", &format!("{first_line_prefix}{a}\n{b}\n{c}\n"));
+        home.write_list("DISPATCHERS", &format!("{first_line_prefix}{a}\n{b}\n"));
+        home.write_list("JOB_MASTERS", &format!("{first_line_prefix}{b}:9000\n{b}\n"));
     };
     let run = |script| {
         let result = home.run(script);
@@ -104,8 +117,8 @@ fn commenting_out_the_first_lines_keeps_the_store_and_the_names() {
     let pids = ["replica-1", "replica-2", "replica-3", "dispatcher-2", "jobmaster-1", "jobmaster-2"]
         .map(|name| home.running_pid(name));
 
-    // Edit the lists while the cluster runs. Deleting `run/` and `log/` simulates running the scripts from another
-    // machine.
+    // Comment out the first line of each list while the cluster runs. Deleting `run/` and `log/` simulates running the
+    // scripts from another machine.
     write_lists("#");
     fs::remove_dir_all(home.path("run")).unwrap();
     fs::remove_dir_all(home.path("log")).unwrap();
@@ -133,27 +146,28 @@ fn directories_without_addresses_keep_their_names() {
         &home,
         &["disks/A/replica-1/identity", "disks/B/replica-2/identity", "disks/C/replica-3/identity"],
     );
-    assert_plan(&home, "REPLICAS", "#A B C", "replica-2=B:2379/0 replica-3=C:2379/0");
+    assert_plan(&home, "REPLICAS", "#A B C", "replica-2=B:2379 replica-3=C:2379");
     assert_plan(
         &home,
         "REPLICAS",
         "D C A B",
-        "replica-4=D:2379/0 replica-3=C:2379/0 replica-1=A:2379/0 replica-2=B:2379/0",
+        "replica-4=D:2379 replica-3=C:2379 replica-1=A:2379 replica-2=B:2379",
     );
 
     fs::remove_dir_all(home.path(&expand_hosts("disks/B"))).unwrap();
-    let output = assert_plan(&home, "REPLICAS", "B C", "failed replica-3=C:2379/0");
+    let output = assert_plan(&home, "REPLICAS", "B C", "failed replica-3=C:2379");
     assert!(output.contains("cannot list the data directories of B: ssh: "), "{output}");
 
-    // A wiped host gets the name under which this machine last started it.
+    // A wiped host gets the name under which this machine last started it. `run/NAME.host` records that.
     fs::create_dir(home.path(&expand_hosts("disks/B"))).unwrap();
     write_files(&home, &["run/replica-2.host=replica-2 B:2379 0 0 -"]);
-    assert_plan(&home, "REPLICAS", "B C", "replica-2=B:2379/0 replica-3=C:2379/0");
+    assert_plan(&home, "REPLICAS", "B C", "replica-2=B:2379 replica-3=C:2379");
 }
 
 #[test]
 fn processes_of_one_host_keep_their_ports() {
     let home = four_hosts();
+    // A dispatcher's ports are recorded in its data directory. For these nodes, only their logs have them.
     write_files(
         &home,
         &[
@@ -165,14 +179,14 @@ fn processes_of_one_host_keep_their_ports() {
             "log/jobmaster-2.log=ready jobmaster node=127.0.0.1:9002\nstopping",
         ],
     );
-    assert_plan(&home, "DISPATCHERS", "A", "dispatcher-2=A:8091/1");
+    assert_plan(&home, "DISPATCHERS", "A", "dispatcher-2=A:8091,node=8103");
     assert_plan(
         &home,
         "DISPATCHERS",
         "A:9100 A:9000 A",
-        "dispatcher-3=A:9100/2 dispatcher-1=A:9000/0 dispatcher-2=A:8091/1",
+        "dispatcher-3=A:9100,node=8113 dispatcher-1=A:9000,node=8093 dispatcher-2=A:8091,node=8103",
     );
-    assert_plan(&home, "JOB_MASTERS", "A:9002", "jobmaster-2=A:9002/0");
+    assert_plan(&home, "JOB_MASTERS", "A:9002", "jobmaster-2=A:9002");
 }
 
 #[test]
@@ -184,17 +198,20 @@ fn an_ambiguous_disk_is_reported_and_not_started() {
     );
     let output = assert_plan(&home, "REPLICAS", "A", "failed");
     assert!(output.contains("A has the data directories replica-2 replica-3"), "{output}");
-    let output = assert_plan(&home, "REPLICAS", "D A B", "replica-1=D:2379/0 replica-2=A:2379/0 failed");
+    let output = assert_plan(&home, "REPLICAS", "D A B", "replica-1=D:2379 replica-2=A:2379 failed");
     assert!(output.contains("both B and A have a data directory replica-2"), "{output}");
 }
 
 #[test]
 fn lists_from_other_editors_name_the_same_hosts() {
     let home = with_disks([]);
+    // The list has a byte order mark, upper case, a no-break space, CRLF and a URL.
     let text = "\u{FEFF}LocalHost\u{A0}\r\n# 上 é\r\nhttp://127.0.0.2:2500/ \r\n[::1]:2600";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [text.as_bytes(), &utf16, text.replace('\n', "").as_bytes()] {
-        let expected = "replica-1=127.0.0.1:2379/0 replica-2=127.0.0.2:2500/0 replica-3=[::1]:2600/0";
-        assert_eq!(plan(&home, "REPLICAS", bytes).0, expected);
+    let with_only_cr = text.replace('\n', "");
+    for bytes in [text.as_bytes(), &utf16, with_only_cr.as_bytes()] {
+        let expected = "replica-1=127.0.0.1:2379 replica-2=127.0.0.2:2500 replica-3=[::1]:2600";
+        let (summary, _) = plan(&home, "REPLICAS", bytes);
+        assert_eq!(summary, expected);
     }
 }

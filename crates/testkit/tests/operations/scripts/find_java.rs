@@ -64,12 +64,28 @@ impl Checkout {
         self.0.path().canonicalize().unwrap().join(relative)
     }
 
+    /// Calls `find_java`, which may install Java with the programs in `installers`.
+    fn find_or_install(&self, installers: &str) -> Search {
+        self.find_or_install_with_failures(installers, "")
+    }
+
+    /// Like [`Self::find_or_install`], but the installers in `failing` exit with an error.
+    fn find_or_install_with_failures(&self, installers: &str, failing: &str) -> Search {
+        self.find_java("", installers, failing)
+    }
+
+    /// Calls `find_java no-install`, while the programs in `installers` exist.
+    fn find_only(&self, installers: &str) -> Search {
+        self.find_java("no-install", installers, "")
+    }
+
     /// Calls `find_java ARGUMENT`. `installers` lists the programs that exist, and `failing` those that exit with an
     /// error. The fake `apt-get` always fails.
     fn find_java(&self, argument: &str, installers: &str, failing: &str) -> Search {
         let mut bash = Command::new("bash");
         bash.args(["-c", SCRIPT, "test", argument]).current_dir(self.0.path()).env_remove("JAVA_HOME");
         let output = bash.env("INSTALLERS", installers).env("FAILING", failing).output().unwrap();
+        // Exit code 2 means that there is no Java.
         assert!(matches!(output.status.code(), Some(0 | 2)), "{output:?}");
         let java = output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim_end().into());
         let calls = std::fs::read_to_string(self.path("calls")).unwrap();
@@ -89,16 +105,16 @@ fn conda_forge_is_tried_after_apt_and_before_the_wheel_and_is_cached() {
         [("apt-get micromamba conda python3", "micromamba"), ("apt-get conda python3", "conda")]
     {
         let checkout = Checkout::new();
-        let first = checkout.find_java("", installers, "");
+        let first = checkout.find_or_install(installers);
         assert_eq!(first.java, Some(checkout.path(CONDA_JAVA)));
         assert_eq!(first.installers(), ["apt-get", used]);
         assert!(
             first.calls[1].contains(" --override-channels --channel conda-forge openjdk>=11,<22"),
             "{first:?}"
         );
-        for argument in ["", "no-install"] {
-            let later = checkout.find_java(argument, installers, "");
-            assert_eq!((&later.java, later.calls.len()), (&first.java, 0));
+        for later in [checkout.find_or_install(installers), checkout.find_only(installers)] {
+            assert_eq!(later.java, first.java);
+            assert!(later.calls.is_empty(), "{later:?}");
         }
     }
 }
@@ -106,7 +122,8 @@ fn conda_forge_is_tried_after_apt_and_before_the_wheel_and_is_cached() {
 #[test]
 fn a_failed_install_is_removed_and_the_wheel_is_used() {
     let checkout = Checkout::new();
-    let search = checkout.find_java("", "micromamba conda python3", "micromamba conda");
+    let failing = "micromamba conda";
+    let search = checkout.find_or_install_with_failures("micromamba conda python3", failing);
     assert_eq!(search.installers(), ["micromamba", "conda", "python3"]);
     assert_eq!(search.java, Some(checkout.path(WHEEL_JAVA)));
     let cached = std::fs::read_dir(checkout.path(".cache")).unwrap();
@@ -116,10 +133,11 @@ fn a_failed_install_is_removed_and_the_wheel_is_used() {
 #[test]
 fn an_interrupted_install_is_not_used() {
     let checkout = Checkout::new();
-    checkout.find_java("", "micromamba", "");
+    checkout.find_or_install("micromamba");
+    // An install writes this marker last.
     std::fs::remove_file(checkout.path(".cache/openjdk/.complete")).unwrap();
-    assert_eq!(checkout.find_java("no-install", "micromamba", "").java, None);
-    let again = checkout.find_java("", "micromamba", "");
+    assert_eq!(checkout.find_only("micromamba").java, None);
+    let again = checkout.find_or_install("micromamba");
     assert_eq!(again.installers(), ["micromamba"]);
     assert_eq!(again.java, Some(checkout.path(CONDA_JAVA)));
 }
@@ -127,7 +145,7 @@ fn an_interrupted_install_is_not_used() {
 #[test]
 fn the_no_install_argument_runs_no_installer_and_the_wheel_is_the_fallback() {
     let checkout = Checkout::new();
-    let search = checkout.find_java("no-install", "apt-get micromamba conda python3", "");
-    assert_eq!((search.java, search.calls.len()), (None, 0));
-    assert_eq!(checkout.find_java("", "python3", "").java, Some(checkout.path(WHEEL_JAVA)));
+    let search = checkout.find_only("apt-get micromamba conda python3");
+    assert!(search.java.is_none() && search.calls.is_empty(), "{search:?}");
+    assert_eq!(checkout.find_or_install("python3").java, Some(checkout.path(WHEEL_JAVA)));
 }

@@ -17,6 +17,27 @@ use testkit::{Cleanup, Ctl, OwnFaults, binaries};
 /// The timeout of a readiness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The default ports of a dispatcher's REST API and of a node.
+pub const REST_PORT: u16 = 8081;
+pub const NODE_PORT: u16 = 8092;
+/// The default node port of a dispatcher that also runs jobs.
+pub const DISPATCHER_NODE_PORT: u16 = 8093;
+/// Each further process of the same role on a host adds this to the default port.
+pub const PORT_STEP: u16 = 10;
+
+/// The exit codes of the scripts and of `metactl`. `EXIT_USAGE` means invalid input.
+pub const EXIT_FAILED: i32 = 1;
+pub const EXIT_USAGE: i32 = 2;
+pub const EXIT_CONFLICT: i32 = 4;
+pub const EXIT_NOT_FOUND: i32 = 5;
+
+/// The contents of the files REPLICAS, DISPATCHERS and JOB_MASTERS in `conf/`. Each has one host per line.
+pub struct HostLists<'a> {
+    pub replicas: &'a str,
+    pub dispatchers: &'a str,
+    pub jobmasters: &'a str,
+}
+
 /// An installation directory (`METASTORE_HOME`). Dropping it stops its processes.
 pub struct Home {
     dir: tempfile::TempDir,
@@ -48,10 +69,11 @@ pub struct ScriptResult {
 impl Home {
     /// Creates an installation with the given contents of the three host lists. Its path contains a space, to catch
     /// missing quotes in the scripts.
-    pub fn new(mode: JobMasters, replicas: &str, dispatchers: &str, jobmasters: &str) -> Self {
+    pub fn new(mode: JobMasters, HostLists { replicas, dispatchers, jobmasters }: HostLists<'_>) -> Self {
         let dir = tempfile::Builder::new().prefix("meta store-").tempdir().unwrap();
         // Without a mount namespace, a job's user must be able to reach the work directories.
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        // This command stops the processes if the test process is killed.
         let mut stop = Command::new("sh");
         stop.args(["-c", r#"for role in jobmaster dispatcher replica; do "$0" stop-all $role; done"#]);
         stop.arg(dir.path().join("bin/process.sh")).env_remove("METASTORE_HOME");
@@ -70,6 +92,7 @@ impl Home {
         for binary in ["metastored", "metactl"] {
             symlink(binaries::path(binary), home.path("bin").join(binary)).unwrap();
         }
+        // Despite its name, `single.enable = true` selects separate JobMaster processes.
         let is_separate = matches!(mode, JobMasters::Separate);
         let conf = home.path("conf/dispatcher.toml");
         let text = std::fs::read_to_string(&conf).unwrap();
@@ -155,7 +178,7 @@ impl Home {
 
     /// Installs `script` as the program `name`, at the front of the scripts' PATH.
     pub fn fake_program(&mut self, name: &str, script: &str) {
-        let dir = self.path("before");
+        let dir = self.path("fake-bin");
         std::fs::create_dir_all(&dir).unwrap();
         let file = dir.join(name);
         std::fs::write(&file, script).unwrap();

@@ -19,7 +19,10 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use home::{Home, JobMasters, ScriptResult, is_metastored, serves};
+use home::{
+    EXIT_FAILED, EXIT_USAGE, Home, HostLists, JobMasters, NODE_PORT, PORT_STEP, REST_PORT, ScriptResult,
+    is_metastored, serves,
+};
 use testkit::{Ctl, Signal, eventually, own_address, send_signal};
 
 /// The longest wait for any condition.
@@ -37,7 +40,8 @@ fn assert_each_reports(lines: &[String], names: &[&str], status: &str) {
     }
 }
 
-const ALL: [&str; 7] =
+/// The processes of the first test, in the order in which they start.
+const PROCESSES: [&str; 7] =
     ["replica-1", "replica-2", "replica-3", "dispatcher-1", "dispatcher-2", "jobmaster-1", "jobmaster-2"];
 
 /// A process's name follows from its line in the list, and its port from its position among the processes of its host.
@@ -46,13 +50,28 @@ const ALL: [&str; 7] =
 fn starting_and_stopping_a_cluster_on_three_hosts_is_idempotent() {
     let (a, b, c) = (own_address(), own_address(), own_address());
     let replicas = format!("# three\n\n{a}\n  {a}  # the second of this host\r\n{b}:2500\n");
-    let mut home = Home::new(JobMasters::Separate, &replicas, &format!("{a}\n{b}"), &format!("{c}\n{c}\n"));
+    let mut home = Home::new(
+        JobMasters::Separate,
+        HostLists {
+            replicas: &replicas,
+            dispatchers: &format!("{a}\n{b}"),
+            jobmasters: &format!("{c}\n{c}\n"),
+        },
+    );
     home.fake_program("ssh", "#!/bin/sh\necho 'ssh was called' >&2\nexit 1\n");
     home.secure();
     home.faults.injects_outage();
-    assert_each_reports(&home.ok("start-cluster.sh"), &ALL, "started");
-    let ports = [(a, 2379), (a, 2389), (b, 2500), (a, 8081), (b, 8081), (c, 8092), (c, 8102)];
-    for (name, (host, port)) in ALL.iter().zip(ports) {
+    assert_each_reports(&home.ok("start-cluster.sh"), &PROCESSES, "started");
+    let ports = [
+        ("replica-1", a, 2379),
+        ("replica-2", a, 2379 + PORT_STEP),
+        ("replica-3", b, 2500),
+        ("dispatcher-1", a, REST_PORT),
+        ("dispatcher-2", b, REST_PORT),
+        ("jobmaster-1", c, NODE_PORT),
+        ("jobmaster-2", c, NODE_PORT + PORT_STEP),
+    ];
+    for (name, host, port) in ports {
         assert!(home.serves(host, port), "{name} must serve at {host}:{port} when the script exits");
         assert!(!home.log(name).is_empty());
     }
@@ -60,35 +79,41 @@ fn starting_and_stopping_a_cluster_on_three_hosts_is_idempotent() {
     let nodes = ctl.json(&["node", "list"]);
     let registered: Vec<_> =
         nodes.as_array().unwrap().iter().map(|node| node["node"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(registered, ALL[3..]);
-    assert_eq!(nodes[3]["nodeAddress"], format!("{c}:8102"));
+    assert_eq!(registered, ["dispatcher-1", "dispatcher-2", "jobmaster-1", "jobmaster-2"]);
+    assert_eq!(nodes[3]["nodeAddress"], format!("{c}:8102"), "the address of jobmaster-2");
+    // A replica's peer port is its client port plus one.
     let members = ctl.ok(&["member", "list"]);
     assert!(members.contains(&format!("{a}:2390")) && members.contains(&format!("{b}:2501")), "{members}");
 
     // A second start leaves the running processes alone.
-    let pids = ALL.map(|name| home.running_pid(name));
-    assert_each_reports(&home.ok("start-cluster.sh"), &ALL, "is already running");
-    assert_eq!(pids, ALL.map(|name| home.running_pid(name)));
+    let pids = PROCESSES.map(|name| home.running_pid(name));
+    assert_each_reports(&home.ok("start-cluster.sh"), &PROCESSES, "is already running");
+    assert_eq!(pids, PROCESSES.map(|name| home.running_pid(name)));
 
-    // Only the killed processes are started again.
-    for pid in [pids[2], pids[6]] {
+    // Only the killed processes are started again. `pids` and the script's output are in the order of `PROCESSES`.
+    let (replica_3, jobmaster_2) = (2, 6);
+    for pid in [pids[replica_3], pids[jobmaster_2]] {
         send_signal(pid, Signal::KILL);
         eventually(TIMEOUT, "the end of a killed process", || {
             if is_metastored(pid) { Err(format!("{pid} is still running")) } else { Ok(()) }
         });
     }
     let lines = home.ok("start-cluster.sh");
-    assert_each_reports(&[lines[2].clone(), lines[6].clone()], &[ALL[2], ALL[6]], "started");
+    assert_each_reports(
+        &[lines[replica_3].clone(), lines[jobmaster_2].clone()],
+        &["replica-3", "jobmaster-2"],
+        "started",
+    );
     assert_eq!(lines.iter().filter(|line| line.contains("is already running")).count(), 5, "{lines:?}");
 
-    let pids = ALL.map(|name| home.running_pid(name));
+    let pids = PROCESSES.map(|name| home.running_pid(name));
     let stop_order =
         ["jobmaster-1", "jobmaster-2", "dispatcher-1", "dispatcher-2", "replica-1", "replica-2", "replica-3"];
     assert_each_reports(&home.ok("stop-cluster.sh"), &stop_order, "stopped");
     assert!(!pids.iter().any(|pid| is_metastored(*pid)));
     assert_each_reports(&home.ok("stop-cluster.sh"), &stop_order, "is not running");
     // Every process shut down gracefully, and none was killed.
-    for name in ALL {
+    for name in PROCESSES {
         assert!(home.log(name).contains("stopping"), "{name}: {}", home.log(name));
     }
 }
@@ -100,14 +125,16 @@ fn a_port_in_use_fails_only_its_process_and_a_later_start_recovers() {
     let (a, b) = (own_address(), own_address());
     let home = Home::new(
         JobMasters::InDispatchers,
-        &format!("{a}\n"),
-        &format!("{a}\n{b}\n"),
-        &format!("{b}:9000\n"),
+        HostLists {
+            replicas: &format!("{a}\n"),
+            dispatchers: &format!("{a}\n{b}\n"),
+            jobmasters: &format!("{b}:9000\n"),
+        },
     )
     .unsecured("only an unsecured cluster ignores JOB_MASTERS");
-    let in_use = TcpListener::bind((b, 8081)).unwrap();
+    let in_use = TcpListener::bind((b, REST_PORT)).unwrap();
     let result = home.run("start-cluster.sh");
-    assert_eq!(result.code, 1, "{result:?}");
+    assert_eq!(result.code, EXIT_FAILED, "{result:?}");
     let first = result.stdout.lines().next().unwrap();
     assert!(
         first.contains("JOB_MASTERS is not used") && first.contains("single.enable = false"),
@@ -120,7 +147,7 @@ fn a_port_in_use_fails_only_its_process_and_a_later_start_recovers() {
     );
     assert!(result.stderr.contains("failed: dispatcher-2\n"), "{result:?}");
     let surviving_pids = [home.running_pid("replica-1"), home.running_pid("dispatcher-1")];
-    assert!(serves(a, 8081) && !is_metastored(home.pid("dispatcher-2").unwrap()));
+    assert!(serves(a, REST_PORT) && !is_metastored(home.pid("dispatcher-2").unwrap()));
 
     // Once the port is free, two concurrent scripts start the missing process exactly once.
     drop(in_use);
@@ -150,8 +177,11 @@ fn a_port_in_use_fails_only_its_process_and_a_later_start_recovers() {
 #[test]
 fn jobmasters_are_started_and_stopped_by_hand() {
     let (a, b, c) = (own_address(), own_address(), own_address());
-    let home = Home::new(JobMasters::Separate, &format!("{a}\n"), "", &format!("{b}\n{b}\n{c}\n"))
-        .unsecured("a node that is in no list has no certificate");
+    let home = Home::new(
+        JobMasters::Separate,
+        HostLists { replicas: &format!("{a}\n"), dispatchers: "", jobmasters: &format!("{b}\n{b}\n{c}\n") },
+    )
+    .unsecured("a node that is in no list has no certificate");
     assert_each_reports(
         &home.ok("start-cluster.sh"),
         &["replica-1", "jobmaster-1", "jobmaster-2", "jobmaster-3"],
@@ -168,7 +198,7 @@ fn jobmasters_are_started_and_stopped_by_hand() {
         &["jobmaster-1", "jobmaster-2"],
         "started",
     );
-    assert!(serves(b, 8092) && serves(b, 8102) && !serves(c, 8092));
+    assert!(serves(b, NODE_PORT) && serves(b, NODE_PORT + PORT_STEP) && !serves(c, NODE_PORT));
     assert_each_reports(
         &home.ok(&format!("jobmaster.sh start {b}:8102")),
         &["jobmaster-2"],
@@ -178,7 +208,7 @@ fn jobmasters_are_started_and_stopped_by_hand() {
     let unlisted = own_address();
     let name = format!("jobmaster-{unlisted}");
     assert_each_reports(&home.ok(&format!("jobmaster.sh start {unlisted}")), &[&name], "started");
-    assert!(serves(unlisted, 8092));
+    assert!(serves(unlisted, NODE_PORT));
     assert_each_reports(&home.ok(&format!("jobmaster.sh stop {b}:8092")), &["jobmaster-1"], "stopped");
     let lines = home.ok("jobmaster.sh stop-all");
     assert_eq!(lines.len(), 2, "{lines:?}");
@@ -207,7 +237,7 @@ fn jobmasters_are_started_and_stopped_by_hand() {
         let mut command = home.command(&format!("jobmaster.sh start-foreground {c}"));
         command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
     };
-    let wait = || if serves(c, 8092) { Ok(()) } else { Err("the process is not ready".to_owned()) };
+    let wait = || if serves(c, NODE_PORT) { Ok(()) } else { Err("the process is not ready".to_owned()) };
     eventually(TIMEOUT, "the process in the foreground", wait);
     assert_eq!(home.running_pid("jobmaster-3"), child.id());
     for line in ["start", "start-foreground"] {
@@ -220,7 +250,11 @@ fn jobmasters_are_started_and_stopped_by_hand() {
 
 #[test]
 fn invalid_host_lists_and_arguments_are_rejected_with_the_cause() {
-    let home = Home::new(JobMasters::Separate, "h1\n", "h1\n", "h1\n");
+    let home = Home::new(
+        JobMasters::Separate,
+        HostLists { replicas: "h1\n", dispatchers: "h1\n", jobmasters: "h1\n" },
+    );
+    // Each case has a list, its content and the expected error.
     let cases = [
         ("REPLICAS", "h1\n\nh2 h3\n", "REPLICAS line 3: \"h2 h3\" is not HOST or HOST:PORT"),
         ("REPLICAS", "-oProxyCommand=x\n", "line 1: \"-oProxyCommand=x\" is not HOST or HOST:PORT"),
@@ -240,7 +274,7 @@ fn invalid_host_lists_and_arguments_are_rejected_with_the_cause() {
     for (list, text, error) in cases {
         home.write_list(list, text);
         let result = home.run("start-cluster.sh");
-        assert_eq!((result.code, result.stdout.as_str()), (2, ""), "{text}: {result:?}");
+        assert_eq!((result.code, result.stdout.as_str()), (EXIT_USAGE, ""), "{text}: {result:?}");
         assert!(result.stderr.contains(error) && result.stderr.lines().count() == 1, "{text}: {result:?}");
         home.write_list(list, "h1\n");
     }
@@ -249,20 +283,23 @@ fn invalid_host_lists_and_arguments_are_rejected_with_the_cause() {
     home.write_list("DISPATCHERS", "h1\n");
     for line in ["jobmaster.sh", "jobmaster.sh restart", "jobmaster.sh start a b", "start-cluster.sh x"] {
         let result = home.run(line);
-        assert!(result.code == 2 && result.stderr.contains(".sh"), "{line}: {result:?}");
+        assert!(result.code == EXIT_USAGE && result.stderr.contains(".sh"), "{line}: {result:?}");
     }
     for host in ["-x", "a;b", "a:b", "h1:70000"] {
         let result = home.run(&format!("jobmaster.sh start {host}"));
-        assert_eq!(result.code, 2, "{host}: {result:?}");
+        assert_eq!(result.code, EXIT_USAGE, "{host}: {result:?}");
     }
     let result = home.run("jobmaster.sh start");
-    assert!(result.code == 2 && result.stderr.contains("lists no process of this machine"), "{result:?}");
+    assert!(
+        result.code == EXIT_USAGE && result.stderr.contains("lists no process of this machine"),
+        "{result:?}"
+    );
     // A source checkout has no `bin/`, so the script explains what to set.
     let script = testkit::binaries::root().join("deploy/start-cluster.sh");
     let result =
         ScriptResult::from_output(Command::new(script).env_remove("METASTORE_HOME").output().unwrap());
     assert!(
-        result.code == 1 && result.stderr.contains("set METASTORE_HOME to an unpacked archive"),
+        result.code == EXIT_FAILED && result.stderr.contains("set METASTORE_HOME to an unpacked archive"),
         "{result:?}"
     );
 }

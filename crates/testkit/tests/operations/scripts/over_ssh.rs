@@ -5,6 +5,7 @@
 //! system resolves it to the same loopback address, but the scripts treat it as a remote host.
 
 use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -12,10 +13,10 @@ use testkit::{eventually, own_address};
 
 use super::{
     TIMEOUT, assert_each_reports,
-    home::{Home, JobMasters, is_metastored, serves},
+    home::{EXIT_FAILED, Home, HostLists, JobMasters, NODE_PORT, REST_PORT, is_metastored, serves},
 };
 
-const PORT: u16 = 2222;
+const SSH_PORT: u16 = 2222;
 
 /// How the hosts are reached.
 enum Ssh {
@@ -49,7 +50,7 @@ impl Sshd {
                 Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &file(key)]).status();
             assert!(keygen.expect("ssh-keygen comes with ssh").success());
         }
-        let listen: String = hosts.iter().map(|host| format!("ListenAddress {host}:{PORT}\n")).collect();
+        let listen: String = hosts.iter().map(|host| format!("ListenAddress {host}:{SSH_PORT}\n")).collect();
         let config = format!(
             "{listen}HostKey {}\nAuthorizedKeysFile {}\nPidFile none\nStrictModes no\nUsePAM no\n\
              PasswordAuthentication no\nPermitRootLogin prohibit-password\nLogLevel VERBOSE\n",
@@ -58,14 +59,15 @@ impl Sshd {
         );
         std::fs::write(file("sshd_config"), config).unwrap();
         let client = format!(
-            "Host *\nPort {PORT}\nIdentityFile {}\nIdentitiesOnly yes\nUserKnownHostsFile {}\n\
+            "Host *\nPort {SSH_PORT}\nIdentityFile {}\nIdentitiesOnly yes\nUserKnownHostsFile {}\n\
              StrictHostKeyChecking accept-new\nLogLevel ERROR\n",
             file("key"),
             file("known")
         );
         std::fs::write(file("ssh_config"), client).unwrap();
         // As root, sshd needs its privilege separation directory, which the system's service would normally create.
-        if std::fs::metadata("/proc/self").is_ok_and(|me| std::os::unix::fs::MetadataExt::uid(&me) == 0) {
+        let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+        if is_root {
             std::fs::create_dir_all("/run/sshd").unwrap();
         }
         let log = std::fs::File::create(file("log")).unwrap();
@@ -78,7 +80,7 @@ impl Sshd {
         let mut sshd = Self { daemon, dir };
         eventually(TIMEOUT, "sshd", || {
             assert!(sshd.daemon.try_wait().unwrap().is_none(), "sshd ended: {}", sshd.log());
-            let up = hosts.iter().all(|host| std::net::TcpStream::connect((*host, PORT)).is_ok());
+            let up = hosts.iter().all(|host| std::net::TcpStream::connect((*host, SSH_PORT)).is_ok());
             if up { Ok(()) } else { Err(sshd.log()) }
         });
         Some(sshd)
@@ -133,16 +135,18 @@ fn remote_hosts_are_reached_by_ssh_and_an_unreachable_one_is_reported() {
     let [remote_a, remote_b, dead] = [a, b, own_address()].map(as_decimal);
     let mut home = Home::new(
         JobMasters::Separate,
-        &format!("{remote_a}\n"),
-        &format!("{remote_b}\n{dead}\n"),
-        &format!("{remote_a}\n{remote_b}\n"),
+        HostLists {
+            replicas: &format!("{remote_a}\n"),
+            dispatchers: &format!("{remote_b}\n{dead}\n"),
+            jobmasters: &format!("{remote_a}\n{remote_b}\n"),
+        },
     )
     .unsecured("it removes a host from a list, which only an unsecured cluster reads again");
     let ssh = Ssh::set_up(&mut home, &[a, b], &dead);
     let names = ["replica-1", "dispatcher-1", "jobmaster-1", "jobmaster-2"];
 
     let result = home.run("start-cluster.sh");
-    assert_eq!(result.code, 1, "{result:?}");
+    assert_eq!(result.code, EXIT_FAILED, "{result:?}");
     let lines: Vec<_> = result.stdout.lines().map(str::to_owned).collect();
     assert_each_reports(&lines, &names, "started");
     assert!(result.stderr.contains(&format!("dispatcher-2 on host {dead} failed")), "{result:?}");
@@ -155,9 +159,10 @@ fn remote_hosts_are_reached_by_ssh_and_an_unreachable_one_is_reported() {
         "the script warns of a name that resolves to loopback: {result:?}"
     );
     // One session for each process, and one for each host to list its data directories.
-    let sessions = names.len() + 2;
+    let reachable_hosts = 2;
+    let sessions = names.len() + reachable_hosts;
     assert_eq!(ssh.sessions(), sessions);
-    assert!(serves(a, 2379) && serves(b, 8081) && serves(a, 8092) && serves(b, 8092));
+    assert!(serves(a, 2379) && serves(b, REST_PORT) && serves(a, NODE_PORT) && serves(b, NODE_PORT));
     let pids = names.map(|name| home.running_pid(name));
 
     // Without the unreachable host, the script succeeds and restarts nothing.
@@ -182,6 +187,7 @@ fn remote_hosts_are_reached_by_ssh_and_an_unreachable_one_is_reported() {
 
 /// Checks that a remote foreground process exits when its ssh client is killed.
 fn foreground_ends_with_its_connection(home: &Home, ssh: &Ssh, host: Ipv4Addr, name: &str) {
+    // The stand-in has no connection to lose. `Ssh::set_up` has already reported the skip.
     let Ssh::Real(_) = ssh else { return };
     let mut client = home
         .command(&format!("jobmaster.sh start-foreground {name}"))
@@ -190,7 +196,7 @@ fn foreground_ends_with_its_connection(home: &Home, ssh: &Ssh, host: Ipv4Addr, n
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let wait = || if serves(host, 8092) { Ok(()) } else { Err("the process is not ready".to_owned()) };
+    let wait = || if serves(host, NODE_PORT) { Ok(()) } else { Err("the process is not ready".to_owned()) };
     eventually(TIMEOUT, "the process in the foreground", wait);
     let pid = home.running_pid("jobmaster-2");
     assert_ne!(pid, client.id());

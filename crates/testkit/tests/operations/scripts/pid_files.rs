@@ -4,12 +4,15 @@
 use testkit::own_address;
 
 use super::assert_each_reports;
-use super::home::{Home, JobMasters, is_metastored};
+use super::home::{Home, HostLists, JobMasters, is_metastored};
 
 #[test]
 fn a_running_process_is_found_despite_a_missing_or_stale_pid_file() {
     let a = own_address();
-    let mut home = Home::new(JobMasters::Separate, &format!("{a}\n"), "", "");
+    let mut home = Home::new(
+        JobMasters::Separate,
+        HostLists { replicas: &format!("{a}\n"), dispatchers: "", jobmasters: "" },
+    );
     home.secure();
     let file = home.path("run/replica-1.pid");
     assert_each_reports(&home.ok("start-cluster.sh"), &["replica-1"], "started");

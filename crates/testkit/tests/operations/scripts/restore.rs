@@ -9,8 +9,8 @@ use std::{
 use testkit::{Ctl, binaries, eventually, own_address};
 
 use super::TIMEOUT;
-use super::home::{Home, JobMasters, ScriptResult};
-use super::secured::{Remote, SSH};
+use super::home::{Home, HostLists, JobMasters, ScriptResult};
+use super::secured::{SSH, StopRemoteOnDrop};
 
 /// Replaces Java. It appends the job's argument and the text of its packages to `starts`; `forever` keeps running.
 const JAVA: &str = r#"#!/bin/bash
@@ -25,14 +25,17 @@ echo "${!#} $(grep -ah ^content "${files[@]}")" >> "${0%/*}/../shared/starts"
 fn install() -> (Home, String) {
     let (host, remote) = (own_address(), own_address());
     let (replicas, nodes) = (format!("{host}\n").repeat(3), format!("[::ffff:{remote}]\n{host}\n"));
-    let mut home = Home::new(JobMasters::Separate, &replicas, &format!("{host}\n"), &nodes);
+    let mut home = Home::new(
+        JobMasters::Separate,
+        HostLists { replicas: &replicas, dispatchers: &format!("{host}\n"), jobmasters: &nodes },
+    );
     home.fake_program("ssh", SSH);
     home.fake_program("java", JAVA);
     fs::create_dir(home.path("remote")).unwrap();
     for part in ["bin", "conf"] {
         symlink(home.path(part), home.path("remote").join(part)).unwrap();
     }
-    let (java, shared) = (home.path("before/java"), home.path("shared"));
+    let (java, shared) = (home.path("fake-bin/java"), home.path("shared"));
     fs::create_dir(&shared)
         .and_then(|()| fs::set_permissions(&shared, Permissions::from_mode(0o777)))
         .unwrap();
@@ -55,7 +58,7 @@ fn await_starts(home: &Home, expected: &[&str]) {
 #[test]
 fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     let (home, endpoint) = install();
-    let _remote = Remote(&home);
+    let _remote = StopRemoteOnDrop(&home);
     let path = |below: &str| home.path(below).display().to_string();
     let restore = || {
         let mut command = home.command("start-cluster.sh --restore");
@@ -72,8 +75,9 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     }
     let hello = binaries::root().join("examples/hello.jar").display().to_string();
     let uploaded = ctl(&["jar", "upload", &hello]);
-    let submit = |id| ctl(&["run", "submit", "--trigger-id", id, "-C", "lib:1", "--wait", &uploaded, id]);
-    submit("used");
+    let submit_and_wait =
+        |id| ctl(&["run", "submit", "--trigger-id", id, "-C", "lib:1", "--wait", &uploaded, id]);
+    submit_and_wait("used");
     // This job has a private JAR, and pins a package that is being removed.
     ctl(&["run", "submit", "--trigger-id", "running", "-C", "old:1", &hello, "forever"]);
     let mut starts = vec!["used content of lib", "forever content of old"];
@@ -82,6 +86,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     ctl(&["token", "create", "ci", "--role", "submitter"]);
     ctl(&["team", "create", "pay", "--private"]);
     ctl(&["team", "add", "pay", "ci", "--role", "admin"]);
+    // The fourth line of that file is a login session of ben@example.com.
     let session = include_str!("../../../../records/testdata/teams-and-logins.json").lines().nth(3).unwrap();
     ctl(&["put", "/login/session/0123456789abcdef", session]);
     // No node has 99 slots, so this job is still queued when the backup is saved.
@@ -97,7 +102,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
         &uploaded,
     ]);
     let saved = admin.json(&["--command-timeout", "1m", "backup", "save", &path("backups")]);
-    assert_eq!(saved["packages"], 4, "{saved}");
+    assert_eq!(saved["packages"], 4, "lib:1, old:1, the uploaded JAR and the private JAR: {saved}");
 
     // A restore is rejected while a replica runs or has data. Stop the cluster, and delete every disk.
     assert!(restore().stderr.contains("replica-1 is running"));
@@ -126,6 +131,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
         "the temporary copy of the backup was not deleted"
     );
     assert_eq!(admin.json(&["node", "list"]), serde_json::json!([]), "a node registered while frozen");
+    // Both commands point to `cluster unfreeze`. No package is reported as LOST, although no node is registered.
     for args in [&["run", "submit", &uploaded][..], &["doctor"]] {
         let result = ScriptResult::from_output(
             home.command("metactl --context secure/users/admin/context.toml")
@@ -145,22 +151,25 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     );
     let review = admin.json(&["cluster", "unfreeze", "--dry-run"]);
     assert!(review["frozen"] == true && review["rights"][1]["right"] == "admin of team pay", "{review}");
+    // The job `running` starts again. The job `once` does not, because it may have started after the backup.
     ctl(&["cluster", "unfreeze", "--resume"]);
     assert!(ctl(&["job", "status", "once"]).contains("at most once"));
     starts.push("forever content of old");
     await_starts(&home, &starts);
 
     // The old trigger id is still deduplicated, and a new job runs on a restored package.
-    submit("used");
-    submit("new");
+    submit_and_wait("used");
+    submit_and_wait("new");
     starts.push("new content of lib");
     await_starts(&home, &starts);
-    assert_eq!(admin.json(&["job", "list"]).as_array().unwrap().len(), 4);
+    assert_eq!(admin.json(&["job", "list"]).as_array().unwrap().len(), 4, "used, running, once and new");
+    // A restore adds a billion to the revision.
     let revision = admin.json(&["put", "k", "v"])["header"]["revision"].as_i64().unwrap();
     assert!(revision > saved["revision"].as_i64().unwrap() + 1_000_000_000);
     eventually(TIMEOUT, "the other node has fetched the package", || {
         let copy = fs::read_to_string(home.path("data/jobmaster-2/work/icp/lib/1/part.jar"));
-        copy.map(|text| assert_eq!(text, "content of lib\n")).map_err(|error| error.to_string())
+        assert_eq!(copy.map_err(|error| error.to_string())?, "content of lib\n");
+        Ok(())
     });
 
     // Restoring into an unsecured replica prints a warning.
@@ -176,8 +185,11 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
 #[test]
 fn a_snapshot_of_etcd_is_sent_to_a_replica_and_restored() {
     let remote = own_address();
-    let mut home = Home::new(JobMasters::InDispatchers, &format!("[::ffff:{remote}]\n"), "", "")
-        .unsecured("the snapshot has etcd's own users");
+    let mut home = Home::new(
+        JobMasters::InDispatchers,
+        HostLists { replicas: &format!("[::ffff:{remote}]\n"), dispatchers: "", jobmasters: "" },
+    )
+    .unsecured("the snapshot has etcd's own users");
     home.fake_program("ssh", SSH);
     home.env.insert("METASTORE_HOME".into(), home.path("bin").parent().unwrap().display().to_string());
     fs::create_dir(home.path("remote")).unwrap();
@@ -185,7 +197,7 @@ fn a_snapshot_of_etcd_is_sent_to_a_replica_and_restored() {
         symlink(home.path(part), home.path("remote").join(part)).unwrap();
     }
     fs::write(home.path("conf/replica.toml"), "security.insecure = true\n").unwrap();
-    let _remote = Remote(&home);
+    let _remote = StopRemoteOnDrop(&home);
     let file = binaries::root().join("crates/etcd-snapshot/testdata/v3.7.db");
     let result =
         ScriptResult::from_output(home.command("start-cluster.sh --restore").arg(file).output().unwrap());
@@ -193,6 +205,7 @@ fn a_snapshot_of_etcd_is_sent_to_a_replica_and_restored() {
         result.code == 0 && result.stdout.contains("replica-1: restored 53 keys of revision 12"),
         "{result:?}"
     );
+    // The user `app`, its password and the value of `k` are from `etcd-snapshot/testdata/make.sh`.
     let get = ["--user", "app:word", "get", "k", "--print-value-only"];
     assert_eq!(Ctl::new(&format!("{remote}:2379")).ok(&get).trim(), "4");
 }

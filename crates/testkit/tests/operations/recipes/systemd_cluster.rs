@@ -1,7 +1,7 @@
 //! Builds the manual's cluster with `metactl cluster init` and `cluster install`, and runs commands on its machines.
 //!
-//! A *site* is the cluster's three hosts and an administration machine. A step that names a host runs there as root.
-//! The other steps run on the administration machine, as a user with sudo.
+//! The machines are the cluster's three hosts and an administration machine. A step that names a host runs there as
+//! root. The other steps run on the administration machine, as a user with sudo.
 //! The machines mount the binaries at the package's paths, which is faster than building and installing a package.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -49,7 +49,7 @@ chmod 755 /opt/java"#;
 pub const JAVA_SETTING: &str = r#"engine.process.java = "/opt/java""#;
 
 /// The cluster's hosts and the administration machine.
-pub struct Site {
+pub struct SystemdCluster {
     hosts: Hosts,
     /// Pairs of a text in the manual and the text that replaces it in this test.
     replacements: Vec<(String, String)>,
@@ -59,31 +59,39 @@ pub struct Site {
     profile: &'static str,
 }
 
+/// Whether a step that starts with "Or " replaces the step before it.
+#[derive(Clone, Copy, PartialEq)]
+enum Alternatives {
+    Skip,
+    Take,
+}
+
 /// The result of a script. `printed` has both stdout and stderr.
 struct ScriptResult {
     succeeded: bool,
     printed: String,
 }
 
-impl Site {
-    /// Installs the cluster. Returns when it serves, or `None` after a skip.
-    pub fn install() -> Option<Self> {
-        Self::install_with(&[])
+impl SystemdCluster {
+    /// Installs the cluster. Returns when it serves. If this machine cannot run the hosts, reports a skip and returns
+    /// `None`.
+    pub fn install_or_skip() -> Option<Self> {
+        Self::install_with_mounts_or_skip(&[])
     }
 
-    /// Like [`Self::install`], with additional mounts. Each is a pair of a local path and its path on every machine.
-    pub fn install_with(mounts: &[(&Path, &Path)]) -> Option<Self> {
-        let site = Self::with_package(mounts)?;
-        site.ok(&format!("metactl cluster init --hosts {}", HOSTS.join(",")));
-        site.ok(&format!(
+    /// Like [`Self::install_or_skip`], with additional mounts. Each is a pair of a local path and its path on every machine.
+    pub fn install_with_mounts_or_skip(mounts: &[(&Path, &Path)]) -> Option<Self> {
+        let cluster = Self::boot_with_package_or_skip(mounts)?;
+        cluster.ok(&format!("metactl cluster init --hosts {}", HOSTS.join(",")));
+        cluster.ok(&format!(
             "echo '{JAVA_SETTING}' | tee -a {CLUSTER_DIRECTORY}/processes/jobmaster-*/config.toml"
         ));
-        site.ok("metactl cluster install");
-        Some(site)
+        cluster.ok("metactl cluster install");
+        Some(cluster)
     }
 
-    /// Boots hosts that have the package's files, but no configs. Returns `None` after a skip.
-    pub fn with_package(mounts: &[(&Path, &Path)]) -> Option<Self> {
+    /// Boots hosts that have the package's files, but no configs. Returns `None` if the test is skipped.
+    pub fn boot_with_package_or_skip(mounts: &[(&Path, &Path)]) -> Option<Self> {
         let [metactl, metastored] = ["metactl", "metastored"].map(binaries::path);
         let units = binaries::root().join("deploy/systemd");
         let package = [
@@ -91,11 +99,12 @@ impl Site {
             (&metastored, Path::new("/usr/bin/metastored")),
             (&units, Path::new("/srv/systemd")),
         ];
-        Self::start(&[&package[..], mounts].concat(), SET_UP_PACKAGE, "")
+        let empty_profile = "";
+        Self::start(&[&package[..], mounts].concat(), SET_UP_PACKAGE, empty_profile)
     }
 
-    /// Boots hosts that have the archive and its units, but no configs. Returns `None` after a skip.
-    pub fn with_archive() -> Option<Self> {
+    /// Boots hosts that have the archive and its units, but no configs. Returns `None` if the test is skipped.
+    pub fn boot_with_archive_or_skip() -> Option<Self> {
         let units = binaries::root().join("deploy/systemd");
         let archive = [
             (binaries::directory(), Path::new("/opt/metastore/bin")),
@@ -110,10 +119,10 @@ impl Site {
         let hosts = Hosts::start(&[mounts, &[(&jar, Path::new(JAR))]].concat())?;
         // The procedures stop and replace replicas.
         hosts.faults.injects_outage();
-        let site =
+        let cluster =
             Self { hosts, replacements: Vec::new(), set_up: format!("{set_up}\n{SET_UP_JAVA}"), profile };
-        HOSTS.into_iter().for_each(|host| site.boot(host));
-        Some(site)
+        HOSTS.into_iter().for_each(|host| cluster.boot(host));
+        Some(cluster)
     }
 
     /// Returns the list in which the test declares the faults that it injects.
@@ -133,21 +142,21 @@ impl Site {
 
     /// Runs the procedure in a section of the manual, given as `PAGE#ANCHOR`.
     pub fn follow(&self, link: &str) {
-        self.follow_steps(link, false);
+        self.follow_steps(link, Alternatives::Skip);
     }
 
     /// Runs a procedure, and takes the alternative where it offers one.
     pub fn follow_alternative(&self, link: &str) {
-        self.follow_steps(link, true);
+        self.follow_steps(link, Alternatives::Take);
     }
 
-    fn follow_steps(&self, link: &str, use_alternative: bool) {
+    fn follow_steps(&self, link: &str, alternatives: Alternatives) {
         let mut steps: Vec<Step> = Vec::new();
         for step in page::steps(&page::section(link)) {
-            match (step.is_alternative, use_alternative) {
-                (false, _) => steps.push(step),
-                (true, true) => *steps.last_mut().expect("an alternative follows a step") = step,
-                (true, false) => {}
+            if !step.is_alternative {
+                steps.push(step);
+            } else if alternatives == Alternatives::Take {
+                *steps.last_mut().expect("an alternative follows a step") = step;
             }
         }
         assert!(!steps.is_empty(), "{link} has no commands");
@@ -168,10 +177,8 @@ impl Site {
                 // A step may fail only if the page shows the error.
                 Some(shown) => {
                     let may_fail = shown.text.contains("metactl: ");
-                    (
-                        output_matches(&shown.text, &result.printed) && (result.succeeded || may_fail),
-                        shown.text.as_str(),
-                    )
+                    let is_as_shown = output_matches(&shown.text, &result.printed);
+                    (is_as_shown && (result.succeeded || may_fail), shown.text.as_str())
                 }
                 None => (result.succeeded, "(any output, and exit code 0)"),
             };
@@ -222,10 +229,13 @@ impl Site {
                     let result = self.run(ADMIN, &write(writes));
                     let is_tolerated = result.printed.contains(tolerated_error);
                     assert!(result.succeeded || is_tolerated, "write {writes}: {}", result.printed);
-                    writes += usize::from(result.succeeded);
+                    if result.succeeded {
+                        writes += 1;
+                    }
                 }
                 writes
             });
+            // Catch a panic of `work`, because the scope would otherwise wait for the writer forever.
             let work_result = catch_unwind(AssertUnwindSafe(work));
             done.store(true, Ordering::Relaxed);
             let writes = writer.join();
@@ -247,6 +257,11 @@ impl Site {
         self.boot(host);
     }
 
+    /// Boots a host, unless it is running.
+    pub fn power_on(&self, host: &str) {
+        self.ok_on(host, "true");
+    }
+
     /// Cuts a host's power. It boots from its disk at the next command.
     pub fn cut_power(&self, host: &str) {
         self.hosts.cut_power(&host_name(host));
@@ -259,10 +274,10 @@ impl Site {
     /// Runs commands on a machine, after booting it if necessary.
     fn run(&self, machine: &str, commands: &str) -> ScriptResult {
         self.boot(machine);
-        let commands = self
-            .replacements
-            .iter()
-            .fold(commands.to_owned(), |text, (page, actual)| text.replace(page, actual));
+        let mut commands = commands.to_owned();
+        for (documented, actual) in &self.replacements {
+            commands = commands.replace(documented, actual);
+        }
         let script = format!("exec 2>&1; {}\n{commands}", self.profile);
         let name = host_name(machine);
         let user = if machine == ADMIN { "admin" } else { "root" };
@@ -278,10 +293,11 @@ impl Site {
             &script,
         ]);
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        let printed: String =
+        let mut printed: String =
             printed.split_inclusive('\n').filter(|line| !line.starts_with(CLUSTER_NOTICE)).collect();
-        let printed =
-            self.replacements.iter().fold(printed, |text, (page, actual)| text.replace(actual, page));
+        for (documented, actual) in &self.replacements {
+            printed = printed.replace(actual, documented);
+        }
         ScriptResult { succeeded: output.status.success(), printed }
     }
 }
