@@ -44,6 +44,7 @@ fn a_retried_operation_must_publish_the_same_content() {
     let store = open(dir.path());
     let first = publish(&store, "op1", "lib", &[("a", b"x")]);
     assert_eq!(publish(&store, "op1", "lib", &[("a", b"x")]), first);
+    // Retry the operation with other content: an empty file.
     let mut staging = store.stage("op1").unwrap();
     let writer = staging.create_file("a").unwrap();
     staging.add(writer).unwrap();
@@ -79,22 +80,22 @@ fn verify_detects_flipped_bits_missing_files_and_extra_files() {
     let store = open(dir.path());
     publish(&store, "op1", "u", &[("a/x", b"hello"), ("y", b"there")]);
     let root = dir.path().join("icp/u/1.0.0");
-    let victim = root.join("a/x");
-    fs::set_permissions(&victim, fs::Permissions::from_mode(0o644)).unwrap();
-    for bit in 0..5 * 8 {
+    let damaged_file = root.join("a/x");
+    fs::set_permissions(&damaged_file, fs::Permissions::from_mode(0o644)).unwrap();
+    for bit in 0..b"hello".len() * 8 {
         let mut bytes = b"hello".to_vec();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        fs::write(&victim, &bytes).unwrap();
+        fs::write(&damaged_file, &bytes).unwrap();
         let report = store.verify("u", "1.0.0").unwrap();
         assert_eq!(report.files["a/x"], FileState::Corrupt, "bit {bit}");
         assert_eq!(report.files["y"], FileState::Ok);
     }
-    fs::write(&victim, b"hello").unwrap();
+    fs::write(&damaged_file, b"hello").unwrap();
     assert!(store.verify("u", "1.0.0").unwrap().is_clean());
     for sub in [&root, &root.join("a")] {
         fs::set_permissions(sub, fs::Permissions::from_mode(0o755)).unwrap();
     }
-    fs::remove_file(&victim).unwrap();
+    fs::remove_file(&damaged_file).unwrap();
     std::os::unix::fs::symlink("/etc/passwd", root.join("a/z")).unwrap();
     let report = store.verify("u", "1.0.0").unwrap();
     assert_eq!(report.files["a/x"], FileState::Missing);
@@ -105,6 +106,7 @@ fn verify_detects_flipped_bits_missing_files_and_extra_files() {
 fn unsafe_paths_and_names_are_rejected_and_leave_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir.path().join("work"));
+    // "con" here and "nul" below are reserved device names on Windows.
     for bad in ["../x", "/etc/x", "a/../../x", "a\\b", "con", "a\0b", ""] {
         let mut staging = store.stage("op1").unwrap();
         assert!(matches!(staging.create_file(bad), Err(StoreError::Path(_))), "{bad:?} was accepted");
@@ -142,6 +144,7 @@ fn identical_files_share_a_blob_that_is_deleted_with_its_last_package() {
     publish(&store, "op2", "v", &[("other.jar", b"shared")]);
     let blob = store.blob(&manifest.files()[0].blake3).unwrap();
     assert_eq!(fs::metadata(&blob).unwrap().nlink(), 4, "the hard links are three files and the blob");
+    // `retire` moves a package to the trash. It must name the operation that published the package.
     assert!(store.retire("u", "1.0.0", "op1").unwrap());
     store.empty_trash("op1").unwrap();
     assert_eq!(fs::read(dir.path().join("icp/v/1.0.0/other.jar")).unwrap(), b"shared");
@@ -173,8 +176,10 @@ fn the_blobs_of_an_unfinished_operation_are_not_collected() {
         ["op1"],
         "a retired package is unfinished until its trash is emptied"
     );
-    assert!(store.drop_unfinished("op1").unwrap() && !store.drop_unfinished("op1").unwrap());
-    assert_eq!((store.collect_blobs().unwrap(), store.collect_blobs().unwrap()), (1, 0));
+    assert!(store.drop_unfinished("op1").unwrap());
+    assert!(!store.drop_unfinished("op1").unwrap(), "nothing is left to drop");
+    assert_eq!(store.collect_blobs().unwrap(), 1, "the blob is unreferenced now");
+    assert_eq!(store.collect_blobs().unwrap(), 0);
     assert_eq!(store.blob(&entry.blake3), None);
 }
 
@@ -193,6 +198,7 @@ fn a_blob_that_is_being_reused_is_not_collected() {
                 let mut staging = store.stage(&op).unwrap();
                 let entry = icp_store::FileEntry { path: "a.jar".into(), size: 6, blake3: digest };
                 if !staging.reuse(&entry).unwrap() {
+                    // The blob has been collected, so supply the file as a download would.
                     fs::write(staging.part(&entry), b"shared").unwrap();
                     staging.add_part(&entry).unwrap();
                 }
@@ -223,9 +229,10 @@ fn the_space_check_fails_with_enospc_below_the_free_space_limit() {
 struct FakePeer {
     blobs: Arc<HashMap<String, Vec<u8>>>,
     /// Truncates each response to this many bytes.
-    cut: Option<usize>,
+    truncates_to: Option<usize>,
     /// Flips a bit in the first byte of each response.
     corrupts: bool,
+    /// The number of requests. Clones share this counter.
     requests: Arc<AtomicUsize>,
 }
 
@@ -234,12 +241,12 @@ async fn blob(State(peer): State<FakePeer>, UrlPath(hash): UrlPath<String>, head
     let Some(bytes) = peer.blobs.get(&hash) else { return StatusCode::NOT_FOUND.into_response() };
     let range = headers.get(header::RANGE).map(|r| r.to_str().unwrap().to_owned());
     // The header has the form "bytes=N-".
-    let from = range.map(|r| r[6..r.len() - 1].parse::<usize>().unwrap());
+    let from = range.map(|range| range["bytes=".len()..range.len() - "-".len()].parse::<usize>().unwrap());
     let mut body = bytes[from.unwrap_or(0)..].to_vec();
     if peer.corrupts {
         body[0] ^= 1;
     }
-    body.truncate(peer.cut.unwrap_or(usize::MAX));
+    body.truncate(peer.truncates_to.unwrap_or(usize::MAX));
     let status = if from.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     (status, body).into_response()
 }
@@ -259,6 +266,7 @@ struct Source {
     request: FetchRequest,
 }
 
+/// The package has three files: a big one of 100,000 bytes, a small one and an empty one.
 fn source() -> Source {
     let dir = tempfile::tempdir().unwrap();
     let big: Vec<u8> = (0..100_000u32).map(|i| (i * 7) as u8).collect();
@@ -280,10 +288,10 @@ fn fetcher(dir: &Path) -> (PackageStore, Fetcher) {
 #[tokio::test]
 async fn a_broken_transfer_is_resumed_at_the_next_source() {
     let source = source();
-    let cut = FakePeer { cut: Some(60_000), ..source.peer.clone() };
+    let truncating_peer = FakePeer { truncates_to: Some(60_000), ..source.peer.clone() };
     let dir = tempfile::tempdir().unwrap();
     let (store, fetcher) = fetcher(dir.path());
-    let (a, b) = (serve(cut.clone()).await, serve(cut).await);
+    let (a, b) = (serve(truncating_peer.clone()).await, serve(truncating_peer).await);
     fetcher.fetch(&source.request, &[a, b]).await.unwrap();
     assert!(store.verify("u", "1.0.0").unwrap().is_clean());
     assert_eq!(
@@ -333,10 +341,11 @@ async fn a_blob_that_is_already_stored_is_not_fetched_again() {
     let source = source();
     let dir = tempfile::tempdir().unwrap();
     let (store, fetcher) = fetcher(dir.path());
-    publish(&store, "op0", "other", &[("s", b"s")]);
+    publish(&store, "op0", "other", &[("s", b"s")]); // The same content as the source's small file.
     let from = [serve(source.peer.clone()).await];
     fetcher.fetch(&source.request, &from).await.unwrap();
     assert_eq!(source.peer.requests.load(Ordering::SeqCst), 1, "only the big file is requested");
+    // The package is installed now, so fetching it again needs no source.
     fetcher.fetch(&source.request, &[]).await.unwrap();
 }
 

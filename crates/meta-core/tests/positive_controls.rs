@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use meta_core::Core;
 use meta_types::controls::{Control, passed, set};
 use meta_types::{Command, PutRequest};
-use rig::Rig;
+use rig::{NO_LEASE, TestStore, export_in_chunks};
 
 /// Serializes the tests, because an injected bug affects the whole process.
 static SERIAL: Mutex<()> = Mutex::new(());
@@ -18,7 +18,7 @@ static SERIAL: Mutex<()> = Mutex::new(());
 /// Returns the results of `scenario` without and with the bug. Panics if the scenario does not reach the bug.
 fn without_and_with<T>(control: Control, scenario: impl Fn() -> T) -> (T, T) {
     let _guard = SERIAL.lock().expect("the lock is not poisoned");
-    set(None);
+    set(None); // Disables all injected bugs.
     let without = scenario();
     set(Some(control));
     let with = scenario();
@@ -35,36 +35,38 @@ fn put(key: &'static str, lease: i64) -> Command {
 #[test]
 fn a_checkpoint_without_dedup_state_executes_a_duplicate() {
     let revision_after_duplicate = || {
-        let mut rig = Rig::new();
-        let batch = rig.batch(vec![put("k", 0)], None);
-        rig.apply(batch.clone());
-        let mut frozen = rig.core.freeze(); // Export a checkpoint in chunks of 1 MiB, and load it.
-        let chunks = std::iter::from_fn(|| Some(frozen.step(1 << 20)).filter(|chunk| !chunk.is_empty()));
-        let mut core = Core::import(chunks.flatten()).expect("the checkpoint is complete");
-        core.apply(rig.next_position(), batch); // The duplicate.
+        let mut store = TestStore::new();
+        let batch = store.batch(vec![put("k", NO_LEASE)]);
+        store.apply(batch.clone());
+        let mut frozen = store.core.freeze(); // Export a checkpoint in chunks of 1 MiB, and load it.
+        let mut core =
+            Core::import(export_in_chunks(&mut frozen, 1 << 20)).expect("the checkpoint is complete");
+        core.apply(store.next_position(), batch); // The duplicate.
         core.revision()
     };
-    // The put creates revision 2. Executing it again creates revision 3.
-    assert_eq!(without_and_with(Control::DedupForgottenInCheckpoint, revision_after_duplicate), (2, 3));
+    let (without, with) = without_and_with(Control::DedupForgottenInCheckpoint, revision_after_duplicate);
+    assert_eq!(without, 2, "the put creates revision 2");
+    assert_eq!(with, 3, "executing the put again creates revision 3");
 }
 
 #[test]
 fn leases_survive_invalid_expiries_unless_the_bug_skips_their_checks() {
     let lease_survives = || {
-        let mut rig = Rig::new();
-        rig.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("the grant succeeds");
-        rig.set_lease_time(6_000);
-        rig.run(Command::LeaseKeepAlive { ids: vec![7] }).expect("the renewal succeeds");
+        let mut store = TestStore::new();
+        store.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("the grant succeeds");
+        store.set_lease_time_ms(6_000);
+        store.run(Command::LeaseKeepAlive { ids: vec![7] }).expect("the renewal succeeds");
         // The current leader (term 1) proposed an expiry after the TTL of 5 s, but the renewal was applied first.
-        rig.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("the expiry is applied");
-        let survived_first_expiry = rig.core.lease(7).is_some();
-        rig.run(Command::LeaseGrant { id: 8, ttl: 5 }).expect("the grant succeeds");
-        rig.set_lease_time(60_000);
+        store.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("the expiry is applied");
+        let survived_first_expiry = store.core.lease(7).is_some();
+        store.run(Command::LeaseGrant { id: 8, ttl: 5 }).expect("the grant succeeds");
+        store.set_lease_time_ms(60_000);
         // The second lease's TTL has elapsed, but a deposed leader (term 0) proposed this expiry.
-        rig.run(Command::LeaseExpire { term: 0, ids: vec![8] }).expect("the expiry is applied");
-        (survived_first_expiry, rig.core.lease(8).is_some())
+        store.run(Command::LeaseExpire { term: 0, ids: vec![8] }).expect("the expiry is applied");
+        (survived_first_expiry, store.core.lease(8).is_some())
     };
     let (without, with) = without_and_with(Control::RevokeByDeposedLeader, lease_survives);
     let (survived_both, survived_neither) = ((true, true), (false, false));
-    assert_eq!((without, with), (survived_both, survived_neither));
+    assert_eq!(without, survived_both);
+    assert_eq!(with, survived_neither);
 }

@@ -4,7 +4,9 @@
 use meta_store::{Generations, Position, SledGenerations};
 
 const VALUE_BYTES: usize = 1 << 10;
-const GENERATION_KIB: u64 = 320 << 10;
+const RECORDS: u64 = 320 << 10;
+/// Each record has a value of 1 KiB.
+const GENERATION_KIB: u64 = RECORDS;
 
 /// Returns the peak resident memory of this process so far, in KiB.
 fn peak_kib() -> u64 {
@@ -18,10 +20,10 @@ fn peak_kib() -> u64 {
 fn writing_a_checkpoint_does_not_buffer_it_in_memory() {
     let dir = tempfile::tempdir().unwrap();
     let generations = SledGenerations::open_dir(dir.path()).unwrap();
-    let mut records =
-        (0..GENERATION_KIB).map(|number| Ok((number.to_be_bytes().to_vec(), vec![7; VALUE_BYTES])));
+    let mut records = (0..RECORDS).map(|number| Ok((number.to_be_bytes().to_vec(), vec![7; VALUE_BYTES])));
     let before = peak_kib();
-    generations.build(Position { term: 1, index: 1 }, &[], &mut records).unwrap();
+    let no_metadata = &[];
+    generations.build(Position { term: 1, index: 1 }, no_metadata, &mut records).unwrap();
     let growth = peak_kib() - before;
     assert!(
         growth < GENERATION_KIB / 2,

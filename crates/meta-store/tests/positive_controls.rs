@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use meta_store::{LogEntry, MemDisk, Position, Wal, WalOptions};
-use meta_types::controls::{Control, passed, set};
+use meta_types::controls::{Control, passed, set as inject_bug};
 
 const POWER_CUTS: u64 = 40;
 
@@ -18,19 +18,21 @@ fn count_losses() -> usize {
     let entry = LogEntry { position: Position { term: 1, index: 1 }, payload: vec![7; 600].into() };
     wal.append([entry]).expect("the append succeeds");
     wal.sync().expect("the sync reports success");
-    let survives = |cut: u64| {
-        let after = Wal::open(Arc::new(disk.crash(cut)), Path::new("/wal"), options());
+    // `crash` returns a copy of the disk after a power cut. Its seed decides which unsynced data survives.
+    let survives = |seed: u64| {
+        let after = Wal::open(Arc::new(disk.crash(seed)), Path::new("/wal"), options());
         after.is_ok_and(|(wal, _)| wal.last().is_some_and(|last| last.index == 1))
     };
-    (0..POWER_CUTS).filter(|cut| !survives(*cut)).count()
+    (0..POWER_CUTS).filter(|seed| !survives(*seed)).count()
 }
 
 #[test]
 fn a_skipped_fsync_loses_an_acknowledged_entry() {
     assert_eq!(count_losses(), 0);
-    set(Some(Control::SkippedFsync));
+    inject_bug(Some(Control::SkippedFsync));
     let lost = count_losses();
-    assert!(passed() > 0, "the test did not reach the injected bug");
-    set(None);
+    let times_bug_was_reached = passed();
+    assert!(times_bug_was_reached > 0, "the test did not reach the injected bug");
+    inject_bug(None);
     assert!(lost > 0, "none of {POWER_CUTS} power cuts lost the entry");
 }

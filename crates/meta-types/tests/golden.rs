@@ -78,6 +78,7 @@ fn batches() -> Vec<Batch> {
         command: Box::new(Command::Compact(9)),
     }]);
     let origin = Origin { member: 1, boot: u64::MAX };
+    // One batch for each command. The other fields are arbitrary: they vary, and every second batch has a stamp.
     let batch = |(seq, command): (u64, Command)| Batch {
         origin,
         low_water: seq / 2,

@@ -46,8 +46,9 @@ process_kit::config! {
 
 #[test]
 fn a_key_shared_by_two_sections_sets_both_and_is_listed_once() {
-    let loaded = load::<BothConfig>(&sources(None, &[], &["node.name=x", "other=2"])).unwrap();
-    assert_eq!((loaded.config.first.node_name.as_str(), loaded.config.second.node_name.as_str()), ("x", "x"));
+    let loaded = load::<BothConfig>(&from_set_flags(&["node.name=x", "other=2"])).unwrap();
+    assert_eq!(loaded.config.first.node_name, "x");
+    assert_eq!(loaded.config.second.node_name, "x");
     assert_eq!(loaded.config.second.other, 2);
     assert_eq!(loaded.shown.iter().filter(|shown| shown.key == "node.name").count(), 1);
 }
@@ -56,6 +57,18 @@ fn file(text: &str) -> tempfile::NamedTempFile {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     file
+}
+
+fn from_file(file: &tempfile::NamedTempFile) -> Sources {
+    sources(Some(file), &[], &[])
+}
+
+fn from_env(env: &[(&str, &str)]) -> Sources {
+    sources(None, env, &[])
+}
+
+fn from_set_flags(sets: &[&str]) -> Sources {
+    sources(None, &[], sets)
 }
 
 /// Builds the config sources from a file, environment variables, and the arguments of `--set` flags.
@@ -98,7 +111,7 @@ fn tables_dotted_keys_and_quoted_keys_are_equivalent() {
         "jobmanager = { jobmaster = { single = { enable = true } } }",
     ] {
         let file = file(text);
-        assert!(load::<RoleConfig>(&sources(Some(&file), &[], &[])).unwrap().config.single, "{text}");
+        assert!(load::<RoleConfig>(&from_file(&file)).unwrap().config.single, "{text}");
     }
 }
 
@@ -108,27 +121,28 @@ fn a_key_may_begin_with_the_name_of_another() {
         ["lease.ttl = \"20s\"\nlease.ttl.margin = \"2s\"", "[lease]\nttl.margin = \"2s\"\nttl = \"20s\""]
     {
         let file = file(text);
-        let config = load::<RoleConfig>(&sources(Some(&file), &[], &[])).unwrap().config;
-        assert_eq!((config.ttl.as_secs(), config.margin.as_secs()), (20, 2), "{text}");
+        let config = load::<RoleConfig>(&from_file(&file)).unwrap().config;
+        assert_eq!(config.ttl.as_secs(), 20, "{text}");
+        assert_eq!(config.margin.as_secs(), 2, "{text}");
     }
 }
 
 #[test]
 fn an_unknown_key_is_rejected_with_file_line_and_nearest_name() {
     let file = file("# a comment\n[node]\nname = \"a\"\nnmae = \"b\"\n");
-    let error = load::<RoleConfig>(&sources(Some(&file), &[], &[])).unwrap_err().to_string();
+    let error = load::<RoleConfig>(&from_file(&file)).unwrap_err().to_string();
     assert_eq!(error, format!("{}:4: unknown key node.nmae; did you mean node.name?", file.path().display()));
-    let error = load::<RoleConfig>(&sources(None, &[], &["clustr.initial=a"])).unwrap_err().to_string();
+    let error = load::<RoleConfig>(&from_set_flags(&["clustr.initial=a"])).unwrap_err().to_string();
     assert_eq!(error, "--set: unknown key clustr.initial; did you mean cluster.initial?");
 }
 
 #[test]
 fn the_error_for_a_bad_value_names_its_source_key_and_expected_type() {
     let file = file("\nlease.ttl = 15\n");
-    let error = load::<RoleConfig>(&sources(Some(&file), &[], &[])).unwrap_err().to_string();
+    let error = load::<RoleConfig>(&from_file(&file)).unwrap_err().to_string();
     assert!(error.contains(":2: lease.ttl = 15: expected a duration such as 15s"), "{error}");
     let env = [("METASTORED_SLOTS", "many")];
-    let error = load::<RoleConfig>(&sources(None, &env, &[])).unwrap_err().to_string();
+    let error = load::<RoleConfig>(&from_env(&env)).unwrap_err().to_string();
     assert!(error.starts_with("METASTORED_SLOTS: slots = \"many\": expected a whole number"), "{error}");
 }
 
@@ -142,7 +156,7 @@ fn kubernetes_service_variables_are_ignored_and_a_misspelled_variable_warns() {
         ("METASTORED_NODE_NAEM", "x"),
         ("HOME", "/nowhere"),
     ];
-    let loaded = load::<RoleConfig>(&sources(None, &env, &[])).unwrap();
+    let loaded = load::<RoleConfig>(&from_env(&env)).unwrap();
     let misspelled = Note::UnknownVariable {
         name: "METASTORED_NODE_NAEM".into(),
         nearest: Some("METASTORED_NODE_NAME".into()),
@@ -153,21 +167,20 @@ fn kubernetes_service_variables_are_ignored_and_a_misspelled_variable_warns() {
 #[test]
 fn errors_name_the_line_of_invalid_toml_and_the_path_of_a_missing_file() {
     let broken = file("a = 1\nb = = 2\n");
-    let error = load::<RoleConfig>(&sources(Some(&broken), &[], &[])).unwrap_err();
+    let error = load::<RoleConfig>(&from_file(&broken)).unwrap_err();
     assert!(matches!(error, ConfigError::Syntax { line: 2, .. }), "{error}");
-    let mut missing = sources(None, &[], &[]);
-    missing.file = Some("/nonexistent/x.toml".into());
+    let missing = Sources { file: Some("/nonexistent/x.toml".into()), ..from_set_flags(&[]) };
     let error = load::<RoleConfig>(&missing).unwrap_err().to_string();
     assert!(error.contains("/nonexistent/x.toml"), "{error}");
-    assert!(load::<RoleConfig>(&sources(None, &[], &["slots"])).is_err());
+    assert!(load::<RoleConfig>(&from_set_flags(&["slots"])).is_err(), "a flag needs KEY=VALUE");
 }
 
 #[test]
 fn a_printed_config_and_a_rendered_sample_file_load_again() {
     let sets = ["cluster.initial=a=1,b=2", "node.name=x\"y", "slots=7"];
-    let first = load::<RoleConfig>(&sources(None, &[], &sets)).unwrap();
+    let first = load::<RoleConfig>(&from_set_flags(&sets)).unwrap();
     let printed = file(&first.print());
-    let again = load::<RoleConfig>(&sources(Some(&printed), &[], &[])).unwrap();
+    let again = load::<RoleConfig>(&from_file(&printed)).unwrap();
     assert_eq!(again.config.initial, ["a=1", "b=2"]);
     assert_eq!(again.config.node_name, "x\"y");
     // `render` writes a sample file in which each key has its doc comment, and unset keys are commented out.
@@ -180,15 +193,16 @@ fn a_printed_config_and_a_rendered_sample_file_load_again() {
     assert!(text.contains("\njobmanager.jobmaster.single.enable = true\n"), "{text}");
     assert!(text.contains("\n# How long.\n#lease.ttl = \"15s\"\n"), "{text}");
     let rendered = file(&text);
-    assert!(load::<RoleConfig>(&sources(Some(&rendered), &[], &[])).unwrap().config.single);
+    assert!(load::<RoleConfig>(&from_file(&rendered)).unwrap().config.single);
 }
 
 #[test]
 fn the_password_of_a_url_is_never_printed() {
-    let load = |set: &str| load::<RoleConfig>(&sources(None, &[], &[set]));
+    let load = |set: &str| load::<RoleConfig>(&from_set_flags(&[set]));
     let loaded = load("cluster.initial=h:1,http://user:s3cret@h:2").unwrap();
     assert_eq!(loaded.config.initial[1], "http://user:s3cret@h:2");
     assert!(loaded.print().contains(r#"["h:1", "http://user:******@h:2"]"#), "{}", loaded.print());
+    // Errors also hide the password: here for a value of the wrong type, and for a flag without "=".
     for set in ["slots=http://user:s3cret@h", "cluster.initial http://user:s3cret@h"] {
         let error = load(set).unwrap_err().to_string();
         assert!(error.contains("user:******@h"), "{error}");
@@ -219,6 +233,7 @@ process_kit::config! {
     }
 }
 
+/// Loads a `TypedConfig`, and returns each key with its value as text.
 fn settings(sources: &Sources) -> Vec<(&'static str, String)> {
     load::<TypedConfig>(sources).unwrap_or_else(|error| panic!("{error}")).config.settings()
 }
@@ -243,13 +258,14 @@ fn a_loosely_written_value_equals_its_canonical_form_in_every_source() {
         ("list", "'[a:1, b:1]'", "[\"a:1\", \"b:1\"]"),
     ] {
         let line = |value| format!("a.{key} = {value}");
-        let expected = settings(&sources(Some(&file(&line(canonical))), &[], &[]));
+        let expected = settings(&from_file(&file(&line(canonical))));
         let variable = format!("METASTORED_A_{}", key.to_uppercase());
         let loose_file = file(&line(loose));
+        // The variable also ends with a space and a carriage return, which must be ignored.
         for loose_sources in [
-            sources(Some(&loose_file), &[], &[]),
-            sources(None, &[(&variable, &format!("{loose} \r"))], &[]),
-            sources(None, &[], &[&line(loose)]),
+            from_file(&loose_file),
+            from_env(&[(&variable, &format!("{loose} \r"))]),
+            from_set_flags(&[&line(loose)]),
         ] {
             assert_eq!(settings(&loose_sources), expected, "{loose_sources:?}");
         }
@@ -258,19 +274,18 @@ fn a_loosely_written_value_equals_its_canonical_form_in_every_source() {
 
 #[test]
 fn byte_order_marks_line_endings_and_utf16_do_not_change_the_config() {
-    let expected = settings(&sources(Some(&file("a.text = 'é'")), &[], &[]));
+    let expected = settings(&from_file(&file("a.text = 'é'")));
+    // U+FEFF is the byte order mark, and U+00A0 a no-break space.
     let text = "\u{FEFF}# comment\r\n[a]\r\n\u{A0}text = 'é '\u{A0}\r\ndir = ''\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [text.as_bytes(), &utf16, text.replace('\n', "").as_bytes()] {
+    let only_carriage_returns = text.replace('\n', "");
+    for bytes in [text.as_bytes(), &utf16, only_carriage_returns.as_bytes()] {
         let saved = file("");
         std::fs::write(&saved, bytes).unwrap();
-        assert_eq!(settings(&sources(Some(&saved), &[], &[])), expected);
+        assert_eq!(settings(&from_file(&saved)), expected);
     }
-    assert_eq!(
-        settings(&sources(Some(&file("[a]\n#text = 'x'")), &[], &[])),
-        TypedConfig::default().settings()
-    );
-    let error = load::<TypedConfig>(&sources(Some(&file("a.text = “x”")), &[], &[])).unwrap_err().to_string();
+    assert_eq!(settings(&from_file(&file("[a]\n#text = 'x'"))), TypedConfig::default().settings());
+    let error = load::<TypedConfig>(&from_file(&file("a.text = “x”"))).unwrap_err().to_string();
     assert!(error.contains("U+201C, replace it with an ASCII quote"), "{error}");
 }
 
@@ -312,9 +327,10 @@ process_kit::config! {
 #[test]
 fn cluster_wide_keys_are_published_and_documented_as_such() {
     let published = |sets: &[&str]| {
-        serde_json::json!(load::<ClusterWideConfig>(&sources(None, &[], sets)).unwrap().config.cluster_wide())
+        serde_json::json!(load::<ClusterWideConfig>(&from_set_flags(sets)).unwrap().config.cluster_wide())
     };
-    // "caution" is larger for a value that deletes less data, so that processes can pick the safest value.
+    // "caution" ranks a value: the larger, the less data it deletes, and processes pick the largest. For a duration it is
+    // the milliseconds, except that an unlimited retention (zero) ranks highest.
     let defaults = serde_json::json!({
         "values": { "grace": "0ms", "retention": "0ms" }, "caution": { "grace": 0, "retention": u64::MAX },
     });

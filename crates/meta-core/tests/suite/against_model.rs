@@ -11,8 +11,8 @@ use meta_types::{
 use proptest::prelude::*;
 
 use crate::increments::{SavedCheckpoint, VERSION_TAG};
-use crate::rig::{FIRST_BOOT, Rig, replay};
-use crate::strategies::{command, lease, range_request, reading_txn};
+use crate::rig::{FIRST_BOOT, TestStore, export_in_chunks, replay};
+use crate::strategies::{NO_REVISION, command, lease, range_request, reading_txn};
 
 /// The bytes that `history_bytes` counts for each old version, beyond its key and value, and for each event.
 const VERSION_OVERHEAD_BYTES: u64 = 160;
@@ -31,8 +31,10 @@ enum Step {
     RaiseLowWater(u64),
     /// Restarts the member. Each start (a *boot*) registers as a new *origin*, which numbers its own commands.
     Reboot,
-    /// Delivers a delayed command from the member's previous boot: a registration if true, otherwise a lease tick.
-    FromPreviousBoot(bool),
+    /// Delivers a delayed command from the member's previous boot: a registration or a lease tick.
+    FromPreviousBoot {
+        is_registration: bool,
+    },
     NewTerm,
     EmptyEntry,
     Range(RangeRequest),
@@ -61,7 +63,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (0..6usize).prop_map(Step::Duplicate),
         2 => (0..5u64).prop_map(Step::RaiseLowWater),
         1 => Just(Step::Reboot),
-        1 => any::<bool>().prop_map(Step::FromPreviousBoot),
+        1 => any::<bool>().prop_map(|is_registration| Step::FromPreviousBoot { is_registration }),
         1 => Just(Step::NewTerm),
         1 => Just(Step::EmptyEntry),
         20 => range_request().prop_map(Step::Range),
@@ -87,7 +89,7 @@ struct CheckpointInProgress {
 }
 
 struct Harness {
-    rig: Rig,
+    store: TestStore,
     model: Model,
     lease_time_ms: u64,
     current_boot: u64,
@@ -98,13 +100,13 @@ struct Harness {
 
 impl Harness {
     fn new() -> Self {
-        let rig = Rig::new(); // Applies one entry, a registration, which the model must apply too.
+        let store = TestStore::new(); // Applies one entry, a registration, which the model must apply too.
         let mut model = Model::default();
-        if let (position, Some(batch)) = &rig.log[0] {
+        if let (position, Some(batch)) = &store.log[0] {
             model.apply(position.term, batch);
         }
         Self {
-            rig,
+            store,
             model,
             lease_time_ms: 0,
             current_boot: FIRST_BOOT,
@@ -114,9 +116,9 @@ impl Harness {
         }
     }
 
-    /// Converts a generated offset to a revision: 1 is the current revision, 0 the next, and `i64::MAX` means unset.
+    /// Converts a generated offset to a revision: 1 is the current revision, and 0 the next.
     fn resolve_revision(&self, offset: i64) -> i64 {
-        if offset == i64::MAX { 0 } else { self.model.keys.revision() + 1 - offset }
+        if offset == NO_REVISION { 0 } else { self.model.keys.revision() + 1 - offset }
     }
 
     fn resolve_range(&self, mut request: RangeRequest) -> RangeRequest {
@@ -140,18 +142,18 @@ impl Harness {
         match command {
             Command::Compact(offset) => Command::Compact(self.resolve_revision(offset)),
             Command::Txn(txn) => Command::Txn(self.resolve_txn(txn)),
-            Command::LeaseExpire { term, ids } => Command::LeaseExpire { term: self.rig.term - term, ids },
+            Command::LeaseExpire { term, ids } => Command::LeaseExpire { term: self.store.term - term, ids },
             other => other,
         }
     }
 
     fn apply(&mut self, batch: Batch) {
-        let position = self.rig.next_position();
+        let position = self.store.next_position();
         // The batch must survive a round trip through the log's codec, at format version 1.
         let bytes = codec::encode(1, &batch).unwrap();
         assert_eq!(codec::decode::<Batch>(1, &bytes).unwrap(), batch);
         let expected = self.model.apply(position.term, &batch);
-        let applied = self.rig.apply(batch);
+        let applied = self.store.apply(batch);
         let outcomes: Vec<_> = expected.iter().map(|result| (result.seq, result.outcome.clone())).collect();
         assert_eq!(applied.outcomes, outcomes);
         assert_eq!(
@@ -165,60 +167,71 @@ impl Harness {
             Step::Propose(commands, advance) => {
                 self.lease_time_ms += advance.unwrap_or(0);
                 let commands = commands.into_iter().map(|command| self.resolve_command(command)).collect();
-                let batch = self.rig.batch(commands, advance.map(|_| self.lease_time_ms));
+                let batch = match advance {
+                    Some(_) => self.store.batch_at_lease_time(commands, self.lease_time_ms),
+                    None => self.store.batch(commands),
+                };
                 self.apply(batch);
             }
             Step::StaleLeaseTime(ms) => {
-                let mut batch = self.rig.batch(vec![Command::LeaseTick], None);
+                let mut batch = self.store.batch(vec![Command::LeaseTick]);
                 batch.stamp =
-                    Some(LeaseStamp { term: self.rig.term - 1, lease_time_ms: self.lease_time_ms + ms });
+                    Some(LeaseStamp { term: self.store.term - 1, lease_time_ms: self.lease_time_ms + ms });
                 self.apply(batch);
             }
             Step::Duplicate(offset) => {
                 let earlier_batch =
-                    self.rig.log.iter().rev().filter_map(|(_, batch)| batch.clone()).nth(offset);
-                earlier_batch.into_iter().for_each(|batch| self.apply(batch));
+                    self.store.log.iter().rev().filter_map(|(_, batch)| batch.clone()).nth(offset);
+                if let Some(batch) = earlier_batch {
+                    self.apply(batch);
+                }
             }
             Step::RaiseLowWater(offset) => {
-                self.rig.low_water = self.rig.low_water.max(self.rig.next_seq.saturating_sub(offset));
+                self.store.low_water = self.store.low_water.max(self.store.next_seq.saturating_sub(offset));
             }
             Step::Reboot => {
                 self.current_boot += 1;
-                self.rig.origin.boot = self.current_boot;
-                (self.rig.next_seq, self.rig.low_water) = (1, 1);
-                let batch = self.rig.batch(vec![Command::RegisterOrigin], None);
+                self.store.origin.boot = self.current_boot;
+                self.store.next_seq = 1;
+                self.store.low_water = 1;
+                let batch = self.store.batch(vec![Command::RegisterOrigin]);
                 self.apply(batch);
             }
-            Step::FromPreviousBoot(is_registration) => self.deliver_from_previous_boot(is_registration),
-            Step::NewTerm => self.rig.term += 1,
-            Step::EmptyEntry => self.rig.skip(),
+            Step::FromPreviousBoot { is_registration } => self.deliver_from_previous_boot(is_registration),
+            Step::NewTerm => self.store.term += 1,
+            Step::EmptyEntry => self.store.apply_empty_entry(),
             Step::ExpireLeases => {
-                let ids = self.rig.core.due_leases(10);
-                let term = self.rig.term;
-                let batch =
-                    self.rig.batch(vec![Command::LeaseExpire { term, ids }], Some(self.lease_time_ms));
+                let ids = self.store.core.due_leases(10);
+                let term = self.store.term;
+                let batch = self
+                    .store
+                    .batch_at_lease_time(vec![Command::LeaseExpire { term, ids }], self.lease_time_ms);
                 self.apply(batch);
             }
             Step::BeginFullCheckpoint if self.checkpoint.is_none() => {
-                let frozen = self.rig.core.freeze();
+                let frozen = self.store.core.freeze();
                 self.checkpoint =
                     Some(CheckpointInProgress { frozen, model: self.model.clone(), records: Vec::new() });
             }
             Step::BeginFullCheckpoint => {}
             Step::ExportChunk(bytes) => self.export_chunk(bytes),
             Step::FreeCompacted(budget) => {
-                self.rig.core.sweep(budget);
+                self.store.core.sweep(budget);
             }
-            Step::BeginIncremental => self.increment = Some(self.rig.core.freeze_increment()),
+            Step::BeginIncremental => self.increment = Some(self.store.core.freeze_increment()),
             Step::FinishIncremental => {
                 if let Some(increment) = self.increment.take() {
-                    self.saved.save(&mut self.rig.core, increment);
+                    self.saved.save(&mut self.store.core, increment);
                 }
             }
-            Step::LoadIncremental => self.saved.load().into_iter().for_each(|core| self.continue_with(core)),
+            Step::LoadIncremental => {
+                if let Some(core) = self.saved.load() {
+                    self.continue_with(core);
+                }
+            }
             Step::DiscardIncrementalState => {
                 self.increment = None;
-                self.rig.core.mark_unsaved();
+                self.store.core.mark_unsaved();
             }
             read => self.read(read),
         }
@@ -229,13 +242,14 @@ impl Harness {
         let command = if is_registration { Command::RegisterOrigin } else { Command::LeaseTick };
         let commands = vec![Sequenced { seq: 1, command }];
         // Never register `UNREGISTERED_BOOT`: it would count as the newest boot, and retire the current one.
-        if origin.boot > UNREGISTERED_BOOT || !is_registration {
-            self.apply(Batch { origin, low_water: 1, stamp: None, commands });
+        if is_registration && origin.boot == UNREGISTERED_BOOT {
+            return;
         }
+        self.apply(Batch { origin, low_water: 1, stamp: None, commands });
     }
 
     fn read(&self, step: Step) {
-        let core = &self.rig.core;
+        let core = &self.store.core;
         let Model { keys, leases, .. } = &self.model;
         match step {
             Step::Range(request) => {
@@ -248,17 +262,18 @@ impl Harness {
                 assert_eq!(core.range(&request), expected, "{request:?}");
             }
             Step::ReadTxn(txn) => {
+                // Get the expected response by applying the transaction to a copy of the model.
                 let txn = self.resolve_txn(txn);
                 let command = Command::Txn(txn.clone());
                 let mut scratch_model = self.model.clone();
-                let seq = self.rig.next_seq;
+                let seq = self.store.next_seq;
                 let batch = Batch {
-                    origin: self.rig.origin,
+                    origin: self.store.origin,
                     low_water: 1,
                     stamp: None,
                     commands: vec![Sequenced { seq, command }],
                 };
-                let applied = scratch_model.apply(self.rig.term, &batch);
+                let applied = scratch_model.apply(self.store.term, &batch);
                 let expected = applied[0].outcome.result.clone();
                 assert_eq!(core.read_txn(&txn).map(meta_types::Response::Txn), expected, "{txn:?}");
             }
@@ -267,6 +282,7 @@ impl Harness {
                 let found = core.history(from, max);
                 let expected = keys.history(from);
                 if let (Ok(found), Ok(expected)) = (&found, &expected) {
+                    // The model has no limit, so `found` is a prefix. Only a single revision may exceed `max` events.
                     assert_eq!(found[..], expected[..found.len()]);
                     assert_eq!(found.is_empty(), expected.is_empty());
                     let events: usize = found.iter().map(|revision| revision.events.len()).sum();
@@ -290,7 +306,7 @@ impl Harness {
 
     fn export_chunk(&mut self, bytes: usize) {
         let Some(mut checkpoint) = self.checkpoint.take() else { return };
-        let records = self.rig.core.export_step(&mut checkpoint.frozen, bytes);
+        let records = self.store.core.export_step(&mut checkpoint.frozen, bytes);
         if !records.is_empty() {
             checkpoint.records.extend(records);
             self.checkpoint = Some(checkpoint);
@@ -305,8 +321,8 @@ impl Harness {
 
     /// Applies the rest of the log to a state that was loaded from a checkpoint, and continues the test with it.
     fn continue_with(&mut self, mut restored: Core) {
-        replay(&mut restored, &self.rig.log);
-        self.rig.core = restored;
+        replay(&mut restored, &self.store.log);
+        self.store.core = restored;
         self.increment = None;
     }
 }
@@ -346,13 +362,17 @@ fn history_bytes(model: &Model) -> u64 {
     let mut bytes = 0;
     for versions in model.keys.versions() {
         for (index, kv) in versions.iter().enumerate() {
+            // An overwritten version can be read at old revisions until the compaction reaches its successor.
             let is_still_readable = versions.get(index + 1).is_some_and(|next| next.mod_revision > compacted);
             let in_history = kv.mod_revision >= compacted;
             let is_tombstone = kv.version == 0;
-            if (is_tombstone && in_history) || (!is_tombstone && is_still_readable) {
+            let is_retained = if is_tombstone { in_history } else { is_still_readable };
+            if is_retained {
                 bytes += kv_bytes(kv) + VERSION_OVERHEAD_BYTES;
             }
-            bytes += if in_history { EVENT_OVERHEAD_BYTES } else { 0 };
+            if in_history {
+                bytes += EVENT_OVERHEAD_BYTES;
+            }
         }
     }
     bytes
@@ -366,29 +386,30 @@ proptest! {
         let mut harness = Harness::new();
         for step in steps {
             harness.step(step);
-            prop_assert_eq!(harness.rig.core.state_hash(), harness.rig.core.recompute_hash());
+            prop_assert_eq!(harness.store.core.state_hash(), harness.store.core.recompute_hash());
         }
-        assert_matches_model(&harness.rig.core, &harness.model);
-        while !harness.rig.core.sweep(3) {} // Frees all compacted versions, three events at a time.
-        assert_matches_model(&harness.rig.core, &harness.model);
-        prop_assert_eq!(harness.rig.core.history_bytes(), history_bytes(&harness.model));
+        assert_matches_model(&harness.store.core, &harness.model);
+        while !harness.store.core.sweep(3) {} // Frees all compacted versions, three events at a time.
+        assert_matches_model(&harness.store.core, &harness.model);
+        prop_assert_eq!(harness.store.core.history_bytes(), history_bytes(&harness.model));
 
         // Incremental checkpoints hold as many key versions as a full checkpoint, so they keep no compacted version.
         harness.step(Step::BeginIncremental);
         harness.step(Step::FinishIncremental);
         assert_matches_model(&harness.saved.load().unwrap(), &harness.model);
-        let retained = harness.rig.core.freeze().step(usize::MAX).iter().filter(|(key, _)| key[0] == VERSION_TAG).count();
-        prop_assert_eq!(harness.saved.versions(), retained);
+        let full_checkpoint = harness.store.core.freeze().step(usize::MAX);
+        let versions_in_full = full_checkpoint.iter().filter(|(key, _)| key[0] == VERSION_TAG).count();
+        prop_assert_eq!(harness.saved.versions(), versions_in_full);
 
         // A replica that applies the whole log reaches the same state.
         let mut replica = Core::new();
-        replay(&mut replica, &harness.rig.log);
-        prop_assert_eq!(replica.state_hash(), harness.rig.core.state_hash());
-        prop_assert_eq!(replica.applied(), harness.rig.core.applied());
+        replay(&mut replica, &harness.store.log);
+        prop_assert_eq!(replica.state_hash(), harness.store.core.state_hash());
+        prop_assert_eq!(replica.applied(), harness.store.core.applied());
 
         // So does a replica that loads a checkpoint of the final state.
         let mut frozen = replica.freeze();
-        let records: Vec<Record> = std::iter::from_fn(|| Some(frozen.step(64)).filter(|out| !out.is_empty())).flatten().collect();
+        let records: Vec<Record> = export_in_chunks(&mut frozen, 64).collect();
         let restored = Core::import(records.into_iter()).unwrap();
         assert_matches_model(&restored, &harness.model);
         while !replica.sweep(1000) {}

@@ -9,22 +9,26 @@ use meta_core::{Access, Core, Frozen, KeyChanges, LoadError, Record, ValueSource
 use meta_types::{Command, Op, PutRequest, RangeRequest, Txn};
 
 use crate::checkpoints::{hex, sample, unhex};
-use crate::rig::Rig;
+use crate::rig::TestStore;
 
 /// The first key byte of a checkpoint record that holds a version of a key.
 pub const VERSION_TAG: u8 = 0x13;
 
 /// The stored values of one checkpoint. The values of every third revision count as cached, to test both paths.
 #[derive(Clone, Default)]
-struct StoredValues(BTreeMap<VersionId, Vec<u8>>);
+struct StoredValues {
+    by_id: BTreeMap<VersionId, Vec<u8>>,
+}
 
 impl ValueSource for StoredValues {
     fn cached(&self, stored: &Version) -> Option<Version> {
-        self.load(stored, Access::Random).ok().filter(|_| stored.id().0 % 3 == 0)
+        let (revision, _) = stored.id();
+        let version = self.load(stored, Access::Random).ok();
+        if revision % 3 == 0 { version } else { None }
     }
 
     fn load(&self, stored: &Version, _: Access) -> Result<Version, LoadError> {
-        let version = self.0.get(&stored.id()).and_then(|value| stored.with_value(value));
+        let version = self.by_id.get(&stored.id()).and_then(|value| stored.with_value(value));
         version.ok_or_else(|| LoadError::Unreadable("no such value".into()))
     }
 }
@@ -45,17 +49,17 @@ impl SavedCheckpoint {
             // This delta lists every version, so only the values that it still refers to are kept.
             self.versions.clear();
             self.values
-                .0
+                .by_id
                 .retain(|id, _| delta.added.iter().any(|version| version.is_stored() && version.id() == *id));
         }
         for id in &delta.dropped {
             self.versions.remove(id);
-            self.values.0.remove(id);
+            self.values.by_id.remove(id);
         }
         let mut evicted = Vec::new();
         for mut version in delta.added {
             if !version.content().value.is_empty() {
-                self.values.0.insert(version.id(), version.content().value.to_vec());
+                self.values.by_id.insert(version.id(), version.content().value.to_vec());
                 version = version.to_stored();
                 evicted.push(version.clone());
             }
@@ -69,9 +73,11 @@ impl SavedCheckpoint {
 
     /// Loads the state from this checkpoint. Returns `None` if nothing has been saved yet.
     pub fn load(&self) -> Option<Core> {
-        self.records.first()?;
+        if self.records.is_empty() {
+            return None;
+        }
         let versions: Vec<_> = self.versions.values().map(|bytes| Version::decode(bytes).unwrap()).collect();
-        assert_eq!(versions.iter().filter(|version| version.is_stored()).count(), self.values.0.len());
+        assert_eq!(versions.iter().filter(|version| version.is_stored()).count(), self.values.by_id.len());
         Some(Core::import_incremental(&self.records, versions, Some(Arc::new(self.values.clone()))).unwrap())
     }
 
@@ -89,10 +95,13 @@ fn save(core: &mut Core) -> SavedCheckpoint {
 
 #[test]
 fn format_2_matches_its_golden_file_and_loads() {
-    let mut rig = sample();
-    let saved = save(&mut rig.core);
+    let mut store = sample();
+    let saved = save(&mut store.core);
     let records = saved.records.iter().map(|(key, value)| format!("{} {}\n", hex(key), hex(value)));
-    let versions = saved.versions.iter().map(|(id, bytes)| format!("{}.{:x} {}\n", id.0, id.1, hex(bytes)));
+    let versions = saved
+        .versions
+        .iter()
+        .map(|((revision, number), bytes)| format!("{revision}.{number:x} {}\n", hex(bytes)));
     let written: String = records.chain(versions).collect();
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/checkpoint-v2.hex");
     if std::env::var_os("WRITE_GOLDEN").is_some() {
@@ -113,42 +122,46 @@ fn format_2_matches_its_golden_file_and_loads() {
 
 #[test]
 fn an_unreadable_value_is_an_error_and_never_empty() {
-    let mut rig = Rig::new();
-    rig.run(Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }))
+    let mut store = TestStore::new();
+    store
+        .run(Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }))
         .unwrap();
-    save(&mut rig.core);
-    rig.core.mark_saved(Some(Arc::new(StoredValues::default()))); // The disk loses every value.
+    save(&mut store.core);
+    store.core.mark_saved(Some(Arc::new(StoredValues::default()))); // The disk loses every value.
 
-    assert!(rig.core.lookup(&RangeRequest::get("k")).unwrap().load().is_err());
-    assert!(rig.core.freeze().try_step(usize::MAX).is_err());
+    assert!(store.core.lookup(&RangeRequest::get("k")).unwrap().load().is_err());
+    assert!(store.core.freeze().try_step(usize::MAX).is_err());
     let keys_only = RangeRequest { keys_only: true, ..RangeRequest::get("k") };
-    assert!(rig.core.lookup(&keys_only).unwrap().in_memory().is_ok());
+    assert!(store.core.lookup(&keys_only).unwrap().in_memory().is_ok(), "listing keys needs no value");
 
     // A put that keeps the old value must load that value before it is applied, and that load fails.
     let keep_value = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
-    let batch = rig.batch(vec![Command::Put(keep_value)], None);
+    let batch = store.batch(vec![Command::Put(keep_value)]);
     let mut loaded = Default::default();
-    assert!(rig.core.needs(&batch, &mut loaded).unwrap().load(&mut loaded).is_err());
+    let needed_values = store.core.needs(&batch, &mut loaded).unwrap();
+    assert!(needed_values.load(&mut loaded).is_err());
 
     // If only the response needs the value, the entry is applied without it, and loading the response fails.
-    let batch = rig.batch(
-        vec![Command::Txn(Txn { success: vec![Op::get("k"), Op::delete("k")], ..Txn::default() })],
-        None,
-    );
-    assert!(rig.core.needs(&batch, &mut loaded).is_none());
-    let (mut applied, mut deferred) = rig.core.apply_loaded(rig.next_position(), batch, &loaded);
-    assert!(deferred.remove(0).1.load(applied.outcomes[0].1.result.as_mut().unwrap()).is_err());
+    let get_and_delete = Txn { success: vec![Op::get("k"), Op::delete("k")], ..Txn::default() };
+    let batch = store.batch(vec![Command::Txn(get_and_delete)]);
+    assert!(store.core.needs(&batch, &mut loaded).is_none());
+    let (mut applied, mut deferred) = store.core.apply_loaded(store.next_position(), batch, &loaded);
+    let (_seq, missing_values) = deferred.remove(0);
+    let (_seq, outcome) = &mut applied.outcomes[0];
+    let response = outcome.result.as_mut().unwrap();
+    assert!(missing_values.load(response).is_err());
 }
 
 /// Writes `keys` in one revision, and restores the state as from a backup. Earlier releases gave every restored version
 /// the position 0 within its revision, so ids collided. This zeroes that position: the last four bytes of the record.
 pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
-    let mut rig = Rig::new();
+    let mut store = TestStore::new();
     let success = keys.iter().map(|key| Op::put(*key, *key)).collect();
-    rig.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
+    store.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
     let cluster = meta_core::ClusterInfo { cluster_id: 1, name: "c".into(), feature_level: 4 };
-    let position = rig.next_position();
-    let mut records = rig.core.restored(cluster, position, 10).freeze().step(usize::MAX);
+    let position = store.next_position();
+    let revision_bump = 10;
+    let mut records = store.core.restored(cluster, position, revision_bump).freeze().step(usize::MAX);
     for (_, version) in records.iter_mut().filter(|(key, _)| key[0] == VERSION_TAG) {
         let position_offset = version.len() - 4;
         version[position_offset..].fill(0);

@@ -1,14 +1,18 @@
-//! Drives the state machine without Raft. The test fixture `Rig` numbers commands and log entries as a replica would.
+//! Drives the state machine without Raft. The test fixture `TestStore` numbers commands and log entries as a replica would.
 
-use meta_core::{Applied, Core, EntryPosition};
-use meta_types::{Batch, Command, LeaseStamp, Origin, Outcome, Rejection, Response, Sequenced};
+use meta_core::{Applied, Core, EntryPosition, Frozen, Record};
+use meta_types::{Batch, Command, LeaseId, LeaseStamp, Origin, Outcome, Rejection, Response, Sequenced};
 
 /// The boot id of the member's first start. The value is arbitrary.
 pub const FIRST_BOOT: u64 = 100;
 
+/// The lease id of a key that has no lease.
+pub const NO_LEASE: LeaseId = 0;
+
 /// A state machine, the log that it has applied, and the state of the member that proposes the commands.
-pub struct Rig {
+pub struct TestStore {
     pub core: Core,
+    /// An entry without commands has no batch.
     pub log: Vec<(EntryPosition, Option<Batch>)>,
     /// The proposer: one start (*boot*) of one member. The state machine deduplicates by origin and sequence number.
     pub origin: Origin,
@@ -18,22 +22,28 @@ pub struct Rig {
     pub term: u64,
 }
 
-impl Rig {
+impl TestStore {
     /// An empty store with a registered origin.
     pub fn new() -> Self {
         let origin = Origin { member: 1, boot: FIRST_BOOT };
-        let mut rig = Self { core: Core::new(), log: Vec::new(), origin, next_seq: 1, low_water: 1, term: 1 };
-        assert_eq!(rig.run(Command::RegisterOrigin), Ok(Response::Done));
-        rig
+        let mut store =
+            Self { core: Core::new(), log: Vec::new(), origin, next_seq: 1, low_water: 1, term: 1 };
+        assert_eq!(store.run(Command::RegisterOrigin), Ok(Response::Done));
+        store
     }
 
-    /// Builds a batch of new commands with the next sequence numbers. `lease_time_ms` advances the clock of leases.
-    pub fn batch(&mut self, commands: Vec<Command>, lease_time_ms: Option<u64>) -> Batch {
+    /// Builds a batch of new commands with the next sequence numbers, but does not apply it.
+    pub fn batch(&mut self, commands: Vec<Command>) -> Batch {
         let first = self.next_seq;
         self.next_seq += commands.len() as u64;
         let commands = (first..).zip(commands).map(|(seq, command)| Sequenced { seq, command }).collect();
-        let stamp = lease_time_ms.map(|lease_time_ms| LeaseStamp { term: self.term, lease_time_ms });
-        Batch { origin: self.origin, low_water: self.low_water, stamp, commands }
+        Batch { origin: self.origin, low_water: self.low_water, stamp: None, commands }
+    }
+
+    /// Like [`Self::batch`], but the batch also advances lease time, the replicated clock by which leases expire.
+    pub fn batch_at_lease_time(&mut self, commands: Vec<Command>, lease_time_ms: u64) -> Batch {
+        let stamp = Some(LeaseStamp { term: self.term, lease_time_ms });
+        Batch { stamp, ..self.batch(commands) }
     }
 
     pub fn next_position(&self) -> EntryPosition {
@@ -47,38 +57,52 @@ impl Rig {
         applied
     }
 
-    /// Appends an entry without commands.
-    pub fn skip(&mut self) {
+    pub fn apply_empty_entry(&mut self) {
         let position = self.next_position();
         self.core.skip(position);
         self.log.push((position, None));
     }
 
     /// Applies one command, and returns its result with the store's revision.
-    pub fn outcome(&mut self, command: Command) -> Outcome {
-        let batch = self.batch(vec![command], None);
+    pub fn outcome_of(&mut self, command: Command) -> Outcome {
+        let batch = self.batch(vec![command]);
         let mut applied = self.apply(batch);
         assert_eq!(applied.outcomes.len(), 1);
-        applied.outcomes.remove(0).1
+        let (_seq, outcome) = applied.outcomes.remove(0);
+        outcome
     }
 
+    /// Applies one command, and returns its result.
     pub fn run(&mut self, command: Command) -> Result<Response, Rejection> {
-        self.outcome(command).result
+        self.outcome_of(command).result
     }
 
-    /// Advances lease time, the replicated clock by which leases expire, to `ms`. A lower value has no effect.
-    pub fn set_lease_time(&mut self, ms: u64) {
-        let batch = self.batch(vec![Command::LeaseTick], Some(ms));
+    /// Advances lease time to `ms`. A lower value has no effect.
+    pub fn set_lease_time_ms(&mut self, ms: u64) {
+        let batch = self.batch_at_lease_time(vec![Command::LeaseTick], ms);
         self.apply(batch);
     }
+}
+
+/// Returns the result of the first command of an applied batch.
+pub fn first_result(applied: &Applied) -> Result<Response, Rejection> {
+    let (_seq, outcome) = &applied.outcomes[0];
+    outcome.result.clone()
+}
+
+/// Exports a frozen state as checkpoint records, about `chunk_bytes` at a time.
+pub fn export_in_chunks(frozen: &mut Frozen, chunk_bytes: usize) -> impl Iterator<Item = Record> {
+    let chunks = std::iter::repeat_with(move || frozen.step(chunk_bytes));
+    chunks.take_while(|chunk| !chunk.is_empty()).flatten()
 }
 
 /// Applies the entries of `log` that `core` has not applied yet.
 pub fn replay(core: &mut Core, log: &[(EntryPosition, Option<Batch>)]) {
     let applied = core.applied();
-    for (position, batch) in
-        log.iter().filter(|(position, _)| applied.is_none_or(|applied| position.index > applied.index))
-    {
+    for (position, batch) in log {
+        if applied.is_some_and(|applied| position.index <= applied.index) {
+            continue;
+        }
         match batch {
             Some(batch) => drop(core.apply(*position, batch.clone())),
             None => core.skip(*position),

@@ -8,6 +8,8 @@ use meta_types::{
 };
 use proptest::prelude::*;
 
+use crate::rig::NO_LEASE;
+
 /// Keys that test the edges of ranges: some are prefixes of others, or contain the lowest or the highest byte.
 const KEYS: [&[u8]; 12] =
     [b"\0", b"a", b"a\0", b"a\0\x01", b"a\x01", b"aa", b"ab", b"b", b"b\xff", b"c", b"d/1", b"d/2"];
@@ -37,13 +39,14 @@ pub fn lease() -> impl Strategy<Value = LeaseId> {
 }
 
 fn put() -> impl Strategy<Value = PutRequest> {
-    let lease = prop_oneof![3 => Just(0), 2 => lease()];
+    let lease = prop_oneof![3 => Just(NO_LEASE), 2 => lease()];
     let rarely = || proptest::bool::weighted(0.1);
     (key(), value(), lease, any::<bool>(), rarely(), rarely()).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| PutRequest {
-            // `ignore_*` is valid only with an empty field. For short keys the field stays set, so some puts are invalid.
+            // `ignore_value` requires an empty value, and `ignore_lease` no lease. The key's length serves as a coin
+            // toss: keys of at most one byte break that rule, so that some puts are invalid.
             value: if ignore_value && key.len() > 1 { Bytes::new() } else { value },
-            lease: if ignore_lease && key.len() > 1 { 0 } else { lease },
+            lease: if ignore_lease && key.len() > 1 { NO_LEASE } else { lease },
             key,
             prev_kv,
             ignore_value,
@@ -56,8 +59,11 @@ fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
     (range(), any::<bool>()).prop_map(|(range, prev_kv)| DeleteRangeRequest { range, prev_kv })
 }
 
-/// `revision` is an offset, which the test `against_model` converts to a real revision: 0 is the next revision, 1 the
-/// current one, and 2 the one before. `i64::MAX` means unset. The argument of `Compact` is such an offset too.
+/// The generated offset of a request that names no revision.
+pub const NO_REVISION: i64 = i64::MAX;
+
+/// The current revision is unknown here, so `revision` is an offset, which `against_model` converts to a real revision:
+/// 0 is the next revision, 1 the current one, and 2 the one before.
 pub fn range_request() -> impl Strategy<Value = RangeRequest> {
     let revision_filter = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     let order = prop_oneof![Just(SortOrder::None), Just(SortOrder::Ascend), Just(SortOrder::Descend)];
@@ -68,23 +74,26 @@ pub fn range_request() -> impl Strategy<Value = RangeRequest> {
         1 => Just(SortTarget::Mod),
         1 => Just(SortTarget::Value),
     ];
-    let revision = prop_oneof![2 => Just(i64::MAX), 2 => 0..30i64];
+    let revision = prop_oneof![2 => Just(NO_REVISION), 2 => 0..30i64];
     let flags = (proptest::bool::weighted(0.1), proptest::bool::weighted(0.2));
     let filters = (revision_filter(), revision_filter(), revision_filter(), revision_filter());
     (range(), -1..5i64, revision, order, target, flags, filters).prop_map(
-        |(range, limit, revision, sort_order, sort_target, (count_only, keys_only), filters)| RangeRequest {
-            range,
-            limit,
-            revision,
-            sort_order,
-            sort_target,
-            serializable: false,
-            count_only,
-            keys_only,
-            min_mod_revision: filters.0,
-            max_mod_revision: filters.1,
-            min_create_revision: filters.2,
-            max_create_revision: filters.3,
+        |(range, limit, revision, sort_order, sort_target, (count_only, keys_only), filters)| {
+            let (min_mod_revision, max_mod_revision, min_create_revision, max_create_revision) = filters;
+            RangeRequest {
+                range,
+                limit,
+                revision,
+                sort_order,
+                sort_target,
+                serializable: false,
+                count_only,
+                keys_only,
+                min_mod_revision,
+                max_mod_revision,
+                min_create_revision,
+                max_create_revision,
+            }
         },
     )
 }
@@ -124,12 +133,13 @@ pub fn reading_txn() -> impl Strategy<Value = Txn> {
     txn_of(read().boxed())
 }
 
-/// A transaction with nested ones. `prop_recursive` takes the depth, the total size and the size of a branch.
+/// A transaction with nested ones.
 pub fn txn() -> impl Strategy<Value = Txn> {
+    let (max_depth, total_ops, ops_per_branch) = (2, 8, 4);
     let op = leaf_op().boxed().prop_recursive(
-        2,
-        8,
-        4,
+        max_depth,
+        total_ops,
+        ops_per_branch,
         |inner| prop_oneof![3 => leaf_op(), 1 => txn_of(inner).prop_map(Op::Txn)],
     );
     txn_of(op)
@@ -153,7 +163,7 @@ fn anonymous_command() -> impl Strategy<Value = Command> {
         12 => put().prop_map(Command::Put),
         5 => delete().prop_map(Command::DeleteRange),
         8 => txn().prop_map(Command::Txn),
-        2 => (0..25i64).prop_map(Command::Compact),
+        2 => (0..25i64).prop_map(Command::Compact), // An offset, as in `range_request`.
         4 => (prop_oneof![lease(), Just(0)], -1..6i64).prop_map(|(id, ttl)| Command::LeaseGrant { id, ttl }),
         1 => lease().prop_map(|id| Command::LeaseRevoke { id }),
         1 => ids().prop_map(|ids| Command::LeaseKeepAlive { ids }),

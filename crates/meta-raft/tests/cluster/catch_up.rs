@@ -2,35 +2,13 @@
 //! missed.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use meta_raft::{AppliedBatch, ApplyHook};
 use meta_types::Revision;
 use parking_lot::Mutex;
 
 use crate::common::*;
-
-/// A few values of this size trigger a checkpoint.
-const VALUE_BYTES: usize = 1000;
-
-/// Checkpoints are written at the lowest thread priority, so they are slow on a busy machine.
-const PURGED_WITHIN: Duration = Duration::from_secs(60);
-/// The pause between writes, which leaves CPU time to the checkpoint thread.
-const PAUSE: Duration = Duration::from_millis(1);
-
-/// Writes through replica `i` until every running replica has purged its log past the index `beyond`.
-pub async fn write_until_purged(cluster: &Cluster, i: usize, beyond: u64) {
-    let (value, end) = ("x".repeat(VALUE_BYTES), Instant::now() + PURGED_WITHIN);
-    for n in 0.. {
-        write(cluster.at(i), &format!("fill{}", n % 20), &value).await;
-        let mut running = cluster.nodes.iter().filter_map(|node| node.handle.as_ref());
-        if running.all(|handle| handle.status().borrow().purged > Some(beyond)) {
-            return;
-        }
-        assert!(Instant::now() < end, "the log was never purged");
-        tokio::time::sleep(PAUSE).await;
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_lagging_replica_gets_a_checkpoint_and_then_restarts_from_it() {
@@ -41,7 +19,7 @@ async fn a_lagging_replica_gets_a_checkpoint_and_then_restarts_from_it() {
     let last = cluster.at(lagging).status().borrow().last_log;
     cluster.nodes[lagging].stop().await;
     let other = (lagging + 1) % 3;
-    write_until_purged(&cluster, other, last + 10).await;
+    write_until_purged(&cluster, Via(other), PastIndex(last + 10)).await;
     write(cluster.at(other), "new", "v").await;
 
     cluster.nodes[lagging].start().await;
@@ -71,9 +49,9 @@ async fn a_full_restart_after_many_checkpoints_loses_no_key() {
     for i in 0..30 {
         write(cluster.at(i % 3), &format!("k{i}"), "v").await;
     }
-    write_until_purged(&cluster, 0, 60).await;
+    write_until_purged(&cluster, Via(0), PastIndex(60)).await;
     wait_for_same_state(&cluster).await;
-    let hash = cluster.at(0).core().read().state_hash();
+    let hash_before_restart = cluster.at(0).core().read().state_hash();
     cluster.stop().await;
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
     cluster.wait_until_serving().await;
@@ -85,7 +63,7 @@ async fn a_full_restart_after_many_checkpoints_loses_no_key() {
     // recomputation.
     let hashes = |core: &meta_core::Core| (core.state_hash(), core.recompute_hash());
     let (incremental, recomputed) = hashes(&cluster.at(1).core().read());
-    assert_ne!(incremental, hash);
+    assert_ne!(incremental, hash_before_restart);
     assert_eq!(incremental, recomputed);
     cluster.stop().await;
 }
@@ -123,7 +101,7 @@ async fn the_apply_hook_reports_every_revision_or_a_jump() {
     let other = (lagging + 1) % 3;
     cluster.nodes[lagging].stop().await;
     let last = cluster.at(other).status().borrow().last_log;
-    write_until_purged(&cluster, other, last + 10).await;
+    write_until_purged(&cluster, Via(other), PastIndex(last + 10)).await;
     let hook = Arc::new(RecordingHook::default());
     cluster.nodes[lagging].start_with(hook.clone()).await;
     cluster.wait_until_serving().await;
@@ -134,20 +112,23 @@ async fn the_apply_hook_reports_every_revision_or_a_jump() {
     let jumps = seen.iter().filter(|seen| matches!(seen, Seen::Jumped { .. })).count();
     assert!(jumps >= 1, "{seen:?}");
     // Revisions must be consecutive, except across a reported jump.
-    let mut at = None;
+    let mut previous = None;
     for seen in &seen {
         match seen {
             Seen::Revision(revision) => {
-                assert!(at.is_none_or(|at| at + 1 == *revision), "a gap before {revision}: {seen:?}");
-                at = Some(*revision);
+                assert!(
+                    previous.is_none_or(|previous| previous + 1 == *revision),
+                    "a gap before {revision}: {seen:?}"
+                );
+                previous = Some(*revision);
             }
             Seen::Jumped { to, .. } => {
-                assert!(at.is_none_or(|at| at <= *to), "the revision jumped backwards");
-                at = Some(*to);
+                assert!(previous.is_none_or(|previous| previous <= *to), "the revision jumped backwards");
+                previous = Some(*to);
             }
         }
     }
-    assert_eq!(at, Some(cluster.at(lagging).core().read().revision()));
+    assert_eq!(previous, Some(cluster.at(lagging).core().read().revision()));
     cluster.stop().await;
 }
 
@@ -159,7 +140,7 @@ async fn a_write_does_not_hang_while_its_replica_installs_a_checkpoint() {
     let lagging = (cluster.leader().await + 1) % 3;
     let other = (lagging + 1) % 3;
     cluster.nodes[lagging].stop().await;
-    write_until_purged(&cluster, other, 30).await;
+    write_until_purged(&cluster, Via(other), PastIndex(30)).await;
     cluster.nodes[lagging].start().await;
     let handle = cluster.at(lagging).clone();
     let proposals: Vec<_> = (0..20)
@@ -174,7 +155,7 @@ async fn a_write_does_not_hang_while_its_replica_installs_a_checkpoint() {
             .expect("the proposal does not hang")
             .unwrap();
         if outcome.is_ok() {
-            assert_eq!(version(&handle, &format!("early{i}")), 1);
+            assert_eq!(version(&handle, &format!("early{i}")), 1, "the put is applied exactly once");
         }
     }
     cluster.wait_until_serving().await;

@@ -17,7 +17,7 @@ use meta_types::{Command, Outcome, PutRequest, RangeRequest};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::cut_net::CutNet;
+use crate::cut_net::CuttableNet;
 
 /// The timeout of every wait and request that is expected to succeed.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,6 +54,7 @@ pub fn seams() -> Seams {
 pub struct Node {
     pub options: RaftOptions,
     pub join: JoinOptions,
+    /// The replaceable clock, randomness, disk, network and threads.
     pub seams: Seams,
     pub handle: Option<RaftHandle>,
     /// The peer port, bound in advance so that no other test takes it. The next start consumes it.
@@ -82,6 +83,9 @@ pub fn on_mem_disk(node: &mut Node, disk: MemDisk) {
     node.options.checkpoints.kind = CheckpointKind::Disk;
     node.options.wal = WalOptions { segment_bytes: 64 * 1024, prewrite_bytes: 0, ..WalOptions::default() };
 }
+
+/// Leaves the options as [`Cluster::prepare`] sets them.
+pub fn default_options(_: &mut RaftOptions) {}
 
 /// Makes the replica write a checkpoint and purge its log after a few entries.
 pub fn small_log(options: &mut RaftOptions) {
@@ -190,9 +194,9 @@ impl Cluster {
                 let leader = views[0].leader;
                 if let Some(leader) = leader
                     && views.iter().all(|view| view.leader == Some(leader))
-                    && let Some(at) = views.iter().position(|view| view.member_id == leader)
+                    && let Some(position) = views.iter().position(|view| view.member_id == leader)
                 {
-                    return running[at];
+                    return running[position];
                 }
                 any_changed(&mut receivers).await;
             }
@@ -244,13 +248,13 @@ impl Node {
     }
 
     /// Gives the replica a network that the test can cut. Call it before the replica starts.
-    pub async fn use_cut_net(&mut self) -> CutNet {
-        self.use_net(CutNet::new()).await
+    pub async fn use_cuttable_net(&mut self) -> CuttableNet {
+        self.use_net(CuttableNet::new()).await
     }
 
     /// Makes the replica use `net`, and returns `net`. Call it before the replica starts.
     pub async fn use_net<N: Net + Clone>(&mut self, net: N) -> N {
-        self.port = None;
+        self.close_port(); // Frees the address, so that `net` can bind it.
         self.port = Some(net.bind(&self.options.peer_addr).await.expect("the replica's port is free again"));
         self.seams.net = Arc::new(net.clone());
         net
@@ -268,8 +272,13 @@ impl Node {
         }
     }
 
-    /// Deletes the subdirectory `name`, or the whole data directory if `name` is empty. This can fail if the replica
-    /// still writes there after `stop`, which would be a bug.
+    /// Deletes the whole data directory.
+    pub fn remove_data_dir(&self) {
+        self.remove_dir("");
+    }
+
+    /// Deletes the subdirectory `name` of the data directory. This can fail if the replica still writes there after
+    /// `stop`, which would be a bug.
     pub fn remove_dir(&self, name: &str) {
         let directory = self.path(name);
         std::fs::remove_dir_all(&directory)
@@ -304,6 +313,11 @@ pub async fn wait_for_cluster_info(handle: &RaftHandle) {
     tokio::time::timeout(TIMEOUT, has_info).await.expect("the replica applies the cluster info in time");
 }
 
+/// Returns the index of the replica that is neither `a` nor `b`, in a cluster of three.
+pub fn third_replica(a: usize, b: usize) -> usize {
+    3 - a - b // The indexes 0, 1 and 2 add up to 3.
+}
+
 /// Builds a put command.
 pub fn put(key: impl Into<String>, value: impl Into<String>) -> Command {
     let (key, value) = (key.into().into_bytes().into(), value.into().into_bytes().into());
@@ -320,6 +334,34 @@ pub async fn write(handle: &RaftHandle, key: &str, value: &str) -> Outcome {
 /// Puts the value "v" and returns the outcome or the error.
 pub async fn try_write(handle: &RaftHandle, key: &str, timeout: Duration) -> Result<Outcome, ProposeError> {
     handle.propose(&put(key, "v"), timeout).await
+}
+
+/// The index of the replica to which a helper sends its requests.
+#[derive(Clone, Copy)]
+pub struct Via(pub usize);
+
+/// The log index that a purge must pass.
+pub struct PastIndex(pub u64);
+
+/// Writes until every running replica has written a checkpoint and purged its log past `index`.
+pub async fn write_until_purged(cluster: &Cluster, Via(via): Via, PastIndex(index): PastIndex) {
+    /// A few values of this size trigger a checkpoint.
+    const VALUE_BYTES: usize = 1000;
+    /// Checkpoints are written at the lowest thread priority, so they are slow on a busy machine.
+    const PURGED_WITHIN: Duration = Duration::from_secs(60);
+    /// The pause between writes, which leaves CPU time to the checkpoint thread.
+    const PAUSE: Duration = Duration::from_millis(1);
+
+    let (value, deadline) = ("x".repeat(VALUE_BYTES), Instant::now() + PURGED_WITHIN);
+    for n in 0.. {
+        write(cluster.at(via), &format!("fill{}", n % 20), &value).await;
+        let mut running = cluster.nodes.iter().filter_map(|node| node.handle.as_ref());
+        if running.all(|handle| handle.status().borrow().purged > Some(index)) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "the log was never purged");
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// Reads a key linearizably.
@@ -345,7 +387,8 @@ pub fn version(handle: &RaftHandle, key: &str) -> i64 {
 /// Waits until any of the receivers sees a new value.
 async fn any_changed<T>(receivers: &mut [watch::Receiver<T>]) {
     let changes = receivers.iter_mut().map(|receiver| Box::pin(receiver.changed()));
-    select_all(changes).await.0.expect("a running replica keeps its channel open");
+    let (first_change, ..) = select_all(changes).await;
+    first_change.expect("a running replica keeps its channel open");
 }
 
 /// Waits until all running replicas have the same applied position, revision and state hash.

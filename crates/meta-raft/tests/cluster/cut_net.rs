@@ -10,23 +10,26 @@ use meta_raft::{BoxFuture, Connection, Listener, Net, TcpNet};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
+/// An accepted connection does not know the address at which its peer listens.
+const UNKNOWN_ADDR: &str = "";
+
 /// One replica's network. Clones share their state.
 #[derive(Clone)]
-pub struct CutNet {
+pub struct CuttableNet {
     cut: watch::Sender<bool>,
     /// An address that refuses this replica's connections, and the number of refused attempts.
     refused: watch::Sender<(String, usize)>,
-    /// The sender of the last beacon, the one-byte liveness signal that a leader sends to its followers.
-    beacon: watch::Sender<String>,
+    /// The address from which the last beacon came. A beacon is a leader's one-byte liveness signal to its followers.
+    last_beacon_from: watch::Sender<String>,
 }
 
-impl CutNet {
+impl CuttableNet {
     /// Returns a network that is not cut.
     pub fn new() -> Self {
         Self {
             cut: watch::Sender::new(false),
             refused: watch::Sender::default(),
-            beacon: watch::Sender::default(),
+            last_beacon_from: watch::Sender::default(),
         }
     }
 
@@ -38,27 +41,39 @@ impl CutNet {
     /// Waits until a connection has been refused.
     pub async fn wait_for_refused_connection(&self) {
         let mut refused = self.refused.subscribe();
-        refused.wait_for(|(_, times)| *times > 0).await.expect("`self` holds the sender");
+        refused.wait_for(|(_, attempts)| *attempts > 0).await.expect("`self` holds the sender");
     }
 
     /// Waits for the next beacon from this address.
     pub async fn wait_for_beacon_from(&self, addr: &str) {
-        self.beacon.send_replace(String::new());
-        self.beacon.subscribe().wait_for(|from| from == addr).await.expect("`self` holds the sender");
+        self.last_beacon_from.send_replace(String::new());
+        self.last_beacon_from
+            .subscribe()
+            .wait_for(|from| from == addr)
+            .await
+            .expect("`self` holds the sender");
     }
 
     /// Returns whether `addr` refuses connections, and counts the attempt if so.
     fn refuses(&self, addr: &str) -> bool {
-        self.refused.send_if_modified(|(refused, times)| {
-            let refuses = refused == addr;
-            *times += usize::from(refuses);
-            refuses
+        // `send_if_modified` returns what its closure returns.
+        self.refused.send_if_modified(|(refusing_addr, attempts)| {
+            let is_refused = refusing_addr == addr;
+            if is_refused {
+                *attempts += 1;
+            }
+            is_refused
         })
     }
 
-    /// Partitions the replica (`true`) or reconnects it (`false`).
-    pub fn set_cut(&self, cut: bool) {
-        self.cut.send_replace(cut);
+    /// Cuts the replica off from all others.
+    pub fn partition(&self) {
+        self.cut.send_replace(true);
+    }
+
+    /// Ends the partition.
+    pub fn reconnect(&self) {
+        self.cut.send_replace(false);
     }
 
     /// Wraps a connection so that it breaks at the next cut. Fails if the network is cut already.
@@ -67,24 +82,24 @@ impl CutNet {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
         let mut cut = self.cut.subscribe();
-        let broken = Box::pin(async move {
+        let next_cut = Box::pin(async move {
             let _ = cut.wait_for(|cut| *cut).await;
         });
-        Ok(Box::new(CutConnection {
+        Ok(Box::new(CuttableConnection {
             inner,
-            broken,
+            next_cut,
             is_broken: false,
             addr: addr.to_owned(),
-            beacon: self.beacon.clone(),
+            last_beacon_from: self.last_beacon_from.clone(),
         }))
     }
 }
 
-impl Net for CutNet {
+impl Net for CuttableNet {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let port = TcpNet.bind(addr).await?;
-            Ok(Box::new(CutListener { port, net: self.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(CuttableListener { port, net: self.clone() }) as Box<dyn Listener>)
         })
     }
 
@@ -98,17 +113,17 @@ impl Net for CutNet {
     }
 }
 
-struct CutListener {
+struct CuttableListener {
     port: Box<dyn Listener>,
-    net: CutNet,
+    net: CuttableNet,
 }
 
-impl Listener for CutListener {
+impl Listener for CuttableListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
             loop {
                 // A connection that arrives during a cut is closed at once.
-                if let Ok(connection) = self.net.wrap(self.port.accept().await?, "") {
+                if let Ok(connection) = self.net.wrap(self.port.accept().await?, UNKNOWN_ADDR) {
                     return Ok(connection);
                 }
             }
@@ -120,46 +135,46 @@ impl Listener for CutListener {
     }
 }
 
-struct CutConnection {
+struct CuttableConnection {
     inner: Box<dyn Connection>,
-    broken: Pin<Box<dyn Future<Output = ()> + Send>>,
+    next_cut: Pin<Box<dyn Future<Output = ()> + Send>>,
     is_broken: bool,
-    /// The remote address. Empty for an accepted connection.
+    /// The remote address, or `UNKNOWN_ADDR`.
     addr: String,
-    beacon: watch::Sender<String>,
+    last_beacon_from: watch::Sender<String>,
 }
 
-impl CutConnection {
-    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.is_broken = self.is_broken || self.broken.as_mut().poll(cx).is_ready();
+impl CuttableConnection {
+    fn fail_if_cut(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.is_broken = self.is_broken || self.next_cut.as_mut().poll(cx).is_ready();
         if self.is_broken { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(()) }
     }
 }
 
-impl AsyncRead for CutConnection {
+impl AsyncRead for CuttableConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check(cx)?;
+        self.fail_if_cut(cx)?;
         let read = Pin::new(&mut self.inner).poll_read(cx, buf);
         // A beacon is a single zero byte. Every other message is a frame of several bytes.
         if buf.filled() == [0] {
-            self.beacon.send_replace(self.addr.clone());
+            self.last_beacon_from.send_replace(self.addr.clone());
         }
         read
     }
 }
 
-impl AsyncWrite for CutConnection {
+impl AsyncWrite for CuttableConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.check(cx)?;
+        self.fail_if_cut(cx)?;
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check(cx)?;
+        self.fail_if_cut(cx)?;
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 

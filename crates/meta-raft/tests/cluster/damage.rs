@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use meta_raft::StartError;
 
-use crate::catch_up::write_until_purged;
 use crate::common::*;
 
-/// Flips a bit in the middle of every file of a checkpoint.
+/// Flips a bit in the middle of every file of a checkpoint, except in `DESCRIPTION`, which holds the checksums.
 fn damage(checkpoint: &Path) {
     let mut files = vec![checkpoint.to_owned()];
     while let Some(path) = files.pop() {
@@ -38,7 +37,7 @@ fn checkpoints(cluster: &Cluster, i: usize) -> Vec<PathBuf> {
 async fn a_replica_falls_back_to_the_previous_checkpoint_if_the_newest_is_damaged() {
     let mut cluster = Cluster::start(1, small_log).await;
     write(cluster.at(0), "first", "v").await;
-    write_until_purged(&cluster, 0, 20).await;
+    write_until_purged(&cluster, Via(0), PastIndex(20)).await;
     write(cluster.at(0), "last", "v").await;
     let revision = cluster.at(0).core().read().revision();
     cluster.nodes[0].stop().await;
@@ -51,7 +50,8 @@ async fn a_replica_falls_back_to_the_previous_checkpoint_if_the_newest_is_damage
     assert_eq!(cluster.at(0).core().read().revision(), revision);
     assert_eq!(read(cluster.at(0), "first").await.as_deref(), Some("v"));
     assert_eq!(read(cluster.at(0), "last").await.as_deref(), Some("v"));
-    write_until_purged(&cluster, 0, 60).await;
+    // The replica can still write checkpoints.
+    write_until_purged(&cluster, Via(0), PastIndex(60)).await;
     cluster.stop().await;
 }
 
@@ -59,20 +59,19 @@ async fn a_replica_falls_back_to_the_previous_checkpoint_if_the_newest_is_damage
 async fn a_replica_whose_checkpoints_are_all_damaged_fetches_one_from_a_peer() {
     let mut cluster = Cluster::start(3, small_log).await;
     write(cluster.at(0), "first", "v").await;
-    write_until_purged(&cluster, 0, 20).await;
+    write_until_purged(&cluster, Via(0), PastIndex(20)).await;
     let broken = (cluster.leader().await + 1) % 3;
     cluster.nodes[broken].stop().await;
     write(cluster.at((broken + 1) % 3), "last", "v").await;
     // Transfer the leadership, so that the peer's checkpoint has a later term than the stopped replica has seen.
     let leader = cluster.leader().await;
-    // The indexes 0, 1 and 2 add up to 3, so this is the third replica.
-    let other = 3 - broken - cluster.leader().await;
+    let other = third_replica(broken, cluster.leader().await);
     let successor = cluster.at(other).status().borrow().member_id;
     let term = cluster.at(other).status().borrow().term;
     cluster.at(leader).transfer_leader(successor).await;
     wait_for(cluster.at(leader), |status| status.term > term && status.leader.is_some()).await;
     let last = cluster.at(other).status().borrow().last_log;
-    write_until_purged(&cluster, other, last).await;
+    write_until_purged(&cluster, Via(other), PastIndex(last)).await;
     checkpoints(&cluster, broken).iter().for_each(|checkpoint| damage(checkpoint));
     cluster.nodes[broken].start().await;
     cluster.wait_until_serving().await;
@@ -91,7 +90,7 @@ async fn a_replica_whose_checkpoints_are_all_damaged_fetches_one_from_a_peer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_sole_member_whose_checkpoints_are_all_damaged_fails_to_start() {
     let mut cluster = Cluster::start(1, small_log).await;
-    write_until_purged(&cluster, 0, 20).await;
+    write_until_purged(&cluster, Via(0), PastIndex(20)).await;
     cluster.nodes[0].stop().await;
     checkpoints(&cluster, 0).iter().for_each(|checkpoint| damage(checkpoint));
     let error = cluster.nodes[0].try_start().await.unwrap_err();
@@ -102,6 +101,7 @@ async fn a_sole_member_whose_checkpoints_are_all_damaged_fails_to_start() {
 fn zero_log_tail(cluster: &Cluster, i: usize, bytes: usize) {
     let path = cluster.nodes[i].path("log").join("wal-0000000000000001.log");
     let mut log = std::fs::read(&path).unwrap();
+    // The segment is preallocated, so its entries end at the last byte that is not zero.
     let end = log.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     log[end - bytes..end].fill(0);
     std::fs::write(&path, log).unwrap();
@@ -120,12 +120,14 @@ async fn the_leader_resends_the_lost_tail_of_a_followers_log() {
     let torn = (leader + 1) % 3;
     let before = cluster.at(leader).status().borrow().clone();
     cluster.nodes[torn].stop().await;
-    zero_log_tail(&cluster, torn, 4096);
+    let lost_bytes = 4096;
+    zero_log_tail(&cluster, torn, lost_bytes);
     cluster.nodes[torn].start().await;
     cluster.wait_until_serving().await;
     write(cluster.at(torn), "after", "v").await;
     wait_for_same_state(&cluster).await;
     let after = cluster.at(leader).status().borrow().clone();
-    assert_eq!((after.failed, after.term, after.leader), (None, before.term, before.leader));
+    assert_eq!(after.failed, None);
+    assert_eq!((after.term, after.leader), (before.term, before.leader));
     cluster.stop().await;
 }

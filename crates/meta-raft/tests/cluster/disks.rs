@@ -26,12 +26,13 @@ fn spawn_writers(
     acknowledged: watch::Sender<Vec<String>>,
 ) -> tokio::task::JoinSet<()> {
     let mut writers = tokio::task::JoinSet::new();
-    for w in 0..8 {
+    for writer in 0..8 {
         let (handle, acknowledged) = (handle.clone(), acknowledged.clone());
         writers.spawn(async move {
             for n in 0.. {
-                let key = format!("c{round}w{w}n{n}");
-                let value = "x".repeat((n * 37 * (w + 1)) % 5000);
+                let key = format!("c{round}w{writer}n{n}");
+                let varying_length = (n * 37 * (writer + 1)) % 5000;
+                let value = "x".repeat(varying_length);
                 match handle.propose(&put(&key, value), TIMEOUT).await {
                     Ok(outcome) => outcome.result.map(drop).expect("the put succeeds"),
                     Err(_) => return,
@@ -53,14 +54,15 @@ async fn power_cuts_lose_no_acknowledged_write() {
     let mut disk = MemDisk::new();
     on_mem_disk(&mut cluster.nodes[0], disk.clone());
     let acknowledged = watch::Sender::new(Vec::<String>::new());
-    for cut in 0..15u64 {
+    for round in 0..15u64 {
         cluster.nodes[0].start().await;
         cluster.wait_until_serving().await;
         for key in acknowledged.borrow().iter() {
-            assert_eq!(version(cluster.at(0), key), 1, "{key} after cut {cut}");
+            assert_eq!(version(cluster.at(0), key), 1, "{key} after cut {round}");
         }
-        let mut writing = spawn_writers(cluster.at(0).clone(), cut, acknowledged.clone());
-        let enough = acknowledged.borrow().len() + 50 + 7 * cut as usize;
+        let mut writing = spawn_writers(cluster.at(0).clone(), round, acknowledged.clone());
+        // Cut the power after a different number of writes in each round.
+        let enough = acknowledged.borrow().len() + 50 + 7 * round as usize;
         let mut progress = acknowledged.subscribe();
         let reached = progress.wait_for(|keys| keys.len() >= enough);
         tokio::time::timeout(TIMEOUT, reached)
@@ -69,10 +71,10 @@ async fn power_cuts_lose_no_acknowledged_write() {
             .expect("the test holds the sender");
         // Record the acknowledged keys and then cut the power. Each of these keys must survive.
         let before_cut = acknowledged.borrow().clone();
-        let surviving_disk = disk.power_off(cut);
+        let surviving_disk = disk.power_off(round); // `round` seeds which unsynced data survives.
         cluster.nodes[0].stop().await;
         writing.shutdown().await;
-        acknowledged.send_replace(before_cut);
+        acknowledged.send_replace(before_cut); // Forgets keys that were acknowledged after the recording.
         disk = surviving_disk;
         on_mem_disk(&mut cluster.nodes[0], disk.clone());
     }
@@ -90,13 +92,16 @@ async fn a_power_cut_during_a_compaction_never_decreases_the_revision() {
     .await;
     let mut disk = MemDisk::new();
     on_mem_disk(&mut cluster.nodes[0], disk.clone());
-    let mut returned = 1;
-    for cut in 0..40u64 {
+    let mut acknowledged_revision = 1;
+    for round in 0..40u64 {
         cluster.nodes[0].start().await;
         cluster.wait_until_serving().await;
         let handle = cluster.at(0).clone();
         let revision = handle.core().read().revision();
-        assert!(revision >= returned, "cut {cut}: the revision fell from {returned} to {revision}");
+        assert!(
+            revision >= acknowledged_revision,
+            "cut {round}: the revision fell from {acknowledged_revision} to {revision}"
+        );
         for i in 0..10 {
             write(&handle, &format!("k{i}"), "v").await;
         }
@@ -105,27 +110,29 @@ async fn a_power_cut_during_a_compaction_never_decreases_the_revision() {
                 range: KeyRange::one(format!("k{i}")),
                 prev_kv: false,
             });
-            returned = handle.propose(&delete, TIMEOUT).await.unwrap().revision;
+            acknowledged_revision = handle.propose(&delete, TIMEOUT).await.unwrap().revision;
         }
-        let power_off_at = Some(disk.operations() + cut);
+        // The power fails `round` disk operations from now, so that each round interrupts a different step.
+        let power_off_at = Some(disk.operations() + round);
         disk.set_faults(MemDiskFaults { power_off_at, ..MemDiskFaults::default() });
         // Compact until the power fails. Every compaction after the first is rejected but still appends an entry, so
         // the log grows until it triggers a checkpoint.
-        while handle.propose(&Command::Compact(returned), TIMEOUT).await.is_ok() {}
+        while handle.propose(&Command::Compact(acknowledged_revision), TIMEOUT).await.is_ok() {}
         cluster.nodes[0].stop().await;
-        disk = disk.crash(cut);
+        disk = disk.crash(round); // What survives the power cut, with `round` as the random seed.
         on_mem_disk(&mut cluster.nodes[0], disk.clone());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_member_whose_disk_fails_stops_and_the_others_keep_serving() {
-    let mut cluster = Cluster::prepare(3, |_| {}).await;
+    let mut cluster = Cluster::prepare(3, default_options).await;
     let disk = MemDisk::new();
     on_mem_disk(&mut cluster.nodes[0], disk.clone());
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
     cluster.wait_until_serving().await;
     write(cluster.at(0), "before", "v").await;
+    // The next `fsync` and all later ones fail.
     disk.set_faults(MemDiskFaults {
         fail_sync_at: Some(disk.syncs()),
         fail_syncs_after: true,
@@ -154,22 +161,22 @@ async fn repeated_power_cuts_of_one_member_lose_no_write() {
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
     cluster.wait_until_serving().await;
     let value = "y".repeat(500);
-    for cut in 0..5u64 {
+    for round in 0..5u64 {
         for n in 0..30 {
-            write(cluster.at(n % 3), &format!("c{cut}n{n}"), &value).await;
+            write(cluster.at(n % 3), &format!("c{round}n{n}"), &value).await;
         }
-        let surviving_disk = disk.power_off(cut);
+        let surviving_disk = disk.power_off(round); // `round` seeds which unsynced data survives.
         cluster.nodes[0].stop().await;
         disk = surviving_disk;
         on_mem_disk(&mut cluster.nodes[0], disk.clone());
-        write(cluster.at(1), &format!("while-{cut}"), "v").await;
+        write(cluster.at(1), &format!("while-{round}"), "v").await;
         cluster.nodes[0].start().await;
         cluster.wait_until_serving().await;
         wait_for_same_state(&cluster).await;
     }
-    for cut in 0..5u64 {
+    for round in 0..5u64 {
         for n in 0..30 {
-            assert_eq!(version(cluster.at(0), &format!("c{cut}n{n}")), 1);
+            assert_eq!(version(cluster.at(0), &format!("c{round}n{n}")), 1);
         }
     }
     cluster.stop().await;

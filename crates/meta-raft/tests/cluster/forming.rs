@@ -11,9 +11,14 @@ use meta_types::limits::FEATURE_LEVEL;
 
 use crate::common::*;
 
+/// Returns the feature level (the cluster's protocol version) that an identity file records in its second byte.
+fn feature_level_in(identity_file: &[u8]) -> u32 {
+    u32::from(identity_file[1])
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_form_a_cluster_and_each_accepts_writes() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     for i in 0..3 {
         write(cluster.at(i), &format!("from-{i}"), "x").await;
     }
@@ -32,13 +37,11 @@ async fn three_replicas_form_a_cluster_and_each_accepts_writes() {
     wait_for_same_state(&cluster).await;
     wait_for_cluster_info(cluster.at(2)).await;
     let info = cluster.at(2).core().read().cluster().cloned().unwrap();
-    assert_eq!(
-        (info.cluster_id, &info.name[..], info.feature_level),
-        (status.cluster_id, &b"test"[..], FEATURE_LEVEL)
-    );
+    assert_eq!(info.cluster_id, status.cluster_id);
+    assert_eq!(&info.name[..], b"test");
+    assert_eq!(info.feature_level, FEATURE_LEVEL);
     for node in &cluster.nodes {
-        // The second byte of the identity file is its format version, which equals the feature level.
-        let is_marked = || u32::from(std::fs::read(node.path("identity")).unwrap()[1]) == FEATURE_LEVEL;
+        let is_marked = || feature_level_in(&std::fs::read(node.path("identity")).unwrap()) == FEATURE_LEVEL;
         testkit::eventually_true(TIMEOUT, "the directory records the feature level", is_marked).await;
     }
     cluster.stop().await;
@@ -46,7 +49,7 @@ async fn three_replicas_form_a_cluster_and_each_accepts_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_replica_forms_a_cluster_and_restarts() {
-    let mut cluster = Cluster::start(1, |_| {}).await;
+    let mut cluster = Cluster::start(1, default_options).await;
     write(cluster.at(0), "k", "v").await;
     assert_eq!(read(cluster.at(0), "k").await.as_deref(), Some("v"));
     cluster.nodes[0].stop().await;
@@ -79,7 +82,7 @@ impl Workers for UnevenDisk {
 async fn a_single_replica_forms_a_cluster_despite_random_disk_latency() {
     for _ in 0..4 {
         let forming = (0..10).map(|_| async {
-            let mut cluster = Cluster::prepare(1, |_| {}).await;
+            let mut cluster = Cluster::prepare(1, default_options).await;
             cluster.nodes[0].seams.workers = Arc::new(UnevenDisk);
             cluster.nodes[0].start().await;
             cluster.wait_until_serving().await;
@@ -116,7 +119,8 @@ impl Workers for LateWorkers {
 /// Another process may open the directory as soon as the replica has stopped, so no write may still be pending.
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_waits_for_a_pending_write_of_the_identity_file() {
-    // On a busy machine, an attempt can stop the replica before the write is queued.
+    // An attempt proves something only if the level was written. On a busy machine, the replica can stop before that
+    // write is queued, so retry.
     for _ in 0..10 {
         if level_after_an_early_stop().await == FEATURE_LEVEL {
             return;
@@ -128,7 +132,7 @@ async fn shutdown_waits_for_a_pending_write_of_the_identity_file() {
 /// Stops a replica while a write of its identity file is pending, and returns the feature level in that file. Asserts
 /// that the file does not change after the stop.
 async fn level_after_an_early_stop() -> u32 {
-    let mut cluster = Cluster::prepare(1, |_| {}).await;
+    let mut cluster = Cluster::prepare(1, default_options).await;
     let workers = Arc::new(LateWorkers::default());
     cluster.nodes[0].seams.workers = workers.clone();
     cluster.nodes[0].start().await;
@@ -147,12 +151,12 @@ async fn level_after_an_early_stop() -> u32 {
         identity,
         "the file was written after the stop"
     );
-    u32::from(identity[1])
+    feature_level_in(&identity)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_restart_keeps_the_cluster_id_and_all_keys() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     for i in 0..50 {
         write(cluster.at(i % 3), &format!("k{i}"), "v").await;
     }
@@ -169,15 +173,16 @@ async fn a_full_restart_keeps_the_cluster_id_and_all_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_cluster_with_the_same_names_is_rejected() {
-    let (mut ours, mut theirs) = (Cluster::start(3, |_| {}).await, Cluster::start(3, |_| {}).await);
+    let (mut ours, mut theirs) =
+        (Cluster::start(3, default_options).await, Cluster::start(3, default_options).await);
     ours.nodes[2].stop().await;
     theirs.nodes[2].stop().await;
-    let own =
-        std::mem::replace(&mut ours.nodes[2].options.data_dir, theirs.nodes[2].options.data_dir.clone());
+    let own_dir = ours.nodes[2].options.data_dir.clone();
+    ours.nodes[2].options.data_dir = theirs.nodes[2].options.data_dir.clone();
     let error = ours.nodes[2].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("another cluster")), "{error}");
     // With their own directories, both replicas rejoin their clusters.
-    ours.nodes[2].options.data_dir = own;
+    ours.nodes[2].options.data_dir = own_dir;
     ours.nodes[2].start().await;
     theirs.nodes[2].start().await;
     write(ours.at(2), "k", "v").await;
@@ -188,10 +193,10 @@ async fn a_directory_of_another_cluster_with_the_same_names_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_an_emptied_directory_is_rejected() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     write(cluster.at(0), "k", "v").await;
     cluster.nodes[0].stop().await;
-    cluster.nodes[0].remove_dir("");
+    cluster.nodes[0].remove_data_dir();
     let error = cluster.nodes[0].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("re-add")), "{error}");
     // The other two members still have a quorum.
@@ -201,7 +206,7 @@ async fn a_member_with_an_emptied_directory_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_log_is_gone_starts_only_with_an_empty_log_directory() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     write(cluster.at(0), "k", "v").await;
     cluster.nodes[1].stop().await;
     cluster.nodes[1].remove_dir("log");
@@ -216,7 +221,7 @@ async fn a_member_whose_log_is_gone_starts_only_with_an_empty_log_directory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_has_other_names_or_is_in_use_is_rejected() {
-    let mut cluster = Cluster::start(1, |_| {}).await;
+    let mut cluster = Cluster::start(1, default_options).await;
     cluster.stop().await;
     let node = &mut cluster.nodes[0];
     let good = node.options.clone();
@@ -236,7 +241,7 @@ async fn a_directory_that_has_other_names_or_is_in_use_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_with_different_cluster_names_do_not_form_a_cluster() {
-    let mut cluster = Cluster::prepare(2, |_| {}).await;
+    let mut cluster = Cluster::prepare(2, default_options).await;
     cluster.nodes[1].options.cluster_name = "other".into();
     let mut nodes = cluster.nodes.iter_mut();
     let (a, b) = (nodes.next().unwrap(), nodes.next().unwrap());
@@ -246,7 +251,7 @@ async fn replicas_with_different_cluster_names_do_not_form_a_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_client_address_is_published_in_the_membership() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     cluster.nodes[1].stop().await;
     cluster.nodes[1].options.client_addr = "moved".into();
     cluster.nodes[1].start().await;

@@ -12,7 +12,7 @@ use crate::common::*;
 /// those. A replica without the cluster info would not compare hashes, and one without a proposer's registration would
 /// reject that proposer's alarm.
 async fn settled_cluster() -> Cluster {
-    let cluster = Cluster::start(3, |_| {}).await;
+    let cluster = Cluster::start(3, default_options).await;
     for i in 0..3 {
         wait_for_cluster_info(cluster.at(i)).await;
         write(cluster.at(i), "k", "v").await;
@@ -22,7 +22,7 @@ async fn settled_cluster() -> Cluster {
 }
 
 /// Makes replica `i` skip a put: it marks the entry as applied without applying it. Only the state hash reveals this.
-async fn skip_an_entry(cluster: &Cluster, i: usize) {
+async fn make_replica_skip_a_put(cluster: &Cluster, i: usize) {
     for attempt in 0..10 {
         // Each attempt needs a new key, because the put of a failed attempt was applied.
         let key = format!("lost by {i} in attempt {attempt}");
@@ -45,7 +45,7 @@ async fn skip_an_entry(cluster: &Cluster, i: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_diverged_replica_stops_and_recovers_after_a_restart() {
     let mut cluster = settled_cluster().await;
-    skip_an_entry(&cluster, 1).await;
+    make_replica_skip_a_put(&cluster, 1).await;
     let stopped = wait_for(cluster.at(1), |status| status.failed.is_some()).await;
     assert!(stopped.failed.unwrap().contains("differs from the majority"));
     cluster.nodes[1].stop().await;
@@ -64,8 +64,8 @@ async fn a_diverged_replica_stops_and_recovers_after_a_restart() {
 async fn a_corrupt_alarm_is_raised_if_no_majority_has_the_same_state() {
     let mut cluster = settled_cluster().await;
     // The two replicas skip different entries, so all three states differ.
-    skip_an_entry(&cluster, 1).await;
-    skip_an_entry(&cluster, 2).await;
+    make_replica_skip_a_put(&cluster, 1).await;
+    make_replica_skip_a_put(&cluster, 2).await;
     let corrupt =
         |i| cluster.at(i).core().read().alarms().iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
     testkit::eventually_true(TIMEOUT, "every replica has the CORRUPT alarm", || (0..3).all(corrupt)).await;
@@ -86,8 +86,9 @@ async fn a_replica_that_still_diverges_after_a_restart_fails_to_start() {
         }
     }
     write(cluster.at(1), "k", "w").await;
-    let diverged = wait_for(cluster.at(1), |status| status.failed.is_some()).await.member_id;
+    let diverged_id = wait_for(cluster.at(1), |status| status.failed.is_some()).await.member_id;
     cluster.nodes[1].stop().await;
+    // The failure is permanent: a second start fails too.
     for _ in 0..2 {
         let error =
             cluster.nodes[1].try_start().await.expect_err("a diverged replica must not start").to_string();
@@ -100,15 +101,15 @@ async fn a_replica_that_still_diverges_after_a_restart_fails_to_start() {
     let healthy = cluster.at(0).clone();
     let observe = async {
         write(&healthy, "k", "x").await;
-        healthy.transfer_leader(diverged).await;
+        healthy.transfer_leader(diverged_id).await;
         let mut status = healthy.status();
-        let leads = status.wait_for(|status| status.leader == Some(diverged));
+        let leads = status.wait_for(|status| status.leader == Some(diverged_id));
         // Five seconds are enough for two hash comparisons.
         assert!(tokio::time::timeout(Duration::from_secs(5), leads).await.is_err());
         assert!(healthy.core().read().alarms().is_empty());
     };
     tokio::select! {
-        started = cluster.nodes[1].try_start() => panic!("{started:?}"),
+        started = cluster.nodes[1].try_start() => panic!("the start must keep waiting: {started:?}"),
         () = observe => {}
     }
     cluster.stop().await;
@@ -116,22 +117,25 @@ async fn a_replica_that_still_diverges_after_a_restart_fails_to_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_replica_stops_if_a_copy_of_its_directory_has_started() {
-    let mut cluster = Cluster::prepare(3, |_| {}).await;
-    let disks = [(); 3].map(|()| MemDisk::new());
+    let mut cluster = Cluster::prepare(3, default_options).await;
+    let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
     cluster.nodes.iter_mut().zip(&disks).for_each(|(node, disk)| on_mem_disk(node, disk.clone()));
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
     let original = (cluster.leader().await + 1) % 3;
     write(cluster.at(original), "k", "v").await;
-    // A replica applies an entry before it has synced it, and the copy has only what was synced.
-    let synced = cluster.at(original).flush_report().count;
-    while cluster.at(original).flush_report().count < synced + 2 {
+    // The copy gets only synced data, and a replica applies an entry before it syncs it. So wait for two more syncs: the
+    // first may have begun before the write.
+    let syncs_before = cluster.at(original).flush_report().count;
+    while cluster.at(original).flush_report().count < syncs_before + 2 {
         write(cluster.at(original), "k", "v").await;
     }
 
     let options = cluster.nodes[original].options.clone();
     let copy = cluster.add_node("copy").await;
     copy.options = options;
-    on_mem_disk(copy, disks[original].crash(0));
+    // `crash` returns a copy of the disk as a power cut would leave it. The original keeps running.
+    let seed = 0;
+    on_mem_disk(copy, disks[original].crash(seed));
     copy.start().await;
     let stopped = wait_for(cluster.at(original), |status| status.failed.is_some()).await;
     assert!(stopped.failed.unwrap().contains("a copy of its data directory"));

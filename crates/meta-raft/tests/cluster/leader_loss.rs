@@ -41,6 +41,7 @@ async fn writer(
             Err(ProposeError::Unknown | ProposeError::Stopped) => journal.unknown.push(key),
             Err(ProposeError::NotSent(_)) => journal.not_sent.push(key),
         }
+        // Give up if this writer's replica has stopped: it reports a failure, or its writes keep failing.
         if handle.status().borrow().failed.is_some() || journal.unknown.len() > 3 {
             break;
         }
@@ -63,7 +64,7 @@ fn assert_matches_journal(handle: &meta_raft::RaftHandle, journal: &Journal) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_writes_are_applied_exactly_once_across_leader_failures() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
     let mut first_acks = Vec::new();
@@ -71,7 +72,8 @@ async fn acknowledged_writes_are_applied_exactly_once_across_leader_failures() {
         for w in 0..4 {
             let handle = cluster.at(i).clone();
             let (began, first_ack) = oneshot::channel();
-            writers.push((i, tokio::spawn(writer(handle, format!("n{i}w{w}"), stop.clone(), Some(began)))));
+            let task = tokio::spawn(writer(handle, format!("n{i}w{w}"), stop.clone(), Some(began)));
+            writers.push((i, task));
             first_acks.push(first_ack);
         }
     }
@@ -95,10 +97,10 @@ async fn acknowledged_writes_are_applied_exactly_once_across_leader_failures() {
     }
     stop.store(true, Ordering::Relaxed);
     let mut journals = Vec::new();
-    for (i, writer) in writers {
+    for (replica, writer) in writers {
         let journal = tokio::time::timeout(TIMEOUT, writer).await.expect("no writer hangs").unwrap();
         assert!(!journal.acknowledged.is_empty());
-        if !killed.contains(&i) {
+        if !killed.contains(&replica) {
             assert!(
                 journal.unknown.is_empty() && journal.not_sent.is_empty(),
                 "a write failed on a replica that was never stopped"
@@ -130,7 +132,7 @@ fn running(cluster: &Cluster) -> impl Iterator<Item = &meta_raft::RaftHandle> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_followers_proposals_survive_a_leader_failure() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let handle = cluster.at(follower).clone();
@@ -147,7 +149,7 @@ async fn a_followers_proposals_survive_a_leader_failure() {
         proposal.await.unwrap().expect("the resent proposal commits").result.unwrap();
     }
     for i in 0..200 {
-        assert_eq!(version(&handle, &format!("k{i}")), 1);
+        assert_eq!(version(&handle, &format!("k{i}")), 1, "each put is applied exactly once");
     }
     cluster.nodes[leader].start().await;
     wait_for_same_state(&cluster).await;
@@ -156,7 +158,7 @@ async fn a_followers_proposals_survive_a_leader_failure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn without_a_quorum_a_write_times_out_as_unknown_or_not_sent() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     let leader = cluster.leader().await;
     write(cluster.at(leader), "before", "v").await;
     let others: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
@@ -183,7 +185,7 @@ async fn without_a_quorum_a_write_times_out_as_unknown_or_not_sent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn leadership_is_transferred_on_request() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     let leader = cluster.leader().await;
     let to = cluster.at((leader + 1) % 3).status().borrow().member_id;
     write(cluster.at(leader), "k", "v").await;
@@ -191,6 +193,7 @@ async fn leadership_is_transferred_on_request() {
     cluster.at(leader).transfer_leader(to).await;
     wait_for(cluster.at(leader), |status| status.leader == Some(to)).await;
     write(cluster.at(leader), "k", "w").await;
+    // Unlike `transfer_leader`, `hand_over` chooses the successor itself. It returns whether the leadership moved.
     let leader = cluster.leader().await;
     assert!(cluster.at(leader).hand_over(TIMEOUT).await, "another member becomes the leader");
     assert!(!cluster.at(leader).hand_over(TIMEOUT).await, "a follower has no leadership to transfer");
@@ -236,9 +239,10 @@ async fn an_idle_leader_does_not_hand_over_to_a_dead_follower() {
     let dead = followers.max_by_key(|i| cluster.at(*i).status().borrow().member_id).unwrap();
     tokio::time::sleep(4 * fast_timing().heartbeat).await;
     cluster.nodes[dead].stop().await;
+    // Let the stopped follower miss a few heartbeats.
     tokio::time::sleep(4 * fast_timing().heartbeat).await;
     let leader = cluster.leader().await;
     cluster.at(leader).read_index(TIMEOUT).await.unwrap();
-    assert!(cluster.at(leader).hand_over(TIMEOUT).await);
+    assert!(cluster.at(leader).hand_over(TIMEOUT).await, "the live follower becomes the leader");
     cluster.stop().await;
 }

@@ -10,16 +10,16 @@ use crate::common::*;
 /// The value of the first entry that a test destroys. It locates that entry in the log file.
 const MARK: &[u8] = b"first of the lost";
 
-fn small(options: &mut RaftOptions) {
+fn small_segments(options: &mut RaftOptions) {
     options.wal.segment_bytes = 64 << 10;
 }
 
-fn segment(node: &Node) -> PathBuf {
+fn first_segment(node: &Node) -> PathBuf {
     node.path("log").join("wal-0000000000000001.log")
 }
 
 /// Rewrites a file with `change`, which receives the file's bytes and the offset of `MARK`.
-fn edit(path: &Path, change: fn(&mut Vec<u8>, usize)) {
+fn edit_at_mark(path: &Path, change: fn(&mut Vec<u8>, usize)) {
     let mut bytes = std::fs::read(path).unwrap();
     let at = bytes.windows(MARK.len()).position(|bytes| bytes == MARK).unwrap();
     change(&mut bytes, at);
@@ -33,7 +33,7 @@ async fn write_marked(cluster: &Cluster) {
 
 /// Returns a stopped cluster of three in which only replicas 0 and 1 have the last writes.
 async fn cluster_with_writes_on_two_replicas() -> Cluster {
-    let mut cluster = Cluster::start(3, small).await;
+    let mut cluster = Cluster::start(3, small_segments).await;
     wait_for_cluster_info(cluster.at(0)).await;
     wait_for_same_state(&cluster).await;
     cluster.nodes[2].stop().await;
@@ -45,7 +45,7 @@ async fn cluster_with_writes_on_two_replicas() -> Cluster {
 /// Applies `damage` to the log of replica 1, so that only replica 0 has the last writes. Asserts that they survive.
 async fn assert_writes_survive(damage: fn(&Path)) {
     let mut cluster = cluster_with_writes_on_two_replicas().await;
-    damage(&segment(&cluster.nodes[1]));
+    damage(&first_segment(&cluster.nodes[1]));
     // Start replica 1 twice. The second start finds a log that looks intact, and must still remember the loss.
     cluster.nodes[1].start().await;
     cluster.nodes[1].stop().await;
@@ -58,7 +58,9 @@ async fn assert_writes_survive(damage: fn(&Path)) {
     cluster.nodes[0].start().await;
     cluster.wait_until_serving().await;
     let report = cluster.at(1).damage_report();
-    assert_eq!((report.found, report.repaired, report.unrepaired), (1, 1, 0));
+    assert_eq!(report.found, 1);
+    assert_eq!(report.repaired, 1);
+    assert_eq!(report.unrepaired, 0);
     cluster.nodes[0].stop().await;
     write(cluster.at(1), "it votes again", "v").await;
     assert_eq!(read(cluster.at(2), "last").await.as_deref(), Some("v"));
@@ -68,9 +70,9 @@ async fn assert_writes_survive(damage: fn(&Path)) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_leader_is_elected_without_the_lost_entries() {
     tokio::join!(
-        assert_writes_survive(|path| edit(path, |bytes, at| bytes.truncate(at))),
-        assert_writes_survive(|path| edit(path, |bytes, at| bytes[at..].fill(0))),
-        assert_writes_survive(|path| edit(path, |bytes, at| bytes[at] ^= 1)),
+        assert_writes_survive(|path| edit_at_mark(path, |bytes, at| bytes.truncate(at))),
+        assert_writes_survive(|path| edit_at_mark(path, |bytes, at| bytes[at..].fill(0))),
+        assert_writes_survive(|path| edit_at_mark(path, |bytes, at| bytes[at] ^= 1)),
         assert_writes_survive(|path| std::fs::remove_file(path).unwrap()),
     );
 }
@@ -90,17 +92,17 @@ async fn a_cluster_recovers_if_every_members_watermark_is_damaged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_replica_stops_if_the_cluster_has_lost_committed_entries() {
-    let mut cluster = Cluster::start(3, small).await;
+    let mut cluster = Cluster::start(3, small_segments).await;
     wait_for_cluster_info(cluster.at(0)).await;
     wait_for_same_state(&cluster).await;
     cluster.stop().await;
     // Save replica 1's log and watermark. Restoring both later rolls it back without any sign of damage.
-    let files = [segment(&cluster.nodes[1]), cluster.nodes[1].path("watermark")];
-    let older = files.map(|path| (std::fs::read(&path).unwrap(), path));
+    let files = [first_segment(&cluster.nodes[1]), cluster.nodes[1].path("watermark")];
+    let backup = files.map(|path| (std::fs::read(&path).unwrap(), path));
     cluster.nodes[0].start().await;
     cluster.nodes[1].start().await;
-    // The rollback also loses replica 1's votes, so the second history can reuse the same terms. The logs differ
-    // visibly only if that history reaches a later term at the index of a lost entry, so write many entries.
+    // Commit writes on replicas 0 and 1 only. Replica 0 can detect their loss only if the new history has a later term
+    // at the index of one of them, so write many.
     for _ in 0..50 {
         write(cluster.at(0), "lost", "v").await;
     }
@@ -108,7 +110,8 @@ async fn a_replica_stops_if_the_cluster_has_lost_committed_entries() {
     cluster.stop().await;
     let lost_term = status.borrow().term;
     // Roll replica 1 back, and let it build another history with replica 2, which never had the lost writes.
-    older.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
+    backup.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
+    // The rollback also erased replica 1's votes, so old terms are reused. Restart until the term exceeds the lost one.
     for _ in 0..=lost_term {
         cluster.stop().await;
         cluster.nodes[1].start().await;
@@ -127,12 +130,12 @@ async fn a_replica_stops_if_the_cluster_has_lost_committed_entries() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_member_with_a_damaged_log_fails_to_start_and_does_not_modify_it() {
-    let mut cluster = Cluster::start(1, small).await;
+    let mut cluster = Cluster::start(1, small_segments).await;
     write_marked(&cluster).await;
     cluster.stop().await;
-    let path = segment(&cluster.nodes[0]);
+    let path = first_segment(&cluster.nodes[0]);
     let intact = std::fs::read(&path).unwrap();
-    edit(&path, |bytes, at| bytes[at] ^= 1);
+    edit_at_mark(&path, |bytes, at| bytes[at] ^= 1);
     let damaged = std::fs::read(&path).unwrap();
     let error = cluster.nodes[0].try_start().await.unwrap_err().to_string();
     assert!(error.contains("metastored salvage"), "{error}");

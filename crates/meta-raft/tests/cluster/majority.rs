@@ -10,7 +10,7 @@ use crate::common::*;
 
 /// Configures replicas that bootstrap by majority. Their ports stay closed until they start.
 async fn prepare(members: usize) -> Cluster {
-    // A majority waits twice this long for the others.
+    // A majority waits for the other members for twice the connect timeout.
     let mut cluster =
         Cluster::prepare(members, |options| options.timing.connect = Duration::from_millis(300)).await;
     for node in &mut cluster.nodes {
@@ -27,7 +27,7 @@ async fn start(cluster: &mut Cluster, which: &[usize]) {
 }
 
 /// Counts the member slots that no replica has claimed yet.
-fn vacant(status: &RaftStatus) -> usize {
+fn vacant_slots(status: &RaftStatus) -> usize {
     status.members.iter().filter(|listed| listed.member.is_vacant()).count()
 }
 
@@ -42,8 +42,8 @@ async fn three_of_five_form_without_the_first_and_the_others_join_later() {
     write(cluster.at(1), "k", "v").await;
     let status = cluster.at(1).status().borrow().clone();
     assert!(status.members.len() == 5 && status.members.iter().all(|member| member.voter), "{status:?}");
-    assert_eq!(vacant(&status), 2);
-    // Absent members hold back neither the feature level nor membership changes.
+    assert_eq!(vacant_slots(&status), 2);
+    // Absent members block neither the raising of the feature level (part of the cluster info) nor membership changes.
     wait_for_cluster_info(cluster.at(1)).await;
     let add = MemberChange::Add { id: 7, peer_addr: "127.0.0.1:1".into(), learner: true };
     cluster.at(1).change_members(add, TIMEOUT).await.unwrap();
@@ -58,7 +58,7 @@ async fn three_of_five_form_without_the_first_and_the_others_join_later() {
 
     // A slot can be claimed only once, so a late member that loses its directory is rejected.
     cluster.nodes[2].stop().await;
-    cluster.nodes[2].remove_dir("");
+    cluster.nodes[2].remove_data_dir();
     let error = cluster.nodes[2].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("re-add")), "{error}");
     cluster.stop().await;
@@ -67,9 +67,10 @@ async fn three_of_five_form_without_the_first_and_the_others_join_later() {
 #[tokio::test(flavor = "multi_thread")]
 async fn overlapping_majorities_form_one_cluster() {
     let mut cluster = prepare(3).await;
-    // r1 and r2 reach r3 but not each other, so both propose at the same time.
-    cluster.nodes.swap(1, 2);
-    for (from, to) in [(0, 2), (2, 0)] {
+    cluster.nodes.swap(1, 2); // The start order is now r1, r3, r2.
+    let (r1, r2) = (0, 2);
+    // r1 and r2 reach r3 but not each other, so both propose a cluster at the same time.
+    for (from, to) in [(r1, r2), (r2, r1)] {
         let blocked = cluster.nodes[to].options.peer_addr.clone();
         cluster.nodes[from].seams.net = std::sync::Arc::new(UnresolvableNet(blocked));
     }
@@ -88,11 +89,10 @@ impl Net for UnresolvableNet {
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
-        match addr == self.0 {
-            true => {
-                Box::pin(std::future::ready(Err(io::Error::other("failed to lookup address information"))))
-            }
-            false => TcpNet.connect(addr),
+        if addr == self.0 {
+            Box::pin(std::future::ready(Err(io::Error::other("failed to lookup address information"))))
+        } else {
+            TcpNet.connect(addr)
         }
     }
 }
@@ -106,7 +106,7 @@ async fn a_member_stops_if_its_peers_have_bootstrapped_a_second_cluster() {
     let first = cluster.at(0).status().borrow().clone();
     cluster.stop().await;
     // Replica 0 loses its directory and bootstraps a second cluster with replica 2.
-    cluster.nodes[0].remove_dir("");
+    cluster.nodes[0].remove_data_dir();
     start(&mut cluster, &[0, 2]).await;
     let second = cluster.at(0).status().borrow().clone();
     assert!(second.cluster_id != first.cluster_id && second.member(first.member_id).is_none());
@@ -117,7 +117,7 @@ async fn a_member_stops_if_its_peers_have_bootstrapped_a_second_cluster() {
     assert!(stopped.failed.as_ref().unwrap().contains("cluster ID mismatch"), "{stopped:?}");
     write(cluster.at(2), "k", "second").await;
     cluster.nodes[1].stop().await;
-    cluster.nodes[1].remove_dir("");
+    cluster.nodes[1].remove_data_dir();
     start(&mut cluster, &[1]).await;
     assert_eq!(read(cluster.at(1), "k").await.as_deref(), Some("second"));
     cluster.stop().await;
@@ -125,6 +125,7 @@ async fn a_member_stops_if_its_peers_have_bootstrapped_a_second_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_with_and_without_form_by_majority_form_one_cluster() {
+    // Each row gives `form_by_majority` for the three members of one cluster.
     let formed = [[false, true, true], [false, true, false]].map(|by_majority| async move {
         let mut cluster = prepare(3).await;
         cluster.nodes.iter_mut().zip(by_majority).for_each(|(node, on)| node.join.form_by_majority = on);
@@ -138,7 +139,7 @@ async fn members_with_and_without_form_by_majority_form_one_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_founder_that_is_down_does_not_hold_back_the_feature_level() {
-    let mut cluster = Cluster::prepare(3, |_| {}).await;
+    let mut cluster = Cluster::prepare(3, default_options).await;
     let (survivors, lost) = cluster.nodes.split_at_mut(2);
     // The third founder stops before the first election has ended.
     let leaves = async {
@@ -146,6 +147,6 @@ async fn a_founder_that_is_down_does_not_hold_back_the_feature_level() {
         lost[0].stop().await;
     };
     tokio::join!(join_all(survivors.iter_mut().map(Node::start)), leaves);
-    wait_for_cluster_info(cluster.at(0)).await;
+    wait_for_cluster_info(cluster.at(0)).await; // Waits for the current feature level.
     cluster.stop().await;
 }

@@ -1,40 +1,46 @@
 //! Tests adding, promoting and removing members while the cluster serves requests.
 
-use meta_raft::{ChangeError, ChangeRejection, MemberChange, StartError};
+use meta_raft::{ChangeError, ChangeRejection, MemberChange, RaftHandle, StartError};
 
 use crate::common::*;
 
-/// Adds a member slot for node `newcomer` through replica `via`, and returns the member id. If `learner` is false, the
-/// member becomes a voter once it has caught up.
-async fn add(cluster: &Cluster, via: usize, newcomer: usize, learner: bool) -> u64 {
+#[derive(PartialEq)]
+enum Role {
+    /// Becomes a voter automatically once it has caught up.
+    Voter,
+    Learner,
+}
+
+/// Asks the replica `via` to add a member slot for `newcomer`, and returns the random member id.
+async fn add_member(via: &RaftHandle, newcomer: &Node, role: Role) -> u64 {
     let id = seams().rng.next_u64() >> 1;
-    let peer_addr = cluster.nodes[newcomer].options.peer_addr.clone();
-    let change = MemberChange::Add { id, peer_addr, learner };
-    cluster.at(via).change_members(change, TIMEOUT).await.expect("it is added");
+    let peer_addr = newcomer.options.peer_addr.clone();
+    let change = MemberChange::Add { id, peer_addr, learner: role == Role::Learner };
+    via.change_members(change, TIMEOUT).await.expect("the member is added");
     id
 }
 
-/// Waits until replica `via` sees `count` voters.
-async fn wait_for_voters(cluster: &Cluster, via: usize, count: usize) {
-    wait_for(cluster.at(via), |status| status.members.iter().filter(|member| member.voter).count() == count)
-        .await;
+/// Waits until the replica sees `count` voters.
+async fn wait_for_voter_count(handle: &RaftHandle, count: usize) {
+    wait_for(handle, |status| status.members.iter().filter(|member| member.voter).count() == count).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_cluster_grows_from_one_member_to_three_and_survives_losing_the_first() {
     let mut cluster = Cluster::start(1, small_log).await;
     // Purge the log, so that a new member needs a checkpoint.
-    crate::catch_up::write_until_purged(&cluster, 0, 20).await;
+    write_until_purged(&cluster, Via(0), PastIndex(20)).await;
     write(cluster.at(0), "old", "v").await;
     for (newcomer, name) in [(1, "r2"), (2, "r3")] {
         cluster.add_node(name).await;
         // The second request goes through a follower, which must forward it.
-        let id = add(&cluster, newcomer - 1, newcomer, false).await;
+        let id = add_member(cluster.at(newcomer - 1), &cluster.nodes[newcomer], Role::Voter).await;
         cluster.nodes[newcomer].start().await;
         cluster.wait_until_serving().await;
-        wait_for_voters(&cluster, newcomer, newcomer + 1).await;
+        wait_for_voter_count(cluster.at(newcomer), newcomer + 1).await;
         let status = cluster.at(newcomer).status().borrow().clone();
-        assert_eq!((status.member_id, status.member(id).unwrap().member.name.as_str()), (id, name));
+        assert_eq!(status.member_id, id);
+        assert_eq!(status.member(id).unwrap().member.name, name);
         write(cluster.at(newcomer), name, "v").await;
     }
     cluster.nodes[0].stop().await;
@@ -54,38 +60,39 @@ async fn a_cluster_grows_from_one_member_to_three_and_survives_losing_the_first(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_member_slot_can_be_claimed_only_once() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     cluster.add_node("r4").await;
-    add(&cluster, 0, 3, false).await;
+    add_member(cluster.at(0), &cluster.nodes[3], Role::Voter).await;
     cluster.nodes[3].start().await;
-    wait_for_voters(&cluster, 3, 4).await;
+    wait_for_voter_count(cluster.at(3), 4).await;
     cluster.nodes[3].stop().await;
     // An empty directory cannot claim the slot again, under the same name or another. The error advises removing the
     // member.
     for name in ["r4", "r5"] {
-        cluster.nodes[3].remove_dir("");
+        cluster.nodes[3].remove_data_dir();
         cluster.nodes[3].options.node_name = name.into();
         cluster.nodes[3].options.initial.last_mut().unwrap().name = name.into();
         let error = cluster.nodes[3].try_start().await.unwrap_err();
+        // "emove" matches both "Remove" and "remove".
         assert!(matches!(&error, StartError::Refused(why) if why.contains("emove")), "{name}: {error}");
     }
-    cluster.nodes[3].remove_dir("");
+    cluster.nodes[3].remove_data_dir();
     // After the member is removed and added again, an empty directory can join.
-    let status = wait_for(cluster.at(0), |_| true).await;
+    let status = cluster.at(0).status().borrow().clone();
     let id = status.members.iter().find(|member| member.member.name == "r4").unwrap().id;
     cluster.at(1).change_members(MemberChange::Remove { id }, TIMEOUT).await.unwrap();
-    let again = add(&cluster, 0, 3, false).await;
+    let again = add_member(cluster.at(0), &cluster.nodes[3], Role::Voter).await;
     assert_ne!(again, id);
     cluster.nodes[3].start().await;
-    wait_for_voters(&cluster, 3, 4).await;
+    wait_for_voter_count(cluster.at(3), 4).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_learner_becomes_a_voter_only_when_promoted() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     cluster.add_node("r4").await;
-    let id = add(&cluster, 1, 3, true).await;
+    let id = add_member(cluster.at(1), &cluster.nodes[3], Role::Learner).await;
     let promote = MemberChange::Promote { id };
     let early = cluster.at(0).change_members(promote.clone(), TIMEOUT).await;
     assert_eq!(early, Err(ChangeError::Refused(ChangeRejection::NotInSync)));
@@ -107,7 +114,7 @@ async fn a_learner_becomes_a_voter_only_when_promoted() {
         }
     };
     tokio::time::timeout(TIMEOUT, promoted).await.unwrap().unwrap();
-    wait_for_voters(&cluster, 0, 4).await;
+    wait_for_voter_count(cluster.at(0), 4).await;
     let again = cluster.at(2).change_members(promote, TIMEOUT).await;
     assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotLearner)));
     cluster.stop().await;
@@ -115,15 +122,15 @@ async fn a_learner_becomes_a_voter_only_when_promoted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_removed_leader_transfers_leadership_and_stops() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     let leader = cluster.leader().await;
     let id = cluster.at(leader).status().borrow().member_id;
     cluster.at(leader).change_members(MemberChange::Remove { id }, TIMEOUT).await.unwrap();
-    let gone = cluster.at(leader).clone();
+    let removed_leader = cluster.at(leader).clone();
     let other = (leader + 1) % 3;
-    wait_for_voters(&cluster, other, 2).await;
+    wait_for_voter_count(cluster.at(other), 2).await;
     write(cluster.at(other), "k", "v").await;
-    let ended = wait_for(&gone, |status| status.failed.is_some()).await;
+    let ended = wait_for(&removed_leader, |status| status.failed.is_some()).await;
     assert!(ended.failed.unwrap().contains("removed"));
     // The removed member cannot start from its directory again.
     cluster.nodes[leader].stop().await;
@@ -136,7 +143,7 @@ async fn a_removed_leader_transfers_leadership_and_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_dead_member_can_be_replaced_but_a_removal_that_loses_quorum_is_rejected() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     write(cluster.at(0), "k", "v").await;
     let dead = (cluster.leader().await + 1) % 3;
     let (alive, other) = ((dead + 1) % 3, (dead + 2) % 3);
@@ -148,16 +155,16 @@ async fn a_dead_member_can_be_replaced_but_a_removal_that_loses_quorum_is_reject
     assert_eq!(rejected, Err(ChangeError::Refused(ChangeRejection::LosesMajority)));
     cluster.at(alive).change_members(MemberChange::Remove { id: ids[dead] }, TIMEOUT).await.unwrap();
     cluster.add_node("r4").await;
-    add(&cluster, other, 3, false).await;
+    add_member(cluster.at(other), &cluster.nodes[3], Role::Voter).await;
     cluster.nodes[3].start().await;
-    wait_for_voters(&cluster, 3, 3).await;
+    wait_for_voter_count(cluster.at(3), 3).await;
     assert_eq!(read(cluster.at(3), "k").await.as_deref(), Some("v"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_lagging_peer_does_not_evict_a_new_member() {
-    let mut cluster = Cluster::start(5, |_| {}).await;
+    let mut cluster = Cluster::start(5, default_options).await;
     let (replaced, lagging, new) = (3, 4, 5);
     let id = cluster.at(replaced).status().borrow().member_id;
     // Replace a member while `lagging` is down, so that `lagging` keeps the old membership.
@@ -165,21 +172,22 @@ async fn a_lagging_peer_does_not_evict_a_new_member() {
     cluster.nodes[lagging].stop().await;
     write(cluster.at(0), "k", "v").await;
     cluster.at(0).change_members(MemberChange::Remove { id }, TIMEOUT).await.unwrap();
+    // The new member takes over the name "r4". It needs its own directory, and must not list its predecessor as a peer.
     let options = &mut cluster.add_node("r4").await.options;
     options.data_dir.set_extension("new");
     options.initial.remove(replaced);
-    add(&cluster, 0, new, false).await;
+    add_member(cluster.at(0), &cluster.nodes[new], Role::Voter).await;
     cluster.nodes[new].start().await;
-    wait_for_voters(&cluster, new, 5).await;
+    wait_for_voter_count(cluster.at(new), 5).await;
     cluster.stop().await;
 
     // Only the lagging peer is up, and it does not know the new member. The new member must still start.
     cluster.nodes[lagging].start().await;
-    wait_for_voters(&cluster, lagging, 5).await;
+    wait_for_voter_count(cluster.at(lagging), 5).await;
     cluster.nodes[new].start().await;
     // The new member also starts if the lagging peer is the only peer in its configuration.
     cluster.nodes[new].stop().await;
-    cluster.nodes[new].options.initial.drain(..3);
+    cluster.nodes[new].options.initial.drain(..3); // Removes r1, r2 and r3.
     cluster.nodes[new].start().await;
     cluster.stop().await;
 }

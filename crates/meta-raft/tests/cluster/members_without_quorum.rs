@@ -7,20 +7,20 @@ use meta_raft::{ChangeError, MemberChange, RaftHandle, RaftOptions};
 use tokio::time::{sleep, timeout};
 
 use crate::common::*;
-use crate::partitions::{new_leader, start_with_cut_nets};
+use crate::partitions::{start_with_cuttable_nets, wait_for_new_leader};
 
 /// The timeout of a request that cannot complete.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 const LEARNER_ID: u64 = 7;
 
-/// Lets the leader append entries for a while after it has lost its quorum.
+/// Lengthens the leader's lease (its election timeout), so that it still appends entries after losing its quorum.
 fn long_lease(options: &mut RaftOptions) {
     options.timing.election_min = Duration::from_secs(1);
     options.timing.election_max = Duration::from_secs(2);
     options.max_learners = 2;
 }
 
-fn add(id: u64, peer_addr: &str) -> MemberChange {
+fn add_learner(id: u64, peer_addr: &str) -> MemberChange {
     MemberChange::Add { id, peer_addr: peer_addr.to_owned(), learner: true }
 }
 
@@ -37,14 +37,14 @@ async fn assert_undecided(leader: &RaftHandle, change: &MemberChange) {
 
 /// Adds a learner, partitions the leader, and requests `change` twice. Neither request may get a definite result.
 async fn retry_without_quorum(change: MemberChange) {
-    let (mut cluster, nets) = start_with_cut_nets(long_lease).await;
+    let (mut cluster, nets) = start_with_cuttable_nets(long_lease).await;
     let leader = cluster.leader().await;
     wait_for_cluster_info(cluster.at(leader)).await;
     let peer_addr = cluster.add_node("r4").await.options.peer_addr.clone();
-    cluster.at(leader).change_members(add(LEARNER_ID, &peer_addr), TIMEOUT).await.unwrap();
+    cluster.at(leader).change_members(add_learner(LEARNER_ID, &peer_addr), TIMEOUT).await.unwrap();
     cluster.nodes[3].start().await;
     cluster.wait_until_serving().await;
-    nets[leader].set_cut(true);
+    nets[leader].partition();
     // The first request appends the change. The second finds it in the leader's log.
     for _ in 0..2 {
         assert_undecided(cluster.at(leader), &change).await;
@@ -69,20 +69,20 @@ async fn an_uncommitted_update_is_not_reported_as_applied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn an_uncommitted_addition_is_not_reported_as_applied() {
-    retry_without_quorum(add(LEARNER_ID + 1, &unused_addr())).await;
+    retry_without_quorum(add_learner(LEARNER_ID + 1, &unused_addr())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_deposed_leader_does_not_deny_a_member_that_its_successor_added() {
-    let (mut cluster, nets) = start_with_cut_nets(|_| {}).await;
+    let (mut cluster, nets) = start_with_cuttable_nets(default_options).await;
     let old = cluster.leader().await;
     join_all((0..3).map(|i| wait_for_cluster_info(cluster.at(i)))).await;
-    nets[old].set_cut(true);
-    let new = new_leader(&cluster, old).await;
-    cluster.at(new).change_members(add(LEARNER_ID, &unused_addr()), TIMEOUT).await.unwrap();
+    nets[old].partition();
+    let new = wait_for_new_leader(&cluster, old).await;
+    cluster.at(new).change_members(add_learner(LEARNER_ID, &unused_addr()), TIMEOUT).await.unwrap();
     let remove = MemberChange::Remove { id: LEARNER_ID };
     assert_undecided(cluster.at(old), &remove).await;
-    nets[old].set_cut(false);
+    nets[old].reconnect();
     cluster.at(old).change_members(remove, TIMEOUT).await.unwrap();
     cluster.stop().await;
 }
@@ -91,32 +91,32 @@ async fn a_deposed_leader_does_not_deny_a_member_that_its_successor_added() {
 /// lost with the leader, a second directory could become the same member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_replica_does_not_join_on_an_uncommitted_claim() {
-    let (mut cluster, nets) = start_with_cut_nets(long_lease).await;
+    let (mut cluster, nets) = start_with_cuttable_nets(long_lease).await;
     let leader = cluster.leader().await;
     wait_for_cluster_info(cluster.at(leader)).await;
-    let own_net = cluster.add_node("r4").await.use_cut_net().await;
-    let slot = add(LEARNER_ID, &cluster.nodes[3].options.peer_addr);
+    let joiner_net = cluster.add_node("r4").await.use_cuttable_net().await;
+    let slot = add_learner(LEARNER_ID, &cluster.nodes[3].options.peer_addr);
     cluster.at(leader).change_members(slot, TIMEOUT).await.unwrap();
     let mut status = cluster.at(leader).status();
-    let cut_followers = |cut| (1..3).for_each(|i| nets[(leader + i) % 3].set_cut(cut));
-    cut_followers(true);
+    let follower_nets = [&nets[(leader + 1) % 3], &nets[(leader + 2) % 3]];
+    follower_nets.iter().for_each(|net| net.partition());
     let mut starting = Box::pin(cluster.nodes[3].start());
     let repeat_claim = async {
         let appended =
             status.wait_for(|status| status.member(LEARNER_ID).is_some_and(|slot| !slot.member.is_vacant()));
-        // On a stalled machine the lease expires first, and nothing is appended.
+        // Wait until the leader appends the claim. Ignore a timeout: on a stalled machine its lease expires first.
         drop(timeout(Duration::from_secs(2), appended).await);
         // Break the connection, so that the replica repeats its claim and the leader finds it in its log.
-        own_net.set_cut(true);
+        joiner_net.partition();
         sleep(Duration::from_millis(50)).await;
-        own_net.set_cut(false);
+        joiner_net.reconnect();
         sleep(Duration::from_secs(2)).await;
     };
     tokio::select! {
         () = &mut starting => panic!("the replica joined without a quorum"),
         () = repeat_claim => {}
     }
-    cut_followers(false);
+    follower_nets.iter().for_each(|net| net.reconnect());
     starting.await;
     assert_eq!(wait_for(cluster.at(3), |status| status.serving).await.member_id, LEARNER_ID);
     cluster.stop().await;

@@ -9,7 +9,7 @@ use crate::common::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn restoring_a_snapshot_on_one_replica_bootstraps_a_cluster_of_three() {
-    let mut old = Cluster::start(1, |_| {}).await;
+    let mut old = Cluster::start(1, default_options).await;
     for i in 0..300 {
         write(old.at(0), &format!("k{i}"), "v").await;
     }
@@ -21,7 +21,7 @@ async fn restoring_a_snapshot_on_one_replica_bootstraps_a_cluster_of_three() {
     old.stop().await;
 
     // Restore the snapshot into the first replica's directory only.
-    let mut cluster = Cluster::prepare(3, |_| {}).await;
+    let mut cluster = Cluster::prepare(3, default_options).await;
     let initial: Vec<InitialMember> = cluster.nodes[0].options.initial.clone();
     let options = &cluster.nodes[0].options;
     let restore = Restore {
@@ -32,10 +32,13 @@ async fn restoring_a_snapshot_on_one_replica_bootstraps_a_cluster_of_three() {
         others: initial[1..].to_vec(),
         revision_bump: REVISION_BUMP,
     };
-    let records = std::iter::from_fn(|| Some(frozen.step(9_999)).filter(|step| !step.is_empty())).flatten();
+    let chunk_bytes = 9_999;
+    let chunks = std::iter::repeat_with(|| frozen.step(chunk_bytes));
+    let records = chunks.take_while(|chunk| !chunk.is_empty()).flatten();
     let first = Txn { success: vec![Op::put("first", "of the new cluster")], ..Txn::default() };
     let staging = || Staging::new(&restore.data_dir, Default::default());
     let rng = &*cluster.nodes[0].seams.rng;
+    // The closure returns the commands that the new cluster applies first. That put adds one revision after the bump.
     let restored = restore.run_in(staging(), rng, records, |_, _| vec![Command::Txn(first)]).unwrap();
     assert_eq!(restored.revision, revision + REVISION_BUMP + 1);
     let again = restore.run_in(staging(), rng, std::iter::empty(), |_, _| vec![]).unwrap_err();
@@ -64,7 +67,7 @@ async fn restoring_a_snapshot_on_one_replica_bootstraps_a_cluster_of_three() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn force_new_cluster_lets_the_last_member_serve_alone_and_add_members() {
     let mut cluster = Cluster::start(3, small_log).await;
-    crate::catch_up::write_until_purged(&cluster, 0, 20).await;
+    write_until_purged(&cluster, Via(0), PastIndex(20)).await;
     write(cluster.at(0), "k", "v").await;
     wait_for_same_state(&cluster).await;
     let old_id = cluster.at(2).status().borrow().cluster_id;
@@ -83,10 +86,11 @@ async fn force_new_cluster_lets_the_last_member_serve_alone_and_add_members() {
     }
     cluster.nodes[2].start().await;
     let status = wait_for(cluster.at(2), |status| status.serving).await;
-    assert!(status.members.len() == 1 && status.cluster_id != old_id);
+    assert_eq!(status.members.len(), 1);
+    assert_ne!(status.cluster_id, old_id);
 
     // A former member can join the new cluster with an empty directory and a new member slot.
-    cluster.nodes[0].remove_dir("");
+    cluster.nodes[0].remove_data_dir();
     let peer_addr = cluster.nodes[0].options.peer_addr.clone();
     let add = MemberChange::Add { id: 7, peer_addr, learner: false };
     cluster.at(2).change_members(add, TIMEOUT).await.unwrap();
@@ -98,16 +102,18 @@ async fn force_new_cluster_lets_the_last_member_serve_alone_and_add_members() {
     cluster.nodes[2].stop().await;
     cluster.nodes[2].start().await;
     let again = wait_for(cluster.at(2), |status| status.serving).await;
-    assert_eq!((again.members.len(), again.cluster_id), (2, status.cluster_id));
+    assert_eq!(again.members.len(), 2);
+    assert_eq!(again.cluster_id, status.cluster_id);
     cluster.stop().await;
 }
 
+/// The deprecated functions are `Restore::run` and `meta_raft::start`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(deprecated)]
 async fn the_deprecated_adapters_restore_and_start_a_replica() {
     use meta_raft::{Net as _, NoHook, TcpNet};
 
-    let mut old = Cluster::start(1, |_| {}).await;
+    let mut old = Cluster::start(1, default_options).await;
     let records = old.at(0).core().read().freeze().step(usize::MAX);
     old.stop().await;
     let mut options = old.nodes[0].options.clone();

@@ -4,26 +4,25 @@ use std::time::Duration;
 
 use meta_raft::{ProposeError, RaftOptions};
 
-use crate::catch_up::write_until_purged;
 use crate::common::*;
-use crate::cut_net::CutNet;
+use crate::cut_net::CuttableNet;
 
 /// Starts three replicas, and returns them with the networks that can partition each of them.
-pub async fn start_with_cut_nets(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CutNet>) {
+pub async fn start_with_cuttable_nets(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CuttableNet>) {
     let mut cluster = Cluster::prepare(3, adjust).await;
     let mut nets = Vec::new();
     for node in &mut cluster.nodes {
-        nets.push(node.use_cut_net().await);
+        nets.push(node.use_cuttable_net().await);
     }
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
     cluster.wait_until_serving().await;
     (cluster, nets)
 }
 
-/// Waits until the other two replicas have elected a successor to the partitioned leader `cut`, and returns its index.
-pub async fn new_leader(cluster: &Cluster, cut: usize) -> usize {
-    let old = cluster.at(cut).status().borrow().member_id;
-    let other = (cut + 1) % 3;
+/// Waits until the other two replicas have elected a successor to the leader `partitioned`, and returns its index.
+pub async fn wait_for_new_leader(cluster: &Cluster, partitioned: usize) -> usize {
+    let old = cluster.at(partitioned).status().borrow().member_id;
+    let other = (partitioned + 1) % 3;
     let status =
         wait_for(cluster.at(other), |status| status.leader.is_some_and(|leader| leader != old)).await;
     let ids: Vec<u64> = (0..3).map(|i| cluster.at(i).status().borrow().member_id).collect();
@@ -32,11 +31,11 @@ pub async fn new_leader(cluster: &Cluster, cut: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_partitioned_leaders_uncommitted_writes_are_retried_and_applied_once() {
-    let (mut cluster, nets) = start_with_cut_nets(|_| {}).await;
+    let (mut cluster, nets) = start_with_cuttable_nets(default_options).await;
     let old = cluster.leader().await;
     let handle = cluster.at(old).clone();
     write(&handle, "before", "v").await;
-    nets[old].set_cut(true);
+    nets[old].partition();
     // Propose immediately, while the old leader still considers itself the leader and appends to its own log.
     let proposals: Vec<_> = (0..20)
         .map(|i| {
@@ -44,9 +43,9 @@ async fn a_partitioned_leaders_uncommitted_writes_are_retried_and_applied_once()
             tokio::spawn(async move { try_write(&handle, &format!("k{i}"), TIMEOUT).await })
         })
         .collect();
-    let new = new_leader(&cluster, old).await;
+    let new = wait_for_new_leader(&cluster, old).await;
     write(cluster.at(new), "meanwhile", "v").await;
-    nets[old].set_cut(false);
+    nets[old].reconnect();
     for proposal in proposals {
         let outcome = tokio::time::timeout(Duration::from_secs(15), proposal)
             .await
@@ -55,7 +54,7 @@ async fn a_partitioned_leaders_uncommitted_writes_are_retried_and_applied_once()
         outcome.expect("the resent proposal commits").result.unwrap();
     }
     for i in 0..20 {
-        assert_eq!(version(&handle, &format!("k{i}")), 1);
+        assert_eq!(version(&handle, &format!("k{i}")), 1, "each put is applied exactly once");
     }
     wait_for_same_state(&cluster).await;
     cluster.stop().await;
@@ -63,11 +62,11 @@ async fn a_partitioned_leaders_uncommitted_writes_are_retried_and_applied_once()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_partitioned_leader_serves_no_stale_read() {
-    let (mut cluster, nets) = start_with_cut_nets(|_| {}).await;
+    let (mut cluster, nets) = start_with_cuttable_nets(default_options).await;
     let old = cluster.leader().await;
     write(cluster.at(old), "k", "old").await;
-    nets[old].set_cut(true);
-    let new = new_leader(&cluster, old).await;
+    nets[old].partition();
+    let new = wait_for_new_leader(&cluster, old).await;
     write(cluster.at(new), "k", "new").await;
     assert_eq!(read_local(cluster.at(old), "k").as_deref(), Some("old"), "the old leader's state is stale");
     assert!(
@@ -78,18 +77,18 @@ async fn a_partitioned_leader_serves_no_stale_read() {
         let handle = cluster.at(old).clone();
         tokio::spawn(async move { read(&handle, "k").await })
     };
-    nets[old].set_cut(false);
+    nets[old].reconnect();
     assert_eq!(waiting.await.unwrap().as_deref(), Some("new"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline() {
-    let (mut cluster, nets) = start_with_cut_nets(small_log).await;
+    let (mut cluster, nets) = start_with_cuttable_nets(small_log).await;
     let partitioned = (cluster.leader().await + 1) % 3;
     let other = (partitioned + 1) % 3;
     let handle = cluster.at(partitioned).clone();
-    let mut ended = 0;
+    let mut returned = 0;
     for round in 0..3 {
         let last = cluster.at(other).status().borrow().last_log;
         let proposals: Vec<_> = (0..50)
@@ -101,14 +100,14 @@ async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline(
         // Partition the proposer while writes are in flight. The leader commits them, but the proposer does not learn
         // that.
         wait_for(cluster.at(other), |status| status.last_log > last).await;
-        nets[partitioned].set_cut(true);
+        nets[partitioned].partition();
         let last = cluster.at(other).status().borrow().last_log;
         // Hide the partitioned replica from `write_until_purged`, because only the other two can purge.
         let hidden = cluster.at(partitioned).clone();
         cluster.nodes[partitioned].handle = None;
-        write_until_purged(&cluster, other, last + 5).await;
+        write_until_purged(&cluster, Via(other), PastIndex(last + 5)).await;
         cluster.nodes[partitioned].handle = Some(hidden);
-        nets[partitioned].set_cut(false);
+        nets[partitioned].reconnect();
         for proposal in proposals {
             let (outcome, key) = tokio::time::timeout(Duration::from_secs(20), proposal)
                 .await
@@ -118,14 +117,14 @@ async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline(
                 Ok(outcome) => assert!(outcome.result.is_ok()),
                 Err(error) => assert_eq!(error, ProposeError::Unknown, "{key}"),
             }
-            ended += 1;
+            returned += 1;
         }
         wait_for_same_state(&cluster).await;
         for i in 0..50 {
-            assert!(version(&handle, &format!("r{round}k{i}")) <= 1);
+            assert!(version(&handle, &format!("r{round}k{i}")) <= 1, "a put was applied twice");
         }
     }
-    assert_eq!(ended, 150);
+    assert_eq!(returned, 3 * 50);
     cluster.stop().await;
 }
 
@@ -133,12 +132,12 @@ async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline(
 /// others have purged those entries by the time it reconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoint() {
-    let (mut cluster, nets) = start_with_cut_nets(small_log).await;
+    let (mut cluster, nets) = start_with_cuttable_nets(small_log).await;
     let old = cluster.leader().await;
     let handle = cluster.at(old).clone();
     write(&handle, "before", "v").await;
     let last = handle.status().borrow().last_log;
-    nets[old].set_cut(true);
+    nets[old].partition();
     let proposals: Vec<_> = (0..20)
         .map(|i| {
             let handle = handle.clone();
@@ -146,12 +145,12 @@ async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoin
         })
         .collect();
     let pending = wait_for(&handle, |status| status.last_log > last).await.last_log;
-    let new = new_leader(&cluster, old).await;
+    let new = wait_for_new_leader(&cluster, old).await;
     // Hide the old leader from `write_until_purged`, because only the other two can purge.
     let hidden = cluster.nodes[old].handle.take();
-    write_until_purged(&cluster, new, pending + 20).await;
+    write_until_purged(&cluster, Via(new), PastIndex(pending + 20)).await;
     cluster.nodes[old].handle = hidden;
-    nets[old].set_cut(false);
+    nets[old].reconnect();
     for (i, proposal) in proposals.into_iter().enumerate() {
         let ended = tokio::time::timeout(Duration::from_secs(20), proposal).await;
         match ended.expect("the proposal returns before its deadline").unwrap() {
@@ -161,13 +160,13 @@ async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoin
     }
     write(&handle, "after", "v").await;
     wait_for_same_state(&cluster).await;
-    assert!((0..20).all(|i| version(&handle, &format!("k{i}")) <= 1));
+    assert!((0..20).all(|i| version(&handle, &format!("k{i}")) <= 1), "a put was applied twice");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn one_follower_that_cannot_connect_to_the_leader_does_not_depose_it() {
-    let (mut cluster, nets) = start_with_cut_nets(|options| {
+    let (mut cluster, nets) = start_with_cuttable_nets(|options| {
         options.timing.election_min = Duration::from_secs(2);
         options.timing.election_max = Duration::from_secs(4);
     })
@@ -178,11 +177,11 @@ async fn one_follower_that_cannot_connect_to_the_leader_does_not_depose_it() {
     nets[blocked].refuse(&cluster.nodes[leader].options.peer_addr);
     // Break all of the leader's connections briefly. The blocked follower then gets "connection refused", as if the
     // leader's process had exited.
-    nets[leader].set_cut(true);
+    nets[leader].partition();
     tokio::time::timeout(TIMEOUT, nets[blocked].wait_for_refused_connection())
         .await
         .expect("the follower tries to reconnect to the leader");
-    nets[leader].set_cut(false);
+    nets[leader].reconnect();
     for i in 0..20 {
         write(cluster.at(leader), "k", &i.to_string()).await;
         wait_for_same_state(&cluster).await;

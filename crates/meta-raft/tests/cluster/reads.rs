@@ -9,7 +9,7 @@ use crate::common::*;
 /// acknowledged when the read began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_read_sees_every_write_acknowledged_before_it_began() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     let leader = cluster.leader().await;
     let acknowledged = Arc::new(AtomicU64::new(0));
     let writer = {
@@ -23,14 +23,17 @@ async fn a_read_sees_every_write_acknowledged_before_it_began() {
     };
     let mut readers = Vec::new();
     for i in 0..3 {
-        for _ in 0..3 {
+        for _reader in 0..3 {
             let (handle, acknowledged) = (cluster.at(i).clone(), acknowledged.clone());
             readers.push(tokio::spawn(async move {
                 let mut reads = 0;
                 while acknowledged.load(Ordering::SeqCst) < 300 {
-                    let floor = acknowledged.load(Ordering::SeqCst);
+                    let acknowledged_before = acknowledged.load(Ordering::SeqCst);
                     let seen = read(&handle, "counter").await.map_or(0, |n| n.parse::<u64>().unwrap());
-                    assert!(seen >= floor, "replica {i} showed {seen} after {floor} was acknowledged");
+                    assert!(
+                        seen >= acknowledged_before,
+                        "replica {i} showed {seen} after {acknowledged_before} was acknowledged"
+                    );
                     reads += 1;
                 }
                 reads
@@ -48,7 +51,7 @@ async fn a_read_sees_every_write_acknowledged_before_it_began() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_restarted_replica_serves_only_once_it_has_a_leader() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     write(cluster.at(0), "k", "v").await;
     cluster.stop().await;
     cluster.nodes[0].start().await;
@@ -64,7 +67,7 @@ async fn a_restarted_replica_serves_only_once_it_has_a_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_follower_serves_reads_after_a_leader_failure() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
+    let mut cluster = Cluster::start(3, default_options).await;
     let leader = cluster.leader().await;
     write(cluster.at(leader), "k", "v").await;
     let follower = (leader + 1) % 3;

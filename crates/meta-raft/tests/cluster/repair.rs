@@ -16,7 +16,7 @@ use crate::common::*;
 use crate::stored_values::*;
 
 /// Returns the files in `dir` that contain `text`, each with its offset.
-pub fn find(dir: &Path, text: &str) -> Vec<(PathBuf, u64)> {
+pub fn files_containing(dir: &Path, text: &str) -> Vec<(PathBuf, u64)> {
     let locate = |file: PathBuf| {
         let at = fs::read(&file).ok()?.windows(text.len()).position(|window| window == text.as_bytes())?;
         Some((file, at as u64))
@@ -26,9 +26,19 @@ pub fn find(dir: &Path, text: &str) -> Vec<(PathBuf, u64)> {
     found
 }
 
+/// Damages one byte of `text`, wherever it is stored in `dir`. A replica can correct that without another copy.
+pub fn damage_one_byte(dir: &Path, text: &str) {
+    overwrite(dir, text, 1);
+}
+
+/// Damages eight bytes of `text`, wherever it is stored in `dir`. Only another copy can repair that.
+pub fn damage_beyond_correction(dir: &Path, text: &str) {
+    overwrite(dir, text, 8);
+}
+
 /// Overwrites the first `bytes` of `text`, wherever it is stored in `dir`.
-pub fn overwrite(dir: &Path, text: &str, bytes: usize) {
-    for (file, at) in find(dir, text) {
+fn overwrite(dir: &Path, text: &str, bytes: usize) {
+    for (file, at) in files_containing(dir, text) {
         File::options().write(true).open(file).unwrap().write_all_at(&vec![b'!'; bytes], at).unwrap();
     }
 }
@@ -59,7 +69,7 @@ pub async fn start_and_expect_failure(node: &mut Node) -> String {
 }
 
 /// Waits until the replica has repaired at least `records` records and has no damage left. Then checks all values.
-async fn wait_for_repair(handle: &RaftHandle, records: u64) {
+async fn wait_for_repaired_records(handle: &RaftHandle, records: u64) {
     let is_repaired = || {
         let report = handle.damage_report();
         load_all(handle).is_ok() && report.repaired >= records && report.unrepaired == 0
@@ -72,18 +82,20 @@ async fn wait_for_repair(handle: &RaftHandle, records: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_short_and_missing_files_are_repaired_without_a_restart() {
-    let mut cluster = cluster_with_values(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, values_on_disk).await;
     let broken = cluster.leader().await;
     let tables = cluster.nodes[broken].path("tables");
-    overwrite(&tables, &value(3), 8);
-    for (file, at) in find(&tables, &value(40)) {
+    damage_beyond_correction(&tables, &big_value(3));
+    for (file, at) in files_containing(&tables, &big_value(40)) {
         File::options().write(true).open(file).unwrap().set_len(at).unwrap();
     }
-    find(&tables, &value(80)).into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
-    // Applying this entry needs the first of these values.
+    files_containing(&tables, &big_value(80))
+        .into_iter()
+        .for_each(|(file, _)| fs::remove_file(file).unwrap());
+    // Applying this entry needs the damaged value of `big3`, which starts with "0003".
     cluster.at(broken).propose(&put_if("big3", CompareResult::Greater, "0002"), TIMEOUT).await.unwrap();
     assert_eq!(read_local(cluster.at(broken), "compared").as_deref(), Some("v"));
-    wait_for_repair(cluster.at(broken), 3).await;
+    wait_for_repaired_records(cluster.at(broken), 3).await;
     wait_for_same_state(&cluster).await;
 
     // The repair is durable: the replica has all values after a restart without peers.
@@ -95,18 +107,20 @@ async fn damaged_short_and_missing_files_are_repaired_without_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_cannot_load_their_checkpoints_repair_each_other() {
-    let mut cluster = cluster_with_values(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, values_on_disk).await;
     for replica in 0..3 {
         write(cluster.at(0), &format!("own{replica}"), &format!("damaged on replica {replica}")).await;
     }
     let last = cluster.at(0).core().read().applied().unwrap().index;
-    crate::catch_up::write_until_purged(&cluster, 0, last).await;
+    write_until_purged(&cluster, Via(0), PastIndex(last)).await;
     cluster.stop().await;
     // Damage different records on each replica, so that every record has an intact copy somewhere.
     for (replica, node) in cluster.nodes.iter_mut().enumerate() {
-        overwrite(&node.path("tables"), &format!("damaged on replica {replica}"), 8);
-        overwrite(&node.path("tables"), &value(replica), 8);
-        fs::remove_file(&find(&node.path("tables"), &value(30 * replica + 30))[0].0).unwrap();
+        damage_beyond_correction(&node.path("tables"), &format!("damaged on replica {replica}"));
+        damage_beyond_correction(&node.path("tables"), &big_value(replica));
+        // Delete the value file of big30, big60 or big90.
+        let (value_file, _) = files_containing(&node.path("tables"), &big_value(30 * replica + 30)).remove(0);
+        fs::remove_file(value_file).unwrap();
         // Remove the peers from the configuration, so that the replica must find them in its stored membership.
         let name = node.options.node_name.clone();
         node.options.initial.retain(|member| member.name == name);
@@ -114,7 +128,7 @@ async fn members_that_cannot_load_their_checkpoints_repair_each_other() {
     join_all(cluster.nodes.iter_mut().map(Node::start)).await;
     cluster.wait_until_serving().await;
     for replica in 0..3 {
-        wait_for_repair(cluster.at(replica), 2).await;
+        wait_for_repaired_records(cluster.at(replica), 2).await;
         let own = read_local(cluster.at(replica), &format!("own{replica}"));
         assert_eq!(own, Some(format!("damaged on replica {replica}")));
     }
@@ -126,27 +140,27 @@ async fn members_that_cannot_load_their_checkpoints_repair_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_is_reported_until_a_member_with_a_copy_returns() {
-    let mut cluster = cluster_with_values(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, values_on_disk).await;
     cluster.stop().await;
     for node in &mut cluster.nodes[..2] {
-        overwrite(&node.path("tables"), &value(5), 8);
+        damage_beyond_correction(&node.path("tables"), &big_value(5));
         node.start().await;
     }
     cluster.wait_until_serving().await;
     // No request reads the value, so the background scrub must find the damage.
     wait_until("the damage is reported", || cluster.at(0).damage_report().unrepaired == 1).await;
     write(cluster.at(0), "meanwhile", "v").await;
-    assert_eq!(read(cluster.at(0), "big6").await, Some(value(6)));
+    assert_eq!(read(cluster.at(0), "big6").await, Some(big_value(6)));
     cluster.nodes[2].start().await;
     for replica in 0..2 {
-        wait_for_repair(cluster.at(replica), 1).await;
+        wait_for_repaired_records(cluster.at(replica), 1).await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_installs_a_peers_checkpoint_if_replay_needs_a_value_that_no_member_has() {
-    let mut cluster = cluster_with_values(3, on_disk).await;
+    let mut cluster = cluster_with_values(3, values_on_disk).await;
     // Prevent further checkpoints on replica 2, so that it must replay the transaction below at its next start.
     cluster.nodes[2].stop().await;
     cluster.nodes[2].options.checkpoints.min_log_bytes = 1 << 20;
@@ -155,7 +169,7 @@ async fn a_replica_installs_a_peers_checkpoint_if_replay_needs_a_value_that_no_m
     cluster.at(2).propose(&put_if("big5", CompareResult::Greater, "0"), TIMEOUT).await.unwrap();
     write(cluster.at(2), "later", "v").await;
     cluster.nodes[2].stop().await;
-    overwrite(&cluster.nodes[2].path("tables"), &value(5), 8);
+    damage_beyond_correction(&cluster.nodes[2].path("tables"), &big_value(5));
     // The peers overwrite the value, compact and defragment, so that no intact copy remains.
     let revision = write(cluster.at(0), "big5", "new").await.revision;
     cluster.at(0).propose(&Command::Compact(revision), TIMEOUT).await.unwrap();
@@ -168,35 +182,35 @@ async fn a_replica_installs_a_peers_checkpoint_if_replay_needs_a_value_that_no_m
     assert!(reason.starts_with("log entry") && reason.ends_with("restart it"), "{reason}");
     cluster.nodes[2].start().await;
     wait_for_same_state(&cluster).await;
-    assert_eq!(read_local(cluster.at(2), "big6"), Some(value(6)));
+    assert_eq!(read_local(cluster.at(2), "big6"), Some(big_value(6)));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_member_corrects_one_wrong_byte() {
-    let mut cluster = cluster_with_values(1, on_disk).await;
+    let mut cluster = cluster_with_values(1, values_on_disk).await;
     cluster.stop().await;
-    for text in [&value(5), SMALL] {
-        overwrite(&cluster.nodes[0].path("tables"), text, 1);
+    for text in [&big_value(5), SMALL] {
+        damage_one_byte(&cluster.nodes[0].path("tables"), text);
     }
     cluster.nodes[0].start().await;
-    wait_for_repair(cluster.at(0), 2).await;
+    wait_for_repaired_records(cluster.at(0), 2).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_member_with_a_corrupt_value_loses_only_that_value() {
-    let mut cluster = cluster_with_values(1, on_disk).await;
+    let mut cluster = cluster_with_values(1, values_on_disk).await;
     cluster.stop().await;
-    overwrite(&cluster.nodes[0].path("tables"), &value(5), 8);
+    damage_beyond_correction(&cluster.nodes[0].path("tables"), &big_value(5));
     cluster.nodes[0].start().await;
     cluster.wait_until_serving().await;
     let handle = cluster.at(0);
     assert!(handle.core().read().lookup(&RangeRequest::get("big5")).unwrap().load().is_err());
     wait_until("the damage is reported", || handle.damage_report().unrepaired == 1).await;
-    assert_eq!(read(handle, "big6").await, Some(value(6)));
-    // A comparison for equality still works without the value's bytes.
-    for (operand, holds) in [("other".to_owned(), false), (value(5), true)] {
+    assert_eq!(read(handle, "big6").await, Some(big_value(6)));
+    // A comparison for equality still works without the value's bytes. If it holds, the key "compared" is written.
+    for (operand, holds) in [("other".to_owned(), false), (big_value(5), true)] {
         handle.propose(&put_if("big5", CompareResult::Equal, &operand), TIMEOUT).await.unwrap();
         assert_eq!(read_local(handle, "compared").is_some(), holds);
     }
@@ -209,12 +223,12 @@ async fn a_sole_member_with_a_corrupt_value_loses_only_that_value() {
     cluster.stop().await;
 
     // A missing file may only have been moved, so the replica fails to start instead of dropping the file's values.
-    let (file, _) = find(&cluster.nodes[0].path("tables"), &value(50)).remove(0);
+    let (file, _) = files_containing(&cluster.nodes[0].path("tables"), &big_value(50)).remove(0);
     fs::rename(&file, cluster.nodes[0].path("moved")).unwrap();
     let error = cluster.nodes[0].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Recovery(why) if why.contains("put back any file")), "{error}");
     fs::rename(cluster.nodes[0].path("moved"), &file).unwrap();
     cluster.nodes[0].start().await;
-    assert_eq!(read_local(cluster.at(0), "big50"), Some(value(50)));
+    assert_eq!(read_local(cluster.at(0), "big50"), Some(big_value(50)));
     cluster.stop().await;
 }

@@ -10,11 +10,13 @@ use meta_raft::{Loss, Salvaged};
 use meta_types::{Command, CompareResult, PutRequest, RangeRequest};
 
 use crate::common::*;
-use crate::repair::{find, overwrite, put_if, start_and_expect_failure};
+use crate::repair::{
+    damage_beyond_correction, damage_one_byte, files_containing, put_if, start_and_expect_failure,
+};
 use crate::stored_values::*;
 
 /// Returns the contents of the replica's log, table and checkpoint files.
-fn files(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
+fn file_contents(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
     let dirs = ["log", "tables", "checkpoints"].map(|dir| node.path(dir).read_dir().unwrap());
     let paths = dirs.into_iter().flatten().map(|file| file.unwrap().path());
     paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
@@ -22,10 +24,10 @@ fn files(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Salvages the replica's directory. Returns the losses, and the salvaged state after an export and an import.
 fn salvage(node: &Node) -> (Vec<Loss>, Core) {
-    let before = files(node);
+    let before = file_contents(node);
     let salvaged = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).unwrap();
     let core = Core::import(salvaged.core.freeze().step(usize::MAX).into_iter()).unwrap();
-    assert!(files(node) == before, "the salvage changed a file");
+    assert!(file_contents(node) == before, "the salvage changed a file");
     (salvaged.losses, core)
 }
 
@@ -35,15 +37,20 @@ fn get(core: &Core, key: &str) -> Option<String> {
 }
 
 /// Returns the keys of `cluster_with_values` that are absent, after checking the values of the others.
-fn absent(core: &Core) -> Vec<String> {
-    let is_absent = |key: &usize| {
-        get(core, &format!("big{key}")).inspect(|found| assert!(*found == value(*key))).is_none()
-    };
-    (0..KEYS).filter(is_absent).map(|key| format!("big{key}")).collect()
+fn absent_big_keys(core: &Core) -> Vec<String> {
+    let mut absent = Vec::new();
+    for number in 0..KEYS {
+        let key = format!("big{number}");
+        match get(core, &key) {
+            Some(found) => assert!(found == big_value(number)),
+            None => absent.push(key),
+        }
+    }
+    absent
 }
 
 /// Returns the keys whose values are reported as lost.
-fn dropped(losses: &[Loss]) -> Vec<String> {
+fn keys_reported_lost(losses: &[Loss]) -> Vec<String> {
     let key = |loss: &Loss| match loss {
         Loss::Value { key, .. } => Some(String::from_utf8(key.to_vec()).unwrap()),
         _ => None,
@@ -53,7 +60,7 @@ fn dropped(losses: &[Loss]) -> Vec<String> {
 
 /// Returns a sole member that will write no further checkpoint, so that its next writes stay in its log.
 async fn sole_member_without_new_checkpoints() -> Cluster {
-    let mut cluster = cluster_with_values(1, on_disk).await;
+    let mut cluster = cluster_with_values(1, values_on_disk).await;
     cluster.stop().await;
     cluster.nodes[0].options.checkpoints.min_log_bytes = 1 << 20;
     cluster.nodes[0].start().await;
@@ -64,52 +71,59 @@ async fn sole_member_without_new_checkpoints() -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn salvage_of_damaged_tables_loses_only_the_unreadable_records() {
     let mut cluster = sole_member_without_new_checkpoints().await;
-    write(cluster.at(0), "big9", &value(9)).await;
+    write(cluster.at(0), "big9", &big_value(9)).await; // Gives big9 a second copy, in the log.
     let node = &cluster.nodes[0];
     let error = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).err().unwrap();
     assert!(error.to_string().contains("needs a stopped replica"), "{error}");
     cluster.stop().await;
     let (node, tables) = (&cluster.nodes[0], cluster.nodes[0].path("tables"));
     let (losses, core) = salvage(node);
-    assert_eq!((losses, absent(&core)), (Vec::new(), Vec::new()));
+    assert_eq!(losses, []);
+    assert!(absent_big_keys(&core).is_empty());
 
     // One wrong byte (big4) can be corrected, and big9 is also in the log. Only big5 and "small" are lost.
-    overwrite(&tables, &value(4), 1);
-    overwrite(&tables, &value(5), 8);
-    overwrite(&tables, &value(9), 8);
-    overwrite(&tables, SMALL, 8);
+    damage_one_byte(&tables, &big_value(4));
+    damage_beyond_correction(&tables, &big_value(5));
+    damage_beyond_correction(&tables, &big_value(9));
+    damage_beyond_correction(&tables, SMALL);
     let (losses, core) = salvage(node);
+    // "small" is stored with its key, so its whole change is lost. The second loss is the value of big5.
     assert!(matches!(&losses[..], [Loss::Change { key: Some(key), .. }, _] if key == "small"), "{losses:?}");
-    assert_eq!((dropped(&losses), absent(&core)), (vec!["big5".to_owned()], vec!["big5".to_owned()]));
+    assert_eq!(keys_reported_lost(&losses), ["big5"]);
+    assert_eq!(absent_big_keys(&core), ["big5"]);
     assert_eq!(get(&core, "small"), None);
 
     // Truncate one value file after big50, which removes its index but keeps its first records. Delete the file of
     // big80.
-    for (file, at) in find(&tables, &value(50)) {
-        File::options().write(true).open(file).unwrap().set_len(at + value(50).len() as u64).unwrap();
+    for (file, at) in files_containing(&tables, &big_value(50)) {
+        File::options().write(true).open(file).unwrap().set_len(at + big_value(50).len() as u64).unwrap();
     }
-    find(&tables, &value(80)).into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
+    files_containing(&tables, &big_value(80))
+        .into_iter()
+        .for_each(|(file, _)| fs::remove_file(file).unwrap());
     let (losses, core) = salvage(node);
-    let absent = absent(&core);
-    assert_eq!(dropped(&losses), absent);
+    let absent = absent_big_keys(&core);
+    assert_eq!(keys_reported_lost(&losses), absent);
     assert!(absent.contains(&"big80".into()) && !absent.contains(&"big50".into()), "{absent:?}");
 
     // Delete the table that holds the keys. A key that is also in the log survives.
-    find(&tables, "big20").into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
+    files_containing(&tables, "big20").into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
     let (losses, core) = salvage(node);
     assert!(matches!(losses[0], Loss::Table(_)), "{losses:?}");
-    assert_eq!((get(&core, "big20"), get(&core, "big9")), (None, Some(value(9))));
+    assert_eq!(get(&core, "big20"), None);
+    assert_eq!(get(&core, "big9"), Some(big_value(9)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_needs_a_lost_value_stops_a_sole_member_until_a_salvage() {
     let mut cluster = sole_member_without_new_checkpoints().await;
+    // Replaying either of these two entries needs the value of big5.
     cluster.at(0).propose(&put_if("big5", CompareResult::Greater, "0"), TIMEOUT).await.unwrap();
     let keep = PutRequest { key: "big5".into(), ignore_value: true, ..PutRequest::default() };
     cluster.at(0).propose(&Command::Put(keep), TIMEOUT).await.unwrap();
     write(cluster.at(0), "later", "v").await;
     cluster.stop().await;
-    overwrite(&cluster.nodes[0].path("tables"), &value(5), 8);
+    damage_beyond_correction(&cluster.nodes[0].path("tables"), &big_value(5));
     let reason = start_and_expect_failure(&mut cluster.nodes[0]).await;
     assert!(reason.contains("\"big5\"") && reason.contains("metastored salvage"), "{reason}");
 
@@ -118,7 +132,8 @@ async fn an_entry_that_needs_a_lost_value_stops_a_sole_member_until_a_salvage() 
         matches!(&losses[..], [Loss::Compare { key, .. }, Loss::Value { .. }] if key == "big5"),
         "{losses:?}"
     );
-    assert_eq!((absent(&core), get(&core, "later")), (vec!["big5".to_owned()], Some("v".to_owned())));
+    assert_eq!(absent_big_keys(&core), ["big5"]);
+    assert_eq!(get(&core, "later").as_deref(), Some("v"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,24 +141,28 @@ async fn salvage_of_a_damaged_log_record_loses_only_that_entry() {
     let mut cluster = sole_member_without_new_checkpoints().await;
     write(cluster.at(0), "kept", "before the damage").await;
     write(cluster.at(0), "damaged", "the damaged entry").await;
+    let padded_to_1_kb = |n: usize| format!("{n:01000}");
     for n in 0..40 {
-        write(cluster.at(0), "after", &format!("{n:01000}")).await;
+        write(cluster.at(0), "after", &padded_to_1_kb(n)).await;
     }
     cluster.stop().await;
     let node = &cluster.nodes[0];
-    overwrite(&node.path("log"), "the damaged entry", 8);
+    damage_beyond_correction(&node.path("log"), "the damaged entry");
     let (losses, core) = salvage(node);
+    // The only loss is a gap of exactly one log index.
     assert!(
         matches!(&losses[..], [Loss::Gap { indexes, .. }] if indexes.start() == indexes.end()),
         "{losses:?}"
     );
-    assert!(absent(&core).is_empty() && get(&core, "kept").is_some() && get(&core, "damaged").is_none());
-    assert_eq!(get(&core, "after"), Some(format!("{:01000}", 39)));
+    assert!(
+        absent_big_keys(&core).is_empty() && get(&core, "kept").is_some() && get(&core, "damaged").is_none()
+    );
+    assert_eq!(get(&core, "after"), Some(padded_to_1_kb(39)));
 
     // Without any log, the salvage still recovers the checkpoint.
     node.remove_dir("log");
     fs::create_dir(node.path("log")).unwrap();
     let (losses, core) = salvage(node);
     assert!(matches!(&losses[..], [Loss::Entries { .. }]), "{losses:?}");
-    assert!(absent(&core).is_empty() && get(&core, "kept").is_none());
+    assert!(absent_big_keys(&core).is_empty() && get(&core, "kept").is_none());
 }

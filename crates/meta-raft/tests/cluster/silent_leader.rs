@@ -10,12 +10,16 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::common::*;
 
+/// How long followers wait for a beacon before they replace the leader.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Leaves periodic work on the runtime, so that blocking the runtime silences the replica as `SIGSTOP` would.
+/// Like the production `Threads`, but sends beacons from a task on the runtime instead of from a dedicated thread.
 struct BeaconsOnRuntime;
 
 impl Workers for BeaconsOnRuntime {
+    // Beacons are sent by `Workers::periodic`. `Threads` overrides that method to start a thread. This type keeps the
+    // trait's default, which spawns a task.
+
     fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()> {
         Threads.dedicated(name, priority, work)
     }
@@ -25,46 +29,61 @@ impl Workers for BeaconsOnRuntime {
     }
 }
 
+/// What the followers observe while the leader's runtime is blocked.
+enum BlockedLeader {
+    /// Its beacons stop too, as after `SIGSTOP`.
+    LooksFrozen,
+    /// Its beacons continue, as in production when the runtime is overloaded.
+    LooksBusy,
+}
+
 /// A cluster whose first replica is the leader and runs on its own Tokio runtime. The followers' election timeouts are
 /// longer than the test, so only missing beacons can trigger an election.
-struct Rig {
+struct BeaconCluster {
     cluster: Cluster,
-    runtime: Option<Runtime>,
+    leaders_runtime: Option<Runtime>,
+    /// The term in which the first replica became the leader.
     term: u64,
 }
 
-impl Rig {
-    async fn start(replicas: usize, workers: Arc<dyn Workers>) -> Self {
-        let mut cluster = Cluster::prepare(replicas, |_| {}).await;
+impl BeaconCluster {
+    async fn start(replicas: usize, when_blocked: BlockedLeader) -> Self {
+        let mut cluster = Cluster::prepare(replicas, default_options).await;
         let mut first = cluster.nodes.remove(0);
-        first.seams.workers = workers;
+        first.seams.workers = match when_blocked {
+            BlockedLeader::LooksFrozen => Arc::new(BeaconsOnRuntime),
+            BlockedLeader::LooksBusy => Arc::new(Threads),
+        };
+        // The replica binds its port again when it starts, so that the socket belongs to its own runtime.
         first.close_port();
+        // These networks are never cut. They only report the beacons that each follower receives.
         let mut nets = Vec::new();
         for node in &mut cluster.nodes {
-            nets.push(node.use_cut_net().await);
+            nets.push(node.use_cuttable_net().await);
             let timing = &mut node.options.timing;
-            (timing.election_min, timing.election_max) = (10 * TIMEOUT, 20 * TIMEOUT);
+            timing.election_min = 10 * TIMEOUT;
+            timing.election_max = 20 * TIMEOUT;
             timing.failure_timeout = Some(FAILURE_TIMEOUT);
         }
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let handle = runtime.handle().clone();
+        let leaders_runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let handle = leaders_runtime.handle().clone();
         let first = tokio::task::spawn_blocking(move || {
             handle.block_on(first.start());
             first
         });
         futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
         cluster.nodes.insert(0, first.await.unwrap());
-        let mut rig = Self { cluster, runtime: Some(runtime), term: 0 };
-        rig.cluster.wait_until_serving().await;
+        let mut setup = Self { cluster, leaders_runtime: Some(leaders_runtime), term: 0 };
+        setup.cluster.wait_until_serving().await;
         for i in 0..replicas {
-            wait_for_cluster_info(rig.cluster.at(i)).await;
+            wait_for_cluster_info(setup.cluster.at(i)).await;
         }
-        rig.make_first_replica_leader().await;
+        setup.make_first_replica_leader().await;
         for net in nets {
-            let beacon = net.wait_for_beacon_from(&rig.cluster.nodes[0].options.peer_addr);
+            let beacon = net.wait_for_beacon_from(&setup.cluster.nodes[0].options.peer_addr);
             tokio::time::timeout(TIMEOUT, beacon).await.expect("each follower subscribes to beacons");
         }
-        rig
+        setup
     }
 
     /// Transfers the leadership to replica 0, and records the term.
@@ -78,27 +97,27 @@ impl Rig {
                 return;
             }
             self.cluster.at(leader).transfer_leader(first).await;
-            write(self.cluster.at(0), "transfer", "v").await;
+            write(self.cluster.at(0), "transfer", "v").await; // Waits until a leader accepts writes.
         }
         panic!("the first replica did not become the leader");
     }
 
     /// Blocks the leader's runtime until the returned sender is dropped.
-    async fn block_leader(&self) -> mpsc::Sender<()> {
+    async fn block_leaders_runtime(&self) -> mpsc::Sender<()> {
         let (resume, resumed) = mpsc::channel();
-        let (began, blocked) = tokio::sync::oneshot::channel();
-        self.runtime.as_ref().unwrap().spawn(async move {
-            began.send(()).unwrap();
-            let _ = resumed.recv();
+        let (report_blocked, blocked) = tokio::sync::oneshot::channel();
+        self.leaders_runtime.as_ref().unwrap().spawn(async move {
+            report_blocked.send(()).unwrap();
+            let _ = resumed.recv(); // Blocks the runtime's only worker thread.
         });
         blocked.await.unwrap();
         resume
     }
 }
 
-impl Drop for Rig {
+impl Drop for BeaconCluster {
     fn drop(&mut self) {
-        self.runtime.take().unwrap().shutdown_background();
+        self.leaders_runtime.take().unwrap().shutdown_background();
     }
 }
 
@@ -117,26 +136,26 @@ async fn a_frozen_leader_is_replaced_within_its_lease_and_serves_no_stale_read()
 
 /// Freezes the leader, and returns whether a new leader commits a write.
 async fn is_leader_replaced(replicas: usize) -> bool {
-    let mut rig = Rig::start(replicas, Arc::new(BeaconsOnRuntime)).await;
-    write(rig.cluster.at(0), "k", "old").await;
-    let frozen = rig.block_leader().await;
-    let is_replaced = rig.cluster.at(1).propose(&put("k", "new"), TIMEOUT / 2).await.is_ok();
+    let mut setup = BeaconCluster::start(replicas, BlockedLeader::LooksFrozen).await;
+    write(setup.cluster.at(0), "k", "old").await;
+    let frozen = setup.block_leaders_runtime().await;
+    let is_replaced = setup.cluster.at(1).propose(&put("k", "new"), TIMEOUT / 2).await.is_ok();
     drop(frozen);
     if is_replaced {
-        assert_eq!(read(rig.cluster.at(0), "k").await.as_deref(), Some("new"));
-        assert_eq!(version(rig.cluster.at(0), "k"), 2, "the forwarded write was applied once");
+        assert_eq!(read(setup.cluster.at(0), "k").await.as_deref(), Some("new"));
+        assert_eq!(version(setup.cluster.at(0), "k"), 2, "the forwarded write was applied once");
     }
-    rig.cluster.stop().await;
+    setup.cluster.stop().await;
     is_replaced
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_leader_is_not_replaced() {
-    let mut rig = Rig::start(3, Arc::new(Threads)).await;
-    let busy = rig.block_leader().await;
-    assert!(try_write(rig.cluster.at(1), "meanwhile", 3 * FAILURE_TIMEOUT).await.is_err());
+    let mut setup = BeaconCluster::start(3, BlockedLeader::LooksBusy).await;
+    let busy = setup.block_leaders_runtime().await;
+    assert!(try_write(setup.cluster.at(1), "meanwhile", 3 * FAILURE_TIMEOUT).await.is_err());
     drop(busy);
-    write(rig.cluster.at(1), "k", "v").await;
-    assert_eq!(rig.cluster.at(1).status().borrow().term, rig.term);
-    rig.cluster.stop().await;
+    write(setup.cluster.at(1), "k", "v").await;
+    assert_eq!(setup.cluster.at(1).status().borrow().term, setup.term);
+    setup.cluster.stop().await;
 }

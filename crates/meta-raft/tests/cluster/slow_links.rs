@@ -13,6 +13,13 @@ use crate::slow_net::{Shape, SlowNet};
 
 const KB: usize = 1000;
 
+/// Whether a checkpoint holds the whole state, or only the changes since the previous checkpoint.
+#[derive(Clone, Copy, PartialEq)]
+enum Checkpoints {
+    Full,
+    Incremental,
+}
+
 /// Sets timeouts that are much shorter than the transfers in these tests.
 fn short_timeouts(options: &mut RaftOptions) {
     options.checkpoints.min_log_bytes = 8 * 1024;
@@ -21,7 +28,7 @@ fn short_timeouts(options: &mut RaftOptions) {
     options.wal.prewrite_bytes = 0;
     // Avoid elections, which would restart the transfer under test.
     options.timing.election_max = Duration::from_millis(800);
-    options.timing.failure_timeout = Some(Duration::ZERO);
+    options.timing.failure_timeout = Some(Duration::ZERO); // Zero disables this timeout.
     options.timing.install = Duration::from_millis(500);
     options.timing.append_floor = Duration::from_millis(400);
 }
@@ -37,7 +44,7 @@ async fn with_stopped_follower(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, u
 }
 
 /// Writes `keys` new keys of 1 KB each in one log entry, and returns the entry's index.
-async fn write_entry(cluster: &Cluster, through: usize, keys: usize) -> u64 {
+async fn write_entry_of_kb(cluster: &Cluster, through: usize, keys: usize) -> u64 {
     let success = (0..keys).map(|key| Op::put(format!("{keys}/{key}"), "x".repeat(KB))).collect();
     let handle = cluster.at(through);
     handle.propose(&Command::Txn(Txn { success, ..Txn::default() }), TIMEOUT).await.unwrap().result.unwrap();
@@ -46,10 +53,10 @@ async fn write_entry(cluster: &Cluster, through: usize, keys: usize) -> u64 {
 
 /// Writes one entry for each of `sizes` (in KB) and waits for the checkpoint that it triggers. Each size must exceed
 /// the size of the state so far. Returns the entries' indexes.
-async fn write_checkpoints(cluster: &Cluster, through: usize, sizes: &[usize]) -> Vec<u64> {
+async fn write_checkpoints_of_kb(cluster: &Cluster, through: usize, sizes: &[usize]) -> Vec<u64> {
     let mut indexes = Vec::new();
     for keys in sizes {
-        let index = write_entry(cluster, through, *keys).await;
+        let index = write_entry_of_kb(cluster, through, *keys).await;
         for handle in cluster.nodes.iter().filter_map(|node| node.handle.as_ref()) {
             wait_for(handle, |status| status.checkpoint >= Some(index)).await;
         }
@@ -59,13 +66,14 @@ async fn write_checkpoints(cluster: &Cluster, through: usize, sizes: &[usize]) -
 }
 
 /// Like [`with_stopped_follower`], but the log is purged, so the follower needs a checkpoint of about 330 KB.
-async fn with_follower_behind_the_log(incremental: bool) -> (Cluster, usize, usize) {
+async fn with_follower_behind_the_log(checkpoints: Checkpoints) -> (Cluster, usize, usize) {
     let adjust = |options: &mut RaftOptions| {
         short_timeouts(options);
-        options.checkpoints.incremental = incremental;
+        options.checkpoints.incremental = checkpoints == Checkpoints::Incremental;
     };
     let (cluster, leader, follower) = with_stopped_follower(adjust).await;
-    let indexes = write_checkpoints(&cluster, leader, &[20, 60, 240]).await;
+    let indexes = write_checkpoints_of_kb(&cluster, leader, &[20, 60, 240]).await;
+    // The log is purged up to the second newest checkpoint.
     for handle in cluster.nodes.iter().filter_map(|node| node.handle.as_ref()) {
         wait_for(handle, |status| status.purged >= Some(indexes[1])).await;
     }
@@ -96,30 +104,35 @@ impl ApplyHook for Installs {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_resumes_although_a_newer_checkpoint_exists() {
-    tokio::join!(resume_a_push(false), resume_a_push(true));
+    tokio::join!(resume_a_push(Checkpoints::Full), resume_a_push(Checkpoints::Incremental));
 }
 
-async fn resume_a_push(incremental: bool) {
-    let (mut cluster, leader, follower) = with_follower_behind_the_log(incremental).await;
+async fn resume_a_push(checkpoints: Checkpoints) {
+    let (mut cluster, leader, follower) = with_follower_behind_the_log(checkpoints).await;
     let revision = cluster.at(leader).core().read().revision();
     let shape = Shape { cut_after: Some(200 * KB), stays_cut: true, ..Shape::default() };
     let net = cluster.nodes[follower].use_net(SlowNet::new(shape)).await;
     let installs = Arc::new(Installs::default());
     cluster.nodes[follower].start_with(installs.clone()).await;
-    tokio::time::timeout(TIMEOUT, net.0.subscribe().wait_for(|shape| shape.cuts > 0)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, net.wait_for_cut()).await.unwrap();
 
-    // Trigger exactly one newer checkpoint while the link is down. A large entry can trigger two, before and after it
-    // is applied. The second would purge the entries that the follower needs, if they exceed the 128 KiB that the
-    // leader retains for a receiver. So the incremental case writes a small entry, and the full case reaches the
-    // threshold only with two entries together.
-    let newer = write_entry(&cluster, leader, if incremental { 30 } else { 280 }).await;
-    if !incremental {
-        write_entry(&cluster, leader, 100).await;
-    }
+    // Trigger exactly one newer checkpoint while the link is down. A second one would purge entries that the follower
+    // needs, because the leader retains only 128 KiB of log for a receiver.
+    // One large entry can trigger two checkpoints: before and after it is applied. So write either one small entry, or
+    // two entries that reach the checkpoint threshold only together.
+    let newer = match checkpoints {
+        Checkpoints::Incremental => write_entry_of_kb(&cluster, leader, 30).await,
+        Checkpoints::Full => {
+            let first = write_entry_of_kb(&cluster, leader, 280).await;
+            write_entry_of_kb(&cluster, leader, 100).await;
+            first
+        }
+    };
     wait_for(cluster.at(leader), |status| status.checkpoint >= Some(newer)).await;
-    net.0.send_modify(|shape| shape.stays_cut = false);
+    net.reshape(|shape| shape.stays_cut = false);
     wait_for_same_state(&cluster).await;
-    // The follower installed only the first checkpoint, and the transfer did not start over.
+    // The follower installed only the first checkpoint, and the transfer did not start over. That would have
+    // sent the first 200 KB twice, 530 KB in all.
     assert_eq!(*installs.0.lock(), [revision]);
     assert!(net.shape().transferred < 450 * KB, "{:?}", net.shape());
     cluster.stop().await;
@@ -127,11 +140,14 @@ async fn resume_a_push(incremental: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_push_completes_and_a_fetch_resumes() {
-    tokio::join!(push_slowly_and_resume_a_fetch(false), push_slowly_and_resume_a_fetch(true));
+    tokio::join!(
+        push_slowly_and_resume_a_fetch(Checkpoints::Full),
+        push_slowly_and_resume_a_fetch(Checkpoints::Incremental)
+    );
 }
 
-async fn push_slowly_and_resume_a_fetch(incremental: bool) {
-    let (mut cluster, _, follower) = with_follower_behind_the_log(incremental).await;
+async fn push_slowly_and_resume_a_fetch(checkpoints: Checkpoints) {
+    let (mut cluster, _, follower) = with_follower_behind_the_log(checkpoints).await;
     cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(250 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
     wait_for_same_state(&cluster).await;
@@ -141,13 +157,14 @@ async fn push_slowly_and_resume_a_fetch(incremental: bool) {
     let net = cluster.nodes[follower].use_net(SlowNet::new(shape)).await;
     cluster.nodes[follower].start().await;
     wait_for_same_state(&cluster).await;
+    // The checkpoint has about 330 KB, and the link broke after every 100 KB.
     assert!(net.shape().cuts >= 3, "{:?}", net.shape());
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn push_and_fetch_fall_back_to_protocol_1() {
-    let (mut cluster, _, follower) = with_follower_behind_the_log(false).await;
+    let (mut cluster, _, follower) = with_follower_behind_the_log(Checkpoints::Full).await;
     let net = SlowNet::new(Shape { legacy: true, ..Shape::default() });
     cluster.nodes[follower].use_net(net.clone()).await;
     cluster.nodes[follower].start().await;
@@ -157,7 +174,7 @@ async fn push_and_fetch_fall_back_to_protocol_1() {
     cluster.nodes[follower].use_net(net.clone()).await;
     cluster.nodes[follower].start().await;
     wait_for_same_state(&cluster).await;
-    assert_eq!(net.shape().transferred, 0);
+    assert_eq!(net.shape().transferred, 0, "the resumable protocol was not used");
     cluster.stop().await;
 }
 
@@ -168,14 +185,15 @@ async fn entries_that_take_longer_than_the_append_timeout_commit() {
         options.checkpoints.min_log_bytes = 1 << 30;
     };
     let (mut cluster, leader, follower) = with_stopped_follower(no_checkpoints).await;
-    write_entry(&cluster, leader, 200).await;
+    write_entry_of_kb(&cluster, leader, 200).await;
     cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(200 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
     wait_for_same_state(&cluster).await;
 
     // From here on the quorum needs the slow follower's acknowledgements.
-    cluster.nodes[3 - leader - follower].stop().await;
-    write_entry(&cluster, leader, 201).await;
+    let fast_follower = third_replica(leader, follower);
+    cluster.nodes[fast_follower].stop().await;
+    write_entry_of_kb(&cluster, leader, 201).await;
     cluster.stop().await;
 }
 
@@ -185,20 +203,21 @@ async fn a_follower_slower_than_the_writes_does_not_block_the_purge() {
     let net = cluster.nodes[follower].use_net(SlowNet::new(Shape::default())).await;
     cluster.nodes[follower].start().await;
     write(cluster.at(follower), "k", "v").await;
-    net.0.send_modify(|shape| shape.rate = Some(2 * KB));
+    net.reshape(|shape| shape.rate = Some(2 * KB));
     let mut indexes = Vec::new();
-    for keys in [60, 80, 200, 500] {
-        let index = write_entry(&cluster, leader, keys).await;
+    for size_kb in [60, 80, 200, 500] {
+        let index = write_entry_of_kb(&cluster, leader, size_kb).await;
         wait_for(cluster.at(leader), |status| status.checkpoint >= Some(index)).await;
         indexes.push(index);
     }
-    net.0.send_modify(|shape| shape.rate = Some(60 * KB));
-    wait_for(cluster.at(leader), |status| status.purged >= Some(indexes[2])).await;
+    net.reshape(|shape| shape.rate = Some(60 * KB));
+    let second_newest_checkpoint = indexes[2];
+    wait_for(cluster.at(leader), |status| status.purged >= Some(second_newest_checkpoint)).await;
     assert!(
-        cluster.at(follower).status().borrow().last_log < indexes[2],
+        cluster.at(follower).status().borrow().last_log < second_newest_checkpoint,
         "the purge waited for the follower"
     );
-    net.0.send_modify(|shape| shape.rate = None);
+    net.reshape(|shape| shape.rate = None);
     wait_for_same_state(&cluster).await;
     cluster.stop().await;
 }
@@ -211,15 +230,16 @@ async fn round_trips_are_measured_while_a_large_entry_is_in_transit() {
     cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(20 * KB), ..Shape::default() })).await;
     write(cluster.at(leader), "large", &"x".repeat(1000 * KB)).await;
     cluster.nodes[follower].start().await;
-    let receiver = cluster.at(follower).status();
+    let follower_status = cluster.at(follower).status();
     let id = wait_for(cluster.at(follower), |status| status.leader.is_some()).await.member_id;
+    // The number of round trips to the slow follower that each of the other two members has measured.
     let probes = || {
-        let reports = [leader, (leader + 2) % 3].map(|other| cluster.at(other).peer_reports());
+        let reports = [leader, third_replica(leader, follower)].map(|other| cluster.at(other).peer_reports());
         reports.map(|peers| peers.iter().find(|peer| peer.id == id).unwrap().round_trips.count)
     };
     let before = probes();
     let measured = || probes().iter().zip(&before).all(|(now, before)| now != before);
     testkit::eventually_true(TIMEOUT, "both other members complete a probe", measured).await;
-    assert!(!receiver.borrow().serving, "the entry is still in transit");
+    assert!(!follower_status.borrow().serving, "the entry is still in transit");
     cluster.stop().await;
 }

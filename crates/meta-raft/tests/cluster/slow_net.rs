@@ -32,7 +32,13 @@ pub struct Shape {
 
 /// One replica's network. Clones share the [`Shape`].
 #[derive(Clone)]
-pub struct SlowNet(pub watch::Sender<Shape>);
+pub struct SlowNet(watch::Sender<Shape>);
+
+/// The side that opened a connection.
+enum OpenedBy {
+    ThisReplica,
+    Peer,
+}
 
 impl SlowNet {
     pub fn new(shape: Shape) -> Self {
@@ -43,10 +49,20 @@ impl SlowNet {
         *self.0.borrow()
     }
 
-    /// Wraps `remote` in a relay that applies the shape. `accepted` is true if the peer opened the connection.
-    fn relayed(&self, remote: Box<dyn Connection>, accepted: bool) -> Box<dyn Connection> {
+    /// Changes the shape, also for open connections.
+    pub fn reshape(&self, change: impl FnOnce(&mut Shape)) {
+        self.0.send_modify(change);
+    }
+
+    /// Waits until a transfer has been cut.
+    pub async fn wait_for_cut(&self) {
+        self.0.subscribe().wait_for(|shape| shape.cuts > 0).await.unwrap();
+    }
+
+    /// Wraps `remote` in a relay that applies the shape.
+    fn relayed(&self, remote: Box<dyn Connection>, opened_by: OpenedBy) -> Box<dyn Connection> {
         let (ours, local) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(self.clone().relay(remote, local, accepted));
+        tokio::spawn(self.clone().relay(remote, local, opened_by));
         Box::new(ours)
     }
 
@@ -54,22 +70,23 @@ impl SlowNet {
         self,
         mut remote: Box<dyn Connection>,
         mut local: DuplexStream,
-        accepted: bool,
+        opened_by: OpenedBy,
     ) -> io::Result<()> {
-        let is_transfer = if accepted {
-            self.relay_hello(&mut remote, &mut local).await?
-        } else {
-            self.relay_hello(&mut local, &mut remote).await?
+        let is_transfer = match opened_by {
+            OpenedBy::Peer => self.relay_hello(&mut remote, &mut local).await?,
+            OpenedBy::ThisReplica => self.relay_hello(&mut local, &mut remote).await?,
         };
-        let ((mut from_remote, mut to_remote), (mut from_local, mut to_local)) =
-            (tokio::io::split(remote), tokio::io::split(local));
+        let (mut from_remote, mut to_remote) = tokio::io::split(remote);
+        let (mut from_local, mut to_local) = tokio::io::split(local);
         let inbound = async {
             loop {
                 let Shape { rate, cut_after, cuts, transferred, .. } = self.shape();
+                // `transferred` counts all connections, so cut number n is due after n times `cut_after` bytes.
                 if is_transfer && cut_after.is_some_and(|limit| transferred >= limit * (cuts + 1)) {
                     self.0.send_modify(|shape| shape.cuts += 1);
                     return Ok(());
                 }
+                // With a rate limit, one chunk is the traffic of 50 ms.
                 let mut chunk = vec![0; rate.map_or(8192, |rate| rate / 20)];
                 let read = from_remote.read(&mut chunk).await?;
                 if read == 0 {
@@ -99,18 +116,19 @@ impl SlowNet {
         let (length, _checksum) = (from.read_u32_le().await?, from.read_u32_le().await?);
         let mut body = vec![0; length as usize];
         from.read_exact(&mut body).await?;
-        let protocol =
+        let protocol_offset =
             body.windows(4).position(|bytes| bytes == MAGIC).expect("the first message is a hello")
                 + MAGIC.len();
         let shape = self.shape();
-        if body[protocol] == RESUMABLE_PROTOCOL && shape.legacy {
+        if body[protocol_offset] == RESUMABLE_PROTOCOL && shape.legacy {
             // The peer rejects this unknown protocol number, as an old release rejects the resumable one.
-            body[protocol] = 99;
+            body[protocol_offset] = 99;
         }
-        let is_transfer = body[protocol] == RESUMABLE_PROTOCOL;
+        let is_transfer = body[protocol_offset] == RESUMABLE_PROTOCOL;
         if is_transfer && shape.stays_cut && shape.cuts > 0 {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
+        // Recompute the checksum, because the body may have changed.
         to.write_all(&[&length.to_le_bytes()[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat())
             .await?;
         Ok(is_transfer)
@@ -120,23 +138,27 @@ impl SlowNet {
 impl Net for SlowNet {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            Ok(Box::new(SlowListener(TcpNet.bind(addr).await?, self.clone())) as Box<dyn Listener>)
+            let port = TcpNet.bind(addr).await?;
+            Ok(Box::new(SlowListener { port, net: self.clone() }) as Box<dyn Listener>)
         })
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
-        Box::pin(async move { Ok(self.relayed(TcpNet.connect(addr).await?, false)) })
+        Box::pin(async move { Ok(self.relayed(TcpNet.connect(addr).await?, OpenedBy::ThisReplica)) })
     }
 }
 
-struct SlowListener(Box<dyn Listener>, SlowNet);
+struct SlowListener {
+    port: Box<dyn Listener>,
+    net: SlowNet,
+}
 
 impl Listener for SlowListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
-        Box::pin(async move { Ok(self.1.relayed(self.0.accept().await?, true)) })
+        Box::pin(async move { Ok(self.net.relayed(self.port.accept().await?, OpenedBy::Peer)) })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.port.local_addr()
     }
 }

@@ -1,5 +1,10 @@
 //! Tests which certificate chains are accepted from clients and from servers. `testdata/chains.txt` lists the cases. An
 //! *anchor* is a trusted certificate in the CA file.
+//!
+//! A chain such as `"ca days=1 > v1"` lists certificates from the root to the leaf, separated by `>`. Each signs the next.
+//! Its words describe a certificate: `ca` is a CA, `v1` is X.509 version 1, `self` is self-signed, `trusted` is an anchor
+//! (by default, the first one), and no word at all is an ordinary leaf. `chains.txt` explains the other words.
+//! Certificate number N, from 0, is written to `N.crt` and `N.key`. As an issuer, it is named `caN`.
 
 use std::fs;
 use std::sync::Arc;
@@ -34,7 +39,8 @@ fn presenter(pki: &TestPki, files: &Openssl) -> Result<Tls, String> {
 /// Presents the chain as a client, and returns the common name that the server authenticates.
 async fn as_client(pki: &TestPki, files: &Openssl, version: Version) -> Result<String, String> {
     let (_, server) =
-        connect(&mutual(&verifier(pki, files, version)), &presenter(pki, files)?.connector()).await?;
+        connect(&mutual_acceptor(&verifier(pki, files, version)), &presenter(pki, files)?.connector())
+            .await?;
     Ok(server.identity.unwrap().common_name.clone())
 }
 
@@ -46,36 +52,50 @@ async fn as_server(pki: &TestPki, files: &Openssl, version: Version) -> Result<(
 
 #[tokio::test]
 async fn campaign_each_chain_is_accepted_or_rejected_with_its_cause() {
-    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
+    let pki = TestPki::new();
     let mut mismatches = Vec::new();
     let rows = include_str!("../../testdata/chains.txt").lines();
     // Each row runs openssl several times, so a quick run checks only every eighth row.
     let stride = testkit::campaign_size(8, 1);
     for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')).step_by(stride) {
-        let [name, chain, etcd, expected] = row.split(" | ").collect::<Vec<_>>()[..] else { panic!("{row}") };
-        assert!(etcd == "accepts" || expected != "ok", "{name} must not be accepted if etcd rejects it");
+        let [name, chain, etcd_verdict, expected] = row.split(" | ").collect::<Vec<_>>()[..] else {
+            panic!("{row}")
+        };
+        assert!(
+            etcd_verdict == "accepts" || expected != "ok",
+            "{name} must not be accepted if etcd rejects it"
+        );
         let leaf: Vec<_> = chain.rsplit('>').next().unwrap().split_whitespace().collect();
+        // The user is the leaf's common name, which defaults to "root".
         let user = leaf.iter().find_map(|word| word.strip_prefix("cn=")).unwrap_or("root");
         // In a row, THIS is the extended key usage of the side under test, and OTHER is that of the opposite side.
         files.write_chain(&chain.replace("THIS", "clientAuth").replace("OTHER", "serverAuth"));
         for version in [Version::Tls12, Version::Tls13] {
-            let served = as_client(&pki, &files, version).await;
-            if served.as_deref().ok() != (expected == "ok").then_some(user) {
-                mismatches.push(format!("{name} as a client in {version:?}: {served:?}"));
+            let result = as_client(&pki, &files, version).await;
+            let is_as_expected = match &result {
+                Ok(authenticated) => expected == "ok" && authenticated == user,
+                // A rejected client sees only a TLS alert, so its error is not compared with the cause.
+                Err(_) => expected != "ok",
+            };
+            if !is_as_expected {
+                mismatches.push(format!("{name} as a client in {version:?}: {result:?}"));
             }
         }
         if chain.contains("THIS") || chain.contains("OTHER") {
             files.write_chain(&chain.replace("THIS", "serverAuth").replace("OTHER", "clientAuth"));
         }
         // A server certificate must also name the host, which a client certificate need not.
-        let is_nameless = leaf.contains(&"v1") || leaf.contains(&"subjectAltName=DNS:a.example");
-        let expected = if is_nameless && expected == "ok" { "no subject alternative name" } else { expected };
+        let lacks_host_name = leaf.contains(&"v1") || leaf.contains(&"subjectAltName=DNS:a.example");
+        let expected =
+            if lacks_host_name && expected == "ok" { "no subject alternative name" } else { expected };
         for version in [Version::Tls12, Version::Tls13] {
             let result = as_server(&pki, &files, version).await;
-            if !result
-                .as_ref()
-                .map_or_else(|error| expected != "ok" && error.contains(expected), |()| expected == "ok")
-            {
+            let is_as_expected = match &result {
+                Ok(()) => expected == "ok",
+                Err(error) => expected != "ok" && error.contains(expected),
+            };
+            if !is_as_expected {
                 mismatches.push(format!("{name} as a server in {version:?}: {result:?}"));
             }
         }
@@ -85,7 +105,8 @@ async fn campaign_each_chain_is_accepted_or_rejected_with_its_cause() {
 
 #[tokio::test]
 async fn a_client_without_the_private_key_of_its_certificate_is_rejected() {
-    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
+    let pki = TestPki::new();
     for chain in ["ca > v1", "ca >", "basicConstraints=CA:FALSE"] {
         files.write_chain(chain);
         let other_key = PrivateKeyDer::from_pem_file(pki.issue("other", None).key).unwrap();
@@ -97,15 +118,17 @@ async fn a_client_without_the_private_key_of_its_certificate_is_rejected() {
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
         let connector = TlsConnector::from(Arc::new(config));
         for version in [Version::Tls12, Version::Tls13] {
-            let acceptor = mutual(&verifier(&pki, &files, version));
-            let (near, far) = duplex(1 << 16);
+            let acceptor = mutual_acceptor(&verifier(&pki, &files, version));
+            let (client_end, server_end) = duplex(1 << 16);
             let client = async {
-                let stream = connector.connect("localhost".try_into().unwrap(), near).await;
+                let stream = connector.connect("localhost".try_into().unwrap(), client_end).await;
                 stream?.read_u8().await
             };
-            let (client, server) = tokio::join!(client, async { acceptor.accept(far, None).await.is_some() });
+            let server = async { acceptor.accept(server_end, None).await.is_some() };
+            let (client, is_accepted) = tokio::join!(client, server);
+            // `DecryptError` is the TLS alert for a handshake signature that does not verify.
             assert!(
-                !server && client.unwrap_err().to_string().contains("DecryptError"),
+                !is_accepted && client.unwrap_err().to_string().contains("DecryptError"),
                 "{chain} in {version:?}"
             );
         }
@@ -114,23 +137,24 @@ async fn a_client_without_the_private_key_of_its_certificate_is_rejected() {
 
 #[tokio::test]
 async fn a_reloaded_anchor_is_checked_and_a_v1_certificate_can_be_revoked() {
-    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
+    let pki = TestPki::new();
     files.write_chain("ca > v1");
-    let authority = files.read("ca.crt");
+    let original_anchor = files.read("ca.crt");
     let client = presenter(&pki, &files).unwrap().connector();
     let mut options = verifier(&pki, &files, Version::Tls13).options().clone();
     options.crl = Setting::new("crl", pki.crl_file());
     let tls = Tls::load(options).unwrap();
-    let acceptor = mutual(&tls);
+    let acceptor = mutual_acceptor(&tls);
     // Reissue the anchor without the CA flag. After a reload, it must no longer validate the client.
     files.write("ext.cnf", "basicConstraints=CA:FALSE");
     let demoted = files.run("x509 -in 0.crt -key 0.key -clrext -extfile ext.cnf");
-    for (bundle, is_accepted) in [(&demoted, false), (&authority, true)] {
+    for (bundle, is_accepted) in [(&demoted, false), (&original_anchor, true)] {
         files.write("ca.crt", bundle);
         tls.reload();
         assert_eq!(connect(&acceptor, &client).await.is_ok(), is_accepted);
     }
-    let ca = Ca::load(authority.as_bytes(), files.read("0.key").as_bytes()).unwrap();
+    let ca = Ca::load(original_anchor.as_bytes(), files.read("0.key").as_bytes()).unwrap();
     let serial = inspect(files.read("tls.crt").as_bytes()).unwrap().remove(0).serial;
     fs::write(pki.crl_file(), ca.revocation_list(&[serial]).unwrap()).unwrap();
     tls.reload();
@@ -149,31 +173,41 @@ impl rustls::time_provider::TimeProvider for FixedTime {
 
 #[tokio::test]
 async fn the_dates_of_an_anchor_are_checked_at_each_handshake() {
-    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
+    let pki = TestPki::new();
     files.write_chain("ca days=1 > days=3");
-    let check = async |now, cause| {
+    let assert_rejected_at = async |now, cause| {
         let acceptor =
             presenter(&pki, &files).unwrap().acceptor(AcceptPolicy::new("test", ClientAuth::None)).unwrap();
         let mut config = verifier(&pki, &files, Version::Tls13).connector().config(&[]);
         config.time_provider = Arc::new(FixedTime(now));
-        let (near, far) = duplex(1 << 16);
-        let client = TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), near);
-        let (client, _) = tokio::join!(client, acceptor.accept(far, None));
+        let (client_end, server_end) = duplex(1 << 16);
+        let client =
+            TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), client_end);
+        let (client, _) = tokio::join!(client, acceptor.accept(server_end, None));
         assert_fails(client.map_err(|error| explain(&error).unwrap()), cause);
     };
-    check(SystemTime::now() + Duration::from_secs(2 * 24 * 3600), "the issuer \"ca0\" expired on").await;
+    assert_rejected_at(
+        SystemTime::now() + Duration::from_secs(2 * 24 * 3600),
+        "the issuer \"ca0\" expired on",
+    )
+    .await;
 
-    // This certificate is backdated by an hour, and its CA is not.
+    // `Ca::issue` backdates a certificate by an hour. So half an hour ago the leaf was valid, but its CA was not yet.
     let ca = Ca::load(files.read("0.crt").as_bytes(), files.read("0.key").as_bytes()).unwrap();
     let issued = ca.issue(&TestPki::request("a", None)).unwrap();
     files.write("tls.crt", issued.cert_pem);
     files.write("tls.key", issued.key_pem);
-    check(SystemTime::now() - Duration::from_secs(1800), "the issuer \"ca0\" is not valid before").await;
+    assert_rejected_at(
+        SystemTime::now() - Duration::from_secs(1800),
+        "the issuer \"ca0\" is not valid before",
+    )
+    .await;
 }
 
 #[test]
 fn the_java_trust_store_has_only_anchors_that_are_valid_for_servers() {
-    let Some(files) = Openssl::new() else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
     // Three anchors: an expired one, one that is only for clients, and a valid one.
     files.write_chain("ca trusted days=-1 > ca trusted self extendedKeyUsage=clientAuth > ca trusted self >");
     let store = files.load().unwrap().java_trust_store().unwrap();
@@ -181,5 +215,7 @@ fn the_java_trust_store_has_only_anchors_that_are_valid_for_servers() {
         let der = CertificateDer::from_pem_file(files.path(name)).unwrap();
         store.windows(der.len()).any(|window| window == &der[..])
     };
-    assert_eq!(["0.crt", "1.crt", "2.crt"].map(has), [false, false, true]);
+    assert!(!has("0.crt"), "the expired anchor");
+    assert!(!has("1.crt"), "the anchor for clients");
+    assert!(has("2.crt"), "the valid anchor");
 }

@@ -18,12 +18,19 @@ async fn pem_files_load_despite_other_encodings_whitespace_and_extra_text() {
         [&cert.cert, &cert.key, &pki.ca_file(), &pki.crl_file()].map(|path| (path.clone(), read(path)));
     let other_ca = read(&other.ca_file());
     let variants: [Variant; 7] = [
+        // A byte order mark and CRLF.
         &|text| format!("\u{FEFF}{}", text.replace('\n', "\r\n")).into(),
+        // UTF-16.
         &|text| format!("\u{FEFF}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        // Indentation and blank lines.
         &|text| format!("  {}", text.replace('\n', " \n\n  ")).into(),
+        // Leading text, and no final newline.
         &|text| format!("0 subject=CN = caf\u{E9}\n{}", text.trim_end()).into(),
+        // Another certificate follows without a newline.
         &|text| format!("{}{other_ca}", text.trim_end()).into(),
+        // CR line endings.
         &|text| text.replace('\n', "\r").into(),
+        // A header inside the PEM section.
         &|text| text.replacen("-----\n", "-----\nComment: from the vault\n\n", 1).into(),
     ];
     for variant in variants {
@@ -31,7 +38,7 @@ async fn pem_files_load_despite_other_encodings_whitespace_and_extra_text() {
             fs::write(path, variant(text)).unwrap();
         }
         let tls = load(&pki, &cert);
-        connect(&mutual(&tls), &tls.connector()).await.unwrap();
+        connect(&mutual_acceptor(&tls), &tls.connector()).await.unwrap();
     }
 }
 
@@ -45,9 +52,11 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
     let (good, second, expired) = (pki.issue("a", None), pki.issue("b", None), pki.issue_expired("c", None));
     let file = |name: &str, content: &str| {
         let path = good.cert.with_file_name(name);
-        fs::write(&path, content).map(|()| path).unwrap()
+        fs::write(&path, content).unwrap();
+        path
     };
     let encrypted = file("encrypted", &read(&good.cert).replace("CERTIFICATE", "ENCRYPTED PRIVATE KEY"));
+    // Most expected texts start with the end of the quoted file path.
     for (cert, key, expected) in [
         (&good.cert, &second.key, "b.key\": the key does not match"),
         (&expired.cert, &expired.key, "c.crt\": the certificate expired"),
@@ -66,7 +75,8 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
         );
     }
     let tls = load(&pki, &good);
-    tls.check_host("127.0.0.1").and(tls.check_mutual()).unwrap();
+    tls.check_host("127.0.0.1").unwrap();
+    tls.check_mutual().unwrap();
     assert_fails(tls.check_host("r1.example"), "but not for \"r1.example\"");
     assert_fails(load(&TestPki::new(), &good).check_mutual(), "not signed by a trusted CA");
 }
@@ -74,18 +84,22 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
 /// OpenSSL's `req -x509` marks its certificate as a CA, and etcd's `--auto-tls` uses P-521.
 #[tokio::test]
 async fn a_self_signed_certificate_from_openssl_is_its_own_ca() {
-    let Some(files) = Openssl::new() else { return };
-    files.write_chain("ca key=P-521");
+    let Some(files) = Openssl::or_skip_test() else { return };
+    files.write_chain("ca key=P-521"); // One self-signed CA certificate, for the name "localhost" only.
     let tls = files.load().unwrap();
-    connect(&mutual(&tls), &tls.connector()).await.unwrap();
-    assert_fails(connect_to("127.0.0.1", &mutual(&tls), &tls.connector()).await, "not valid for name");
+    connect(&mutual_acceptor(&tls), &tls.connector()).await.unwrap();
+    assert_fails(
+        connect_to("127.0.0.1", &mutual_acceptor(&tls), &tls.connector()).await,
+        "not valid for name",
+    );
 }
 
 #[test]
 fn a_key_is_recognized_by_its_content_not_its_pem_label() {
-    let Some(files) = Openssl::new() else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
     for kind in ["rsa:2048", "P-256", "P-521", "ed25519"] {
-        files.write_chain(&format!("key={kind}"));
+        files.write_chain(&format!("key={kind}")); // Writes a self-signed `0.crt`, and `0.key`.
+        // The key in each format that OpenSSL can write for its kind.
         let mut forms = vec![files.read("0.key")];
         if kind != "ed25519" {
             forms.push(files.run("pkey -in 0.key -traditional"));
@@ -101,6 +115,7 @@ fn a_key_is_recognized_by_its_content_not_its_pem_label() {
             let label = form.lines().last().unwrap().trim_start_matches("-----END ").trim_end_matches('-');
             let relabelled = ["", "RSA ", "EC ", "ED25519 ", "ENCRYPTED "]
                 .map(|prefix| form.replace(label, &format!("{prefix}PRIVATE KEY")));
+            // The key must also be found after a certificate, and before or after a truncated PEM section.
             let cut = &form[..60];
             let surrounded = [files.read("0.crt") + &form, format!("{form}{cut}"), format!("{cut}\n{form}")];
             for text in relabelled.into_iter().chain(surrounded) {
@@ -114,7 +129,7 @@ fn a_key_is_recognized_by_its_content_not_its_pem_label() {
 
 #[test]
 fn the_error_for_an_encrypted_key_says_that_it_is_encrypted() {
-    let Some(files) = Openssl::new() else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
     files.write_chain("key=P-256");
     for form in ["", "-traditional"] {
         files.write("tls.key", files.run(&format!("pkey -in 0.key -aes128 -passout pass:secret {form}")));
@@ -124,7 +139,7 @@ fn the_error_for_an_encrypted_key_says_that_it_is_encrypted() {
 
 #[test]
 fn an_rsa_key_may_lack_the_null_parameter() {
-    let Some(files) = Openssl::new() else { return };
+    let Some(files) = Openssl::or_skip_test() else { return };
     files.write_chain("key=rsa:2048");
     let mut der = tls_kit::pki::private_key_der(files.read("0.key").as_bytes()).unwrap();
     // Remove the ASN.1 NULL (bytes 5, 0) from the algorithm identifier.

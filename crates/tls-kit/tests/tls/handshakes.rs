@@ -5,26 +5,34 @@ use tls_kit::{Protocol, Role, Version};
 
 use super::*;
 
+/// The maximum age of a revocation report that `is_reported_revoked` considers.
+const AT_ANY_TIME: std::time::Duration = std::time::Duration::MAX;
+
 #[tokio::test]
 async fn a_listener_accepts_only_valid_certificates_of_its_ca() {
     let (pki, other) = (TestPki::new(), TestPki::new());
     let (valid, revoked) = (pki.issue("ann", Some(Role::Admin)), pki.issue("bob", None));
     pki.revoke(&revoked);
     let tls = load(&pki, &pki.issue("r1", Some(Role::Replica)));
-    let (client, server) = connect(&mutual(&tls), &pki.connector(Some(&valid))).await.unwrap();
+    let (client, server) = connect(&mutual_acceptor(&tls), &pki.connector(Some(&valid))).await.unwrap();
     let identity = server.identity.unwrap();
-    assert_eq!((identity.common_name.as_str(), identity.role), ("ann", Some(Role::Admin)));
+    assert_eq!(identity.common_name, "ann");
+    assert_eq!(identity.role, Some(Role::Admin));
     assert_eq!(client.peer_identity().unwrap().role, Some(Role::Replica));
 
-    assert_fails(connect(&mutual(&tls), &pki.connector(None)).await, "requires a client certificate");
+    assert_fails(
+        connect(&mutual_acceptor(&tls), &pki.connector(None)).await,
+        "requires a client certificate",
+    );
     let optional = tls.acceptor(AcceptPolicy::new("test", ClientAuth::Optional)).unwrap();
-    assert_eq!(connect(&optional, &pki.connector(None)).await.unwrap().1.identity, None);
+    let (_, anonymous) = connect(&optional, &pki.connector(None)).await.unwrap();
+    assert_eq!(anonymous.identity, None);
     for (cert, cause) in [
         (other.issue("ann", Some(Role::Admin)), "does not trust the CA"),
         (pki.issue_expired("cay", None), "has expired"),
         (revoked, "is revoked"),
     ] {
-        for acceptor in [&mutual(&tls), &optional] {
+        for acceptor in [&mutual_acceptor(&tls), &optional] {
             assert_fails(connect(acceptor, &pki.connector(Some(&cert))).await, cause);
         }
     }
@@ -38,16 +46,13 @@ async fn a_client_trusts_a_revocation_alert_only_from_a_replica() {
     pki.revoke(&cert);
     for role in [Role::Node, Role::Replica] {
         let server = load(&pki, &pki.issue("server", Some(role)));
-        assert_fails(connect(&mutual(&server), &client.connector()).await, "is revoked");
-        assert_eq!(client.is_reported_revoked(std::time::Duration::MAX), role == Role::Replica);
+        assert_fails(connect(&mutual_acceptor(&server), &client.connector()).await, "is revoked");
+        assert_eq!(client.is_reported_revoked(AT_ANY_TIME), role == Role::Replica);
     }
     // Reissuing the certificate overwrites the client's files.
     pki.issue("n1", Some(Role::Node));
     client.reload();
-    assert!(
-        !client.is_reported_revoked(std::time::Duration::MAX),
-        "the report was about another certificate"
-    );
+    assert!(!client.is_reported_revoked(AT_ANY_TIME), "the report was about another certificate");
 }
 
 #[tokio::test]
@@ -74,10 +79,10 @@ async fn a_role_comes_from_the_certificate_or_else_from_the_config() {
         AcceptPolicy::new("test", ClientAuth::Required).with_rule(|peer| peer.require_role(&[Role::Replica]));
     let acceptor = Tls::load(options).unwrap().acceptor(policy).unwrap();
     for (name, role, is_accepted) in [
-        ("r2", None, true),
-        ("r3", Some(Role::Replica), true),
-        ("r4", None, false),
-        ("n1", Some(Role::Node), false),
+        ("r2", None, true),                // The config gives the role.
+        ("r3", Some(Role::Replica), true), // The certificate gives the role.
+        ("r4", None, false),               // Neither does.
+        ("n1", Some(Role::Node), false),   // The certificate overrides the config.
     ] {
         let connector = pki.connector(Some(&pki.issue(name, role)));
         assert_eq!(connect(&acceptor, &connector).await.is_ok(), is_accepted, "{name}");
@@ -90,23 +95,24 @@ async fn versions_and_cipher_suites_restrict_the_handshake() {
     let mut request = TestPki::request("d1", None);
     request.key = KeyKind::Rsa;
     let cert = pki.issue_request(&request);
-    let with = |min, max, suites: &[&str]| {
+    let endpoint = |min, max, suites: &[&str]| {
         let mut options = pki.options(Some(&cert));
         options.protocol =
             Protocol::new(min, max, &suites.iter().map(|&suite| suite.into()).collect::<Vec<_>>())?;
         Ok::<_, String>(Tls::load(options).unwrap())
     };
-    let (old, new) = (Version::Tls12, Version::Tls13);
+    let (tls12, tls13) = (Version::Tls12, Version::Tls13);
     let (gcm, chacha) = ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305");
+    // This suite is not supported, and is ignored if the list has another.
     let legacy = "TLS_RSA_WITH_AES_128_CBC_SHA";
-    let client = with(old, old, &[gcm]).unwrap().connector();
-    connect(&mutual(&with(old, new, &[legacy, gcm]).unwrap()), &client).await.unwrap();
-    for server in [with(new, new, &[]), with(old, new, &[chacha])] {
-        assert_fails(connect(&mutual(&server.unwrap()), &client).await, "none of our TLS versions");
+    let client = endpoint(tls12, tls12, &[gcm]).unwrap().connector();
+    connect(&mutual_acceptor(&endpoint(tls12, tls13, &[legacy, gcm]).unwrap()), &client).await.unwrap();
+    for server in [endpoint(tls13, tls13, &[]), endpoint(tls12, tls13, &[chacha])] {
+        assert_fails(connect(&mutual_acceptor(&server.unwrap()), &client).await, "none of our TLS versions");
     }
-    assert_fails(with(new, old, &[]), "above the maximum");
-    assert_fails(with(old, new, &["AES"]), gcm);
-    assert_fails(with(old, new, &[legacy]), "none of the cipher suites");
+    assert_fails(endpoint(tls13, tls12, &[]), "above the maximum");
+    assert_fails(endpoint(tls12, tls13, &["AES"]), gcm); // The error for an unknown name lists the supported suites.
+    assert_fails(endpoint(tls12, tls13, &[legacy]), "none of the cipher suites");
 }
 
 #[tokio::test]
@@ -117,17 +123,19 @@ async fn plain_text_gets_a_hint_unless_it_is_allowed() {
         for allow_plain in [false, true] {
             let mut policy = AcceptPolicy::new("test", ClientAuth::Required);
             policy.allow_plain = allow_plain;
-            let (mut near, far) = duplex(1024);
-            near.write_all(request.as_bytes()).await.and(near.shutdown().await).unwrap();
-            let accepted = tls.acceptor(policy).unwrap().accept(far, None).await;
+            let (mut client_end, server_end) = duplex(1024);
+            client_end.write_all(request.as_bytes()).await.unwrap();
+            client_end.shutdown().await.unwrap();
+            let accepted = tls.acceptor(policy).unwrap().accept(server_end, None).await;
             assert_eq!(accepted.is_some(), allow_plain);
             let mut received = String::new();
             if let Some(mut accepted) = accepted {
                 accepted.stream.read_to_string(&mut received).await.unwrap();
                 assert_eq!(received, request);
             } else {
-                near.read_to_string(&mut received).await.unwrap();
+                client_end.read_to_string(&mut received).await.unwrap();
                 assert!(received.contains("use https://"), "{received:?}");
+                // Only the HTTP/1.1 request gets an HTTP/1.1 response. "PRI" starts the preface of HTTP/2.
                 assert_eq!(received.starts_with("HTTP/1.1 400"), request.starts_with("GET"));
             }
         }

@@ -10,6 +10,7 @@ use testkit::pki::{TestCert, TestPki};
 use tls_kit::{AcceptPolicy, Accepted, Acceptor, ClientAuth, Connector, Setting, Stream, Tls, explain};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
+/// The client's end and the server's end.
 type Connection = (Stream<DuplexStream>, Accepted<DuplexStream>);
 
 /// Returns an endpoint that presents `cert`, and uses the CA and CRL of `pki`.
@@ -20,21 +21,23 @@ fn load(pki: &TestPki, cert: &TestCert) -> Tls {
 }
 
 /// Returns an acceptor that requires a client certificate (mutual TLS).
-fn mutual(tls: &Tls) -> Acceptor {
+fn mutual_acceptor(tls: &Tls) -> Acceptor {
     tls.acceptor(AcceptPolicy::new("test", ClientAuth::Required)).unwrap()
 }
 
-/// Performs a handshake over an in-memory pipe, with `host` as the server name, and reads one byte. On failure, returns
-/// the error that the client would report.
+/// Performs a handshake over an in-memory pipe, with `host` as the server name, and sends one byte to the client:
+/// in TLS 1.3, a client learns only at its first read that it was rejected. On failure, returns the client's error.
 async fn connect_to(host: &str, acceptor: &Acceptor, connector: &Connector) -> Result<Connection, String> {
-    let (near, far) = duplex(1 << 16);
+    let (client_end, server_end) = duplex(1 << 16);
     let client = async {
-        let mut stream = connector.connect(host, &[], near).await?;
+        let mut stream = connector.connect(host, &[], client_end).await?;
         stream.read_u8().await.map(|_| stream)
     };
     let server = async {
-        let mut accepted = acceptor.accept(far, None).await?;
-        accepted.stream.write_u8(1).await.and(accepted.stream.flush().await).ok().map(|()| accepted)
+        let mut accepted = acceptor.accept(server_end, None).await?;
+        let written = accepted.stream.write_u8(1).await;
+        let flushed = accepted.stream.flush().await;
+        if written.is_ok() && flushed.is_ok() { Some(accepted) } else { None }
     };
     match tokio::join!(client, server) {
         (Ok(client), server) => Ok((client, server.unwrap())),

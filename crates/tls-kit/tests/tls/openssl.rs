@@ -11,9 +11,12 @@ use tls_kit::{Setting, Tls, TlsError, TlsOptions};
 pub struct Openssl(TempDir);
 
 impl Openssl {
-    /// Returns `None` if the command is not installed.
-    pub fn new() -> Option<Self> {
-        (!testkit::lacks_program("openssl")).then(|| Self(TempDir::new().unwrap()))
+    /// If `openssl` is not installed, reports the calling test as skipped and returns `None`.
+    pub fn or_skip_test() -> Option<Self> {
+        if testkit::lacks_program("openssl") {
+            return None;
+        }
+        Some(Self(TempDir::new().unwrap()))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -43,8 +46,10 @@ impl Openssl {
     /// Loads `tls.crt` and `tls.key`, with `ca.crt` as the CA file.
     pub fn load(&self) -> Result<Tls, TlsError> {
         let mut options = TlsOptions::default();
-        [options.cert, options.key, options.ca] =
-            ["tls.crt", "tls.key", "ca.crt"].map(|name| Setting::new(name, self.path(name)));
+        let setting = |name| Setting::new(name, self.path(name));
+        options.cert = setting("tls.crt");
+        options.key = setting("tls.key");
+        options.ca = setting("ca.crt");
         options.allow_expired = true;
         Tls::load(options)
     }
@@ -58,12 +63,14 @@ impl Openssl {
             let words: Vec<_> = words.split_whitespace().collect();
             self.issue(index, &words, index == last);
             let pem = self.read(&format!("{index}.crt"));
-            let is_trusted = words.contains(&"trusted") || index == 0 && !chain.contains("trusted");
+            // If no certificate is marked as trusted, the root is trusted.
+            let is_trusted = if chain.contains("trusted") { words.contains(&"trusted") } else { index == 0 };
             if is_trusted {
                 trusted += &pem;
             }
-            if index == last || !is_trusted && !words.contains(&"omitted") {
-                presented.insert_str(0, &pem);
+            let is_presented_issuer = !is_trusted && !words.contains(&"omitted");
+            if index == last || is_presented_issuer {
+                presented.insert_str(0, &pem); // The leaf comes first.
             }
         }
         self.write("ca.crt", trusted);
@@ -73,6 +80,7 @@ impl Openssl {
 
     /// Writes `{index}.crt` and `{index}.key` as `words` describe them. The previous certificate is the default issuer.
     fn issue(&self, index: usize, words: &[&str], is_leaf: bool) {
+        // The leaf's common name is a user name: "root" is the administrator, not the root of the chain.
         let mut name = if is_leaf { "root".to_owned() } else { format!("ca{index}") };
         let mut key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256".to_owned();
         let mut mask = "utf8only";
@@ -83,6 +91,7 @@ impl Openssl {
             match word.split_once('=').unwrap_or((word, "")) {
                 ("ca", _) => extensions.push("basicConstraints=critical,CA:TRUE"),
                 ("cn", value) => value.clone_into(&mut name),
+                // An elliptic curve, such as P-521 or secp256k1.
                 ("key", kind) if kind.starts_with(['P', 's']) => key = key.replace("P-256", kind),
                 ("key", kind) => key = format!("-newkey {kind}"),
                 ("same-key", _) => key = format!("-key {}.key", index - 1),
@@ -90,7 +99,7 @@ impl Openssl {
                 ("days", value) => days = value,
                 ("md", digest) => flags += &format!(" -{digest}"),
                 ("sigopt", option) => flags += &format!(" -sigopt {option}"),
-                ("v1" | "self" | "trusted" | "omitted", _) => {}
+                ("v1" | "self" | "trusted" | "omitted", _) => {} // Handled below, or in `write_chain`.
                 _ => extensions.push(word),
             }
         }
@@ -102,15 +111,18 @@ impl Openssl {
         self.run(&format!(
             "req -new -config req.cnf -nodes -subj /CN={name} {key} -keyout {index}.key -out csr"
         ));
-        flags += &match index.checked_sub(1).filter(|_| !words.contains(&"self")) {
-            Some(issuer) => format!(" -CA {issuer}.crt -CAkey {issuer}.key"),
-            None => format!(" -key {index}.key"),
-        };
+        let is_self_signed = index == 0 || words.contains(&"self");
+        if is_self_signed {
+            flags += &format!(" -key {index}.key");
+        } else {
+            let issuer = index - 1;
+            flags += &format!(" -CA {issuer}.crt -CAkey {issuer}.key");
+        }
         let flags = format!("-in csr -days {days} -out {index}.crt{flags}");
         if !words.contains(&"v1") {
             self.run(&format!("x509 -req -extfile ext.cnf {flags}"));
         } else if self.try_run(&format!("req -x509v1 -config req.cnf {flags}")).is_err() {
-            // Before OpenSSL 3.2, there is no such flag, and v1 is the default.
+            // Before OpenSSL 3.2, there is no `-x509v1` flag, and v1 is the default.
             self.run(&format!("x509 -req {flags}"));
         }
     }

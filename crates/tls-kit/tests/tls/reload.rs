@@ -13,7 +13,7 @@ async fn a_new_ca_and_certificate_take_effect_and_keep_connections_open() {
     let (cert, next) = (old.issue("r1", None), new.issue("r1", None));
     let (old_client, new_client) = (load(&old, &cert).connector(), load(&new, &next).connector());
     let tls = load(&old, &cert);
-    let acceptor = mutual(&tls);
+    let acceptor = mutual_acceptor(&tls);
     let (mut client, mut server) = connect(&acceptor, &old_client).await.unwrap();
     assert!(connect(&acceptor, &new_client).await.is_err());
     for (from, to) in [(new.ca_file(), old.ca_file()), (next.cert, cert.cert), (next.key, cert.key)] {
@@ -22,8 +22,11 @@ async fn a_new_ca_and_certificate_take_effect_and_keep_connections_open() {
     // Wait for the background thread to reload the files. This test does not call `reload` itself.
     for _ in 0..600 {
         if connect(&acceptor, &new_client).await.is_ok() {
-            client.write_u8(7).await.and(client.flush().await).unwrap();
-            return assert_eq!(server.stream.read_u8().await.unwrap(), 7);
+            // The connection from before the reload still works.
+            client.write_u8(7).await.unwrap();
+            client.flush().await.unwrap();
+            assert_eq!(server.stream.read_u8().await.unwrap(), 7);
+            return;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -37,17 +40,21 @@ async fn a_bad_file_keeps_the_previous_one_in_service() {
     let cert = pki.issue("r1", role);
     let client = pki.connector(Some(&pki.issue("ann", None)));
     let tls = load(&pki, &cert);
-    let acceptor = mutual(&tls);
+    let acceptor = mutual_acceptor(&tls);
     let before = (tls.identity(), tls.expiries());
     let other_key = TestCert { key: cert.key.clone(), ..pki.issue("r2", role) };
     // A mismatched key, an expired certificate, and a certificate with another role.
     for bad in [other_key, pki.issue_expired("r3", role), pki.issue("n1", Some(Role::Node))] {
         let [new_cert, new_key] = [bad.cert, bad.key].map(|path| fs::read(path).unwrap());
-        fs::write(&cert.cert, new_cert).and(fs::write(&cert.key, new_key)).unwrap();
+        fs::write(&cert.cert, new_cert).unwrap();
+        fs::write(&cert.key, new_key).unwrap();
         tls.reload();
         assert_eq!((tls.identity(), tls.expiries()), before);
     }
-    fs::remove_file(&cert.key).and(fs::write(pki.ca_file(), "")).and(fs::write(pki.crl_file(), "0")).unwrap();
+    // A missing key, an empty CA file, and an invalid CRL.
+    fs::remove_file(&cert.key).unwrap();
+    fs::write(pki.ca_file(), "").unwrap();
+    fs::write(pki.crl_file(), "0").unwrap();
     tls.reload();
     connect(&acceptor, &client).await.unwrap();
 }
@@ -59,12 +66,14 @@ async fn a_revocation_ends_established_connections_of_that_certificate_only() {
     let (ann, bob) = (pki.issue("ann", None), pki.issue("bob", None));
     let mut connections = Vec::new();
     for cert in [&ann, &bob] {
-        connections.push(connect(&mutual(&tls), &pki.connector(Some(cert))).await.unwrap());
+        connections.push(connect(&mutual_acceptor(&tls), &pki.connector(Some(cert))).await.unwrap());
     }
     pki.revoke(&ann);
     tls.reload();
-    for ((mut client, mut server), is_open) in connections.into_iter().zip([false, true]) {
-        client.write_u8(7).await.and(client.flush().await).unwrap();
+    let (ann_is_open, bob_is_open) = (false, true);
+    for ((mut client, mut server), is_open) in connections.into_iter().zip([ann_is_open, bob_is_open]) {
+        client.write_u8(7).await.unwrap();
+        client.flush().await.unwrap();
         assert_eq!(server.stream.read_u8().await.is_ok(), is_open);
         assert_eq!(server.stream.write_u8(7).await.is_ok(), is_open);
     }
