@@ -17,14 +17,13 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 
 use crate::http::http_with;
-use crate::protocol::{call, methods};
+use crate::protocol::{NO_HEADERS, call, methods};
 use crate::rig::{
-    SingleReplica, TIMEOUT, ThreeReplicas, assert_rejected, channel, range, watch_create, within,
+    MIN_BCRYPT_COST, SINGLE_KEY, SingleReplica, TIMEOUT, ThreeReplicas, assert_rejected, channel, range,
+    watch_create, within,
 };
 
-/// The lowest bcrypt cost, at which a hash takes milliseconds.
-const MIN_BCRYPT_COST: u32 = 4;
-
+/// Returns the credentials of a test user. The password of `u` is `u's`.
 fn login(user: &str) -> Login {
     Login { user: user.into(), password: format!("{user}'s") }
 }
@@ -65,16 +64,17 @@ async fn start_with_auth() -> SingleReplica {
 async fn an_unauthenticated_client_is_rejected_by_every_method() {
     let single = start_with_auth().await;
     let channel = single.channel().await;
-    let skipped =
-        ["Authenticate", "AuthStatus", "RangeStream", "Watch", "LeaseKeepAlive", "Snapshot", "Observe"];
+    let needs_no_login = ["Authenticate", "AuthStatus"];
+    let streaming = ["RangeStream", "Watch", "LeaseKeepAlive", "Snapshot", "Observe"];
     let methods = methods();
     assert!(methods.len() > 40, "{methods:?}");
     for (method, path) in methods {
-        if skipped.contains(&method) || path.starts_with("/grpc.health") {
+        if needs_no_login.contains(&method) || streaming.contains(&method) || path.starts_with("/grpc.health")
+        {
             continue;
         }
-        let status = call(Grpc::new(channel.clone()), &path, (), &[]).await.expect_err(&path);
-        // An invalid request may be rejected as such first.
+        let status = call(Grpc::new(channel.clone()), &path, (), NO_HEADERS).await.expect_err(&path);
+        // "user name is empty" is etcd's error for a missing token. Some methods reject the empty message before that check.
         let errors = ["user name is empty", "key is not provided", "\"leader\" field must be provided"];
         assert!(errors.iter().any(|text| status.message().ends_with(text)), "{path}: {status:?}");
     }
@@ -85,7 +85,7 @@ async fn an_unauthenticated_client_is_rejected_by_every_method() {
     assert_rejected(responses.message().await, Code::InvalidArgument, "etcdserver: user name is empty");
     let mut kv = KvClient::new(channel.clone());
     assert_rejected(
-        kv.range_stream(range("a", "")).await,
+        kv.range_stream(range("a", SINGLE_KEY)).await,
         Code::InvalidArgument,
         "etcdserver: user name is empty",
     );
@@ -93,7 +93,7 @@ async fn an_unauthenticated_client_is_rejected_by_every_method() {
     let snapshot = maintenance.snapshot(pb::SnapshotRequest {}).await;
     assert_rejected(snapshot, Code::InvalidArgument, "etcdserver: user name is empty");
     let mut watch_stream = crate::rig::WatchStream::open(channel).await;
-    watch_stream.create(watch_create("pa", "", 0));
+    watch_stream.create(watch_create("pa", SINGLE_KEY));
     let response = watch_stream.next().await;
     assert!(response.canceled && response.cancel_reason.ends_with("user name is empty"), "{response:?}");
 }
@@ -117,7 +117,8 @@ async fn each_method_requires_root_only_where_etcd_does() {
     let token = token(channel.clone(), "u").await;
     let (grpc, headers) = (Grpc::new(channel), [("token", token.as_str())]);
     for (method, path) in methods() {
-        // These depend on key permissions, or send no response to an empty message.
+        // Skip the Lock and Election services (`/v3…`), which depend on key permissions, and Watch, which sends no
+        // response to an empty message.
         if path.starts_with("/v3") || method == "Watch" {
             continue;
         }
@@ -131,6 +132,7 @@ async fn each_method_requires_root_only_where_etcd_does() {
         let result = call(grpc.clone(), "/etcdserverpb.Maintenance/Alarm", change, &headers).await;
         assert_rejected(result, Code::PermissionDenied, "etcdserver: permission denied");
     }
+    // AuthStatus needs no login, but it rejects an invalid token.
     let result = call(grpc, "/etcdserverpb.Auth/AuthStatus", (), &[("token", "expired.1")]).await;
     assert_rejected(result, Code::Unauthenticated, "etcdserver: invalid auth token");
 }
@@ -144,12 +146,13 @@ async fn a_token_is_accepted_with_and_without_the_bearer_scheme() {
     for scheme in ["", "Bearer ", "bearer "] {
         let value = format!("{scheme}{token}");
         for name in ["token", "authorization"] {
-            call(grpc.clone(), path, range("pa", ""), &[(name, &value)]).await.unwrap();
+            call(grpc.clone(), path, range("pa", SINGLE_KEY), &[(name, &value)]).await.unwrap();
         }
         let header = format!("Authorization: {value}\r\n");
-        assert_eq!(http_with(single.replica.client_addr(), "/kv/pa", &header).await.0, 404);
+        // 404 means that the request was authorized. The key does not exist.
+        assert_eq!(http_with(single.replica.client_addr(), "/kv/pa", &header).await.status, 404);
     }
-    let result = call(grpc, path, range("pa", ""), &[("authorization", "Bearer expired.1")]).await;
+    let result = call(grpc, path, range("pa", SINGLE_KEY), &[("authorization", "Bearer expired.1")]).await;
     assert_rejected(result, Code::Unauthenticated, "etcdserver: invalid auth token");
 }
 
@@ -162,10 +165,12 @@ async fn a_permission_must_cover_at_least_one_key() {
         let perm = Permission { perm_type: Type::Read.into(), key: key.into(), range_end: end.into() };
         pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(perm) }
     };
+    // A range is invalid if its key is empty or its end is not after its key.
     for (key, end) in [("b", "a"), ("a", "a"), ("", ""), ("", "a"), ("", "\0")] {
         let result = auth.role_grant_permission(grant(key, end)).await;
         assert_rejected(result, Code::InvalidArgument, "etcdserver: invalid auth management");
     }
+    // An empty end selects one key, and the end `\0` selects all keys from `key` on.
     for (key, end) in [("a", ""), ("a", "b"), ("a", "\0"), ("\0", "\0")] {
         auth.role_grant_permission(grant(key, end)).await.unwrap();
     }
@@ -205,13 +210,13 @@ async fn a_user_can_do_only_what_its_role_allows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_token_is_valid_on_every_replica_until_the_password_changes() {
     let three = ThreeReplicas::start().await;
-    let channel_to = |i: usize| channel(three.replica(i).client_addr());
+    let channel_to = |i: usize| three.channel(i);
     enable_auth(channel_to(0).await).await;
     let token = Token::default();
     within("a token", token.renew(&login("u"), channel_to(1).await, TIMEOUT)).await.unwrap();
     for i in 0..3 {
         let mut kv = KvClient::new(token.on(channel_to(i).await));
-        within("a read", kv.range(range("pa", ""))).await.unwrap();
+        within("a read", kv.range(range("pa", SINGLE_KEY))).await.unwrap();
     }
     let mut root = AuthClient::new(logged_in(channel_to(2).await, "root").await);
     let change =
@@ -274,11 +279,13 @@ async fn the_http_api_accepts_basic_authentication() {
     let addr = single.replica.client_addr();
     // The header that `curl --user u:u's` sends.
     let correct = "Authorization: Basic dTp1J3M=\r\n";
+    // The same user with a wrong password.
     let wrong = "Authorization: Basic dTpuby1vbmU=\r\n";
+    // `u` may read `pa`, which does not exist, but may not read `a`.
     for (path, headers, code) in
         [("/kv/pa", "", 401), ("/kv/pa", wrong, 401), ("/kv/pa", correct, 404), ("/kv/a", correct, 403)]
     {
-        assert_eq!(http_with(addr, path, headers).await.0, code, "{path} {headers}");
+        assert_eq!(http_with(addr, path, headers).await.status, code, "{path} {headers}");
     }
 }
 
@@ -288,10 +295,10 @@ async fn a_replica_that_missed_auth_enable_serves_no_snapshot_while_it_catches_u
     let leader = three.leader();
     let (stale, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // One replica is down while authentication is enabled.
-    three.replicas[stale].take().unwrap().abandon().await;
-    enable_auth(channel(three.replica(leader).client_addr()).await).await;
+    three.kill(stale).await;
+    enable_auth(three.channel(leader).await).await;
     for i in [leader, other] {
-        three.replicas[i].take().unwrap().abandon().await;
+        three.kill(i).await;
     }
     // It restarts alone, and gets a snapshot request without a token while a second replica restores the quorum.
     let shutdown = process_kit::Shutdown::new();

@@ -1,4 +1,4 @@
-//! Checks that `apart()` returns a client with its own connections, which can renew a lease while the Tokio runtime of
+//! Checks that `Kv::apart()` returns a client with its own connections, which can renew a lease while the Tokio runtime of
 //! the original client is blocked.
 
 use std::sync::mpsc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use meta_client::{EtcdKv, EtcdOptions, Kv as _};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::rig::SingleReplica;
+use crate::rig::{ANY_LEASE_ID, SingleReplica};
 
 /// The limit on the two keep-alive calls. They normally end much sooner.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ fn a_lease_is_renewed_while_the_runtime_of_the_first_client_is_blocked() {
     let blocked = current_thread_runtime();
     let (kv, lease) = blocked.block_on(async {
         let kv = EtcdKv::connect([address], EtcdOptions::default()).unwrap();
-        let lease = kv.lease_grant(0, TTL).await.unwrap().id;
+        let lease = kv.lease_grant(ANY_LEASE_ID, TTL).await.unwrap().id;
         (kv, lease)
     });
     let (sender, receiver) = mpsc::channel();

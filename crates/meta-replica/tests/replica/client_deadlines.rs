@@ -25,7 +25,7 @@ fn put(key: &str, value: &str) -> PutRequest {
 }
 
 #[tokio::test]
-#[allow(deprecated)]
+#[allow(deprecated)] // For `is_safe_to_resend`.
 async fn calls_skip_dead_endpoints_and_are_safe_to_resend_without_a_leader() {
     let kv = MemKv::new();
     let (mut a, b) = (TestServer::start(kv.clone()), TestServer::start(kv.clone()));
@@ -34,7 +34,7 @@ async fn calls_skip_dead_endpoints_and_are_safe_to_resend_without_a_leader() {
     for number in 0..4 {
         client.put(put("/a", &number.to_string())).await.unwrap();
     }
-    assert_eq!(kv.revision(), 5, "each write was applied once");
+    assert_eq!(kv.revision(), 5, "each of the four writes was applied once, after the initial revision 1");
     // Now one endpoint is dead and the other has no leader, so the write cannot have been applied.
     b.switches.no_leader.store(true, Ordering::SeqCst);
     let short_timeout = EtcdOptions { call_timeout: Duration::from_secs(2), ..options() };
@@ -44,8 +44,8 @@ async fn calls_skip_dead_endpoints_and_are_safe_to_resend_without_a_leader() {
     assert!(error.is_safe_to_resend());
 }
 
-/// Relays connections to `server`. Responses flow at 16 KiB per 20 ms, and stall after `limit` bytes.
-async fn slow_relay(server: std::net::SocketAddr, limit: usize) -> String {
+/// Relays connections to `server`. Responses flow at 16 KiB per 20 ms, and stall after `stall_after_bytes`.
+async fn slow_relay(server: std::net::SocketAddr, stall_after_bytes: usize) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -57,13 +57,14 @@ async fn slow_relay(server: std::net::SocketAddr, limit: usize) -> String {
             tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
             tokio::spawn(async move {
                 let (mut chunk, mut relayed) = (vec![0; 16 << 10], 0);
-                while relayed < limit
+                while relayed < stall_after_bytes
                     && let Ok(read @ 1..) = responses.read(&mut chunk).await
                     && to_client.write_all(&chunk[..read]).await.is_ok()
                 {
                     relayed += read;
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
+                // Keep the connection open.
                 std::future::pending::<()>().await;
             });
         }
@@ -77,9 +78,12 @@ async fn a_large_range_may_exceed_the_deadline_while_it_makes_progress() {
     kv.put(put("/large", &"x".repeat(1_200_000))).await.unwrap();
     let server = TestServer::start(kv);
     let short_timeout = EtcdOptions { call_timeout: Duration::from_secs(1), ..options() };
+    // The 1.2 MB response takes about 1.5 s through the relay, which is longer than the call timeout.
+    let (never_stall, stall_after_bytes) = (usize::MAX, 100_000);
     let slow =
-        EtcdKv::connect([slow_relay(server.address, usize::MAX).await], short_timeout.clone()).unwrap();
-    let stalling = EtcdKv::connect([slow_relay(server.address, 100_000).await], short_timeout).unwrap();
+        EtcdKv::connect([slow_relay(server.address, never_stall).await], short_timeout.clone()).unwrap();
+    let stalling =
+        EtcdKv::connect([slow_relay(server.address, stall_after_bytes).await], short_timeout).unwrap();
     let reads = async {
         tokio::join!(slow.range(RangeRequest::get("/large")), stalling.range(RangeRequest::get("/large")))
     };

@@ -9,7 +9,7 @@ use meta_api::snapshot::Reader;
 use tonic::Code;
 
 use crate::rig::{
-    SingleReplica, ThreeReplicas, WatchStream, assert_rejected, channel, get, put, range, within,
+    SINGLE_KEY, SingleReplica, ThreeReplicas, WatchStream, assert_rejected, get, put, range, within,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,14 +29,14 @@ async fn an_acknowledged_write_is_immediately_readable_on_another_replica() {
 async fn a_watch_misses_no_event_when_the_leader_crashes() {
     let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
-    let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
-    let mut watch_stream = WatchStream::open(channel(three.replica(a).client_addr()).await).await;
-    watch_stream.watch("k", "", 0).await;
-    let mut writer = three.kv(b).await;
+    let (watch_follower, write_follower) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut watch_stream = WatchStream::open(three.channel(watch_follower).await).await;
+    watch_stream.watch("k", SINGLE_KEY).await;
+    let mut writer = three.kv(write_follower).await;
     for i in 0..20 {
         put(&mut writer, "k", &i.to_string()).await;
     }
-    three.replicas[leader].take().unwrap().abandon().await;
+    three.kill(leader).await;
     for i in 20..40 {
         put(&mut writer, "k", &i.to_string()).await;
     }
@@ -68,9 +68,9 @@ async fn a_leader_transfers_leadership_on_shutdown_and_writes_on_a_follower_succ
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_and_status_are_the_same_from_every_replica() {
     let three = ThreeReplicas::start().await;
-    let mut leaders = Vec::new();
+    let mut views = Vec::new();
     for i in 0..3 {
-        let channel = channel(three.replica(i).client_addr()).await;
+        let channel = three.channel(i).await;
         let request = pb::MemberListRequest { linearizable: true };
         let list = ClusterClient::new(channel.clone()).member_list(request).await.unwrap().into_inner();
         assert_eq!(list.members.len(), 3);
@@ -81,11 +81,13 @@ async fn members_and_status_are_the_same_from_every_replica() {
             assert!(!member.is_learner);
         }
         let status = MaintenanceClient::new(channel).status(pb::StatusRequest {}).await.unwrap().into_inner();
-        assert_eq!((status.version.as_str(), status.errors.len()), ("3.7.0", 0));
+        assert_eq!(status.version.as_str(), "3.7.0");
+        assert_eq!(status.errors.len(), 0);
         assert!(status.raft_applied_index > 0 && status.raft_index >= status.raft_applied_index);
-        leaders.push((status.leader, status.raft_term, status.header.unwrap().cluster_id));
+        assert_ne!(status.leader, 0, "replica {i} knows no leader");
+        views.push((status.leader, status.raft_term, status.header.unwrap().cluster_id));
     }
-    assert!(leaders[0].0 != 0 && leaders.iter().all(|leader| *leader == leaders[0]), "{leaders:?}");
+    assert!(views.iter().all(|view| *view == views[0]), "leader, term or cluster id differ: {views:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,15 +96,17 @@ async fn move_leader_transfers_leadership_to_the_given_member() {
     let leader = three.leader();
     let other = (leader + 1) % 3;
     let ids: Vec<u64> = (0..3).map(|i| three.replica(i).status().borrow().member_id).collect();
-    let mut maintenance = MaintenanceClient::new(channel(three.replica(leader).client_addr()).await);
+    let mut maintenance = MaintenanceClient::new(three.channel(leader).await);
     let move_to = |target_id| pb::MoveLeaderRequest { target_id };
+    let unknown_member = 9;
     assert_rejected(
-        maintenance.move_leader(move_to(9)).await,
+        maintenance.move_leader(move_to(unknown_member)).await,
         Code::FailedPrecondition,
         "etcdserver: bad leader transferee",
     );
     within("the leadership transfer", maintenance.move_leader(move_to(ids[other]))).await.unwrap();
     assert!(three.replica(other).status().borrow().leader == Some(ids[other]) || three.leader() == other);
+    // The client is still connected to the old leader.
     assert_rejected(
         maintenance.move_leader(move_to(ids[other])).await,
         Code::FailedPrecondition,
@@ -118,7 +122,8 @@ async fn a_leadership_transfer_to_the_leader_itself_succeeds_and_writes_continue
     within("the leadership transfer", maintenance.move_leader(pb::MoveLeaderRequest { target_id }))
         .await
         .unwrap();
-    assert_eq!(within("a put", single.put("a", "1")).await, 2);
+    let revision = within("a put", single.put("a", "1")).await;
+    assert_eq!(revision, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,7 +136,7 @@ async fn an_alarm_applies_to_every_replica_until_it_is_disarmed() {
         member_id,
         alarm: kind.into(),
     };
-    let mut maintenance = MaintenanceClient::new(channel(three.replica(1).client_addr()).await);
+    let mut maintenance = MaintenanceClient::new(three.channel(1).await);
     let mut kv = three.kv(2).await;
     put(&mut kv, "k", "v").await;
     // NOSPACE rejects writes but not reads. Disarming it with the wrong member id fails and names the right one.
@@ -143,8 +148,11 @@ async fn an_alarm_applies_to_every_replica_until_it_is_disarmed() {
         Code::ResourceExhausted,
         "etcdserver: mvcc: database space exceeded",
     );
-    let wrong_member =
-        maintenance.alarm(alarm(AlarmAction::Deactivate, 7, pb::AlarmType::Nospace)).await.unwrap_err();
+    let wrong_id = 7;
+    let wrong_member = maintenance
+        .alarm(alarm(AlarmAction::Deactivate, wrong_id, pb::AlarmType::Nospace))
+        .await
+        .unwrap_err();
     assert!(
         wrong_member.message().contains(&format!("memberID:{member_id} alarm:NOSPACE")),
         "{wrong_member:?}"
@@ -156,7 +164,7 @@ async fn an_alarm_applies_to_every_replica_until_it_is_disarmed() {
     // CORRUPT rejects reads too.
     maintenance.alarm(alarm(AlarmAction::Activate, member_id, pb::AlarmType::Corrupt)).await.unwrap();
     let mut other = three.kv(0).await;
-    let read = other.range(range("k", "")).await;
+    let read = other.range(range("k", SINGLE_KEY)).await;
     assert_rejected(read, Code::DataLoss, "etcdserver: corrupt cluster");
     maintenance.alarm(alarm(AlarmAction::Deactivate, member_id, pb::AlarmType::Corrupt)).await.unwrap();
     get(&mut other, "k").await;
@@ -165,12 +173,14 @@ async fn an_alarm_applies_to_every_replica_until_it_is_disarmed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_can_be_added_updated_and_removed() {
     let three = ThreeReplicas::start().await;
-    let mut cluster = ClusterClient::new(channel(three.replica(0).client_addr()).await);
+    let mut cluster = ClusterClient::new(three.channel(0).await);
     let urls = vec!["http://127.0.0.1:1".to_owned()];
     let add = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
     let added = within("MemberAdd", cluster.member_add(add.clone())).await.unwrap().into_inner();
     let member = added.member.unwrap();
-    assert_eq!((member.name.as_str(), &member.peer_ur_ls, member.is_learner), ("", &urls, true));
+    assert_eq!(member.name, "", "a member has no name until it starts");
+    assert_eq!(member.peer_ur_ls, urls);
+    assert!(member.is_learner);
     assert_eq!(added.members.len(), 4);
     assert_rejected(
         cluster.member_add(add).await,
@@ -185,10 +195,11 @@ async fn members_can_be_added_updated_and_removed() {
     let update = pb::MemberUpdateRequest { id: member.id, peer_ur_ls: new_urls.clone() };
     let updated = cluster.member_update(update).await.unwrap().into_inner();
     let learner = updated.members.iter().find(|other| other.id == member.id).unwrap();
-    assert_eq!((&learner.peer_ur_ls, learner.is_learner), (&new_urls, true));
-    let bad = pb::MemberAddRequest { peer_ur_ls: vec!["http://nowhere".into()], is_learner: false };
+    assert_eq!(learner.peer_ur_ls, new_urls);
+    assert!(learner.is_learner);
+    let without_port = pb::MemberAddRequest { peer_ur_ls: vec!["http://nowhere".into()], is_learner: false };
     assert_rejected(
-        cluster.member_add(bad).await,
+        cluster.member_add(without_port).await,
         Code::InvalidArgument,
         "etcdserver: given member URLs are invalid",
     );
@@ -218,6 +229,7 @@ async fn a_snapshot_is_a_point_in_time_copy_and_reports_its_remaining_bytes() {
         messages += 1;
     }
     assert!(messages > 3 && remaining == 0);
+    // etcdctl expects whole 512-byte blocks followed by a 32-byte checksum.
     assert_eq!(file.len() % 512, 32, "etcdctl discards a snapshot of any other length");
     let mut reader = Reader::open(&file[..], file.len() as u64).unwrap();
     let mut records = Vec::new();
@@ -225,7 +237,10 @@ async fn a_snapshot_is_a_point_in_time_copy_and_reports_its_remaining_bytes() {
         records.push(record);
     }
     let summary = reader.finish().unwrap();
-    assert_eq!((summary.revision, summary.keys, summary.cluster_name.as_str()), (51, 50, "metastore"));
+    assert_eq!(summary.revision, 51);
+    assert_eq!(summary.keys, 50);
+    assert_eq!(summary.cluster_name.as_str(), "metastore");
     let core = meta_core::Core::import(records.into_iter()).unwrap();
-    assert_eq!((core.revision(), core.key_count()), (51, 50));
+    assert_eq!(core.revision(), 51);
+    assert_eq!(core.key_count(), 50);
 }

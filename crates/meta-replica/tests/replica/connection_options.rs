@@ -32,6 +32,8 @@ impl Client {
     async fn next(&mut self, kind: u8) -> Option<Vec<u8>> {
         let read = async {
             loop {
+                // A frame header starts with a 3-byte length and the type. These frames need only two bytes of the
+                // length.
                 let mut header = [0; 9];
                 self.stream.read_exact(&mut header).await.ok()?;
                 let mut payload = vec![0; u16::from_be_bytes([header[1], header[2]]).into()];
@@ -45,12 +47,14 @@ impl Client {
     }
 
     async fn ping(&mut self) {
+        // A PING frame: the 9-byte header and 8 arbitrary bytes.
         self.stream.write_all(b"\0\0\x08\x06\0\0\0\0\0its data").await.unwrap();
     }
 
     /// Returns the low byte of the server's SETTINGS_MAX_CONCURRENT_STREAMS (id 3), if the server sends that setting.
     async fn stream_limit(&mut self) -> Option<u8> {
         let settings = self.next(SETTINGS).await.unwrap();
+        // Each setting has a 2-byte id and a 4-byte value.
         settings.chunks(6).find(|setting| setting[..2] == [0, 3]).map(|setting| setting[5])
     }
 }
@@ -75,11 +79,13 @@ async fn the_stream_limit_is_announced_and_the_third_early_ping_closes_the_conne
     };
     let mut client = Client::connect(options).await;
     assert_eq!(client.stream_limit().await, Some(7));
+    // The first ping is never early, so the fourth ping is the third early one.
     for _ in 0..3 {
         client.ping().await;
         assert!(client.next(PING).await.is_some());
     }
     client.ping().await;
+    // The payload: last stream id 0, error code 0x0b (ENHANCE_YOUR_CALM), and the debug data.
     assert_eq!(client.next(GOAWAY).await.unwrap(), b"\0\0\0\0\0\0\0\x0btoo_many_pings");
     assert_eq!(client.next(PING).await, None);
 }

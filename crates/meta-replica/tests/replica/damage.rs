@@ -7,7 +7,7 @@ use meta_replica::Replica;
 use tonic::Code;
 
 use crate::disk::gauge;
-use crate::rig::{SingleReplica, TIMEOUT, get, range};
+use crate::rig::{SINGLE_KEY, SingleReplica, TIMEOUT, get, range};
 
 async fn wait_for_unrepaired_records(replica: &Replica, records: u64) {
     testkit::eventually_async(TIMEOUT, "the number of unrepaired records", || async {
@@ -40,14 +40,16 @@ async fn a_lost_value_is_reported_and_fails_only_the_requests_that_need_it() {
     assert_eq!(gauge(&single.replica, "metastore_damaged_records_total").await, 1);
     let errors = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().errors;
     assert!(member_damage(&errors).unwrap().starts_with("1 unrepaired"), "{errors:?}");
-    assert_eq!(member_problem(&errors, true), None);
+    let cluster_serves = true;
+    assert_eq!(member_problem(&errors, cluster_serves), None, "a member with damage still serves");
 
     // Requests that need the value fail, and others succeed.
-    assert_eq!(single.kv.range(range("lost", "")).await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(single.kv.range(range("lost", SINGLE_KEY)).await.unwrap_err().code(), Code::Unavailable);
     // A put that keeps the old value is rejected up front, because it could never be applied once committed.
     let keep_value = pb::PutRequest { key: "lost".into(), ignore_value: true, ..Default::default() };
     assert_eq!(single.kv.put(keep_value).await.unwrap_err().code(), Code::Unavailable);
     assert_eq!(get(&mut single.kv, "intact").await.kvs[0].value, "intact".repeat(2000));
+    // Make a value in the table obsolete. A defragmentation must now merge that table, which fails while it has damage.
     let revision = single.put("deleted", "").await;
     single.kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
     let error = maintenance.defragment(pb::DefragmentRequest {}).await.unwrap_err();

@@ -21,7 +21,7 @@ fn files_with_secret(path: &Path) -> Vec<PathBuf> {
         return entries.flatten().flat_map(|entry| files_with_secret(&entry.path())).collect();
     }
     let has_secret = String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains(SECRET);
-    Vec::from_iter(has_secret.then(|| path.to_owned()))
+    if has_secret { vec![path.to_owned()] } else { Vec::new() }
 }
 
 /// Defragments a replica, and returns its `dbSize` before and after.
@@ -32,6 +32,7 @@ async fn defragment(replica: &Replica) -> (i64, i64) {
     (before, client.status(pb::StatusRequest {}).await.unwrap().into_inner().db_size)
 }
 
+/// Deletes the secrets, whose keys start with `s`, and compacts their history.
 async fn delete_and_compact(kv: &mut KvClient<Channel>) {
     let all = pb::DeleteRangeRequest { key: "s".into(), range_end: "t".into(), prev_kv: false };
     let revision = kv.delete_range(all).await.unwrap().into_inner().header.unwrap().revision;
@@ -50,7 +51,11 @@ async fn defragment_removes_compacted_values_from_the_tables_and_the_log() {
     let mut single = SingleReplica::start().await;
     put_secrets(&mut single.kv, "in-tables").await;
     defragment(&single.replica).await;
-    assert_eq!(files_with_secret(single.dir.path()).len(), 2, "live values are in a table of each kind");
+    assert_eq!(
+        files_with_secret(single.dir.path()).len(),
+        2,
+        "small and large values are in separate table files"
+    );
     put_secrets(&mut single.kv, "in-the-log").await;
     delete_and_compact(&mut single.kv).await;
     let (before, after) = defragment(&single.replica).await;
@@ -58,7 +63,11 @@ async fn defragment_removes_compacted_values_from_the_tables_and_the_log() {
     assert_eq!(files_with_secret(single.dir.path()), [] as [PathBuf; 0]);
 
     let mut single = single.restart().await;
-    assert_eq!(single.kv.range(range("a", "z")).await.unwrap().into_inner().count, 2);
+    assert_eq!(
+        single.kv.range(range("a", "z")).await.unwrap().into_inner().count,
+        2,
+        "only the `kept/` keys remain"
+    );
     assert_eq!(get(&mut single.kv, "kept/in-tables").await.kvs[0].value.len(), 200_000);
     single.replica.shutdown().await;
 }
@@ -66,10 +75,11 @@ async fn defragment_removes_compacted_values_from_the_tables_and_the_log() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_member_defragments_under_writes_and_while_another_is_down() {
     let mut three = ThreeReplicas::start().await;
-    let (leader, follower, stopped) = [0, 1, 2].map(|next| (three.leader() + next) % 3).into();
+    let leader = three.leader();
+    let (follower, stopped) = ((leader + 1) % 3, (leader + 2) % 3);
     let mut kv = three.kv(leader).await;
     put_secrets(&mut kv, "1").await;
-    three.replicas[stopped].take().unwrap().shutdown().await;
+    three.shut_down(stopped).await;
     let mut writer_kv = kv.clone();
     let writer = tokio::spawn(async move {
         for round in 0..1_000_000 {
@@ -112,7 +122,7 @@ async fn a_stalled_read_fails_only_if_it_needs_a_removed_value() {
         snapshots.push(MaintenanceClient::new(single.channel().await).snapshot(request).await.unwrap());
     }
     let mut watch_stream = WatchStream::open(single.channel().await).await;
-    watch_stream.create(watch_create("s", "t", 1));
+    watch_stream.create(pb::WatchCreateRequest { start_revision: 1, ..watch_create("s", "t") });
     assert!(watch_stream.next().await.created);
 
     delete_and_compact(&mut single.kv).await;
@@ -134,9 +144,13 @@ async fn a_stalled_read_fails_only_if_it_needs_a_removed_value() {
     let mut events = 0;
     while events < 2 * KEYS {
         let response = watch_stream.next().await;
+        // The key-value of a delete event has version 0.
         let mut puts = response.events.iter().flat_map(|event| &event.kv).filter(|kv| kv.version > 0);
         assert!(puts.all(|kv| kv.value.len() == SECRET.len() * 10_000));
-        events += if response.compact_revision > 0 { 2 * KEYS } else { response.events.len() };
+        if response.compact_revision > 0 {
+            break;
+        }
+        events += response.events.len();
     }
     single.replica.shutdown().await;
 }

@@ -1,5 +1,7 @@
 //! Tests a replica whose disk fills up: it rejects puts, still serves reads, deletes and compactions, and accepts puts
 //! again once there is space. The disks are in-memory `MemDisk`s with a capacity limit.
+//!
+//! `Replica::abandon` stops a replica as a kill would.
 
 use std::io;
 use std::path::Path;
@@ -26,6 +28,12 @@ use crate::rig::{TIMEOUT, channel, get, options, put, range, within};
 const SEGMENT_BYTES: u64 = 128 << 10;
 /// Holds five log segments, as a disk of 330 MiB does with the default segment size.
 const SMALL_DISK_BYTES: u64 = SEGMENT_BYTES * 330 / 64;
+/// The size of the value that [`fill`] writes to the key `kept`.
+const KEPT_VALUE_BYTES: u64 = SEGMENT_BYTES / 8;
+/// The `range_end` of the prefix `fill`.
+const FILL_END: &str = "film";
+/// The seed that decides which unsynced data survives a simulated power loss.
+const CRASH_SEED: u64 = 1;
 const NOSPACE: &str = r#"metastore_alarms{kind="nospace"}"#;
 
 async fn bind() -> Box<dyn Listener> {
@@ -82,16 +90,17 @@ async fn put_until(kv: &mut KvClient<Channel>, wanted: Outcome) {
     let done = async {
         for i in 0u64.. {
             let key = format!("fill{i}").into();
-            match kv.put(pb::PutRequest { key, value: value.clone(), ..Default::default() }).await {
-                Ok(_) if wanted == Outcome::Rejected => {}
-                Ok(_) => return,
-                Err(status) if status.code() == Code::ResourceExhausted && wanted == Outcome::Rejected => {
-                    return;
-                }
-                Err(status) if status.code() == Code::ResourceExhausted => {
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-                Err(status) => panic!("{status:?}"),
+            let outcome =
+                match kv.put(pb::PutRequest { key, value: value.clone(), ..Default::default() }).await {
+                    Ok(_) => Outcome::Accepted,
+                    Err(status) if status.code() == Code::ResourceExhausted => Outcome::Rejected,
+                    Err(status) => panic!("{status:?}"),
+                };
+            if outcome == wanted {
+                return;
+            }
+            if outcome == Outcome::Rejected {
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     };
@@ -110,29 +119,28 @@ async fn a_full_disk_rejects_puts_but_allows_restarts_reads_deletes_and_compacti
     assert!(gauge(&replica, "metastore_disk_free_bytes").await > 1 << 20);
     assert!(gauge(&replica, "metastore_disk_needed_bytes").await >= SEGMENT_BYTES);
     put_until(&mut kv, Outcome::Rejected).await;
-    let full = MemDiskFaults { capacity_bytes: Some(disk.used_bytes()), ..MemDiskFaults::default() };
-    disk.set_faults(full);
+    set_capacity(&disk, disk.used_bytes());
 
     // With no free byte, the replica still restarts, reads, deletes and compacts.
     replica.abandon().await;
     let (replica, mut kv) = start(&disk).await;
     assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);
-    let all = pb::DeleteRangeRequest { key: "fill".into(), range_end: "film".into(), prev_kv: false };
+    let all = pb::DeleteRangeRequest { key: "fill".into(), range_end: FILL_END.into(), prev_kv: false };
     let deleted = within("a delete", kv.delete_range(all)).await.unwrap().into_inner();
     assert!(deleted.deleted > 10);
     let revision = deleted.header.unwrap().revision;
     within("a compaction", kv.compact(pb::CompactionRequest { revision, physical: true })).await.unwrap();
-    assert_eq!(kv.range(range("fill", "film")).await.unwrap().into_inner().count, 0);
+    assert_eq!(kv.range(range("fill", FILL_END)).await.unwrap().into_inner().count, 0);
 
     // Once there is space again, the replica accepts puts without an operator's help.
-    disk.set_faults(MemDiskFaults::default());
+    remove_capacity_limit(&disk);
     put_until(&mut kv, Outcome::Accepted).await;
     replica.shutdown().await;
 }
 
 /// Returns the value of one series from the replica's `/metrics`.
 pub async fn gauge(replica: &Replica, series: &str) -> u64 {
-    let (_, text) = http(replica.client_addr(), "/metrics").await;
+    let text = http(replica.client_addr(), "/metrics").await.body;
     let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {series} in {text}")).parse().unwrap()
 }
@@ -146,9 +154,14 @@ fn set_capacity(disk: &MemDisk, bytes: u64) {
     disk.set_faults(MemDiskFaults { capacity_bytes: Some(bytes), ..MemDiskFaults::default() });
 }
 
-/// Writes until the disk is full and every replica has a checkpoint of the large state.
+fn remove_capacity_limit(disk: &MemDisk) {
+    disk.set_faults(MemDiskFaults::default());
+}
+
+/// Writes the key `kept`, and then `fill*` keys until the disk is full. Waits until every replica has a checkpoint of
+/// the large state.
 async fn fill(replicas: &[&Replica], kv: &mut KvClient<Channel>) {
-    put(kv, "kept", &"v".repeat(SEGMENT_BYTES as usize / 8)).await;
+    put(kv, "kept", &"v".repeat(KEPT_VALUE_BYTES as usize)).await;
     put_until(kv, Outcome::Rejected).await;
     for replica in replicas {
         within("a checkpoint", replica.status().wait_for(|status| status.checkpoint.is_some()))
@@ -158,7 +171,7 @@ async fn fill(replicas: &[&Replica], kv: &mut KvClient<Channel>) {
 }
 
 async fn delete_and_compact(kv: &mut KvClient<Channel>) {
-    let all = pb::DeleteRangeRequest { key: "fill".into(), range_end: "film".into(), prev_kv: false };
+    let all = pb::DeleteRangeRequest { key: "fill".into(), range_end: FILL_END.into(), prev_kv: false };
     let revision =
         within("a delete", kv.delete_range(all)).await.unwrap().into_inner().header.unwrap().revision;
     within("a compaction", kv.compact(pb::CompactionRequest { revision, physical: true })).await.unwrap();
@@ -166,7 +179,14 @@ async fn delete_and_compact(kv: &mut KvClient<Channel>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_disk_accepts_puts_again_after_deletes() {
-    for (restart, shrink_to_usage) in [(false, false), (true, false), (false, true)] {
+    #[derive(PartialEq)]
+    enum Case {
+        OnlyDelete,
+        RestartAfterDeleting,
+        ShrinkBeforeDeleting,
+    }
+    for case in [Case::OnlyDelete, Case::RestartAfterDeleting, Case::ShrinkBeforeDeleting] {
+        let shrink_to_usage = case == Case::ShrinkBeforeDeleting;
         let disk = MemDisk::new();
         // The case that shrinks the disk to its current usage starts with a larger disk. An empty store needs more than
         // three segments, and on the small disk the usage can be below that if the log was just purged.
@@ -177,7 +197,7 @@ async fn a_small_disk_accepts_puts_again_after_deletes() {
             set_capacity(&disk, disk.used_bytes());
         }
         delete_and_compact(&mut kv).await;
-        if restart {
+        if case == Case::RestartAfterDeleting {
             replica.abandon().await;
             (replica, kv) = start(&disk).await;
         }
@@ -185,7 +205,7 @@ async fn a_small_disk_accepts_puts_again_after_deletes() {
         replica.abandon().await;
 
         // The data that survives a power loss is enough to recover.
-        let (replica, mut kv) = start(&disk.crash(1)).await;
+        let (replica, mut kv) = start(&disk.crash(CRASH_SEED)).await;
         assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);
         replica.shutdown().await;
     }
@@ -218,7 +238,9 @@ async fn three_small_disks_accept_puts_again_after_deletes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_filled_up_during_a_restart_rejects_the_first_put() {
     let disk = MemDisk::new();
-    start(&disk).await.0.shutdown().await;
+    let (first_run, client) = start(&disk).await;
+    first_run.shutdown().await;
+    drop(client);
     set_capacity(&disk, disk.used_bytes());
     let (replica, mut kv) = start(&disk).await;
     let rejected = kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
@@ -234,6 +256,7 @@ async fn the_nospace_alarm_clears_on_a_disk_with_barely_enough_space() {
     let (replica, mut kv) = start(&disk).await;
     set_capacity(&disk, disk.used_bytes());
     wait_until_nonzero(&replica, NOSPACE).await;
+    // Free one log segment plus 5%.
     set_capacity(&disk, disk.used_bytes() + SEGMENT_BYTES + SEGMENT_BYTES / 20);
     put_until(&mut kv, Outcome::Accepted).await;
     replica.shutdown().await;
@@ -247,7 +270,7 @@ async fn a_stalled_reader_does_not_keep_the_disk_full() {
     let (replica, mut kv) = start_member(&disk, options, bind().await).await;
     fill(&[&replica], &mut kv).await;
     // Moves all values to tables, and leaves no log that could be freed instead.
-    disk.set_faults(MemDiskFaults::default());
+    remove_capacity_limit(&disk);
     within("a defragmentation", replica.raft().defragment()).await.unwrap();
     put_until(&mut kv, Outcome::Accepted).await;
     set_capacity(&disk, disk.used_bytes());
@@ -258,7 +281,7 @@ async fn a_stalled_reader_does_not_keep_the_disk_full() {
     delete_and_compact(&mut kv).await;
     put_until(&mut kv, Outcome::Accepted).await;
     assert_eq!(deleted_range.load().err(), Some(LoadError::Removed));
-    assert_eq!(live_range.load().unwrap().key_values().next().unwrap().value.len() as u64, SEGMENT_BYTES / 8);
+    assert_eq!(live_range.load().unwrap().key_values().next().unwrap().value.len() as u64, KEPT_VALUE_BYTES);
     replica.shutdown().await;
 }
 
@@ -275,9 +298,12 @@ async fn a_member_without_space_for_a_checkpoint_reports_it_and_catches_up_later
     let starts = peers.into_iter().enumerate().map(|(i, peer)| start_member(&disks[i], options_of(i), peer));
     let mut members = futures_util::future::join_all(starts).await;
     // Stop the third member, write, and purge the log, so that the member needs a checkpoint to catch up.
-    members.pop().unwrap().0.shutdown().await;
+    let (third, third_kv) = members.pop().unwrap();
+    third.shutdown().await;
+    drop(third_kv);
+    let (_, first_kv) = &mut members[0];
     for key in 0..40 {
-        put(&mut members[0].1, &format!("k{key}"), &"v".repeat(SEGMENT_BYTES as usize / 4)).await;
+        put(first_kv, &format!("k{key}"), &"v".repeat(SEGMENT_BYTES as usize / 4)).await;
     }
     for (replica, _) in &members {
         within("a purge", replica.raft().defragment()).await.unwrap();
@@ -289,14 +315,16 @@ async fn a_member_without_space_for_a_checkpoint_reports_it_and_catches_up_later
     wait_until_nonzero(&lagging, "metastore_catch_up_blocked").await;
     let mut maintenance = MaintenanceClient::new(channel(lagging.client_addr()).await);
     let errors = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().errors;
-    let problem = meta_api::status::member_problem(&errors, true).unwrap();
+    let cluster_serves = true;
+    let problem = meta_api::status::member_problem(&errors, cluster_serves).unwrap();
     assert!(problem.starts_with("cannot catch up") && problem.contains("/data/"), "{problem}");
+    // `refusals` counts the operations that the full disk has failed.
     let before = disks[2].refusals();
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(disks[2].refusals() - before < 8, "{} attempts in 2 s", disks[2].refusals() - before);
 
     // With enough space it catches up.
-    disks[2].set_faults(MemDiskFaults::default());
+    remove_capacity_limit(&disks[2]);
     within("the catch-up", lagging.ready()).await;
     assert_eq!(gauge(&lagging, "metastore_catch_up_blocked").await, 0);
     for replica in members.into_iter().map(|(replica, _)| replica).chain([lagging]) {
@@ -304,13 +332,16 @@ async fn a_member_without_space_for_a_checkpoint_reports_it_and_catches_up_later
     }
 }
 
-/// Two disks: index 0 holds the data directory, and index 1 holds `/wal`.
+/// Two disks: `wal` holds `/wal`, and `data` holds everything else.
 #[derive(Clone, Default)]
-struct TwoDisks([MemDisk; 2]);
+struct TwoDisks {
+    data: MemDisk,
+    wal: MemDisk,
+}
 
 impl TwoDisks {
     fn disk_for(&self, path: &Path) -> &MemDisk {
-        &self.0[usize::from(path.starts_with("/wal"))]
+        if path.starts_with("/wal") { &self.wal } else { &self.data }
     }
 
     async fn start(&self) -> (Replica, KvClient<Channel>) {
@@ -352,11 +383,12 @@ impl Disk for TwoDisks {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_wal_disk_is_purged_so_that_the_state_can_outgrow_it() {
     let disks = TwoDisks::default();
-    set_capacity(&disks.0[1], SMALL_DISK_BYTES);
+    set_capacity(&disks.wal, SMALL_DISK_BYTES);
     let (replica, mut kv) = disks.start().await;
     let value = bytes::Bytes::from(vec![b'v'; SEGMENT_BYTES as usize / 8]);
     let mut written = 0;
     let writes = async {
+        // Write twice as much as the WAL disk holds.
         while written * SEGMENT_BYTES / 8 < 2 * SMALL_DISK_BYTES {
             let key = format!("fill{written}").into();
             match kv.put(pb::PutRequest { key, value: value.clone(), ..Default::default() }).await {
@@ -374,23 +406,25 @@ async fn a_small_wal_disk_is_purged_so_that_the_state_can_outgrow_it() {
         "the fuller disk is reported"
     );
     replica.abandon().await;
-    let (replica, mut kv) = TwoDisks(disks.0.each_ref().map(|disk| disk.crash(1))).start().await;
-    assert_eq!(kv.range(range("fill", "film")).await.unwrap().into_inner().count as u64, written);
+    let after_power_loss = TwoDisks { data: disks.data.crash(CRASH_SEED), wal: disks.wal.crash(CRASH_SEED) };
+    let (replica, mut kv) = after_power_loss.start().await;
+    assert_eq!(kv.range(range("fill", FILL_END)).await.unwrap().into_inner().count as u64, written);
     replica.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_data_disk_with_a_separate_wal_disk_accepts_puts_again_after_deletes() {
     let disks = TwoDisks::default();
-    set_capacity(&disks.0[0], SMALL_DISK_BYTES);
+    set_capacity(&disks.data, SMALL_DISK_BYTES);
     let (replica, mut kv) = disks.start().await;
     fill(&[&replica], &mut kv).await;
-    assert_eq!(disks.0[0].contents(Path::new("/data/reserve")).unwrap().len() as u64, SEGMENT_BYTES);
-    set_capacity(&disks.0[0], disks.0[0].used_bytes());
+    // A reserve file on the data disk keeps space for the checkpoint that frees the deleted values.
+    assert_eq!(disks.data.contents(Path::new("/data/reserve")).unwrap().len() as u64, SEGMENT_BYTES);
+    set_capacity(&disks.data, disks.data.used_bytes());
     let full_at = replica.raft().inspect().committed;
     delete_and_compact(&mut kv).await;
     within("a checkpoint", replica.status().wait_for(|status| status.checkpoint > full_at)).await.unwrap();
-    set_capacity(&disks.0[0], SMALL_DISK_BYTES);
+    set_capacity(&disks.data, SMALL_DISK_BYTES);
     put_until(&mut kv, Outcome::Accepted).await;
     assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);
     replica.shutdown().await;

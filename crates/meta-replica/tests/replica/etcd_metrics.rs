@@ -5,23 +5,32 @@ use std::time::Duration;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::cluster_client::ClusterClient;
 use meta_replica::Replica;
+use process_kit::ByteSize;
 use tonic::Code;
 
 use crate::http::http;
-use crate::rig::{SingleReplica, ThreeReplicas, WatchStream, channel, put, within};
+use crate::rig::{SINGLE_KEY, SingleReplica, ThreeReplicas, WatchStream, put, within};
 
 const VALUE_BYTES: usize = 100_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The filter for [`Scrape::bounds`] that matches every series.
+const ALL_SERIES: &str = "";
 
 /// The text of one scrape.
-struct Scrape(String);
+struct Scrape {
+    text: String,
+}
 
 impl Scrape {
+    async fn once(replica: &Replica) -> Self {
+        Self::until(replica, "a scrape", |_| true).await
+    }
+
     /// Scrapes until `condition` holds.
     async fn until(replica: &Replica, what: &str, condition: impl Fn(&Self) -> bool) -> Self {
         let poll = async {
             loop {
-                let scrape = Self(http(replica.client_addr(), "/metrics").await.1);
+                let scrape = Self { text: http(replica.client_addr(), "/metrics").await.body };
                 if condition(&scrape) {
                     return scrape;
                 }
@@ -33,13 +42,13 @@ impl Scrape {
 
     /// Returns the sum of the series that start with `prefix`.
     fn value(&self, prefix: &str) -> usize {
-        let lines = self.0.lines().filter(|line| line.starts_with(prefix));
+        let lines = self.text.lines().filter(|line| line.starts_with(prefix));
         lines.map(|line| line.rsplit_once(' ').unwrap().1.parse::<usize>().unwrap()).sum()
     }
 
     /// Returns the bucket bounds of a histogram, among the series whose lines contain `filter`.
     fn bounds(&self, name: &str, filter: &str) -> Vec<&str> {
-        let lines = self.0.lines().filter(|line| line.starts_with(name) && line.contains(filter));
+        let lines = self.text.lines().filter(|line| line.starts_with(name) && line.contains(filter));
         lines.filter_map(|line| line.split_once("le=\"")?.1.split('"').next()).collect()
     }
 }
@@ -65,22 +74,23 @@ async fn peer_metrics_follow_traffic_a_failure_and_a_removal() {
         let scrape =
             Scrape::until(three.replica(member), "a probe", |scrape| scrape.value(&probes) > 0).await;
         let bounds = scrape.bounds("etcd_network_peer_round_trip_time_seconds", &format!("\"{id:x}\""));
-        assert_eq!(
-            (bounds.len(), bounds[0], &bounds[14..]),
-            (17, "0.0001", &["1.6384", "3.2768", "+Inf"][..])
-        );
-        assert!(scrape.0.contains(&failures), "the series exists before the first failure");
+        // The buckets are etcd's: they start at 0.1 ms and double.
+        assert_eq!(bounds.len(), 17);
+        assert_eq!(bounds[0], "0.0001");
+        assert_eq!(bounds[14..], ["1.6384", "3.2768", "+Inf"]);
+        assert!(scrape.text.contains(&failures), "the series exists before the first failure");
         failed_before.push(scrape.value(&failures));
     }
-    three.replicas[2].take().unwrap().abandon().await;
+    three.kill(2).await;
     for (member, before) in failed_before.into_iter().enumerate() {
         Scrape::until(three.replica(member), "a failure", |scrape| scrape.value(&failures) > before).await;
     }
 
     // Removing the third member drops its series.
-    let mut cluster = ClusterClient::new(channel(three.replica(0).client_addr()).await);
+    let mut cluster = ClusterClient::new(three.channel(0).await);
     let remove = async {
-        // An election fails the request or leaves its outcome unknown.
+        // An election fails the request or leaves its outcome unknown, so retry. NotFound means that an earlier
+        // attempt succeeded.
         while cluster
             .member_remove(pb::MemberRemoveRequest { id })
             .await
@@ -91,9 +101,10 @@ async fn peer_metrics_follow_traffic_a_failure_and_a_removal() {
     };
     within("the removal", remove).await;
     for member in [0, 1] {
-        let is_gone = |scrape: &Scrape| !scrape.0.contains(&format!("\"{id:x}\""));
+        let is_gone = |scrape: &Scrape| !scrape.text.contains(&format!("\"{id:x}\""));
         let scrape = Scrape::until(three.replica(member), "the member's series to disappear", is_gone).await;
-        assert_eq!(scrape.0.matches("\netcd_network_peer_sent_failures_total{").count(), 1);
+        // Only the series of the one remaining peer is left.
+        assert_eq!(scrape.text.matches("\netcd_network_peer_sent_failures_total{").count(), 1);
     }
 }
 
@@ -102,11 +113,11 @@ async fn the_database_size_is_what_counts_towards_the_quota() {
     // With a history limit only the current version of the key counts. Without one (0), all three versions count.
     for (history_limit, versions) in [(1 << 20, 1), (0, 3)] {
         let mut single =
-            SingleReplica::start_with(|options| options.history_max_bytes.0 = history_limit).await;
+            SingleReplica::start_with(|options| options.history_max_bytes = ByteSize(history_limit)).await;
         for _ in 0..3 {
             single.put("key", &"v".repeat(VALUE_BYTES)).await;
         }
-        let scrape = Scrape::until(&single.replica, "a scrape", |_| true).await;
+        let scrape = Scrape::once(&single.replica).await;
         for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
             assert_eq!(scrape.value(name) / VALUE_BYTES, versions, "{name}, history limit {history_limit}");
         }
@@ -118,12 +129,15 @@ async fn a_checkpoint_is_reported_as_a_backend_commit() {
     let name = "etcd_disk_backend_commit_duration_seconds";
     let commits = |scrape: &Scrape| scrape.value(&format!("{name}_count"));
     let mut single =
-        SingleReplica::start_with(|options| options.checkpoint_min_log.0 = VALUE_BYTES as u64).await;
+        SingleReplica::start_with(|options| options.checkpoint_min_log = ByteSize(VALUE_BYTES as u64)).await;
     single.put("small", "v").await;
-    let scrape = Scrape::until(&single.replica, "a scrape", |_| true).await;
+    let scrape = Scrape::once(&single.replica).await;
     assert_eq!(commits(&scrape), 0);
-    let bounds = scrape.bounds(name, "");
-    assert_eq!((bounds.len(), bounds[0], &bounds[13..]), (15, "0.001", &["8.192", "+Inf"][..]));
+    // The buckets are etcd's: they start at 1 ms and double.
+    let bounds = scrape.bounds(name, ALL_SERIES);
+    assert_eq!(bounds.len(), 15);
+    assert_eq!(bounds[0], "0.001");
+    assert_eq!(bounds[13..], ["8.192", "+Inf"]);
 
     single.put("large", &"v".repeat(VALUE_BYTES)).await;
     Scrape::until(&single.replica, "the checkpoint", |scrape| commits(scrape) == 1).await;
@@ -133,12 +147,13 @@ async fn a_checkpoint_is_reported_as_a_backend_commit() {
 async fn a_closed_watch_is_not_a_failure_and_latencies_have_a_bucket_at_the_alerts_threshold() {
     let single = SingleReplica::start().await;
     let mut stream = WatchStream::open(single.channel().await).await;
-    stream.watch("key", "", 0).await;
+    stream.watch("key", SINGLE_KEY).await;
     drop(stream);
     let ended = |code| format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_type=\"bidi_stream\"");
     let scrape =
         Scrape::until(&single.replica, "the watch to end", |scrape| scrape.value(&ended("Canceled")) == 1)
             .await;
-    assert!(scrape.0.contains(&ended("Unavailable")) && scrape.value(&ended("Unavailable")) == 0);
+    assert!(scrape.text.contains(&ended("Unavailable")) && scrape.value(&ended("Unavailable")) == 0);
+    // etcd's alert on slow requests has a threshold of 0.15 s.
     assert!(scrape.bounds("grpc_server_handling_seconds", "\"Put\"").contains(&"0.15"));
 }

@@ -10,8 +10,10 @@ use tokio::io::AsyncWriteExt as _;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::http::http;
-use crate::rig::{SingleReplica, ThreeReplicas, assert_rejected, channel, get, options, put, range, within};
+use crate::http::{HttpResponse, http};
+use crate::rig::{
+    SINGLE_KEY, SingleReplica, ThreeReplicas, assert_rejected, get, options, put, range, within,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_in_use_gives_a_one_line_error_with_the_address_and_the_config_key() {
@@ -56,21 +58,24 @@ async fn a_replica_that_waits_for_its_cluster_reports_it_and_can_be_stopped() {
         }
     };
     within("the client port", listening).await;
-    assert_eq!(http(port, "/livez").await.0, 200);
-    assert_eq!(http(port, "/readyz").await, (503, "the replica is waiting to join its cluster\n".to_owned()));
+    assert_eq!(http(port, "/livez").await.status, 200);
+    assert_eq!(
+        http(port, "/readyz").await,
+        HttpResponse { status: 503, body: "the replica is waiting to join its cluster\n".to_owned() }
+    );
     // Connect as a load balancer would, and send only the HTTP/2 preface.
     let mut balancer = tokio::net::TcpStream::connect(port).await.unwrap();
     balancer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let endpoint = meta_client::etcd::endpoint(&port.to_string(), &Default::default()).unwrap();
     let mut kv = KvClient::new(endpoint.connect_lazy());
     let sent_at = std::time::Instant::now();
-    assert_rejected(kv.range(range("k", "")).await, Code::Unavailable, "etcdserver: no leader");
+    assert_rejected(kv.range(range("k", SINGLE_KEY)).await, Code::Unavailable, "etcdserver: no leader");
     assert!(
         sent_at.elapsed() >= std::time::Duration::from_millis(150),
         "the error must be delayed, to slow down clients that retry in a loop"
     );
     assert!(
-        balancer.try_read(&mut [0]).is_err(),
+        balancer.try_read(&mut [0]).is_err(), // There is nothing to read.
         "a load balancer must get no HTTP/2 SETTINGS before the replica joins"
     );
     shutdown.begin();
@@ -103,24 +108,25 @@ async fn without_a_quorum_only_serializable_reads_are_served_and_no_request_hang
     let mut kv = three.kv(survivor).await;
     put(&mut kv, "k", "v").await;
     for i in [leader, (leader + 2) % 3] {
-        three.replicas[i].take().unwrap().abandon().await;
+        three.kill(i).await;
     }
     within("the replica to notice that it has no leader", async {
         while put_requiring_leader(&mut kv).await.message() != "etcdserver: no leader" {}
     })
     .await;
-    let stale = pb::RangeRequest { serializable: true, ..range("k", "") };
+    let stale = pb::RangeRequest { serializable: true, ..range("k", SINGLE_KEY) };
     assert_eq!(within("a stale read", kv.range(stale)).await.unwrap().into_inner().count, 1);
     let addr = three.replica(survivor).client_addr();
-    assert_eq!(http(addr, "/livez").await.0, 200);
-    assert_eq!(http(addr, "/readyz").await.0, 503);
+    assert_eq!(http(addr, "/livez").await.status, 200);
+    assert_eq!(http(addr, "/readyz").await.status, 503);
     let no_leader = "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n";
-    assert_eq!(http(addr, "/health").await, (503, no_leader.to_owned()));
+    assert_eq!(http(addr, "/health").await, HttpResponse { status: 503, body: no_leader.to_owned() });
     // Requests that need a quorum fail at the server's deadline.
     let mut other = kv.clone();
     let write = other.put(pb::PutRequest { key: "k".into(), ..Default::default() });
     let (read, write) =
-        within("the server's deadline", async { tokio::join!(kv.range(range("k", "")), write) }).await;
+        within("the server's deadline", async { tokio::join!(kv.range(range("k", SINGLE_KEY)), write) })
+            .await;
     assert_rejected(read, Code::Unavailable, "etcdserver: request timed out");
     assert_eq!(write.unwrap_err().code(), Code::Unavailable);
 }
@@ -129,7 +135,7 @@ async fn without_a_quorum_only_serializable_reads_are_served_and_no_request_hang
 async fn acknowledged_writes_and_leases_survive_a_crash_of_all_replicas() {
     let mut three = ThreeReplicas::start().await;
     let mut kv = three.kv(0).await;
-    let mut lease = LeaseClient::new(channel(three.replica(1).client_addr()).await);
+    let mut lease = LeaseClient::new(three.channel(1).await);
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
     let mut last = 0;
     for i in 0..100 {
@@ -141,8 +147,9 @@ async fn acknowledged_writes_and_leases_survive_a_crash_of_all_replicas() {
     three.open().await;
     let mut kv = three.kv(2).await;
     let all = within("a read", kv.range(range("k", "l"))).await.unwrap().into_inner();
-    assert_eq!((all.count, all.header.unwrap().revision), (100, last));
-    let mut lease = LeaseClient::new(channel(three.replica(0).client_addr()).await);
+    assert_eq!(all.count, 100);
+    assert_eq!(all.header.unwrap().revision, last);
+    let mut lease = LeaseClient::new(three.channel(0).await);
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
     let remaining = within("a lease", lease.lease_time_to_live(request)).await.unwrap().into_inner();
     assert!(remaining.ttl > 500 && remaining.ttl <= 600, "{remaining:?}");

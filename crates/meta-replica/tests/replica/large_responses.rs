@@ -13,7 +13,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use crate::rig::{SingleReplica, TIMEOUT, get, range, within};
+use crate::rig::{SINGLE_KEY, SingleReplica, TIMEOUT, get, range, within};
 
 /// Starts a replica with `count` values of 1 MiB under `v/`. Its budget is so small that one large response uses all of
 /// it.
@@ -38,6 +38,7 @@ fn delete(key: &'static str, end: &str) -> pb::DeleteRangeRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_arrive_intact_whether_the_request_is_one_frame_or_many() {
     let (_single, mut kv) = start_with_large_values(4).await;
+    // The comparisons use `assert!`, because a failing `assert_eq!` would print megabytes.
     let all = kv.range(range("v/", "v0")).await.unwrap().into_inner().kvs;
     // A request of 40 KB spans several HTTP/2 frames, so it bypasses the single-frame fast path and tonic decodes it.
     let padding = "0".repeat(40_000);
@@ -63,16 +64,16 @@ async fn a_streamed_range_sends_a_large_value_in_its_own_chunk() {
     let (mut single, mut kv) = start_with_large_values(1).await;
     single.put("v/", "small").await;
     let mut chunks = kv.range_stream(range("v/", "v0")).await.unwrap().into_inner();
-    let mut keys = Vec::new();
+    let mut keys_per_chunk = Vec::new();
     while let Some(chunk) = chunks.message().await.unwrap() {
-        keys.push(chunk.range_response.unwrap().kvs.len());
+        keys_per_chunk.push(chunk.range_response.unwrap().kvs.len());
     }
-    assert_eq!(keys, [1, 1]);
+    assert_eq!(keys_per_chunk, [1, 1]);
 }
 
-/// Asserts that another response holds the budget.
+/// Asserts that another response holds the budget: a read of the large value `held` must fail.
 async fn assert_budget_is_held(kv: &mut KvClient<Channel>) {
-    let mut request = Request::new(range("held", ""));
+    let mut request = Request::new(range("held", SINGLE_KEY));
     request.set_timeout(Duration::from_millis(500));
     let code = kv.range(request).await.map(drop).unwrap_err().code();
     // On a busy machine the client's own timeout may come first.
@@ -95,10 +96,9 @@ async fn an_unread_http_page_or_delete_response_holds_the_budget() {
     let mut text = String::new();
     within("the page", page.read_to_string(&mut text)).await.unwrap();
     let json: serde_json::Value = serde_json::from_str(text.split_once("\r\n\r\n").unwrap().1).unwrap();
-    assert_eq!(
-        (&json["count"], &json["more"], &json["kvs"][7]["key"]),
-        (&8.into(), &false.into(), &"v/7".into())
-    );
+    assert_eq!(json["count"], 8);
+    assert_eq!(json["more"], false);
+    assert_eq!(json["kvs"][7]["key"], "v/7");
 
     // A gRPC client has a flow-control window of one byte, so its response stays in the replica's memory.
     let small_window =

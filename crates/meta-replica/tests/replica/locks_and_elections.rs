@@ -12,11 +12,9 @@ use tonic::{Code, Request};
 
 use crate::rig::{SingleReplica, assert_rejected, get, range, within};
 
-/// Grants the lease `id` and returns its id.
-async fn lease(single: &mut SingleReplica, id: i64) -> i64 {
+async fn grant_lease(single: &mut SingleReplica, id: i64) {
     let grant = pb::LeaseGrantRequest { ttl: 60, id };
     within("a lease", single.lease.lease_grant(grant)).await.unwrap();
-    id
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,9 +24,10 @@ async fn a_lock_passes_to_the_next_waiter_and_skips_one_that_timed_out() {
     let lock_request = |lease| LockRequest { name: "L".into(), lease };
     let [first, timed_out, second] = [0x5a, 0x5b, 0x5c];
     for id in [first, timed_out, second] {
-        lease(&mut single, id).await;
+        grant_lease(&mut single, id).await;
     }
     let held = within("a lock", lock.lock(lock_request(first))).await.unwrap().into_inner();
+    // A lock's key is its name and the lease id in hex.
     assert_eq!(held.key, "L/5a");
     let again = within("the same lock", lock.lock(lock_request(first))).await.unwrap().into_inner();
     assert_eq!(again.key, held.key, "locking again with the same lease must return the same key");
@@ -42,10 +41,12 @@ async fn a_lock_passes_to_the_next_waiter_and_skips_one_that_timed_out() {
         let mut lock = lock.clone();
         async move { lock.lock(lock_request(second)).await.unwrap().into_inner().key }
     });
-    let queue =
-        async |single: &mut SingleReplica| single.kv.range(range("L/", "L0")).await.unwrap().into_inner().kvs;
+    let queued_keys = async |single: &mut SingleReplica| {
+        let queue = single.kv.range(range("L/", "L0")).await.unwrap().into_inner().kvs;
+        queue.into_iter().map(|kv| kv.key).collect::<Vec<_>>()
+    };
     within("the keys of the holder and the waiter", async {
-        while queue(&mut single).await.iter().map(|kv| &kv.key[..]).ne([&b"L/5a"[..], b"L/5c"]) {
+        while queued_keys(&mut single).await != ["L/5a", "L/5c"] {
             tokio::task::yield_now().await;
         }
     })
@@ -53,8 +54,9 @@ async fn a_lock_passes_to_the_next_waiter_and_skips_one_that_timed_out() {
     assert!(!waiter.is_finished());
     within("an unlock", lock.unlock(UnlockRequest { key: held.key })).await.unwrap();
     assert_eq!(within("the waiter to get the lock", waiter).await.unwrap(), "L/5c");
+    let unknown_lease = 99;
     assert_rejected(
-        lock.lock(lock_request(99)).await,
+        lock.lock(lock_request(unknown_lease)).await,
         Code::Unknown,
         "etcdserver: requested lease not found",
     );
@@ -66,7 +68,7 @@ async fn a_waiter_whose_lease_is_revoked_does_not_get_the_lock() {
     let mut lock = LockClient::new(single.channel().await);
     let lock_request = |lease| LockRequest { name: "L".into(), lease };
     for id in [1, 2] {
-        lease(&mut single, id).await;
+        grant_lease(&mut single, id).await;
     }
     let held = within("a lock", lock.lock(lock_request(1))).await.unwrap().into_inner();
     let waiter = tokio::spawn({
@@ -98,7 +100,7 @@ async fn observers_see_each_proclamation_and_each_new_leader() {
     let campaign_request =
         |lease, value: &'static str| CampaignRequest { name: "E".into(), lease, value: value.into() };
     for id in [1, 2] {
-        lease(&mut single, id).await;
+        grant_lease(&mut single, id).await;
     }
     let first = within("a leader", election.campaign(campaign_request(1, "one"))).await.unwrap().into_inner();
     let leader = first.leader.unwrap();
@@ -120,7 +122,8 @@ async fn observers_see_each_proclamation_and_each_new_leader() {
     assert_eq!(next_value(&mut observed).await, "more");
     within("Resign", election.resign(ResignRequest { leader: Some(leader.clone()) })).await.unwrap();
     let second = within("the next leader", next).await.unwrap();
-    assert_eq!((second.lease, next_value(&mut observed).await), (2, "two".into()));
+    assert_eq!(second.lease, 2);
+    assert_eq!(next_value(&mut observed).await, "two");
     assert_rejected(election.proclaim(proclaim(&leader, "x")).await, Code::Unknown, "election: not leader");
     assert_eq!(
         get(&mut single.kv, "E/2").await.kvs[0].lease,

@@ -6,10 +6,16 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::alarm_request::AlarmAction::{self, Deactivate, Get};
 use meta_api::pb::etcdserverpb::cluster_client::ClusterClient;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use process_kit::ByteSize;
 use tonic::{Code, Status};
 
 use crate::http::http;
 use crate::rig::{SingleReplica, within};
+
+/// The revision with which `HashKV` hashes the current state.
+const CURRENT_REVISION: i64 = 0;
+/// The member id in a request that lists the alarms.
+const ANY_MEMBER: u64 = 0;
 
 async fn hash(single: &SingleReplica, revision: i64) -> u32 {
     let mut maintenance = MaintenanceClient::new(single.channel().await);
@@ -31,6 +37,7 @@ async fn compactions_and_restarts_do_not_change_the_hash_of_a_revision() {
     let mut hashes = Vec::new();
     for revision in first..=last {
         let hash = hash(&single, revision).await;
+        // Each revision has a different hash.
         assert!(hashes.iter().all(|(_, other)| *other != hash), "revision {revision}: {hashes:?}");
         hashes.push((revision, hash));
     }
@@ -45,7 +52,7 @@ async fn compactions_and_restarts_do_not_change_the_hash_of_a_revision() {
         }
     }
     let single = single.restart().await;
-    assert_eq!(hashes.last(), Some(&(last, hash(&single, 0).await)));
+    assert_eq!(hashes.last(), Some(&(last, hash(&single, CURRENT_REVISION).await)));
 }
 
 /// Sends a request about a NOSPACE alarm, and returns the members in the response.
@@ -57,8 +64,8 @@ async fn alarm(single: &SingleReplica, action: AlarmAction, member_id: u64) -> R
 
 /// Returns whether the alarm is listed, after checking that `/health` agrees.
 async fn is_alarmed(single: &SingleReplica) -> bool {
-    let listed = !alarm(single, Get, 0).await.unwrap().is_empty();
-    let (_, health) = http(single.replica.client_addr(), "/health").await;
+    let listed = !alarm(single, Get, ANY_MEMBER).await.unwrap().is_empty();
+    let health = http(single.replica.client_addr(), "/health").await.body;
     assert_eq!(health.contains("NOSPACE"), listed, "{health}");
     listed
 }
@@ -66,15 +73,16 @@ async fn is_alarmed(single: &SingleReplica) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disarmed_quota_alarm_still_rejects_writes_and_is_raised_again() {
     let mut single = SingleReplica::start_with(|options| {
-        options.quota.0 = 1000;
+        options.quota = ByteSize(1000);
         options.allow_disarm = true;
     })
     .await;
     let large = "x".repeat(2000);
     single.put("large", &large).await;
-    let own_id = alarm(&single, Get, 0).await.unwrap()[0];
-    assert_eq!(alarm(&single, Deactivate, 7).await.unwrap_err().code(), Code::FailedPrecondition);
-    assert!(is_alarmed(&single).await, "7 is not a member");
+    let own_id = alarm(&single, Get, ANY_MEMBER).await.unwrap()[0];
+    let unknown_id = 7;
+    assert_eq!(alarm(&single, Deactivate, unknown_id).await.unwrap_err().code(), Code::FailedPrecondition);
+    assert!(is_alarmed(&single).await, "an unknown member id disarms nothing");
 
     assert_eq!(alarm(&single, Deactivate, own_id).await.unwrap(), [own_id]);
     assert!(!is_alarmed(&single).await);
@@ -82,7 +90,8 @@ async fn a_disarmed_quota_alarm_still_rejects_writes_and_is_raised_again() {
     assert_eq!(rejected.unwrap_err().code(), Code::ResourceExhausted);
     assert!(is_alarmed(&single).await, "a rejected write raises the alarm again");
 
-    // A client with several endpoints sends the id of the member that listed the alarm.
+    // A client with several endpoints may list the alarm on one member and disarm it on another, so any member's id
+    // must be accepted.
     let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:0".into()], is_learner: true };
     let added = ClusterClient::new(single.channel().await).member_add(add).await.unwrap();
     let other = added.into_inner().member.unwrap().id;

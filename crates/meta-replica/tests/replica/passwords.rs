@@ -14,10 +14,13 @@ use meta_api::status::{OVERLOADED_HEADER, TOO_MANY_REQUESTS};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::rig::{SingleReplica, within};
+use crate::rig::{MIN_BCRYPT_COST, SingleReplica, within};
 
 /// The passwords that [`Users::accepted`] tries.
 const CANDIDATES: [&str; 4] = ["", "old", "plain", "hashed"];
+
+/// The value of a `password` or `hashedPassword` field that the request does not set.
+const UNSET: &str = "";
 
 /// A replica, with helpers that manage its users.
 struct Users {
@@ -27,16 +30,26 @@ struct Users {
 
 impl Users {
     async fn start() -> Self {
-        let single = SingleReplica::start_with(|options| options.bcrypt_cost = 4).await;
+        let single = SingleReplica::start_with(|options| options.bcrypt_cost = MIN_BCRYPT_COST).await;
         Self { auth: AuthClient::new(single.channel().await), _single: single }
     }
 
-    async fn add(&mut self, name: &str, password: &str, hash: &str, no_password: bool) -> Result<(), Status> {
+    async fn add(&mut self, name: &str, password: &str, hash: &str) -> Result<(), Status> {
+        self.add_with_options(name, password, hash, UserAddOptions { no_password: false }).await
+    }
+
+    async fn add_with_options(
+        &mut self,
+        name: &str,
+        password: &str,
+        hash: &str,
+        options: UserAddOptions,
+    ) -> Result<(), Status> {
         let request = pb::AuthUserAddRequest {
             name: name.into(),
             password: password.into(),
             hashed_password: hash.into(),
-            options: Some(UserAddOptions { no_password }),
+            options: Some(options),
         };
         self.auth.user_add(request).await.map(drop)
     }
@@ -49,7 +62,7 @@ impl Users {
 
     /// Adds `root` and enables authentication.
     async fn enable(&mut self) {
-        self.add("root", "secret", "", false).await.unwrap();
+        self.add("root", "secret", UNSET).await.unwrap();
         let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         self.auth.user_grant_role(grant).await.unwrap();
         self.auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
@@ -71,28 +84,33 @@ impl Users {
 
 /// The bcrypt hash of "hashed", in the version that Go writes.
 fn hash() -> String {
-    bcrypt::hash_with_salt("hashed", 4, [7; 16]).unwrap().format_for_version(bcrypt::Version::TwoA)
+    bcrypt::hash_with_salt("hashed", MIN_BCRYPT_COST, [7; 16])
+        .unwrap()
+        .format_for_version(bcrypt::Version::TwoA)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_logs_in_only_with_the_password_that_the_request_set() {
     let mut users = Users::start().await;
     let encoded = BASE64.encode(hash());
+    // As `base64` prints the output of a command: the hash ends with a newline, and lines wrap after 76 characters.
     let mut wrapped = BASE64.encode(hash() + "\n");
     wrapped.insert(76, '\n');
     // Name, password, hashedPassword, and the passwords accepted after an add and after a change.
     let cases = [
-        ("password", "plain", "", vec!["plain"], vec!["plain"]),
-        ("hash", "", &encoded, vec!["hashed"], vec!["hashed"]),
-        ("wrapped hash", "", &wrapped, vec!["hashed"], vec!["hashed"]),
+        ("password", "plain", UNSET, vec!["plain"], vec!["plain"]),
+        ("hash", UNSET, &encoded, vec!["hashed"], vec!["hashed"]),
+        ("wrapped hash", UNSET, &wrapped, vec!["hashed"], vec!["hashed"]),
         ("both", "plain", &encoded, vec!["plain"], vec!["plain"]),
-        ("neither", "", "", vec![""], vec![]),
+        // An add without a password sets the empty password. After such a change, no password is accepted.
+        ("neither", UNSET, UNSET, vec![""], vec![]),
     ];
     for (name, password, hash, ..) in &cases {
-        users.add(&format!("added {name}"), password, hash, false).await.unwrap();
-        users.add(&format!("changed {name}"), "old", "", false).await.unwrap();
+        users.add(&format!("added {name}"), password, hash).await.unwrap();
+        users.add(&format!("changed {name}"), "old", UNSET).await.unwrap();
         users.change(&format!("changed {name}"), password, hash).await.unwrap();
-        users.add(&format!("no_password {name}"), password, hash, true).await.unwrap();
+        let no_password = UserAddOptions { no_password: true };
+        users.add_with_options(&format!("no_password {name}"), password, hash, no_password).await.unwrap();
         users.change(&format!("no_password {name}"), password, hash).await.unwrap();
     }
     users.enable().await;
@@ -106,18 +124,19 @@ async fn a_user_logs_in_only_with_the_password_that_the_request_set() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_hash_is_rejected_and_changes_nothing() {
     let mut users = Users::start().await;
-    users.add("u", "old", "", false).await.unwrap();
+    users.add("u", "old", UNSET).await.unwrap();
     let valid = hash();
     let malformed = [
         "not a hash".to_owned(),
-        valid[..59].to_owned(),
-        format!("{}!", &valid[..59]),
-        valid.replace("$2a$", "$1a$"),
-        valid.replace("$04$", "$03$"),
-        valid.replace("$04$", "$17$"),
+        valid[..59].to_owned(),        // One character too short.
+        format!("{}!", &valid[..59]),  // An invalid character.
+        valid.replace("$2a$", "$1a$"), // An unknown version.
+        valid.replace("$04$", "$03$"), // A cost below the minimum.
+        valid.replace("$04$", "$17$"), // A cost above the maximum for a supplied hash.
     ];
+    // Two more values are invalid: the valid hash without its base64 encoding, and a lone newline.
     for hash in malformed.map(|hash| BASE64.encode(hash)).into_iter().chain([valid, "\n".to_owned()]) {
-        for result in [users.change("u", "", &hash).await, users.add("v", "", &hash, false).await] {
+        for result in [users.change("u", UNSET, &hash).await, users.add("v", UNSET, &hash).await] {
             let status = result.expect_err(&hash);
             assert_eq!(status.code(), Code::InvalidArgument);
             assert!(status.message().contains("hashedPassword"), "{status:?}");
@@ -145,12 +164,12 @@ async fn a_login_storm_is_rejected_as_overload_and_shows_in_the_status() {
     let overloaded = async {
         loop {
             for outcome in join_all((0..500).map(|_| log_in(Duration::from_millis(500)))).await {
-                let status = outcome.err().filter(|status| status.code() == Code::ResourceExhausted);
-                assert!(
-                    status.as_ref().is_none_or(|error| error.message() == TOO_MANY_REQUESTS),
-                    "{status:?}"
-                );
-                rejections += usize::from(status.is_some());
+                if let Err(status) = outcome
+                    && status.code() == Code::ResourceExhausted
+                {
+                    assert_eq!(status.message(), TOO_MANY_REQUESTS, "{status:?}");
+                    rejections += 1;
+                }
             }
             let mut request = tonic::Request::new(pb::StatusRequest {});
             request.metadata_mut().insert("token", token.parse().unwrap());
@@ -161,9 +180,8 @@ async fn a_login_storm_is_rejected_as_overload_and_shows_in_the_status() {
         }
     };
     let (overloaded_work, errors) = within("the replica to report its overload", overloaded).await;
-    assert!(
-        overloaded_work == "logins" && errors.is_empty() && rejections > 0,
-        "{overloaded_work:?} {errors:?}"
-    );
+    assert_eq!(overloaded_work, "logins");
+    assert!(errors.is_empty(), "overload must not be listed as an error: {errors:?}");
+    assert!(rejections > 0);
     log_in(Duration::from_secs(60)).await.unwrap();
 }

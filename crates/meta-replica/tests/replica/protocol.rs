@@ -6,6 +6,8 @@ use tonic::{Request, Status};
 
 use crate::rig::within;
 
+pub const NO_HEADERS: &[(&str, &str)] = &[];
+
 pub const PROTOS: [&str; 5] = [
     include_str!("../../../meta-api/proto/auth.proto"),
     include_str!("../../../meta-api/proto/rpc.proto"),
@@ -22,7 +24,9 @@ pub fn methods() -> Vec<(&'static str, String)> {
             proto.lines().find_map(|line| line.strip_prefix("package ")).unwrap().trim_end_matches(';');
         let mut service = "";
         for line in proto.lines() {
-            service = line.strip_prefix("service ").map_or(service, |line| line.trim_end_matches(" {"));
+            if let Some(name) = line.strip_prefix("service ") {
+                service = name.trim_end_matches(" {");
+            }
             if let Some(method) = line.trim().strip_prefix("rpc ").and_then(|line| line.split('(').next()) {
                 methods.push((method, format!("/{package}.{service}/{method}")));
             }
@@ -31,7 +35,8 @@ pub fn methods() -> Vec<(&'static str, String)> {
     methods
 }
 
-/// Sends one message to a method of any kind and waits for the first response or the end of the call.
+/// Sends one message to a method of any kind and waits for the first response or the end of the call. The message
+/// `()` encodes as an empty message, which every method can decode.
 pub async fn call<M: prost::Message + 'static>(
     mut grpc: Grpc<Channel>,
     path: &str,

@@ -8,7 +8,7 @@ use meta_api::pb::etcdserverpb::request_op::Request;
 use meta_client::{EtcdKv, Kv as _, KvError};
 use meta_replica::{Replica, ReplicaOptions};
 use meta_types::PutRequest;
-use process_kit::Shutdown;
+use process_kit::{ByteSize, Shutdown};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -23,31 +23,36 @@ fn put(key: String) -> pb::PutRequest {
 
 /// Sends 64 puts at once and returns how many succeeded.
 async fn burst(kv: &KvClient<Channel>, key: impl Fn(usize) -> String) -> usize {
-    let puts =
-        (0..64).map(|i| {
-            let (mut kv, request) = (kv.clone(), put(key(i)));
-            async move {
-                kv.put(request).await.map_err(|status| assert_eq!(status.code(), Code::ResourceExhausted))
+    let puts = (0..64).map(|i| {
+        let (mut kv, request) = (kv.clone(), put(key(i)));
+        async move {
+            let result = kv.put(request).await;
+            if let Err(status) = &result {
+                assert_eq!(status.code(), Code::ResourceExhausted);
             }
-        });
-    within("a burst", join_all(puts)).await.iter().flatten().count()
+            result.is_ok()
+        }
+    });
+    within("a burst", join_all(puts)).await.into_iter().filter(|succeeded| *succeeded).count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_exceeds_the_quota_by_at_most_one_request() {
-    let single = SingleReplica::start_with(|options| options.quota.0 = QUOTA).await;
+    let single = SingleReplica::start_with(|options| options.quota = ByteSize(QUOTA)).await;
     assert_eq!(burst(&single.kv, |_| "0".to_owned()).await, 64, "overwrites do not grow the store");
+    // The store accepts five values, and the key "0" already holds one of them.
     assert_eq!(burst(&single.kv, |i| format!("k{i}")).await, QUOTA as usize / VALUE_BYTES - 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_quota_is_enforced_from_the_first_request_after_a_restart() {
     let SingleReplica { replica, dir, kv, .. } = SingleReplica::start().await;
+    // Eight values exceed the quota that the replica gets at its restart.
     burst(&kv, |i| format!("k{}", i % 8)).await;
     replica.abandon().await;
 
     let mut options: ReplicaOptions = options(&dir);
-    options.quota.0 = QUOTA;
+    options.quota = ByteSize(QUOTA);
     let replica = within("the replica to start", Replica::start(options, &Shutdown::new())).await.unwrap();
     let channel = channel(replica.client_addr()).await;
     let (mut puts, mut txns) = (KvClient::new(channel.clone()), KvClient::new(channel.clone()));
@@ -64,9 +69,11 @@ async fn the_quota_is_enforced_from_the_first_request_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_fails_over_from_the_only_replica_whose_quota_is_exceeded() {
-    let three =
-        ThreeReplicas::start_with(|index, options| options.quota.0 = if index == 0 { 1 } else { QUOTA })
-            .await;
+    // Replica 0 has a quota of one byte.
+    let three = ThreeReplicas::start_with(|index, options| {
+        options.quota = ByteSize(if index == 0 { 1 } else { QUOTA })
+    })
+    .await;
     // Each client starts at a random endpoint.
     let write = async |key: &'static str, bytes: usize| {
         let endpoints = (0..3).map(|index| three.replica(index).client_addr().to_string());
@@ -78,9 +85,12 @@ async fn a_client_fails_over_from_the_only_replica_whose_quota_is_exceeded() {
         write("small", 10).await.unwrap();
     }
     write("large", 2 * QUOTA as usize).await.unwrap();
-    // Once every replica has applied the large value, all three quotas are exceeded. Code 8 is ResourceExhausted.
+    // Once every replica has applied the large value, all three quotas are exceeded. A linearizable read waits for that.
     for index in 0..3 {
         crate::rig::get(&mut three.kv(index).await, "small").await;
     }
-    assert!(matches!(write("small", 10).await, Err(KvError::Rejected { code: 8, .. })), "the store is full");
+    let result = write("small", 10).await;
+    let is_rejected =
+        matches!(result, Err(KvError::Rejected { code, .. }) if code == Code::ResourceExhausted as i32);
+    assert!(is_rejected, "the store is full");
 }

@@ -13,7 +13,9 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use crate::rig::{SingleReplica, ThreeReplicas, assert_rejected, channel, get, options, put, range, within};
+use crate::rig::{
+    SINGLE_KEY, SingleReplica, ThreeReplicas, assert_rejected, get, options, put, range, within,
+};
 
 fn operation(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
@@ -29,7 +31,7 @@ async fn a_transaction_that_reads_a_compacted_revision_writes_on_no_replica() {
     }
     kv.compact(pb::CompactionRequest { revision: 8, physical: false }).await.unwrap();
     let write = pb::PutRequest { key: "q".into(), value: "1".into(), ..Default::default() };
-    let read = pb::RangeRequest { revision: 3, ..range("k", "") };
+    let read = pb::RangeRequest { revision: 3, ..range("k", SINGLE_KEY) };
     let success = vec![operation(RequestPut(write)), operation(RequestRange(read))];
     let result = kv.txn(pb::TxnRequest { success, ..Default::default() }).await;
     assert_rejected(result, Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
@@ -37,14 +39,16 @@ async fn a_transaction_that_reads_a_compacted_revision_writes_on_no_replica() {
     for round in 0..2 {
         for i in 0..3 {
             let read = get(&mut three.kv(i).await, "q").await;
-            assert_eq!((read.count, read.header.unwrap().revision), (0, 11), "replica {i}, round {round}");
-            let mut maintenance = MaintenanceClient::new(channel(three.replica(i).client_addr()).await);
+            // The ten puts led to revision 11, and the transaction must not have added one.
+            assert_eq!(read.count, 0, "replica {i}, round {round}");
+            assert_eq!(read.header.unwrap().revision, 11, "replica {i}, round {round}");
+            let mut maintenance = MaintenanceClient::new(three.channel(i).await);
             let response =
                 maintenance.hash_kv(pb::HashKvRequest { revision: 11 }).await.unwrap().into_inner();
             hashes.push((response.hash, response.compact_revision));
         }
         // Restart the replica that received the transaction, so that it replays its log.
-        three.replicas[0].take().unwrap().abandon().await;
+        three.kill(0).await;
         three.reopen(&[0]).await;
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
@@ -58,6 +62,7 @@ async fn a_restarted_replica_serves_its_acknowledged_writes_or_is_unavailable() 
     let mut replica_options = options(&dir);
     replica_options.listen_client = testkit::closed_port();
     let endpoint = Channel::from_shared(format!("http://{}", replica_options.listen_client)).unwrap();
+    // Each round writes `x` once and kills the replica, so the version of `x` must equal the number of earlier rounds.
     for written in 0..5 {
         let mut kv = KvClient::new(endpoint.connect_lazy());
         let options = replica_options.clone();
@@ -66,10 +71,12 @@ async fn a_restarted_replica_serves_its_acknowledged_writes_or_is_unavailable() 
         let mut successful_reads = 0;
         let reading = async {
             for n in 0u64.. {
-                let read = kv.range(pb::RangeRequest { serializable: n % 2 == 0, ..range("x", "") }).await;
+                let read =
+                    kv.range(pb::RangeRequest { serializable: n % 2 == 0, ..range("x", SINGLE_KEY) }).await;
                 match read {
                     Ok(read) => {
-                        assert_eq!(read.into_inner().kvs.first().map_or(0, |kv| kv.version), written);
+                        let version = read.into_inner().kvs.first().map_or(0, |kv| kv.version);
+                        assert_eq!(version, written);
                         successful_reads += 1;
                     }
                     // Either the replica is unavailable, or the connection broke and tonic chose the status code.
@@ -93,12 +100,12 @@ async fn a_restarted_replica_serves_its_acknowledged_writes_or_is_unavailable() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_that_expires_without_a_quorum_is_revoked_when_the_quorum_returns() {
     let mut three = ThreeReplicas::start().await;
-    let mut lease = LeaseClient::new(channel(three.replica(0).client_addr()).await);
+    let mut lease = LeaseClient::new(three.channel(0).await);
     lease.lease_grant(pb::LeaseGrantRequest { ttl: 2, id: 7 }).await.unwrap();
     let leased = pb::PutRequest { key: "leased".into(), lease: 7, ..Default::default() };
     three.kv(0).await.put(leased).await.unwrap();
     for i in [1, 2] {
-        three.replicas[i].take().unwrap().abandon().await;
+        three.kill(i).await;
     }
     // The quorum stays away for longer than the lease's TTL.
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -112,7 +119,9 @@ async fn a_lease_that_expires_without_a_quorum_is_revoked_when_the_quorum_return
     .await;
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
     let response = within("the lease's TTL", lease.lease_time_to_live(request)).await.unwrap().into_inner();
-    assert_eq!((response.ttl, response.granted_ttl), (-1, 0));
+    // A TTL of -1 means that the lease does not exist.
+    assert_eq!(response.ttl, -1);
+    assert_eq!(response.granted_ttl, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,12 +12,13 @@ use meta_api::pb::v3electionpb::{CampaignRequest, LeaderKey, ProclaimRequest};
 use tonic::Code;
 
 use crate::protocol::PROTOS;
-use crate::rig::{SingleReplica, assert_rejected, get, within};
+use crate::rig::{NO_LEASE, SingleReplica, assert_rejected, get, within};
 
 const DECISIONS: &str = include_str!("../../testdata/etcd-3.7.3/request-fields.txt");
 
 /// Returns `Message.field=number` for each field of each message that a method's request can contain.
 fn request_fields() -> BTreeSet<String> {
+    // First collect the fields of every message, and the request type of every method.
     let mut messages = BTreeMap::<_, Vec<_>>::new();
     let mut pending = Vec::new();
     let mut message = "";
@@ -28,17 +29,23 @@ fn request_fields() -> BTreeSet<String> {
             ["message", name, ..] => message = name,
             ["rpc", _, "stream", request, ..] | ["rpc", _, request, ..] => pending.push(request),
             ["option", ..] => {}
-            ["repeated" | "optional", kind, name, "=", number, ..] | [kind, name, "=", number, ..] => {
-                messages.entry(message).or_default().push((kind.rsplit('.').next().unwrap(), name, number));
+            ["repeated" | "optional", field_type, name, "=", number, ..]
+            | [field_type, name, "=", number, ..] => {
+                messages.entry(message).or_default().push((
+                    field_type.rsplit('.').next().unwrap(),
+                    name,
+                    number,
+                ));
             }
             _ => {}
         }
     }
+    // Then follow the field types, starting from the request types.
     let mut fields = BTreeSet::new();
     while let Some(message) = pending.pop() {
-        for (kind, name, number) in messages.remove(message).unwrap_or_default() {
+        for (field_type, name, number) in messages.remove(message).unwrap_or_default() {
             fields.insert(format!("{message}.{name}={number}"));
-            pending.push(kind);
+            pending.push(field_type);
         }
     }
     fields
@@ -100,13 +107,14 @@ async fn proclaim_attaches_the_key_to_the_lease_that_it_names() {
     let leader = election.campaign(campaign).await.unwrap().into_inner().leader.unwrap();
     let proclaim =
         |lease| ProclaimRequest { leader: Some(LeaderKey { lease, ..leader.clone() }), value: "w".into() };
-    // Lease 0 keeps the key's current lease.
-    for (named, attached) in [(0, 1), (2, 2)] {
+    // A request without a lease keeps the key's current lease. The key is `e/1`, after the lease of the campaign.
+    for (named, attached) in [(NO_LEASE, 1), (2, 2)] {
         election.proclaim(proclaim(named)).await.unwrap();
         assert_eq!(get(&mut single.kv, "e/1").await.kvs[0].lease, attached);
     }
+    let unknown_lease = 3;
     assert_rejected(
-        election.proclaim(proclaim(3)).await,
+        election.proclaim(proclaim(unknown_lease)).await,
         Code::Unknown,
         "etcdserver: requested lease not found",
     );

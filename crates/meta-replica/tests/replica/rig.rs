@@ -18,6 +18,18 @@ use tonic::{Code, Status, Streaming};
 /// The limit on every wait. It is generous, so that a busy machine does not fail a test.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The empty `range_end`, with which a request applies to its key alone.
+pub const SINGLE_KEY: &str = "";
+
+/// The lease id that means "no lease".
+pub const NO_LEASE: i64 = 0;
+
+/// The lease id with which a grant lets the server or the client library choose an unused id.
+pub const ANY_LEASE_ID: i64 = 0;
+
+/// The lowest bcrypt cost, at which a hash takes milliseconds.
+pub const MIN_BCRYPT_COST: u32 = 4;
+
 /// Awaits `work`, and panics after [`TIMEOUT`]. `what` names the awaited result in the panic message.
 pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, work).await {
@@ -95,7 +107,7 @@ pub async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> i64 {
 }
 
 pub async fn get(kv: &mut KvClient<Channel>, key: &str) -> pb::RangeResponse {
-    within("a get", kv.range(range(key, ""))).await.unwrap().into_inner()
+    within("a get", kv.range(range(key, SINGLE_KEY))).await.unwrap().into_inner()
 }
 
 pub fn range(key: &str, end: &str) -> pb::RangeRequest {
@@ -111,6 +123,7 @@ pub fn assert_rejected<T: std::fmt::Debug>(result: Result<T, Status>, code: Code
 
 /// Three replicas of one cluster.
 pub struct ThreeReplicas {
+    /// `None` while a replica is stopped.
     pub replicas: Vec<Option<Replica>>,
     pub options: Vec<ReplicaOptions>,
     _dirs: Vec<TempDir>,
@@ -125,11 +138,12 @@ impl ThreeReplicas {
     pub async fn start_with(change: impl Fn(usize, &mut ReplicaOptions)) -> Self {
         let dirs: Vec<_> = (0..3).map(|_| TempDir::new().unwrap()).collect();
         let ports = testkit::closed_ports(6);
-        let initial: Vec<_> = (0..3).map(|i| format!("r{}={}", i + 1, ports[i])).collect();
+        let (peer_ports, client_ports) = ports.split_at(3);
+        let initial: Vec<_> = (0..3).map(|i| format!("r{}={}", i + 1, peer_ports[i])).collect();
         let mut options: Vec<_> = (0..3)
             .map(|i| ReplicaOptions {
-                listen_client: ports[3 + i],
-                listen_peer: ports[i],
+                listen_client: client_ports[i],
+                listen_peer: peer_ports[i],
                 node_name: format!("r{}", i + 1),
                 initial: initial.clone(),
                 ..options(&dirs[i])
@@ -165,8 +179,22 @@ impl ThreeReplicas {
         self.replicas[i].as_ref().unwrap()
     }
 
+    /// Stops replica `i` without a graceful shutdown, as a kill would.
+    pub async fn kill(&mut self, i: usize) {
+        self.replicas[i].take().unwrap().abandon().await;
+    }
+
+    /// Stops replica `i` gracefully.
+    pub async fn shut_down(&mut self, i: usize) {
+        self.replicas[i].take().unwrap().shutdown().await;
+    }
+
+    pub async fn channel(&self, i: usize) -> Channel {
+        channel(self.replica(i).client_addr()).await
+    }
+
     pub async fn kv(&self, i: usize) -> KvClient<Channel> {
-        KvClient::new(channel(self.replica(i).client_addr()).await)
+        KvClient::new(self.channel(i).await)
     }
 
     /// Returns the index of the leader.
@@ -201,21 +229,29 @@ impl WatchStream {
         within("a watch response", self.responses.message()).await.unwrap().expect("an open stream")
     }
 
-    /// Creates a watch, waits for the confirmation, and returns the revision in its header.
-    pub async fn watch(&mut self, key: &str, end: &str, start_revision: i64) -> i64 {
-        self.create(watch_create(key, end, start_revision));
+    /// Watches for future events. Waits for the confirmation, and returns the revision in its header.
+    pub async fn watch(&mut self, key: &str, end: &str) -> i64 {
+        self.create_and_confirm(watch_create(key, end)).await
+    }
+
+    /// Like [`Self::watch`], but also replays the history from `start_revision` on.
+    pub async fn watch_from_revision(&mut self, start_revision: i64, key: &str, end: &str) -> i64 {
+        self.create_and_confirm(pb::WatchCreateRequest { start_revision, ..watch_create(key, end) }).await
+    }
+
+    async fn create_and_confirm(&mut self, create: pb::WatchCreateRequest) -> i64 {
+        self.create(create);
         let created = self.next().await;
         assert!(created.created && !created.canceled, "{created:?}");
         created.header.unwrap().revision
     }
 }
 
-/// Returns a request for a watch on the range from `key` to `end`. A `start_revision` of 0 means "from now on".
-pub fn watch_create(key: &str, end: &str, start_revision: i64) -> pb::WatchCreateRequest {
+/// Returns a request that watches the range from `key` to `end` for future events.
+pub fn watch_create(key: &str, end: &str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: key.to_owned().into(),
         range_end: end.to_owned().into(),
-        start_revision,
         ..Default::default()
     }
 }

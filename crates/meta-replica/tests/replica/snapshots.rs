@@ -30,16 +30,20 @@ async fn the_format_depends_on_the_header_the_client_and_the_config() {
         let other_client = ("user-agent", "grpc-go/1.80.0");
         for (headers, expected) in [
             (&[][..], Native),
+            // The released metactl behind a proxy.
             (&[("x-forwarded-for", "10.0.0.1")], Native),
             (&[other_client], default),
+            // The released metactl does not send this header with a snapshot request.
             (&[("hasleader", "true")], default),
             (&[(FORMAT_HEADER, "etcd")], Etcd),
             (&[(FORMAT_HEADER, "native"), other_client], Native),
         ] {
             let first = snapshot(&single, headers).await.unwrap().message().await.unwrap().unwrap().blob;
+            let is_native = first.starts_with(b"metastore snapshot 1\n");
+            // An etcd snapshot is a bbolt database, which has this magic number after the 16-byte page header.
             let is_bbolt = first[16..20] == 0xED0C_DAED_u32.to_le_bytes();
-            let found = (first.starts_with(b"metastore snapshot 1\n"), is_bbolt);
-            assert_eq!(found, (expected == Native, expected == Etcd), "{headers:?} with {default:?}");
+            assert_eq!(is_native, expected == Native, "{headers:?} with {default:?}");
+            assert_eq!(is_bbolt, expected == Etcd, "{headers:?} with {default:?}");
         }
         let error = snapshot(&single, &[(FORMAT_HEADER, "bolt")]).await.unwrap_err();
         assert_eq!(error.code(), Code::InvalidArgument);
@@ -65,7 +69,8 @@ async fn an_etcd_snapshot_holds_one_revision_while_writes_and_compactions_contin
     while let Some(message) = within("a message", stream.message()).await.unwrap() {
         // As in etcd, `remaining_bytes` does not count the final 32-byte checksum.
         let expected = if remaining == 0 { 32 } else { remaining };
-        assert_eq!((message.remaining_bytes + message.blob.len() as u64, message.header), (expected, None));
+        assert_eq!(message.remaining_bytes + message.blob.len() as u64, expected);
+        assert_eq!(message.header, None);
         remaining = message.remaining_bytes;
         file.extend_from_slice(&message.blob);
     }
@@ -81,7 +86,10 @@ async fn an_etcd_snapshot_holds_one_revision_while_writes_and_compactions_contin
             other => panic!("{other:?}"),
         });
     }
+    // The six puts have the revisions 2 to 7. The compaction at 6 removed only `k0` at revision 2, and the later put
+    // of `k3` is not included.
     assert_eq!(found.join(", "), r#"lease -7 600 0, b"k1"@3, b"k2"@4, b"k3"@5, b"k0"@6, b"k1"@7"#);
     let header = reader.finish().unwrap();
-    assert_eq!((header.revision, header.compact_revision), (7, 6));
+    assert_eq!(header.revision, 7);
+    assert_eq!(header.compact_revision, 6);
 }

@@ -28,12 +28,16 @@ fn client_options() -> EtcdOptions {
 }
 
 /// Sends a GET with an arbitrary host name to the socket, and returns the status code.
-async fn status_of(socket: &Path, path: &str, headers: &str) -> String {
+async fn status_of(socket: &Path, path: &str) -> String {
+    status_with_headers(socket, path, "").await
+}
+
+async fn status_with_headers(socket: &Path, path: &str, headers: &str) -> String {
     let (mut stream, mut response) = (UnixStream::connect(socket).await.unwrap(), String::new());
     let request = format!("GET {path} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     within("a response", stream.read_to_string(&mut response)).await.unwrap();
-    response[9..12].to_owned()
+    response.split(' ').nth(1).unwrap().to_owned()
 }
 
 #[tokio::test]
@@ -51,16 +55,17 @@ async fn sockets_are_served_alongside_tcp_and_shutdown_removes_only_its_own_sock
     let channel = meta_client::etcd::channel(&url(&client), &client_options(), &Connector::system());
     put(&mut KvClient::new(channel.unwrap()), "k", "v").await;
     assert_eq!(get(&mut single.kv, "k").await.count, 1);
-    assert_eq!(status_of(&client, "/kv/k", "").await, "200");
-    assert_eq!(status_of(&client, "/kv/k", "origin: http://other.example\r\n").await, "403");
-    assert_eq!(status_of(&metrics, "/metrics", "").await, "200");
-    assert_eq!(status_of(&metrics, "/kv/k", "").await, "404");
+    assert_eq!(status_of(&client, "/kv/k").await, "200");
+    assert_eq!(status_with_headers(&client, "/kv/k", "origin: http://other.example\r\n").await, "403");
+    assert_eq!(status_of(&metrics, "/metrics").await, "200");
+    assert_eq!(status_of(&metrics, "/kv/k").await, "404");
 
     // Another listener takes over the metrics path. The shutdown must leave that file alone.
     fs::remove_file(&metrics).unwrap();
     let _successor = UnixListener::bind(&metrics).unwrap();
     single.replica.shutdown().await;
-    assert_eq!((client.exists(), metrics.exists()), (false, true));
+    assert!(!client.exists());
+    assert!(metrics.exists());
 }
 
 #[tokio::test]
@@ -76,7 +81,7 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
         ..options(&dirs[i])
     });
     first.connections.client_sockets = vec![url(&socket)];
-    let client = async {
+    let write_and_start_second = async {
         while UnixStream::connect(&socket).await.is_err() {
             tokio::task::yield_now().await;
         }
@@ -87,9 +92,10 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
             tokio::time::sleep(Duration::from_millis(300)).await;
             Replica::start(second, &shutdown).await
         };
-        tokio::join!(put(&mut kv, "k", "v"), start_second).1
+        let (_revision, second_replica) = tokio::join!(put(&mut kv, "k", "v"), start_second);
+        second_replica
     };
-    let both = Box::pin(async { tokio::join!(Replica::start(first, &shutdown), client) });
+    let both = Box::pin(async { tokio::join!(Replica::start(first, &shutdown), write_and_start_second) });
     let (first, second) = within("the cluster", both).await;
     first.unwrap().abandon().await;
     second.unwrap().abandon().await;
@@ -105,9 +111,12 @@ async fn a_percent_encoded_path_is_accepted_as_the_authority() {
     // `GET /livez`, with the headers encoded as by gRPC's C library.
     let block = b"@\x05:path\x06/livez@\x0a:authority\x07run%2Fa\x82\x86";
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    let request = [&preface[..], &[0, 0, block.len() as u8, 1, 5, 0, 0, 0, 1], block].concat();
+    // The frame header: a 3-byte length, type 1 (HEADERS), flags 5 (END_STREAM and END_HEADERS), and stream id 1.
+    let frame_header = [0, 0, block.len() as u8, 1, 5, 0, 0, 0, 1];
+    let request = [&preface[..], &frame_header, block].concat();
     stream.write_all(&request).await.unwrap();
-    // Skip frames until one belongs to stream 1. In a frame header, byte 3 is the type and byte 8 ends the stream id.
+    // Skip frames until one belongs to stream 1. In a frame header, byte 2 is the low byte of the length, byte 3 is the
+    // type, and byte 8 is the low byte of the stream id.
     let mut header = [0; 9];
     while header[8] != 1 {
         within("a frame", stream.read_exact(&mut header)).await.unwrap();
@@ -138,6 +147,7 @@ async fn a_start_fails_rather_than_remove_a_live_socket_or_another_file() {
         options.connections.client_sockets = vec![url(&path("first")), url(&path(name))];
         let error = Replica::start(options, &Shutdown::new()).await.err().expect(name).to_string();
         assert!(error.starts_with("listen.client-sockets: ") && error.contains(expected), "{error}");
+        // Only the six entries from above exist: the failed start has also removed its socket `first`.
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 6, "{name}");
     }
 }
@@ -172,7 +182,9 @@ async fn a_client_does_not_mistake_its_hosts_socket_for_that_of_another_member()
     let socket = url(&dir.path().join("socket"));
     // All advertise one path, as members on different hosts would. Only r1 listens on it, and r3 also advertises TCP.
     let three = ThreeReplicas::start_with(|index, options| {
-        options.connections.client_sockets.extend((index == 0).then(|| socket.clone()));
+        if index == 0 {
+            options.connections.client_sockets.push(socket.clone());
+        }
         options.advertise_client =
             if index == 2 { format!("{socket},{}", options.listen_client) } else { socket.clone() };
     })
@@ -184,6 +196,7 @@ async fn a_client_does_not_mistake_its_hosts_socket_for_that_of_another_member()
     within("the member list", status.wait_for(is_complete)).await.map(drop).unwrap();
     let mut members = EtcdKv::connect([&socket], client_options()).unwrap().members(TIMEOUT).await.unwrap();
     members.sort_by(|a, b| a.name.cmp(&b.name));
+    // The client reaches r1 on the socket and r3 over TCP. For r2 it notices that the socket leads to another member.
     assert_eq!(members[0].url.as_ref(), Some(&socket));
     assert!(members[0].status.is_ok() && members[2].status.is_ok(), "{members:?}");
     assert!(members[1].status.as_ref().unwrap_err().contains("belongs to member"), "{members:?}");

@@ -6,6 +6,7 @@ use futures_util::TryStreamExt as _;
 use meta_api::convert::txn_to_wire;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use meta_api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use meta_api::pb::etcdserverpb::response_op::Response as OpResponse;
 use meta_api::pb::mvccpb::KeyValue;
 use meta_replica::ReplicaOptions;
@@ -15,7 +16,7 @@ use process_kit::ByteSize;
 use tonic::Code;
 
 use crate::http::http;
-use crate::rig::{SingleReplica, TIMEOUT, WatchStream, get, options, put, range, watch_create};
+use crate::rig::{SINGLE_KEY, SingleReplica, TIMEOUT, WatchStream, get, options, put, range, watch_create};
 
 const KEYS: usize = 20;
 /// Together the values make a large response, which is read in parts.
@@ -48,8 +49,12 @@ fn value_files(single: &SingleReplica) -> impl Iterator<Item = std::path::PathBu
     files.filter(|file| file.to_string_lossy().contains("/values-"))
 }
 
+/// Asserts that `kvs` holds exactly the values of the keys with these numbers, in order. Number 3 is the key `k03`.
 #[track_caller]
-fn assert_values<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, keys: impl IntoIterator<Item = usize>) {
+fn assert_values_of_keys<'a>(
+    kvs: impl IntoIterator<Item = &'a KeyValue>,
+    keys: impl IntoIterator<Item = usize>,
+) {
     let found: Vec<_> = kvs.into_iter().map(|kv| kv.value.clone()).collect();
     assert!(
         found == keys.into_iter().map(value).map(Bytes::from).collect::<Vec<_>>(),
@@ -61,29 +66,36 @@ fn assert_values<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, keys: impl Int
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_writes_and_watches_return_values_from_disk() {
     let mut single = with_values_on_disk().await;
-    // Reads: Range, RangeStream, a range sorted by value (target 4) in ascending order (1), and HTTP.
-    assert_values(&get(&mut single.kv, "k03").await.kvs, [3]);
+    // Reads: Range, RangeStream, a sorted range, and HTTP.
+    assert_values_of_keys(&get(&mut single.kv, "k03").await.kvs, [3]);
     let all = single.kv.range(range("k", "l")).await.unwrap().into_inner();
-    assert_eq!((all.count, all.more), (KEYS as i64, false));
-    assert_values(&all.kvs, 0..KEYS);
+    assert_eq!(all.count, KEYS as i64);
+    assert!(!all.more);
+    assert_values_of_keys(&all.kvs, 0..KEYS);
     let parts: Vec<_> =
         single.kv.range_stream(range("k", "l")).await.unwrap().into_inner().try_collect().await.unwrap();
     let parts: Vec<_> = parts.into_iter().filter_map(|part| part.range_response).collect();
-    assert_values(parts.iter().flat_map(|part| &part.kvs), 0..KEYS);
+    assert_values_of_keys(parts.iter().flat_map(|part| &part.kvs), 0..KEYS);
     assert_eq!(parts.iter().map(|part| part.count).sum::<i64>(), KEYS as i64);
-    let smallest = pb::RangeRequest { sort_target: 4, sort_order: 1, limit: 2, ..range("k", "l") };
-    assert_values(&single.kv.range(smallest).await.unwrap().into_inner().kvs, [19, 18]);
-    assert!(http(single.replica.client_addr(), "/kv/k04").await.1.len() > VALUE_BYTES);
+    let smallest = pb::RangeRequest {
+        sort_target: SortTarget::Value.into(),
+        sort_order: SortOrder::Ascend.into(),
+        limit: 2,
+        ..range("k", "l")
+    };
+    assert_values_of_keys(&single.kv.range(smallest).await.unwrap().into_inner().kvs, [19, 18]);
+    assert!(http(single.replica.client_addr(), "/kv/k04").await.body.len() > VALUE_BYTES);
 
     // Watches: a past event now, and the previous value in a live event below.
     let mut history = WatchStream::open(single.channel().await).await;
-    history.watch("k05", "", 1).await;
-    assert_values(history.next().await.events.iter().flat_map(|event| &event.kv), [5]);
+    history.watch_from_revision(1, "k05", SINGLE_KEY).await;
+    assert_values_of_keys(history.next().await.events.iter().flat_map(|event| &event.kv), [5]);
     let mut live = WatchStream::open(single.channel().await).await;
-    live.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("k06", "", 0) });
+    live.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("k06", SINGLE_KEY) });
     assert!(live.next().await.created);
 
     // Transactions, read-only and writing, that compare and read stored values.
+    // `value(KEYS)` sorts before every stored value, so the compare holds.
     let target = CompareTarget::Value(value(KEYS).into());
     let compare = vec![Compare { range: KeyRange::prefix("k"), result: CompareResult::Greater, target }];
     for success in [vec![Op::get("k07")], vec![Op::get("k07"), Op::delete("k06")]] {
@@ -92,15 +104,15 @@ async fn reads_writes_and_watches_return_values_from_disk() {
         let Some(OpResponse::ResponseRange(read)) = &response.responses[0].response else {
             panic!("no range")
         };
-        assert_values(&read.kvs, [7]);
+        assert_values_of_keys(&read.kvs, [7]);
     }
-    assert_values(live.next().await.events.iter().flat_map(|event| &event.prev_kv), [6]);
+    assert_values_of_keys(live.next().await.events.iter().flat_map(|event| &event.prev_kv), [6]);
 
     // Writes that return the previous values.
     let keep = pb::PutRequest { key: "k08".into(), ignore_value: true, prev_kv: true, ..Default::default() };
-    assert_values(&single.kv.put(keep).await.unwrap().into_inner().prev_kv, [8]);
+    assert_values_of_keys(&single.kv.put(keep).await.unwrap().into_inner().prev_kv, [8]);
     let delete = pb::DeleteRangeRequest { key: "k08".into(), range_end: "l".into(), prev_kv: true };
-    assert_values(&single.kv.delete_range(delete).await.unwrap().into_inner().prev_kvs, 8..KEYS);
+    assert_values_of_keys(&single.kv.delete_range(delete).await.unwrap().into_inner().prev_kvs, 8..KEYS);
     single.replica.shutdown().await;
 }
 
@@ -114,7 +126,7 @@ async fn a_read_that_hangs_delays_no_other_request() {
 
     // The put is applied, but its response hangs on reading the previous value.
     let mut watch_stream = WatchStream::open(single.channel().await).await;
-    watch_stream.watch("k00", "", 0).await;
+    watch_stream.watch("k00", SINGLE_KEY).await;
     let mut kv = single.kv.clone();
     let replace =
         pb::PutRequest { key: "k00".into(), value: "new".into(), prev_kv: true, ..Default::default() };
@@ -124,6 +136,7 @@ async fn a_read_that_hangs_delays_no_other_request() {
     assert_eq!(get(&mut single.kv, "k00").await.kvs[0].value, "new");
     assert!(!hanging.is_finished());
 
+    // Unblock the read. It then fails, because the FIFO does not hold the value.
     let _other_end = std::fs::OpenOptions::new().read(true).write(true).open(&first).unwrap();
     assert_eq!(hanging.await.unwrap().unwrap_err().code(), Code::Unavailable);
     single.replica.shutdown().await;
@@ -147,12 +160,18 @@ async fn snapshots_of_both_formats_contain_the_stored_values_and_fail_if_a_file_
         // With this low threshold, the restore writes most values to disk while it is still reading the snapshot.
         let options =
             ReplicaOptions { checkpoint_min_log: ByteSize(3 * VALUE_BYTES as u64), ..options(&dir) };
-        match EtcdSource::of(&file, None, false) {
-            Some(source) => EtcdState::load(&options, source).unwrap().restore(0, |_| Vec::new()).unwrap(),
-            None => restore(&options, &file, 1, |_| Vec::new()).unwrap(),
+        let (wal_dir, skip_hash_check) = (None, false);
+        let (no_revision_bump, revision_bump) = (0, 1);
+        // The closures return the commands to apply before the restored cluster starts: none.
+        match EtcdSource::of(&file, wal_dir, skip_hash_check) {
+            Some(etcd_snapshot) => EtcdState::load(&options, etcd_snapshot)
+                .unwrap()
+                .restore(no_revision_bump, |_| Vec::new())
+                .unwrap(),
+            None => restore(&options, &file, revision_bump, |_| Vec::new()).unwrap(),
         };
         let mut restored = SingleReplica::open(options, dir).await;
-        assert_values(&restored.kv.range(range("k", "l")).await.unwrap().into_inner().kvs, 0..KEYS);
+        assert_values_of_keys(&restored.kv.range(range("k", "l")).await.unwrap().into_inner().kvs, 0..KEYS);
         restored.replica.shutdown().await;
 
         std::fs::remove_file(value_files(&single).max().unwrap()).unwrap();

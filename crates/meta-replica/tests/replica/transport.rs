@@ -14,15 +14,15 @@ use tonic::client::Grpc;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::protocol::{call, methods};
+use crate::protocol::{NO_HEADERS, call, methods};
 use crate::rig::{
-    SingleReplica, ThreeReplicas, assert_rejected, channel, get, put, range, watch_create, within,
+    SINGLE_KEY, SingleReplica, ThreeReplicas, assert_rejected, get, put, range, watch_create, within,
 };
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
 fn watch(key: &str) -> pb::WatchRequest {
-    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch_create(key, "", 0))) }
+    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch_create(key, SINGLE_KEY))) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -52,14 +52,15 @@ async fn every_method_limits_the_decompressed_size() {
     let single = SingleReplica::start().await;
     let plain = Grpc::new(single.channel().await);
     let gzip = plain.clone().send_compressed(Gzip);
+    // The value alone has the size of the gRPC message limit, 2 MiB (2097152 bytes).
     let large = pb::PutRequest { value: vec![0; 2 << 20].into(), ..Default::default() };
     for (_, path) in methods() {
-        let status = call(gzip.clone(), &path, large.clone(), &[]).await.expect_err(&path);
+        let status = call(gzip.clone(), &path, large.clone(), NO_HEADERS).await.expect_err(&path);
         let text = "grpc: received message after decompression larger than max 2097152";
         assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, text), "{path}");
     }
     for path in ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
-        let result = call(plain.clone(), path, large.clone(), &[]).await;
+        let result = call(plain.clone(), path, large.clone(), NO_HEADERS).await;
         assert_rejected(
             result,
             Code::ResourceExhausted,
@@ -68,13 +69,14 @@ async fn every_method_limits_the_decompressed_size() {
     }
 }
 
+/// The fast path serves small unary requests without tonic. It must still reject an encoding that is not supported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fast_path_checks_the_encoding_of_an_uncompressed_message() {
     let single = SingleReplica::start().await;
     let grpc = Grpc::new(single.channel().await);
     for (encoding, error) in [("identity", None), ("gzip", None), ("snappy", Some(Code::Unimplemented))] {
         let headers = [("grpc-encoding", encoding)];
-        let result = call(grpc.clone(), "/etcdserverpb.KV/Range", range("k", ""), &headers).await;
+        let result = call(grpc.clone(), "/etcdserverpb.KV/Range", range("k", SINGLE_KEY), &headers).await;
         assert_eq!(result.err().map(|status| status.code()), error, "{encoding}");
     }
 }
@@ -95,7 +97,7 @@ async fn read_to_end<T>(what: &str, mut responses: Streaming<T>) -> Result<(), S
 async fn hasleader_ends_open_streams_and_rejects_every_method_without_a_leader() {
     let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
-    let channel = channel(three.replica((leader + 1) % 3).client_addr()).await;
+    let channel = three.channel((leader + 1) % 3).await;
     put(&mut KvClient::new(channel.clone()), "k", "v").await;
 
     // Open one stream of each kind with `hasleader`, and a keep-alive stream without it.
@@ -106,6 +108,7 @@ async fn hasleader_ends_open_streams_and_rejects_every_method_without_a_leader()
     let requests = require_leader(stream::iter([watch("k")]).chain(stream::pending()));
     let events = WatchClient::new(channel.clone()).watch(requests).await.unwrap().into_inner();
     let mut election = ElectionClient::new(channel.clone());
+    // This key makes the election `e` have a leader.
     put(&mut KvClient::new(channel.clone()), "e/1", "v").await;
     let mut leaders = election.observe(require_leader(LeaderRequest { name: "e".into() })).await.unwrap();
     within("the election's leader", leaders.get_mut().message()).await.unwrap();
@@ -114,7 +117,7 @@ async fn hasleader_ends_open_streams_and_rejects_every_method_without_a_leader()
 
     // Without a quorum, the streams with `hasleader` end and new calls with it fail. The other stream stays open.
     for i in [leader, (leader + 2) % 3] {
-        three.replicas[i].take().unwrap().abandon().await;
+        three.kill(i).await;
     }
     assert_rejected(read_to_end("LeaseKeepAlive", renewals).await, Code::Unavailable, NO_LEADER);
     assert_rejected(read_to_end("Watch", events).await, Code::Unavailable, NO_LEADER);
@@ -129,5 +132,8 @@ async fn hasleader_ends_open_streams_and_rejects_every_method_without_a_leader()
         let status = result.expect_err(&path);
         assert_eq!((status.code(), status.message()), (Code::Unavailable, NO_LEADER), "{path}");
     }
-    assert!(futures_util::FutureExt::now_or_never(unaffected.message()).is_none());
+    assert!(
+        futures_util::FutureExt::now_or_never(unaffected.message()).is_none(),
+        "the stream without `hasleader` has ended"
+    );
 }

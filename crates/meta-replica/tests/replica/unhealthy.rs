@@ -14,8 +14,11 @@ use process_kit::{Shutdown, SystemClock, SystemRng};
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 
-use crate::http::http;
+use crate::http::{HttpResponse, http};
 use crate::rig::{ThreeReplicas, channel, put, within};
+
+/// The `leader` in a status response when the replica knows of none.
+const NO_LEADER: u64 = 0;
 
 /// Polls `Status` until the response satisfies `holds`, and returns that response.
 async fn wait_for_status(
@@ -37,7 +40,7 @@ async fn wait_for_status(
 
 /// Asserts that `/metrics` contains each of these lines.
 async fn assert_metrics(replica: &Replica, samples: &[&str]) {
-    let (_, metrics) = http(replica.client_addr(), "/metrics").await;
+    let metrics = http(replica.client_addr(), "/metrics").await.body;
     for sample in samples {
         assert!(metrics.lines().any(|line| line == *sample), "{sample}");
     }
@@ -46,7 +49,7 @@ async fn assert_metrics(replica: &Replica, samples: &[&str]) {
 async fn kill_followers(three: &mut ThreeReplicas, leader: usize) -> [usize; 2] {
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     for follower in followers {
-        three.replicas[follower].take().unwrap().abandon().await;
+        three.kill(follower).await;
     }
     followers
 }
@@ -57,7 +60,8 @@ async fn a_leader_without_a_quorum_reports_no_leader() {
     let leader = three.leader();
     kill_followers(&mut three, leader).await;
     let status = wait_for_status(three.replica(leader), |status| !status.errors.is_empty()).await;
-    assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
+    assert_eq!(status.leader, NO_LEADER);
+    assert_eq!(status.errors, vec!["etcdserver: no leader".to_owned()]);
     assert_metrics(
         three.replica(leader),
         &["etcd_server_is_leader 0", "metastore_raft_is_leader 0", "metastore_healthy 0"],
@@ -71,7 +75,7 @@ async fn a_quorum_outage_does_not_count_against_a_lease_ttl() {
     const OUTAGE: Duration = Duration::from_secs(6);
     let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
-    let mut leases = LeaseClient::new(channel(three.replica(leader).client_addr()).await);
+    let mut leases = LeaseClient::new(three.channel(leader).await);
     let granted = Instant::now();
     leases.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: TTL }).await.unwrap();
     let followers = kill_followers(&mut three, leader).await;
@@ -98,6 +102,7 @@ impl Workers for HangingDisk {
         Threads.blocking(work);
     }
 
+    // The replica awaits this future as the simulated latency of a disk operation.
     fn disk_time(&self) -> Option<BoxFuture<'static, ()>> {
         let lock = self.0.clone();
         Some(Box::pin(async move { drop(lock.read().await) }))
@@ -123,29 +128,30 @@ async fn start_on(disk: HangingDisk, options: ReplicaOptions) -> Replica {
     replica
 }
 
-/// Restarts a replica on a [`HangingDisk`]. Returns the replica and the lock that makes its disk hang.
+/// Restarts a replica on a [`HangingDisk`]. Returns the replica and a lock. The disk hangs while the test holds
+/// the guard from `write()`.
 async fn restart_on_hanging_disk(three: &mut ThreeReplicas, index: usize) -> (Replica, Arc<RwLock<()>>) {
-    three.replicas[index].take().unwrap().shutdown().await;
-    let disk = Arc::new(RwLock::new(()));
-    (start_on(HangingDisk(disk.clone()), three.options[index].clone()).await, disk)
+    three.shut_down(index).await;
+    let disk_lock = Arc::new(RwLock::new(()));
+    (start_on(HangingDisk(disk_lock.clone()), three.options[index].clone()).await, disk_lock)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_disk_hangs_is_not_healthy() {
     let mut three = ThreeReplicas::start().await;
     let leader = three.leader();
-    let (follower, disk) = restart_on_hanging_disk(&mut three, (leader + 1) % 3).await;
+    let (follower, disk_lock) = restart_on_hanging_disk(&mut three, (leader + 1) % 3).await;
 
-    let hang = disk.write().await;
+    let hang = disk_lock.write().await;
     put(&mut three.kv(leader).await, "k", "v").await;
     wait_for_status(&follower, |status| status.errors.iter().any(|error| error.contains("disk is stalled")))
         .await;
     for probe in ["/readyz", "/health"] {
-        let (status, body) = http(follower.client_addr(), probe).await;
+        let HttpResponse { status, body } = http(follower.client_addr(), probe).await;
         assert!(status == 503 && body.contains("disk is stalled"), "{probe}: {status} {body}");
     }
     assert_eq!(
-        http(follower.client_addr(), "/livez").await.0,
+        http(follower.client_addr(), "/livez").await.status,
         200,
         "/livez must pass, as a restart would not help"
     );
@@ -162,15 +168,16 @@ async fn a_follower_whose_disk_hangs_is_not_healthy() {
 async fn a_leader_that_cannot_commit_reports_no_quorum() {
     let mut three = ThreeReplicas::start().await;
     let index = three.leader();
-    let (_follower, disk) = restart_on_hanging_disk(&mut three, (index + 1) % 3).await;
-    three.replicas[(index + 2) % 3].take().unwrap().abandon().await;
+    let (_follower, disk_lock) = restart_on_hanging_disk(&mut three, (index + 1) % 3).await;
+    // With the other follower dead, every commit needs the follower whose disk will hang.
+    three.kill((index + 2) % 3).await;
     let leader = three.replica(index);
     let mut kv = three.kv(index).await;
 
-    let hang = disk.write().await;
+    let hang = disk_lock.write().await;
     kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
-    wait_for_status(leader, |status| status.leader == 0).await;
-    assert_eq!(http(leader.client_addr(), "/readyz").await.0, 503);
+    wait_for_status(leader, |status| status.leader == NO_LEADER).await;
+    assert_eq!(http(leader.client_addr(), "/readyz").await.status, 503);
     assert_metrics(leader, &["metastore_raft_has_leader 0", "metastore_healthy 0"]).await;
 
     drop(hang);
@@ -185,13 +192,14 @@ async fn a_leader_with_a_hanging_disk_transfers_leadership_only_to_a_faster_repl
     for index in 0..3 {
         replicas.push(restart_on_hanging_disk(&mut three, index).await);
     }
-    put(&mut KvClient::new(channel(replicas[0].0.client_addr()).await), "k", "v").await;
+    let (any_replica, _) = &replicas[0];
+    put(&mut KvClient::new(channel(any_replica.client_addr()).await), "k", "v").await;
     // Sort the leader last.
     replicas.sort_by_key(|(replica, _)| replica.raft().status().borrow().is_leader());
     let [(follower, first_disk), (_, second_disk), (leader, leader_disk)] = &replicas[..] else {
         unreachable!()
     };
-    let before = leader.raft().status().borrow().leadership();
+    let (old_leader, old_term) = leader.raft().status().borrow().leadership();
     // Let the earlier write finish syncing, so that a follower's next sync is for the write below.
     sleep(Duration::from_millis(500)).await;
 
@@ -201,7 +209,7 @@ async fn a_leader_with_a_hanging_disk_transfers_leadership_only_to_a_faster_repl
     let mut kv = KvClient::new(channel(follower.client_addr()).await);
     let write = tokio::spawn(async move { put(&mut kv, "k", "w").await });
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(leader.raft().status().borrow().leadership(), before);
+    assert_eq!(leader.raft().status().borrow().leadership(), (old_leader, old_term));
 
     // Once the followers' disks recover, the leader transfers leadership.
     drop(followers_hang);
@@ -209,6 +217,6 @@ async fn a_leader_with_a_hanging_disk_transfers_leadership_only_to_a_faster_repl
     // Write once more. On a busy machine the first write may have arrived while the leader's disk was still busy with
     // an earlier operation, and then it does not show that the followers are faster.
     put(&mut KvClient::new(channel(follower.client_addr()).await), "k", "x").await;
-    wait_for_status(follower, |status| status.leader != 0 && Some(status.leader) != before.0).await;
+    wait_for_status(follower, |status| status.leader != NO_LEADER && Some(status.leader) != old_leader).await;
     drop(leader_hangs);
 }

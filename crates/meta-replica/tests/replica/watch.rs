@@ -2,14 +2,15 @@
 //! the watch logic itself.
 
 use meta_api::pb::etcdserverpb as pb;
+use meta_api::pb::mvccpb::event::EventType;
 
-use crate::rig::{SingleReplica, WatchStream, range, watch_create, within};
+use crate::rig::{SINGLE_KEY, SingleReplica, WatchStream, range, watch_create, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_is_confirmed_and_then_delivers_events_with_previous_values() {
     let mut single = SingleReplica::start().await;
     let mut watch_stream = WatchStream::open(single.channel().await).await;
-    watch_stream.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("w", "", 0) });
+    watch_stream.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("w", SINGLE_KEY) });
     assert_eq!(watch_stream.next().await.header.unwrap().revision, 1);
     single.put("w", "1").await;
     single.put("w", "2").await;
@@ -19,22 +20,34 @@ async fn a_watch_is_confirmed_and_then_delivers_events_with_previous_values() {
     while events.len() < 3 {
         events.extend(watch_stream.next().await.events);
     }
-    let summary: Vec<_> = events
-        .iter()
-        .map(|event| {
-            let kv = event.kv.as_ref().unwrap();
-            let prev = event.prev_kv.as_ref().map(|prev| prev.value.clone());
-            (event.r#type, kv.mod_revision, kv.create_revision, kv.version, prev)
-        })
-        .collect();
-    let text = |text: &'static str| Some(text.into());
-    // Event type 0 is PUT, and 1 is DELETE.
-    assert_eq!(summary, [(0, 2, 2, 1, None), (0, 3, 2, 2, text("1")), (1, 4, 0, 0, text("2"))]);
+    let [created, updated, deleted] = &events[..] else { panic!("expected three events: {events:?}") };
+
+    let kv = created.kv.as_ref().unwrap();
+    assert_eq!(created.r#type, EventType::Put as i32);
+    assert_eq!(kv.mod_revision, 2);
+    assert_eq!(kv.create_revision, 2);
+    assert_eq!(kv.version, 1);
+    assert_eq!(created.prev_kv, None);
+
+    let kv = updated.kv.as_ref().unwrap();
+    assert_eq!(updated.r#type, EventType::Put as i32);
+    assert_eq!(kv.mod_revision, 3);
+    assert_eq!(kv.create_revision, 2);
+    assert_eq!(kv.version, 2);
+    assert_eq!(updated.prev_kv.as_ref().unwrap().value, "1");
+
+    let kv = deleted.kv.as_ref().unwrap();
+    assert_eq!(deleted.r#type, EventType::Delete as i32);
+    assert_eq!(kv.mod_revision, 4);
+    assert_eq!(kv.create_revision, 0);
+    assert_eq!(kv.version, 0);
+    assert_eq!(deleted.prev_kv.as_ref().unwrap().value, "2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_at_the_compacted_revision_is_delivered_also_after_a_restart() {
     let mut single = SingleReplica::start().await;
+    // Each value is the revision of its put. The delete has revision 5.
     for value in ["2", "3", "4"] {
         single.put("k1", value).await;
     }
@@ -45,18 +58,20 @@ async fn a_delete_at_the_compacted_revision_is_delivered_also_after_a_restart() 
     // The second round runs after a restart.
     for _ in 0..2 {
         let mut watch_stream = WatchStream::open(single.channel().await).await;
-        watch_stream.watch("k1", "", 5).await;
+        watch_stream.watch_from_revision(5, "k1", SINGLE_KEY).await;
         let mut events = Vec::new();
         while events.len() < 2 {
             events.extend(watch_stream.next().await.events);
         }
-        let summary: Vec<_> =
+        let types_and_revisions: Vec<_> =
             events.iter().map(|e| (e.r#type, e.kv.as_ref().unwrap().mod_revision)).collect();
-        // The DELETE (type 1) at revision 5, and the PUT (type 0) at revision 6.
-        assert_eq!(summary, [(1, 5), (0, 6)]);
-        watch_stream.watch("k1", "", 4).await;
+        assert_eq!(types_and_revisions, [(EventType::Delete as i32, 5), (EventType::Put as i32, 6)]);
+        // A watch from before the compact revision is canceled. As in etcd, that response has revision 0 in its header.
+        watch_stream.watch_from_revision(4, "k1", SINGLE_KEY).await;
         let end = watch_stream.next().await;
-        assert_eq!((end.canceled, end.compact_revision, end.header.unwrap().revision), (true, 5, 0));
+        assert!(end.canceled);
+        assert_eq!(end.compact_revision, 5);
+        assert_eq!(end.header.unwrap().revision, 0);
         single = single.restart().await;
     }
 }
@@ -64,27 +79,35 @@ async fn a_delete_at_the_compacted_revision_is_delivered_also_after_a_restart() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_are_fragmented_only_if_the_watch_requests_it() {
     let mut single = SingleReplica::start().await;
+    // A fragment has room for two of these values, but not for three.
     let large = "y".repeat(900 * 1024);
     for key in ["fr0", "fr1", "fr2"] {
         single.put(key, &large).await;
     }
     let mut watch_stream = WatchStream::open(single.channel().await).await;
-    watch_stream.create(pb::WatchCreateRequest { fragment: true, ..watch_create("fr", "fs", 2) });
+    watch_stream.create(pb::WatchCreateRequest {
+        fragment: true,
+        start_revision: 2,
+        ..watch_create("fr", "fs")
+    });
     assert!(watch_stream.next().await.created);
     let first = watch_stream.next().await;
     let second = watch_stream.next().await;
-    assert_eq!((first.events.len(), first.fragment), (2, true));
-    assert_eq!((second.events.len(), second.fragment), (1, false));
-    watch_stream.watch("fr", "fs", 2).await;
+    assert_eq!(first.events.len(), 2);
+    assert!(first.fragment);
+    assert_eq!(second.events.len(), 1);
+    assert!(!second.fragment);
+    watch_stream.watch_from_revision(2, "fr", "fs").await;
     let whole = watch_stream.next().await;
-    assert_eq!((whole.events.len(), whole.fragment), (3, false));
+    assert_eq!(whole.events.len(), 3);
+    assert!(!whole.fragment);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_ends_the_watch_stream_with_unavailable() {
     let single = SingleReplica::start().await;
     let mut watch_stream = WatchStream::open(single.channel().await).await;
-    watch_stream.watch("k", "", 0).await;
+    watch_stream.watch("k", SINGLE_KEY).await;
     let stopping = tokio::spawn(single.replica.shutdown());
     let end = within("the stream to end", watch_stream.responses.message()).await;
     assert_eq!(end.unwrap_err().code(), tonic::Code::Unavailable);
@@ -94,10 +117,13 @@ async fn a_shutdown_ends_the_watch_stream_with_unavailable() {
 /// Watches the prefix `r/` up to revision `end`, and checks that no event is missing or duplicated. If the watch is
 /// canceled by a compaction, it resumes at the compact revision, as clients do. Returns the number of events.
 async fn follow(mut watch_stream: WatchStream, end: i64) -> usize {
+    let create_from =
+        |start_revision| pb::WatchCreateRequest { start_revision, prev_kv: true, ..watch_create("r/", "r0") };
+    // The first write to an empty store has revision 2.
     let mut next = 2;
     let mut seen = 0;
     let mut skipped = 0;
-    watch_stream.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("r/", "r0", next) });
+    watch_stream.create(create_from(next));
     while next <= end {
         let response = watch_stream.next().await;
         for event in &response.events {
@@ -114,9 +140,10 @@ async fn follow(mut watch_stream: WatchStream, end: i64) -> usize {
             );
             skipped += response.compact_revision - next;
             next = response.compact_revision;
-            watch_stream.create(pb::WatchCreateRequest { prev_kv: true, ..watch_create("r/", "r0", next) });
+            watch_stream.create(create_from(next));
         }
     }
+    // Every revision from 2 to `end` was either delivered or compacted.
     assert_eq!(seen as i64 + skipped, end - 1);
     seen
 }
@@ -126,23 +153,25 @@ async fn watches_under_compaction_get_every_event_or_a_compaction_error() {
     const WRITES: i64 = 600;
     let mut single = SingleReplica::start().await;
     let channel = single.channel().await;
-    let mut followers = Vec::new();
+    let last_revision = WRITES + 1;
+    let mut watchers = Vec::new();
     for i in 0..WRITES {
         let revision = single.put(&format!("r/{}", i % 50), "some value").await;
         if i % 10 == 0 {
             let watch_stream = WatchStream::open(channel.clone()).await;
-            followers.push(tokio::spawn(follow(watch_stream, WRITES + 1)));
+            watchers.push(tokio::spawn(follow(watch_stream, last_revision)));
         }
         if i % 100 == 99 {
             let request = pb::CompactionRequest { revision: revision - 50, physical: false };
             single.kv.compact(request).await.unwrap();
         }
     }
-    let count = followers.len();
+    let count = watchers.len();
     let mut events = 0;
-    for follower in followers {
-        events += within("a watch to end", follower).await.unwrap();
+    for watcher in watchers {
+        events += within("a watch to end", watcher).await.unwrap();
     }
+    // Compactions must not have made the test vacuous: on average, each watch delivered at least 100 events.
     assert!(events >= count * 100, "{events} events for {count} watches");
     assert_eq!(single.kv.range(range("r/", "r0")).await.unwrap().into_inner().count, 50);
 }

@@ -13,7 +13,8 @@ use tokio::net::TcpSocket;
 use tonic::Code;
 
 use super::{Store, add_user, client_options, enable_auth, log_in, read, write};
-use crate::rig::{SingleReplica, within};
+use crate::protocol::NO_HEADERS;
+use crate::rig::{MIN_BCRYPT_COST, SingleReplica, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_common_name_is_the_user_unless_there_is_a_token() {
@@ -33,14 +34,14 @@ async fn the_common_name_is_the_user_unless_there_is_a_token() {
     ] {
         let channel = store.channel(Some(cert));
         for (key, expected) in [("/job/a", on_permitted_key), ("other", on_other_key)] {
-            let codes = (read(&channel, key, &headers).await, write(&channel, key, &headers).await);
-            assert_eq!(codes, (expected, expected), "{cert:?} {key}");
+            assert_eq!(read(&channel, key, &headers).await, expected, "{cert:?} {key}");
+            assert_eq!(write(&channel, key, &headers).await, expected, "{cert:?} {key}");
         }
     }
-    assert_eq!(store.http_status(Some(&alice), "/kv//job/a", &[]).await, 200);
-    assert_eq!(store.http_status(Some(&alice), "/kv/other", &[]).await, 403);
+    assert_eq!(store.http_status(Some(&alice), "/kv//job/a", NO_HEADERS).await, 200);
+    assert_eq!(store.http_status(Some(&alice), "/kv/other", NO_HEADERS).await, 403);
 
-    // Our client logs in although its certificate alone would be accepted.
+    // Our client logs in although root's certificate alone would be accepted, so it has only alice's permissions.
     let options = EtcdOptions { login: Login::parse("alice:alice"), ..client_options() };
     let kv = EtcdKv::connect_with([store.url()], options, store.pki.connector(Some(&root))).unwrap();
     assert!(kv.range(RangeRequest::get("other")).await.is_err());
@@ -52,7 +53,8 @@ async fn the_common_name_is_ignored_without_client_cert_auth() {
     let store = Store::start(|_| ()).await;
     let root = store.channel(Some(&store.pki.issue("root", Some(Role::Admin))));
     enable_auth(root.clone()).await;
-    assert_eq!(read(&root, "k", &[]).await, Code::InvalidArgument);
+    // InvalidArgument is etcd's code for a request without credentials.
+    assert_eq!(read(&root, "k", NO_HEADERS).await, Code::InvalidArgument);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,11 +66,13 @@ async fn a_restricted_certificate_never_gains_the_root_role_by_its_name() {
         AuthClient::new(admin.clone()).user_grant_role(grant).await.unwrap();
         enable_auth(admin).await;
         for role in [None, Some(Role::Viewer), Some(Role::Submitter), Some(Role::Replica)] {
+            // The users `root` and `operator` have the store's root role. Only a certificate without a role may act as
+            // them.
             let as_root = if role.is_none() { Code::Ok } else { Code::PermissionDenied };
             for (name, expected) in [("root", as_root), ("operator", as_root), ("alice", Code::Ok)] {
                 let channel = store.channel(Some(&store.pki.issue(name, role)));
-                let codes = (read(&channel, "/job/a", &[]).await, write(&channel, "/job/a", &[]).await);
-                assert_eq!(codes, (expected, expected), "{name} {role:?}");
+                assert_eq!(read(&channel, "/job/a", NO_HEADERS).await, expected, "{name} {role:?}");
+                assert_eq!(write(&channel, "/job/a", NO_HEADERS).await, expected, "{name} {role:?}");
             }
         }
     }
@@ -82,20 +86,22 @@ async fn a_certificate_does_not_authenticate_a_request_proxied_by_a_gateway() {
     let gateway = [("grpcgateway-accept", "*/*")];
     for cert in [store.pki.issue("root", None), store.pki.issue("gateway", Some(Role::Admin))] {
         let channel = store.channel(Some(&cert));
-        assert_eq!(write(&channel, "k", &[]).await, Code::Ok);
+        assert_eq!(write(&channel, "k", NO_HEADERS).await, Code::Ok);
+        // InvalidArgument is etcd's code for a request without credentials.
         assert_eq!(write(&channel, "k", &gateway).await, Code::InvalidArgument);
         assert_eq!(store.http_status(Some(&cert), "/kv/k", &gateway).await, 401);
     }
 }
 
-/// Sends `GET /kv/k` with basic credentials from a loopback address, and returns the status.
-async fn get_from(source: [u8; 4], replica: SocketAddr, basic: &str, forwarded_for: u8) -> u16 {
+/// Sends `GET /kv/k` with basic credentials from the loopback address `source` and with an `X-Forwarded-For` header.
+/// Returns the status.
+async fn get_from(source: [u8; 4], replica: SocketAddr, basic: &str, forwarded_for: &str) -> u16 {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((source, 0).into()).unwrap();
     let (mut stream, mut response) = (socket.connect(replica).await.unwrap(), String::new());
     let request = format!(
         "GET /kv/k HTTP/1.0\r\nHost: localhost\r\nAuthorization: Basic {basic}\r\n\
-         X-Forwarded-For: 192.0.2.{forwarded_for}\r\n\r\n"
+         X-Forwarded-For: {forwarded_for}\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     within("a response", stream.read_to_string(&mut response)).await.unwrap();
@@ -106,7 +112,7 @@ async fn get_from(source: [u8; 4], replica: SocketAddr, basic: &str, forwarded_f
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_logins_block_only_the_address_that_they_came_from() {
     let single = SingleReplica::start_with(|options| {
-        options.bcrypt_cost = 4;
+        options.bcrypt_cost = MIN_BCRYPT_COST;
         options.auth.failed_logins = 1;
     })
     .await;
@@ -114,9 +120,10 @@ async fn failed_logins_block_only_the_address_that_they_came_from() {
     // Base64 of root:root and root:wrong.
     let (right, wrong) = ("cm9vdDpyb290", "cm9vdDp3cm9uZw==");
     let replica = single.replica.client_addr();
-    assert_eq!(get_from([127, 0, 0, 2], replica, wrong, 1).await, 401);
-    assert_eq!(get_from([127, 0, 0, 2], replica, right, 2).await, 429);
-    assert_eq!(get_from([127, 0, 0, 3], replica, right, 1).await, 404);
+    assert_eq!(get_from([127, 0, 0, 2], replica, wrong, "192.0.2.1").await, 401);
+    assert_eq!(get_from([127, 0, 0, 2], replica, right, "192.0.2.2").await, 429);
+    // Another source address can log in. The key does not exist.
+    assert_eq!(get_from([127, 0, 0, 3], replica, right, "192.0.2.1").await, 404);
 
     // Of concurrent wrong logins, only those whose password is already being hashed can exceed the limit.
     let channel = single.channel().await;

@@ -9,20 +9,22 @@ use meta_api::pb::etcdserverpb::auth_client::AuthClient;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
 use meta_types::{Compare, DeleteRangeRequest, KeyRange, Op, PutRequest, Txn};
+use process_kit::ByteSize;
 use tls_kit::Role;
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{Store, add_user, code, enable_auth, put, read, write};
-use crate::rig::{WatchStream, assert_rejected, watch_create, within};
+use crate::protocol::NO_HEADERS;
+use crate::rig::{SINGLE_KEY, WatchStream, assert_rejected, watch_create, within};
 
 const SECRET: &str = "/token/a";
 
-fn then(op: Op) -> Txn {
+fn on_success(op: Op) -> Txn {
     Txn { success: vec![op], ..Txn::default() }
 }
 
-fn otherwise(op: Op) -> Txn {
+fn on_failure(op: Op) -> Txn {
     Txn { failure: vec![op], ..Txn::default() }
 }
 
@@ -34,7 +36,7 @@ async fn txn(channel: &Channel, txn: Txn) -> Code {
 /// Enables authentication and connects as a node and as a store user. Both may access `/job/` but not [`SECRET`].
 async fn restricted_callers(store: &Store) -> [Channel; 2] {
     enable_auth(store.as_role(Role::Admin)).await;
-    [store.as_role(Role::Node), store.channel(Some(&store.pki.issue("alice", None)))]
+    [store.as_role(Role::Node), store.as_user("alice")]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,76 +58,79 @@ async fn each_role_reaches_only_its_prefixes() {
         ("/registry/secrets/a", ["", ""]),
     ] {
         for (channel, expected) in [&node, &dispatcher].into_iter().zip(expected) {
-            let code = |access| if expected.contains(access) { Code::Ok } else { Code::PermissionDenied };
-            assert_eq!(
-                (read(channel, key, &[]).await, write(channel, key, &[]).await),
-                (code('r'), code('w')),
-                "{key}"
-            );
+            let code_for = |access| if expected.contains(access) { Code::Ok } else { Code::PermissionDenied };
+            assert_eq!(read(channel, key, NO_HEADERS).await, code_for('r'), "{key}");
+            assert_eq!(write(channel, key, NO_HEADERS).await, code_for('w'), "{key}");
         }
     }
 }
 
-/// Guards against CVE-2026-33343.
+/// Guards against etcd's CVE-2026-33343: permissions must also apply inside nested transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_branch_and_compare_of_a_nested_transaction_is_checked() {
     let store = Store::secured().await;
     for channel in restricted_callers(&store).await {
         for (key, expected) in [("/job/a", Code::Ok), (SECRET, Code::PermissionDenied)] {
             let compare = Txn { compare: vec![Compare::absent(key)], ..Txn::default() };
-            let write = Op::put_leased(key, "", 0);
+            let write = Op::put(key, "");
             for inner in [
-                then(Op::get(key)),
-                otherwise(Op::get(key)),
-                then(write),
-                otherwise(Op::delete(key)),
+                on_success(Op::get(key)),
+                on_failure(Op::get(key)),
+                on_success(write),
+                on_failure(Op::delete(key)),
                 compare,
             ] {
-                let deep = then(Op::Txn(otherwise(Op::Txn(then(Op::Txn(inner.clone()))))));
+                let deep = on_success(Op::Txn(on_failure(Op::Txn(on_success(Op::Txn(inner.clone()))))));
                 assert_eq!(txn(&channel, inner).await, expected, "{key}");
                 assert_eq!(txn(&channel, deep).await, expected, "{key}");
             }
         }
+        // A range that starts at a permitted key but extends beyond the permitted prefix is denied.
         for end in ["\0", "/token0"] {
             let delete = DeleteRangeRequest { range: KeyRange::between("/job/", end), prev_kv: false };
-            assert_eq!(txn(&channel, then(Op::DeleteRange(delete))).await, Code::PermissionDenied);
+            assert_eq!(txn(&channel, on_success(Op::DeleteRange(delete))).await, Code::PermissionDenied);
         }
     }
 }
 
-/// Guards against CVE-2026-44283.
+/// Guards against etcd's CVE-2026-44283: `prev_kv` must need its permission inside a transaction too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prev_kv_needs_read_permission() {
     let store = Store::secured().await;
-    add_user(store.as_role(Role::Admin), "writer", &[(Type::Write, "k", "")]).await;
+    add_user(store.as_role(Role::Admin), "writer", &[(Type::Write, "k", SINGLE_KEY)]).await;
     enable_auth(store.as_role(Role::Admin)).await;
-    let writer = store.channel(Some(&store.pki.issue("writer", None)));
+    let writer = store.as_user("writer");
     for (prev_kv, expected) in [(false, Code::Ok), (true, Code::PermissionDenied)] {
         let put = Op::Put(PutRequest { key: "k".into(), prev_kv, ..PutRequest::default() });
         let delete = Op::DeleteRange(DeleteRangeRequest { range: KeyRange::one("k"), prev_kv });
         for op in [put, delete] {
-            assert_eq!(txn(&writer, then(Op::Txn(then(op)))).await, expected);
+            assert_eq!(txn(&writer, on_success(Op::Txn(on_success(op)))).await, expected);
         }
     }
 }
 
-/// Guards against CVE-2026-44283 and CVE-2023-32082.
+/// Guards against two etcd CVEs. A put in a transaction must need the permission for its lease (CVE-2026-44283), and a
+/// lease must not list keys that the caller may not read (CVE-2023-32082).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_gives_no_access_to_the_keys_of_others() {
     let store = Store::secured().await;
     let admin = store.as_role(Role::Admin);
-    // Lease 7 holds the secret key. Lease 8, below, belongs to the restricted caller.
-    LeaseClient::new(admin.clone()).lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
-    KvClient::new(admin.clone()).put(put(SECRET, 7)).await.unwrap();
+    // The admin attaches the secret key to one lease. Each restricted caller grants the other lease for itself.
+    let (secret_lease, own_lease) = (7, 8);
+    LeaseClient::new(admin.clone())
+        .lease_grant(pb::LeaseGrantRequest { ttl: 600, id: secret_lease })
+        .await
+        .unwrap();
+    KvClient::new(admin.clone()).put(put(SECRET, secret_lease)).await.unwrap();
     let revoked_by_dispatcher = LeaseClient::new(store.as_role(Role::Dispatcher))
-        .lease_revoke(pb::LeaseRevokeRequest { id: 7 })
+        .lease_revoke(pb::LeaseRevokeRequest { id: secret_lease })
         .await;
     assert_eq!(code(revoked_by_dispatcher), Code::PermissionDenied);
     for channel in restricted_callers(&store).await {
         let mut lease = LeaseClient::new(channel.clone());
-        lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 8 }).await.unwrap();
-        for (id, expected) in [(7, Code::PermissionDenied), (8, Code::Ok)] {
-            assert_eq!(txn(&channel, then(Op::put_leased("/job/a", "", id))).await, expected);
+        lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: own_lease }).await.unwrap();
+        for (id, expected) in [(secret_lease, Code::PermissionDenied), (own_lease, Code::Ok)] {
+            assert_eq!(txn(&channel, on_success(Op::put_leased("/job/a", "", id))).await, expected);
             let with_keys = pb::LeaseTimeToLiveRequest { id, keys: true };
             assert_eq!(code(lease.lease_time_to_live(with_keys).await), expected);
             let renewals = lease.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id })).await;
@@ -137,25 +142,30 @@ async fn a_lease_gives_no_access_to_the_keys_of_others() {
     assert_eq!(crate::rig::get(&mut KvClient::new(admin), SECRET).await.count, 1);
 }
 
-/// Guards against CVE-2026-73499.
+/// Guards against etcd's CVE-2026-73499: a watch must not reach beyond the permitted keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_beyond_the_permitted_keys_is_canceled() {
     let store = Store::secured().await;
-    add_user(store.as_role(Role::Admin), "one-key", &[(Type::Read, "/job/a", "")]).await;
+    add_user(store.as_role(Role::Admin), "one-key", &[(Type::Read, "/job/a", SINGLE_KEY)]).await;
     let [node, _] = restricted_callers(&store).await;
-    for channel in [node, store.channel(Some(&store.pki.issue("one-key", None)))] {
+    for channel in [node, store.as_user("one-key")] {
         let mut watch_stream = WatchStream::open(channel).await;
-        for (key, end) in
-            [("/job/a", "\0"), ("", ""), ("", "\0"), ("/", "0"), ("/job/a", "/token0"), (SECRET, "")]
-        {
-            watch_stream.create(watch_create(key, end, 1));
+        for (key, end) in [
+            ("/job/a", "\0"),
+            ("", SINGLE_KEY),
+            ("", "\0"),
+            ("/", "0"),
+            ("/job/a", "/token0"),
+            (SECRET, SINGLE_KEY),
+        ] {
+            watch_stream.create(pb::WatchCreateRequest { start_revision: 1, ..watch_create(key, end) });
             let response = watch_stream.next().await;
             assert!(
                 response.canceled && response.cancel_reason.ends_with("permission denied"),
                 "{response:?}"
             );
         }
-        watch_stream.watch("/job/a", "", 0).await;
+        watch_stream.watch("/job/a", SINGLE_KEY).await;
     }
 }
 
@@ -163,21 +173,22 @@ async fn a_watch_beyond_the_permitted_keys_is_canceled() {
 async fn a_watch_across_prefixes_hides_the_keys_between_them() {
     let store = Store::secured().await;
     let admin = store.as_role(Role::Admin);
-    let write_both = async || {
-        let success = ["/jar/a", "/kubernetes/secret", "/job/a"].map(|key| Op::put_leased(key, "", 0)).into();
+    // The watched range covers all three keys. A dispatcher may read `/jar/` and `/job/`, and a node only `/job/`.
+    let write_three_keys = async || {
+        let success = ["/jar/a", "/kubernetes/secret", "/job/a"].map(|key| Op::put(key, "")).into();
         assert_eq!(txn(&admin, Txn { success, ..Txn::default() }).await, Code::Ok);
     };
-    write_both().await;
+    write_three_keys().await;
     // Watches of one range share their encoded responses. The admin's unfiltered watch comes first, so that its
     // response would leak to the others if they reused it.
     let mut watches = Vec::new();
     for (role, visible) in [(Role::Admin, 3), (Role::Dispatcher, 2), (Role::Node, 1)] {
         let mut watch_stream = WatchStream::open(store.as_role(role)).await;
-        watch_stream.watch("/icp/", "/node0", 1).await;
+        watch_stream.watch_from_revision(1, "/icp/", "/node0").await;
         assert_eq!(watch_stream.next().await.events.len(), visible, "history of {role}");
         watches.push((watch_stream, visible));
     }
-    write_both().await;
+    write_three_keys().await;
     for (watch_stream, visible) in &mut watches {
         let events = within("events", watch_stream.responses.next()).await.unwrap().unwrap().events;
         assert_eq!(events.len(), *visible);
@@ -195,13 +206,14 @@ async fn a_role_keeps_writing_while_authentication_and_the_root_password_change(
         for _ in 0..10 {
             let change = pb::AuthUserChangePasswordRequest { name: "root".into(), ..Default::default() };
             auth.user_change_password(change).await.unwrap();
-            // No write is in flight across more than one change, which bounds its retries.
-            assert_eq!(write(&node, "/job/b", &[]).await, Code::Ok);
+            // The replica retries a write that races with a change. Waiting for this write spaces the changes out, so that
+            // no concurrent write runs out of retries.
+            assert_eq!(write(&node, "/job/b", NO_HEADERS).await, Code::Ok);
         }
     };
     let writes = async {
         for _ in 0..100_000 {
-            assert_eq!(write(&node, "/job/a", &[]).await, Code::Ok);
+            assert_eq!(write(&node, "/job/a", NO_HEADERS).await, Code::Ok);
         }
     };
     tokio::select! { () = changes => {}, () = writes => {} }
@@ -212,15 +224,15 @@ async fn a_role_keeps_writing_while_authentication_and_the_root_password_change(
 async fn nested_operations_count_against_the_limits() {
     let store = Store::start(|options| {
         options.txn_ops = 8;
-        options.quota.0 = 4_096;
+        options.quota = ByteSize(4_096);
     })
     .await;
-    let mut kv = KvClient::new(store.channel(None));
+    let mut kv = KvClient::new(store.anonymous());
     let reads = Txn { success: vec![Op::get("k"); 8], ..Txn::default() };
     kv.txn(txn_to_wire(reads.clone())).await.unwrap();
-    let nested = kv.txn(txn_to_wire(then(Op::Txn(reads)))).await;
+    let nested = kv.txn(txn_to_wire(on_success(Op::Txn(reads)))).await;
     assert_rejected(nested, Code::InvalidArgument, "etcdserver: too many operations in txn request");
-    let large = |key| txn_to_wire(then(Op::Txn(then(Op::put_leased(key, vec![0; 8_192], 0)))));
+    let large = |key| txn_to_wire(on_success(Op::Txn(on_success(Op::put(key, vec![0; 8_192])))));
     // The quota may admit the write that crosses it.
     let _ = kv.txn(large("a")).await;
     assert_rejected(

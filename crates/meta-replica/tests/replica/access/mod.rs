@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::protocol::call;
-use crate::rig::{TIMEOUT, options, range, within};
+use crate::rig::{MIN_BCRYPT_COST, NO_LEASE, SINGLE_KEY, TIMEOUT, options, range, within};
 
 /// A replica with TLS, and its CA.
 struct Store {
@@ -41,7 +41,7 @@ impl Store {
     async fn start(change: impl FnOnce(&mut ReplicaOptions)) -> Self {
         let (dir, pki) = (TempDir::new().unwrap(), TestPki::new());
         let TestCert { cert, key } = pki.issue("r1", Some(Role::Replica));
-        let mut options = ReplicaOptions { bcrypt_cost: 4, ..options(&dir) };
+        let mut options = ReplicaOptions { bcrypt_cost: MIN_BCRYPT_COST, ..options(&dir) };
         let security = &mut options.security;
         security.cert_file = cert;
         security.key_file = key;
@@ -55,6 +55,16 @@ impl Store {
 
     fn url(&self) -> String {
         format!("https://{}", self.replica.client_addr())
+    }
+
+    /// Connects without a client certificate.
+    fn anonymous(&self) -> Channel {
+        self.channel(None)
+    }
+
+    /// Connects with a certificate that has no role, so its common name identifies a store user.
+    fn as_user(&self, name: &str) -> Channel {
+        self.channel(Some(&self.pki.issue(name, None)))
     }
 
     fn channel(&self, cert: Option<&TestCert>) -> Channel {
@@ -73,8 +83,10 @@ impl Store {
         path: &str,
         headers: &[(&'static str, &str)],
     ) -> u16 {
-        let request = self.pki.http_client(cert).get(self.url() + path);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let mut request = self.pki.http_client(cert).get(self.url() + path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
         request.send().await.unwrap().status().as_u16()
     }
 }
@@ -89,6 +101,7 @@ fn client_options() -> EtcdOptions {
 }
 
 /// Adds a user, whose password is its name, with a role of the same name.
+/// Each permission is a type, a key and a range end.
 async fn add_user(channel: Channel, name: &str, permissions: &[(Type, &'static str, &'static str)]) {
     let mut auth = AuthClient::new(channel);
     let user = pb::AuthUserAddRequest { name: name.into(), password: name.into(), ..Default::default() };
@@ -119,12 +132,12 @@ async fn log_in(channel: Channel, name: &str, password: &str) -> Result<String, 
 
 /// Reads a key and returns the status code.
 async fn read(channel: &Channel, key: &str, headers: &[(&'static str, &str)]) -> Code {
-    code(call(Grpc::new(channel.clone()), "/etcdserverpb.KV/Range", range(key, ""), headers).await)
+    code(call(Grpc::new(channel.clone()), "/etcdserverpb.KV/Range", range(key, SINGLE_KEY), headers).await)
 }
 
 /// Writes a key and returns the status code.
 async fn write(channel: &Channel, key: &str, headers: &[(&'static str, &str)]) -> Code {
-    code(call(Grpc::new(channel.clone()), "/etcdserverpb.KV/Put", put(key, 0), headers).await)
+    code(call(Grpc::new(channel.clone()), "/etcdserverpb.KV/Put", put(key, NO_LEASE), headers).await)
 }
 
 fn put(key: &str, lease: i64) -> pb::PutRequest {
@@ -132,5 +145,8 @@ fn put(key: &str, lease: i64) -> pb::PutRequest {
 }
 
 fn code<T>(result: Result<T, Status>) -> Code {
-    result.map_or_else(|status| status.code(), |_| Code::Ok)
+    match result {
+        Ok(_) => Code::Ok,
+        Err(status) => status.code(),
+    }
 }

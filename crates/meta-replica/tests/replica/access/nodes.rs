@@ -1,13 +1,14 @@
 //! Checks that with `security.node-identity` a node's certificate can change only that node's records, and can vote on
 //! the cluster time only under its own name.
 
-use cluster_clock::{Ballot, Query, Role as Voting, Voter};
+use cluster_clock::{Ballot, Query, Role as VoterRole, Voter};
 use meta_client::inspect::Inspect as _;
 use meta_client::{EtcdKv, Kv as _};
 use meta_types::{DeleteRangeRequest, KeyRange, Op, RangeRequest, Txn};
 use tls_kit::Role;
 
 use super::{Store, client_options};
+use crate::rig::ANY_LEASE_ID;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_changes_only_its_own_records() {
@@ -25,10 +26,10 @@ async fn a_node_changes_only_its_own_records() {
     let succeeds = async |kv: &EtcdKv, op: Op| {
         kv.txn(Txn { success: vec![op], ..Txn::default() }).await.is_ok_and(|reply| reply.value.succeeded)
     };
-    let put = |key: &str| Op::put_leased(key.to_owned(), "{}", 0);
+    let put = |key: &str| Op::put(key.to_owned(), "{}");
     let delete = |range| Op::DeleteRange(DeleteRangeRequest { range, prev_kv: false });
     // Node a registers, and the dispatcher assigns job j to it.
-    let lease = node_a.lease_grant(0, std::time::Duration::from_secs(600)).await.unwrap().id;
+    let lease = node_a.lease_grant(ANY_LEASE_ID, std::time::Duration::from_secs(600)).await.unwrap().id;
     assert!(succeeds(&node_a, Op::put_leased("/node/a", "{}", lease)).await);
     for key in ["/job-assigned/a/j", "/job-secrets/sealed/j", "/run-secret/db"] {
         assert!(succeeds(&dispatcher, put(key)).await, "{key}");
@@ -36,11 +37,8 @@ async fn a_node_changes_only_its_own_records() {
 
     // Node a may write its own records and those of its job. Node b may not.
     for key in ["/node-seen/a", "/icp/node/p/1/a", "/job/j", "/job-owner/j", "/job-output/j/1"] {
-        assert_eq!(
-            (succeeds(&node_a, put(key)).await, succeeds(&node_b, put(key)).await),
-            (true, false),
-            "{key}"
-        );
+        assert!(succeeds(&node_a, put(key)).await, "{key}");
+        assert!(!succeeds(&node_b, put(key)).await, "{key}");
     }
     // Neither node may access other records, whether by put, delete, failure branch, lease revocation or read.
     for key in ["/node/b", "/job-assigned/a/other", "/job-secrets/grant/j", "/job/other", "/run-quota/u"] {
@@ -66,34 +64,37 @@ async fn a_clock_vote_counts_only_if_the_voter_matches_the_certificate() {
         options.security.node_identity = true;
     })
     .await;
-    // Each case: the certificate's name and role, the name and role that it votes as, and whether the vote counts.
-    for ((cert_name, role), (name, voting), is_counted) in [
-        (("a", Role::Node), ("a", Voting::Node), true),
-        (("a", Role::Node), ("b", Voting::Node), false),
-        (("a", Role::Node), ("a", Voting::Dispatcher), false),
-        (("d", Role::Dispatcher), ("d", Voting::Dispatcher), true),
-        (("d", Role::Dispatcher), ("r2", Voting::Replica), false),
-        (("f", Role::Flink), ("f", Voting::Node), false),
+    // Each case: the certificate's name and role, the name and role on the ballot, and whether the vote counts.
+    for ((cert_name, role), (name, voter_role), is_counted) in [
+        (("a", Role::Node), ("a", VoterRole::Node), true),
+        (("a", Role::Node), ("b", VoterRole::Node), false),
+        (("a", Role::Node), ("a", VoterRole::Dispatcher), false),
+        (("d", Role::Dispatcher), ("d", VoterRole::Dispatcher), true),
+        (("d", Role::Dispatcher), ("r2", VoterRole::Replica), false),
+        (("f", Role::Flink), ("f", VoterRole::Node), false),
     ] {
         let connector = store.pki.connector(Some(&store.pki.issue(cert_name, Some(role))));
         let kv = EtcdKv::connect_with([store.url()], client_options(), connector).unwrap();
         let compare_clocks =
             async |ballot| kv.compare_clocks(Query { ballot, wants_agreement: true }).await.unwrap().unwrap();
-        // All ballots claim one host. That host ties with the replica's host, so the ballots do not move the cluster's
-        // time.
-        let voter = Voter { role: voting, name: name.to_owned() };
+        let voter = Voter { role: voter_role, name: name.to_owned() };
+        // A query without a ballot returns the id of the leader's current tally, which a ballot must name.
         let verdict = compare_clocks(None).await;
         let ballot = |voter, wall_lead_ms| Ballot {
             voter,
+            // All ballots claim the same host. One host against the replica's host is a tie, so the ballots cannot
+            // move the cluster time.
             host: 1,
             tally: verdict.tally,
             wall_lead_ms,
             calendar_lead_ms: None,
         };
-        let far_ahead = 1 << 45;
+        let far_ahead_ms = 1 << 45;
+        // Repeat the ballot until the verdict has a cluster time that is not the ballot's. That time comes from the
+        // replica's own vote.
         let verdict = testkit::eventually_async(crate::rig::TIMEOUT, "the replica has voted", async || {
-            let verdict = compare_clocks(Some(ballot(voter.clone(), far_ahead))).await;
-            if verdict.calendar_lead_ms.is_some_and(|lead_ms| lead_ms != far_ahead) {
+            let verdict = compare_clocks(Some(ballot(voter.clone(), far_ahead_ms))).await;
+            if verdict.calendar_lead_ms.is_some_and(|lead_ms| lead_ms != far_ahead_ms) {
                 Ok(verdict)
             } else {
                 Err(String::new())

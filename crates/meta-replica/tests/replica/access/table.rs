@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use super::{Store, enable_auth, log_in};
 use crate::protocol::{call, methods};
-use crate::rig::{range, watch_create};
+use crate::rig::{SINGLE_KEY, range, watch_create};
 
 // Groups of callers. `anonymous` has no certificate, and `roleless` has a certificate without a role.
 const EVERYONE: &str = "anonymous roleless viewer submitter replica node dispatcher alice admin";
@@ -76,14 +76,14 @@ async fn invoke(channel: Channel, path: &str, client: &Client) -> Result<(), Sta
     let (service, method) = path.rsplit_once('/').unwrap();
     // A lock or an election with a shared name would wait for its previous holder.
     let key = format!("/job/{}{service}", client.name);
-    let keyed =
+    let keyed_method_prefixes =
         ["Range", "Put", "DeleteRange", "User", "Role", "Lock", "Unlock", "Campaign", "Leader", "Observe"];
     if path == "/etcdserverpb.Watch/Watch" {
-        let create = pb::watch_request::RequestUnion::CreateRequest(watch_create(&key, "", 0));
+        let create = pb::watch_request::RequestUnion::CreateRequest(watch_create(&key, SINGLE_KEY));
         call(grpc, path, pb::WatchRequest { request_union: Some(create) }, &headers).await
-    } else if keyed.iter().any(|prefix| method.starts_with(prefix)) {
+    } else if keyed_method_prefixes.iter().any(|prefix| method.starts_with(prefix)) {
         // The key or name is field 1 in all of these messages.
-        call(grpc, path, range(&key, ""), &headers).await
+        call(grpc, path, range(&key, SINGLE_KEY), &headers).await
     } else {
         call(grpc, path, (), &headers).await
     }
@@ -96,15 +96,16 @@ fn is_denial(status: &Status) -> bool {
 
 /// Checks every client against [`METHODS`] and [`ROUTES`]. Clients that may call the method `skipped` do not call it,
 /// because it would change the results of later calls.
-async fn check_table(store: &Store, clients: &[Client], skipped: &str) {
+async fn check_table(store: &Store, clients: &[Client], skipped: Option<&str>) {
     for client in clients {
         let channel = store.channel(client.cert.as_ref());
         for (_, path) in methods() {
+            // "/etcdserverpb.KV/Range" becomes "KV/Range".
             let short = path.rsplit('.').next().unwrap();
             let entry = METHODS.iter().find(|(names, _)| names.split(' ').any(|name| name == short));
             let (_, allowed) =
                 entry.unwrap_or_else(|| panic!("add {short} to METHODS and to the replica's access rules"));
-            if client.is_among(allowed) && short == skipped {
+            if client.is_among(allowed) && skipped == Some(short) {
                 continue;
             }
             let result = invoke(channel.clone(), &path, client).await;
@@ -113,9 +114,13 @@ async fn check_table(store: &Store, clients: &[Client], skipped: &str) {
         }
         for (_, path, allowed) in ROUTES {
             let status = store.http_status(client.cert.as_ref(), path, &client.headers()).await;
-            let denied = if client.name == "anonymous" { 401 } else { 403 };
-            let expected = if client.is_among(allowed) { [200, 404] } else { [denied; 2] };
-            assert!(expected.contains(&status), "{} gets {path}: {status}", client.name);
+            if client.is_among(allowed) {
+                // An allowed request may name a key or a route that does not exist.
+                assert!([200, 404].contains(&status), "{} gets {path}: {status}", client.name);
+            } else {
+                let denial = if client.name == "anonymous" { 401 } else { 403 };
+                assert_eq!(status, denial, "{} gets {path}", client.name);
+            }
         }
     }
 }
@@ -123,17 +128,19 @@ async fn check_table(store: &Store, clients: &[Client], skipped: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_method_and_route_admits_only_its_roles() {
     let store = Store::secured().await;
-    check_table(&store, &clients(&store), "").await;
+    let skipped_method = None;
+    check_table(&store, &clients(&store), skipped_method).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_keep_their_permissions_when_store_authentication_is_enabled() {
     let store = Store::secured().await;
     enable_auth(store.as_role(Role::Admin)).await;
-    let token = log_in(store.channel(None), "alice", "alice").await.unwrap();
+    let token = log_in(store.anonymous(), "alice", "alice").await.unwrap();
     let mut clients = clients(&store);
     clients.insert(0, Client { name: "alice", cert: None, token: Some(token) });
-    check_table(&store, &clients, "Auth/AuthDisable").await;
+    let skipped_method = Some("Auth/AuthDisable");
+    check_table(&store, &clients, skipped_method).await;
 }
 
 #[test]
@@ -150,5 +157,5 @@ fn every_http_route_is_in_the_table() {
             found += 1;
         }
     }
-    assert!(found >= 3);
+    assert!(found >= 3, "the search of the source code no longer finds the routes");
 }

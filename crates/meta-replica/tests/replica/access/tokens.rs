@@ -19,14 +19,17 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
 use super::{client_options, enable_auth, log_in, read, write};
-use crate::rig::{SingleReplica, TIMEOUT, within};
+use crate::rig::{ANY_LEASE_ID, MIN_BCRYPT_COST, NO_LEASE, SingleReplica, TIMEOUT, within};
 
 /// Long enough that a token survives from its login to its first use on a busy machine.
 const TTL: Duration = Duration::from_secs(3);
 
-/// Returns the path of a JWT key file. An empty name gives an empty path, which leaves the option unset.
+/// The file name that leaves a key option unset.
+const NO_FILE: &str = "";
+
+/// Returns the path of a JWT key file, or an empty path for [`NO_FILE`].
 fn testdata(name: &str) -> PathBuf {
-    if name.is_empty() {
+    if name == NO_FILE {
         PathBuf::new()
     } else {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/jwt").join(name)
@@ -43,7 +46,7 @@ fn use_jwt(options: &mut ReplicaOptions, method: &str, private: &str, public: &s
 /// Starts a replica with authentication enabled.
 async fn start(change: impl FnOnce(&mut ReplicaOptions)) -> SingleReplica {
     let single = SingleReplica::start_with(|options| {
-        options.bcrypt_cost = 4;
+        options.bcrypt_cost = MIN_BCRYPT_COST;
         change(options);
     })
     .await;
@@ -57,7 +60,7 @@ async fn an_idle_simple_token_expires_and_a_busy_one_does_not() {
     let channel = single.channel().await;
     let idle = log_in(channel.clone(), "root", "root").await.unwrap();
     let busy = log_in(channel.clone(), "alice", "alice").await.unwrap();
-    // Polling the idle token would keep it alive.
+    // Use only the busy token until the TTL has passed. Polling the idle token would keep it alive.
     let expired = tokio::time::Instant::now() + TTL + Duration::from_millis(100);
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
     while ticks.tick().await < expired {
@@ -84,7 +87,7 @@ async fn clients_and_their_streams_outlive_a_jwt() {
     let [writer, watcher, lease_holder] = [client(), client(), client()];
     let request = WatchRequest { range: KeyRange::one("/job/a"), ..WatchRequest::default() };
     let mut opened_before_expiry = watcher.watch(request.clone()).await.unwrap();
-    let lease = lease_holder.lease_grant(0, Duration::from_secs(600)).await.unwrap().id;
+    let lease = lease_holder.lease_grant(ANY_LEASE_ID, Duration::from_secs(600)).await.unwrap().id;
     let lock = |lease| LockRequest { name: "/job/lock".into(), lease };
     let fresh_login = async || {
         let token = Token::default();
@@ -99,7 +102,7 @@ async fn clients_and_their_streams_outlive_a_jwt() {
     let renewals = LeaseClient::new(logged_in_once.clone())
         .lease_keep_alive(UnboundedReceiverStream::new(requests))
         .await;
-    let waiter = tokio::spawn(async move { LockClient::new(logged_in_once).lock(lock(0)).await });
+    let waiter = tokio::spawn(async move { LockClient::new(logged_in_once).lock(lock(NO_LEASE)).await });
     writer.range(RangeRequest::get("/job/a")).await.unwrap();
 
     // Wait until the newest token expires. By then all earlier tokens have expired too.
@@ -134,6 +137,7 @@ async fn a_jwt_needs_the_configured_method_and_the_current_password() {
     assert_eq!(claims["username"], "alice");
     let file = |name| std::fs::read(testdata(name)).unwrap();
     let rsa = EncodingKey::from_rsa_pem(&file("rsa.key")).unwrap();
+    // Signs the issued claims, with `field` replaced by `value`.
     let sign = |algorithm, key: &EncodingKey, field: &str, value: Value| {
         let mut claims = claims.clone();
         claims[field] = value;
@@ -151,7 +155,7 @@ async fn a_jwt_needs_the_configured_method_and_the_current_password() {
         sign(Algorithm::RS256, &rsa, "username", json!("unknown")),
         sign(Algorithm::RS256, &rsa, "exp", json!(1)),
         sign(Algorithm::RS256, &rsa, "exp", Value::Null),
-        // {"alg":"none"}
+        // The issued claims without a signature, under the header {"alg":"none"}.
         format!("eyJhbGciOiJub25lIn0.{}.", issued.split('.').nth(1).unwrap()),
     ] {
         assert_eq!(
@@ -170,7 +174,7 @@ async fn a_jwt_needs_the_configured_method_and_the_current_password() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_with_only_the_public_key_issues_no_jwt() {
-    let single = start(|options| use_jwt(options, "EdDSA", "", "ed.pub")).await;
+    let single = start(|options| use_jwt(options, "EdDSA", NO_FILE, "ed.pub")).await;
     let status = log_in(single.channel().await, "root", "root").await.unwrap_err();
     assert_eq!(status.message(), "auth: token signing attempted with verify-only key");
 }
@@ -182,29 +186,27 @@ fn jwt_keys_are_validated_at_startup() {
         use_jwt(&mut options, method, private, public);
         options.check().map_err(|error| error.to_string())
     };
+    // A private key is valid with and without its public key. HS* methods take any file as their secret.
     for (methods, private, public) in [
         ("RS256 RS384 RS512 PS256 PS384 PS512", "rsa.key", "rsa.pub"),
         ("ES256", "ec.key", "ec.pub"),
-        ("ES384", "ec384.key", ""),
+        ("ES384", "ec384.key", NO_FILE),
         ("EdDSA", "ed.key", "ed.pub"),
-        ("HS256 HS384 HS512", "ed.key", ""),
+        ("HS256 HS384 HS512", "ed.key", NO_FILE),
     ] {
         for method in methods.split(' ') {
-            assert_eq!(
-                (check(method, private, public), check(method, private, "")),
-                (Ok(()), Ok(())),
-                "{method}"
-            );
+            assert_eq!(check(method, private, public), Ok(()), "{method}");
+            assert_eq!(check(method, private, NO_FILE), Ok(()), "{method}");
         }
     }
     for (method, private, public, message) in [
-        ("ES512", "ec.key", "", "auth.jwt.sign-method: \"ES512\" is not supported"),
-        ("", "ec.key", "", "auth.jwt.sign-method: is required"),
-        ("RS256", "", "", "RS256 needs a key file"),
-        ("HS256", "", "rsa.pub", "HS256 needs a key file"),
-        ("RS256", "missing.key", "", "cannot read"),
-        ("RS256", "ec.key", "", "ec.key holds no private key for RS256"),
-        ("ES384", "ec.key", "", "ec.key holds no private key for ES384"),
+        ("ES512", "ec.key", NO_FILE, "auth.jwt.sign-method: \"ES512\" is not supported"),
+        ("", "ec.key", NO_FILE, "auth.jwt.sign-method: is required"),
+        ("RS256", NO_FILE, NO_FILE, "RS256 needs a key file"),
+        ("HS256", NO_FILE, "rsa.pub", "HS256 needs a key file"),
+        ("RS256", "missing.key", NO_FILE, "cannot read"),
+        ("RS256", "ec.key", NO_FILE, "ec.key holds no private key for RS256"),
+        ("ES384", "ec.key", NO_FILE, "ec.key holds no private key for ES384"),
         ("RS256", "rsa.key", "ed.pub", "ed.pub holds no public key for RS256"),
         ("ES384", "ec384.key", "ec.pub", "ec.pub does not match the private key"),
     ] {

@@ -6,6 +6,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
+use crate::http::HttpResponse;
 use crate::rig::within;
 
 /// One request, whose body stays open until [`Exchange::finish`].
@@ -16,8 +17,13 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Connects and sends the request head. Each line in `headers` must end with CRLF.
-    pub async fn open(addr: SocketAddr, method_and_path: &str, headers: &str) -> Self {
+    /// Connects and sends the request head.
+    pub async fn open(addr: SocketAddr, method_and_path: &str) -> Self {
+        Self::open_with_headers(addr, method_and_path, "").await
+    }
+
+    /// Like [`Self::open`], with extra headers. Each line in `headers` must end with CRLF.
+    pub async fn open_with_headers(addr: SocketAddr, method_and_path: &str, headers: &str) -> Self {
         let host = if headers.contains("host:") { "" } else { "host: localhost\r\n" };
         let head = format!("{method_and_path} HTTP/1.1\r\n{host}transfer-encoding: chunked\r\n{headers}\r\n");
         let mut stream = BufReader::new(TcpStream::connect(addr).await.unwrap());
@@ -26,8 +32,12 @@ impl Exchange {
     }
 
     /// Sends a whole request to a route.
-    pub async fn post(addr: SocketAddr, route: &str, headers: &str, body: &str) -> Self {
-        let mut exchange = Self::open(addr, &format!("POST /v3/{route}"), headers).await;
+    pub async fn post(addr: SocketAddr, route: &str, body: &str) -> Self {
+        Self::post_with_headers(addr, route, "", body).await
+    }
+
+    pub async fn post_with_headers(addr: SocketAddr, route: &str, headers: &str, body: &str) -> Self {
+        let mut exchange = Self::open_with_headers(addr, &format!("POST /v3/{route}"), headers).await;
         if !body.is_empty() {
             exchange.send(body).await;
         }
@@ -40,7 +50,7 @@ impl Exchange {
         self.stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).await.unwrap();
     }
 
-    /// Ends the request body.
+    /// Ends the request body with an empty chunk.
     pub async fn finish(&mut self) {
         self.send("").await;
     }
@@ -51,10 +61,10 @@ impl Exchange {
             let line = self.line().await;
             self.head += &line.to_lowercase();
         }
-        self.head[9..12].parse().unwrap()
+        self.head.split(' ').nth(1).unwrap().parse().unwrap()
     }
 
-    /// Parses the next chunk as one message, as etcd3gw does. Returns null at the end of the response.
+    /// Parses the next chunk as one message, as the Python client etcd3gw does. Returns null at the end of the response.
     pub async fn message(&mut self) -> Value {
         let chunk = self.chunk().await;
         assert!(chunk.is_empty() || chunk.ends_with('\n'), "a chunk of {} bytes is not a line", chunk.len());
@@ -62,31 +72,31 @@ impl Exchange {
     }
 
     /// Returns the status and the whole body.
-    pub async fn text(mut self) -> (u16, String) {
+    pub async fn text(mut self) -> HttpResponse {
         let status = self.status().await;
         if let Some(length) = self.head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
             let length = length.parse().unwrap();
-            return (status, self.read(length).await);
+            return HttpResponse { status, body: self.read(length).await };
         }
         let mut body = String::new();
         loop {
             match self.chunk().await {
-                chunk if chunk.is_empty() => return (status, body),
+                chunk if chunk.is_empty() => return HttpResponse { status, body },
                 chunk => body += &chunk,
             }
         }
     }
 
-    pub async fn json(self) -> (u16, Value) {
-        let (status, text) = self.text().await;
-        (status, serde_json::from_str(&text).expect(&text))
+    pub async fn json(self) -> HttpResponse<Value> {
+        let HttpResponse { status, body: text } = self.text().await;
+        HttpResponse { status, body: serde_json::from_str(&text).expect(&text) }
     }
 
     async fn chunk(&mut self) -> String {
         self.status().await;
         let length = usize::from_str_radix(self.line().await.trim(), 16).unwrap();
         let chunk = self.read(length).await;
-        self.line().await;
+        self.line().await; // The CRLF after the chunk.
         chunk
     }
 
@@ -108,6 +118,6 @@ impl Exchange {
 }
 
 /// Calls a route, and returns the status and the JSON body.
-pub async fn post(addr: SocketAddr, route: &str, body: &str) -> (u16, Value) {
-    Exchange::post(addr, route, "", body).await.json().await
+pub async fn post(addr: SocketAddr, route: &str, body: &str) -> HttpResponse<Value> {
+    Exchange::post(addr, route, body).await.json().await
 }

@@ -31,6 +31,7 @@ const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     ("MemberAdd: http://127.0.0.1:65536", BAD_URL),
     ("Alarm: action -1", "InvalidArgument: metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE"),
     ("Alarm: action 3", "InvalidArgument: metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE"),
+    // In these labels "raise" is ACTIVATE, "lift" is DEACTIVATE, and the last word is the alarm type.
     ("Alarm: raise none", BAD_ALARM_TYPE),
     ("Alarm: raise 3", BAD_ALARM_TYPE),
     ("Alarm: lift none", BAD_ALARM_TYPE),
@@ -62,14 +63,25 @@ impl Transcript {
     }
 }
 
-/// Runs the cases and returns each one's name and response. `is_replica` adds those that must not be sent to etcd.
-async fn run_all_cases(channel: Channel, is_replica: bool) -> Vec<(String, String)> {
+/// The `show` function for a case in which only success or the error is compared.
+pub fn no_details<T>(_response: T) -> String {
+    String::new()
+}
+
+#[derive(PartialEq)]
+enum Server {
+    Etcd,
+    Replica,
+}
+
+/// Runs the cases and returns each one's name and response.
+async fn run_all_cases(channel: Channel, server: Server) -> Vec<(String, String)> {
     let mut transcript = Transcript { channel, lines: Vec::new() };
     keys::run_cases(&mut transcript).await;
     txns::run_cases(&mut transcript).await;
     watches::run_cases(&mut transcript).await;
     others::run_cases(&mut transcript).await;
-    if is_replica {
+    if server == Server::Replica {
         txns::run_replica_only_cases(&mut transcript).await;
         others::run_replica_only_cases(&mut transcript).await;
     }
@@ -79,7 +91,7 @@ async fn run_all_cases(channel: Channel, is_replica: bool) -> Vec<(String, Strin
 }
 
 async fn record_from_etcd(from: SocketAddr) {
-    let lines = run_all_cases(channel(from).await, false).await;
+    let lines = run_all_cases(channel(from).await, Server::Etcd).await;
     let text: String = lines.iter().map(|(case, response)| format!("{case}\t{response}\n")).collect();
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/etcd-3.7.3/out-of-range.txt");
     std::fs::write(file, text).unwrap();
@@ -91,7 +103,7 @@ async fn what_is_out_of_range_is_answered_as_etcd_does() {
         return record_from_etcd(from.parse().unwrap()).await;
     }
     let single = SingleReplica::start().await;
-    let ours = run_all_cases(single.channel().await, true).await;
+    let ours = run_all_cases(single.channel().await, Server::Replica).await;
     let recorded: BTreeMap<_, _> = RECORDED.lines().filter_map(|line| line.split_once('\t')).collect();
     assert!(recorded.len() > 150, "run testdata/etcd-3.7.3/record.sh");
     let intended: BTreeMap<_, _> = INTENDED_DIFFERENCES.iter().copied().collect();

@@ -1,12 +1,16 @@
 //! Out-of-range cases for each field of a Txn's compares and operations. None of the transactions changes any key.
+//!
+//! Nothing is asserted here. Each case adds its response to a transcript, which the test in `mod.rs` compares with etcd's
+//! recorded responses in `testdata/etcd-3.7.3/out-of-range.txt`. The labels of the cases are the keys of that recording.
 
 use meta_api::pb::etcdserverpb as pb;
-use meta_api::pb::etcdserverpb::compare::TargetUnion;
+use meta_api::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_api::pb::etcdserverpb::request_op::Request;
 use tonic::Status;
 
-use super::Transcript;
+use super::{Transcript, no_details};
+use crate::rig::SINGLE_KEY;
 
 /// Returns a transaction with one compare on the key `k1`, which has version 1 and revision 2.
 fn compare(change: impl FnOnce(&mut pb::Compare)) -> pb::TxnRequest {
@@ -17,6 +21,14 @@ fn compare(change: impl FnOnce(&mut pb::Compare)) -> pb::TxnRequest {
     };
     change(&mut compare);
     pb::TxnRequest { compare: vec![compare], ..Default::default() }
+}
+
+/// Like [`compare`], but compares `target` with `value`.
+fn compare_target(target: CompareTarget, value: TargetUnion) -> pb::TxnRequest {
+    compare(|c| {
+        c.target = target.into();
+        c.target_union = Some(value);
+    })
 }
 
 fn op(request: Request) -> pb::RequestOp {
@@ -48,20 +60,26 @@ fn nested(txn: pb::TxnRequest) -> pb::RequestOp {
     op(Request::RequestTxn(txn))
 }
 
-fn deep(levels: usize) -> pb::TxnRequest {
-    (0..levels).fold(pb::TxnRequest::default(), |txn, _| txn_of(vec![nested(txn)]))
+fn nested_to_depth(levels: usize) -> pb::TxnRequest {
+    let mut txn = pb::TxnRequest::default();
+    for _ in 0..levels {
+        txn = txn_of(vec![nested(txn)]);
+    }
+    txn
 }
 
 fn comparisons() -> Vec<(&'static str, pb::TxnRequest)> {
     vec![
-        ("compare: as it is", compare(|_| ())),
+        ("compare: as it is", compare(|_| ())), // The valid compare, unchanged.
         ("compare: key empty", compare(|c| c.key = "".into())),
         ("compare: end before key", compare(|c| c.range_end = "K".into())),
+        // The valid results are 0 to 3, and the valid targets are 0 to 4.
         ("compare: result -1", compare(|c| c.result = -1)),
         ("compare: result 4", compare(|c| c.result = 4)),
         ("compare: target -1", compare(|c| c.target = -1)),
         ("compare: target 5", compare(|c| c.target = 5)),
         ("compare: nothing to compare with", compare(|c| c.target_union = None)),
+        // The target is the version, but the operand is a value.
         (
             "compare: the version with a value",
             compare(|c| c.target_union = Some(TargetUnion::Value("1".into()))),
@@ -70,13 +88,10 @@ fn comparisons() -> Vec<(&'static str, pb::TxnRequest)> {
         ("compare: version min", compare(|c| c.target_union = Some(TargetUnion::Version(i64::MIN)))),
         (
             "compare: create revision max",
-            compare(|c| (c.target, c.target_union) = (1, Some(TargetUnion::CreateRevision(i64::MAX)))),
+            compare_target(CompareTarget::Create, TargetUnion::CreateRevision(i64::MAX)),
         ),
-        (
-            "compare: mod revision -1",
-            compare(|c| (c.target, c.target_union) = (2, Some(TargetUnion::ModRevision(-1)))),
-        ),
-        ("compare: lease -1", compare(|c| (c.target, c.target_union) = (4, Some(TargetUnion::Lease(-1))))),
+        ("compare: mod revision -1", compare_target(CompareTarget::Mod, TargetUnion::ModRevision(-1))),
+        ("compare: lease -1", compare_target(CompareTarget::Lease, TargetUnion::Lease(-1))),
     ]
 }
 
@@ -94,35 +109,39 @@ fn operations() -> Vec<(&'static str, pb::TxnRequest)> {
         ("put: lease -1", txn_of(vec![put(|p| p.lease = -1)])),
         ("put: ignore_value with a value", txn_of(vec![put(|p| p.ignore_value = true)])),
         ("put: ignore_lease with a lease", txn_of(vec![put(|p| (p.ignore_lease, p.lease) = (true, 1))])),
+        // "without a key" means that the key does not exist.
         ("put: ignore_lease without a key", txn_of(vec![put(|p| p.ignore_lease = true)])),
         ("put: twice the same key", txn_of(vec![put(|_| ()), put(|_| ())])),
+        // Despite the label, the put comes first. The failing range must keep it from being applied.
         ("put: after a range at a future revision", {
             let mut txn = range(|r| r.revision = i64::MAX);
             txn.success.insert(0, put(|_| ()));
             txn
         }),
-        ("delete: key empty", txn_of(vec![delete("", "")])),
+        ("delete: key empty", txn_of(vec![delete("", SINGLE_KEY)])),
         ("delete: end before key", txn_of(vec![delete("k", "K")])),
-        ("nested: key empty", txn_of(vec![nested(txn_of(vec![delete("", "")]))])),
+        ("nested: key empty", txn_of(vec![nested(txn_of(vec![delete("", SINGLE_KEY)]))])),
         ("nested: compare target 5", txn_of(vec![nested(compare(|c| c.target = 5))])),
         ("nested: nothing", txn_of(vec![nested(pb::TxnRequest::default())])),
-        ("nested: 40 deep", deep(40)),
+        ("nested: 40 deep", nested_to_depth(40)),
         (
             "in the branch not taken: key empty",
-            pb::TxnRequest { failure: vec![delete("", "")], ..Default::default() },
+            pb::TxnRequest { failure: vec![delete("", SINGLE_KEY)], ..Default::default() },
         ),
         (
             "in the branch not taken: lease unknown",
             pb::TxnRequest { failure: vec![put(|p| p.lease = 1)], ..Default::default() },
         ),
+        // The limit is 128 operations or compares.
         (
             "129 operations in the branch not taken",
-            pb::TxnRequest { failure: vec![delete("none", ""); 129], ..Default::default() },
+            pb::TxnRequest { failure: vec![delete("none", SINGLE_KEY); 129], ..Default::default() },
         ),
         (
             "129 comparisons",
             pb::TxnRequest { compare: vec![compare(|_| ()).compare.remove(0); 129], ..Default::default() },
         ),
+        // The request exceeds the size limit of 1.5 MiB.
         ("too long", txn_of(vec![put(|p| p.value = vec![b'v'; 1_700_000].into())])),
     ]
 }
@@ -139,6 +158,8 @@ pub async fn run_cases(transcript: &mut Transcript) {
 /// Runs a case that is not sent to etcd. The error message names every nesting level, so a short one is recorded instead.
 pub async fn run_replica_only_cases(transcript: &mut Transcript) {
     let mut kv = KvClient::new(transcript.channel.clone());
-    let call = async { kv.txn(deep(1000)).await.map_err(|status| Status::new(status.code(), "too deep")) };
-    transcript.record("Txn: nested: 1000 deep".to_owned(), call, |_| String::new()).await;
+    let call = async {
+        kv.txn(nested_to_depth(1000)).await.map_err(|status| Status::new(status.code(), "too deep"))
+    };
+    transcript.record("Txn: nested: 1000 deep".to_owned(), call, no_details).await;
 }

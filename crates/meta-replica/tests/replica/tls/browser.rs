@@ -1,6 +1,6 @@
 //! Tests the `Origin` and `Host` checks that protect the client and metrics ports from requests by foreign web pages.
 
-use super::http;
+use super::{PLAINTEXT, http};
 use crate::rig::SingleReplica;
 
 #[tokio::test]
@@ -15,6 +15,7 @@ async fn foreign_origins_and_hosts_are_rejected_unless_allowed() {
     .await;
     let cors = "access-control-allow-origin: https://ops.example";
     for addr in [single.replica.client_addr(), metrics[0]] {
+        // `text` must occur in the response: a rejection names the config key that would allow the request.
         for (method, headers, status, text) in [
             ("GET", "host: localhost:2379", "200", ""),
             ("GET", "host: store.example", "200", ""),
@@ -30,8 +31,10 @@ async fn foreign_origins_and_hosts_are_rejected_unless_allowed() {
                 cors,
             ),
         ] {
-            let response = http(addr, None, &format!("{method} /livez"), headers).await;
-            assert!(response[9..].starts_with(status) && response.contains(text), "{headers}: {response}");
+            let response = http(addr, PLAINTEXT, &format!("{method} /livez"), headers).await;
+            assert_eq!(response.split(' ').nth(1), Some(status), "{headers}: {response}");
+            assert!(response.contains(text), "{headers}: {response}");
+            // Only an allowed origin gets a CORS header.
             assert_eq!(response.contains("access-control-allow-origin"), text == cors, "{headers}");
         }
     }

@@ -42,7 +42,10 @@ async fn the_config_check_and_the_start_fail_with_the_same_error() {
         (&|options| options.tls.peer_plaintext = vec![options.listen_peer], "security.enable forbids"),
         (&|options| options.tls.client_mixed = vec![options.listen_client], "security.enable forbids"),
         (
-            &|options| (options.security, options.tls.peer_names) = (Default::default(), vec!["r1".into()]),
+            &|options| {
+                options.security = Default::default();
+                options.tls.peer_names = vec!["r1".into()];
+            },
             "needs tls.cert-file",
         ),
     ];
@@ -54,6 +57,7 @@ async fn the_config_check_and_the_start_fail_with_the_same_error() {
         let started = within("the start to fail", Replica::start(options, &Shutdown::new())).await;
         assert_eq!(started.err().map(|error| error.to_string()), Some(error));
     }
+    // Two similar configurations pass the check.
     valid.advertise_client = "localhost".into();
     valid.listen_client = "0.0.0.0:0".parse().unwrap();
     valid.check().expect("a secured port needs no security.insecure");
@@ -61,5 +65,5 @@ async fn the_config_check_and_the_start_fail_with_the_same_error() {
     valid.insecure = true;
     valid.advertise_client = "store.example".into();
     valid.check().expect("without security.enable, a missing name is a warning");
-    assert!(!valid.data_dir.exists());
+    assert!(!valid.data_dir.exists(), "neither a check nor a failed start may create the data directory");
 }

@@ -2,6 +2,7 @@
 //! leave, and when a replica stops because a disaster recovery has replaced its cluster.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,14 +24,20 @@ use tokio::net::TcpListener;
 use super::{CALLS, CHECKPOINT, FETCH_CHECKPOINT, hello, start, use_files};
 use crate::rig::{TIMEOUT, options, within};
 
+/// The id of the member that a test adds to its cluster.
+const ADDED_ID: u64 = 7;
+/// A revision bump that is large enough for a restored cluster to count as newer, and one that is not.
+const LARGE_BUMP: i64 = 1_000_000_000;
+const SMALL_BUMP: i64 = 1;
+
 /// The CA, directory and peer addresses for up to four replicas.
-struct Fixture {
+struct ClusterSetup {
     pki: TestPki,
     dir: TempDir,
     peers: Vec<SocketAddr>,
 }
 
-impl Fixture {
+impl ClusterSetup {
     fn new() -> Self {
         Self { pki: TestPki::new(), dir: TempDir::new().unwrap(), peers: testkit::closed_ports(4) }
     }
@@ -41,13 +48,13 @@ impl Fixture {
         self.pki.issue_request(&request)
     }
 
-    /// Returns the options of replica `r{index}`. Its `cluster.initial` lists the first `initial` replicas.
-    fn options(&self, index: usize, initial: usize) -> ReplicaOptions {
+    /// Returns the options of replica `r{index}`. Its `cluster.initial` lists the replicas with the indexes in `initial`.
+    fn options(&self, index: usize, initial: Range<usize>) -> ReplicaOptions {
         let mut options = options(&self.dir);
         options.node_name = format!("r{index}");
         options.data_dir.push(&options.node_name);
         options.listen_peer = self.peers[index];
-        options.initial = (0..initial).map(|index| format!("r{index}={}", self.peers[index])).collect();
+        options.initial = initial.map(|index| format!("r{index}={}", self.peers[index])).collect();
         options.security.enable = true;
         options.checkpoint_min_log = ByteSize(64 << 10);
         let cert = self.issue(&options.node_name, Role::Replica);
@@ -66,6 +73,11 @@ async fn put(replica: &Replica) {
     replica.raft().propose(&put, TIMEOUT).await.unwrap();
 }
 
+/// Returns the result with which `eventually_async` tries again, unless `is_done`.
+fn retry_unless(is_done: bool) -> Result<(), String> {
+    if is_done { Ok(()) } else { Err(String::new()) }
+}
+
 /// Retries a membership change until it succeeds.
 async fn change(replica: &Replica, change: MemberChange) {
     eventually_async(TIMEOUT, "a membership change", || async {
@@ -76,15 +88,18 @@ async fn change(replica: &Replica, change: MemberChange) {
 
 #[tokio::test]
 async fn a_certificate_must_name_the_member_that_the_caller_claims_to_be() {
-    let fixture = Fixture::new();
-    let mut options = fixture.options(0, 1);
+    let setup = ClusterSetup::new();
+    let mut options = setup.options(0, 0..1);
     options.tls.trusted_peers = vec!["trusted".into()];
     let replica = start(&options).await;
-    change(&replica, MemberChange::Add { id: 7, peer_addr: fixture.peers[1].to_string(), learner: true })
-        .await;
+    change(
+        &replica,
+        MemberChange::Add { id: ADDED_ID, peer_addr: setup.peers[1].to_string(), learner: true },
+    )
+    .await;
     let member = id(&replica);
-    // Member 7 has been added but never started. There is no member 8.
-    let (not_started, unknown) = (7, 8);
+    let (not_started, unknown) = (ADDED_ID, 8);
+    // `r0` is the name of `member`. A trusted name may claim an unknown id, but not the id of another member.
     for (name, claimed_id, is_accepted) in [
         ("r0", member, true),
         ("r0", unknown, false),
@@ -94,7 +109,7 @@ async fn a_certificate_must_name_the_member_that_the_caller_claims_to_be() {
         ("trusted", member, false),
         ("trusted", unknown, true),
     ] {
-        let connector = fixture.pki.connector(Some(&fixture.issue(name, Role::Replica)));
+        let connector = setup.pki.connector(Some(&setup.issue(name, Role::Replica)));
         for purpose in [CALLS, CHECKPOINT, FETCH_CHECKPOINT] {
             let accepted = hello(&replica, Some(&connector), purpose, claimed_id).await;
             assert_eq!(accepted.is_some(), is_accepted, "{name} as {claimed_id:x} for purpose {purpose}");
@@ -104,9 +119,9 @@ async fn a_certificate_must_name_the_member_that_the_caller_claims_to_be() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_follower_accepts_a_new_leader_and_a_removed_member_is_cut_off() {
-    let fixture = Fixture::new();
+    let setup = ClusterSetup::new();
     let options =
-        [0, 1, 2].map(|index| ReplicaOptions { form_by_majority: true, ..fixture.options(index, 3) });
+        [0, 1, 2].map(|index| ReplicaOptions { form_by_majority: true, ..setup.options(index, 0..3) });
     let mut replicas = join_all(options.iter().map(start)).await;
     put(&replicas[1]).await;
     // Stop a follower, and write until the others have purged the log entries that it lacks.
@@ -114,26 +129,27 @@ async fn a_lagging_follower_accepts_a_new_leader_and_a_removed_member_is_cut_off
     replicas.pop().unwrap().shutdown().await;
     eventually_async(TIMEOUT, "the log is purged", || async {
         put(&replicas[0]).await;
+        // The margin of two entries covers any that the follower received while it was stopping.
         let is_purged = |replica: &Replica| replica.status().borrow().purged > Some(last_log + 2);
-        replicas.iter().all(is_purged).then_some(()).ok_or_else(String::new)
+        retry_unless(replicas.iter().all(is_purged))
     })
     .await;
     // Add a member that the stopped follower has never heard of, and make it the leader.
     change(
         &replicas[0],
-        MemberChange::Add { id: 7, peer_addr: fixture.peers[3].to_string(), learner: false },
+        MemberChange::Add { id: ADDED_ID, peer_addr: setup.peers[3].to_string(), learner: false },
     )
     .await;
     // A long election timeout keeps the new member the leader while the follower restarts.
     let (election_min, election_max) = (Duration::from_secs(4), Duration::from_secs(5));
-    let added = start(&ReplicaOptions { election_min, election_max, ..fixture.options(3, 4) }).await;
+    let added = start(&ReplicaOptions { election_min, election_max, ..setup.options(3, 0..4) }).await;
     eventually_async(TIMEOUT, "the new member leads", || async {
         for replica in &replicas {
             if replica.status().borrow().is_leader() {
-                replica.raft().transfer_leader(7).await;
+                replica.raft().transfer_leader(ADDED_ID).await;
             }
         }
-        added.status().borrow().is_leader().then_some(()).ok_or_else(String::new)
+        retry_unless(added.status().borrow().is_leader())
     })
     .await;
     let lagging = start(&options[2]).await;
@@ -141,7 +157,7 @@ async fn a_lagging_follower_accepts_a_new_leader_and_a_removed_member_is_cut_off
 
     // Removing a member closes its open connection, and its new connections are rejected.
     let removed = id(&replicas[0]);
-    let connector = fixture.pki.connector(Some(&fixture.issue("r0", Role::Replica)));
+    let connector = setup.pki.connector(Some(&setup.issue("r0", Role::Replica)));
     let mut open = hello(&added, Some(&connector), CALLS, removed).await.expect("a member is accepted");
     change(&added, MemberChange::Remove { id: removed }).await;
     assert!(within("the connection to close", open.read_u8()).await.is_err());
@@ -150,35 +166,41 @@ async fn a_lagging_follower_accepts_a_new_leader_and_a_removed_member_is_cut_off
 
 #[tokio::test]
 async fn a_replica_connects_only_to_a_replica_certificate_for_the_peers_host() {
-    let fixture = Fixture::new();
-    let mut options = fixture.options(0, 2);
+    let setup = ClusterSetup::new();
+    let mut options = setup.options(0, 0..2);
     let shutdown = Shutdown::new();
-    let client_cert = fixture.pki.issue_request(&Request::new("r0", Some(Role::Replica), 100 * TIMEOUT));
+    let client_cert = setup.pki.issue_request(&Request::new("r0", Some(Role::Replica), 100 * TIMEOUT));
     // Copy the client certificate, because issuing the next certificate for "r0" overwrites its files.
     for (from, to) in [(&client_cert.cert, "calls.crt"), (&client_cert.key, "calls.key")] {
-        std::fs::copy(from, fixture.dir.path().join(to)).unwrap();
+        std::fs::copy(from, setup.dir.path().join(to)).unwrap();
     }
-    fixture.issue("r0", Role::Replica);
-    options.tls.peer_client_cert_file = fixture.dir.path().join("calls.crt");
-    options.tls.peer_client_key_file = fixture.dir.path().join("calls.key");
+    setup.issue("r0", Role::Replica);
+    options.tls.peer_client_cert_file = setup.dir.path().join("calls.crt");
+    options.tls.peer_client_key_file = setup.dir.path().join("calls.key");
     // A mock peer presents each certificate in turn. The handshake completes only if the replica accepts it.
-    let listener = TcpListener::bind(fixture.peers[1]).await.unwrap();
+    let listener = TcpListener::bind(setup.peers[1]).await.unwrap();
+    // The mock accepts only the replica's peer client certificate, which it recognizes by its empty list of hosts.
     let policy = AcceptPolicy::new("mock", ClientAuth::Required).with_rule(|caller| {
-        caller.hosts().is_empty().then_some(()).ok_or("not the peer client certificate".to_owned())
+        if caller.hosts().is_empty() { Ok(()) } else { Err("not the peer client certificate".to_owned()) }
     });
     let check = async {
         for (cert, is_accepted) in [
-            (fixture.issue("dispatcher", Role::Dispatcher), false),
-            (fixture.pki.issue("elsewhere", Some(Role::Replica)), false),
-            (fixture.issue("r1", Role::Replica), true),
+            (setup.issue("dispatcher", Role::Dispatcher), false),
+            // This certificate does not cover the peer's address.
+            (setup.pki.issue("elsewhere", Some(Role::Replica)), false),
+            (setup.issue("r1", Role::Replica), true),
         ] {
-            let tls = Tls::load(fixture.pki.options(Some(&cert))).unwrap();
+            let tls = Tls::load(setup.pki.options(Some(&cert))).unwrap();
             let acceptor = tls.acceptor(policy.clone()).unwrap();
             // An attempt may time out on a busy machine.
+            let attempts = if is_accepted { 100 } else { 2 };
             let mut accepted = false;
-            for _ in 0..if is_accepted { 100 } else { 2 } {
-                accepted =
-                    accepted || acceptor.accept(listener.accept().await.unwrap().0, None).await.is_some();
+            for _ in 0..attempts {
+                let (stream, _) = listener.accept().await.unwrap();
+                if acceptor.accept(stream, None).await.is_some() {
+                    accepted = true;
+                    break;
+                }
             }
             assert_eq!(accepted, is_accepted, "{cert:?}");
         }
@@ -191,17 +213,21 @@ async fn a_replica_connects_only_to_a_replica_certificate_for_the_peers_host() {
 
 #[tokio::test]
 async fn replicas_in_adjacent_tls_modes_work_together() {
+    // `None` is a replica without TLS.
     let pairs = [
         [None, Some(TlsMode::Allow)],
         [TlsMode::Allow, TlsMode::Prefer].map(Some),
         [TlsMode::Prefer, TlsMode::Require].map(Some),
     ];
     let cluster = async |modes: [Option<TlsMode>; 2]| {
-        let fixture = Fixture::new();
-        let mut options = [fixture.options(0, 2), fixture.options(1, 2)];
+        let setup = ClusterSetup::new();
+        let mut options = [setup.options(0, 0..2), setup.options(1, 0..2)];
         for (options, mode) in options.iter_mut().zip(modes) {
             match mode {
-                Some(mode) => (options.security.enable, options.security.mode) = (false, mode),
+                Some(mode) => {
+                    options.security.enable = false;
+                    options.security.mode = mode;
+                }
                 None => options.security = Default::default(),
             }
         }
@@ -234,14 +260,15 @@ async fn assert_restart_and_commit(replicas: Vec<Replica>, options: &[ReplicaOpt
 /// The other cluster is newer and has revoked this replica's certificate, but it is not at the address of a current member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_cluster_at_a_stale_initial_address_does_not_stop_a_replica() {
-    let fixture = Fixture::new();
-    let (mut own, mut foreign) = (fixture.options(0, 1), fixture.options(1, 2));
-    foreign.initial.remove(0);
-    foreign.security.crl_file = fixture.dir.path().join("stranger.crl");
-    let revoked = fixture.pki.revocation_list(&[own.security.cert_file.clone()]);
+    let setup = ClusterSetup::new();
+    let (mut own, mut foreign) = (setup.options(0, 0..1), setup.options(1, 1..2));
+    foreign.security.crl_file = setup.dir.path().join("stranger.crl");
+    let revoked = setup.pki.revocation_list(&[own.security.cert_file.clone()]);
     std::fs::write(&foreign.security.crl_file, revoked).unwrap();
     let (replica, other) = tokio::join!(start(&own), start(&foreign));
-    let _other = restore_alone(other, &mut foreign, 1_000_000_000).await;
+    let _other = restore_alone(other, &mut foreign, LARGE_BUMP).await;
+    // The replica's `cluster.initial` now lists the other cluster's address, as if it were left over from an old
+    // member.
     own.initial.extend(foreign.initial);
     assert_restart_and_commit(vec![replica], &[own]).await;
 }
@@ -250,13 +277,12 @@ async fn a_newer_cluster_at_a_stale_initial_address_does_not_stop_a_replica() {
 /// their certificates, and has a quorum. The first four phases each lack one of these conditions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_stops_only_for_a_newer_cluster_that_has_revoked_its_certificates() {
-    let fixture = Fixture::new();
-    let [mut own, others @ ..] = [0, 1, 2].map(|index| fixture.options(index, 3));
+    let setup = ClusterSetup::new();
+    let [mut own, others @ ..] = [0, 1, 2].map(|index| setup.options(index, 0..3));
     let certificates = others.each_ref().map(|options| options.security.cert_file.clone());
-    own.security.crl_file = fixture.dir.path().join("own.crl");
+    own.security.crl_file = setup.dir.path().join("own.crl");
     let crl = own.security.crl_file.clone();
-    let revoke =
-        |certificates: &[_]| std::fs::write(&crl, fixture.pki.revocation_list(certificates)).unwrap();
+    let revoke = |certificates: &[_]| std::fs::write(&crl, setup.pki.revocation_list(certificates)).unwrap();
     revoke(&[]);
     let (single, majority) = tokio::join!(start(&own), join_all(others.iter().map(start)));
     put(&single).await;
@@ -267,27 +293,24 @@ async fn a_majority_stops_only_for_a_newer_cluster_that_has_revoked_its_certific
     let single = Replica::start(own.clone(), &Shutdown::new()).await.unwrap();
     let majority = assert_restart_and_commit(majority, &others).await;
     // The certificates are revoked, but the restored cluster's revision is not high enough to count as newer.
-    let single = restore_alone(single, &mut own, 1).await;
+    let single = restore_alone(single, &mut own, SMALL_BUMP).await;
     let majority = assert_restart_and_commit(majority, &others).await;
     // The restored cluster is newer, but has not revoked the certificates, as after a restore by mistake.
     revoke(&[]);
-    let single = restore_alone(single, &mut own, 1_000_000_000).await;
+    let single = restore_alone(single, &mut own, LARGE_BUMP).await;
     let majority = assert_restart_and_commit(majority, &others).await;
     // The restored cluster is newer and has revoked the certificates, but only one of its two members is running.
-    change(&single, MemberChange::Add { id: 7, peer_addr: fixture.peers[3].to_string(), learner: false })
-        .await;
-    let mut second_options = fixture.options(3, 4);
+    change(
+        &single,
+        MemberChange::Add { id: ADDED_ID, peer_addr: setup.peers[3].to_string(), learner: false },
+    )
+    .await;
+    let mut second_options = setup.options(3, 0..4);
+    // The restored cluster does not include r1 and r2.
     second_options.initial.drain(1..3);
     let second = start(&second_options).await;
     eventually_async(TIMEOUT, "the new member votes", || async {
-        single
-            .status()
-            .borrow()
-            .members
-            .iter()
-            .all(|member| member.voter)
-            .then_some(())
-            .ok_or_else(String::new)
+        retry_unless(single.status().borrow().members.iter().all(|member| member.voter))
     })
     .await;
     put(&single).await;

@@ -51,6 +51,9 @@ async fn connect(addr: SocketAddr, connector: Option<&Connector>) -> io::Result<
     })
 }
 
+/// The `connector` of a caller that does not use TLS.
+const PLAINTEXT: Option<&Connector> = None;
+
 /// Sends a request without a body, and returns the whole response or the error.
 async fn http(addr: SocketAddr, connector: Option<&Connector>, line: &str, headers: &str) -> String {
     let exchange = async {
@@ -71,11 +74,13 @@ async fn serves_http(addr: SocketAddr, connector: Option<&Connector>) -> bool {
 /// Sends a peer hello as member `from`. Returns the connection if the replica accepts it.
 async fn hello(replica: &Replica, connector: Option<&Connector>, purpose: u32, from: u64) -> Option<Stream> {
     let RaftStatus { cluster_id, member_id, .. } = replica.status().borrow().clone();
-    // The magic number, protocol version and purpose, the cluster's id and name (9 bytes), and the two member ids.
-    let mut head = [0x4d53_5052, 1, purpose].map(u32::to_le_bytes).concat();
-    head.extend([cluster_id, 9].map(u64::to_le_bytes).concat());
-    head.extend(b"metastore");
+    let (magic, protocol_version, cluster_name) = (0x4d53_5052, 1, b"metastore");
+    let mut head = [magic, protocol_version, purpose].map(u32::to_le_bytes).concat();
+    head.extend([cluster_id, cluster_name.len() as u64].map(u64::to_le_bytes).concat());
+    head.extend(cluster_name);
     head.extend([from, member_id].map(u64::to_le_bytes).concat());
+    // A frame is the length of its body, the body's checksum, and the body. The body is the length of the head, and
+    // the head.
     let body = [&(head.len() as u32).to_le_bytes()[..], &head].concat();
     let frame = [&(body.len() as u32).to_le_bytes()[..], &crc32c(&body).to_le_bytes(), &body].concat();
     let exchange = async {
@@ -90,10 +95,18 @@ async fn hello(replica: &Replica, connector: Option<&Connector>, purpose: u32, f
 }
 
 async fn serves_peer(replica: &Replica, connector: Option<&Connector>) -> bool {
-    hello(replica, connector, DISCOVERY, 1).await.is_some()
+    let any_member_id = 1;
+    hello(replica, connector, DISCOVERY, any_member_id).await.is_some()
 }
 
 fn crc32c(bytes: &[u8]) -> u32 {
-    let shift = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 * (crc & 1));
-    !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift))
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+    let mut crc = u32::MAX;
+    for byte in bytes {
+        crc ^= u32::from(*byte);
+        for _ in 0..8 {
+            crc = if crc & 1 == 1 { (crc >> 1) ^ POLYNOMIAL } else { crc >> 1 };
+        }
+    }
+    !crc
 }

@@ -13,8 +13,22 @@ use testkit::pki::{TestCert, TestPki};
 use tls_kit::{Connector, Role};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{connect, http, serves_http, serves_peer, start, use_files};
+use super::{PLAINTEXT, connect, http, serves_http, serves_peer, start, use_files};
 use crate::rig::{TIMEOUT, options, within};
+
+/// Which of a replica's ports serve a caller.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Served {
+    client: bool,
+    metrics: bool,
+    peer: bool,
+}
+
+const ALL_PORTS: Served = Served { client: true, metrics: true, peer: true };
+const NO_PORT: Served = Served { client: false, metrics: false, peer: false };
+const CLIENT_AND_METRICS: Served = Served { peer: false, ..ALL_PORTS };
+const ONLY_PEER: Served = Served { peer: true, ..NO_PORT };
+const ONLY_METRICS: Served = Served { metrics: true, ..NO_PORT };
 
 /// A replica with TLS on its three ports.
 struct TlsReplica {
@@ -33,16 +47,15 @@ impl TlsReplica {
         Self { pki, replica: start(&options).await, options, _dir: dir }
     }
 
-    /// Returns whether the client, metrics and peer ports, in that order, serve this caller.
-    async fn serves(&self, connector: Option<&Connector>) -> [bool; 3] {
-        [
-            serves_http(self.replica.client_addr(), connector).await,
-            serves_http(self.options.listen_metrics[0], connector).await,
-            serves_peer(&self.replica, connector).await,
-        ]
+    async fn serves(&self, connector: Option<&Connector>) -> Served {
+        Served {
+            client: serves_http(self.replica.client_addr(), connector).await,
+            metrics: serves_http(self.options.listen_metrics[0], connector).await,
+            peer: serves_peer(&self.replica, connector).await,
+        }
     }
 
-    async fn eventually_serves(&self, connector: &Connector, expected: [bool; 3]) {
+    async fn eventually_serves(&self, connector: &Connector, expected: Served) {
         eventually_async(TIMEOUT, "a reload", || async {
             let served = self.serves(Some(connector)).await;
             if served == expected { Ok(()) } else { Err(format!("{served:?}")) }
@@ -50,6 +63,12 @@ impl TlsReplica {
         .await;
     }
 
+    /// Returns a connector with a valid certificate, for tests in which its name does not matter.
+    fn any_caller(&self) -> Connector {
+        self.caller("a", &[])
+    }
+
+    /// Returns a connector whose certificate has the common name `name`, is valid for `hosts`, and has no role.
     fn caller(&self, name: &str, hosts: &[&str]) -> Connector {
         let mut request = TestPki::request(name, None);
         request.hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
@@ -68,17 +87,17 @@ async fn every_port_rejects_missing_foreign_expired_and_revoked_certificates() {
     })
     .await;
     let pki = &server.pki;
-    assert_eq!(server.serves(Some(&pki.connector(Some(&pki.issue("r2", role))))).await, [true; 3]);
+    assert_eq!(server.serves(Some(&pki.connector(Some(&pki.issue("r2", role))))).await, ALL_PORTS);
     for (what, cert) in [
         ("no certificate", None),
         ("another CA", Some(other.issue("r2", role))),
         ("expired", Some(pki.issue_expired("expired", role))),
         ("revoked", Some(revoked)),
     ] {
-        assert_eq!(server.serves(Some(&pki.connector(cert.as_ref()))).await, [false; 3], "{what}");
+        assert_eq!(server.serves(Some(&pki.connector(cert.as_ref()))).await, NO_PORT, "{what}");
     }
-    assert_eq!(server.serves(None).await, [false; 3]);
-    let hint = http(server.replica.client_addr(), None, "GET /livez", "host: localhost").await;
+    assert_eq!(server.serves(PLAINTEXT).await, NO_PORT);
+    let hint = http(server.replica.client_addr(), PLAINTEXT, "GET /livez", "host: localhost").await;
     assert!(hint.contains("use https://"), "{hint}");
 }
 
@@ -89,11 +108,11 @@ async fn a_secured_peer_port_accepts_only_replicas_and_probes_need_no_certificat
         let connector = server.pki.connector(Some(&server.pki.issue("caller", role)));
         assert_eq!(
             server.serves(Some(&connector)).await,
-            [true, true, role == Some(Role::Replica)],
+            Served { peer: role == Some(Role::Replica), ..ALL_PORTS },
             "{role:?}"
         );
     }
-    assert_eq!(server.serves(Some(&server.pki.connector(None))).await, [true, true, false]);
+    assert_eq!(server.serves(Some(&server.pki.connector(None))).await, CLIENT_AND_METRICS);
     let admin = server.pki.connector(Some(&server.pki.issue("admin", Some(Role::Admin))));
     let url = format!("https://{}", server.replica.client_addr());
     let options = EtcdOptions { connect_timeout: TIMEOUT, ..EtcdOptions::default() };
@@ -119,12 +138,9 @@ async fn a_separate_peer_ca_keeps_clients_and_peers_apart() {
     })
     .await;
     let presenting = |cert: &TestCert| peers.connector(Some(cert)).without_verification();
-    assert_eq!(server.serves(Some(&presenting(&own))).await, [false, false, true]);
-    assert_eq!(server.serves(Some(&presenting(&revoked))).await, [false; 3]);
-    assert_eq!(
-        server.serves(Some(&presenting(&server.pki.issue("client", None)))).await,
-        [true, true, false]
-    );
+    assert_eq!(server.serves(Some(&presenting(&own))).await, ONLY_PEER);
+    assert_eq!(server.serves(Some(&presenting(&revoked))).await, NO_PORT);
+    assert_eq!(server.serves(Some(&presenting(&server.pki.issue("client", None)))).await, CLIENT_AND_METRICS);
 }
 
 #[tokio::test]
@@ -135,13 +151,16 @@ async fn allowed_names_and_the_source_address_restrict_valid_certificates() {
         options.tls.verify_peer_address = true;
     })
     .await;
+    // The client and metrics ports need an allowed host. The peer port needs an allowed name, and a host that resolves
+    // to the source address, 127.0.0.1.
     for (name, hosts, expected) in [
-        ("other", &["app.example", "127.0.0.1"][..], [true, true, false]),
-        ("peer", &["127.0.0.1"], [false, false, true]),
-        ("peer", &["127.0.0.9"], [true, true, false]),
-        ("peer", &["127.0.0.9", "localhost"], [true, true, true]),
-        ("peer", &["*.cluster.example"], [false; 3]),
-        ("peer", &[], [false, false, true]),
+        ("other", &["app.example", "127.0.0.1"][..], CLIENT_AND_METRICS),
+        ("peer", &["127.0.0.1"], ONLY_PEER),
+        ("peer", &["127.0.0.9"], CLIENT_AND_METRICS),
+        ("peer", &["127.0.0.9", "localhost"], ALL_PORTS),
+        ("peer", &["*.cluster.example"], NO_PORT),
+        // As in etcd, a certificate without hosts passes the check of the source address.
+        ("peer", &[], ONLY_PEER),
     ] {
         assert_eq!(server.serves(Some(&server.caller(name, hosts))).await, expected, "{name} {hosts:?}");
     }
@@ -150,10 +169,8 @@ async fn allowed_names_and_the_source_address_restrict_valid_certificates() {
 #[tokio::test]
 async fn the_tls_mode_and_the_address_lists_decide_where_plaintext_is_served() {
     let server = TlsReplica::start(TestPki::new(), |options| options.security.mode = TlsMode::Allow).await;
-    assert_eq!(
-        (server.serves(None).await, server.serves(Some(&server.caller("a", &[]))).await),
-        ([true; 3], [true; 3])
-    );
+    assert_eq!(server.serves(PLAINTEXT).await, ALL_PORTS);
+    assert_eq!(server.serves(Some(&server.any_caller())).await, ALL_PORTS);
     let extra_ports: Vec<SocketAddr> = testkit::closed_ports(2);
     let server = TlsReplica::start(TestPki::new(), |options| {
         options.listen_client_also = extra_ports.clone();
@@ -162,8 +179,8 @@ async fn the_tls_mode_and_the_address_lists_decide_where_plaintext_is_served() {
         options.tls.metrics_plaintext = options.listen_metrics.clone();
     })
     .await;
-    assert_eq!(server.serves(None).await, [false, true, false]);
-    assert!(serves_http(extra_ports[0], None).await && serves_http(extra_ports[1], None).await);
+    assert_eq!(server.serves(PLAINTEXT).await, ONLY_METRICS);
+    assert!(serves_http(extra_ports[0], PLAINTEXT).await && serves_http(extra_ports[1], PLAINTEXT).await);
     assert!(serves_http(extra_ports[1], Some(&server.pki.connector(None))).await);
 }
 
@@ -174,12 +191,10 @@ async fn certificates_cas_and_revocations_are_reloaded_on_every_port() {
     let revoked = old.issue("old", None);
     let (old_client, new_client) =
         (old.connector(Some(&revoked)), new.connector(Some(&new.issue("new", None))));
-    assert_eq!(
-        (server.serves(Some(&old_client)).await, server.serves(Some(&new_client)).await),
-        ([true; 3], [false; 3])
-    );
+    assert_eq!(server.serves(Some(&old_client)).await, ALL_PORTS);
+    assert_eq!(server.serves(Some(&new_client)).await, NO_PORT);
     old.revoke(&revoked);
-    server.eventually_serves(&old_client, [false; 3]).await;
+    server.eventually_serves(&old_client, NO_PORT).await;
     // Replace the CA and the server's certificate on disk.
     let renewed = new.issue("r1", Some(Role::Replica));
     let files = &server.options.security;
@@ -188,7 +203,7 @@ async fn certificates_cas_and_revocations_are_reloaded_on_every_port() {
     {
         std::fs::copy(from, to).unwrap();
     }
-    server.eventually_serves(&new_client, [true; 3]).await;
+    server.eventually_serves(&new_client, ALL_PORTS).await;
 }
 
 #[tokio::test]
@@ -198,12 +213,12 @@ async fn stalled_handshakes_do_not_block_other_callers_and_time_out() {
     for addr in [server.replica.client_addr(), server.options.listen_metrics[0], server.replica.peer_addr()]
         .repeat(30)
     {
-        let mut stream = connect(addr, None).await.unwrap();
+        let mut stream = connect(addr, PLAINTEXT).await.unwrap();
         // The header of a handshake record whose body never arrives.
         stream.write_all(&[0x16, 3, 1, 2, 0]).await.unwrap();
         stalled.push(stream);
     }
-    assert_eq!(server.serves(Some(&server.caller("a", &[]))).await, [true; 3]);
+    assert_eq!(server.serves(Some(&server.any_caller())).await, ALL_PORTS);
     for mut stream in stalled {
         assert!(within("the handshake deadline", stream.read_u8()).await.is_err());
     }
