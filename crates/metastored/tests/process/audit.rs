@@ -33,22 +33,27 @@ impl Drop for Process {
     }
 }
 
-fn put(key: &'static str, token: Option<&str>) -> Request<pb::PutRequest> {
+/// Returns a put with a forged `x-forwarded-for` header.
+fn put(key: &'static str) -> Request<pb::PutRequest> {
     let mut request =
         Request::new(pb::PutRequest { key: key.into(), value: VALUE.into(), ..Default::default() });
     request.metadata_mut().insert("x-forwarded-for", "192.0.2.1".parse().unwrap());
-    if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse().unwrap());
-    }
+    request
+}
+
+fn put_with_token(key: &'static str, token: &str) -> Request<pb::PutRequest> {
+    let mut request = put(key);
+    request.metadata_mut().insert("token", token.parse().unwrap());
     request
 }
 
 /// Makes the calls that must be audited. Returns a valid token and the text of all errors.
 async fn make_calls([admin, node, anonymous]: [Channel; 3]) -> (String, String) {
-    let mut errors = vec![KvClient::new(anonymous.clone()).put(put("k", None)).await.unwrap_err()];
-    KvClient::new(admin.clone()).put(put("ordinary", None)).await.unwrap();
-    KvClient::new(admin.clone()).put(put("/token/t", None)).await.unwrap();
-    errors.push(KvClient::new(node).put(put("/token/t", None)).await.unwrap_err());
+    let mut errors = vec![KvClient::new(anonymous.clone()).put(put("k")).await.unwrap_err()];
+    // An allowed write is audited only if its key is sensitive, such as one under `/token/`.
+    KvClient::new(admin.clone()).put(put("ordinary")).await.unwrap();
+    KvClient::new(admin.clone()).put(put("/token/t")).await.unwrap();
+    errors.push(KvClient::new(node).put(put("/token/t")).await.unwrap_err());
     let mut auth = AuthClient::new(admin.clone());
     let user =
         pb::AuthUserAddRequest { name: "root".into(), password: PASSWORD.into(), ..Default::default() };
@@ -66,8 +71,9 @@ async fn make_calls([admin, node, anonymous]: [Channel; 3]) -> (String, String) 
     errors.push(log_in(PASSWORD, "root").await.unwrap_err());
     let token = log_in("root", PASSWORD).await.unwrap().into_inner().token;
     let mut kv = KvClient::new(anonymous);
-    kv.put(put("/token/u", Some(&token))).await.unwrap();
-    errors.push(kv.put(put("k", Some(&format!("00{token}")))).await.unwrap_err());
+    kv.put(put_with_token("/token/u", &token)).await.unwrap();
+    let invalid_token = format!("00{token}");
+    errors.push(kv.put(put_with_token("k", &invalid_token)).await.unwrap_err());
     ClusterClient::new(admin.clone()).member_remove(pb::MemberRemoveRequest { id: 0xab }).await.unwrap_err();
     MaintenanceClient::new(admin).snapshot(pb::SnapshotRequest {}).await.unwrap();
     (token, format!("{errors:?}"))
@@ -117,22 +123,24 @@ async fn changes_and_denials_are_audited_and_no_secret_is_logged() {
     });
     let log = log.await.unwrap();
 
+    // The log and the metrics have content, so the search for secrets below is meaningful.
     assert!(log.lines().any(|line| line.contains("\"debug\"")) && metrics.contains("metastore_revision"));
+    let token_secret = token.rsplit('.').next().unwrap();
     // `$2b$` starts a password hash. 192.0.2.1 is the forged `x-forwarded-for` address, which must not be logged as the
     // client's address (CVE-2024-51504).
-    for secret in ["sesame", token.rsplit('.').next().unwrap(), "$2b$", "192.0.2.1"] {
+    for secret in ["sesame", token_secret, "$2b$", "192.0.2.1"] {
         for text in [&log, &errors, &metrics] {
             assert_eq!(text.lines().find(|line| line.contains(secret)), None);
         }
     }
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let audited: Vec<_> = lines
-        .filter(|line| line["audit"] == true)
-        .inspect(|line| assert!(line["peer"].as_str().unwrap().starts_with("127."), "{line}"))
-        .map(|line| {
-            ["msg", "user", "role", "action", "resource"].map(|field| line[field].as_str().unwrap()).join("|")
-        })
-        .collect();
+    let mut audited = Vec::new();
+    for line in lines.filter(|line| line["audit"] == true) {
+        assert!(line["peer"].as_str().unwrap().starts_with("127."), "{line}");
+        let fields = ["msg", "user", "role", "action", "resource"].map(|field| line[field].as_str().unwrap());
+        audited.push(fields.join("|"));
+    }
+    // The fields are: message|user|role|action|resource.
     let expected = [
         "request denied|||Put|",
         "request allowed|ops|admin|Put|/token/t",

@@ -5,7 +5,7 @@ use std::{
     fs::File, io::Write as _, net::TcpListener, os::unix::fs::FileExt as _, path::Path, process::Output,
 };
 
-use crate::support::{Standalone, run};
+use crate::support::{EXIT_FAILURE, EXIT_USAGE, Standalone, run};
 
 /// Asserts that the process exited with `code` and printed exactly one error line, and returns that line.
 fn error_line(output: &Output, code: i32) -> String {
@@ -21,7 +21,7 @@ fn an_unknown_config_key_is_reported_with_file_line_and_a_suggestion() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     writeln!(file, "# mine\nlisten.cleint = \"127.0.0.1:0\"").unwrap();
     let path = file.path().to_str().unwrap();
-    let error = error_line(&run(&["replica", "--config", path]), 2);
+    let error = error_line(&run(&["replica", "--config", path]), EXIT_USAGE);
     assert_eq!(
         error,
         format!("metastored: {path}:2: unknown key listen.cleint; did you mean listen.client?")
@@ -31,7 +31,7 @@ fn an_unknown_config_key_is_reported_with_file_line_and_a_suggestion() {
 #[test]
 fn an_unknown_flag_or_role_is_a_usage_error() {
     for args in [vec!["replica", "--nosuch"], vec!["leader"], vec![]] {
-        assert_eq!(run(&args).status.code(), Some(2), "{args:?}");
+        assert_eq!(run(&args).status.code(), Some(EXIT_USAGE), "{args:?}");
     }
 }
 
@@ -52,7 +52,7 @@ fn a_port_in_use_is_reported_with_its_address_and_config_key() {
         let set = format!("{key}={address}");
         let mut args = vec![role, "--set", &set];
         sets.iter().for_each(|set| args.extend(["--set", set.as_str()]));
-        let error = error_line(&run(&args), 1);
+        let error = error_line(&run(&args), EXIT_FAILURE);
         assert!(error.contains(&address) && error.contains(key) && error.contains("in use"), "{error}");
     }
     assert!(!dir.path().join("r").exists(), "a failed start must not create the data directory");
@@ -60,15 +60,16 @@ fn a_port_in_use_is_reported_with_its_address_and_config_key() {
 
 #[test]
 fn listening_on_all_interfaces_without_security_requires_an_explicit_opt_in() {
-    let error = error_line(&run(&["dispatcher", "--set", "listen.rest=0.0.0.0:0"]), 1);
+    let error = error_line(&run(&["dispatcher", "--set", "listen.rest=0.0.0.0:0"]), EXIT_FAILURE);
+    // The error names the opt-in, and warns that anyone who reaches the port can upload code and run it.
     assert!(error.contains("security.insecure = true") && error.contains("run it"), "{error}");
 }
 
 #[test]
 fn empty_store_endpoints_and_an_invalid_node_name_are_rejected() {
-    let error = error_line(&run(&["jobmaster", "--set", "store.endpoints="]), 2);
+    let error = error_line(&run(&["jobmaster", "--set", "store.endpoints="]), EXIT_USAGE);
     assert!(error.contains("store.endpoints"), "{error}");
-    let error = error_line(&run(&["jobmaster", "--set", "node.name=a/b"]), 1);
+    let error = error_line(&run(&["jobmaster", "--set", "node.name=a/b"]), EXIT_FAILURE);
     assert!(error.contains("node.name"), "{error}");
 }
 
@@ -84,7 +85,7 @@ fn start_error_on(dir: &Path, cluster: &str) -> String {
         "listen.peer=127.0.0.1:0",
     ];
     let args: Vec<_> = std::iter::once("replica").chain(sets.iter().flat_map(|set| ["--set", set])).collect();
-    error_line(&run(&args), 1)
+    error_line(&run(&args), EXIT_FAILURE)
 }
 
 #[test]
@@ -92,6 +93,7 @@ fn a_data_directory_of_another_cluster_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     assert!(Standalone::start(dir.path()).stop().success());
     let error = start_error_on(dir.path(), "other");
+    // The error names both clusters. `metastore` is the default name.
     assert!(error.contains("other") && error.contains("metastore"), "{error}");
 }
 
@@ -102,15 +104,16 @@ fn a_damaged_log_is_reported_with_its_offset_and_left_unchanged() {
     assert!(Standalone::start(dir.path()).stop().success());
     let path = dir.path().join("replica/log/wal-0000000000000001.log");
     let log = File::options().read(true).write(true).open(&path).unwrap();
-    let mut first = vec![0; 4096];
-    log.read_exact_at(&mut first, 0).unwrap();
-    first[1024] ^= 1;
-    log.write_all_at(&first, 0).unwrap();
+    let mut damaged = vec![0; 4096];
+    log.read_exact_at(&mut damaged, 0).unwrap();
+    // Flip one bit in an early log entry.
+    damaged[1024] ^= 1;
+    log.write_all_at(&damaged, 0).unwrap();
     let error = start_error_on(dir.path(), "metastore");
     assert!(error.contains(&format!("{} is damaged at offset ", path.display())), "{error}");
     let mut after = vec![0; 4096];
     log.read_exact_at(&mut after, 0).unwrap();
-    assert!(after == first, "the log was changed");
+    assert!(after == damaged, "the log was changed");
 }
 
 /// If the configuration alone makes a start fail, `--check-config` fails with the same message and exit code.
@@ -135,27 +138,23 @@ fn check_config_rejects_an_invalid_config_with_the_same_error_as_a_start() {
         ("standalone", "log.level=a=b=c", "log.level"),
     ];
     let dir = tempfile::tempdir().unwrap();
-    let dir_setting = ["data-dir", "work-dir"].map(|key| format!("{key}={}", dir.path().join(key).display()));
+    let [data_dir, work_dir] =
+        ["data-dir", "work-dir"].map(|key| format!("{key}={}", dir.path().join(key).display()));
     for (role, set, expected) in cases {
-        let dir_setting = &dir_setting[usize::from(role == "dispatcher" || role == "jobmaster")];
+        let dir_setting = if role == "dispatcher" || role == "jobmaster" { &work_dir } else { &data_dir };
         let run_with = |more: &[&str]| run(&[&[role, "--set", dir_setting, "--set", set], more].concat());
         let checked = run_with(&["--check-config"]);
-        let error = error_line(&checked, checked.status.code().unwrap());
+        let exit_code = checked.status.code().unwrap();
+        let error = error_line(&checked, exit_code);
         assert!(!checked.status.success() && error.contains(expected), "{role} {set}: {error}");
         assert!(checked.stdout.is_empty(), "{role} {set}: a failed check printed to stdout");
         let started = run_with(&[]);
-        assert_eq!(
-            (started.status.code(), error_line(&started, checked.status.code().unwrap())),
-            (checked.status.code(), error)
-        );
+        assert_eq!(error_line(&started, exit_code), error);
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "no directory may be created");
     for role in ["replica", "dispatcher", "jobmaster", "standalone"] {
         let checked = run(&[role, "--check-config"]);
-        assert_eq!(
-            (checked.status.code(), checked.stdout.as_slice()),
-            (Some(0), &b"config ok\n"[..]),
-            "{role}"
-        );
+        assert_eq!(checked.status.code(), Some(0), "{role}");
+        assert_eq!(checked.stdout.as_slice(), &b"config ok\n"[..], "{role}");
     }
 }

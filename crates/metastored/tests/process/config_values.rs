@@ -25,7 +25,7 @@ fn log_of(mut command: Command, dir: &Path, until: &str) -> String {
 }
 
 /// Runs a replica with `data-dir=~/data` and one more setting until it has elected a leader. Returns the log.
-fn replica(dir: &Path, set: &str) -> String {
+fn run_replica(dir: &Path, set: &str) -> String {
     let command =
         metastored(&[&["replica", "--set", "data-dir=~/data", "--set", set][..], &FREE_PORTS].concat());
     log_of(command, dir, "leader elected")
@@ -34,13 +34,15 @@ fn replica(dir: &Path, set: &str) -> String {
 #[test]
 fn a_tilde_is_the_home_directory_unless_the_literal_path_exists() {
     let dir = tempfile::tempdir().unwrap();
-    replica(dir.path(), "log.output=STDERR");
+    // The extra settings in this test also check that `STDERR`, `warning` and `meta-replica` are accepted as
+    // spellings.
+    run_replica(dir.path(), "log.output=STDERR");
     assert!(dir.path().join("home/data/identity").exists());
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only `home` may be created");
 
     // If a directory named `~` holds the data, the replica keeps using it.
     std::fs::rename(dir.path().join("home"), dir.path().join("~")).unwrap();
-    let log = replica(dir.path(), "log.level=warning,meta-replica=info");
+    let log = run_replica(dir.path(), "log.level=warning,meta-replica=info");
     assert!(log.contains("using the path \"~/data\" literally"), "{log}");
     assert!(!dir.path().join("home").exists());
 }
@@ -48,8 +50,10 @@ fn a_tilde_is_the_home_directory_unless_the_literal_path_exists() {
 #[test]
 fn a_name_that_was_stored_with_its_quotes_still_matches() {
     let dir = tempfile::tempdir().unwrap();
-    replica(dir.path(), "cluster.name='\"prod\"'");
-    replica(dir.path(), "cluster.name=\"prod\"");
+    // The first start stores the name `"prod"`, including the double quotes. On the second start they are only
+    // quoting. `run_replica` fails unless the replica accepts its data directory and elects a leader.
+    run_replica(dir.path(), "cluster.name='\"prod\"'");
+    run_replica(dir.path(), "cluster.name=\"prod\"");
 }
 
 #[test]
@@ -61,6 +65,7 @@ fn the_first_yaml_key_is_read_after_a_byte_order_mark() {
         std::fs::write(dir.path().join("etcd.yaml"), bytes).unwrap();
         log_of(metastored(&["etcd", "--config-file", "etcd.yaml"]), dir.path(), "ready to serve")
     };
+    // The first start reads the file in UTF-16, and the second in UTF-8.
     etcd(&yaml.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
     // The first release ignored a key after a byte order mark, so it stored its data in the default directory. The
     // member must keep using that data.
@@ -101,6 +106,7 @@ fn a_dispatcher_warns_if_it_logs_in_to_the_store_but_its_rest_api_is_unauthentic
     let silent_store = std::net::TcpListener::bind(testkit::own_port()).unwrap();
     let endpoints = format!("store.endpoints={}", silent_store.local_addr().unwrap());
     let mut command = metastored(&["dispatcher", "--set", &endpoints, "--set", "listen.rest=localhost:0"]);
+    // With `single.enable=true`, the dispatcher runs no jobs itself.
     for setting in ["store.user=d", "store.password-file=password", "jobmanager.jobmaster.single.enable=true"]
     {
         command.args(["--set", setting]);

@@ -51,6 +51,8 @@ fn sample(metrics: &str, name: &str) -> f64 {
 
 /// Whether the kernel runs a keep-alive timer (type 2) for the server's end of the connection.
 fn has_keep_alive(client: &TcpStream) -> bool {
+    // A line of /proc/net/tcp has the local address in field 1, the remote address in field 2, and the timer in field
+    // 5. Ports are in hex.
     let [server, client] =
         [client.peer_addr(), client.local_addr()].map(|end| format!(":{:04X}", end.unwrap().port()));
     std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|line| {
@@ -79,6 +81,7 @@ async fn all_listeners_of_a_process_share_one_descriptor_budget() {
     let mut leaks = Vec::new();
     for address in &addresses {
         leaks.push(open_idle_connections(address, 140));
+        // Once the newest connection has a keep-alive timer, the server has accepted all of them.
         let newest = leaks.last().unwrap().last().unwrap();
         let probed = || if has_keep_alive(newest) { Ok(()) } else { Err(address.clone()) };
         testkit::eventually(Duration::from_secs(10), "TCP keep-alive", probed);
@@ -88,18 +91,21 @@ async fn all_listeners_of_a_process_share_one_descriptor_budget() {
         wait_until_ok(address, "/livez");
     }
     kv.put(put).await.unwrap();
-    let (_, metrics) = get(client, "/metrics");
+    let metrics = get(client, "/metrics").body;
     assert_eq!(sample(&metrics, "process_max_fds"), 256.0, "the soft limit is raised");
+    // Some descriptors stay in reserve.
     assert!(sample(&metrics, "process_open_fds") < 240.0, "{metrics}");
     for (listener, leaked) in keys.iter().zip(&mut leaks) {
         let evicted =
             format!("metastore_connections_dropped_total{{listener=\"{listener}\",reason=\"evicted\"}}");
         assert!(sample(&metrics, &evicted) > 0.0, "{evicted}");
+        // The oldest connection was closed.
         leaked[0].set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         let read = leaked[0].read(&mut [0]).map_err(|error| error.kind());
         assert!(matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset)), "{listener}: {read:?}");
     }
     let log = std::fs::read_to_string(log).unwrap();
+    // The warning is logged when a limit is reached, not for each connection.
     assert!((2..=4).contains(&log.matches("reached the connection limit").count()), "{log}");
     assert!(!log.contains("Too many open files"), "{log}");
 }

@@ -42,7 +42,8 @@ fn run_guard(malloc_conf: &str) -> ExitRecord {
 /// job would hang before its program starts.
 #[test]
 fn a_guard_starts_the_job_only_if_it_is_single_threaded() {
-    assert_eq!(run_guard("").cause, Cause::Exited);
+    let default_malloc_conf = "";
+    assert_eq!(run_guard(default_malloc_conf).cause, Cause::Exited);
     let not_started = run_guard("background_thread:true");
     assert_eq!(not_started.cause, Cause::NotStarted);
     assert!(not_started.error.unwrap().contains("more than one thread"));

@@ -6,15 +6,20 @@ use crate::support::run;
 fn the_config_file_and_the_files_that_it_names_are_hidden_from_jobs() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
+    // Only the config file's content matters. `open` is a file that no setting names.
     for name in ["config.toml", "secret", "open"] {
         std::fs::write(path(name), "job.sandbox.mode = \"required\"\n").unwrap();
     }
+    // Each case: the role, a config key whose path must be hidden, and a setting with which that role uses the key or
+    // runs jobs.
     for (role, secret_key, extra_setting) in [
         ("jobmaster", "store.password-file", "store.user=node"),
         ("dispatcher", "web.tmpdir", "jobmanager.jobmaster.single.enable=false"),
         ("standalone", "data-dir", "dispatcher.slots=1"),
     ] {
-        let secret = if role == "jobmaster" { path("secret") } else { path("") };
+        // The jobmaster's key names a file. The other two keys name a directory.
+        let whole_dir = path("");
+        let secret = if role == "jobmaster" { path("secret") } else { whole_dir };
         // The config check must reject a sandbox read path that would expose a hidden file.
         for (shared, is_hidden) in
             [(path("config.toml"), true), (secret.clone(), true), (path("open"), false)]
@@ -35,8 +40,8 @@ fn the_config_file_and_the_files_that_it_names_are_hidden_from_jobs() {
                 &shared,
             ]);
             let stderr = String::from_utf8_lossy(&output.stderr);
-            let outcome = (output.status.success(), stderr.contains("hidden from jobs"));
-            assert_eq!(outcome, (!is_hidden, is_hidden), "{role} {shared}: {stderr}");
+            assert_eq!(output.status.success(), !is_hidden, "{role} {shared}: {stderr}");
+            assert_eq!(stderr.contains("hidden from jobs"), is_hidden, "{role} {shared}: {stderr}");
         }
     }
 }

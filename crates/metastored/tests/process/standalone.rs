@@ -23,7 +23,9 @@ fn documented() -> Vec<(String, bool)> {
         let mut cells = row.split('|');
         let name = cells.next().unwrap().trim().trim_end_matches('`');
         let rest = cells.collect::<Vec<_>>().join("|");
-        (format!("metastore_{name}"), rest.contains("by `"))
+        // The page introduces labels with "by `label`".
+        let has_labels = rest.contains("by `");
+        (format!("metastore_{name}"), has_labels)
     })
     .collect()
 }
@@ -31,12 +33,10 @@ fn documented() -> Vec<(String, bool)> {
 /// Returns the address of the process's node port, from the node's record in the store.
 fn node_address(client: &str) -> String {
     let body = wait_until_ok(client, "/kv//node/?prefix=1");
-    let address = body.split("node_address").nth(1).unwrap();
-    address
-        .split(|c: char| !(c.is_ascii_digit() || c == '.' || c == ':'))
-        .find(|word| word.len() > 8)
-        .unwrap()
-        .to_owned()
+    let after_field = body.split("node_address").nth(1).unwrap();
+    // The address is the first long run of digits, dots and colons after the field's name.
+    let is_separator = |c: char| !(c.is_ascii_digit() || c == '.' || c == ':');
+    after_field.split(is_separator).find(|word| word.len() > 8).unwrap().to_owned()
 }
 
 #[test]
@@ -44,14 +44,14 @@ fn standalone_serves_exports_the_documented_metrics_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Standalone::start(dir.path());
     assert!(
-        get(&first.client, "/kv//node/?prefix=1").1.contains("node_address"),
+        get(&first.client, "/kv//node/?prefix=1").body.contains("node_address"),
         "the process was ready before its node had registered"
     );
     for address in [&first.client, &first.rest] {
         wait_until_ok(address, "/livez");
         wait_until_ok(address, "/readyz");
     }
-    assert_eq!(get(&first.rest, "/run-async").1.trim(), "[]");
+    assert_eq!(get(&first.rest, "/run-async").body.trim(), "[]");
     // The three ports together export exactly the documented metrics.
     let node = node_address(&first.client);
     let mut all = BTreeSet::new();

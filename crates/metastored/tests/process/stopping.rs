@@ -22,9 +22,18 @@ use testkit::closed_port;
 /// The time that a process may exceed its grace period on a busy machine.
 const SLACK: Duration = Duration::from_secs(5);
 
-/// Child processes by name. They are killed when this is dropped.
+#[derive(Debug)]
+struct Exit {
+    /// The time from SIGTERM to the exit.
+    took: Duration,
+    code: Option<i32>,
+}
+
+/// Child processes, which are killed when this is dropped.
 #[derive(Default)]
-struct Processes(BTreeMap<String, Child>);
+struct Processes {
+    by_name: BTreeMap<String, Child>,
+}
 
 impl Processes {
     fn start(&mut self, name: &str, role: &str, sets: &[String], dir: &Path) {
@@ -32,28 +41,29 @@ impl Processes {
         let sets = sets.iter().flat_map(|set| ["--set", set.as_str()]);
         let args: Vec<_> = [role].into_iter().chain(sets).collect();
         let child = metastored(&args).stdout(Stdio::piped()).stderr(log).spawn().unwrap();
-        self.0.insert(name.to_owned(), child);
+        self.by_name.insert(name.to_owned(), child);
     }
 
     /// Waits until every process has printed its ready line.
-    fn ready(&mut self) {
-        for (name, child) in &mut self.0 {
+    fn wait_until_ready(&mut self) {
+        for (name, child) in &mut self.by_name {
+            // An earlier call has taken the stdout of the processes that it waited for.
             let Some(stdout) = child.stdout.take() else { continue };
             assert!(ready_line(stdout).is_some(), "{name} did not become ready");
         }
     }
 
     /// Sends SIGTERM to all processes at once. Returns the exit time and exit code of each one that has exited.
-    fn stop(&mut self) -> BTreeMap<String, (Duration, Option<i32>)> {
-        for child in self.0.values() {
+    fn stop(&mut self) -> BTreeMap<String, Exit> {
+        for child in self.by_name.values() {
             send_signal(child.id(), Signal::TERM);
         }
         let start = Instant::now();
         let mut exits = BTreeMap::new();
-        while exits.len() < self.0.len() && start.elapsed() < 3 * GRACE {
-            for (name, child) in &mut self.0 {
+        while exits.len() < self.by_name.len() && start.elapsed() < 3 * GRACE {
+            for (name, child) in &mut self.by_name {
                 if let Some(status) = child.try_wait().unwrap() {
-                    exits.entry(name.clone()).or_insert((start.elapsed(), status.code()));
+                    exits.entry(name.clone()).or_insert(Exit { took: start.elapsed(), code: status.code() });
                 }
             }
             std::thread::sleep(Duration::from_millis(20));
@@ -64,7 +74,7 @@ impl Processes {
 
 impl Drop for Processes {
     fn drop(&mut self) {
-        for child in self.0.values_mut() {
+        for child in self.by_name.values_mut() {
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -89,7 +99,7 @@ fn start(processes: &mut Processes, dir: &Path, pki: &TestPki) -> Vec<String> {
         let secured = pki.secured_settings(name, Role::Replica, &[*client, *peer]);
         processes.start(name, "replica", &[&sets[..], &secured].concat(), dir);
     }
-    processes.ready();
+    processes.wait_until_ready();
     let endpoints: Vec<_> = members.iter().map(|(_, client, _)| format!("https://{client}")).collect();
     let sets = [
         "node.name=dispatcher".to_owned(),
@@ -101,7 +111,7 @@ fn start(processes: &mut Processes, dir: &Path, pki: &TestPki) -> Vec<String> {
     ];
     let secured = pki.secured_settings("dispatcher", Role::Dispatcher, &[]);
     processes.start("dispatcher", "dispatcher", &[&sets[..], &secured].concat(), dir);
-    processes.ready();
+    processes.wait_until_ready();
     endpoints
 }
 
@@ -115,7 +125,9 @@ fn write(endpoint: &str, connector: Connector, written: &AtomicUsize, stop_writi
         while !stop_writing.load(Ordering::Relaxed) && start.elapsed() < 2 * TIMEOUT {
             let value = vec![b'x'; 4096].into();
             let put = kv.put(PutRequest { key: "k".into(), value, ..PutRequest::default() }).await;
-            written.fetch_add(usize::from(put.is_ok()), Ordering::Relaxed);
+            if put.is_ok() {
+                written.fetch_add(1, Ordering::Relaxed);
+            }
         }
     });
 }
@@ -141,10 +153,11 @@ fn processes_that_are_all_stopped_at_once_exit_within_the_grace_period() {
         stop_writing.store(true, Ordering::Relaxed);
         exits
     });
-    assert_eq!(exits.len(), processes.0.len(), "some processes are still running: {exits:?}");
-    for (name, (took, code)) in &exits {
+    assert_eq!(exits.len(), processes.by_name.len(), "some processes are still running: {exits:?}");
+    for (name, Exit { took, code }) in &exits {
         assert!(*took < GRACE + SLACK && *code == Some(0), "{name}: {exits:?}");
     }
+    // The logs must hold no internal errors, apart from those that the store's outage explains.
     let faults = OwnFaults::default();
     faults.injects_outage();
     faults.assert_none(&logs_in(dir.path()));

@@ -16,6 +16,11 @@ use testkit::{OwnFaults, Signal, eventually, own_faults::logs_in, send_signal};
 /// The limit on every wait. It is generous, so that a busy machine does not fail a test.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The exit code of a failure at run time.
+pub const EXIT_FAILURE: i32 = 1;
+/// The exit code for an invalid command line or configuration.
+pub const EXIT_USAGE: i32 = 2;
+
 /// Returns a command for the binary, without the environment variables that could configure it.
 pub fn metastored(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metastored"));
@@ -49,7 +54,10 @@ impl Lines {
     /// together, because a process that is stuck may keep logging.
     pub fn following(&self) -> impl Iterator<Item = String> {
         let deadline = Instant::now() + TIMEOUT;
-        std::iter::from_fn(move || self.0.recv_timeout(deadline.checked_duration_since(Instant::now())?).ok())
+        std::iter::from_fn(move || {
+            let remaining = deadline.checked_duration_since(Instant::now())?;
+            self.0.recv_timeout(remaining).ok()
+        })
     }
 }
 
@@ -80,6 +88,7 @@ impl Standalone {
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let ready = ready_line(child.stdout.take().unwrap()).expect("the process did not become ready");
         assert!(ready.starts_with("ready standalone"), "{ready}");
+        // The ready line has fields such as `client=HOST:PORT`, separated by spaces.
         let field = |name: &str| ready.split(name).nth(1).unwrap().split(' ').next().unwrap().to_owned();
         Self { child, logs, client: field("client="), rest: field("rest=http://") }
     }
@@ -106,10 +115,15 @@ impl Drop for Standalone {
     }
 }
 
-/// Sends a GET and returns the status code and the body.
-pub fn get(address: &str, path: &str) -> (u16, String) {
+#[derive(Debug, PartialEq)]
+pub struct HttpResponse<Body = String> {
+    pub status: u16,
+    pub body: Body,
+}
+
+pub fn get(address: &str, path: &str) -> HttpResponse {
     let (head, body) = http_request(address, "GET", path, "application/openmetrics-text");
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body)
+    HttpResponse { status: head.split(' ').nth(1).unwrap().parse().unwrap(), body }
 }
 
 /// Sends an HTTP request and returns the head and the body of the response.
@@ -126,14 +140,15 @@ pub fn http_request(address: &str, method: &str, path: &str, accept: &str) -> (S
 /// Repeats a GET until it returns 200, and returns the body. Panics after [`TIMEOUT`].
 pub fn wait_until_ok(address: &str, path: &str) -> String {
     eventually(TIMEOUT, path, || match get(address, path) {
-        (200, body) => Ok(body),
-        (status, body) => Err(format!("{status} {body}")),
+        HttpResponse { status: 200, body } => Ok(body),
+        HttpResponse { status, body } => Err(format!("{status} {body}")),
     })
 }
 
 /// Runs the named test again in a child process with its own mount and network namespaces. Returns true only in that
 /// child, which then runs the body of the test. Skips the test if the system does not allow namespaces.
 pub fn in_own_namespaces(test: &str) -> bool {
+    // Root needs no user namespace, so it repeats `--mount` as a placeholder.
     let user = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
     let unshare = ["unshare", user, "--mount", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"];
     !testkit::lacks_program("ip")

@@ -20,17 +20,20 @@ async fn standalone_serves_its_ports_over_tls() {
     let mut child =
         command.args(flags(&settings)).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let ready = ready_line(child.stdout.take().unwrap()).unwrap_or_default();
-    let mut bodies = Vec::new();
-    for (field, path) in [("client=", "/kv//node/?prefix=1"), ("rest=", "/reconcilers")] {
-        let base = ready.split(' ').find_map(|word| word.strip_prefix(field)).unwrap_or_default();
+    // Nothing may panic before the process is terminated, so an error is returned as the body.
+    let get = async |ready_field: &str, path: &str| {
+        let base = ready.split(' ').find_map(|word| word.strip_prefix(ready_field)).unwrap_or_default();
         let request = pki.http_client(None).get(format!("{base}{path}"));
-        bodies.push(
-            async { request.send().await?.text().await }.await.unwrap_or_else(|error| error.to_string()),
-        );
-    }
+        let body = async { request.send().await?.text().await };
+        body.await.unwrap_or_else(|error| error.to_string())
+    };
+    let node_record = get("client=", "/kv//node/?prefix=1").await;
+    let reconcilers = get("rest=", "/reconcilers").await;
     assert!(terminate(&mut child).success());
     assert_eq!(ready.matches("=https://").count(), 2, "{ready}");
-    assert!(bodies[0].contains("rest_scheme") && bodies[1].contains(r#""unreachable":[]"#), "{bodies:?}");
+    // The node's record has `rest_scheme` only with TLS, and the dispatcher reaches every process that it queries.
+    assert!(node_record.contains("rest_scheme"), "{node_record}");
+    assert!(reconcilers.contains(r#""unreachable":[]"#), "{reconcilers}");
 }
 
 #[test]
@@ -51,8 +54,10 @@ fn check_config_reports_unusable_tls_settings_in_one_line() {
             (&["security.enable=true", "advertise.node=n1.example"], secured_error),
         ] {
             let mut settings = pki.settings(&pki.issue(process, Some(role)));
-            settings
-                .retain(|setting| !(extra_settings[0] == other_key && setting.starts_with("tls.key-file")));
+            // The other key replaces the certificate's own key.
+            if extra_settings[0] == other_key {
+                settings.retain(|setting| !setting.starts_with("tls.key-file"));
+            }
             settings.extend(extra_settings.iter().map(|setting| (*setting).to_owned()));
             let output = metastored(&[process, "--check-config"]).args(flags(&settings)).output().unwrap();
             let stderr = String::from_utf8_lossy(&output.stderr);

@@ -13,7 +13,7 @@ use testkit::eventually;
 
 use crate::etcd::http::compare;
 use crate::etcd::member::Member;
-use crate::support::{TIMEOUT, get};
+use crate::support::{HttpResponse, TIMEOUT, get};
 use testkit::closed_port;
 
 const NAMES: [&str; 3] = ["infra0", "infra1", "infra2"];
@@ -46,8 +46,12 @@ impl MemberSpec {
         ]
     }
 
-    /// Starts the member with `--initial-cluster-state=new`, `--initial-cluster={cluster}` and the flags in `more`.
-    fn start_new(&self, dir: &Path, cluster: &str, more: &[&str]) -> Member {
+    /// Starts the member with `--initial-cluster-state=new` and `--initial-cluster={cluster}`.
+    fn start_new(&self, dir: &Path, cluster: &str) -> Member {
+        self.start_new_with_flags(dir, cluster, &[])
+    }
+
+    fn start_new_with_flags(&self, dir: &Path, cluster: &str, more: &[&str]) -> Member {
         let mut flags = self.flags(dir);
         flags.extend(more.iter().map(|flag| (*flag).to_owned()));
         flags.extend([
@@ -57,7 +61,7 @@ impl MemberSpec {
             "--initial-cluster-state=new".to_owned(),
             "--initial-cluster-token=tests".to_owned(),
         ]);
-        Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |_| ())
+        Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>())
     }
 }
 
@@ -66,13 +70,13 @@ fn three_members_form_a_cluster_and_the_last_one_recovers_with_force_new_cluster
     let dir = tempfile::tempdir().unwrap();
     let specs = NAMES.map(MemberSpec::new);
     let cluster = specs.each_ref().map(MemberSpec::initial).join(",");
-    let start = |spec: &MemberSpec| (spec.client, spec.start_new(dir.path(), &cluster, &[]));
+    let start = |spec: &MemberSpec| (spec.client, spec.start_new(dir.path(), &cluster));
     let mut members: BTreeMap<_, _> = specs.iter().map(start).collect();
     for (client, member) in &mut members {
         assert_eq!(member.ready(), client.to_string());
     }
     put("first", specs[2].client);
-    assert!(get(&specs[0].client.to_string(), "/kv/first").1.contains("value of first"));
+    assert!(get(&specs[0].client.to_string(), "/kv/first").body.contains("value of first"));
 
     // Stop the leader gracefully, and then kill a second member.
     let leader = wait_for_leader(members.keys());
@@ -90,7 +94,7 @@ fn three_members_form_a_cluster_and_the_last_one_recovers_with_force_new_cluster
     // The last member has no quorum, and its HTTP responses match those of an etcd without a leader.
     let last = members.keys().next().unwrap().to_string();
     eventually(TIMEOUT, "the last member reports no leader", || match get(&last, "/health") {
-        (503, body) if body.contains("NO LEADER") => Ok(()),
+        HttpResponse { status: 503, body } if body.contains("NO LEADER") => Ok(()),
         other => Err(format!("{other:?}")),
     });
     compare(&last, include_str!("../../../testdata/etcd-3.7.3/http-no-leader.txt"));
@@ -99,12 +103,12 @@ fn three_members_form_a_cluster_and_the_last_one_recovers_with_force_new_cluster
     let (client, mut member) = members.pop_first().unwrap();
     assert!(member.stop().success());
     let spec = specs.iter().find(|spec| spec.client == client).unwrap();
-    spec.start_new(dir.path(), &cluster, &["--force-new-cluster"]).ready();
-    let mut member = spec.start_new(dir.path(), &cluster, &[]);
+    spec.start_new_with_flags(dir.path(), &cluster, &["--force-new-cluster"]).ready();
+    let mut member = spec.start_new(dir.path(), &cluster);
     member.ready();
     put("third", client);
     for key in ["first", "second", "third"] {
-        assert!(get(&last, &format!("/kv/{key}")).1.contains(&format!("value of {key}")), "{key} is lost");
+        assert!(get(&last, &format!("/kv/{key}")).body.contains(&format!("value of {key}")), "{key} is lost");
     }
 }
 
@@ -113,7 +117,7 @@ fn three_members_form_a_cluster_and_the_last_one_recovers_with_force_new_cluster
 fn an_added_member_joins_with_the_variables_that_etcdctl_prints() {
     let dir = tempfile::tempdir().unwrap();
     let [first, added] = [MemberSpec::new("infra0"), MemberSpec::new("infra1")];
-    let mut first_member = first.start_new(dir.path(), &first.initial(), &[]);
+    let mut first_member = first.start_new(dir.path(), &first.initial());
     first_member.ready();
     put("before", first.client);
     let peer = format!("http://{}", added.peer);
@@ -126,7 +130,7 @@ fn an_added_member_joins_with_the_variables_that_etcdctl_prints() {
     let flags = added.flags(dir.path());
     // etcdctl does not print the cluster's token.
     let start = || {
-        Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |command| {
+        Member::start_with(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |command| {
             command.env("ETCD_NAME", added.name).env("ETCD_INITIAL_CLUSTER_STATE", "existing");
             command.env("ETCD_INITIAL_CLUSTER", [added.initial(), first.initial()].join(","));
             command.env("ETCD_INITIAL_ADVERTISE_PEER_URLS", &peer);
@@ -135,11 +139,11 @@ fn an_added_member_joins_with_the_variables_that_etcdctl_prints() {
     let mut member = start();
     member.ready();
     for probe in ["/readyz", "/health"] {
-        let (code, body) = get(&added.client.to_string(), probe);
+        let HttpResponse { status: code, body } = get(&added.client.to_string(), probe);
         assert_eq!(code, 200, "the member logged that it is ready, but {probe} returns {body}");
     }
     member.kill();
-    assert!(get(&start().ready(), "/kv/before").1.contains("value of before"));
+    assert!(get(&start().ready(), "/kv/before").body.contains("value of before"));
 }
 
 #[test]
@@ -147,30 +151,32 @@ fn an_initial_member_with_the_wrong_cluster_token_warns_and_joins_once_corrected
     let dir = tempfile::tempdir().unwrap();
     let [first, second] = [MemberSpec::new("infra0"), MemberSpec::new("infra1")];
     let cluster = [first.initial(), second.initial()].join(",");
-    let _first = first.start_new(dir.path(), &cluster, &[]);
+    let _first = first.start_new(dir.path(), &cluster);
     let mut flags = second.flags(dir.path());
     flags.extend(["--name=infra1".to_owned(), format!("--initial-cluster={cluster}")]);
-    let mut wrong = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |_| ());
+    // These flags lack the first member's `--initial-cluster-token`.
+    let mut wrong = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(wrong.wait_for("--initial-cluster-token")["level"], "warn");
     wrong.kill();
-    second.start_new(dir.path(), &cluster, &[]).ready();
+    second.start_new(dir.path(), &cluster).ready();
 }
 
 #[test]
 fn a_member_that_was_added_as_a_learner_becomes_ready() {
     let dir = tempfile::tempdir().unwrap();
     let [first, added] = [MemberSpec::new("infra0"), MemberSpec::new("infra1")];
-    let mut first_member = first.start_new(dir.path(), &first.initial(), &[]);
+    let mut first_member = first.start_new(dir.path(), &first.initial());
     first_member.ready();
     block_on(async {
         let mut cluster = ClusterClient::connect(format!("http://{}", first.client)).await.unwrap();
         let peer_ur_ls = vec![format!("http://{}", added.peer)];
         cluster.member_add(MemberAddRequest { peer_ur_ls, is_learner: true }).await.unwrap();
     });
-    let mut member = added.start_new(dir.path(), &[first.initial(), added.initial()].join(","), &[]);
+    let mut member = added.start_new(dir.path(), &[first.initial(), added.initial()].join(","));
     member.ready();
-    assert_eq!(get(&added.client.to_string(), "/health").0, 200);
-    assert!(get(&added.client.to_string(), "/readyz").1.contains("[-]non_learner"));
+    assert_eq!(get(&added.client.to_string(), "/health").status, 200);
+    // As in etcd, a learner is healthy but fails the `non_learner` readiness check.
+    assert!(get(&added.client.to_string(), "/readyz").body.contains("[-]non_learner"));
 }
 
 #[test]
@@ -178,21 +184,21 @@ fn two_of_three_form_a_cluster_and_the_third_joins_later() {
     let dir = tempfile::tempdir().unwrap();
     let specs = NAMES.map(MemberSpec::new);
     let cluster = specs.each_ref().map(MemberSpec::initial).join(",");
-    let mut members = [1, 2].map(|index| specs[index].start_new(dir.path(), &cluster, &[]));
+    let mut members = [1, 2].map(|index| specs[index].start_new(dir.path(), &cluster));
     members.iter_mut().for_each(|member| drop(member.ready()));
     put("before", specs[1].client);
     assert_eq!(peer_urls(specs[1].client).len(), 3);
-    let mut late = specs[0].start_new(dir.path(), &cluster, &[]);
+    let mut late = specs[0].start_new(dir.path(), &cluster);
     let client = late.ready();
-    assert_eq!(get(&client, "/readyz").0, 200);
-    assert!(get(&client, "/kv/before").1.contains("value of before"));
+    assert_eq!(get(&client, "/readyz").status, 200);
+    assert!(get(&client, "/kv/before").body.contains("value of before"));
 }
 
 #[test]
 fn bootstrap_flags_are_ignored_by_a_member_that_has_data() {
     let dir = tempfile::tempdir().unwrap();
     let spec = MemberSpec::new("infra0");
-    let mut member = spec.start_new(dir.path(), &spec.initial(), &[]);
+    let mut member = spec.start_new(dir.path(), &spec.initial());
     member.ready();
     put("kept", spec.client);
     assert!(member.stop().success());
@@ -204,12 +210,13 @@ fn bootstrap_flags_are_ignored_by_a_member_that_has_data() {
     ] {
         let flags = spec.flags(dir.path());
         let flags: Vec<_> = flags.iter().map(String::as_str).chain(stale.split(' ')).collect();
-        let mut member = Member::start(&flags, |_| ());
+        let mut member = Member::start(&flags);
         let client = member.ready();
-        assert!(get(&client, "/kv/kept").1.contains("value of kept"), "{stale}");
+        assert!(get(&client, "/kv/kept").body.contains("value of kept"), "{stale}");
         assert_eq!(peer_urls(spec.client), [format!("http://{}", spec.peer)], "{stale}");
         assert!(member.stop().success());
     }
+    // The config check of a replica behaves the same: an invalid `cluster.initial` is an error only without data.
     let options =
         |data_dir| ReplicaOptions { data_dir, initial: vec!["nonsense".into()], ..Default::default() };
     options(dir.path().join(spec.name)).check().expect("cluster.initial is ignored too");
@@ -244,7 +251,7 @@ pub fn put(key: &'static str, client: SocketAddr) {
 fn wait_for_leader<'a>(clients: impl Iterator<Item = &'a SocketAddr> + Clone) -> SocketAddr {
     eventually(TIMEOUT, "a leader is elected", || {
         let leads = |client: &&SocketAddr| {
-            get(&client.to_string(), "/metrics").1.contains("\netcd_server_is_leader 1\n")
+            get(&client.to_string(), "/metrics").body.contains("\netcd_server_is_leader 1\n")
         };
         clients.clone().find(leads).copied().ok_or_else(|| "no leader".to_owned())
     })

@@ -20,15 +20,16 @@ fn a_member_logs_and_notifies_that_it_is_ready_and_exits_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let notified = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     notified.set_read_timeout(Some(crate::support::TIMEOUT)).unwrap();
+    // As in etcd, a flag may have a single dash.
     let mut member =
-        Member::start(&[FREE_PORT_FLAGS, &["--name", "infra0", "-max-wals", "7"]].concat(), |command| {
+        Member::start_with(&[FREE_PORT_FLAGS, &["--name", "infra0", "-max-wals", "7"]].concat(), |command| {
             command
                 .current_dir(dir.path())
                 .env_remove("HOME")
                 .env("NOTIFY_SOCKET", dir.path().join("notify"));
         });
     let client = member.ready();
-    assert_eq!(get(&client, "/readyz").0, 200, "the member must serve once it logs that it is ready");
+    assert_eq!(get(&client, "/readyz").status, 200, "the member must serve once it logs that it is ready");
     let mut message = [0; 32];
     let length = notified.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1\n");
@@ -56,13 +57,14 @@ fn every_listen_url_is_served() {
         format!("--listen-metrics-urls=http://{metrics}"),
         "--listen-peer-urls=http://127.0.0.1:0".to_owned(),
     ];
-    let mut member = Member::start(&flags.each_ref().map(String::as_str), |_| ());
+    let mut member = Member::start(&flags.each_ref().map(String::as_str));
     assert_eq!(member.ready(), one);
     for address in [&one, &two, &three, &metrics] {
-        assert_eq!(get(address, "/readyz").0, 200, "{address}");
+        assert_eq!(get(address, "/readyz").status, 200, "{address}");
         assert_eq!(metric(address, "etcd_server_is_leader"), "1");
+        // The metrics port serves only probes and metrics.
         let expected = if *address == metrics { 404 } else { 200 };
-        assert_eq!(get(address, "/version").0, expected, "{address}");
+        assert_eq!(get(address, "/version").status, expected, "{address}");
     }
 }
 
@@ -70,8 +72,9 @@ fn every_listen_url_is_served() {
 fn flags_take_precedence_over_environment_variables() {
     let dir = tempfile::tempdir().unwrap();
     let mut member =
-        Member::start(&[FREE_PORT_FLAGS, &["--quota-backend-bytes=1000000"]].concat(), |command| {
+        Member::start_with(&[FREE_PORT_FLAGS, &["--quota-backend-bytes=1000000"]].concat(), |command| {
             command.env("ETCD_DATA_DIR", dir.path().join("data")).env("ETCD_QUOTA_BACKEND_BYTES", "7");
+            // etcd has no such variable.
             command.env("ETCD_QUOTA_BYTES", "8");
         });
     let client = member.ready();
@@ -93,15 +96,46 @@ fn flags_take_precedence_over_environment_variables() {
 /// Returns a config file with the keys of the one that etcd's packages install, but with test addresses.
 fn config_file(dir: &Path) -> String {
     format!(
-        "name: 'filed'\ndata-dir: {}\nwal-dir:\nsnapshot-count: 10000\nheartbeat-interval: 100\nelection-timeout: 1000
-quota-backend-bytes: 1000000\nlisten-peer-urls: http://127.0.0.1:0\nlisten-client-urls: http://127.0.0.1:0
-max-snapshots: 5\ncors:\ndiscovery-fallback: 'proxy'\ninitial-cluster:\ninitial-cluster-token: 'etcd-cluster'
-strict-reconfig-check: false\nenable-pprof: true\nproxy: 'off'\nclient-transport-security:\n  cert-file:
-  client-cert-auth: false\n  auto-tls: false\npeer-transport-security:\n  trusted-ca-file:\n  auto-tls: false
-self-signed-cert-validity: 1\nlog-level: debug\nlogger: zap\nlog-outputs: [stderr]\nforce-new-cluster: false
-auto-compaction-mode: periodic\nauto-compaction-retention: \"1\"\ncipher-suites: [\n  TLS_A,\n  TLS_B\n]
-tls-min-version: 'TLS1.2'\ntls-max-version: 'TLS1.3'\n",
-        dir.join("filed").display()
+        "\
+name: 'from-file'
+data-dir: {}
+wal-dir:
+snapshot-count: 10000
+heartbeat-interval: 100
+election-timeout: 1000
+quota-backend-bytes: 1000000
+listen-peer-urls: http://127.0.0.1:0
+listen-client-urls: http://127.0.0.1:0
+max-snapshots: 5
+cors:
+discovery-fallback: 'proxy'
+initial-cluster:
+initial-cluster-token: 'etcd-cluster'
+strict-reconfig-check: false
+enable-pprof: true
+proxy: 'off'
+client-transport-security:
+  cert-file:
+  client-cert-auth: false
+  auto-tls: false
+peer-transport-security:
+  trusted-ca-file:
+  auto-tls: false
+self-signed-cert-validity: 1
+log-level: debug
+logger: zap
+log-outputs: [stderr]
+force-new-cluster: false
+auto-compaction-mode: periodic
+auto-compaction-retention: \"1\"
+cipher-suites: [
+  TLS_A,
+  TLS_B
+]
+tls-min-version: 'TLS1.2'
+tls-max-version: 'TLS1.3'
+",
+        dir.join("from-file").display()
     )
 }
 
@@ -110,12 +144,13 @@ fn a_config_file_overrides_all_flags_and_environment_variables() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("etcd.yml");
     std::fs::write(&file, config_file(dir.path())).unwrap();
-    let mut member = Member::start(&["--config-file", file.to_str().unwrap(), "--name=flag"], |command| {
-        command.current_dir(dir.path()).env("ETCD_DATA_DIR", dir.path().join("other"));
-    });
+    let mut member =
+        Member::start_with(&["--config-file", file.to_str().unwrap(), "--name=flag"], |command| {
+            command.current_dir(dir.path()).env("ETCD_DATA_DIR", dir.path().join("other"));
+        });
     let client = member.ready();
     assert_eq!(metric(&client, "etcd_server_quota_backend_bytes"), "1000000");
-    assert!(dir.path().join("filed").is_dir() && !dir.path().join("other").exists());
+    assert!(dir.path().join("from-file").is_dir() && !dir.path().join("other").exists());
     for ignored in ["--name is ignored", "ETCD_DATA_DIR is ignored"] {
         let is_logged = member.log.iter().any(|line| line["msg"].as_str().unwrap().starts_with(ignored));
         assert!(is_logged, "{ignored}: {:#?}", member.log);

@@ -23,8 +23,14 @@ struct Zone {
     refuses: bool,
 }
 
+#[derive(PartialEq)]
+enum Transport {
+    Udp,
+    Tcp,
+}
+
 impl Zone {
-    fn respond(&self, query: &[u8], over_udp: bool) -> Vec<u8> {
+    fn respond(&self, query: &[u8], transport: Transport) -> Vec<u8> {
         let query = Packet::parse(query).unwrap();
         let question = query.questions[0].clone();
         let name = question.qname.to_string();
@@ -41,11 +47,13 @@ impl Zone {
             RData::SRV(SRV { priority: 0, weight: 0, port: 2380, target: Name::new_unchecked(target) })
         };
         let mut records: Vec<_> = targets.iter().map(|target| srv(target.as_str())).collect();
-        records.extend(
-            address.filter(|_| question.qtype == QTYPE::TYPE(TYPE::A)).map(|ip| RData::A(A::from(ip))),
-        );
+        if let Some(ip) = address
+            && question.qtype == QTYPE::TYPE(TYPE::A)
+        {
+            records.push(RData::A(A::from(ip)));
+        }
         // Truncate a long UDP response, so that the client must retry over TCP.
-        if over_udp && records.len() > 2 {
+        if transport == Transport::Udp && records.len() > 2 {
             records.truncate(1);
             response.set_flags(PacketFlag::TRUNCATION);
         }
@@ -69,16 +77,17 @@ fn serve(dir: &Path) -> Arc<Mutex<Zone>> {
     std::thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((length, from)) = udp.recv_from(&mut query) {
-            let _ = udp.send_to(&for_udp.lock().unwrap().respond(&query[..length], true), from);
+            let _ = udp.send_to(&for_udp.lock().unwrap().respond(&query[..length], Transport::Udp), from);
         }
     });
     std::thread::spawn(move || {
         for mut stream in tcp.incoming().flatten() {
+            // Over TCP, each DNS message is preceded by its length.
             let mut length = [0; 2];
             stream.read_exact(&mut length).unwrap();
             let mut query = vec![0; u16::from_be_bytes(length).into()];
             stream.read_exact(&mut query).unwrap();
-            let response = for_tcp.lock().unwrap().respond(&query, false);
+            let response = for_tcp.lock().unwrap().respond(&query, Transport::Tcp);
             stream.write_all(&[&(response.len() as u16).to_be_bytes()[..], &response].concat()).unwrap();
         }
     });
@@ -90,7 +99,7 @@ fn start(dir: &Path, n: u8, more: &str) -> Member {
     let flags = format!(
         "--name=infra{n} --listen-client-urls=http://127.0.0.{n}:2379 --listen-peer-urls=http://127.0.0.{n}:2380 {more}"
     );
-    Member::start(&flags.split(' ').collect::<Vec<_>>(), |command| {
+    Member::start_with(&flags.split(' ').collect::<Vec<_>>(), |command| {
         command.current_dir(dir);
     })
 }
@@ -103,12 +112,13 @@ fn wait_for_failure(member: &mut Member, cause: &str) {
 
 #[test]
 fn members_form_a_cluster_as_their_records_appear() {
+    // The test runs again in a child process with its own namespaces, and only that child goes on.
     if !in_own_namespaces("etcd::discovery::members_form_a_cluster_as_their_records_appear") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let (dir, zone) = (dir.path(), serve(dir.path()));
-    // The search domain completes the name.
+    // The search domain `test` in resolv.conf completes `cluster` to `cluster.test`.
     let flags = "--discovery-srv=cluster --discovery-srv-name=blue";
     // The first member retries while the SRV records, and then the address records, are missing.
     let mut first = start(dir, 1, flags);
@@ -129,18 +139,19 @@ fn members_form_a_cluster_as_their_records_appear() {
     // The third member joins once its name resolves, and restarts later without any SRV record.
     zone.lock().unwrap().hosts.push(3);
     let mut third = start(dir, 3, flags);
-    assert!(get(&third.ready(), "/kv/before").1.contains("value of before"));
+    assert!(get(&third.ready(), "/kv/before").body.contains("value of before"));
     third.kill();
     zone.lock().unwrap().services.clear();
     let mut third = start(dir, 3, flags);
     assert!(
-        get(&third.ready(), "/kv/before").1.contains("value of before"),
+        get(&third.ready(), "/kv/before").body.contains("value of before"),
         "a member with data needs no records"
     );
 }
 
 #[test]
 fn the_srv_service_name_decides_between_http_and_https() {
+    // The test runs again in a child process with its own namespaces, and only that child goes on.
     if !in_own_namespaces("etcd::discovery::the_srv_service_name_decides_between_http_and_https") {
         return;
     }

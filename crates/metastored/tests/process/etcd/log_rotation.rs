@@ -8,7 +8,7 @@ use serde_json::Value;
 use testkit::eventually;
 
 use crate::etcd::member::{FREE_PORT_FLAGS, Member};
-use crate::support::{TIMEOUT, in_own_namespaces, metastored, mount, run, terminate};
+use crate::support::{EXIT_USAGE, TIMEOUT, in_own_namespaces, metastored, mount, run, terminate};
 
 fn flags(dir: &Path, log: &Path) -> Vec<String> {
     let own =
@@ -28,12 +28,16 @@ fn wait_for_line(file: &Path, text: &str) -> String {
 fn a_log_file_at_its_size_limit_is_rotated_to_a_compressed_backup() {
     let dir = tempfile::tempdir().unwrap();
     let (log, old) = (dir.path().join("etcd.log"), dir.path().join("etcd-2001-01-01T00-00-00.000.log.gz"));
+    // The log is already at its limit of 1 MiB, and there is one old backup.
     fs::write(&log, "\n".repeat(1 << 20)).unwrap();
     fs::write(&old, "").unwrap();
     let mut flags = flags(dir.path(), &log);
     flags.push(r#"--log-rotation-config-json={"maxsize": 1, "maxbackups": 1, "compress": true}"#.to_owned());
-    let _member = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |_| ());
-    assert!(wait_for_line(&log, "ready to serve client requests").starts_with('{'));
+    let _member = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(
+        wait_for_line(&log, "ready to serve client requests").starts_with('{'),
+        "the old content was not rotated away"
+    );
     eventually(TIMEOUT, "one compressed backup is left", || {
         let names =
             dir.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -46,6 +50,7 @@ fn a_log_file_at_its_size_limit_is_rotated_to_a_compressed_backup() {
 
 #[test]
 fn no_line_is_lost_or_split_when_the_log_disk_is_full() {
+    // The test runs again in a child process with its own namespaces, and only that child goes on.
     if !in_own_namespaces("etcd::log_rotation::no_line_is_lost_or_split_when_the_log_disk_is_full") {
         return;
     }
@@ -57,6 +62,7 @@ fn no_line_is_lost_or_split_when_the_log_disk_is_full() {
     // Only the start of the first line fits into the file's last page.
     let earlier = "\n".repeat(rustix::param::page_size() - 10);
     fs::write(&log, &earlier).unwrap();
+    // Fill the rest of the disk. The write fails when the disk is full.
     fs::write(&filler, vec![0; 512 << 10]).unwrap_err();
     let mut command = metastored(&["etcd"]);
     command.args(flags(dir.path(), &log)).stdout(Stdio::null()).stderr(fs::File::create(&stderr).unwrap());
@@ -86,7 +92,8 @@ fn invalid_rotation_settings_are_rejected() {
     ] {
         let output = run(&[&enabled[..], more].concat());
         assert!(
-            output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(cause),
+            output.status.code() == Some(EXIT_USAGE)
+                && String::from_utf8_lossy(&output.stderr).contains(cause),
             "{output:?}"
         );
     }

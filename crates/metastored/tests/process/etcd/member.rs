@@ -21,8 +21,13 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts `metastored etcd FLAG...`. `prepare` can change the command first, for example to set its environment.
-    pub fn start(flags: &[&str], prepare: impl FnOnce(&mut Command)) -> Self {
+    /// Starts `metastored etcd FLAG...`.
+    pub fn start(flags: &[&str]) -> Self {
+        Self::start_with(flags, |_| ())
+    }
+
+    /// Like [`Self::start`]. `prepare` can change the command first, for example to set its environment.
+    pub fn start_with(flags: &[&str], prepare: impl FnOnce(&mut Command)) -> Self {
         let mut command = metastored(&[&["etcd"], flags].concat());
         prepare(&mut command);
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();

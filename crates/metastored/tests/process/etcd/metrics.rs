@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::etcd::member::{FREE_PORT_FLAGS, Member};
 use crate::support::http_request;
 
+/// The metrics of a real etcd, one `NAME TYPE` on each line.
 const RECORDED: &str = include_str!("../../../testdata/etcd-3.7.3/metrics.txt");
 const COMPAT_DOC: &str = include_str!("../../../../../docs/reference/etcd-compat.md");
 
@@ -25,23 +26,21 @@ fn is_in(names: &[&str], name: &str) -> bool {
 #[test]
 fn etcd_metrics_have_etcds_types_and_the_docs_list_which_are_exported() {
     let dir = tempfile::tempdir().unwrap();
-    let member = &mut Member::start(
-        &[FREE_PORT_FLAGS, &["--data-dir", dir.path().to_str().unwrap()]].concat(),
-        |_| (),
-    );
+    let member =
+        &mut Member::start(&[FREE_PORT_FLAGS, &["--data-dir", dir.path().to_str().unwrap()]].concat());
     let (head, text) = http_request(&member.ready(), "GET", "/metrics", "*/*");
     assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
-    let kinds = |line: &'static str| line.split_once(' ').unwrap();
-    let theirs: BTreeMap<_, _> = RECORDED.lines().map(kinds).collect();
+    let name_and_type = |line: &'static str| line.split_once(' ').unwrap();
+    let etcds: BTreeMap<_, _> = RECORDED.lines().map(name_and_type).collect();
     let ours = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let ours: BTreeMap<_, _> = ours.filter(|(name, _)| !name.starts_with("metastore_")).collect();
-    for (name, kind) in &ours {
-        assert_eq!(theirs.get(name), Some(kind), "{name} is missing in etcd or has another type there");
+    for (name, metric_type) in &ours {
+        assert_eq!(etcds.get(name), Some(metric_type), "{name} is missing in etcd or has another type there");
     }
     let section = COMPAT_DOC.split("\n## Metrics\n").nth(1).unwrap();
     let (exported, missing) = section.split_once("\n### Metrics that are not exported").unwrap();
     let (exported, missing) = (listed(exported), listed(missing));
-    for name in theirs.keys() {
+    for name in etcds.keys() {
         assert_eq!(is_in(&exported, name), ours.contains_key(name), "{name} in the page's first table");
         assert_eq!(is_in(&missing, name), !ours.contains_key(name), "{name} in the page's second table");
     }

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::support::run;
+use crate::support::{EXIT_FAILURE, EXIT_USAGE, run};
 
 /// Runs `metastored etcd`, asserts that it exits with `code` and one error line, and returns that line.
 pub fn start_error(flags: &[&str], code: i32) -> String {
@@ -26,7 +26,7 @@ fn an_unusable_flag_value_is_rejected_with_advice() {
         ("--initial-cluster-state", "old", "new, existing"),
         ("--listen-client-urls", "http://0.0.0.0:0", "--advertise-client-urls"),
     ] {
-        let line = start_error(&[&format!("{flag}={value}")], 2);
+        let line = start_error(&[&format!("{flag}={value}")], EXIT_USAGE);
         assert!(line.contains(flag) || line.contains(expected), "{line}");
         assert!(line.contains(expected), "{flag}: {line}");
     }
@@ -38,12 +38,15 @@ fn replica_errors_name_etcds_flags_instead_of_config_keys() {
     let data = format!("--data-dir={}", dir.path().join("data").display());
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("--listen-client-urls=http://{}", held.local_addr().unwrap());
-    let line = start_error(&[&data, &url], 1);
+    let line = start_error(&[&data, &url], EXIT_FAILURE);
     assert!(line.contains("--listen-client-urls = ") && line.contains("in use"), "{line}");
     let free = ["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0"];
-    let line = start_error(&[&free[..], &[&data, "--initial-cluster=other=http://127.0.0.1:1"]].concat(), 1);
+    let line = start_error(
+        &[&free[..], &[&data, "--initial-cluster=other=http://127.0.0.1:1"]].concat(),
+        EXIT_FAILURE,
+    );
     assert!(line.contains("--initial-cluster does not name this replica"), "{line}");
-    let line = start_error(&[&free[..], &[&data, "--max-request-bytes=0"]].concat(), 1);
+    let line = start_error(&[&free[..], &[&data, "--max-request-bytes=0"]].concat(), EXIT_FAILURE);
     assert!(line.contains("--max-request-bytes"), "{line}");
 }
 
@@ -52,7 +55,7 @@ fn replica_errors_name_etcds_flags_instead_of_config_keys() {
 fn an_etcd_data_directory_is_not_mistaken_for_an_empty_one() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("member/wal")).unwrap();
-    let line = start_error(&[&format!("--data-dir={}", dir.path().display())], 2);
+    let line = start_error(&[&format!("--data-dir={}", dir.path().display())], EXIT_USAGE);
     assert!(line.contains("--data-dir") && line.contains("contains etcd's data"), "{line}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "the directory must be unchanged");
 }

@@ -15,11 +15,26 @@ use tempfile::TempDir;
 use tonic::{Code, Request, Status};
 
 use crate::etcd::member::{FREE_PORT_FLAGS, Member};
-use crate::support::run;
+use crate::support::{EXIT_FAILURE, run};
 use testkit::closed_port;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
+/// The revision with which a read gets the current value.
+const LATEST: i64 = 0;
+
+// The user and password for [`get`]. The snapshots `v3.7.db` and `v3.4.db` have two users with passwords. `app` may read
+// `k`, but not `held`.
+const ROOT: Option<[&str; 2]> = Some(["root", "secret"]);
+const APP: Option<[&str; 2]> = Some(["app", "word"]);
+const ANONYMOUS: Option<[&str; 2]> = None;
+
+/// Returns the path of a snapshot or data directory that a real etcd wrote. The README in that directory describes each:
+///
+/// - `v3.7.db` and `v3.4.db` are snapshots at revision 12 that are compacted at 7.
+/// - `stopped` and `killed` are data directories after two puts to `k`, and then SIGTERM or SIGKILL.
+/// - `bumped` is `stopped` after a restore with `--bump-revision 1000`.
+/// - `bumped.db` is a later snapshot of it, with a plain key under `/job/`. `records.db` also has a node record.
 fn testdata(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../etcd-snapshot/testdata").join(name)
 }
@@ -90,17 +105,19 @@ impl Cluster {
     }
 
     fn start(&self, index: usize) -> Member {
-        Member::start(&self.flags(index).each_ref().map(String::as_str), |_| ())
+        Member::start(&self.flags(index).each_ref().map(String::as_str))
     }
 }
 
 /// Checks that the members form one cluster at revision 12, and returns a client address.
 fn assert_one_cluster(members: &mut [Member]) -> String {
     let mut clients: Vec<_> = members.iter_mut().map(Member::ready).collect();
-    let header = |client: &String| get(client, Some(["app", "word"]), "k", 0).unwrap().header.unwrap();
+    let header = |client: &String| get(client, APP, "k", LATEST).unwrap().header.unwrap();
     let seen: BTreeSet<_> =
         clients.iter().map(header).map(|header| (header.cluster_id, header.revision)).collect();
-    assert!(seen.len() == 1 && seen.first().unwrap().1 == 12, "{seen:?}");
+    assert_eq!(seen.len(), 1, "{seen:?}");
+    let (_cluster_id, revision) = seen.first().unwrap();
+    assert_eq!(*revision, 12);
     clients.remove(0)
 }
 
@@ -116,16 +133,22 @@ fn a_snapshot_restored_on_every_member_forms_one_cluster_with_history_and_users(
     let client = assert_one_cluster(&mut members);
 
     // The history, the compact revision, the leases and the permissions are those of the snapshot.
-    let root = Some(["root", "secret"]);
-    let old = get(&client, root, "k", 7).unwrap().kvs.remove(0);
-    assert_eq!((&old.value[..], old.create_revision, old.mod_revision, old.version), (&b"3"[..], 2, 7, 3));
-    assert_eq!(get(&client, root, "k", 6).unwrap_err().code(), Code::OutOfRange);
-    assert_eq!([11, 12].map(|revision| get(&client, root, "many/60", revision).unwrap().count), [1, 0]);
-    assert_ne!(get(&client, root, "held", 0).unwrap().kvs[0].lease, 0);
-    assert_eq!(get(&client, Some(["app", "word"]), "held", 0).unwrap_err().code(), Code::PermissionDenied);
-    assert!(get(&client, None, "k", 0).is_err() && get(&client, Some(["root", "word"]), "k", 0).is_err());
+    let old = get(&client, ROOT, "k", 7).unwrap().kvs.remove(0);
+    assert_eq!(old.value, "3");
+    assert_eq!(old.create_revision, 2);
+    assert_eq!(old.mod_revision, 7);
+    assert_eq!(old.version, 3);
+    assert_eq!(get(&client, ROOT, "k", 6).unwrap_err().code(), Code::OutOfRange);
+    // `many/60` was deleted at revision 12, and `held` has a lease.
+    assert_eq!(get(&client, ROOT, "many/60", 11).unwrap().count, 1);
+    assert_eq!(get(&client, ROOT, "many/60", 12).unwrap().count, 0);
+    assert_ne!(get(&client, ROOT, "held", LATEST).unwrap().kvs[0].lease, 0);
+    assert_eq!(get(&client, APP, "held", LATEST).unwrap_err().code(), Code::PermissionDenied);
+    assert!(get(&client, ANONYMOUS, "k", LATEST).is_err());
+    let wrong_password = Some(["root", "word"]);
+    assert!(get(&client, wrong_password, "k", LATEST).is_err());
 
-    // A member rejoins after a crash.
+    // Member c, which was started first, rejoins after a crash.
     members[0].kill();
     members[0] = cluster.start(2);
     assert_one_cluster(&mut members[..1]);
@@ -134,6 +157,7 @@ fn a_snapshot_restored_on_every_member_forms_one_cluster_with_history_and_users(
 #[test]
 fn a_snapshot_restored_only_on_the_last_member_is_replicated_to_the_empty_ones() {
     let cluster = Cluster::new();
+    // `assert_one_cluster` checks that every member has the snapshot's revision and users.
     cluster.restore(2, "v3.4.db");
     let mut restored = cluster.start(2);
     restored.wait_for("waiting for the members whose names sort before");
@@ -151,13 +175,19 @@ fn a_member_restored_from_other_data_fails_and_keeps_its_directory() {
     first.ready();
     let output = run(&[&["etcd"], &cluster.flags(1).each_ref().map(String::as_str)[..]].concat());
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && error.contains("a already runs a cluster"), "{error}");
+    // The error names the member `a`.
+    assert!(
+        output.status.code() == Some(EXIT_FAILURE) && error.contains("a already runs a cluster"),
+        "{error}"
+    );
+    // The file `candidacy` marks a restored directory that has not joined a cluster yet.
     assert!(cluster.dir.path().join("b/candidacy").exists());
 }
 
 #[test]
 fn the_command_suggested_in_the_error_converts_an_etcd_data_directory() {
     let dir = tempfile::tempdir().unwrap();
+    // The name has a quote and a space, which the suggested command must escape for the shell.
     let old = dir.path().join("etcd's data");
     assert!(Command::new("cp").arg("-r").arg(testdata("stopped")).arg(&old).status().unwrap().success());
     let flags = [FREE_PORT_FLAGS[0], &format!("--listen-peer-urls=http://{}", closed_port()), "--name=a"];
@@ -165,18 +195,20 @@ fn the_command_suggested_in_the_error_converts_an_etcd_data_directory() {
     let error = String::from_utf8(output.stderr).unwrap();
     let command =
         error.split('`').nth(1).and_then(|quoted| quoted.strip_prefix("metastored ")).expect(&error);
+    // The shell gets the path of the binary as `$0`.
     let script = format!("\"$0\" {command}");
     let output = Command::new("sh").args(["-c", &script, env!("CARGO_BIN_EXE_metastored")]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
     let new = format!("--data-dir={}.metastore", old.display());
-    let mut member = Member::start(&[&[new.as_str()], &flags[..]].concat(), |_| ());
-    assert_eq!(&get(&member.ready(), None, "k", 2).unwrap().kvs[0].value[..], b"1");
+    let mut member = Member::start(&[&[new.as_str()], &flags[..]].concat());
+    assert_eq!(&get(&member.ready(), ANONYMOUS, "k", 2).unwrap().kvs[0].value[..], b"1");
 }
 
 #[test]
 fn the_revision_bump_depends_on_the_data_and_flags_and_exceeded_limits_cause_warnings() {
-    // Each case: the source, the flags, and two pieces of text that the output must contain.
+    // Each case: the source, the flags, and two pieces of text that the output must contain. The second may be empty.
+    // A source with keys under Metastore's prefixes is bumped by 1,000,000,000 and frozen, unless `--plain-keys` is given.
     let cases: [(&str, &[&str], &str, &str); 8] = [
         ("bumped", &[], "begins at revision 1003\n", "after it stopped"),
         ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 3\n", "is not bumped"),
@@ -200,7 +232,8 @@ fn the_revision_bump_depends_on_the_data_and_flags_and_exceeded_limits_cause_war
             code == 0 && output.contains(revision) && output.contains(note),
             "{source} {flags:?}: {output}"
         );
-        assert_eq!(output.contains("is frozen"), revision.contains("100000"), "{source} {flags:?}: {output}");
+        let has_default_bump = revision.contains("100000");
+        assert_eq!(output.contains("is frozen"), has_default_bump, "{source} {flags:?}: {output}");
     }
 }
 
@@ -209,13 +242,17 @@ fn a_rejected_source_leaves_no_directory() {
     let (inputs, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let rejected = |source: &Path, flags: &[&str], cause: &str| {
         let (code, output) = restore(source, &target.path().join("parent/new"), flags);
-        assert!(code == 1 && output.contains(cause) && output.lines().count() == 1, "{cause}: {output}");
+        assert!(
+            code == EXIT_FAILURE && output.contains(cause) && output.lines().count() == 1,
+            "{cause}: {output}"
+        );
         assert_eq!(fs::read_dir(target.path()).unwrap().count(), 0, "{cause}");
     };
     let etcd = fs::read(testdata("v3.7.db")).unwrap();
     let end = etcd.len() - 32; // The offset of the checksum.
     let mut changed = etcd.clone();
     changed[20_000] ^= 1;
+    // A native snapshot's header, followed by 35 bytes that are not a complete record.
     let native = [&meta_api::snapshot::head(&Default::default())[..], &[9; 35]].concat();
     for (bytes, cause) in [
         (&etcd[..20_000], "offset 20000: the snapshot is damaged: the file is truncated".to_owned()),
@@ -252,13 +289,13 @@ fn a_restore_fills_an_existing_mount_point_instead_of_replacing_it() {
         &format!("--data-dir={}", link.display()),
         &format!("--{wal_dir}"),
     ];
-    let error = crate::etcd::rejected_flags::start_error(&flags, 1);
+    let error = crate::etcd::rejected_flags::start_error(&flags, EXIT_FAILURE);
     assert!(error.contains("a restore is running or was interrupted"), "{error}");
 
     // Any other file makes the restore fail.
     fs::write(volume.join("wal/mine"), "").unwrap();
     let (code, output) = restore(&testdata("stopped"), &link, &[]);
-    assert!(code == 1 && output.contains("it contains wal/mine"), "{output}");
+    assert!(code == EXIT_FAILURE && output.contains("it contains wal/mine"), "{output}");
     fs::remove_file(volume.join("wal/mine")).unwrap();
 
     let (code, output) = restore(&testdata("stopped"), &link, &["--set", &wal_dir]);
@@ -266,20 +303,22 @@ fn a_restore_fills_an_existing_mount_point_instead_of_replacing_it() {
     assert!(
         link.is_symlink() && volume.join("lost+found/#12").exists() && !volume.join(".restoring").exists()
     );
-    let mut member = Member::start(&flags, |_| ());
-    assert_eq!(&get(&member.ready(), None, "k", 0).unwrap().kvs[0].value[..], b"2");
+    let mut member = Member::start(&flags);
+    assert_eq!(&get(&member.ready(), ANONYMOUS, "k", LATEST).unwrap().kvs[0].value[..], b"2");
 }
 
-/// A snapshot source with a history of puts to one key. It holds the size of each value.
-struct Puts(&'static [usize]);
+/// A snapshot source with a history of puts to one key. The first put has revision 2.
+struct Puts {
+    value_sizes: &'static [usize],
+}
 
 impl Source for Puts {
     fn header(&self) -> Header {
-        Header { revision: self.0.len() as i64 + 1, auth_revision: 1, ..Header::default() }
+        Header { revision: self.value_sizes.len() as i64 + 1, auth_revision: 1, ..Header::default() }
     }
 
     fn versions(&self) -> Records<KeyVersion> {
-        Box::new((1..).zip(self.0).map(|(version, bytes)| {
+        Box::new((1..).zip(self.value_sizes).map(|(version, bytes)| {
             let (key, value) = ("k".into(), vec![b'v'; *bytes].into());
             let kv =
                 KeyValue { key, value, create_revision: 2, mod_revision: version + 1, version, lease: 0 };
@@ -302,29 +341,33 @@ impl Source for Puts {
 
 #[test]
 fn a_snapshot_from_an_etcd_with_a_large_request_limit_is_restored_up_to_our_limit() {
+    // Our limit is 15 MiB for a key and its value together, and the key `k` takes one byte.
     const LARGEST: usize = (15 << 20) - 1;
     let cluster = Cluster::new();
     let file = cluster.dir.path().join("etcd.db");
-    let write = |puts| {
-        let chunks: Vec<_> = Writer::new(&Puts(puts)).unwrap().map(Result::unwrap).collect();
+    let write_snapshot = |value_sizes| {
+        let chunks: Vec<_> = Writer::new(&Puts { value_sizes }).unwrap().map(Result::unwrap).collect();
         fs::write(&file, chunks.concat()).unwrap();
     };
     // A current value above our limit fails the restore.
-    write(&[1, LARGEST + 1]);
+    write_snapshot(&[1, LARGEST + 1]);
     let (code, output) = restore(&file, &cluster.dir.path().join("a"), &[]);
-    assert!(code == 1 && output.contains("the key \"k\" has 15728641 bytes"), "{output}");
+    assert!(code == EXIT_FAILURE && output.contains("the key \"k\" has 15728641 bytes"), "{output}");
 
     // An oversized value that is only in the history is dropped by compacting past it.
-    write(&[1, 20 << 20, 2, LARGEST]);
+    write_snapshot(&[1, 20 << 20, 2, LARGEST]);
     cluster.restore(0, file.to_str().unwrap());
     let mut members = [0, 1].map(|index| {
         let flags = cluster.flags(index);
-        Member::start(&flags.each_ref().map(String::as_str), |command| {
+        Member::start_with(&flags.each_ref().map(String::as_str), |command| {
+            // 32 MiB, which is above our limit.
             command.env("ETCD_MAX_REQUEST_BYTES", "33554432");
         })
     });
     members[1].wait_for("lowering --max-request-bytes");
     let client = members[1].ready();
-    let size = |revision| get(&client, None, "k", revision).map(|found| found.kvs[0].value.len()).ok();
-    assert_eq!([3, 4, 5].map(size), [None, Some(2), Some(LARGEST)]);
+    let size = |revision| get(&client, ANONYMOUS, "k", revision).map(|found| found.kvs[0].value.len()).ok();
+    assert_eq!(size(3), None, "the oversized value is compacted");
+    assert_eq!(size(4), Some(2));
+    assert_eq!(size(5), Some(LARGEST));
 }

@@ -16,7 +16,7 @@ fn a_relative_socket_is_reused_after_a_kill_logs_client_pids_and_is_removed_at_e
         "--host-whitelist=store",
     ];
     let start = || {
-        let mut member = Member::start(&flags, |command| {
+        let mut member = Member::start_with(&flags, |command| {
             command.current_dir(dir.path());
         });
         assert_eq!(member.ready(), "unix://localhost:2379");
@@ -34,7 +34,7 @@ fn a_relative_socket_is_reused_after_a_kill_logs_client_pids_and_is_removed_at_e
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         write!(stream, "GET /version HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").unwrap();
         stream.read_to_string(&mut response).unwrap();
-        assert_eq!(&response[9..12], status, "{response}");
+        assert_eq!(response.split(' ').nth(1), Some(status), "{response}");
     }
     let denial = member.wait_for("request denied");
     assert_eq!(denial["peer_pid"], std::process::id(), "{denial}");

@@ -20,7 +20,7 @@ use testkit::closed_port;
 
 fn start(dir: &Path, flags: &str) -> Member {
     let data_dir = format!("--data-dir={}", dir.display());
-    Member::start(&flags.split_whitespace().chain([data_dir.as_str()]).collect::<Vec<_>>(), |_| ())
+    Member::start(&flags.split_whitespace().chain([data_dir.as_str()]).collect::<Vec<_>>())
 }
 
 fn options() -> EtcdOptions {
@@ -43,6 +43,8 @@ fn members(url: &str, connector: &Connector) -> Option<Vec<pb::Member>> {
 #[test]
 fn auto_tls_reuses_etcds_p521_certificate_and_generates_missing_ones() {
     let dir = tempfile::tempdir().unwrap();
+    // etcd keeps its generated certificates in `fixtures` in the data directory. Provide those of the client port
+    // only.
     let fixtures = dir.path().join("fixtures");
     let recorded = Path::new("testdata/etcd-3.7.3/auto-tls");
     fs::create_dir_all(fixtures.join("client")).unwrap();
@@ -54,6 +56,7 @@ fn auto_tls_reuses_etcds_p521_certificate_and_generates_missing_ones() {
         &format!("{} --auto-tls --peer-auto-tls", FREE_PORT_FLAGS.join(" ").replace("http", "https")),
     );
     let url = format!("https://{}", member.ready());
+    // Trust only etcd's certificate, so that the call succeeds only if the member has reused it.
     let mut pinned = tls_kit::TlsOptions::default();
     pinned.ca = tls_kit::Setting::new("ca", recorded.join("cert.pem"));
     let listed = members(&url, &tls_kit::Tls::load(pinned).unwrap().connector()).unwrap();
@@ -73,7 +76,12 @@ fn auto_tls_replaces_files_that_are_empty_truncated_or_mismatched() {
     };
     assert_serves();
     let (cert, key) = (fs::read(file("peer/cert.pem")).unwrap(), fs::read(file("peer/key.pem")).unwrap());
-    for (name, content) in [("key", &[][..]), ("cert", &cert[..100]), ("key", &key), ("cert", &[0; 512])] {
+    for (name, content) in [
+        ("key", &[][..]),       // Empty.
+        ("cert", &cert[..100]), // Truncated.
+        ("key", &key),          // The peer's key, which does not match the client port's certificate.
+        ("cert", &[0; 512]),    // Zeroed.
+    ] {
         let damaged = file(&format!("client/{name}.pem"));
         fs::write(&damaged, content).unwrap();
         assert_serves();
@@ -96,7 +104,7 @@ fn a_config_file_can_require_client_certificates_and_an_open_peer_port_is_logged
         pki.ca_file()
     );
     fs::write(&file, yaml).unwrap();
-    let mut member = Member::start(&["--config-file", file.to_str().unwrap()], |_| ());
+    let mut member = Member::start(&["--config-file", file.to_str().unwrap()]);
     let url = format!("https://{}", member.ready());
     // Only a certificate with the allowed common name is accepted.
     let app = pki.connector(Some(&pki.issue("app", None)));
@@ -128,6 +136,7 @@ fn the_rejection_of_an_origin_or_host_names_the_flag_that_allows_it() {
     for (name, value, expected) in [
         ("origin", "https://other.example", "--cors"),
         ("host", "other.example", "--host-whitelist"),
+        // An allowed host gets the body of `/version`.
         ("host", "store.example", "etcdserver"),
     ] {
         let request = TestPki::new().http_client(None).get(&url).header(name, value);
@@ -141,7 +150,8 @@ fn peers_move_from_http_to_https_one_member_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let pki = TestPki::new();
     let plain = Connector::system();
-    let [peers, clients] = [(); 2].map(|()| [(); 3].map(|()| closed_port()));
+    let peers = [(); 3].map(|()| closed_port());
+    let clients = [(); 3].map(|()| closed_port());
     let mut request = TestPki::request("peer", None);
     request.hosts.extend(peers.map(|peer| peer.ip().to_string()));
     let cert = pki.issue_request(&request);

@@ -15,7 +15,7 @@ use testkit::pki::TestPki;
 use tls_kit::Role;
 
 use super::{Server, assert_error, plain_client, send};
-use crate::support::TIMEOUT;
+use crate::support::{HttpResponse, TIMEOUT};
 use testkit::closed_port;
 
 const ROUTES: [&str; 5] = ["/run-async", "/jobs", "/v1/jobs/", "/icp", "/nodes"];
@@ -60,7 +60,8 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
     let server = replica(&dir, Some(&pki), "security.enable=true").await;
     let admin = pki.connector(Some(&pki.issue("ops", Some(Role::Admin))));
     let kv = EtcdKv::connect_with([&server.url], client_options(), admin).unwrap();
-    let token = NewToken::new(Secret::from_random([1; 32]), "vera", UserRole::Viewer, 1);
+    let now_ms = 1;
+    let token = NewToken::new(Secret::from_random([1; 32]), "vera", UserRole::Viewer, now_ms);
     commit(&kv, &tokens::scope(), |view| tokens::create(view, &token)).await.unwrap();
     let token = token.secret.expose();
     let unknown = Secret::from_random([2; 32]);
@@ -75,26 +76,26 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
         assert_error(send(viewer.get(&url).bearer_auth(unknown.expose())).await, 401, "invalid");
         assert_error(send(node.get(&url)).await, 403, "requires the role viewer");
         assert_error(send(no_role.get(&url)).await, 403, "requires the role viewer");
-        assert_eq!(send(viewer.get(&url)).await.0, 200);
-        assert_eq!(send(anonymous.get(&url).bearer_auth(token)).await.0, 200);
+        assert_eq!(send(viewer.get(&url)).await.status, 200);
+        assert_eq!(send(anonymous.get(&url).bearer_auth(token)).await.status, 200);
     }
     // Submitting needs the submitter role, and even then a replica refers the client to a dispatcher.
     let runs = server.at("/run-async");
     assert_error(send(anonymous.post(&runs)).await, 401, "authentication required");
     assert_error(send(viewer.post(&runs)).await, 403, "requires the role submitter");
     assert_error(send(submitter.post(&runs)).await, 405, "to a dispatcher (none is registered)");
-    // Neither a viewer's token nor its certificate gives access to `/kv`, and `x-forwarded-prefix` cannot redirect a
-    // request to another route.
-    assert_eq!(send(anonymous.get(server.at("/kv//job/?prefix=1")).bearer_auth(token)).await.0, 401);
-    assert_eq!(send(viewer.get(server.at("/kv//job/?prefix=1"))).await.0, 403);
+    // Neither a viewer's token nor its certificate gives access to `/kv`.
+    assert_eq!(send(anonymous.get(server.at("/kv//job/?prefix=1")).bearer_auth(token)).await.status, 401);
+    assert_eq!(send(viewer.get(server.at("/kv//job/?prefix=1"))).await.status, 403);
+    // `x-forwarded-prefix` cannot turn the path into `/records`. The route stays `/jobs/ID`, with an invalid job id.
     assert_eq!(
-        send(viewer.get(server.at("/jobs/records")).header("x-forwarded-prefix", "/jobs")).await.0,
+        send(viewer.get(server.at("/jobs/records")).header("x-forwarded-prefix", "/jobs")).await.status,
         400
     );
 
     commit(&kv, &tokens::scope(), |view| tokens::revoke(view, "vera", None)).await.unwrap();
     eventually_async(TIMEOUT, "the token is rejected", || async {
-        let (status, body) = send(anonymous.get(&runs).bearer_auth(token)).await;
+        let HttpResponse { status, body } = send(anonymous.get(&runs).bearer_auth(token)).await;
         if status == 401 { Ok(()) } else { Err(body.to_string()) }
     })
     .await;
@@ -107,17 +108,18 @@ async fn requiring_client_certificates_also_applies_to_the_status_routes() {
     let (dir, pki) = (tempfile::tempdir().unwrap(), TestPki::new());
     let server = replica(&dir, Some(&pki), "security.enable=true tls.client.require-cert=true").await;
     assert!(pki.http_client(None).get(server.at("/jobs")).send().await.is_err());
-    assert_eq!(send(client_of(&pki, "vera", Some(Role::Viewer)).get(server.at("/jobs"))).await.0, 200);
+    assert_eq!(send(client_of(&pki, "vera", Some(Role::Viewer)).get(server.at("/jobs"))).await.status, 200);
 }
 
 #[tokio::test]
 async fn store_authentication_requires_a_user_that_may_read_the_records() {
     let (dir, http) = (tempfile::tempdir().unwrap(), plain_client());
     let server = replica(&dir, None, "auth.bcrypt-cost=4").await;
-    assert_eq!(send(http.get(server.at("/jobs"))).await.0, 200);
+    assert_eq!(send(http.get(server.at("/jobs"))).await.status, 200);
     let mut auth = AuthClient::connect(server.url.clone()).await.unwrap();
-    // The prefixes that docs/reference/store.md lists.
+    // The prefixes that a user must be able to read to use the status routes, as docs/reference/store.md lists them.
     let records = ["/flink-job/", "/icp/", "/jar/", "/job", "/node", "/run"];
+    // Each user has its name as its password. `status` may read all records, and `app` only some.
     for (name, prefixes) in [("root", &[][..]), ("status", &records), ("app", &["/app/", "/job/"])] {
         let user = pb::AuthUserAddRequest { name: name.into(), password: name.into(), ..Default::default() };
         auth.user_add(user).await.unwrap();
@@ -138,20 +140,21 @@ async fn store_authentication_requires_a_user_that_may_read_the_records() {
     for url in ROUTES.map(|path| server.at(path)) {
         assert_error(send(http.get(&url)).await, 401, "require a store user");
         assert_error(send(http.get(&url).basic_auth("app", Some("app"))).await, 403, "may read all records");
-        assert_eq!(send(http.get(&url).basic_auth("status", Some("status"))).await.0, 200);
-        assert_eq!(send(http.get(&url).bearer_auth(&token)).await.0, 200);
+        assert_eq!(send(http.get(&url).basic_auth("status", Some("status"))).await.status, 200);
+        assert_eq!(send(http.get(&url).bearer_auth(&token)).await.status, 200);
     }
     let jobs = || http.get(server.at("/jobs"));
-    assert_eq!(send(jobs().basic_auth("status", Some("wrong"))).await.0, 401);
-    assert_eq!(send(jobs().bearer_auth(Secret::from_random([1; 32]).expose())).await.0, 401);
-    assert_eq!(send(http.post(server.at("/run-async"))).await.0, 401);
+    assert_eq!(send(jobs().basic_auth("status", Some("wrong"))).await.status, 401);
+    // A REST API token is not a store credential.
+    assert_eq!(send(jobs().bearer_auth(Secret::from_random([1; 32]).expose())).await.status, 401);
+    assert_eq!(send(http.post(server.at("/run-async"))).await.status, 401);
 }
 
 #[tokio::test]
 async fn a_web_page_reads_status_only_from_an_allowed_origin() {
     let (dir, http) = (tempfile::tempdir().unwrap(), plain_client());
     let server = replica(&dir, None, "http.allowed-origins=https://ops.example").await;
-    for (header, value, status, allowed) in [
+    for (header, value, status, allow_origin_header) in [
         ("accept", "*/*", 200, None),
         ("origin", "https://ops.example", 200, Some("https://ops.example")),
         ("origin", "https://other.example", 403, None),
@@ -161,6 +164,7 @@ async fn a_web_page_reads_status_only_from_an_allowed_origin() {
         let response = http.get(server.at("/jobs")).header(header, value).send().await.unwrap();
         let origin =
             response.headers().get("access-control-allow-origin").map(|origin| origin.to_str().unwrap());
-        assert_eq!((response.status().as_u16(), origin), (status, allowed), "{header}: {value}");
+        assert_eq!(response.status().as_u16(), status, "{header}: {value}");
+        assert_eq!(origin, allow_origin_header, "{header}: {value}");
     }
 }

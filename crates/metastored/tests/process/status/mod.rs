@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use testkit::eventually_async;
 
-use crate::support::{TIMEOUT, metastored};
+use crate::support::{HttpResponse, TIMEOUT, metastored};
 
 /// A server process, which is killed when dropped.
 struct Server {
@@ -31,6 +31,7 @@ impl Server {
         Self { child, url, log }
     }
 
+    /// Returns the URL of `path` on this server.
     fn at(&self, path: &str) -> String {
         format!("{}{path}", self.url)
     }
@@ -55,19 +56,21 @@ impl Drop for Server {
     }
 }
 
+/// Returns a client for `http://` URLs. Its CA is never used.
 fn plain_client() -> reqwest::Client {
     testkit::pki::TestPki::new().http_client(None)
 }
 
 /// Sends the request and returns the status and the body. A body that is not JSON is returned as a JSON string.
-async fn send(request: RequestBuilder) -> (u16, Value) {
+async fn send(request: RequestBuilder) -> HttpResponse<Value> {
     let response = request.send().await.unwrap();
     let (status, text) = (response.status().as_u16(), response.text().await.unwrap());
-    (status, serde_json::from_str(&text).unwrap_or(Value::String(text)))
+    HttpResponse { status, body: serde_json::from_str(&text).unwrap_or(Value::String(text)) }
 }
 
 #[track_caller]
-fn assert_error((status, body): (u16, Value), expected: u16, text: &str) {
+fn assert_error(response: HttpResponse<Value>, expected: u16, text: &str) {
+    let HttpResponse { status, body } = response;
     let has_text = body["errors"][0].as_str().is_some_and(|error| error.contains(text));
     assert!(status == expected && has_text, "expected {expected} with {text:?}, got {status} {body}");
 }

@@ -18,11 +18,12 @@ use testkit::{Rest, eventually_async, fake_java};
 use tls_kit::Role;
 
 use super::{Server, assert_error, send};
-use crate::support::TIMEOUT;
+use crate::support::{HttpResponse, TIMEOUT};
 use testkit::closed_port;
 
 const FAILED_JOB: &str = "00000000000000000000000000000bad";
 const WAITING_JOB: &str = "00000000000000000000000000000b16";
+/// A password in each run's configuration, which no response may contain.
 const SECRET: &str = "sesame";
 
 struct Cluster {
@@ -32,6 +33,7 @@ struct Cluster {
     pki: TestPki,
     admin: TestCert,
     dir: TempDir,
+    /// Holds the fake `java`.
     programs: TempDir,
 }
 
@@ -79,15 +81,15 @@ impl Cluster {
     }
 
     /// Sends a GET to the first replica.
-    async fn get(&self, path: &str) -> (u16, Value) {
+    async fn get(&self, path: &str) -> HttpResponse<Value> {
         send(self.http.get(self.replicas[0].at(path))).await
     }
 
     async fn wait_for_watch_count(&self, count: usize) {
         let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
         eventually_async(TIMEOUT, &line, || async {
-            let (_, metrics) = self.get("/metrics").await;
-            metrics.as_str().unwrap().contains(&line).then_some(()).ok_or_else(String::new)
+            let metrics = self.get("/metrics").await.body;
+            if metrics.as_str().unwrap().contains(&line) { Ok(()) } else { Err(String::new()) }
         })
         .await;
     }
@@ -115,10 +117,10 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
 
     // The replicas keep serving without a dispatcher.
     drop(dispatcher);
-    assert_eq!(cluster.get("/run-async/a%2Fbad").await.1["run"]["job-state"], "FAILED");
+    assert_eq!(cluster.get("/run-async/a%2Fbad").await.body["run"]["job-state"], "FAILED");
     // The dispatcher had the only copy of the package. Its supervisor releases its lease, so the package becomes LOST.
     eventually_async(TIMEOUT, "the package is LOST", || async {
-        let (_, package) = cluster.get("/icp/lib/1.0.0").await;
+        let package = cluster.get("/icp/lib/1.0.0").await.body;
         if package["status"] == "LOST" { Ok(()) } else { Err(package.to_string()) }
     })
     .await;
@@ -127,15 +129,15 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
     // Without a quorum, only stale reads succeed.
     cluster.replicas.truncate(1);
     // Each of these requests waits for a quorum, so the last ones get no permit in time. The replica must not report
-    // that as overload.
-    let (busy, served): (Vec<_>, Vec<_>) = join_all((0..120).map(|_| cluster.get("/icp/lib/1.0.0")))
-        .await
+    // that as overload, but as an unavailable store.
+    let responses = join_all((0..120).map(|_| cluster.get("/icp/lib/1.0.0"))).await;
+    let (queued, admitted): (Vec<_>, Vec<_>) = responses
         .into_iter()
-        .partition(|(_, body)| body.to_string().contains("earlier requests are still waiting"));
-    assert!(!busy.is_empty() && busy.iter().all(|(status, _)| *status == 503), "{busy:?}");
-    assert!(served.len() >= 32);
-    served.into_iter().for_each(|response| assert_error(response, 503, "the metastore is unavailable"));
-    assert_eq!(cluster.get("/icp/lib/1.0.0?stale=true").await.1["status"], "LOST");
+        .partition(|response| response.body.to_string().contains("earlier requests are still waiting"));
+    assert!(!queued.is_empty() && queued.iter().all(|response| response.status == 503), "{queued:?}");
+    assert!(admitted.len() >= 32, "a replica admits 32 status requests at a time");
+    admitted.into_iter().for_each(|response| assert_error(response, 503, "the metastore is unavailable"));
+    assert_eq!(cluster.get("/icp/lib/1.0.0?stale=true").await.body["status"], "LOST");
     OwnFaults::default().assert_none(&logs_in(cluster.dir.path()));
 }
 
@@ -143,9 +145,11 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
 async fn submit_runs(cluster: &Cluster, dispatcher: &Server) {
     let form = Form::new().part("file", Part::text("x").file_name("x.jar"));
     let created = send(cluster.http.put(dispatcher.at("/icp/lib/1.0.0")).multipart(form)).await;
-    assert_eq!(created.0, 200, "{created:?}");
+    assert_eq!(created.status, 200, "{created:?}");
     let rest = Rest::with_client(&dispatcher.url, cluster.http.clone());
     let jar = rest.upload("hello.jar", include_bytes!("../../../../../examples/hello.jar").to_vec()).await;
+    // The class `Throw` makes `testkit::fake_java` fail at once. `big` never starts, because the dispatcher has only 2
+    // slots. In URLs, `a/bad` is written `a%2Fbad`.
     for (trigger, job, parallelism) in [("a/bad", FAILED_JOB, 1), ("big", WAITING_JOB, 99)] {
         let run = json!({
             "triggerId": trigger, "jobId": job, "jarId": jar, "entryClass": "Throw", "parallelism": parallelism,
@@ -169,6 +173,7 @@ async fn responses_are_equal(cluster: &Cluster, dispatcher: &Server) {
                  /run-async/a%2Fbad?wait=1m /run-async/big?wait=1ms /run-async/a%2Fbad/history /jobs /v1/jobs/ \
                  /jobs/overview /jobs?state=FAILED /icp /icp/lib /icp/lib/1.0.0 /icp/lib/latest \
                  /icp/lib/1.0.0/refs /nodes /nodes?stale=true";
+    // The routes under `/jobs/ID`, separated by commas. The first one is empty: `/jobs/ID` itself.
     let job_routes = ",/status,/execution-result,/exceptions,/config,/jobmanager/config,/history,/creator,/plan,\
                   /metrics,/accumulators,/checkpoints";
     let mut paths: Vec<_> = found.split(' ').map(|path| (path.to_owned(), 200)).collect();
@@ -176,30 +181,45 @@ async fn responses_are_equal(cluster: &Cluster, dispatcher: &Server) {
         paths.extend(job_routes.split(',').map(|route| (format!("/jobs/{job}{route}"), 200)));
     }
     let missing = ["/run-async/none", "/icp/lib/2.0.0", "/nodes/d1/none"].map(|path| (path, 404));
+    // An invalid job id, a misspelled parameter, and a future revision.
     let invalid = ["/jobs/xyz", "/icp?stael=true", "/run-async?revision=999999"].map(|path| (path, 400));
     paths.extend(missing.into_iter().chain(invalid).map(|(path, status)| (path.to_owned(), status)));
     paths.push((format!("/jobs/{FAILED_JOB}/checkpoints/config"), 404));
     for ((path, status), replica) in paths.iter().zip(cluster.replicas.iter().cycle()) {
-        // A background write may come between the two requests.
-        let (actual, _, body) = eventually_async(TIMEOUT, path, || async {
-            let ours = comparable(cluster, replica, path).await;
-            let theirs = comparable(cluster, dispatcher, path).await;
-            if ours == theirs { Ok(ours) } else { Err(format!("{ours:?}\n{theirs:?}")) }
+        // A background write may come between the two requests, so retry until the responses are equal.
+        let response = eventually_async(TIMEOUT, path, || async {
+            let of_replica = comparable(cluster, replica, path).await;
+            let of_dispatcher = comparable(cluster, dispatcher, path).await;
+            if of_replica == of_dispatcher {
+                Ok(of_replica)
+            } else {
+                Err(format!("{of_replica:?}\n{of_dispatcher:?}"))
+            }
         })
         .await;
-        assert!(actual == *status && !body.to_string().contains(SECRET), "{path}: {actual} {body}");
+        assert_eq!(response.status, *status, "{path}: {response:?}");
+        assert!(!response.body.to_string().contains(SECRET), "{path}: {response:?}");
     }
 }
 
-/// Returns the status, the headers that clients use, and the body without the fields that depend on the clock.
-async fn comparable(cluster: &Cluster, server: &Server, path: &str) -> (u16, String, Value) {
+/// The parts of a response that must be equal on a replica and on a dispatcher.
+#[derive(Debug, PartialEq)]
+struct Comparable {
+    status: u16,
+    /// The headers that clients use.
+    headers: String,
+    /// The body without the fields that depend on the clock.
+    body: Value,
+}
+
+async fn comparable(cluster: &Cluster, server: &Server, path: &str) -> Comparable {
     let response = cluster.http.get(server.at(path)).send().await.unwrap();
     let headers =
         ["content-type", "link", "access-control-allow-origin"].map(|name| response.headers().get(name));
     let (status, headers) = (response.status().as_u16(), format!("{headers:?}"));
     let mut body = response.json().await.unwrap();
     remove_time_fields(&mut body);
-    (status, headers, body)
+    Comparable { status, headers, body }
 }
 
 fn remove_time_fields(value: &mut Value) {
@@ -231,40 +251,48 @@ async fn other_requests_name_a_dispatcher(cluster: &Cluster, dispatcher: &Server
         let response = send(cluster.http.request(method, cluster.replicas[0].at(&path)).body("{}")).await;
         assert_error(response, status, &format!("to a dispatcher: {}", dispatcher.url));
     }
-    assert_eq!(cluster.get("/run-async/big").await.1["status"]["id"], "IN_PROGRESS");
-    assert_eq!(cluster.get("/unknown").await, (404, json!("404 page not found\n")));
+    assert_eq!(cluster.get("/run-async/big").await.body["status"]["id"], "IN_PROGRESS");
+    assert_eq!(
+        cluster.get("/unknown").await,
+        HttpResponse { status: 404, body: json!("404 page not found\n") }
+    );
 }
 
 /// Checks that a replica accepts at most 128 long polls, and completes them all when the run ends.
 async fn long_polls_are_limited_and_woken(cluster: &Cluster, dispatcher: &Server) {
     cluster.wait_for_watch_count(0).await;
+    // Each long poll holds one watch.
     let polls = join_all((0..128).map(|_| cluster.get("/run-async/big?wait=5m")));
     let cancel = async {
         cluster.wait_for_watch_count(128).await;
         assert_error(cluster.get("/run-async/big?wait=5m").await, 503, "already serving 128 long polls");
-        assert_eq!(cluster.get("/run-async/big").await.0, 200);
-        assert_eq!(send(cluster.http.patch(dispatcher.at(&format!("/jobs/{WAITING_JOB}")))).await.0, 202);
+        assert_eq!(cluster.get("/run-async/big").await.status, 200);
+        // PATCH cancels the job.
+        assert_eq!(
+            send(cluster.http.patch(dispatcher.at(&format!("/jobs/{WAITING_JOB}")))).await.status,
+            202
+        );
     };
     let (responses, ()) = tokio::join!(polls, cancel);
-    assert!(responses.iter().all(|(_, body)| body["status"]["id"] == "COMPLETED"), "{responses:?}");
+    assert!(responses.iter().all(|response| response.body["status"]["id"] == "COMPLETED"), "{responses:?}");
     cluster.wait_for_watch_count(0).await;
 }
 
 /// Checks that a new run is visible at once on the two replicas that the dispatcher is not connected to. At least one
 /// of them is a follower.
 async fn reads_see_acknowledged_writes(cluster: &Cluster, dispatcher: &Server) {
-    let jar = send(cluster.http.get(dispatcher.at("/jars"))).await.1["files"][0]["id"].clone();
+    let jar = send(cluster.http.get(dispatcher.at("/jars"))).await.body["files"][0]["id"].clone();
     for round in 0..6 {
         let run = json!({ "triggerId": format!("new-{round}"), "jarId": jar, "parallelism": 99 });
-        assert!(send(cluster.http.post(dispatcher.at("/run-async")).json(&run)).await.0 < 300);
+        assert!(send(cluster.http.post(dispatcher.at("/run-async")).json(&run)).await.status < 300);
         let url = cluster.replicas[round % 2].at(&format!("/run-async/new-{round}"));
-        assert_eq!(send(cluster.http.get(url)).await.0, 200);
+        assert_eq!(send(cluster.http.get(url)).await.status, 200);
     }
 }
 
 /// Checks a list that is larger than the handler's buffer, so that the replica streams it while reading it.
 async fn a_long_list_is_complete(cluster: &Cluster) {
-    let before = cluster.get("/run-async").await.1.as_array().unwrap().len();
+    let before = cluster.get("/run-async").await.body.as_array().unwrap().len();
     let options = EtcdOptions { call_timeout: TIMEOUT, probe_interval: TIMEOUT, ..EtcdOptions::default() };
     let kv = EtcdKv::connect_with(
         [&cluster.replicas[0].url],
@@ -273,6 +301,7 @@ async fn a_long_list_is_complete(cluster: &Cluster) {
     )
     .unwrap();
     let run = kv.range(RangeRequest::get("/run/big")).await.unwrap().value.kvs[0].value.clone();
+    // Store 2,500 copies of an existing run under new keys.
     for batch in 0..25 {
         let key = |index: usize| format!("/run/{batch:032}{index:032}").into();
         let put =
@@ -280,6 +309,6 @@ async fn a_long_list_is_complete(cluster: &Cluster) {
         kv.txn(Txn { success: (0..100).map(put).collect(), ..Txn::default() }).await.unwrap();
     }
     let response = cluster.http.get(cluster.replicas[0].at("/run-async")).send().await.unwrap();
-    assert_eq!(response.content_length(), None);
+    assert_eq!(response.content_length(), None, "a streamed response has no length");
     assert_eq!(response.json::<Vec<Value>>().await.unwrap().len(), before + 2500);
 }
