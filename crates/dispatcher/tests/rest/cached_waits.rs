@@ -5,28 +5,27 @@ use std::time::Duration;
 
 use cluster_member::watch_cache::WatchCache;
 use meta_client::Kv as _;
-use meta_client::testing::faulty::Faulty;
 use meta_types::PutRequest;
 use process_kit::Readiness;
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, WAIT_TIMEOUT};
+use crate::support::{Cluster, D1, D2, Slots, WAIT_TIMEOUT};
 
 #[tokio::test]
 async fn a_stalled_cache_neither_admits_a_deleted_jar_nor_rejects_a_new_one() {
-    let mut cluster = Cluster::start(1).await;
-    let stalled = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    let mut cluster = Cluster::with_dispatchers(1).await;
+    let stalled = cluster.faulty_store();
     cluster.add_dispatcher(stalled.clone()).await;
-    let _node = cluster.node("n", 0).await;
+    let _node = cluster.add_fake_node("n", Slots(0)).await;
     let request = |trigger: &str, jar: &str| json!({ "triggerId": trigger, "jarId": jar }).to_string();
     let old = cluster.upload().await;
     stalled.hold_watches(true);
     let new = cluster.upload().await;
-    assert_eq!(cluster.delete(0, &format!("/jars/{old}")).await.status, 200);
-    assert_eq!(cluster.post(1, "/run-async", &request("old", &old)).await.status, 404);
-    assert_eq!(cluster.post(1, "/run-async", &request("new", &new)).await.status, 200);
-    let polled = cluster.get(1, "/run-async/new?wait=50ms").await;
+    assert_eq!(cluster.delete(D1, &format!("/jars/{old}")).await.status, 200);
+    assert_eq!(cluster.post(D2, "/run-async", &request("old", &old)).await.status, 404);
+    assert_eq!(cluster.post(D2, "/run-async", &request("new", &new)).await.status, 200);
+    let polled = cluster.get(D2, "/run-async/new?wait=50ms").await;
     assert_eq!(polled.json["status"]["id"], "IN_PROGRESS", "{}", polled.text);
     stalled.hold_watches(false);
     cluster.stop().await;
@@ -34,7 +33,7 @@ async fn a_stalled_cache_neither_admits_a_deleted_jar_nor_rejects_a_new_one() {
 
 #[tokio::test]
 async fn a_waiter_is_woken_by_its_own_key_only() {
-    let cluster = Cluster::start(0).await;
+    let cluster = Cluster::without_dispatchers();
     let kv = Arc::new(cluster.kv.clone());
     let cache = WatchCache::start_selected(
         kv,
@@ -43,6 +42,7 @@ async fn a_waiter_is_woken_by_its_own_key_only() {
         Readiness::new(),
         &cluster.shutdown,
     );
+    // Writes a key, and returns the first view of the cache that includes the write.
     let put = async |key: &'static str| {
         let revision =
             cluster.kv.put(PutRequest { key: key.into(), ..PutRequest::default() }).await.unwrap().revision;
@@ -50,9 +50,9 @@ async fn a_waiter_is_woken_by_its_own_key_only() {
     };
     let seen = put("/node/a").await;
     let mut waiting = Box::pin(cache.view_after_change(&seen, b"/node/a"));
-    assert!(timeout(Duration::ZERO, &mut waiting).await.is_err());
+    assert!(timeout(Duration::ZERO, &mut waiting).await.is_err(), "the waiter must still be pending");
     put("/node/b").await;
-    assert!(timeout(Duration::ZERO, &mut waiting).await.is_err());
+    assert!(timeout(Duration::ZERO, &mut waiting).await.is_err(), "the waiter must still be pending");
     let changed = put("/node/a").await;
     assert_eq!(timeout(WAIT_TIMEOUT, waiting).await.unwrap().revision(), changed.revision());
     // A change that preceded the call is not missed.

@@ -6,29 +6,31 @@ use records::record::{Manifest, ManifestFile};
 use records::{JobId, Scope, TxnBuilder, UnitId, View, commit};
 use serde_json::{Value, json};
 
+use crate::support::fake_node::RUNS_FOREVER;
 use crate::support::http::{Part, TestResponse};
-use crate::support::{Cluster, multipart};
+use crate::support::{Cluster, D1, D2, Slots, multipart};
 
 async fn create(cluster: &Cluster, package: &str) -> TestResponse {
     let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
     let (path, headers) = (format!("/icp/{package}"), [("content-type", content_type.as_str())]);
-    cluster.send(0, "PUT", &path, &headers, body).await
+    cluster.send(D1, "PUT", &path, &headers, body).await
 }
 
+/// Submits a run whose packages are in `field`, which is `packages` or its alias `classPaths`.
 async fn run(cluster: &Cluster, trigger: &str, jar: &str, field: &str, packages: &Value) -> TestResponse {
-    let mut body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": "Forever" });
+    let mut body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": RUNS_FOREVER });
     body[field] = packages.clone();
-    cluster.post(0, "/run-async", &body.to_string()).await
+    cluster.post(D1, "/run-async", &body.to_string()).await
 }
 
 async fn packages_of(cluster: &Cluster, trigger: &str) -> Value {
-    cluster.get(0, &format!("/run-async/{trigger}")).await.json["run"]["packages"].clone()
+    cluster.get(D1, &format!("/run-async/{trigger}")).await.json["run"]["packages"].clone()
 }
 
 #[tokio::test]
 async fn latest_is_resolved_once_at_admission_and_recorded() {
-    let cluster = Cluster::start(2).await;
-    cluster.node("n1", 8).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    cluster.add_fake_node("n1", Slots(8)).await;
     for package in ["lib/1.9.0", "lib/1.10.0", "lib/2.0.0-rc.1", "lib/by-hand", "other/1.0.0"] {
         assert_eq!(create(&cluster, package).await.status, 200, "{package}");
     }
@@ -36,9 +38,10 @@ async fn latest_is_resolved_once_at_admission_and_recorded() {
     let wanted = json!(["lib:latest", "other"]);
     let accepted = run(&cluster, "T1", &jar, "classPaths", &wanted).await;
     assert_eq!(accepted.status, 200, "{}", accepted.text);
+    // `latest`, or no version, is the highest release by semantic version. Pre-releases and other names do not count.
     let resolved = json!(["lib:1.10.0", "other:1.0.0"]);
     assert_eq!(packages_of(&cluster, "T1").await, resolved);
-    let job = cluster.completed(0, "T1").await.json["operation"]["jobid"].as_str().unwrap().to_owned();
+    let job = cluster.until_completed(D1, "T1").await.json["operation"]["jobid"].as_str().unwrap().to_owned();
 
     // After a newer version appears, the run keeps its versions. So does a retry, under either name of the field.
     assert_eq!(create(&cluster, "lib/1.11.0").await.status, 200);
@@ -55,7 +58,7 @@ async fn latest_is_resolved_once_at_admission_and_recorded() {
     assert_eq!(packages_of(&cluster, "T2").await, json!(["lib:1.11.0", "other:1.0.0"]));
     // Each resolved version is pinned, and its references list the job.
     for package in ["lib/1.10.0", "other/1.0.0"] {
-        let refs = cluster.get(1, &format!("/icp/{package}/refs")).await.json;
+        let refs = cluster.get(D2, &format!("/icp/{package}/refs")).await.json;
         // The list is ordered by job id, which is random.
         let holds = refs["jobs"].as_array().unwrap();
         assert!(holds.contains(&json!({ "job": job, "run": "T1" })), "{package}: {refs}");
@@ -65,8 +68,8 @@ async fn latest_is_resolved_once_at_admission_and_recorded() {
 
 #[tokio::test]
 async fn a_run_with_one_missing_package_is_rejected_and_pins_nothing() {
-    let cluster = Cluster::start(1).await;
-    cluster.node("n1", 4).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(4)).await;
     create(&cluster, "lib/1.0.0").await;
     let jar = cluster.upload().await;
     for (packages, status, message) in [
@@ -82,22 +85,23 @@ async fn a_run_with_one_missing_package_is_rejected_and_pins_nothing() {
         assert!(response.error().contains(message), "{packages}: {}", response.text);
     }
     let conflicting = json!({ "jarId": jar, "packages": ["lib"], "classPaths": ["lib:1.0.0"] }).to_string();
-    let response = cluster.post(0, "/run-async", &conflicting).await;
+    let response = cluster.post(D1, "/run-async", &conflicting).await;
     assert!(
         response.status == 400 && response.error().contains("set the same field to different values"),
         "{}",
         response.text
     );
-    let counts = ["/run/", "/job/", "/icp/pin/"].map(|prefix| cluster.count(prefix));
-    assert_eq!(counts, [0, 0, 0]);
+    for prefix in ["/run/", "/job/", "/icp/pin/"] {
+        assert_eq!(cluster.count(prefix), 0, "{prefix}");
+    }
     cluster.stop().await;
 }
 
 /// A package's name becomes a directory name, so every route rejects an invalid one with 400.
 #[tokio::test]
 async fn every_route_rejects_invalid_names() {
-    let cluster = Cluster::start(1).await;
-    cluster.node("n1", 4).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(4)).await;
     let long = "x".repeat(300);
     let just_too_long = "x".repeat(129);
     for name in
@@ -117,7 +121,7 @@ async fn every_route_rejects_invalid_names() {
         ] {
             let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
             let path = format!("/icp/{name}{rest}");
-            let response = cluster.send(0, method, &path, &[("content-type", &content_type)], body).await;
+            let response = cluster.send(D1, method, &path, &[("content-type", &content_type)], body).await;
             assert_eq!(response.status, 400, "{method} {path}: {}", response.text);
         }
     }
@@ -137,12 +141,13 @@ fn warning(response: &TestResponse) -> Option<&str> {
 
 #[tokio::test]
 async fn an_upload_stored_on_only_one_node_succeeds_with_a_warning() {
-    let cluster = Cluster::start(1).await;
-    cluster.node("n1", 1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
     let jar = [Part::file("jarfile", "hello.jar", b"PK")];
-    let uploaded = cluster.post_multipart(0, "/jars/upload", &jar).await;
+    let uploaded = cluster.post_multipart(D1, "/jars/upload", &jar).await;
     assert_eq!(uploaded.status, 200, "{}", uploaded.text);
     let text = warning(&uploaded).unwrap_or_else(|| panic!("{:?}", uploaded.headers));
+    // An HTTP `Warning` header is a code, an agent and a quoted text.
     assert!(text.starts_with("199 metastore \"only node n1 holds ") && text.ends_with('"'), "{text}");
     cluster.stop().await;
 }
@@ -160,8 +165,8 @@ async fn put_manifest(cluster: &Cluster, digest: &str, holder: &str) {
 
 #[tokio::test]
 async fn a_manifest_that_no_package_refers_to_is_collected() {
-    let cluster = Cluster::start(1).await;
-    cluster.node("n1", 1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
     create(&cluster, "lib/1.0.0").await;
     put_manifest(&cluster, "held", "lib:1.0.0").await;
     let key = UnitKey::new(&UnitId::new("lib", "1.0.0").unwrap());
@@ -175,14 +180,14 @@ async fn a_manifest_that_no_package_refers_to_is_collected() {
     .await
     .unwrap();
     put_manifest(&cluster, "orphan", "gone:1").await;
-    cluster.until(|| async { (cluster.count("/icp/manifest/orphan") == 0).then_some(()) }).await;
+    cluster.until_true(|| async { cluster.count("/icp/manifest/orphan") == 0 }).await;
     let counted = || async {
-        let rows = cluster.get(0, "/reconcilers?local=true").await.json;
+        let rows = cluster.get(D1, "/reconcilers?local=true").await.json;
         let rows = rows["reconcilers"].as_array().unwrap().clone();
         let packages = rows.into_iter().find(|row| row["name"] == "packages").unwrap();
-        (packages["did"]["manifests-collected"] == 1).then_some(())
+        packages["did"]["manifests-collected"] == 1
     };
-    cluster.until(counted).await;
+    cluster.until_true(counted).await;
     assert_eq!(cluster.count("/icp/manifest/held"), 1, "a referenced manifest must be kept");
     cluster.stop().await;
 }

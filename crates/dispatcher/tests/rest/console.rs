@@ -9,7 +9,7 @@ use meta_client::Kv as _;
 use meta_types::PutRequest;
 use serde_json::json;
 
-use crate::support::{Cluster, TestResponse};
+use crate::support::{Cluster, D1, D2, Slots, TestResponse};
 
 const MARKUP: &str = "<img/src=x>";
 const BROWSER: [(&str, &str); 1] = [("accept", "text/html,*/*")];
@@ -20,41 +20,41 @@ async fn open(cluster: &Cluster, path: &str, headers: &[(&str, &str)]) -> TestRe
 
 #[tokio::test]
 async fn only_a_browser_is_redirected_to_the_console() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::with_dispatchers(1).await;
     assert_eq!(open(&cluster, "/", &BROWSER).await.header("location"), Some("/ui/"));
-    assert_eq!(cluster.get(0, "/").await.status, 404);
+    assert_eq!(cluster.get(D1, "/").await.status, 404);
     let proxied = open(&cluster, "/", &[BROWSER[0], ("x-forwarded-prefix", "/a/b")]).await;
     assert_eq!(proxied.header("location"), Some("/a/b/ui/"));
 
     cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), |options| options.web_console = false).await;
-    assert_eq!(cluster.get(1, "/ui/").await.status, 404);
+    assert_eq!(cluster.get(D2, "/ui/").await.status, 404);
 }
 
 #[tokio::test]
 async fn the_console_and_a_proxied_flink_link_to_each_other() {
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::without_dispatchers();
     cluster.add_dispatcher_with_flink(listener.local_addr().unwrap().to_string()).await;
     let flink = Router::new().route("/", get(async || Html("<body>Flink</body>")));
     tokio::spawn(async move { axum::serve(listener, flink).await });
 
     assert!(open(&cluster, "/", &BROWSER).await.text.starts_with("<body>Flink<a href=\"ui/\""));
-    assert_eq!(cluster.get(0, "/").await.text, "<body>Flink</body>");
-    assert!(cluster.get(0, "/ui/runs").await.text.contains("<a href=\"/\">Flink</a>"));
+    assert_eq!(cluster.get(D1, "/").await.text, "<body>Flink</body>");
+    assert!(cluster.get(D1, "/ui/runs").await.text.contains("<a href=\"/\">Flink</a>"));
 }
 
 #[tokio::test]
 async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::without_dispatchers();
     // Only an unsecured store shows a dispatcher the keys that users have put.
     cluster.roles = None;
     cluster.add_dispatcher(std::sync::Arc::new(cluster.kv.clone())).await;
-    let _node = cluster.node("n1", 1).await;
+    let _node = cluster.add_fake_node("n1", Slots(1)).await;
     let request = json!({
         "triggerId": MARKUP, "jarId": cluster.upload().await, "parallelism": 9, "programArgsList": [MARKUP],
         "labels": { "a": MARKUP }, "flinkConfiguration": { MARKUP: MARKUP }, "jobId": "1".repeat(32),
     });
-    assert_eq!(cluster.post(0, "/run-async", &request.to_string()).await.status, 200);
+    assert_eq!(cluster.post(D1, "/run-async", &request.to_string()).await.status, 200);
     cluster
         .kv
         .put(PutRequest { key: MARKUP.into(), value: MARKUP.into(), ..PutRequest::default() })
@@ -84,6 +84,7 @@ async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
             response.text
         );
         assert!(response.header("content-security-policy").unwrap().starts_with("default-src 'none'"));
+        // Every attribute that starts with `/` must have the prefix `/p`. The exception `/job/` is a key prefix, not a URL.
         let mut urls = response.text.split("=\"/").skip(1).map(|rest| rest.split('"').next().unwrap());
         assert_eq!(urls.find(|url| !url.starts_with('p') && *url != "job/"), None, "{page}");
     }
@@ -91,19 +92,19 @@ async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
 
 #[tokio::test]
 async fn every_script_that_a_page_needs_is_embedded() {
-    let cluster = Cluster::start(1).await;
-    let page = cluster.get(0, "/ui/").await.text;
+    let cluster = Cluster::with_dispatchers(1).await;
+    let page = cluster.get(D1, "/ui/").await.text;
     let directory = page.split('"').find_map(|url| url.strip_suffix("main.js")).unwrap();
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console/assets")).unwrap() {
         let file = file.unwrap();
-        let served = cluster.get(0, &format!("{directory}{}", file.file_name().display())).await;
+        let served = cluster.get(D1, &format!("{directory}{}", file.file_name().display())).await;
         assert_eq!(served.text, std::fs::read_to_string(file.path()).unwrap());
     }
 }
 
 #[tokio::test]
 async fn a_cross_site_link_opens_a_console_page_but_no_api_route() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     for (path, destination, status) in [
         ("/ui/runs", "document", 200),
         ("/ui/runs", "iframe", 403),
@@ -117,43 +118,45 @@ async fn a_cross_site_link_opens_a_console_page_but_no_api_route() {
 
 #[tokio::test]
 async fn an_unauthenticated_dispatcher_with_submission_disabled_shows_no_secrets() {
-    let mut cluster = Cluster::start(1).await;
-    let _node = cluster.node("n1", 1).await;
+    let mut cluster = Cluster::with_dispatchers(1).await;
+    let _node = cluster.add_fake_node("n1", Slots(1)).await;
     cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), |options| options.web_submit = false).await;
     let request = json!({ "triggerId": "t", "jarId": cluster.upload().await, "programArgsList": ["sesame"] });
-    cluster.post(0, "/run-async", &request.to_string()).await;
-    assert!(cluster.get(0, "/ui/runs/t").await.text.contains("sesame"));
-    assert!(!cluster.get(1, "/ui/runs/t").await.text.contains("sesame"));
+    cluster.post(D1, "/run-async", &request.to_string()).await;
+    assert!(cluster.get(D1, "/ui/runs/t").await.text.contains("sesame"));
+    assert!(!cluster.get(D2, "/ui/runs/t").await.text.contains("sesame"));
     for page in ["store", "store/key?key=/run/t", "store/leases", "store/alarms", "submit"] {
-        assert_eq!(cluster.get(1, &format!("/ui/{page}")).await.status, 403, "{page}");
+        assert_eq!(cluster.get(D2, &format!("/ui/{page}")).await.status, 403, "{page}");
     }
 }
 
 #[tokio::test]
 async fn a_drain_is_started_and_cancelled() {
-    let cluster = Cluster::start(1).await;
-    let _node = cluster.node("n1", 1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    let _node = cluster.add_fake_node("n1", Slots(1)).await;
     let service = &cluster.dispatchers[0].service;
-    for (method, node, status, drains) in [
+    for (method, node, status, drain_records) in [
         ("PUT", "n1", 200, 1),
         ("PUT", "n1", 200, 1),
         ("PUT", "n2", 404, 1),
+        // d1 is only a dispatcher, so it has no jobs to drain.
         ("PUT", "d1", 409, 1),
         ("DELETE", "n1", 200, 0),
     ] {
         let path = format!("/nodes/{node}/drain");
         let response = crate::support::http::send(service, method, &path, &[], Vec::new()).await;
-        assert_eq!((response.status, cluster.count("/node-drain/")), (status, drains), "{method} {path}");
+        assert_eq!(response.status, status, "{method} {path}");
+        assert_eq!(cluster.count("/node-drain/"), drain_records, "{method} {path}");
     }
 }
 
 #[tokio::test]
 async fn the_overview_shows_a_flink_leader_as_text() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     let leader = include_str!("../../../records/testdata/flink-leader.json").replace("flink-1", MARKUP);
     let (key, value) = ("/flink-leader/prices".into(), leader.into());
     cluster.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     let page = open(&cluster, "/ui/", &BROWSER).await.text;
     assert!(page.contains("<td>prices</td>") && page.contains("http://&lt;img/src=x&gt;:8081"), "{page}");
-    assert_eq!(cluster.get(0, "/flink-clusters").await.json["clusters"][0]["version"], "2.3.0");
+    assert_eq!(cluster.get(D1, "/flink-clusters").await.json["clusters"][0]["version"], "2.3.0");
 }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, WAIT_TIMEOUT};
+use crate::support::{Cluster, D1, WAIT_TIMEOUT};
 
 const FORM: &str = "multipart/form-data; boundary=x";
 const JSON: &str = "application/json";
@@ -33,8 +33,9 @@ async fn status(stream: impl tokio::io::AsyncRead + Unpin) -> u16 {
 
 #[tokio::test]
 async fn no_route_sends_100_continue_for_an_oversized_body() {
-    let mut cluster = Cluster::start(0).await;
-    let _directory = cluster.host("d1").await;
+    let mut cluster = Cluster::without_dispatchers();
+    let _directory = cluster.add_hosting_dispatcher("d1").await;
+    // This Flink never responds. It only enables the routes that the dispatcher forwards.
     let flink = std::net::TcpListener::bind(testkit::own_port()).unwrap();
     cluster.add_dispatcher_with_flink(flink.local_addr().unwrap().to_string()).await;
     let jar = cluster.upload().await;
@@ -42,7 +43,7 @@ async fn no_route_sends_100_continue_for_an_oversized_body() {
     let list = json!({ "files": [{ "path": "a", "size": 3, "blake3": digest.as_str() }] });
     // The byte order mark shows that file lists are decoded like other JSON.
     let list = format!("\u{feff}{list}").into_bytes();
-    let begun = cluster.send(0, "PUT", "/icp/a/1.0.0", &[("content-type", JSON)], list).await;
+    let begun = cluster.send(D1, "PUT", "/icp/a/1.0.0", &[("content-type", JSON)], list).await;
     let op = begun.json["op"].as_str().unwrap_or_else(|| panic!("{}", begun.text));
     let rest = cluster.dispatchers[1].rest_address;
     let node = cluster.dispatchers[0].node.as_ref().unwrap().address();
@@ -61,6 +62,7 @@ async fn no_route_sends_100_continue_for_an_oversized_body() {
         (rest, "POST /savepoint-disposal", JSON, 413),
         (node, "POST /packages/b/1.0.0", JSON, 413),
         (node, "POST /blobs/have", JSON, 413),
+        // This length contradicts the size in the file list, which is a 400.
         (node, &format!("PUT /packages/a/1.0.0/files/{digest}?op={op}"), "a/b", 400),
     ] {
         assert_eq!(status(send_headers(address, route, content_type, EXPECT).await).await, wanted, "{route}");

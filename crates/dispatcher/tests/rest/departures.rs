@@ -2,17 +2,18 @@
 
 use records::{View, nodes::departed};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, Slots};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_node_gets_an_expiring_departure_record_and_a_stopped_dispatcher_is_not_lost() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     let kv = cluster.kv.clone();
     let departed = || departed(&View::from(kv.snapshot())).unwrap();
     // A dispatcher detects a loss promptly only if it has seen the node alive, so each node lives for one poll interval.
+    // Start and kill one node after another, until the departure of an earlier one has a lease.
     let mut departure = None;
     for number in 0..10 {
-        let node = cluster.node(&format!("n{number}"), 1).await;
+        let node = cluster.add_fake_node(&format!("n{number}"), Slots(1)).await;
         tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
         departure = departed().into_iter().find(|(_, seen)| seen.lease != 0);
         if departure.is_some() {
@@ -24,6 +25,7 @@ async fn a_lost_node_gets_an_expiring_departure_record_and_a_stopped_dispatcher_
     assert!(seen.left_at_ms.is_some() && !seen.stopped, "{seen:?}");
     cluster.stop().await;
     let departed = departed();
+    // Only the dispatcher has a REST address.
     let (_, dispatcher) = departed.iter().find(|(_, seen)| seen.rest_address.is_some()).unwrap();
     assert!(dispatcher.stopped, "{dispatcher:?}");
 }

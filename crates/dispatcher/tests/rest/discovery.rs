@@ -2,15 +2,13 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use meta_client::Kv as _;
-use meta_client::testing::faulty::Faulty;
 use meta_types::PutRequest;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, TestResponse, WAIT_TIMEOUT};
+use crate::support::{Cluster, D1, Slots, TestResponse, WAIT_TIMEOUT};
 
 const JOB: &str = "0123456789abcdef0123456789abcdef";
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
@@ -21,8 +19,8 @@ async fn put(cluster: &Cluster, key: String, value: String) {
 }
 
 /// Returns `ROLE INSTANCE` of each target.
-async fn names(cluster: &Cluster) -> Vec<String> {
-    let response = cluster.get(0, "/metrics/targets").await;
+async fn target_names(cluster: &Cluster) -> Vec<String> {
+    let response = cluster.get(D1, "/metrics/targets").await;
     let name = |target: &Value| {
         ["metastore_role", "instance"].map(|label| target["labels"][label].as_str().unwrap()).join(" ")
     };
@@ -32,14 +30,16 @@ async fn names(cluster: &Cluster) -> Vec<String> {
 /// Fakes the record of a first attempt of an application's JobManager on node `d1`, which has no Flink to run one.
 async fn fake_first_attempt(cluster: &Cluster, job: &str) {
     let key = format!("/job/{job}");
-    cluster.until(|| async { cluster.record(&key).contains(r#""prepared":true"#).then_some(()) }).await;
+    cluster.until_true(|| async { cluster.record(&key).contains(r#""prepared":true"#) }).await;
     testkit::eventually_async(WAIT_TIMEOUT, "the attempt is recorded", || async {
         let mut record: Value = serde_json::from_str(&cluster.record(&key)).unwrap();
-        let owner = json!({ "node": "d1", "incarnation": 1 });
+        let owner = json!({
+            "node": "d1", "incarnation": 1,
+        });
         record["attempt"] = 1.into();
         record["attempts"] = json!([{ "number": 1, "owner": owner, "epoch": 1, "started_at_ms": 1 }]);
         put(cluster, key.clone(), record.to_string()).await;
-        let listed = cluster.get(0, "/metrics/targets").await.text;
+        let listed = cluster.get(D1, "/metrics/targets").await.text;
         if listed.contains(job) { Ok(()) } else { Err(listed) }
     })
     .await;
@@ -54,11 +54,11 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let mut cluster = Cluster::start(0).await;
-        let dir = cluster.host("d1").await;
+        let mut cluster = Cluster::without_dispatchers();
+        let dir = cluster.add_hosting_dispatcher("d1").await;
         for (name, value) in [("long", "open \"sesame\"!"), ("short", "7")] {
             assert_eq!(
-                cluster.send(0, "PUT", &format!("/secrets/{name}"), &[], value.into()).await.status,
+                cluster.send(D1, "PUT", &format!("/secrets/{name}"), &[], value.into()).await.status,
                 200
             );
         }
@@ -67,9 +67,13 @@ impl Fixture {
             "triggerId": "t", "jobId": JOB, "jarId": cluster.upload().await, "mode": "application",
             "flinkConfiguration": settings, "labels": { "deployment": "theirs", "schedule": "theirs" },
         });
-        let response = cluster.post(0, "/run-async", &run.to_string()).await;
+        let response = cluster.post(D1, "/run-async", &run.to_string()).await;
         assert_eq!(response.status, 200, "{}", response.text);
-        assert_eq!(names(&cluster).await, ["dispatcher d1", "node d1"], "a waiting run must not be a target");
+        assert_eq!(
+            target_names(&cluster).await,
+            ["dispatcher d1", "node d1"],
+            "a waiting run must not be a target"
+        );
         fake_first_attempt(&cluster, JOB).await;
         let attempt = dir.path().join("work/jobs").join(JOB).join("1");
         for name in ["launch", "tmp"] {
@@ -84,7 +88,7 @@ impl Fixture {
     }
 
     async fn scrape(&self) -> TestResponse {
-        self.cluster.get(0, &format!("/metrics/jobs/{JOB}")).await
+        self.cluster.get(D1, &format!("/metrics/jobs/{JOB}")).await
     }
 
     /// Writes a report with these metric groups and returns the scraped lines.
@@ -102,31 +106,35 @@ impl Fixture {
     }
 }
 
+/// Returns a metric group with one sample. A sample is a name, a value and a quantile.
 fn group(variables: &Value, name: &str, value: &str) -> Value {
     json!({ "scope": "task", "variables": variables, "samples": [[name, value, null]] })
 }
 
 #[tokio::test]
 async fn a_lost_node_stays_listed_and_an_outage_is_an_error() {
-    let mut cluster = Cluster::start(0).await;
-    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    let mut cluster = Cluster::without_dispatchers();
+    let store = cluster.faulty_store();
     cluster.add_dispatcher(store.clone()).await;
-    cluster.node("n1", 1).await.die();
-    cluster.node("n2", 1).await;
-    assert_eq!(names(&cluster).await, ["dispatcher d1", "node n1", "node n2"]);
+    cluster.add_fake_node("n1", Slots(1)).await.die();
+    cluster.add_fake_node("n2", Slots(1)).await;
+    assert_eq!(target_names(&cluster).await, ["dispatcher d1", "node n1", "node n2"]);
+    // A node that stopped cleanly is no longer a target.
     let mut seen: Value = serde_json::from_str(&cluster.record("/node-seen/n1")).unwrap();
     seen["stopped"] = true.into();
     put(&cluster, "/node-seen/n1".into(), seen.to_string()).await;
-    assert_eq!(names(&cluster).await, ["dispatcher d1", "node n2"]);
+    assert_eq!(target_names(&cluster).await, ["dispatcher d1", "node n2"]);
 
     store.set_unreachable(true);
-    assert_eq!(cluster.get(0, "/metrics/targets").await.status, 503);
+    assert_eq!(cluster.get(D1, "/metrics/targets").await.status, 503);
     store.set_unreachable(false);
+    // A cluster that is frozen after a restore is an error too.
     let frozen = r#"{"v":1,"since_ms":0,"snapshot_revision":1}"#;
     put(&cluster, "/cluster-frozen/1f".into(), frozen.into()).await;
-    let response = cluster.get(0, "/metrics/targets").await;
+    let response = cluster.get(D1, "/metrics/targets").await;
     assert!(response.status == 503 && response.error().contains("unfreeze"), "{response:?}");
-    assert_eq!(cluster.get(0, &format!("/metrics/targets?cluster={}", "c".repeat(129))).await.status, 400);
+    // A cluster's name may have 128 bytes.
+    assert_eq!(cluster.get(D1, &format!("/metrics/targets?cluster={}", "c".repeat(129))).await.status, 400);
     cluster.stop().await;
 }
 
@@ -138,7 +146,7 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_forge_target_l
         ("x-forwarded-host", "proxy.test"),
         ("x-forwarded-prefix", "/a%20b"),
     ];
-    let listed = fixture.cluster.send(0, "GET", "/metrics/targets?cluster=c", &headers, vec![]).await.json;
+    let listed = fixture.cluster.send(D1, "GET", "/metrics/targets?cluster=c", &headers, vec![]).await.json;
     let labels = json!({
         "__scheme__": "https", "__metrics_path__": format!("/a b/metrics/jobs/{JOB}"), "metastore_cluster": "c",
         "metastore_role": "flink", "instance": "t/jobmanager", "run": "t", "process": "jobmanager",
@@ -147,13 +155,15 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_forge_target_l
     assert_eq!(listed[0]["labels"]["__metrics_path__"], "/metrics", "a dispatcher is scraped directly");
 
     // A scheduled run is named after its schedule, unless the schedule allows overlapping runs.
-    let run = json!({ "jarId": fixture.cluster.upload().await, "mode": "application", "flinkConfiguration": { "engine": "flink" } });
+    let run = json!({
+        "jarId": fixture.cluster.upload().await, "mode": "application", "flinkConfiguration": { "engine": "flink" },
+    });
     for (name, overlap) in [("nightly", "skip"), ("wide", "allow")] {
         let (path, body) =
             (format!("/schedules/{name}"), json!({ "cron": "@yearly", "overlap": overlap, "run": run }));
-        let response = fixture.cluster.send(0, "PUT", &path, &JSON, body.to_string().into()).await;
+        let response = fixture.cluster.send(D1, "PUT", &path, &JSON, body.to_string().into()).await;
         assert_eq!(response.status, 200, "{}", response.text);
-        assert_eq!(fixture.cluster.post(0, &format!("{path}/trigger"), "{}").await.status, 200);
+        assert_eq!(fixture.cluster.post(D1, &format!("{path}/trigger"), "{}").await.status, 200);
         let entry = async || {
             let record: Value =
                 serde_json::from_str(&fixture.cluster.record(&format!("/run-schedule/{name}"))).unwrap();
@@ -161,14 +171,17 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_forge_target_l
         };
         let entry = fixture.cluster.until(entry).await;
         fake_first_attempt(&fixture.cluster, entry["job"].as_str().unwrap()).await;
-        let listed = fixture.cluster.get(0, "/metrics/targets").await.json;
+        let listed = fixture.cluster.get(D1, "/metrics/targets").await.json;
         let labels = listed.as_array().unwrap().iter().map(|target| &target["labels"]);
         let labels = labels.into_iter().find(|labels| labels["schedule"] == name).unwrap();
-        let (run, owner) = match overlap {
-            "allow" => (entry["trigger-id"].clone(), entry["trigger-id"].as_str().unwrap()),
-            _ => (Value::Null, name),
-        };
-        assert_eq!((&labels["run"], &labels["instance"]), (&run, &format!("{owner}/jobmanager").into()));
+        if overlap == "allow" {
+            let trigger = entry["trigger-id"].as_str().unwrap();
+            assert_eq!(labels["run"], trigger);
+            assert_eq!(labels["instance"], format!("{trigger}/jobmanager"));
+        } else {
+            assert_eq!(labels["run"], Value::Null);
+            assert_eq!(labels["instance"], format!("{name}/jobmanager"));
+        }
     }
     fixture.cluster.stop().await;
 }
@@ -176,8 +189,14 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_forge_target_l
 #[tokio::test]
 async fn a_report_is_converted_without_secrets_and_without_the_labels_of_targets() {
     let fixture = Fixture::start().await;
-    let attempt = |number| json!({ "task_attempt_num": number, "host": "h", "task_name": "a \"b\"\n\\é", "subtask_index": "7" });
+    // The attempt number and the host are dropped, so the samples of two attempts become one series.
+    let attempt = |number| {
+        json!({
+            "task_attempt_num": number, "host": "h", "task_name": "a \"b\"\n\\é", "subtask_index": "7",
+        })
+    };
     let forged = json!({ "deployment": "theirs", "metastore_cluster": "c", "__name__": "up", "1 a": "b" });
+    // Flink cuts the name of an operator at 80 characters, here in the middle of the secret.
     let cut = format!("{}open \"ses", "x".repeat(71));
     let secrets = json!({ "url": "db?p=open \"sesame\"!", "pin": "7", "operator_name": cut });
     let lines = fixture.convert(json!([
@@ -205,18 +224,21 @@ async fn a_report_is_converted_without_secrets_and_without_the_labels_of_targets
     let lines = fixture.convert(json!([group(&sink, "e", "1.0")])).await;
     assert_eq!(lines[0], format!(r#"flink_task_e{{operator_name="{}: Writer"}} 1"#, "x".repeat(63)));
 
-    // Samples over a limit are omitted and counted: too many labels, too many samples, too many bytes.
+    // Samples over a limit are omitted and counted. A case is the labels, the number of samples, and the omitted range.
     let labels =
         |count, length| Value::from_iter((0..count).map(|key| (format!("k{key}"), "v".repeat(length))));
     let samples = |count| Value::from_iter((0..count).map(|name| json!([format!("m{name}"), "1", null])));
-    for (variables, count, omitted) in
-        [(labels(33, 1), 2, 2..3), (labels(0, 0), 50_001, 1..2), (labels(32, 999), 3000, 1000..1100)]
-    {
+    let too_many_labels = (labels(33, 1), 2, 2..3); // the limit is 32
+    let too_many_samples = (labels(0, 0), 50_001, 1..2); // the limit is 50,000
+    let too_many_bytes = (labels(32, 999), 3000, 1000..1100); // the limit is 16 MiB
+    for (variables, count, omitted) in [too_many_labels, too_many_samples, too_many_bytes] {
         let lines = fixture
             .convert(json!([{ "scope": "s", "variables": variables, "samples": samples(count) }]))
             .await;
-        let found: usize = lines.last().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
-        assert!(omitted.contains(&found) && found + lines.len() == count + 1, "{found} of {count}");
+        // The last line is the number of omitted samples.
+        let (last, exported) = lines.split_last().unwrap();
+        let found: usize = last.split(' ').nth(1).unwrap().parse().unwrap();
+        assert!(omitted.contains(&found) && found + exported.len() == count, "{found} of {count}");
     }
     fixture.cluster.stop().await;
 }

@@ -47,9 +47,11 @@ fn collect_codes(path: &Path, codes: &mut BTreeSet<String>) {
     for marker in MARKERS {
         codes.extend(source.split(marker).skip(1).filter_map(leading_code));
     }
+    // A code after a status, as in `(StatusCode::CONFLICT, "BUSY")`.
     for after in source.split("StatusCode::").skip(1) {
         codes.extend(after.trim_start_matches(is_code_char).strip_prefix(',').and_then(leading_code));
     }
+    // A code in a match arm of a function named `code`.
     for after in source.split("fn code(").skip(1) {
         let body = after.split("\n    }").next().unwrap();
         codes.extend(body.split("=>").filter_map(leading_code));
@@ -62,7 +64,7 @@ fn the_page_lists_every_code() {
     for name in CRATES {
         collect_codes(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), &mut codes);
     }
-    // serde's error lists the variants.
+    // To get the names of all exit classes, parse an invalid one: serde's error lists the variants in backticks.
     let classes = serde_json::from_str::<records::record::ExitClass>(r#""?""#).unwrap_err().to_string();
     codes.extend(classes.split('`').filter(|word| word.chars().all(is_code_char)).map(str::to_owned));
     for code in ["BUSY", "NO_SUCH_JAR", "JOB_ID_IN_USE", "OFFSET", "NO_ENTRY_CLASS", "OWNER_LOST"] {

@@ -11,12 +11,12 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::response::Json;
 use http::{Method, StatusCode, Uri};
-use meta_client::testing::faulty::Faulty;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::support;
-use crate::support::Cluster;
+use crate::support::fake_node::RUNS_FOREVER;
+use crate::support::{Cluster, D1, D2, Slots};
 
 /// The id of a job that was submitted directly to Flink.
 const FLINK_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
@@ -63,17 +63,16 @@ async fn respond(
                 .into_response();
         }
         ("POST", "/jars/upload") => {
+            // A complete ZIP file has an end-of-central-directory record.
             let is_complete = body.windows(4).any(|bytes| bytes == b"PK\x05\x06");
             json!({ "filename": if is_complete { "/tmp/1_job.jar" } else { "" } })
         }
-        ("POST", "/jars/1_job.jar/plan") => match body.is_empty() {
-            true => {
-                let errors =
-                    json!({ "errors": ["Internal server error.", "java.lang.Exception: boom\n\tat x"] });
-                return (StatusCode::INTERNAL_SERVER_ERROR, Json(errors)).into_response();
-            }
-            false => json!({ "plan": { "name": uri.query() } }),
-        },
+        // Without a body, the plan fails. With one, the plan's name echoes the query.
+        ("POST", "/jars/1_job.jar/plan") if body.is_empty() => {
+            let errors = json!({ "errors": ["Internal server error.", "java.lang.Exception: boom\n\tat x"] });
+            return (StatusCode::INTERNAL_SERVER_ERROR, Json(errors)).into_response();
+        }
+        ("POST", "/jars/1_job.jar/plan") => json!({ "plan": { "name": uri.query() } }),
         ("DELETE", "/jars/1_job.jar") => json!({}),
         ("POST", "/savepoint-disposal") => {
             let mut disposals = flink.disposals.lock();
@@ -82,11 +81,13 @@ async fn respond(
             flink.triggers.lock().insert(trigger.clone());
             json!({ "request-id": trigger })
         }
+        // Any other POST triggers a savepoint or a stop.
         ("POST", _) => {
             let request: Value = serde_json::from_slice(&body).unwrap();
             let trigger = request["triggerId"].as_str().unwrap();
             if request["drain"].is_string() {
-                return (StatusCode::BAD_REQUEST, Json(json!({ "errors": ["not so"] }))).into_response();
+                return (StatusCode::BAD_REQUEST, Json(json!({ "errors": ["drain is not a boolean"] })))
+                    .into_response();
             }
             flink.triggers.lock().insert(trigger.to_owned());
             *flink.operations.lock() += 1;
@@ -118,7 +119,7 @@ async fn start_proxy() -> (Cluster, FakeFlink) {
     *flink.address.lock() = address.clone();
     let app = Router::new().fallback(respond).with_state(flink.clone());
     tokio::spawn(async move { axum::serve(listener, app).await });
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::without_dispatchers();
     cluster.add_dispatcher_with_flink(address).await;
     (cluster, flink)
 }
@@ -126,32 +127,33 @@ async fn start_proxy() -> (Cluster, FakeFlink) {
 #[tokio::test]
 async fn flink_routes_are_forwarded_and_each_job_is_listed_once() {
     let (cluster, flink) = start_proxy().await;
-    cluster.node("n1", 2).await;
+    cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
-    let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Forever" });
-    assert_eq!(cluster.post(0, "/run-async", &body.to_string()).await.status, 200);
+    let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": RUNS_FOREVER });
+    assert_eq!(cluster.post(D1, "/run-async", &body.to_string()).await.status, 200);
     let run: Value = serde_json::from_str(&cluster.record("/run/T1")).unwrap();
     let dispatcher_job = run["job"].as_str().unwrap().to_owned();
     *flink.dispatcher_job.lock() = dispatcher_job.clone();
-    let jobs = cluster.get(0, "/jobs").await.json;
+    let jobs = cluster.get(D1, "/jobs").await.json;
     let wanted =
         json!([{ "id": dispatcher_job, "status": "FINISHED" }, { "id": FLINK_JOB, "status": "RUNNING" }]);
     assert_eq!(jobs["jobs"], wanted, "the dispatcher's job must come first, with Flink's status");
-    let overview = cluster.get(0, "/v1/overview").await.json;
-    assert_eq!((&overview["slots-total"], &overview["flink-version"]), (&json!(8), &json!("1.20.5")));
+    let overview = cluster.get(D1, "/v1/overview").await.json;
+    assert_eq!(overview["slots-total"], 8);
+    assert_eq!(overview["flink-version"], "1.20.5");
     for path in ["", "/plan", "/vertices/b/metrics?get=x"] {
         let path = format!("/jobs/{FLINK_JOB}{path}");
-        let response = cluster.get(0, &format!("/v1{path}")).await;
+        let response = cluster.get(D1, &format!("/v1{path}")).await;
         assert_eq!(response.json["path"], path.split('?').next().unwrap(), "{}", response.text);
         assert_eq!(flink.requests.lock().last().unwrap(), &format!("GET {path}"));
     }
     // Flink no longer knows this job, so the dispatcher responds from its own record.
-    let details = cluster.get(0, &format!("/jobs/{dispatcher_job}")).await;
+    let details = cluster.get(D1, &format!("/jobs/{dispatcher_job}")).await;
     assert_eq!((details.status, &details.json["jid"]), (200, &json!(dispatcher_job)));
-    let trigger = cluster.get(0, &format!("/jobs/{dispatcher_job}/savepoints/{}", "d".repeat(32))).await;
+    let trigger = cluster.get(D1, &format!("/jobs/{dispatcher_job}/savepoints/{}", "d".repeat(32))).await;
     assert_eq!((trigger.status, trigger.error()), (404, "not here"), "Flink's error must be forwarded");
-    assert_eq!(cluster.get(0, "/").await.text, "<html>");
-    let unknown = cluster.get(0, &format!("/jobs/{}", "c".repeat(32))).await;
+    assert_eq!(cluster.get(D1, "/").await.text, "<html>");
+    let unknown = cluster.get(D1, &format!("/jobs/{}", "c".repeat(32))).await;
     assert_eq!(unknown.status, 404);
     cluster.stop().await;
 }
@@ -160,28 +162,28 @@ async fn flink_routes_are_forwarded_and_each_job_is_listed_once() {
 async fn an_ended_job_keeps_its_engine_although_it_is_not_cached() {
     let (mut cluster, flink) = start_proxy().await;
     cluster.add_dispatcher(Arc::new(cluster.kv.clone())).await;
-    cluster.node("n1", 2).await;
+    cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
     let (on_flink, in_process) = ("1".repeat(32), "2".repeat(32));
-    // No node knows the Flink cluster, so the first job waits until it is cancelled.
-    for (dispatcher, job) in [(0, &on_flink), (1, &in_process)] {
-        let body = json!({ "triggerId": job, "jobId": job, "jarId": jar, "entryClass": "Forever" });
+    // d1 runs jobs on Flink and d2 as processes. No node knows the Flink cluster, so the first job waits until cancelled.
+    for (dispatcher, job) in [(D1, &on_flink), (D2, &in_process)] {
+        let body = json!({ "triggerId": job, "jobId": job, "jarId": jar, "entryClass": RUNS_FOREVER });
         assert_eq!(cluster.post(dispatcher, "/run-async", &body.to_string()).await.status, 200);
         let path = format!("/jobs/{job}");
-        assert_eq!(cluster.send(0, "PATCH", &path, &[], Vec::new()).await.status, 202);
-        cluster.completed(dispatcher, job).await;
+        assert_eq!(cluster.send(D1, "PATCH", &path, &[], Vec::new()).await.status, 202);
+        cluster.until_completed(dispatcher, job).await;
     }
     let cancelled =
         async |dispatcher| cluster.get(dispatcher, "/overview").await.json["jobs-cancelled"].clone();
-    cluster.until(|| async { (cancelled(1).await == 2).then_some(()) }).await;
-    assert_eq!(cancelled(0).await, 1, "the Flink cluster counts the other job");
+    cluster.until_true(|| async { cancelled(D2).await == 2 }).await;
+    assert_eq!(cancelled(D1).await, 1, "the Flink cluster counts the other job");
 
     for job in [&on_flink, &in_process] {
         let path = format!("/jobs/{job}");
-        let response = cluster.send(0, "PATCH", &path, &[], Vec::new()).await;
+        let response = cluster.send(D1, "PATCH", &path, &[], Vec::new()).await;
         assert_ne!(response.status, 404, "{}", response.text);
     }
-    assert_eq!(cluster.get(0, &format!("/jobs/{in_process}")).await.status, 200);
+    assert_eq!(cluster.get(D1, &format!("/jobs/{in_process}")).await.status, 200);
     let requests = flink.requests.lock().clone();
     assert!(
         requests.iter().all(|line| !line.starts_with("PATCH") && !line.contains(&in_process)),
@@ -193,14 +195,14 @@ async fn an_ended_job_keeps_its_engine_although_it_is_not_cached() {
 #[tokio::test]
 async fn during_a_store_outage_flinks_jobs_are_served_and_other_jobs_return_503() {
     let (mut cluster, flink) = start_proxy().await;
-    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    let store = cluster.faulty_store();
     let address = flink.address.lock().clone();
     cluster.add_flink_proxy(store.clone(), address).await;
     let other = format!("/jobs/{}", "c".repeat(32));
-    assert_eq!(cluster.get(1, &other).await.status, 404);
+    assert_eq!(cluster.get(D2, &other).await.status, 404);
     store.set_unreachable(true);
-    assert_eq!(cluster.get(1, &format!("/jobs/{FLINK_JOB}")).await.status, 200);
-    assert_eq!(cluster.get(1, &other).await.status, 503);
+    assert_eq!(cluster.get(D2, &format!("/jobs/{FLINK_JOB}")).await.status, 200);
+    assert_eq!(cluster.get(D2, &other).await.status, 503);
     store.set_unreachable(false);
     cluster.stop().await;
 }
@@ -209,24 +211,25 @@ async fn during_a_store_outage_flinks_jobs_are_served_and_other_jobs_return_503(
 async fn a_savepoint_operation_survives_a_job_manager_restart() {
     let (mut cluster, flink) = start_proxy().await;
     let job = format!("/jobs/{FLINK_JOB}");
-    let begun = cluster.post(0, &format!("{job}/stop"), r#"{ "drain": false }"#).await;
+    let begun = cluster.post(D1, &format!("{job}/stop"), r#"{ "drain": false }"#).await;
     let trigger = begun.json["request-id"].as_str().unwrap().to_owned();
     let read = format!("/v1{job}/savepoints/{trigger}");
     // A rejected retry with the same trigger id does not affect the operation.
     let again = json!({ "triggerId": trigger, "drain": "maybe" }).to_string();
-    assert_eq!(cluster.post(0, &format!("{job}/stop"), &again).await.status, 400);
+    assert_eq!(cluster.post(D1, &format!("{job}/stop"), &again).await.status, 400);
     // The JobManager restarts before the result is read. The dispatcher triggers the operation again, once.
     flink.triggers.lock().clear();
-    assert_eq!(cluster.get(0, &read).await.json["status"]["id"], "IN_PROGRESS");
-    let done = cluster.get(0, &read).await;
-    assert_eq!((&done.json["operation"]["location"], *flink.operations.lock()), (&json!("file:/s"), 2));
+    assert_eq!(cluster.get(D1, &read).await.json["status"]["id"], "IN_PROGRESS");
+    let done = cluster.get(D1, &read).await;
+    assert_eq!(done.json["operation"]["location"], "file:/s");
+    assert_eq!(*flink.operations.lock(), 2);
     // The JobManager restarts after the result was read. Any dispatcher returns the stored result.
     flink.triggers.lock().clear();
     let address = flink.address.lock().clone();
     cluster.add_dispatcher_with_flink(address).await;
-    assert_eq!(cluster.get(1, &read).await.json, done.json);
+    assert_eq!(cluster.get(D2, &read).await.json, done.json);
     assert_eq!(*flink.operations.lock(), 2);
-    let unknown = cluster.get(0, &format!("{job}/savepoints/{}", "d".repeat(32))).await;
+    let unknown = cluster.get(D1, &format!("{job}/savepoints/{}", "d".repeat(32))).await;
     assert_eq!((unknown.status, unknown.error()), (404, "not here"));
     cluster.stop().await;
 }
@@ -236,15 +239,15 @@ async fn a_savepoint_operation_survives_a_job_manager_restart() {
 #[tokio::test]
 async fn a_disposal_keeps_its_trigger_id() {
     let (cluster, flink) = start_proxy().await;
-    let begun = cluster.post(0, "/savepoint-disposal", r#"{ "savepoint-path": "file:/s" }"#).await;
+    let begun = cluster.post(D1, "/savepoint-disposal", r#"{ "savepoint-path": "file:/s" }"#).await;
     let read = format!("/savepoint-disposal/{}", begun.json["request-id"].as_str().unwrap());
     flink.triggers.lock().clear();
-    assert_eq!(cluster.get(0, &read).await.json["status"]["id"], "IN_PROGRESS");
-    assert_eq!(cluster.get(0, &read).await.json["status"]["id"], "COMPLETED");
+    assert_eq!(cluster.get(D1, &read).await.json["status"]["id"], "IN_PROGRESS");
+    assert_eq!(cluster.get(D1, &read).await.json["status"]["id"], "COMPLETED");
     flink.triggers.lock().clear();
-    assert_eq!(cluster.get(0, &read).await.json["status"]["id"], "COMPLETED", "the result must be stored");
+    assert_eq!(cluster.get(D1, &read).await.json["status"]["id"], "COMPLETED", "the result must be stored");
     assert_eq!(*flink.disposals.lock(), [r#""file:/s""#; 2]);
-    let unknown = cluster.get(0, &format!("/savepoint-disposal/{}", "d".repeat(32))).await;
+    let unknown = cluster.get(D1, &format!("/savepoint-disposal/{}", "d".repeat(32))).await;
     assert_eq!((unknown.status, unknown.error()), (404, "not here"));
     cluster.stop().await;
 }
@@ -252,12 +255,13 @@ async fn a_disposal_keeps_its_trigger_id() {
 #[tokio::test]
 async fn a_plan_is_computed_by_flink_and_the_jar_is_deleted_there_afterwards() {
     let (cluster, flink) = start_proxy().await;
-    cluster.node("n1", 2).await;
+    cluster.add_fake_node("n1", Slots(2)).await;
     let path = format!("/jars/{}/plan", cluster.upload().await);
-    let plan = cluster.post(0, &format!("{path}?parallelism=2"), "{}").await;
+    let plan = cluster.post(D1, &format!("{path}?parallelism=2"), "{}").await;
     assert_eq!(plan.json["plan"]["name"], "parallelism=2", "{}", plan.text);
     assert_eq!(flink.requests.lock().last().unwrap(), "DELETE /jars/1_job.jar");
-    let failed = cluster.get(0, &path).await;
+    // A GET has no body, which makes the fake Flink fail.
+    let failed = cluster.get(D1, &path).await;
     assert_eq!((failed.status, failed.error()), (500, "java.lang.Exception: boom"));
     cluster.stop().await;
 }
@@ -271,7 +275,7 @@ async fn a_duplicate_job_graph_submission_also_returns_202() {
         support::http::Part::file("file_0", "g.bin", b"graph"),
     ];
     for _ in 0..2 {
-        let response = cluster.post_multipart(0, "/v1/jobs", &parts).await;
+        let response = cluster.post_multipart(D1, "/v1/jobs", &parts).await;
         assert_eq!(
             (response.status, &response.json["jobUrl"]),
             (202, &json!(format!("/jobs/{FLINK_JOB}"))),
@@ -286,11 +290,11 @@ async fn a_duplicate_job_graph_submission_also_returns_202() {
 #[tokio::test]
 async fn the_dispatchers_own_routes_work_while_flink_is_unreachable() {
     let closed = testkit::closed_port();
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::without_dispatchers();
     cluster.add_dispatcher_with_flink(closed.to_string()).await;
-    assert_eq!(cluster.get(0, "/jobs").await.json, json!({ "jobs": [] }));
-    assert_eq!(cluster.get(0, "/run-async").await.status, 200);
-    let response = cluster.post(0, &format!("/jobs/{FLINK_JOB}/savepoints"), "{}").await;
+    assert_eq!(cluster.get(D1, "/jobs").await.json, json!({ "jobs": [] }));
+    assert_eq!(cluster.get(D1, "/run-async").await.status, 200);
+    let response = cluster.post(D1, &format!("/jobs/{FLINK_JOB}/savepoints"), "{}").await;
     assert_eq!(response.status, 503, "{}", response.text);
     assert!(response.error().contains("Flink"), "{}", response.text);
     cluster.stop().await;

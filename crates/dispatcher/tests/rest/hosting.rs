@@ -1,40 +1,38 @@
-//! Tests a dispatcher that is also a node (`single.enable = false`). It stores real packages, but has no Java.
+//! Tests a dispatcher that is also a node. It stores real packages, but has no Java.
 
 use serde_json::json;
 
 use crate::support;
 use crate::support::http::Part;
-use crate::support::{Cluster, hello_jar};
+use crate::support::{Cluster, D1, D2, NO_BODY, hello_jar};
 
 /// Starts one dispatcher that hosts JobMasters. Also returns its directory.
 async fn start_hosting() -> (Cluster, tempfile::TempDir) {
-    let mut cluster = Cluster::start(0).await;
-    let directory = cluster.host("d1").await;
+    let mut cluster = Cluster::without_dispatchers();
+    let directory = cluster.add_hosting_dispatcher("d1").await;
     (cluster, directory)
 }
 
 #[tokio::test]
 async fn a_hosting_dispatcher_is_also_a_server_node() {
     let (cluster, _directory) = start_hosting().await;
-    let nodes = cluster.get(0, "/nodes").await;
+    let nodes = cluster.get(D1, "/nodes").await;
     let node = &nodes.json["nodes"][0];
-    assert_eq!(
-        (&node["node"], &node["roles"]),
-        (&json!("d1"), &json!(["dispatcher", "jobmaster"])),
-        "{}",
-        nodes.text
-    );
-    assert_eq!((&node["slots"], &node["single-enable"]), (&json!(2), &json!(false)));
-    let overview = cluster.get(0, "/overview").await;
-    assert_eq!((&overview.json["taskmanagers"], &overview.json["slots-available"]), (&json!(1), &json!(2)));
-    assert_eq!(cluster.get(0, "/readyz").await.status, 200);
+    assert_eq!(node["node"], "d1", "{}", nodes.text);
+    assert_eq!(node["roles"], json!(["dispatcher", "jobmaster"]), "{}", nodes.text);
+    assert_eq!(node["slots"], 2);
+    assert_eq!(node["single-enable"], false);
+    let overview = cluster.get(D1, "/overview").await;
+    assert_eq!(overview.json["taskmanagers"], 1);
+    assert_eq!(overview.json["slots-available"], 2);
+    assert_eq!(cluster.get(D1, "/readyz").await.status, 200);
 
     let jar = cluster.upload().await;
-    let list = cluster.get(0, "/jars").await;
+    let list = cluster.get(D1, "/jars").await;
     assert_eq!(list.json["files"][0]["entry"], json!([{ "name": "Hello", "description": null }]));
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
-    assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
-    let done = cluster.completed(0, "T1").await;
+    assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
+    let done = cluster.until_completed(D1, "T1").await;
     let cause = &done.json["operation"]["failure-cause"];
     assert_eq!(cause["class"], "NO_JAVA", "{}", done.text);
     assert!(cause["stack-trace"].as_str().unwrap().contains("JAVA_HOME"), "{}", done.text);
@@ -47,17 +45,18 @@ async fn a_deleted_jar_is_gone_from_the_store_and_the_disk() {
     let jar = cluster.upload().await;
     let packages = directory.path().join("work/icp");
     assert_eq!(std::fs::read_dir(&packages).unwrap().count(), 1);
-    assert_eq!(cluster.delete(0, &format!("/jars/{jar}")).await.text, "{}");
-    assert_eq!(cluster.get(0, "/jars").await.json["files"], json!([]));
+    assert_eq!(cluster.delete(D1, &format!("/jars/{jar}")).await.text, "{}");
+    assert_eq!(cluster.get(D1, "/jars").await.json["files"], json!([]));
     cluster
-        .until(|| async {
-            let left = cluster.get(0, "/icp").await.json["packages"].as_array().unwrap().len();
-            (left == 0 && cluster.count("/icp/") == 0).then_some(())
+        .until_true(|| async {
+            let left = cluster.get(D1, "/icp").await.json["packages"].as_array().unwrap().len();
+            left == 0 && cluster.count("/icp/") == 0
         })
         .await;
     let left = std::fs::read_dir(&packages).unwrap().flatten();
+    // The directory of the package's name may remain, but must be empty.
     assert_eq!(left.filter(|entry| std::fs::read_dir(entry.path()).unwrap().count() > 0).count(), 0);
-    let run = cluster.post(0, "/run-async", &json!({ "jarId": jar }).to_string()).await;
+    let run = cluster.post(D1, "/run-async", &json!({ "jarId": jar }).to_string()).await;
     assert_eq!(run.status, 404);
     cluster.stop().await;
 }
@@ -72,49 +71,42 @@ async fn a_package_is_created_inspected_and_removed_through_the_rest_api() {
         let cluster = &cluster;
         async move {
             let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-            cluster.send(0, "PUT", "/icp/mylib/1.0.0?nodes=all", &headers, body).await
+            cluster.send(D1, "PUT", "/icp/mylib/1.0.0?nodes=all", &headers, body).await
         }
     };
     let created = put(body.clone()).await;
     assert_eq!(created.status, 200, "{}", created.text);
-    assert_eq!((&created.json["status"], &created.json["nodes"][0]["node"]), (&json!("READY"), &json!("d1")));
+    assert_eq!(created.json["status"], "READY");
+    assert_eq!(created.json["nodes"][0]["node"], "d1");
     assert_eq!(put(body).await.status, 200, "a create with the same content is idempotent");
     let (_, other) = support::multipart(&[Part::file("file", "b.bin", b"three")]);
     let rejected = put(other).await;
     assert_eq!(rejected.status, 409, "{}", rejected.text);
     assert!(rejected.error().contains("already exists"), "{}", rejected.text);
 
-    let status = cluster.get(0, "/icp/mylib/latest").await;
-    assert_eq!(
-        (&status.json["version"], &status.json["files"]),
-        (&json!("1.0.0"), &json!(2)),
-        "{}",
-        status.text
-    );
-    let on_node = cluster.get(0, "/nodes/d1/icp").await;
+    let status = cluster.get(D1, "/icp/mylib/latest").await;
+    assert_eq!(status.json["version"], "1.0.0", "{}", status.text);
+    assert_eq!(status.json["files"], 2, "{}", status.text);
+    let on_node = cluster.get(D1, "/nodes/d1/icp").await;
     assert_eq!(on_node.json["packages"][0]["name"], "mylib", "{}", on_node.text);
     let row = &on_node.json["packages"][0];
-    assert_eq!(
-        (&row["disk"]["state"], &row["drift"]),
-        (&json!("PRESENT"), &json!(false)),
-        "{}",
-        on_node.text
-    );
+    assert_eq!(row["disk"]["state"], "PRESENT", "{}", on_node.text);
+    assert_eq!(row["drift"], false, "{}", on_node.text);
 
     // A run that uses the package is accepted. A run that needs a missing version is rejected.
     let jar = cluster.upload().await;
     let with = |package: &str| json!({ "jarId": jar, "packages": [package] }).to_string();
-    assert_eq!(cluster.post(0, "/run-async", &with("mylib")).await.status, 200);
-    assert_eq!(cluster.post(0, "/run-async", &with("mylib:2.0.0")).await.status, 404);
+    assert_eq!(cluster.post(D1, "/run-async", &with("mylib")).await.status, 200);
+    assert_eq!(cluster.post(D1, "/run-async", &with("mylib:2.0.0")).await.status, 404);
 
-    let removed = cluster.delete(0, "/icp/mylib/1.0.0").await;
+    let removed = cluster.delete(D1, "/icp/mylib/1.0.0").await;
     assert_eq!((removed.status, &removed.json["status"]), (200, &json!("REMOVING")), "{}", removed.text);
-    let gone = || async { (cluster.get(0, "/icp/mylib/1.0.0").await.status == 404).then_some(()) };
-    cluster.until(gone).await;
-    let not_ready = cluster.post(0, "/run-async", &with("mylib:1.0.0")).await;
+    let gone = || async { cluster.get(D1, "/icp/mylib/1.0.0").await.status == 404 };
+    cluster.until_true(gone).await;
+    let not_ready = cluster.post(D1, "/run-async", &with("mylib:1.0.0")).await;
     assert_eq!(not_ready.status, 404, "{}", not_ready.text);
-    assert_eq!(cluster.delete(0, "/icp/mylib/1.0.0").await.status, 404);
-    assert_eq!(cluster.delete(0, "/icp/My_Lib/1.0.0?mode=x").await.status, 400);
+    assert_eq!(cluster.delete(D1, "/icp/mylib/1.0.0").await.status, 404);
+    assert_eq!(cluster.delete(D1, "/icp/My_Lib/1.0.0?mode=x").await.status, 400);
     cluster.stop().await;
 }
 
@@ -123,7 +115,7 @@ async fn a_package_is_created_inspected_and_removed_through_the_rest_api() {
 async fn files_already_on_a_node_are_registered_as_a_package() {
     let (cluster, directory) = start_hosting().await;
     let root = directory.path().join("work/icp/mylib/1.0.0");
-    let register = async || cluster.post(0, "/icp/mylib/1.0.0/register?nodes=all", "").await;
+    let register = async || cluster.post(D1, "/icp/mylib/1.0.0/register?nodes=all", NO_BODY).await;
     let missing = register().await;
     assert_eq!(
         (missing.status, &missing.json["reason"]),
@@ -133,7 +125,7 @@ async fn files_already_on_a_node_are_registered_as_a_package() {
     );
     assert_eq!(missing.json["rows"], json!([{ "node": "d1", "file": "*", "state": "MISSING" }]));
     assert_eq!(
-        cluster.get(0, "/icp/mylib/1.0.0").await.status,
+        cluster.get(D1, "/icp/mylib/1.0.0").await.status,
         404,
         "a failed registration leaves no record"
     );
@@ -143,9 +135,9 @@ async fn files_already_on_a_node_are_registered_as_a_package() {
     assert_eq!((done.status, &done.json["status"]), (200, &json!("READY")), "{}", done.text);
     assert_eq!(done.json["rows"], json!([{ "node": "d1", "file": "*", "state": "OK" }]));
     assert!(std::fs::metadata(root.join("lib/a.txt")).unwrap().permissions().readonly());
-    assert_eq!(cluster.delete(0, "/icp/mylib/1.0.0").await.status, 200);
-    let gone = || async { (cluster.get(0, "/icp/mylib/1.0.0").await.status == 404).then_some(()) };
-    cluster.until(gone).await;
+    assert_eq!(cluster.delete(D1, "/icp/mylib/1.0.0").await.status, 200);
+    let gone = || async { cluster.get(D1, "/icp/mylib/1.0.0").await.status == 404 };
+    cluster.until_true(gone).await;
     assert!(!root.exists());
     cluster.stop().await;
 }
@@ -156,10 +148,10 @@ async fn a_private_package_is_removed_when_its_job_ends() {
     let (cluster, _directory) = start_hosting().await;
     let jar = hello_jar();
     let parts = [Part::text("triggerId", "T1"), Part::file("jarfile", "hello.jar", &jar)];
-    assert_eq!(cluster.post_multipart(0, "/run-async", &parts).await.status, 200);
-    assert_eq!(cluster.get(0, "/jars").await.json["files"], json!([]), "an attached JAR is not listed");
-    cluster.completed(0, "T1").await;
-    cluster.until(|| async { (cluster.count("/icp/") == 0).then_some(()) }).await;
+    assert_eq!(cluster.post_multipart(D1, "/run-async", &parts).await.status, 200);
+    assert_eq!(cluster.get(D1, "/jars").await.json["files"], json!([]), "an attached JAR is not listed");
+    cluster.until_completed(D1, "T1").await;
+    cluster.until_true(|| async { cluster.count("/icp/") == 0 }).await;
     cluster.stop().await;
 }
 
@@ -170,7 +162,7 @@ async fn an_unused_private_package_is_removed_automatically() {
     let (content_type, body) = support::multipart(&[Part::file("file", "dep.jar", b"one")]);
     let headers = [("content-type", content_type.as_str())];
     let put = async |query: &str| {
-        cluster.send(0, "PUT", &format!("/icp/dep/1.0.0{query}"), &headers, body.clone()).await
+        cluster.send(D1, "PUT", &format!("/icp/dep/1.0.0{query}"), &headers, body.clone()).await
     };
     let rejected = put("?private=perhaps").await;
     assert_eq!(
@@ -179,7 +171,7 @@ async fn an_unused_private_package_is_removed_automatically() {
     );
     let created = put("?private").await;
     assert_eq!(created.status, 200, "{}", created.text);
-    cluster.until(|| async { (cluster.count("/icp/") == 0).then_some(()) }).await;
+    cluster.until_true(|| async { cluster.count("/icp/") == 0 }).await;
     let left = std::fs::read_dir(directory.path().join("work/icp")).unwrap().flatten();
     assert_eq!(left.filter(|entry| std::fs::read_dir(entry.path()).unwrap().count() > 0).count(), 0);
     cluster.stop().await;
@@ -189,7 +181,7 @@ async fn an_unused_private_package_is_removed_automatically() {
 #[tokio::test]
 async fn an_upload_started_on_one_dispatcher_continues_on_any_other() {
     let (mut cluster, one) = start_hosting().await;
-    let two = cluster.host("d2").await;
+    let two = cluster.add_hosting_dispatcher("d2").await;
     let files = [("lib/a.jar", &b"first"[..]), ("b.jar", b"second")];
     let digest = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();
     let listed: Vec<_> = files
@@ -203,16 +195,17 @@ async fn an_upload_started_on_one_dispatcher_continues_on_any_other() {
         cluster.send(dispatcher, "PUT", &path, &as_json, body.as_bytes().to_vec()).await
     };
     // Start the upload with the file list.
-    assert_eq!(put(0, "", "[").await.status, 400);
+    assert_eq!(put(D1, "", "[").await.status, 400);
     assert_eq!(
-        put(0, "reqest=x", &list).await.error(),
+        put(D1, "reqest=x", &list).await.error(),
         "unknown query parameter \"reqest\"; did you mean \"request\"?"
     );
-    let begun = put(0, "request=r1", &list).await;
-    assert_eq!((begun.status, begun.json["missing"].as_array().unwrap().len()), (202, 2), "{}", begun.text);
+    let begun = put(D1, "request=r1", &list).await;
+    assert_eq!(begun.status, 202, "{}", begun.text);
+    assert_eq!(begun.json["missing"].as_array().unwrap().len(), 2, "{}", begun.text);
     let op = begun.json["op"].as_str().unwrap().to_owned();
     // Both dispatchers know the upload, and a retry returns the same operation.
-    for dispatcher_index in 0..2 {
+    for dispatcher_index in [D1, D2] {
         let upload = format!("/icp/app/1.0.0/upload?op={op}");
         assert_eq!(cluster.get(dispatcher_index, &upload).await.json["missing"], begun.json["missing"]);
         assert_eq!(cluster.get(dispatcher_index, "/icp/app/1.0.0/upload?op=other").await.status, 404);
@@ -223,13 +216,19 @@ async fn an_upload_started_on_one_dispatcher_continues_on_any_other() {
     // Send each file through a different dispatcher. Wrong content and a wrong offset are rejected first.
     for (dispatcher_index, (_, bytes)) in files.iter().enumerate() {
         let path = format!("/icp/app/1.0.0/files/{}?op={op}", digest(bytes));
+        // `other` is as long as `first`, so its digest is rejected at once. For `second`, it is a partial upload.
+        let has_same_length = bytes.len() == b"other".len();
         let wrong = cluster.send(dispatcher_index, "PUT", &path, &[], b"other".to_vec()).await;
-        assert_eq!(wrong.status, if bytes.len() == 5 { 422 } else { 200 }, "{}", wrong.text);
-        let offset = if bytes.len() == 5 { 0 } else { 5 };
-        let past =
+        assert_eq!(wrong.status, if has_same_length { 422 } else { 200 }, "{}", wrong.text);
+        let wrong_offset =
             cluster.send(dispatcher_index, "PUT", &format!("{path}&offset=3"), &[], b"x".to_vec()).await;
-        assert_eq!((past.status, past.json["reason"].as_str()), (409, Some("OFFSET")), "{}", past.text);
-        if offset == 0 {
+        assert_eq!(
+            (wrong_offset.status, wrong_offset.json["reason"].as_str()),
+            (409, Some("OFFSET")),
+            "{}",
+            wrong_offset.text
+        );
+        if has_same_length {
             let sent = cluster.send(dispatcher_index, "PUT", &path, &[], bytes.to_vec()).await;
             assert_eq!((sent.status, &sent.json["received"]), (200, &json!(bytes.len())), "{}", sent.text);
         } else {
@@ -241,17 +240,15 @@ async fn an_upload_started_on_one_dispatcher_continues_on_any_other() {
         }
     }
     // The package becomes READY on both nodes, and the upload is closed.
-    cluster
-        .until(|| async { (cluster.get(1, "/icp/app/1.0.0").await.json["status"] == "READY").then_some(()) })
-        .await;
+    cluster.until_true(|| async { cluster.get(D2, "/icp/app/1.0.0").await.json["status"] == "READY" }).await;
     for directory in [&one, &two] {
         for (path, bytes) in files {
             assert_eq!(std::fs::read(directory.path().join("work/icp/app/1.0.0").join(path)).unwrap(), bytes);
         }
     }
-    let finished = cluster.get(0, &format!("/icp/app/1.0.0/upload?op={op}")).await;
+    let finished = cluster.get(D1, &format!("/icp/app/1.0.0/upload?op={op}")).await;
     assert_eq!(finished.status, 409);
     assert!(finished.error().contains("READY"), "{}", finished.text);
-    assert_eq!(put(1, "request=r1", &list).await.json["status"], "READY");
+    assert_eq!(put(D2, "request=r1", &list).await.json["status"], "READY");
     cluster.stop().await;
 }

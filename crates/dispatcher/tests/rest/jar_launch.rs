@@ -4,9 +4,10 @@ use std::io::{Cursor, Write};
 
 use serde_json::{Value, json};
 
-use crate::support::Cluster;
 use crate::support::http::Part;
+use crate::support::{Cluster, D1, Slots};
 
+/// Builds a JAR with this manifest and one empty file.
 fn jar(manifest: &str, entry: &str) -> Vec<u8> {
     let mut writer = zip::ZipWriter::new(Cursor::new(Vec::new()));
     let options = zip::write::SimpleFileOptions::default();
@@ -18,9 +19,10 @@ fn jar(manifest: &str, entry: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn only_jars_that_need_it_require_the_capability() {
-    let cluster = Cluster::start(1).await;
-    cluster.node("n1", 16).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(16)).await;
     let required = json!(["jar-launch"]);
+    // A plain JAR requires nothing. The others have a nested JAR, `Add-Opens`, and a class that looks like a JVM option.
     let cases = [
         (jar("Main-Class: Finish\n", "a.txt"), &Value::Null),
         (jar("Main-Class: Finish\n", "lib/a.jar"), &required),
@@ -30,9 +32,9 @@ async fn only_jars_that_need_it_require_the_capability() {
     for (number, (bytes, expected)) in cases.iter().enumerate() {
         let (uploaded, attached) = (format!("a{number:031}"), format!("b{number:031}"));
         let body = json!({ "jobId": uploaded, "jarId": cluster.upload_as("a.jar", bytes).await });
-        assert_eq!(cluster.post(0, "/run-async", &body.to_string()).await.status, 200);
+        assert_eq!(cluster.post(D1, "/run-async", &body.to_string()).await.status, 200);
         let parts = [Part::text("jobId", &attached), Part::file("jarfile", "a.jar", bytes)];
-        assert_eq!(cluster.post_multipart(0, "/run-async", &parts).await.status, 200);
+        assert_eq!(cluster.post_multipart(D1, "/run-async", &parts).await.status, 200);
         for job in [&uploaded, &attached] {
             let record: Value = serde_json::from_str(&cluster.record(&format!("/job/{job}"))).unwrap();
             assert_eq!(&record["requires"], *expected, "job {job}");

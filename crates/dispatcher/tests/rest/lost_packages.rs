@@ -7,18 +7,19 @@ use records::packages::{CopyReport, failed, present};
 use records::{Scope, View, commit};
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::fake_node::RUNS_FOREVER;
+use crate::support::{Cluster, D1, Slots};
 
 #[tokio::test]
 async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     let kv = &cluster.kv;
-    let me = cluster.non_claiming_node("n1", 1).await.me();
-    let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await, "entryClass": "Forever" });
-    assert_eq!(cluster.post(0, "/run-async", &body.to_string()).await.status, 200);
+    let me = cluster.add_non_claiming_node("n1", Slots(1)).await.me();
+    let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await, "entryClass": RUNS_FOREVER });
+    assert_eq!(cluster.post(D1, "/run-async", &body.to_string()).await.status, 200);
     let load = || async { View::load(kv, Scope::everything()).await.unwrap() };
-    let placed = || cluster.until(|| async { claimable(&load().await, &me).unwrap().pop() });
-    let (job, _) = placed().await;
+    let until_placed = || cluster.until(|| async { claimable(&load().await, &me).unwrap().pop() });
+    let (job, _) = until_placed().await;
 
     // The node claims the job, finds no source for its JAR, and releases it.
     let view = load().await;
@@ -29,9 +30,12 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     let all = Scope::everything();
     let epoch = commit(kv, &all, |view| claim(view, &job, &me, lease)).await.unwrap().result;
     commit(kv, &all, |view| failed(view, &report, "no source")).await.unwrap();
-    commit(kv, &all, |view| release_job(view, Release::new(&job, epoch, "no source", 0).unstarted(Some(1))))
-        .await
-        .unwrap();
+    let (now_ms, pause_ms) = (0, Some(1));
+    commit(kv, &all, |view| {
+        release_job(view, Release::new(&job, epoch, "no source", now_ms).unstarted(pause_ms))
+    })
+    .await
+    .unwrap();
 
     let reason = format!("no live node has package {}", report.unit);
     let waiting = cluster.until(|| async {
@@ -39,7 +43,10 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
         found.waiting.as_ref()?.starts_with(&reason).then_some(found)
     });
     assert_eq!(waiting.await.placed, None);
-    commit(kv, &all, |view| present(view, &report, 1)).await.unwrap();
-    placed().await;
+
+    // Once the node reports a copy again, the job is placed again.
+    let copy_bytes = 1;
+    commit(kv, &all, |view| present(view, &report, copy_bytes)).await.unwrap();
+    until_placed().await;
     cluster.stop().await;
 }

@@ -12,11 +12,13 @@ use records::record::NodeDrain;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::support::Cluster;
+use crate::support::fake_node::RUNS_FOREVER;
+use crate::support::{Cluster, D1, D2, Slots};
 
-async fn post(cluster: &Cluster, jar: &str, trigger: &str, class: &str) {
+async fn post_run(cluster: &Cluster, jar: &str, trigger: &str, class: &str) {
+    // The fake node finishes the job of a class that it does not know, such as `Hello`, at once.
     let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class }).to_string();
-    let response = cluster.post(0, "/run-async", &body).await;
+    let response = cluster.post(D1, "/run-async", &body).await;
     assert_eq!(response.status, 200, "{}", response.text);
 }
 
@@ -40,20 +42,20 @@ async fn until_quiet(cluster: &Cluster) {
 /// The slot is often freed and taken again between two polls of a dispatcher, which must still notice the change.
 #[tokio::test]
 async fn all_runs_that_wait_for_one_slot_complete_after_it_is_freed() {
-    let cluster = Cluster::start(2).await;
-    let _node = cluster.node("n", 1).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    let _node = cluster.add_fake_node("n", Slots(1)).await;
     let jar = cluster.upload().await;
-    post(&cluster, &jar, "hold", "Forever").await;
-    let held = cluster.completed(0, "hold").await;
+    post_run(&cluster, &jar, "hold", RUNS_FOREVER).await;
+    let held = cluster.until_completed(D1, "hold").await;
     for number in 0..30 {
-        post(&cluster, &jar, &format!("w{number}"), "Hello").await;
+        post_run(&cluster, &jar, &format!("w{number}"), "Hello").await;
     }
     until_quiet(&cluster).await;
     let job = held.json["operation"]["jobid"].as_str().unwrap();
-    let cancelled = cluster.send(0, "PATCH", &format!("/jobs/{job}"), &[], Vec::new()).await;
+    let cancelled = cluster.send(D1, "PATCH", &format!("/jobs/{job}"), &[], Vec::new()).await;
     assert_eq!(cancelled.status, 202, "{}", cancelled.text);
     for number in 0..30 {
-        cluster.completed(1, &format!("w{number}")).await;
+        cluster.until_completed(D2, &format!("w{number}")).await;
     }
     cluster.stop().await;
 }
@@ -61,13 +63,13 @@ async fn all_runs_that_wait_for_one_slot_complete_after_it_is_freed() {
 /// A drain changes the wait reason of every waiting job. That must take a few transactions, not one for each job.
 #[tokio::test]
 async fn wait_reasons_are_updated_in_batches() {
-    let cluster = Cluster::start(2).await;
-    let _node = cluster.node("n", 1).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    let _node = cluster.add_fake_node("n", Slots(1)).await;
     let jar = cluster.upload().await;
-    post(&cluster, &jar, "hold", "Forever").await;
-    cluster.completed(0, "hold").await;
+    post_run(&cluster, &jar, "hold", RUNS_FOREVER).await;
+    cluster.until_completed(D1, "hold").await;
     for number in 0..60 {
-        post(&cluster, &jar, &format!("w{number}"), "Hello").await;
+        post_run(&cluster, &jar, &format!("w{number}"), "Hello").await;
     }
     until_quiet(&cluster).await;
     let drain = NodeDrain::default();

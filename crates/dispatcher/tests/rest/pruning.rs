@@ -19,24 +19,29 @@ use records::record::{Capability, Role};
 use records::{Scope, View, commit};
 use serde_json::{Value, json};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, D1, NO_BODY};
 
-const FOREIGN: &str = "ffffffffffffffffffffffffffffffff";
+const UNKNOWN_JOB: &str = "ffffffffffffffffffffffffffffffff";
 const PRUNE_ALL: &str = "/state/prune?older-than=0s&orphans";
 
 /// Returns the directory of a job of the deployment `app`.
-fn job(sequence: u32) -> String {
+fn job_dir(sequence: u32) -> String {
+    // A job id is a hash, the sequence number, and the deployment's id, which is `0000000000000abc` in the test data.
     let hash = blake3::hash(format!("0000000000000abc/{sequence}/0").as_bytes()).to_hex();
     format!("deployments/app/checkpoints/{}{sequence:08x}0000000000000abc", &hash[..8])
 }
 
-/// Stores the deployment `app` as suspended after three jobs. Its state is the checkpoint of job number `state`.
-fn store_deployment(kv: &MemKv, state: u32, prune_after: Option<&str>) {
+/// The number of the job whose checkpoint is the deployment's state.
+struct ResumesFromJob(u32);
+
+/// Stores the deployment `app` as suspended after three jobs. With `prune_after`, it prunes its old state by itself.
+fn store_deployment(kv: &MemKv, ResumesFromJob(sequence): ResumesFromJob, prune_after: Option<&str>) {
     let mut record: Value =
         serde_json::from_str(include_str!("../../../records/testdata/deployment.json")).unwrap();
-    let state = json!({ "at": { "path": format!("/mnt/{}/chk-7", job(state)), "probes": 0 } });
+    let state = json!({ "at": { "path": format!("/mnt/{}/chk-7", job_dir(sequence)), "probes": 0 } });
     let changes = json!({
-        "suspended": true, "current": null, "sequence": 3, "savepoints": [], "state": state, "prune_state_after": prune_after,
+        "suspended": true, "current": null, "sequence": 3, "savepoints": [], "state": state,
+        "prune_state_after": prune_after,
     });
     record.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
     kv.apply_txn(&Txn {
@@ -55,14 +60,14 @@ struct Fixture {
 impl Fixture {
     /// Starts the dispatcher and writes a checkpoint of 10 bytes for each of the three jobs.
     async fn start() -> Self {
-        let mut cluster = Cluster::start(0).await;
-        let directory = cluster.host_with_state("d1").await;
+        let mut cluster = Cluster::without_dispatchers();
+        let directory = cluster.add_hosting_dispatcher_with_state("d1").await;
         let fixture = Self { cluster, directory };
         for sequence in 1..=3 {
-            fixture.write(&format!("{}/chk-7/_metadata", job(sequence)), b"meta");
-            fixture.write(&format!("{}/shared/sst", job(sequence)), b"shared");
+            fixture.write(&format!("{}/chk-7/_metadata", job_dir(sequence)), b"meta");
+            fixture.write(&format!("{}/shared/sst", job_dir(sequence)), b"shared");
         }
-        store_deployment(&fixture.cluster.kv, 3, None);
+        store_deployment(&fixture.cluster.kv, ResumesFromJob(3), None);
         fixture
     }
 
@@ -76,11 +81,11 @@ impl Fixture {
     }
 
     fn jobs_on_disk(&self) -> Vec<u32> {
-        (1..=3).filter(|sequence| self.path(&job(*sequence)).exists()).collect()
+        (1..=3).filter(|sequence| self.path(&job_dir(*sequence)).exists()).collect()
     }
 
     async fn call(&self, method: &str, path: &str) -> Value {
-        let response = self.cluster.send(0, method, path, &[], vec![]).await;
+        let response = self.cluster.send(D1, method, path, &[], vec![]).await;
         assert_eq!(response.status, 200, "{}", response.text);
         response.json
     }
@@ -101,26 +106,29 @@ async fn a_prune_deletes_the_entries_listed_as_unused() {
     let savepoint = "deployments/gone/savepoints/savepoint-ffffff-0123456789ab/_metadata";
     let kept = [savepoint, "backups/store.snap", "deployments/app/notes.txt"];
     kept.iter().for_each(|path| fixture.write(path, b"x"));
-    fixture.write(&format!("runs/{FOREIGN}/checkpoints/{FOREIGN}/chk-1/_metadata"), b"x");
+    fixture.write(&format!("runs/{UNKNOWN_JOB}/checkpoints/{UNKNOWN_JOB}/chk-1/_metadata"), b"x");
     fixture.call("POST", "/state/prune?orphans").await;
     let listed = fixture.call("GET", "/state?older-than=0s").await;
     assert_eq!(fixture.jobs_on_disk(), [1, 2, 3], "entries younger than an hour are kept by default");
-    let first = row(&listed, &job(1));
-    assert_eq!(json!([first["status"], first["bytes"], first["files"]]), json!(["unused", 10, 2]));
-    assert_eq!(first["checkpoint"], format!("{}/chk-7", job(1)));
+    let first = row(&listed, &job_dir(1));
+    assert_eq!(first["status"], "unused");
+    assert_eq!(first["bytes"], 10);
+    assert_eq!(first["files"], 2);
+    assert_eq!(first["checkpoint"], format!("{}/chk-7", job_dir(1)));
 
     let pruned = fixture.call("POST", "/deployments/app/prune-state?older-than=0s").await;
-    assert_eq!((&row(&pruned, &job(2))["status"], fixture.jobs_on_disk()), (&json!("deleted"), vec![3]));
-    assert!(fixture.path(&format!("runs/{FOREIGN}")).exists());
+    assert_eq!(row(&pruned, &job_dir(2))["status"], "deleted");
+    assert_eq!(fixture.jobs_on_disk(), vec![3]);
+    assert!(fixture.path(&format!("runs/{UNKNOWN_JOB}")).exists());
     fixture.call("POST", PRUNE_ALL).await;
-    assert!(!fixture.path(&format!("runs/{FOREIGN}")).exists());
+    assert!(!fixture.path(&format!("runs/{UNKNOWN_JOB}")).exists());
     assert!(kept.iter().all(|path| fixture.path(path).exists()) && fixture.jobs_on_disk() == [3]);
     for (path, status) in [
         ("/state/prune?older-than=soon", 400),
         ("/state/prune?deployment=..", 400),
         ("/deployments/gone/prune-state", 404),
     ] {
-        assert_eq!(fixture.cluster.post(0, path, "").await.status, status, "{path}");
+        assert_eq!(fixture.cluster.post(D1, path, NO_BODY).await.status, status, "{path}");
     }
     fixture.cluster.stop().await;
 }
@@ -128,12 +136,13 @@ async fn a_prune_deletes_the_entries_listed_as_unused() {
 #[tokio::test]
 async fn a_directory_is_kept_if_a_needed_checkpoint_references_a_file_in_it() {
     let fixture = Fixture::start().await;
-    let shared = format!("\0\x60file:/mnt/{}/shared/sst", job(1));
+    // Job 3's checkpoint references a file of job 1. In Flink's metadata, a path follows its two-byte length.
+    let shared = format!("\0\x60file:/mnt/{}/shared/sst", job_dir(1));
     // The node reads 256 KiB at a time. The padding makes the job's id span two reads.
     let padding = vec![0xff; (256 << 10) - (shared.len() - 20)];
-    fixture.write(&format!("{}/chk-7/_metadata", job(3)), &[&padding, shared.as_bytes()].concat());
+    fixture.write(&format!("{}/chk-7/_metadata", job_dir(3)), &[&padding, shared.as_bytes()].concat());
     let pruned = fixture.call("POST", PRUNE_ALL).await;
-    assert_eq!(row(&pruned, &job(1))["reason"], format!("{} uses files in it", job(3)));
+    assert_eq!(row(&pruned, &job_dir(1))["reason"], format!("{} uses files in it", job_dir(3)));
     assert_eq!(fixture.jobs_on_disk(), [1, 3]);
     fixture.cluster.stop().await;
 }
@@ -142,21 +151,22 @@ async fn a_directory_is_kept_if_a_needed_checkpoint_references_a_file_in_it() {
 async fn a_symbolic_link_is_not_followed() {
     let fixture = Fixture::start().await;
     let outside = fixture.directory.path().join("outside");
-    let file = outside.join(format!("checkpoints/{FOREIGN}/file"));
+    let file = outside.join(format!("checkpoints/{UNKNOWN_JOB}/file"));
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     fs::write(&file, "x").unwrap();
     symlink(&outside, fixture.path("deployments/moved")).unwrap();
-    symlink(&outside, fixture.path(&format!("{}/link", job(1)))).unwrap();
+    symlink(&outside, fixture.path(&format!("{}/link", job_dir(1)))).unwrap();
     let pruned = fixture.call("POST", PRUNE_ALL).await;
+    // Job 1's directory cannot be inspected completely, so job 2's is kept too.
     assert!(
-        row(&pruned, &job(2))["reason"].as_str().unwrap().contains("link is a symbolic link"),
+        row(&pruned, &job_dir(2))["reason"].as_str().unwrap().contains("link is a symbolic link"),
         "{pruned}"
     );
 
     // The node checks each path again, because the storage can change after the listing.
-    fixture.write(&format!("{}/savepoint-ffffff-0123456789ab/_metadata", job(2)), b"x");
-    let linked = format!("deployments/moved/checkpoints/{FOREIGN}");
-    let paths = [linked, job(1), job(2), "deployments/app".into(), format!("{}/../..", job(3))];
+    fixture.write(&format!("{}/savepoint-ffffff-0123456789ab/_metadata", job_dir(2)), b"x");
+    let linked = format!("deployments/moved/checkpoints/{UNKNOWN_JOB}");
+    let paths = [linked, job_dir(1), job_dir(2), "deployments/app".into(), format!("{}/../..", job_dir(3))];
     let request = json!({ "directory": pruned["directory"], "paths": paths, "only_metadata": false });
     let nodes = View::load(&fixture.cluster.kv, Scope::nodes()).await.unwrap().all::<NodeKey>().unwrap();
     let url = format!("http://{}/state/delete", nodes[0].1.node_address.as_ref().unwrap());
@@ -168,6 +178,7 @@ async fn a_symbolic_link_is_not_followed() {
     fixture.cluster.stop().await;
 }
 
+/// Makes a file or a directory tree two hours old.
 fn backdate(path: &Path) {
     fs::read_dir(path).into_iter().flatten().for_each(|child| backdate(&child.unwrap().path()));
     fs::File::open(path).unwrap().set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
@@ -176,23 +187,24 @@ fn backdate(path: &Path) {
 #[tokio::test]
 async fn a_deployment_prunes_its_old_state_automatically() {
     let fixture = Fixture::start().await;
-    let orphan = format!("deployments/app/checkpoints/{FOREIGN}");
+    let orphan = format!("deployments/app/checkpoints/{UNKNOWN_JOB}");
     fixture.write(&format!("{orphan}/shared/sst"), b"x");
-    [job(1), job(3), orphan.clone()].iter().for_each(|path| backdate(&fixture.path(path)));
-    store_deployment(&fixture.cluster.kv, 3, Some("1h"));
-    fixture.cluster.until(|| async { (fixture.jobs_on_disk() == [2, 3]).then_some(()) }).await;
+    [job_dir(1), job_dir(3), orphan.clone()].iter().for_each(|path| backdate(&fixture.path(path)));
+    store_deployment(&fixture.cluster.kv, ResumesFromJob(3), Some("1h"));
+    fixture.cluster.until_true(|| async { fixture.jobs_on_disk() == [2, 3] }).await;
     assert!(fixture.path(&orphan).exists());
     fixture.cluster.stop().await;
 }
 
 #[tokio::test]
 async fn an_entry_that_becomes_needed_during_a_prune_keeps_its_files() {
-    let cluster = Cluster::start(1).await;
-    assert_eq!(cluster.get(0, "/state").await.status, 409);
-    store_deployment(&cluster.kv, 3, None);
+    let cluster = Cluster::with_dispatchers(1).await;
+    // No node has a state directory yet.
+    assert_eq!(cluster.get(D1, "/state").await.status, 409);
+    store_deployment(&cluster.kv, ResumesFromJob(3), None);
     let entries = [1, 2].map(|sequence| {
         let mut entry = StateEntry::default();
-        entry.path = job(sequence);
+        entry.path = job_dir(sequence);
         entry
     });
     let listing = Json(json!({ "directory": "s3://b", "entries": entries }));
@@ -200,8 +212,8 @@ async fn an_entry_that_becomes_needed_during_a_prune_keeps_its_files() {
     let seen = requests.clone();
     // The fake node's delete handler makes job 1 the deployment's state, in the middle of the prune.
     let delete = move |Json(request): Json<Value>| async move {
-        seen.lock().push(json!([request["only_metadata"], request["paths"]]));
-        store_deployment(&kv, 1, None);
+        seen.lock().push(json!({ "only_metadata": request["only_metadata"], "paths": request["paths"] }));
+        store_deployment(&kv, ResumesFromJob(1), None);
         Json(json!({}))
     };
     let routes =
@@ -218,11 +230,9 @@ async fn an_entry_that_becomes_needed_during_a_prune_keeps_its_files() {
         cluster.shutdown.token().run_until_cancelled_owned(axum::serve(listener, routes).into_future()),
     );
 
-    let pruned = cluster.post(0, PRUNE_ALL, "").await.json;
-    assert_eq!(
-        json!([row(&pruned, &job(1))["status"], row(&pruned, &job(2))["status"]]),
-        json!(["needed", "deleted"])
-    );
-    assert_eq!(requests.lock().last(), Some(&json!([false, [job(2)]])));
+    let pruned = cluster.post(D1, PRUNE_ALL, NO_BODY).await.json;
+    assert_eq!(row(&pruned, &job_dir(1))["status"], "needed");
+    assert_eq!(row(&pruned, &job_dir(2))["status"], "deleted");
+    assert_eq!(requests.lock().last(), Some(&json!({ "only_metadata": false, "paths": [job_dir(2)] })));
     cluster.stop().await;
 }

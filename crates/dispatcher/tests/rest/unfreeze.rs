@@ -16,7 +16,7 @@ use records::keys::FrozenKey;
 use records::record::Node;
 use records::{Scope, commit};
 
-use crate::support::WAIT_TIMEOUT;
+use crate::support::{WAIT_TIMEOUT, disable_node};
 
 /// How long the cluster stays frozen. A process that retried its registration would make several attempts in this time.
 const FROZEN_FOR: Duration = Duration::from_secs(2);
@@ -39,15 +39,16 @@ async fn a_dispatcher_takes_no_lease_while_frozen_and_registers_right_after_the_
     let dir = tempfile::tempdir().unwrap();
     let before = kv.grant(WAIT_TIMEOUT).id;
     let mut dispatchers = Vec::new();
-    // `d1` registers only as a dispatcher, and `d2` also as a node.
-    for (name, single_enable) in [("d1", true), ("d2", false)] {
-        let options = DispatcherOptions {
+    for (name, runs_node) in [("d1", false), ("d2", true)] {
+        let mut options = DispatcherOptions {
             node_name: name.to_owned(),
             listen_rest: testkit::own_port(),
             web_tmpdir: dir.path().join(name),
-            single_enable,
             ..DispatcherOptions::default()
         };
+        if !runs_node {
+            disable_node(&mut options);
+        }
         let host = HostConfig {
             work_dir: dir.path().join(name).join("work"),
             listen_node: Some(testkit::own_port()),
@@ -90,6 +91,7 @@ async fn a_frozen_cluster_is_polled_rarely_and_the_unfreeze_is_seen_immediately(
         "the wait must last while the cluster is frozen"
     );
     let polls = polls.load(Ordering::Relaxed);
+    // One poll at the start, and one every ten seconds.
     assert!((1..=7).contains(&polls), "{polls} polls in a minute");
     commit(&*kv, &Scope::registration(), unfreeze).await.unwrap();
     tokio::time::timeout(Duration::from_millis(100), waiting)

@@ -16,7 +16,7 @@ use serde_json::json;
 use tls_kit::Role;
 use tower::ServiceExt as _;
 
-use super::secured::{Secured, assert_response};
+use super::secured::{ANONYMOUS, SecuredCluster, assert_ok, assert_response, assert_status};
 use crate::support::http::Part;
 use crate::support::multipart;
 
@@ -24,74 +24,81 @@ const JOB: &str = "0123456789abcdef0123456789abcdef";
 
 #[tokio::test]
 async fn a_script_is_the_same_run_in_any_encoding() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     let submit = async |name, bytes: &[u8]| {
-        site.send_file("alice", "POST /run-async?triggerId=t&mode=application", name, bytes).await
+        cluster.send_file("alice", "POST /run-async?triggerId=t&mode=application", name, bytes).await
     };
     let utf_16: Vec<u8> = "\u{feff}-- é\r\nx;".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_response(&submit("a.sql", b" \n").await, 400, "a.sql is empty");
     assert_response(&submit("a.py", b"PK\x03\x04\0\0").await, 400, "a.py");
     assert_response(&submit("a.sql", &vec![b'x'; (1 << 20) + 1]).await, 413, "limit of 1048576 bytes");
+    // The first encoding creates the run, and the others are idempotent retries. A different script conflicts.
     for bytes in ["-- é\nx;".as_bytes(), "\u{feff}-- é\r\nx;".as_bytes(), &utf_16] {
-        assert_response(&submit("a.SQL", bytes).await, 200, "");
+        assert_ok(&submit("a.SQL", bytes).await);
     }
-    assert_response(&submit("a.SQL", b"y;").await, 409, "");
-    site.stop().await;
+    assert_status(&submit("a.SQL", b"y;").await, 409);
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_script_is_shown_escaped_and_only_to_its_owner_and_admins() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     let script = b"SELECT '</pre><b>' WITH ('password' = 'sesame')";
-    assert_response(
-        &site.send_file("alice", "POST /run-async?triggerId=a&mode=application", "a.sql", script).await,
-        200,
-        "",
+    assert_ok(
+        &cluster.send_file("alice", "POST /run-async?triggerId=a&mode=application", "a.sql", script).await,
     );
     for (kind, body) in [("deployments", r#"{"run":{}}"#), ("schedules", r#"{"cron":"@yearly","run":{}}"#)] {
         let (content_type, form) =
             multipart(&[Part::text("request", body), Part::file("jarfile", "a.sql", script)]);
-        let request = site.request("alice", &format!("PUT /{kind}/a")).header("content-type", content_type);
-        assert_response(&site.send(request, form).await, 200, "");
+        let request =
+            cluster.request("alice", &format!("PUT /{kind}/a")).header("content-type", content_type);
+        assert_ok(&cluster.send(request, form).await);
     }
     for route in ["deployments", "schedules", "ui/deployments", "ui/schedules", "ui/runs"] {
         let expected =
             if route.starts_with("ui") { "SELECT '&lt;/pre&gt;&lt;b&gt;'" } else { "SELECT '</pre><b>'" };
         for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
-            let response = site.call(user, &format!("GET /{route}/a")).await;
-            assert_response(&response, 200, if sees { expected } else { "" });
+            let response = cluster.call(user, &format!("GET /{route}/a")).await;
+            assert_ok(&response);
+            if sees {
+                assert_response(&response, 200, expected);
+            }
             assert_eq!(response.text.contains("SELECT"), sees, "{user} {route}");
             assert!(!response.text.contains("sesame"), "{user} {route}");
         }
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn the_console_filters_deployments() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     for name in ["orders", "prices"] {
         let (content_type, form) =
             multipart(&[Part::text("request", r#"{"run":{}}"#), Part::file("jarfile", "a.sql", b"x;")]);
-        let request =
-            site.request("alice", &format!("PUT /deployments/{name}")).header("content-type", content_type);
-        assert_response(&site.send(request, form).await, 200, "");
+        let request = cluster
+            .request("alice", &format!("PUT /deployments/{name}"))
+            .header("content-type", content_type);
+        assert_ok(&cluster.send(request, form).await);
     }
+    // The search ignores case and surrounding spaces, so " RIC" finds `prices`.
     for (query, rows) in
         [("", 2), ("q=+RIC", 1), ("health=pending", 2), ("health=healthy", 0), ("team=ads", 0)]
     {
-        let page = site.call("alice", &format!("GET /ui/deployments?{query}")).await;
+        let page = cluster.call("alice", &format!("GET /ui/deployments?{query}")).await;
         assert_eq!(page.text.matches("<tr id=\"deployment-").count(), rows, "{query}");
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 /// Starts an application whose fake JobManager tries to set a cookie, and echoes each request's URI and headers.
-async fn with_hostile_job_manager() -> Secured {
-    let site = Secured::start().await;
-    site.add_state_checker().await;
-    let fields = json!({ "mode": "application", "jobId": JOB, "parallelism": 1, "flinkConfiguration": {} });
-    assert_response(&site.submit("alice", "t", &site.upload("alice").await, fields).await, 200, "");
+async fn with_hostile_job_manager() -> SecuredCluster {
+    let cluster = SecuredCluster::start().await;
+    cluster.add_state_checker().await;
+    let fields = json!({
+        "mode": "application", "jobId": JOB, "parallelism": 1, "flinkConfiguration": {},
+    });
+    assert_ok(&cluster.submit("alice", "t", &cluster.upload("alice").await, fields).await);
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
     let leader = include_str!("../../../../records/testdata/flink-leader.json")
         .replace("flink-1:8081", &listener.local_addr().unwrap().to_string());
@@ -105,28 +112,32 @@ async fn with_hostile_job_manager() -> Secured {
             .await
     });
     let (key, value) = (format!("/flink-leader/{JOB}").into(), leader.into());
-    site.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
+    cluster.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     // Delete the application's credentials, so that the dispatcher connects to the fake JobManager without TLS.
     let range = KeyRange::prefix("/run-secret/");
     testkit::eventually_async(crate::support::WAIT_TIMEOUT, "a secret is deleted", || async {
-        let reply = site.kv.delete_range(DeleteRangeRequest { range: range.clone(), prev_kv: false }).await;
+        let reply =
+            cluster.kv.delete_range(DeleteRangeRequest { range: range.clone(), prev_kv: false }).await;
         if reply.unwrap().value.deleted > 0 { Ok(()) } else { Err("no secret exists".to_owned()) }
     })
     .await;
-    site
+    cluster
 }
 
 #[tokio::test]
 async fn an_application_neither_receives_credentials_nor_sets_cookies() {
-    let site = with_hostile_job_manager().await;
-    let opened = site.call("viewer", &format!("GET /flink-clusters/{JOB}")).await;
+    let cluster = with_hostile_job_manager().await;
+    let opened = cluster.call("viewer", &format!("GET /flink-clusters/{JOB}")).await;
     let ticket = opened.headers["location"].to_str().unwrap().strip_suffix("/index.html").unwrap().to_owned();
+    // Three ways to reach the JobManager: the route of the application, a ticket, and the plain job route.
     for (user, root) in
-        [("viewer", format!("/flink-clusters/{JOB}")), ("", ticket.clone()), ("viewer", String::new())]
+        [("viewer", format!("/flink-clusters/{JOB}")), (ANONYMOUS, ticket.clone()), ("viewer", String::new())]
     {
-        let request =
-            site.request(user, &format!("GET {root}/jobs/{JOB}/plan?a=b")).header("cookie", "proxy=secret");
-        let response = site.send(request, ()).await;
+        let request = cluster
+            .request(user, &format!("GET {root}/jobs/{JOB}/plan?a=b"))
+            .header("cookie", "proxy=secret");
+        let response = cluster.send(request, ()).await;
+        // The echo is the URI, followed by the headers in braces.
         assert_response(&response, 200, &format!("/jobs/{JOB}/plan?a=b {{"));
         assert!(
             !response.text.contains("cookie") && !response.text.contains("authorization"),
@@ -148,99 +159,107 @@ async fn an_application_neither_receives_credentials_nor_sets_cookies() {
         "a/%2e%2e/b".into(),
         "a%2Fb".into(),
     ] {
-        assert_response(&site.call("", &format!("GET {ticket}/{path}")).await, 403, "is not served here");
+        assert_response(
+            &cluster.call(ANONYMOUS, &format!("GET {ticket}/{path}")).await,
+            403,
+            "is not served here",
+        );
     }
-    assert_response(&site.call("", &format!("GET /flink-clusters/{JOB}/config")).await, 401, "");
-    assert_response(&site.call("", &format!("GET {ticket}0/config")).await, 403, "has expired");
-    assert_response(&site.call("", &format!("OPTIONS {ticket}/jobmanager/log")).await, 204, "");
-    assert_response(&site.call("", &format!("POST {ticket}/jobs/{JOB}/stop")).await, 401, "");
-    site.stop().await;
+    assert_status(&cluster.call(ANONYMOUS, &format!("GET /flink-clusters/{JOB}/config")).await, 401);
+    // An altered ticket gets the same error as an expired one.
+    assert_response(&cluster.call(ANONYMOUS, &format!("GET {ticket}0/config")).await, 403, "has expired");
+    // A browser's CORS preflight succeeds, but a ticket does not authenticate a write.
+    assert_status(&cluster.call(ANONYMOUS, &format!("OPTIONS {ticket}/jobmanager/log")).await, 204);
+    assert_status(&cluster.call(ANONYMOUS, &format!("POST {ticket}/jobs/{JOB}/stop")).await, 401);
+    cluster.stop().await;
 }
 
 /// Opens the UI, checks that its ticket works, and returns a request line with the ticket.
-async fn open_ui(site: &Secured, user: &str, peer: Peer) -> String {
+async fn open_ui(cluster: &SecuredCluster, user: &str, peer: Peer) -> String {
     let opened =
-        site.send(site.request(user, &format!("GET /flink-clusters/{JOB}")).extension(peer), ()).await;
+        cluster.send(cluster.request(user, &format!("GET /flink-clusters/{JOB}")).extension(peer), ()).await;
     let line =
         format!("GET {}", opened.headers["location"].to_str().unwrap().replace("index.html", "overview"));
-    assert_response(&site.call("", &line).await, 200, "");
+    assert_ok(&cluster.call(ANONYMOUS, &line).await);
     line
 }
 
 /// Waits until the ticket in this request line is rejected as expired.
-async fn until_ended(site: &Secured, line: &str) {
+async fn until_ended(cluster: &SecuredCluster, line: &str) {
     testkit::eventually_async(Duration::from_secs(30), "the ticket ends", || async {
         // Read only the status, because the end of a credential also aborts the body.
-        let request = site.request("", line).body(Body::empty()).unwrap();
-        let status = site.dispatchers[0].service.clone().oneshot(request).await.unwrap().status();
+        let request = cluster.request(ANONYMOUS, line).body(Body::empty()).unwrap();
+        let status = cluster.dispatchers[0].service.clone().oneshot(request).await.unwrap().status();
         if status == 403 { Ok(()) } else { Err(status.to_string()) }
     })
     .await;
-    assert_response(&site.call("", line).await, 403, "has expired");
+    assert_response(&cluster.call(ANONYMOUS, line).await, 403, "has expired");
 }
 
 #[tokio::test]
 async fn a_ticket_expires_with_the_credential_that_opened_it() {
-    let site = with_hostile_job_manager().await;
-    let expiring = site.create_token("eve", UserRole::Viewer, Some(cluster_member::now_ms() + 5000)).await;
-    let expired = open_ui(&site, &expiring, Peer::default()).await;
-    let revoked = open_ui(&site, "viewer", Peer::default()).await;
-    let kept = open_ui(&site, "bob", Peer::default()).await;
-    site.revoke("viewer").await;
-    until_ended(&site, &revoked).await;
+    let cluster = with_hostile_job_manager().await;
+    let expiring = cluster.create_token("eve", UserRole::Viewer, Some(cluster_member::now_ms() + 5000)).await;
+    let expired = open_ui(&cluster, &expiring, Peer::default()).await;
+    let revoked = open_ui(&cluster, "viewer", Peer::default()).await;
+    let kept = open_ui(&cluster, "bob", Peer::default()).await;
+    cluster.revoke("viewer").await;
+    until_ended(&cluster, &revoked).await;
 
     // A ticket names its holder's token. It is invalid without that part, and with another user's.
     let (signed, _) = revoked.split_once("-token-").unwrap();
     let (_, other) = kept.split_once("-token-").unwrap();
     for line in [format!("{signed}/overview"), format!("{signed}-token-{other}")] {
-        assert_response(&site.call("", &line).await, 403, "has expired");
+        assert_response(&cluster.call(ANONYMOUS, &line).await, 403, "has expired");
     }
 
     // Revoking a certificate ends only the tickets that it opened.
-    let certificate = site.pki.issue("carol", Some(Role::Viewer));
+    let certificate = cluster.pki.issue("carol", Some(Role::Viewer));
     let mut peer = Peer::default();
     let identity = tls_kit::pki::inspect(&std::fs::read(&certificate.cert).unwrap()).unwrap().remove(0);
     peer.identity = Some(Arc::new(identity));
-    let of_certificate = open_ui(&site, "", peer).await;
-    let of_other_certificate = open_ui(&site, "", site.peer_with("dave", Some(Role::Viewer))).await;
-    site.pki.revoke(&certificate);
-    until_ended(&site, &of_certificate).await;
-    until_ended(&site, &expired).await;
+    let of_certificate = open_ui(&cluster, ANONYMOUS, peer).await;
+    let of_other_certificate =
+        open_ui(&cluster, ANONYMOUS, cluster.peer_with("dave", Some(Role::Viewer))).await;
+    cluster.pki.revoke(&certificate);
+    until_ended(&cluster, &of_certificate).await;
+    until_ended(&cluster, &expired).await;
     for line in [kept, of_other_certificate] {
-        assert_response(&site.call("", &line).await, 200, "");
+        assert_ok(&cluster.call(ANONYMOUS, &line).await);
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_ticket_and_a_stream_end_when_their_user_may_no_longer_read_the_job() {
-    let site = with_hostile_job_manager().await;
-    site.create_team("pay", false, &["bob=viewer", "carol=viewer", "dave=viewer"]).await;
-    assert_response(&site.call("admin", "POST /teams/pay/transfer?from=alice").await, 200, "");
-    let kept = open_ui(&site, "", site.peer_with("dave", Some(Role::Viewer))).await;
+    let cluster = with_hostile_job_manager().await;
+    cluster.create_public_team("pay", &["bob=viewer", "carol=viewer", "dave=viewer"]).await;
+    assert_ok(&cluster.call("admin", "POST /teams/pay/transfer?from=alice").await);
+    let kept = open_ui(&cluster, ANONYMOUS, cluster.peer_with("dave", Some(Role::Viewer))).await;
     for (user, peer, withdrawal) in [
         ("viewer", Peer::default(), "PUT /teams/pay?private=true"),
         ("bob", Peer::default(), "DELETE /teams/pay/members/bob"),
-        ("", site.peer_with("carol", Some(Role::Viewer)), "DELETE /teams/pay/members/carol"),
+        (ANONYMOUS, cluster.peer_with("carol", Some(Role::Viewer)), "DELETE /teams/pay/members/carol"),
     ] {
-        let ticket = open_ui(&site, user, peer.clone()).await;
+        let ticket = open_ui(&cluster, user, peer.clone()).await;
         let mut streams = Vec::new();
         for request in [
-            site.request("", &ticket.replace("overview", "endless.js")),
-            site.request(user, &format!("GET /flink-clusters/{JOB}/endless.js")).extension(peer),
+            cluster.request(ANONYMOUS, &ticket.replace("overview", "endless.js")),
+            cluster.request(user, &format!("GET /flink-clusters/{JOB}/endless.js")).extension(peer),
         ] {
-            let response = site.dispatchers[0].service.clone().oneshot(request.body(Body::empty()).unwrap());
+            let response =
+                cluster.dispatchers[0].service.clone().oneshot(request.body(Body::empty()).unwrap());
             let mut body = response.await.unwrap().into_body().into_data_stream();
             assert_eq!(body.next().await.unwrap().unwrap(), "line");
             streams.push(body);
         }
-        assert_response(&site.call("admin", withdrawal).await, 200, "");
-        assert_response(&site.call("", &ticket).await, 403, "has expired");
+        assert_ok(&cluster.call("admin", withdrawal).await);
+        assert_response(&cluster.call(ANONYMOUS, &ticket).await, 403, "has expired");
         for mut body in streams {
             let end = tokio::time::timeout(crate::support::WAIT_TIMEOUT, body.next()).await.unwrap();
             assert!(end.unwrap().unwrap_err().to_string().contains("private team"), "{withdrawal}");
         }
     }
-    assert_response(&site.call("", &kept).await, 200, "");
-    site.stop().await;
+    assert_ok(&cluster.call(ANONYMOUS, &kept).await);
+    cluster.stop().await;
 }

@@ -9,11 +9,11 @@ use process_kit::serve::Peer;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::secured::Secured;
+use super::secured::{ANONYMOUS, SecuredCluster};
 
 #[tokio::test]
 async fn each_change_and_each_denial_is_one_line_without_a_token() {
-    // The tracing subscriber is global, so the test needs its own process.
+    // The tracing subscriber is global, so the test runs in a child process, and the parent returns here.
     if !testkit::in_own_process("access::audit::each_change_and_each_denial_is_one_line_without_a_token", &[])
     {
         return;
@@ -21,36 +21,39 @@ async fn each_change_and_each_denial_is_one_line_without_a_token() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let writer = Arc::new(File::options().append(true).open(log.path()).unwrap());
     tracing_subscriber::fmt().json().with_max_level(tracing::Level::TRACE).with_writer(writer).init();
-    let site = Secured::start().await;
-    let token = site.token("alice").to_owned();
+    let cluster = SecuredCluster::start().await;
+    let token = cluster.token("alice").to_owned();
 
     // Send allowed and denied requests, some with the token in the wrong place, and one that the client abandons.
-    let jar = site.upload("alice").await;
-    site.submit("alice", "t", &jar, json!({})).await;
-    site.call("viewer", "GET /run-async/t").await;
-    site.call("bob", "DELETE /run-async/t").await;
-    site.submit("bob", "t", &jar, json!({})).await;
+    let jar = cluster.upload("alice").await;
+    cluster.submit("alice", "t", &jar, json!({})).await;
+    cluster.call("viewer", "GET /run-async/t").await;
+    cluster.call("bob", "DELETE /run-async/t").await;
+    cluster.submit("bob", "t", &jar, json!({})).await;
     let mut peer = Peer::default();
     peer.address = Some("127.0.0.2:7".parse().unwrap());
-    let misplaced = site.request("", &format!("GET /jobs/{token}?access_token={token}&mode=x"));
+    let misplaced = cluster.request(ANONYMOUS, &format!("GET /jobs/{token}?access_token={token}&mode=x"));
     let mut shown =
-        site.send(misplaced.header("x-forwarded-for", "127.0.0.9").extension(peer), ()).await.text;
-    shown += &site.call(&format!("{token}0"), "GET /jobs").await.text;
+        cluster.send(misplaced.header("x-forwarded-for", "127.0.0.9").extension(peer), ()).await.text;
+    let invalid_token = format!("{token}0");
+    shown += &cluster.call(&invalid_token, "GET /jobs").await.text;
     let (started, has_started) = oneshot::channel();
     let stalled = stream::once(async move {
         started.send(()).unwrap();
         std::future::pending::<std::io::Result<String>>().await
     });
     tokio::select! {
-        _ = site.send(site.request("alice", "POST /run-async"), Body::from_stream(stalled)) => panic!("no body was sent"),
+        _ = cluster.send(cluster.request("alice", "POST /run-async"), Body::from_stream(stalled)) => panic!("no body was sent"),
         _ = has_started => {}
     }
-    shown += &site.call("viewer", "GET /metrics").await.text;
-    site.stop().await;
+    shown += &cluster.call("viewer", "GET /metrics").await.text;
+    cluster.stop().await;
 
     // No response and no log line contains the token, and the audit log has exactly the expected lines.
     let log = fs::read_to_string(log.path()).unwrap();
-    assert!(!(shown + &log).contains(&token[4..]) && !log.contains("sesame"));
+    let token_secret = &token["mst_".len()..];
+    assert!(!(shown + &log).contains(token_secret));
+    assert!(!log.contains("sesame"), "the log contains the password of a submitted run");
     let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let describe = |line: Value| {
         let fields = ["message", "user", "action", "resource", "peer", "detail"];

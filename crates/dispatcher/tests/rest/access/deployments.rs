@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::secured::{Secured, assert_response};
+use super::secured::{SecuredCluster, TOO_MANY_SLOTS, assert_ok, assert_response};
 
 #[tokio::test]
 async fn an_invalid_deployment_gets_400_and_stores_nothing() {
-    let site = Secured::start().await;
-    let jar = site.upload("alice").await;
+    let cluster = SecuredCluster::start().await;
+    let jar = cluster.upload("alice").await;
     let flink = |key: &str| json!({ "flinkConfiguration": { key: "x" } });
     for (query, mut body, run, cause) in [
         ("", json!({ "upgrade-mod": "stateless" }), json!({}), "did you mean"),
@@ -32,42 +32,46 @@ async fn an_invalid_deployment_gets_400_and_stores_nothing() {
         body["run"] = run;
         body["run"]["jarId"] = Value::from(jar.clone());
         assert_response(
-            &site.send_json("alice", &format!("PUT /deployments/a{query}"), &body).await,
+            &cluster.send_json("alice", &format!("PUT /deployments/a{query}"), &body).await,
             400,
             cause,
         );
     }
     let valid = json!({ "run": { "jarId": jar } });
-    assert_response(&site.send_json("alice", "PUT /deployments/a?dry-run", &valid).await, 200, "");
+    assert_ok(&cluster.send_json("alice", "PUT /deployments/a?dry-run", &valid).await);
     let foreign = format!("PUT /deployments/a?adopt={}", "2".repeat(32));
-    assert_response(&site.send_json("alice", &foreign, &valid).await, 403, "requires the role admin");
-    assert_eq!(site.call("viewer", "GET /deployments").await.json["deployments"], json!([]));
-    site.stop().await;
+    assert_response(&cluster.send_json("alice", &foreign, &valid).await, 403, "requires the role admin");
+    assert_eq!(cluster.call("viewer", "GET /deployments").await.json["deployments"], json!([]));
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn only_the_owner_sees_the_run_and_a_retry_creates_one_generation() {
-    let site = Secured::start().await;
-    let configuration = json!({ "engine": "process", "db.password": "hunter" });
-    let run = json!({ "jarId": site.upload("alice").await, "programArgsList": ["sesame"], "parallelism": 99, "flinkConfiguration": configuration });
-    let applied = site.send_json("alice", "PUT /deployments/a", &json!({ "run": run })).await;
+    let cluster = SecuredCluster::start().await;
+    let configuration = json!({
+        "engine": "process", "db.password": "hunter",
+    });
+    let run = json!({
+        "jarId": cluster.upload("alice").await, "programArgsList": ["sesame"],
+        "parallelism": TOO_MANY_SLOTS, "flinkConfiguration": configuration,
+    });
+    let applied = cluster.send_json("alice", "PUT /deployments/a", &json!({ "run": run })).await;
     assert!(applied.text.contains("sesame") && !applied.text.contains("hunter"), "{}", applied.text);
+    // Only the owner and admins see the argument `sesame`. The password `hunter` is always masked.
     for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
         for route in ["GET /deployments/a", "GET /ui/deployments/a"] {
-            let response = site.call(user, route).await;
-            assert_eq!(
-                (response.status == 200, response.text.contains("sesame")),
-                (true, sees),
-                "{user} {route}"
-            );
+            let response = cluster.call(user, route).await;
+            assert_eq!(response.status, 200, "{user} {route}");
+            assert_eq!(response.text.contains("sesame"), sees, "{user} {route}");
             assert!(!response.text.contains("hunter"));
         }
     }
+    // Both requests have the same id, so only the first creates a generation.
     for _ in 0..2 {
         assert_eq!(
-            site.call("alice", "POST /deployments/a/restart?request-id=r").await.json["generation"],
+            cluster.call("alice", "POST /deployments/a/restart?request-id=r").await.json["generation"],
             2
         );
     }
-    site.stop().await;
+    cluster.stop().await;
 }

@@ -5,7 +5,9 @@ use records::record::UserRole;
 use serde_json::json;
 use tls_kit::Role;
 
-use super::secured::{FOREIGN_JOB, SUBMITTED_JOB, Secured, assert_response};
+use super::secured::{
+    ANONYMOUS, FOREIGN_JOB, SUBMITTED_JOB, SecuredCluster, assert_ok, assert_response, assert_status,
+};
 use crate::support::{WAIT_TIMEOUT, hello_jar};
 
 const JOB: &str = "11111111111111111111111111111111";
@@ -13,109 +15,127 @@ const BY_ALICE: &str = r#""created-by":"alice""#;
 
 #[tokio::test]
 async fn a_run_and_its_job_belong_to_the_name_that_submitted_them() {
-    let site = Secured::start().await;
-    let jar = site.upload("bob").await;
+    let cluster = SecuredCluster::start().await;
+    let jar = cluster.upload("bob").await;
     let with_id = json!({ "jobId": JOB });
-    assert_response(&site.submit("alice", "t", &jar, with_id.clone()).await, 200, "");
+    assert_ok(&cluster.submit("alice", "t", &jar, with_id.clone()).await);
     for path in ["/run-async/t", "/run-async", &format!("/jobs/{JOB}/creator")] {
-        assert_response(&site.call("viewer", &format!("GET {path}")).await, 200, BY_ALICE);
+        assert_response(&cluster.call("viewer", &format!("GET {path}")).await, 200, BY_ALICE);
     }
     // An identical and a different replay get the same error, so another user cannot probe the request's content.
     for fields in [with_id.clone(), json!({})] {
-        assert_response(&site.submit("bob", "t", &jar, fields).await, 403, "run t belongs to user alice");
+        assert_response(&cluster.submit("bob", "t", &jar, fields).await, 403, "run t belongs to user alice");
     }
-    assert_response(&site.submit("bob", "other", &jar, with_id.clone()).await, 403, "belongs to user alice");
+    assert_response(
+        &cluster.submit("bob", "other", &jar, with_id.clone()).await,
+        403,
+        "belongs to user alice",
+    );
     for user in ["alice", "admin"] {
-        let replayed = site.submit(user, "t", &jar, with_id.clone()).await;
+        let replayed = cluster.submit(user, "t", &jar, with_id.clone()).await;
         assert_eq!(replayed.header("idempotency-replayed"), Some("true"), "{}", replayed.text);
     }
+    // Percent-encoding the id does not evade the check: `%74` is `t`, and `%31` is `1`.
     for line in ["DELETE /run-async/%74".to_owned(), format!("PATCH /jobs/%31{}", &JOB[1..])] {
-        assert_response(&site.call("bob", &line).await, 403, "belongs to user alice");
+        assert_response(&cluster.call("bob", &line).await, 403, "belongs to user alice");
     }
 
     // Ownership follows the user name, not the credential: a new token and a certificate both work.
-    site.revoke("alice").await;
-    let rotated = site.create_token("alice", UserRole::Submitter, None).await;
-    assert_response(&site.call(&rotated, &format!("PATCH /jobs/{JOB}")).await, 202, "");
-    let by_certificate = site.request("", "DELETE /run-async/t");
-    let by_certificate = by_certificate.extension(site.peer_with("alice", Some(Role::Submitter)));
-    assert_response(&site.send(by_certificate, ()).await, 200, "");
-    assert_response(&site.call("bob", "DELETE /run-async/t").await, 403, "belongs to user alice");
-    site.stop().await;
+    cluster.revoke("alice").await;
+    let rotated = cluster.create_token("alice", UserRole::Submitter, None).await;
+    assert_status(&cluster.call(&rotated, &format!("PATCH /jobs/{JOB}")).await, 202);
+    let by_certificate = cluster.request(ANONYMOUS, "DELETE /run-async/t");
+    let by_certificate = by_certificate.extension(cluster.peer_with("alice", Some(Role::Submitter)));
+    assert_ok(&cluster.send(by_certificate, ()).await);
+    assert_response(&cluster.call("bob", "DELETE /run-async/t").await, 403, "belongs to user alice");
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_flink_job_belongs_to_its_submitter_and_no_run_takes_it_over() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     let graph = format!("flink-jobgraph-{SUBMITTED_JOB}1.bin");
     // The client disconnects once the request is on its way to Flink.
-    let _ = tokio::task::unconstrained(site.send_file("alice", "POST /jobs", &graph, b"x")).now_or_never();
+    let _ = tokio::task::unconstrained(cluster.send_file("alice", "POST /jobs", &graph, b"x")).now_or_never();
     testkit::eventually_async(WAIT_TIMEOUT, "the owner is recorded", || async {
         let key = format!("/flink-job/{SUBMITTED_JOB}");
-        site.kv.snapshot().get(key.as_bytes()).map(drop).ok_or_else(String::new)
+        if cluster.kv.snapshot().get(key.as_bytes()).is_some() { Ok(()) } else { Err(String::new()) }
     })
     .await;
-    assert_response(&site.send_file("alice", "POST /jobs", &graph, b"x").await, 202, SUBMITTED_JOB);
-    assert_response(&site.send_file("bob", "POST /jobs", &graph, b"x").await, 403, "belongs to user alice");
-    assert_response(&site.call("viewer", &format!("GET /jobs/{SUBMITTED_JOB}/creator")).await, 200, BY_ALICE);
-    let jar = site.upload("bob").await;
+    // The owner's retry succeeds, although Flink rejects it as a duplicate.
+    assert_response(&cluster.send_file("alice", "POST /jobs", &graph, b"x").await, 202, SUBMITTED_JOB);
+    assert_response(
+        &cluster.send_file("bob", "POST /jobs", &graph, b"x").await,
+        403,
+        "belongs to user alice",
+    );
+    assert_response(
+        &cluster.call("viewer", &format!("GET /jobs/{SUBMITTED_JOB}/creator")).await,
+        200,
+        BY_ALICE,
+    );
+    let jar = cluster.upload("bob").await;
     for job in [SUBMITTED_JOB, FOREIGN_JOB] {
-        assert_response(&site.submit("bob", "t", &jar, json!({ "jobId": job })).await, 403, "role admin");
+        assert_response(&cluster.submit("bob", "t", &jar, json!({ "jobId": job })).await, 403, "role admin");
     }
     let cancel = format!("PATCH /jobs/{FOREIGN_JOB}");
-    assert_response(&site.call("alice", &cancel).await, 403, "no recorded owner");
-    assert_response(&site.call("admin", &cancel).await, 200, "");
-    site.stop().await;
+    assert_response(&cluster.call("alice", &cancel).await, 403, "no recorded owner");
+    assert_ok(&cluster.call("admin", &cancel).await);
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn the_owner_record_of_a_flink_job_expires_only_after_flink_forgets_the_job() {
-    let mut site = Secured::new().await;
+    let mut cluster = SecuredCluster::without_dispatchers().await;
     let key = |job: &str| format!("/flink-job/{job}");
-    let stale = site.kv.grant(std::time::Duration::from_secs(60)).id;
+    let stale = cluster.kv.grant(std::time::Duration::from_secs(60)).id;
+    let no_lease = 0;
     let record = r#"{"v":1,"submitted_at_ms":1,"created_by":"alice"}"#;
-    let puts = [(FOREIGN_JOB, stale), (SUBMITTED_JOB, 0)]
+    // The Flink mock lists only FOREIGN_JOB. Both records start out wrong: only that job's record has a lease.
+    let puts = [(FOREIGN_JOB, stale), (SUBMITTED_JOB, no_lease)]
         .map(|(job, lease)| meta_types::Op::put_leased(key(job), record, lease));
-    site.kv.apply_txn(&meta_types::Txn { success: puts.into(), ..Default::default() }).unwrap();
-    site.add(std::sync::Arc::new(site.kv.clone()), |_| ()).await;
-    let has_lease = |job| site.kv.snapshot().get(key(job).as_bytes()).unwrap().lease != 0;
+    cluster.kv.apply_txn(&meta_types::Txn { success: puts.into(), ..Default::default() }).unwrap();
+    cluster.add_dispatcher(std::sync::Arc::new(cluster.kv.clone())).await;
+    let has_lease = |job| cluster.kv.snapshot().get(key(job).as_bytes()).unwrap().lease != no_lease;
     testkit::eventually_async(WAIT_TIMEOUT, "only the job that Flink lacks has a lease", || async {
-        (has_lease(SUBMITTED_JOB) && !has_lease(FOREIGN_JOB)).then_some(()).ok_or_else(String::new)
+        if has_lease(SUBMITTED_JOB) && !has_lease(FOREIGN_JOB) { Ok(()) } else { Err(String::new()) }
     })
     .await;
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_package_and_its_name_belong_to_their_creator() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     let put = async |user: &str, version: &str, content: &[u8]| {
-        site.send_file(user, &format!("PUT /icp/lib/{version}"), "a", content).await
+        cluster.send_file(user, &format!("PUT /icp/lib/{version}"), "a", content).await
     };
     assert_response(&put("alice", "1.0.0", b"x").await, 200, "READY");
     assert_response(&put("bob", "9.0.0", b"y").await, 403, "name lib belongs to user alice");
     assert_response(&put("bob", "1.0.0", b"y").await, 409, "other content");
+    // Repeating an existing version with the same content changes nothing, so any submitter may do it.
     assert_response(&put("bob", "1.0.0", b"x").await, 200, "READY");
+    // A query parameter cannot change the caller.
     assert_response(&put("bob", "9.0.0?user=alice", b"y").await, 403, "alice");
     assert_response(
-        &site.send_file("bob", "PUT /icp/own/1?admin=true", "a", b"y").await,
+        &cluster.send_file("bob", "PUT /icp/own/1?admin=true", "a", b"y").await,
         400,
         "unknown query",
     );
     for path in ["/icp", "/icp/lib", "/icp/lib/1.0.0"] {
-        assert_response(&site.call("viewer", &format!("GET {path}")).await, 200, BY_ALICE);
+        assert_response(&cluster.call("viewer", &format!("GET {path}")).await, 200, BY_ALICE);
     }
 
     // Only the creator can send the files of an upload in progress.
     let hash = blake3::hash(b"z").to_hex().to_string();
     let list = json!({ "files": [{ "path": "b", "size": 1, "blake3": hash }] });
-    let begun = site.send_json("alice", "PUT /icp/lib/2.0.0", &list).await;
+    let begun = cluster.send_json("alice", "PUT /icp/lib/2.0.0", &list).await;
     assert_response(&begun, 202, "CREATING");
     let op = begun.json["op"].as_str().unwrap();
-    let push = site.request("bob", &format!("PUT /icp/lib/2.0.0/files/{hash}?op={op}"));
-    assert_response(&site.send(push, "z").await, 403, "belongs to user alice");
+    let push = cluster.request("bob", &format!("PUT /icp/lib/2.0.0/files/{hash}?op={op}"));
+    assert_response(&cluster.send(push, "z").await, 403, "belongs to user alice");
     assert_response(
-        &site.call("alice", &format!("DELETE /icp/lib/2.0.0?mode=force&op={op}")).await,
+        &cluster.call("alice", &format!("DELETE /icp/lib/2.0.0?mode=force&op={op}")).await,
         200,
         "PURGING",
     );
@@ -123,10 +143,14 @@ async fn a_package_and_its_name_belong_to_their_creator() {
     // Once another user's job uses the package, only an admin can force its removal.
     let request =
         "POST /run-async?parallelism=99&packages=lib&flinkConfiguration=%7B%22engine%22:%22process%22%7D";
-    assert_response(&site.send_file("bob", request, "hello.jar", &hello_jar()).await, 200, "request-id");
-    assert_response(&site.call("viewer", "GET /icp").await, 200, r#""created-by":"bob""#);
-    assert_response(&site.call("alice", "DELETE /icp/lib/1.0.0?mode=force").await, 403, "jobs use package");
-    assert_response(&site.call("alice", "DELETE /icp/lib/1.0.0").await, 200, "REMOVING");
-    assert_response(&site.call("admin", "DELETE /icp/lib/1.0.0?mode=force").await, 200, "PURGING");
-    site.stop().await;
+    assert_response(&cluster.send_file("bob", request, "hello.jar", &hello_jar()).await, 200, "request-id");
+    assert_response(&cluster.call("viewer", "GET /icp").await, 200, r#""created-by":"bob""#);
+    assert_response(
+        &cluster.call("alice", "DELETE /icp/lib/1.0.0?mode=force").await,
+        403,
+        "jobs use package",
+    );
+    assert_response(&cluster.call("alice", "DELETE /icp/lib/1.0.0").await, 200, "REMOVING");
+    assert_response(&cluster.call("admin", "DELETE /icp/lib/1.0.0?mode=force").await, 200, "PURGING");
+    cluster.stop().await;
 }

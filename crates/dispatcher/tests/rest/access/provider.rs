@@ -25,10 +25,15 @@ pub struct Published {
     /// The userinfo response: an object is the claims, a string is a signed JWT, and a number is an HTTP status.
     pub userinfo: Value,
     pub metadata: Value,
-    /// Where the client must send its secret: `Some(true)` in the header, `Some(false)` in the body. `None` requires no
-    /// secret.
-    pub wants_basic: Option<bool>,
+    /// Where the client must send its secret. `None` requires no secret.
+    pub secret_location: Option<SecretLocation>,
     pub key_downloads: usize,
+}
+
+#[derive(Clone, Copy)]
+pub enum SecretLocation {
+    AuthorizationHeader,
+    Body,
 }
 
 pub struct Provider {
@@ -67,14 +72,12 @@ impl Provider {
         // Responds in the format of Entra ID's v1 endpoints, which send numbers as strings.
         let token = async |State(published): Shared, headers: HeaderMap, body: String| {
             let published = published.lock();
-            let has_secret = |in_header| {
-                if in_header {
-                    headers.contains_key("authorization")
-                } else {
-                    body.contains("client_secret=")
-                }
+            let is_authenticated = match published.secret_location {
+                None => true,
+                Some(SecretLocation::AuthorizationHeader) => headers.contains_key("authorization"),
+                Some(SecretLocation::Body) => body.contains("client_secret="),
             };
-            if !published.wants_basic.is_none_or(has_secret) {
+            if !is_authenticated {
                 return (StatusCode::UNAUTHORIZED, json!({ "error": "invalid_client" }).to_string());
             }
             let fields = json!({
@@ -88,6 +91,7 @@ impl Provider {
             Value::String(signed) => signed.clone().into_response(),
             claims => Json(claims).into_response(),
         };
+        // Discovery is forbidden if a test has set the metadata to null, or if the client sends no `User-Agent`.
         let discovery = async |State(published): Shared, headers: HeaderMap| match &published.lock().metadata
         {
             metadata if metadata.is_null() || !headers.contains_key("user-agent") => {
@@ -118,12 +122,13 @@ impl Provider {
     /// Replaces the signing key. The published key set also contains a key of an unknown type, which clients must skip.
     pub fn rotate(&mut self, id: &str) {
         self.key = new_key(id);
-        let mut key = json!(Jwk::from_encoding_key(&self.key.1, Algorithm::ES256).unwrap());
+        let (_, signing_key) = &self.key;
+        let mut key = json!(Jwk::from_encoding_key(signing_key, Algorithm::ES256).unwrap());
         key["kid"] = json!(id);
         self.published.lock().keys = vec![json!({ "kty": "of-tomorrow" }), key];
     }
 
-    /// Returns valid claims, overridden by `changes`. A null in `changes` removes the claim.
+    /// Returns valid claims of carol (subject 42, group `dev`), overridden by `changes`. A null removes the claim.
     pub fn claims(&self, changes: &Value) -> Value {
         let mut claims = json!({
             "iss": self.url, "aud": CLIENT, "sub": "42", "exp": get_current_timestamp() + 300,

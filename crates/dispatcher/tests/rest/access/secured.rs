@@ -12,6 +12,7 @@ use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 use jobmaster::HostConfig;
 use meta_client::mem::MemKv;
+use meta_client::testing::faulty::Faulty;
 use meta_client::{Kv, Snapshot};
 use meta_types::PutRequest;
 use parking_lot::Mutex;
@@ -26,18 +27,23 @@ use testkit::pki::TestPki;
 use tls_kit::Role;
 
 use crate::support::http::{Part, send_request};
-use crate::support::{TestResponse, WAIT_TIMEOUT, hello_jar, key_file, multipart};
+use crate::support::{TestResponse, WAIT_TIMEOUT, disable_node, hello_jar, key_file, multipart};
 
 /// The job that the mock accepts with `POST /jobs`.
 pub const SUBMITTED_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 /// A job that exists on the mock, but was not submitted through a dispatcher.
 pub const FOREIGN_JOB: &str = "ffffffffffffffffffffffffffffffff";
 
+/// The user of a request without a token.
+pub const ANONYMOUS: &str = "";
+/// A parallelism that fits on no node, so that a run keeps waiting.
+pub const TOO_MANY_SLOTS: u32 = 99;
+
 /// The method and path of each request that reached Flink, with ` AUTHORIZED` if it had a credential.
 pub type Forwarded = Arc<Mutex<Vec<String>>>;
 
 /// A secured cluster. Requests go to its first dispatcher.
-pub struct Secured {
+pub struct SecuredCluster {
     pub kv: MemKv,
     pub pki: TestPki,
     pub dispatchers: Vec<Dispatcher>,
@@ -50,16 +56,16 @@ pub struct Secured {
     roles: Roles,
 }
 
-impl Secured {
+impl SecuredCluster {
     /// Creates the cluster without a dispatcher. The users are `viewer`, `admin`, and the submitters `alice` and `bob`.
-    pub async fn new() -> Self {
+    pub async fn without_dispatchers() -> Self {
         let forwarded = Forwarded::default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let flink = listener.local_addr().unwrap().to_string();
         let mock = Router::new().fallback(mock_flink).with_state(forwarded.clone());
         tokio::spawn(async move { axum::serve(listener, mock).await });
         let kv = MemKv::new();
-        let mut site = Self {
+        let mut cluster = Self {
             roles: Roles::new(kv.clone()),
             kv,
             pki: TestPki::new(),
@@ -73,31 +79,45 @@ impl Secured {
         for (name, role) in
             [("viewer", "viewer"), ("alice", "submitter"), ("bob", "submitter"), ("admin", "admin")]
         {
-            let token = site.create_token(name, role.parse().unwrap(), None).await;
-            site.tokens.insert(name, token);
+            let token = cluster.create_token(name, role.parse().unwrap(), None).await;
+            cluster.tokens.insert(name, token);
         }
-        site
+        cluster
     }
 
     /// Starts a cluster with one dispatcher, which also hosts a node and so can store packages.
     pub async fn start() -> Self {
-        let mut site = Self::new().await;
-        site.add(Arc::new(site.kv.clone()), |options| options.single_enable = false).await;
-        site
+        let mut cluster = Self::without_dispatchers().await;
+        cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), enable_node).await;
+        cluster
     }
 
-    /// Adds a dispatcher, by default without a node.
-    pub async fn add(&mut self, kv: Arc<dyn Kv>, change: impl FnOnce(&mut DispatcherOptions)) {
+    /// Returns a new client of the store, into which a test can inject faults.
+    pub fn faulty_store(&self) -> Arc<Faulty> {
+        Arc::new(Faulty::new(self.kv.clone(), []))
+    }
+
+    /// Adds a dispatcher that runs no node.
+    pub async fn add_dispatcher(&mut self, kv: Arc<dyn Kv>) {
+        self.add_dispatcher_with(kv, |_| ()).await;
+    }
+
+    /// Adds a dispatcher whose options `change` has modified. It runs no node, unless `change` calls [`enable_node`].
+    pub async fn add_dispatcher_with(
+        &mut self,
+        kv: Arc<dyn Kv>,
+        change: impl FnOnce(&mut DispatcherOptions),
+    ) {
         let name = format!("d{}", self.dispatchers.len() + 1);
         let directory = self.directory.path().join(&name);
         let mut options = DispatcherOptions {
             listen_rest: ([127, 0, 0, 1], 0).into(),
             web_tmpdir: directory.join("spool"),
-            single_enable: true,
             slots: 1,
             node_name: name.clone(),
             ..DispatcherOptions::default()
         };
+        disable_node(&mut options);
         options.restart.engine = "flink".into();
         options.secrets_key_file = key_file(self.directory.path());
         change(&mut options);
@@ -124,7 +144,8 @@ impl Secured {
     }
 
     pub async fn create_token(&self, name: &str, role: UserRole, expires_at_ms: Option<u64>) -> String {
-        let mut request = NewToken::new(Secret::from_random(rand::random()), name, role, 1);
+        let now_ms = 1;
+        let mut request = NewToken::new(Secret::from_random(rand::random()), name, role, now_ms);
         request.expires_at_ms = expires_at_ms;
         request.is_additional = true;
         commit(&self.kv, &tokens::scope(), |view| tokens::create(view, &request)).await.unwrap();
@@ -139,16 +160,17 @@ impl Secured {
         &self.tokens[user]
     }
 
-    /// Builds a request from `line`, which is `METHOD PATH`. `user` is a user's name, a token, or empty for no
-    /// credential. `USER/TEAM` sends the request on behalf of a team.
+    /// Builds a request from `line`, which is `METHOD PATH`. `user` is a user's name, a token, or [`ANONYMOUS`].
+    /// `USER/TEAM` sends the request on behalf of a team.
     pub fn request(&self, user: &str, line: &str) -> http::request::Builder {
         let (method, path) = line.split_once(' ').unwrap();
         let (user, team) = user.split_once('/').map_or((user, None), |(user, team)| (user, Some(team)));
-        let request = Request::builder().method(method).uri(path);
-        let request =
-            team.into_iter().fold(request, |request, team| request.header("x-metastore-team", team));
+        let mut request = Request::builder().method(method).uri(path);
+        if let Some(team) = team {
+            request = request.header("x-metastore-team", team);
+        }
         match self.tokens.get(user).map_or(user, String::as_str) {
-            "" => request,
+            ANONYMOUS => request,
             token => request.header("authorization", format!("Bearer {token}")),
         }
     }
@@ -184,17 +206,22 @@ impl Secured {
         self.send(self.request(user, line).header("content-type", "application/json"), body.to_string()).await
     }
 
-    /// Creates a team. `members` are `NAME=ROLE`.
-    pub async fn create_team(&self, name: &str, is_private: bool, members: &[&str]) {
-        assert_response(
-            &self.call("admin", &format!("PUT /teams/{name}?private={is_private}")).await,
-            200,
-            "",
-        );
+    /// Creates a team whose objects only its members and admins can read. `members` are `NAME=ROLE`.
+    pub async fn create_private_team(&self, name: &str, members: &[&str]) {
+        self.create_team(name, true, members).await;
+    }
+
+    /// Creates a team whose objects every viewer can read. `members` are `NAME=ROLE`.
+    pub async fn create_public_team(&self, name: &str, members: &[&str]) {
+        self.create_team(name, false, members).await;
+    }
+
+    async fn create_team(&self, name: &str, is_private: bool, members: &[&str]) {
+        assert_ok(&self.call("admin", &format!("PUT /teams/{name}?private={is_private}")).await);
         for (member, role) in members.iter().map(|member| member.rsplit_once('=').unwrap()) {
             let line =
                 format!("PUT /teams/{name}/members/{}?role={role}", records::keys::encode_segment(member));
-            assert_response(&self.call("admin", &line).await, 200, "");
+            assert_ok(&self.call("admin", &line).await);
         }
     }
 
@@ -206,9 +233,10 @@ impl Secured {
     }
 
     /// Submits a run that stays in progress, because no node has enough slots. `fields` are added to the request.
+    /// Its arguments and its setting `db.password` contain the password `sesame`.
     pub async fn submit(&self, user: &str, trigger: &str, jar: &str, fields: Value) -> TestResponse {
         let mut body = json!({
-            "triggerId": trigger, "jarId": jar, "parallelism": 99, "programArgsList": ["--password", "sesame"],
+            "triggerId": trigger, "jarId": jar, "parallelism": TOO_MANY_SLOTS, "programArgsList": ["--password", "sesame"],
             "flinkConfiguration": { "engine": "process", "db.password": "sesame" },
         });
         body.as_object_mut().unwrap().extend(fields.as_object().cloned().unwrap_or_default());
@@ -232,12 +260,32 @@ impl Secured {
             let (key, value) = (record.key.clone(), record.value.clone());
             self.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
         }
-        self.add(Arc::new(self.kv.clone()), |options| options.auth_max_failures = 0).await;
+        self.add_dispatcher_with(Arc::new(self.kv.clone()), allow_any_auth_failures).await;
     }
 
     pub async fn stop(self) {
         self.shutdown.finish(WAIT_TIMEOUT).await;
     }
+}
+
+/// Makes a dispatcher also run a node, which can store packages.
+pub fn enable_node(options: &mut DispatcherOptions) {
+    options.single_enable = false;
+}
+
+/// Turns off the limit on failed authentications.
+pub fn allow_any_auth_failures(options: &mut DispatcherOptions) {
+    options.auth_max_failures = 0;
+}
+
+#[track_caller]
+pub fn assert_ok(response: &TestResponse) {
+    assert_status(response, 200);
+}
+
+#[track_caller]
+pub fn assert_status(response: &TestResponse, status: u16) {
+    assert_eq!(response.status, status, "{}", response.text);
 }
 
 /// Asserts a status, and that the body contains `text`.

@@ -2,17 +2,19 @@
 
 use serde_json::json;
 
-use super::secured::{Secured, assert_response};
+use super::secured::{SecuredCluster, assert_ok, assert_response, assert_status};
 use crate::support::WAIT_TIMEOUT;
 
 #[tokio::test]
 async fn invalid_resources_and_references_get_400() {
-    let site = Secured::start().await;
-    let jar = site.upload("alice").await;
+    let cluster = SecuredCluster::start().await;
+    let jar = cluster.upload("alice").await;
     let process =
         |key: &str, value: &str| json!({ "flinkConfiguration": { "engine": "process", key: value } });
     let application = |key: &str, value| {
-        let mut fields = json!({ "mode": "application", "flinkConfiguration": {} });
+        let mut fields = json!({
+            "mode": "application", "flinkConfiguration": {},
+        });
         fields[key] = value;
         fields
     };
@@ -58,69 +60,77 @@ async fn invalid_resources_and_references_get_400() {
             "every viewer sees",
         ),
     ] {
-        let response = site.submit("alice", "t", &jar, fields).await;
+        let response = cluster.submit("alice", "t", &jar, fields).await;
         assert_response(&response, 400, cause);
+        // One case has a password in place of the name of a secret. The error must not repeat it.
         assert!(!response.text.contains("pa$$"), "{}", response.text);
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_secret_is_used_only_by_its_owner_the_allowed_users_and_admins() {
-    let site = Secured::start().await;
-    let jar = site.upload("alice").await;
+    let cluster = SecuredCluster::start().await;
+    let jar = cluster.upload("alice").await;
     let using = json!({ "secretEnv": { "DB": "db" } });
     let put = async |user, path: &str, value: Vec<u8>| {
-        site.send(site.request(user, &format!("PUT {path}")), value).await
+        cluster.send(cluster.request(user, &format!("PUT {path}")), value).await
     };
-    assert_response(&put("alice", "/secrets/db", b"hunter2".into()).await, 200, "");
+    assert_ok(&put("alice", "/secrets/db", b"hunter2".into()).await);
     assert_response(&put("bob", "/secrets/db", b"x".into()).await, 403, "belongs to user alice");
-    assert_response(&site.submit("bob", "b", &jar, using.clone()).await, 403, "--allow bob");
+    assert_response(&cluster.submit("bob", "b", &jar, using.clone()).await, 403, "--allow bob");
     let script = b"CREATE TABLE t WITH ('password' = '${secret:db}')";
     assert_response(
-        &site.send_file("bob", "POST /run-async?triggerId=s", "a.sql", script).await,
+        &cluster.send_file("bob", "POST /run-async?triggerId=s", "a.sql", script).await,
         403,
         "--allow bob",
     );
     for user in ["alice", "admin"] {
-        assert_response(&site.submit(user, user, &jar, using.clone()).await, 200, "");
+        assert_ok(&cluster.submit(user, user, &jar, using.clone()).await);
     }
-    assert_response(&put("alice", "/secrets/db?allow=bob", b"hunter2".into()).await, 200, "");
-    assert_response(&site.submit("bob", "b", &jar, using).await, 200, "");
+    assert_ok(&put("alice", "/secrets/db?allow=bob", b"hunter2".into()).await);
+    assert_ok(&cluster.submit("bob", "b", &jar, using).await);
 
     // Invalid values are rejected, and the plaintext is neither exported nor stored.
     assert_response(&put("alice", "/secrets/db", Vec::new()).await, 400, "empty");
     assert_response(&put("alice", "/secrets/db", vec![0; (64 << 10) + 1]).await, 413, "65536");
-    assert_response(&site.call("admin", "GET /records?select=/run-secret/").await, 400, "");
-    let snapshot = site.kv.snapshot();
+    assert_status(&cluster.call("admin", "GET /records?select=/run-secret/").await, 400);
+    let snapshot = cluster.kv.snapshot();
     assert!(snapshot.scan(b"/").all(|kv| !String::from_utf8_lossy(&kv.value).contains("hunter2")));
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_quota_rejects_oversized_runs_and_too_many_waiting_runs() {
-    let site = Secured::start().await;
-    let jar = site.upload("alice").await;
-    let set = async |user: &str, caps| site.send_json("admin", &format!("PUT /quotas/{user}"), &caps).await;
+    let cluster = SecuredCluster::start().await;
+    let jar = cluster.upload("alice").await;
+    let set =
+        async |user: &str, caps| cluster.send_json("admin", &format!("PUT /quotas/{user}"), &caps).await;
+    // `*` is the default quota. The field `cpu` is misspelt, and the error names the right one.
     assert_response(&set("*", json!({ "cpu": 1 })).await, 400, "cpus");
-    assert_response(&set("*", json!({ "memory": "2GiB", "waiting": 2 })).await, 200, "");
-    assert_response(&site.submit("alice", "t", &jar, json!({})).await, 400, "must state its memory");
-    assert_response(&site.submit("alice", "t", &jar, json!({ "memory": "3GiB" })).await, 400, "ask for less");
+    assert_ok(&set("*", json!({ "memory": "2GiB", "waiting": 2 })).await);
+    assert_response(&cluster.submit("alice", "t", &jar, json!({})).await, 400, "must state its memory");
+    assert_response(
+        &cluster.submit("alice", "t", &jar, json!({ "memory": "3GiB" })).await,
+        400,
+        "ask for less",
+    );
 
-    let submit = async |user, trigger| site.submit(user, trigger, &jar, json!({ "memory": "1GiB" })).await;
+    let submit = async |user, trigger| cluster.submit(user, trigger, &jar, json!({ "memory": "1GiB" })).await;
     for trigger in ["t1", "t2"] {
-        assert_response(&submit("alice", trigger).await, 200, "");
+        assert_ok(&submit("alice", trigger).await);
     }
-    assert_response(&site.call("viewer", "GET /quotas").await, 200, r#""waiting":2}]"#);
+    assert_response(&cluster.call("viewer", "GET /quotas").await, 200, r#""waiting":2}]"#);
     let rejected = submit("alice", "t3").await;
     assert_eq!((rejected.status, rejected.header("x-error-code")), (429, Some("QUOTA_REACHED")));
-    assert_response(&submit("alice", "t2").await, 200, "");
-    assert_response(&submit("bob", "b1").await, 200, "");
-    assert_response(&site.call("alice", "DELETE /run-async/t1").await, 200, "");
+    // A retry adds no run, and bob's runs are counted separately.
+    assert_ok(&submit("alice", "t2").await);
+    assert_ok(&submit("bob", "b1").await);
+    assert_ok(&cluster.call("alice", "DELETE /run-async/t1").await);
     testkit::eventually_async(WAIT_TIMEOUT, "the deleted run no longer counts", || async {
         let response = submit("alice", "t3").await;
         if response.status == 200 { Ok(()) } else { Err(response.text) }
     })
     .await;
-    site.stop().await;
+    cluster.stop().await;
 }

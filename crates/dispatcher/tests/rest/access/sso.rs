@@ -7,20 +7,22 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp
 use serde_json::{Value, json};
 
 use super::provider::{CLIENT, Provider, new_key, sign};
-use super::secured::{Secured, assert_response};
+use super::secured::{ANONYMOUS, SecuredCluster, allow_any_auth_failures, assert_ok, assert_response};
 use crate::support::TestResponse;
 
+const NO_QUERY: &str = "";
+
 /// Starts a provider and a cluster with two dispatchers. The group `dev` is a member of the team `pay`.
-pub(super) async fn start() -> (Secured, Provider) {
-    let mut site = Secured::new().await;
+pub(super) async fn start() -> (SecuredCluster, Provider) {
+    let mut cluster = SecuredCluster::without_dispatchers().await;
     let provider = Provider::start().await;
     for _ in 0..2 {
-        site.add(std::sync::Arc::new(site.kv.clone()), |options| options.auth_max_failures = 0).await;
+        cluster.add_dispatcher_with(std::sync::Arc::new(cluster.kv.clone()), allow_any_auth_failures).await;
     }
-    site.create_team("pay", true, &["group:dev=submitter"]).await;
+    cluster.create_private_team("pay", &["group:dev=submitter"]).await;
     let settings = json!({ "issuer": provider.url, "client-id": CLIENT, "roles": { "ops": "admin" } });
-    assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, 200, "");
-    (site, provider)
+    assert_ok(&cluster.send_json("admin", "PUT /sso/provider", &settings).await);
+    (cluster, provider)
 }
 
 /// A browser login that has been redirected to the provider and has not returned yet.
@@ -30,8 +32,8 @@ struct PendingLogin {
 }
 
 impl PendingLogin {
-    async fn start(site: &Secured, query: &str) -> Self {
-        let response = site.call("", &format!("GET /ui/login/sso{query}")).await;
+    async fn start(cluster: &SecuredCluster, query: &str) -> Self {
+        let response = cluster.call(ANONYMOUS, &format!("GET /ui/login/sso{query}")).await;
         let url = reqwest::Url::parse(response.header("location").expect(&response.text)).unwrap();
         let cookie = response.header("set-cookie").unwrap().split(';').next().unwrap().to_owned();
         Self { cookie, query: url.query_pairs().into_owned().collect() }
@@ -43,11 +45,12 @@ impl PendingLogin {
     }
 
     /// Sends the callback to the last dispatcher. With two dispatchers, that is not the one that started the login.
-    async fn finish(&self, site: &Secured, response: &str) -> TestResponse {
-        let request =
-            site.request("", &format!("GET /ui/login/callback?{response}")).header("cookie", &self.cookie);
+    async fn finish(&self, cluster: &SecuredCluster, response: &str) -> TestResponse {
+        let request = cluster
+            .request(ANONYMOUS, &format!("GET /ui/login/callback?{response}"))
+            .header("cookie", &self.cookie);
         crate::support::http::send_request(
-            &site.dispatchers.last().unwrap().service,
+            &cluster.dispatchers.last().unwrap().service,
             request.body(Default::default()).unwrap(),
         )
         .await
@@ -56,23 +59,23 @@ impl PendingLogin {
 
 /// Signs in with the ID token that `forge` builds from the login's nonce.
 pub(super) async fn sign_in_with(
-    site: &Secured,
+    cluster: &SecuredCluster,
     provider: &Provider,
     forge: impl FnOnce(&str) -> String,
 ) -> TestResponse {
-    let pending = PendingLogin::start(site, "").await;
+    let pending = PendingLogin::start(cluster, NO_QUERY).await;
     provider.published.lock().id_token = forge(&pending.query["nonce"]);
-    pending.finish(site, &pending.response(provider)).await
+    pending.finish(cluster, &pending.response(provider)).await
 }
 
 /// Signs in with a valid ID token whose claims are overridden by `changes`.
-pub(super) async fn sign_in(site: &Secured, provider: &Provider, changes: Value) -> TestResponse {
+pub(super) async fn sign_in(cluster: &SecuredCluster, provider: &Provider, changes: Value) -> TestResponse {
     let forge = |nonce: &str| {
         let mut changes = changes;
         changes.as_object_mut().unwrap().entry("nonce").or_insert(json!(nonce));
         provider.token(&changes)
     };
-    sign_in_with(site, provider, forge).await
+    sign_in_with(cluster, provider, forge).await
 }
 
 /// Returns the session token from the cookie of a successful login.
@@ -91,46 +94,45 @@ pub(super) fn assert_rejected(response: &TestResponse, cause: &str) {
 
 #[tokio::test]
 async fn a_session_has_the_roles_of_its_groups_and_survives_a_provider_outage() {
-    let (site, provider) = start().await;
-    let session = session_of(&sign_in(&site, &provider, json!({})).await);
-    let caller = site.call(&session, "GET /whoami").await.json;
-    let expected = json!(["carol@example.com", "viewer", "session", { "pay": "submitter" }]);
-    assert_eq!(json!([caller["user"], caller["role"], caller["credential"], caller["teams"]]), expected);
+    let (cluster, provider) = start().await;
+    let session = session_of(&sign_in(&cluster, &provider, json!({})).await);
+    let caller = cluster.call(&session, "GET /whoami").await.json;
+    assert_eq!(caller["user"], "carol@example.com");
+    assert_eq!(caller["role"], "viewer");
+    assert_eq!(caller["credential"], "session");
+    assert_eq!(caller["teams"], json!({ "pay": "submitter" }));
     let admin = session_of(
-        &sign_in(&site, &provider, json!({ "email": "o'dan+x@example.com", "groups": "ops" })).await,
+        &sign_in(&cluster, &provider, json!({ "email": "o'dan+x@example.com", "groups": "ops" })).await,
     );
     assert_rejected(
-        &sign_in(&site, &provider, json!({ "email": "guest@example.com", "groups": ["guests"] })).await,
+        &sign_in(&cluster, &provider, json!({ "email": "guest@example.com", "groups": ["guests"] })).await,
         "has no role and is in no team",
     );
-    assert_rejected(&sign_in(&site, &provider, json!({ "email_verified": false })).await, "not verified");
-    assert_rejected(&sign_in(&site, &provider, json!({ "email": "team:pay" })).await, "is no user name");
+    assert_rejected(&sign_in(&cluster, &provider, json!({ "email_verified": false })).await, "not verified");
+    assert_rejected(&sign_in(&cluster, &provider, json!({ "email": "team:pay" })).await, "is no user name");
 
     // Without the provider, sessions keep working and follow role changes, but new logins fail.
     provider.stop();
-    assert_response(
-        &site.send(site.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await,
-        200,
-        "",
-    );
-    assert_response(&sign_in(&site, &provider, json!({})).await, 502, "failed to call");
-    assert_response(&site.call(&admin, "PUT /teams/pay/members/group:dev?role=viewer").await, 200, "");
-    assert_eq!(site.call(&session, "DELETE /secrets/db").await.status, 403);
+    assert_ok(&cluster.send(cluster.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await);
+    assert_response(&sign_in(&cluster, &provider, json!({})).await, 502, "failed to call");
+    assert_ok(&cluster.call(&admin, "PUT /teams/pay/members/group:dev?role=viewer").await);
+    assert_eq!(cluster.call(&session, "DELETE /secrets/db").await.status, 403);
 
     // An admin can end sessions.
-    assert_response(&site.call(&admin, "GET /sso/sessions").await, 200, "carol@example.com");
-    assert_response(&site.call(&admin, "DELETE /sso/sessions/carol@example.com").await, 200, "");
-    site.revoke("o'dan+x@example.com").await;
+    assert_response(&cluster.call(&admin, "GET /sso/sessions").await, 200, "carol@example.com");
+    assert_ok(&cluster.call(&admin, "DELETE /sso/sessions/carol@example.com").await);
+    cluster.revoke("o'dan+x@example.com").await;
+    // Give the revocations time to take effect.
     tokio::time::sleep(Duration::from_millis(600)).await;
     for ended in [session, admin] {
-        assert_eq!(site.call(&ended, "GET /whoami").await.status, 401);
+        assert_eq!(cluster.call(&ended, "GET /whoami").await.status, 401);
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_token_with_a_wrong_claim_or_signature_is_rejected() {
-    let (site, provider) = start().await;
+    let (cluster, provider) = start().await;
     let now = get_current_timestamp();
     for (changes, cause) in [
         (json!({ "iss": "https://other.example" }), "its issuer is not"),
@@ -144,30 +146,33 @@ async fn a_token_with_a_wrong_claim_or_signature_is_rejected() {
         (json!({ "exp": null }), "lacks the claim exp"),
         (json!({ "nbf": now + 120 }), "has not begun"),
     ] {
-        assert_rejected(&sign_in(&site, &provider, changes).await, cause);
+        assert_rejected(&sign_in(&cluster, &provider, changes).await, cause);
     }
     let claims = |nonce: &str| provider.claims(&json!({ "nonce": nonce }));
+    // Algorithm confusion: sign with HMAC, with the provider's public key as the secret.
     let public_key = provider.published.lock().keys[1].to_string();
     let with_hmac = |nonce: &str| {
         let header = Header { kid: Some("first".into()), ..Header::new(Algorithm::HS256) };
         encode(&header, &claims(nonce), &EncodingKey::from_secret(public_key.as_bytes()).unwrap()).unwrap()
     };
-    assert_rejected(&sign_in_with(&site, &provider, with_hmac).await, "its algorithm is not");
+    assert_rejected(&sign_in_with(&cluster, &provider, with_hmac).await, "its algorithm is not");
     // The header is {"alg":"none"}.
     let unsigned =
         |nonce: &str| format!("eyJhbGciOiJub25lIn0.{}.", with_hmac(nonce).split('.').nth(1).unwrap());
-    assert_rejected(&sign_in_with(&site, &provider, unsigned).await, "its algorithm is not");
+    assert_rejected(&sign_in_with(&cluster, &provider, unsigned).await, "its algorithm is not");
     let with_other_key = |nonce: &str| sign(&new_key("first"), &claims(nonce));
-    assert_rejected(&sign_in_with(&site, &provider, with_other_key).await, "no key of");
-    assert_eq!(site.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
-    site.stop().await;
+    assert_rejected(&sign_in_with(&cluster, &provider, with_other_key).await, "no key of");
+    assert_eq!(cluster.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn only_the_browser_that_started_a_login_can_finish_it_and_no_redirect_leaves_the_site() {
-    let (site, provider) = start().await;
-    let (own, other) =
-        (PendingLogin::start(&site, "?next=/ui/runs%3Fq%3Da.b").await, PendingLogin::start(&site, "").await);
+    let (cluster, provider) = start().await;
+    let (own, other) = (
+        PendingLogin::start(&cluster, "?next=/ui/runs%3Fq%3Da.b").await,
+        PendingLogin::start(&cluster, NO_QUERY).await,
+    );
     assert_eq!(own.query["code_challenge_method"], "S256");
     provider.published.lock().id_token = provider.token(&json!({ "nonce": own.query["nonce"] }));
     let state = &own.query["state"];
@@ -181,19 +186,22 @@ async fn only_the_browser_that_started_a_login_can_finish_it_and_no_redirect_lea
             "access_denied: &lt;img&gt;",
         ),
     ] {
-        assert_rejected(&own.finish(&site, &response).await, cause);
+        assert_rejected(&own.finish(&cluster, &response).await, cause);
     }
     assert_rejected(
-        &site.call("", &format!("GET /ui/login/callback?{}", own.response(&provider))).await,
+        &cluster.call(ANONYMOUS, &format!("GET /ui/login/callback?{}", own.response(&provider))).await,
         "no login in progress",
     );
-    assert_eq!(own.finish(&site, &own.response(&provider)).await.header("location"), Some("/ui/runs?q=a.b"));
+    assert_eq!(
+        own.finish(&cluster, &own.response(&provider)).await.header("location"),
+        Some("/ui/runs?q=a.b")
+    );
 
     for next in ["//other.example", "https://other.example", "/ui/../jobs", "/%5Cother.example"] {
-        let pending = PendingLogin::start(&site, &format!("?next={next}")).await;
+        let pending = PendingLogin::start(&cluster, &format!("?next={next}")).await;
         provider.published.lock().id_token = provider.token(&json!({ "nonce": pending.query["nonce"] }));
         assert_eq!(
-            pending.finish(&site, &pending.response(&provider)).await.header("location"),
+            pending.finish(&cluster, &pending.response(&provider)).await.header("location"),
             Some("/ui/"),
             "{next}"
         );
@@ -202,79 +210,93 @@ async fn only_the_browser_that_started_a_login_can_finish_it_and_no_redirect_lea
         ["https://other.example/callback", "http://127.0.0.1@other.example/", "http://localhost.example/"]
     {
         assert_response(
-            &site.send_json("", "POST /sso/start", &json!({ "redirect-uri": url })).await,
+            &cluster.send_json(ANONYMOUS, "POST /sso/start", &json!({ "redirect-uri": url })).await,
             400,
             "loopback",
         );
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn rotated_keys_apply_at_once_and_unknown_ones_cause_few_downloads() {
-    let (site, mut provider) = start().await;
-    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" } });
-    assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule).await, 200, "");
+    let (cluster, mut provider) = start().await;
+    let rule = json!({
+        "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" },
+    });
+    assert_ok(&cluster.send_json("admin", "PUT /sso/rules/ci", &rule).await);
     let old = provider.token(&json!({}));
+    // The first rotation changes the key id. The second replaces the key under the same id.
     for id in ["second", "second"] {
-        session_of(&sign_in(&site, &provider, json!({})).await);
+        session_of(&sign_in(&cluster, &provider, json!({})).await);
         provider.rotate(id);
     }
-    session_of(&sign_in(&site, &provider, json!({})).await);
-    assert_response(&exchange(&site, "ci", &provider.token(&json!({}))).await, 200, "mst_");
+    session_of(&sign_in(&cluster, &provider, json!({})).await);
+    assert_response(&exchange(&cluster, "ci", &provider.token(&json!({}))).await, 200, "mst_");
 
     let before = provider.published.lock().key_downloads;
-    for response in futures_util::future::join_all((0..20).map(|_| exchange(&site, "ci", &old))).await {
+    for response in futures_util::future::join_all((0..20).map(|_| exchange(&cluster, "ci", &old))).await {
         assert_response(&response, 403, "no key of");
     }
     assert!(provider.published.lock().key_downloads - before <= 3);
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn five_hundred_groups_fit_into_a_session() {
-    let (site, provider) = start().await;
+    let (cluster, provider) = start().await;
     let groups: Vec<_> =
         (0..500).map(|number| format!("CN=group {number},OU=Groups,DC=example,DC=com")).collect();
-    site.create_team("last", false, &[&format!("group:{}=admin", groups[499])]).await;
-    let response = sign_in(&site, &provider, json!({ "groups": groups })).await;
-    assert!(response.header("set-cookie").unwrap().len() < 200);
+    cluster.create_public_team("last", &[&format!("group:{}=admin", groups[499])]).await;
+    let response = sign_in(&cluster, &provider, json!({ "groups": groups })).await;
+    assert!(response.header("set-cookie").unwrap().len() < 200, "the groups must not be in the cookie");
     assert_eq!(
-        site.call(&session_of(&response), "GET /whoami").await.json["teams"],
+        cluster.call(&session_of(&response), "GET /whoami").await.json["teams"],
         json!({ "last": "admin" })
     );
 
+    // If the ID token has no groups, they come from userinfo. The user name still comes from the ID token.
     provider.published.lock().userinfo =
         json!({ "sub": "42", "groups": groups, "email": "other@example.com" });
-    let session = session_of(&sign_in(&site, &provider, json!({ "groups": null })).await);
-    let caller = site.call(&session, "GET /whoami").await.json;
-    assert_eq!(json!([caller["user"], caller["teams"]]), json!(["carol@example.com", { "last": "admin" }]));
+    let session = session_of(&sign_in(&cluster, &provider, json!({ "groups": null })).await);
+    let caller = cluster.call(&session, "GET /whoami").await.json;
+    assert_eq!(caller["user"], "carol@example.com");
+    assert_eq!(caller["teams"], json!({ "last": "admin" }));
     provider.published.lock().userinfo["sub"] = json!("43");
-    assert_rejected(&sign_in(&site, &provider, json!({ "groups": null })).await, "describes another user");
-    site.stop().await;
+    assert_rejected(&sign_in(&cluster, &provider, json!({ "groups": null })).await, "describes another user");
+    cluster.stop().await;
 }
 
 /// Exchanges a pipeline's ID token for a session of `user`.
-pub(super) async fn exchange(site: &Secured, user: &str, token: &str) -> TestResponse {
-    site.send_json("", "POST /sso/exchange", &json!({ "user": user, "token": token })).await
+pub(super) async fn exchange(cluster: &SecuredCluster, user: &str, token: &str) -> TestResponse {
+    cluster.send_json(ANONYMOUS, "POST /sso/exchange", &json!({ "user": user, "token": token })).await
 }
 
 #[tokio::test]
 async fn a_pipeline_gets_a_short_session_by_the_claims_of_its_token() {
-    let (site, provider) = start().await;
-    let rule = |claims: Value| json!({ "issuer": provider.url, "audience": "deploy", "claims": claims, "session-ttl": "2s" });
+    let (cluster, provider) = start().await;
+    let rule = |claims: Value| {
+        json!({
+            "issuer": provider.url, "audience": "deploy", "claims": claims, "session-ttl": "2s",
+        })
+    };
+    // Each of these rules would match the pipelines of strangers.
     for claims in [
         json!({}),
         json!({ "aud": "deploy" }),
         json!({ "repository": "*" }),
         json!({ "repository": "*/prices" }),
     ] {
-        assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule(claims)).await, 400, "claims: ");
+        assert_response(
+            &cluster.send_json("admin", "PUT /sso/rules/ci", &rule(claims)).await,
+            400,
+            "claims: ",
+        );
     }
     let claims =
         json!({ "repository": "example/prices", "ref": "refs/tags/v*", "kubernetes.io.protected": "true" });
-    assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule(claims)).await, 200, "");
-    assert_response(&site.call("admin", "PUT /teams/pay/members/ci?role=submitter").await, 200, "");
+    assert_ok(&cluster.send_json("admin", "PUT /sso/rules/ci", &rule(claims)).await);
+    assert_ok(&cluster.call("admin", "PUT /teams/pay/members/ci?role=submitter").await);
     let token = |changes: Value| {
         let mut claims = json!({
             "aud": "deploy", "repository": "example/prices", "ref": "refs/tags/v1", "kubernetes.io": { "protected": true },
@@ -289,24 +311,21 @@ async fn a_pipeline_gets_a_short_session_by_the_claims_of_its_token() {
         (json!({ "aud": CLIENT }), "audience"),
         (json!({ "exp": 1 }), "expired"),
     ] {
-        assert_response(&exchange(&site, "ci", &token(changes)).await, 403, cause);
+        assert_response(&exchange(&cluster, "ci", &token(changes)).await, 403, cause);
     }
-    assert_response(&exchange(&site, "alice", &token(json!({}))).await, 403, "has no rule");
-    let session = exchange(&site, "ci", &token(json!({}))).await.json["token"].as_str().unwrap().to_owned();
-    assert_response(
-        &site.send(site.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await,
-        200,
-        "",
-    );
-    assert_eq!(site.send(site.request(&session, "PUT /secrets/own"), "x").await.status, 403);
+    assert_response(&exchange(&cluster, "alice", &token(json!({}))).await, 403, "has no rule");
+    let session =
+        exchange(&cluster, "ci", &token(json!({}))).await.json["token"].as_str().unwrap().to_owned();
+    assert_ok(&cluster.send(cluster.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await);
+    assert_eq!(cluster.send(cluster.request(&session, "PUT /secrets/own"), "x").await.status, 403);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_response(&site.call(&session, "GET /whoami").await, 401, "expired");
-    site.stop().await;
+    assert_response(&cluster.call(&session, "GET /whoami").await, 401, "expired");
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn invalid_provider_settings_are_rejected() {
-    let (site, provider) = start().await;
+    let (cluster, provider) = start().await;
     for (changes, status, cause) in [
         (json!({ "issuer": "http://login.example" }), 400, "must use https"),
         (json!({ "issuer": "login.example" }), 400, "expected a URL"),
@@ -320,32 +339,34 @@ async fn invalid_provider_settings_are_rejected() {
     ] {
         let mut settings = json!({ "issuer": provider.url, "client-id": CLIENT });
         settings.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-        assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, status, cause);
+        assert_response(&cluster.send_json("admin", "PUT /sso/provider", &settings).await, status, cause);
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn the_providers_client_secret_cannot_be_transferred_or_deleted() {
-    let (site, provider) = start().await;
-    assert_response(&site.send(site.request("admin", "PUT /secrets/client"), "x").await, 200, "");
+    let (cluster, provider) = start().await;
+    assert_ok(&cluster.send(cluster.request("admin", "PUT /secrets/client"), "x").await);
     let settings = json!({ "issuer": provider.url, "client-id": CLIENT, "client-secret-name": "client" });
-    assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, 200, "");
-    assert_eq!(site.call("admin", "POST /teams/pay/transfer?from=admin").await.json["moved"], json!({}));
+    assert_ok(&cluster.send_json("admin", "PUT /sso/provider", &settings).await);
+    assert_eq!(cluster.call("admin", "POST /teams/pay/transfer?from=admin").await.json["moved"], json!({}));
     assert_eq!(
-        super::teams::record(&site, "/run-secret/client").await["allowed"].as_array().map_or(0, Vec::len),
+        super::teams::record(&cluster, "/run-secret/client").await["allowed"].as_array().map_or(0, Vec::len),
         0
     );
-    assert_response(&site.call("admin", "DELETE /secrets/client").await, 409, "every login needs");
-    let added = site.call("admin", "PUT /teams/pay/members/Carol@example.com?role=admin").await;
+    assert_response(&cluster.call("admin", "DELETE /secrets/client").await, 409, "every login needs");
+    let added = cluster.call("admin", "PUT /teams/pay/members/Carol@example.com?role=admin").await;
     assert_response(&added, 400, "lower case");
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_likely_mistaken_setting_is_rejected_but_only_warned_about_if_already_stored() {
-    let (site, provider) = start().await;
-    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "ref": "main" } });
+    let (cluster, provider) = start().await;
+    let rule = json!({
+        "issuer": provider.url, "audience": CLIENT, "claims": { "ref": "main" },
+    });
     let roles = json!({ "issuer": provider.url, "client-id": CLIENT, "roles": { "group:ops": "admin" } });
     for (line, body, remedy) in [
         ("PUT /sso/rules/ci", &rule, "repository=OWNER/NAME"),
@@ -355,17 +376,17 @@ async fn a_likely_mistaken_setting_is_rejected_but_only_warned_about_if_already_
         ("PUT /secrets/db?allow=bob,pay", &json!({}), "write team:pay"),
         ("PUT /teams/pay/members/group:a,group:b?role=viewer", &json!({}), "write group:a and group:b"),
     ] {
-        assert_response(&site.send_json("admin", line, body).await, 400, remedy);
+        assert_response(&cluster.send_json("admin", line, body).await, 400, remedy);
     }
-    let added = site.call("admin", "PUT /teams/pay/members/ops?role=viewer").await;
+    let added = cluster.call("admin", "PUT /teams/pay/members/ops?role=viewer").await;
     assert!(added.header("warning").unwrap().contains("write group:ops"));
 
     // A rule that is already stored keeps working, with a warning.
-    site.put("/login/rule/ci", &json!({ "v": 1, "settings": rule })).await;
-    assert_response(&exchange(&site, "ci", &provider.token(&json!({ "ref": "main" }))).await, 200, "mst_");
-    let repeated = site.send_json("admin", "PUT /sso/rules/ci", &rule).await;
+    cluster.put("/login/rule/ci", &json!({ "v": 1, "settings": rule })).await;
+    assert_response(&exchange(&cluster, "ci", &provider.token(&json!({ "ref": "main" }))).await, 200, "mst_");
+    let repeated = cluster.send_json("admin", "PUT /sso/rules/ci", &rule).await;
     assert!(repeated.status == 200 && repeated.header("warning").unwrap().contains("other repositories"));
-    let warnings = records::rights::warnings(&site.kv.snapshot().into()).unwrap();
+    let warnings = records::rights::warnings(&cluster.kv.snapshot().into()).unwrap();
     assert!(warnings.len() == 1 && warnings[0].starts_with("the rule of pipeline ci"), "{warnings:?}");
-    site.stop().await;
+    cluster.stop().await;
 }

@@ -1,5 +1,7 @@
 //! Tests which savepoints and checkpoints a user may start an application from. The node is a mock; the tests of
 //! `jobmaster` cover the real one.
+//!
+//! A caller such as `"alice/pay"` is the user alice, acting on behalf of the team `pay`.
 
 use std::time::Duration;
 
@@ -15,17 +17,18 @@ use records::{Scope, View, commit};
 use serde_json::{Value, json};
 use tls_kit::{AcceptPolicy, ClientAuth, Tls};
 
-use super::secured::{Secured, assert_response};
+use super::secured::{SecuredCluster, assert_ok, assert_response};
 use super::teams::record;
 use crate::support::{TestResponse, WAIT_TIMEOUT};
 
 pub const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
+/// A job that has no record any more, but has left state.
 pub const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
 pub const ALICES_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 /// Mocks a node's check of a start path. `/state` is the state directory, and every job can read `/shared`. The path
 /// `A+B` stands for a savepoint `A` that references files in `B`. A path that contains `gone` does not exist.
-async fn report(Json(query): Json<Value>) -> Json<Value> {
+async fn check_start_path(Json(query): Json<Value>) -> Json<Value> {
     let mut paths = query["path"].as_str().unwrap().split('+');
     let name = |path: &str| path.strip_prefix("/state/").unwrap_or(path).to_owned();
     let path = paths.next().unwrap();
@@ -47,7 +50,7 @@ async fn list() -> Json<Value> {
     Json(json!({ "directory": "file:///state", "entries": [entry] }))
 }
 
-impl Secured {
+impl SecuredCluster {
     /// Adds a node that only responds to state checks, which a submitter needs to choose an application's job id. The
     /// node accepts no jobs and no packages, so applications stay waiting.
     pub async fn add_state_checker(&self) {
@@ -60,7 +63,7 @@ impl Secured {
 
     /// Adds a mock node that advertises Flink and responds to state checks, but runs nothing.
     async fn add_flink_node(&self, change: impl FnOnce(&mut Node)) {
-        let Secured { kv, pki, .. } = self;
+        let SecuredCluster { kv, pki, .. } = self;
         let tls = Tls::load(pki.options(Some(&pki.issue("n", Some(tls_kit::Role::Node))))).unwrap();
         let acceptor = tls.acceptor(AcceptPolicy::new("mock", ClientAuth::Required)).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -81,7 +84,7 @@ impl Secured {
         node.advertise(Capability::FLINK_APPLICATIONS);
         change(&mut node);
         let routes = Router::new()
-            .route("/state/start", post(report))
+            .route("/state/start", post(check_start_path))
             .route("/state/occupied", post(occupied))
             .route("/state/list", post(list));
         tokio::spawn(process_kit::serve::serve_with(
@@ -97,25 +100,30 @@ impl Secured {
 }
 
 /// A secured cluster with the mock node and an uploaded JAR.
-pub struct Site {
-    pub secured: Secured,
+pub struct StateFixture {
+    pub secured: SecuredCluster,
     pub jar: String,
 }
 
-impl Site {
+impl StateFixture {
     /// Starts a cluster in which alice has a run, and her private team `pay` has the deployment `pay`. Alice and bob are
     /// in the team `ads`.
     pub async fn start() -> Self {
-        let secured = Secured::start().await;
-        secured.create_team("pay", true, &["alice=submitter"]).await;
-        secured.create_team("ads", false, &["alice=submitter", "bob=submitter"]).await;
-        let site = Self { jar: secured.upload("admin").await, secured };
-        assert_response(&site.submit("bob", json!({ "jobId": EXPIRED_JOB })).await, 503, "omit jobId");
-        assert_response(&site.submit("admin", from("/old/s")).await, 503, "no node that could run");
-        site.secured.add_flink_node(|_| {}).await;
-        assert_response(&site.submit("alice", json!({ "jobId": ALICES_JOB })).await, 200, "");
-        assert_response(&site.apply("alice/pay", "pay", json!({})).await, 200, "");
-        site
+        let secured = SecuredCluster::start().await;
+        secured.create_private_team("pay", &["alice=submitter"]).await;
+        secured.create_public_team("ads", &["alice=submitter", "bob=submitter"]).await;
+        let fixture = Self { jar: secured.upload("admin").await, secured };
+        // A chosen job id and a savepoint need a node that checks the state, and none exists yet.
+        assert_response(&fixture.submit("bob", json!({ "jobId": EXPIRED_JOB })).await, 503, "omit jobId");
+        assert_response(
+            &fixture.submit("admin", from_savepoint("/old/s")).await,
+            503,
+            "no node that could run",
+        );
+        fixture.secured.add_flink_node(|_| {}).await;
+        assert_ok(&fixture.submit("alice", json!({ "jobId": ALICES_JOB })).await);
+        assert_ok(&fixture.apply("alice/pay", "pay", json!({})).await);
+        fixture
     }
 
     /// Returns the request for an application run with these fields.
@@ -139,36 +147,38 @@ impl Site {
     async fn readable(&self, user: &str, mut fields: Value) -> Value {
         let job = format!("{:032x}", rand::random::<u128>());
         fields["jobId"] = job.clone().into();
-        assert_response(&self.submit(user, fields).await, 200, "");
+        assert_ok(&self.submit(user, fields).await);
         record(&self.secured, &format!("/job/{job}")).await["readable_state"].take()
     }
 }
 
 /// Returns the fields of a run that starts from the savepoint at `path`.
-fn from(path: &str) -> Value {
+fn from_savepoint(path: &str) -> Value {
     json!({ "savepointPath": path })
 }
 
 #[tokio::test]
 async fn a_run_starts_only_from_state_that_its_owner_may_read() {
-    let site = Site::start().await;
+    let fixture = StateFixture::start().await;
     let of_team = format!("deployments/pay/{SAVEPOINT}");
     let of_alice = format!("runs/{ALICES_JOB}/{SAVEPOINT}");
     for (user, directory) in
         [("alice/pay", &of_team), ("alice", &of_alice), ("alice/ads", &of_alice), ("admin", &of_alice)]
     {
         assert_eq!(
-            site.readable(user, from(&format!("/state/{directory}"))).await,
+            fixture.readable(user, from_savepoint(&format!("/state/{directory}"))).await,
             json!([directory]),
             "{user}"
         );
     }
+    // To the mock node, `A+B` is a savepoint `A` that references files in `B`.
     assert_eq!(
-        site.readable("admin/ads", from("/old/chk-1+/old/shared")).await,
+        fixture.readable("admin/ads", from_savepoint("/old/chk-1+/old/shared")).await,
         json!(["/old/chk-1", "/old/shared"])
     );
+    // These paths need no entry in the sandbox: every job can read `/shared`, and S3 is not on the node.
     for path in ["/shared/s", "s3://bucket/gone"] {
-        assert_eq!(site.readable("bob", from(path)).await, Value::Null);
+        assert_eq!(fixture.readable("bob", from_savepoint(path)).await, Value::Null);
     }
     for (user, path, status, cause) in [
         ("bob", format!("/state/{of_team}"), 403, "belongs to another team"),
@@ -189,25 +199,31 @@ async fn a_run_starts_only_from_state_that_its_owner_may_read() {
         ("bob", "/shared/s+/old/shared".into(), 403, "refers to files in /old/shared"),
     ] {
         let keys = ["execution.savepoint.path", "execution.state-recovery.path"];
-        for fields in
-            keys.map(|key| json!({ "flinkConfiguration": { key: path } })).into_iter().chain([from(&path)])
+        for fields in keys
+            .map(|key| json!({ "flinkConfiguration": { key: path } }))
+            .into_iter()
+            .chain([from_savepoint(&path)])
         {
-            assert_response(&site.submit(user, fields).await, status, cause);
+            assert_response(&fixture.submit(user, fields).await, status, cause);
         }
     }
-    let exported = site.secured.call("viewer", "GET /records?select=/job/").await;
+    let exported = fixture.secured.call("viewer", "GET /records?select=/job/").await;
     assert!(exported.text.contains(ALICES_JOB) && !exported.text.contains(SAVEPOINT), "{}", exported.text);
-    site.secured.stop().await;
+    fixture.secured.stop().await;
 }
 
 #[tokio::test]
 async fn a_request_with_unreadable_state_leaves_the_deployment_unchanged() {
-    let site = Site::start().await;
+    let fixture = StateFixture::start().await;
     let directory = format!("deployments/pay/{SAVEPOINT}");
-    let secured = &site.secured;
+    let secured = &fixture.secured;
     let path = format!("/state/{directory}");
-    assert_response(&site.apply("bob/ads", "ads", from(&path)).await, 403, "belongs to another team");
-    assert_response(&site.apply("bob/ads", "ads", json!({})).await, 200, "");
+    assert_response(
+        &fixture.apply("bob/ads", "ads", from_savepoint(&path)).await,
+        403,
+        "belongs to another team",
+    );
+    assert_ok(&fixture.apply("bob/ads", "ads", json!({})).await);
     for action in ["restart?", "resume?", "rollback?to=1&"] {
         let line = |path: &str| format!("POST /deployments/ads/{action}from-savepoint={path}");
         assert_response(&secured.call("admin", &line(&path)).await, 403, "belongs to team pay");
@@ -219,89 +235,97 @@ async fn a_request_with_unreadable_state_leaves_the_deployment_unchanged() {
     }
     assert_eq!(record(secured, "/run-deployment/ads").await["desired"], 1);
 
-    assert_response(&site.apply("alice/pay", "renamed", from(&path)).await, 200, "");
+    assert_ok(&fixture.apply("alice/pay", "renamed", from_savepoint(&path)).await);
     assert_eq!(
         record(secured, "/run-deployment/renamed").await["state_grants"],
         json!({ &path: [directory] })
     );
 
     // A member can reapply a deployment with the savepoint that an admin chose, although the member could not choose it.
-    assert_response(&site.apply("admin/ads", "moved", from("/old/s")).await, 200, "");
-    assert_response(
-        &site.apply("bob/ads", "moved", json!({ "savepointPath": "/old/s", "parallelism": 2 })).await,
-        200,
-        "",
+    assert_ok(&fixture.apply("admin/ads", "moved", from_savepoint("/old/s")).await);
+    assert_ok(
+        &fixture.apply("bob/ads", "moved", json!({ "savepointPath": "/old/s", "parallelism": 2 })).await,
     );
     assert_eq!(
         record(secured, "/run-deployment/moved").await["state_grants"],
         json!({ "/old/s": ["/old/s"] })
     );
-    site.secured.stop().await;
+    fixture.secured.stop().await;
 }
 
 #[tokio::test]
 async fn the_state_of_a_deleted_deployment_stays_with_its_team_when_the_name_is_reused() {
-    let site = Site::start().await;
-    let mut job = record(&site.secured, &format!("/job/{ALICES_JOB}")).await;
+    let fixture = StateFixture::start().await;
+    // Rewrite alice's job as a job of the team's deleted deployment `old`.
+    let mut job = record(&fixture.secured, &format!("/job/{ALICES_JOB}")).await;
     job["owned_by"] = json!("team:pay");
     job["deployment"] = json!({ "deployment": "old" });
     let (key, value) = (format!("/job/{ALICES_JOB}").into(), job.to_string().into());
-    site.secured.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
+    fixture.secured.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     let path = format!("/state/deployments/old/{SAVEPOINT}");
-    assert_response(&site.submit("alice/pay", from(&path)).await, 200, "");
-    assert_response(&site.apply("bob/ads", "old", json!({})).await, 200, "");
-    assert_response(&site.submit("alice/pay", from(&path)).await, 200, "");
-    assert_response(&site.submit("bob/ads", from(&path)).await, 403, "belongs to another team");
-    site.secured.stop().await;
+    assert_ok(&fixture.submit("alice/pay", from_savepoint(&path)).await);
+    assert_ok(&fixture.apply("bob/ads", "old", json!({})).await);
+    assert_ok(&fixture.submit("alice/pay", from_savepoint(&path)).await);
+    assert_response(&fixture.submit("bob/ads", from_savepoint(&path)).await, 403, "belongs to another team");
+    fixture.secured.stop().await;
 }
 
 #[tokio::test]
 async fn a_schedules_runs_inherit_its_right_to_read_state() {
-    let site = Site::start().await;
+    let fixture = StateFixture::start().await;
     let apply = async |user, fields| {
-        site.secured
-            .send_json(user, "PUT /schedules/s", &json!({ "cron": "@yearly", "run": site.run(fields) }))
+        fixture
+            .secured
+            .send_json(user, "PUT /schedules/s", &json!({ "cron": "@yearly", "run": fixture.run(fields) }))
             .await
     };
-    let daily = |directory: &str| json!({ "flinkConfiguration": { "execution.savepoint.path": format!("{directory}/${{date}}") } });
+    let dated_path_in = |directory: &str| {
+        json!({
+            "flinkConfiguration": { "execution.savepoint.path": format!("{directory}/${{date}}") },
+        })
+    };
     let directory = format!("deployments/pay/{SAVEPOINT}");
     assert_response(
-        &apply("bob", from(&format!("/state/{directory}"))).await,
+        &apply("bob", from_savepoint(&format!("/state/{directory}"))).await,
         403,
         "belongs to another team",
     );
-    assert_response(&apply("alice/pay", daily("/old")).await, 400, "a path with a placeholder");
-    for fields in [daily("/shared"), from("/shared/gone"), from(&format!("/state/{directory}"))] {
-        assert_response(&apply("alice/pay", fields).await, 200, "");
+    assert_response(&apply("alice/pay", dated_path_in("/old")).await, 400, "a path with a placeholder");
+    for fields in [
+        dated_path_in("/shared"),
+        from_savepoint("/shared/gone"),
+        from_savepoint(&format!("/state/{directory}")),
+    ] {
+        assert_ok(&apply("alice/pay", fields).await);
     }
-    assert_response(&site.secured.call("alice", "POST /schedules/s/trigger").await, 200, "");
+    assert_ok(&fixture.secured.call("alice", "POST /schedules/s/trigger").await);
     let job = testkit::eventually_async(WAIT_TIMEOUT, "the schedule has a run", || async {
-        let schedule = record(&site.secured, "/run-schedule/s").await;
+        let schedule = record(&fixture.secured, "/run-schedule/s").await;
         schedule["history"][0]["job"].as_str().map(str::to_owned).ok_or_else(|| schedule.to_string())
     });
     assert_eq!(
-        record(&site.secured, &format!("/job/{}", job.await)).await["readable_state"],
+        record(&fixture.secured, &format!("/job/{}", job.await)).await["readable_state"],
         json!([directory])
     );
-    site.secured.stop().await;
+    fixture.secured.stop().await;
 }
 
 #[tokio::test]
 async fn a_new_deployment_cannot_access_the_state_of_a_deleted_one_with_the_same_name() {
     for fields in [json!({ "mode": "application" }), json!({ "flinkConfiguration": { "engine": "process" } })]
     {
-        let site = Site::start().await;
+        let fixture = StateFixture::start().await;
         let mut run = fields.clone();
-        let secured = &site.secured;
+        let secured = &fixture.secured;
         let path = format!("/state/deployments/old/{SAVEPOINT}");
-        run["jarId"] = site.jar.clone().into();
-        assert_response(&site.apply("bob", "old", from(&path)).await, 403, "has no recorded owner");
+        run["jarId"] = fixture.jar.clone().into();
         assert_response(
-            &secured.send_json("bob", "PUT /deployments/old", &json!({ "run": run })).await,
-            200,
-            "",
+            &fixture.apply("bob", "old", from_savepoint(&path)).await,
+            403,
+            "has no recorded owner",
         );
-        assert_response(&site.submit("bob", from(&path)).await, 403, "has no recorded owner");
+        assert_ok(&secured.send_json("bob", "PUT /deployments/old", &json!({ "run": run })).await);
+        assert_response(&fixture.submit("bob", from_savepoint(&path)).await, 403, "has no recorded owner");
         for line in ["GET /state?deployment=old", "POST /deployments/old/prune-state"] {
             assert_response(&secured.call("admin", line).await, 200, SAVEPOINT);
             assert_response(&secured.call("bob", line).await, 200, r#""entries":[]"#);
@@ -312,36 +336,37 @@ async fn a_new_deployment_cannot_access_the_state_of_a_deleted_one_with_the_same
                 described.json["job"].as_str().map(str::to_owned).ok_or(described.text)
             })
             .await;
+            // The new deployment gets its own state directory, named after the second half of its job id.
             let own = format!("old@{}", &job[16..]);
             assert_eq!(record(secured, &format!("/job/{job}")).await["state_name"], own);
-            assert_response(
-                &site.submit("bob", from(&format!("/state/deployments/{own}/{SAVEPOINT}"))).await,
-                200,
-                "",
+            assert_ok(
+                &fixture
+                    .submit("bob", from_savepoint(&format!("/state/deployments/{own}/{SAVEPOINT}")))
+                    .await,
             );
             assert_response(
-                &site.submit("bob", json!({ "jobId": EXPIRED_JOB })).await,
+                &fixture.submit("bob", json!({ "jobId": EXPIRED_JOB })).await,
                 400,
                 "has left state",
             );
         }
-        site.secured.stop().await;
+        fixture.secured.stop().await;
     }
 }
 
 /// This test is here because it needs the mock node with Flink. Without that node, an application gets no TaskManager.
 #[tokio::test]
 async fn the_console_lists_an_application_in_one_row_with_its_processes() {
-    let site = Site::start().await;
-    assert_response(&site.submit("bob", json!({ "triggerId": "shown" })).await, 200, "");
+    let fixture = StateFixture::start().await;
+    assert_ok(&fixture.submit("bob", json!({ "triggerId": "shown" })).await);
     for route in ["GET /ui/runs?submitter=bob", "GET /ui/runs?q=shown"] {
         let listed = || async {
-            Some(site.secured.call("bob", route).await.text)
+            Some(fixture.secured.call("bob", route).await.text)
                 .filter(|page| page.contains(">taskmanager-1</a>"))
                 .ok_or_else(|| route.to_owned())
         };
         let page = testkit::eventually_async(Duration::from_secs(60), "a TaskManager", listed).await;
         assert_eq!(page.matches("<tr id=\"job-").count(), 1, "{route}");
     }
-    site.secured.stop().await;
+    fixture.secured.stop().await;
 }

@@ -1,5 +1,7 @@
 //! Tests what members may do with a team's objects, and transfers to a team. The module `routes` tests what a private
 //! team hides.
+//!
+//! A caller such as `"alice/pay"` is the user alice, acting on behalf of the team `pay`.
 
 use meta_client::Kv as _;
 use meta_types::{PutRequest, RangeRequest};
@@ -8,7 +10,7 @@ use records::record::UserRole;
 use records::{Scope, TxnBuilder, commit};
 use serde_json::{Value, json};
 
-use super::secured::{FOREIGN_JOB, Secured, assert_response};
+use super::secured::{ANONYMOUS, FOREIGN_JOB, SecuredCluster, assert_ok, assert_response, assert_status};
 use crate::support::{WAIT_TIMEOUT, http::Part, multipart};
 
 /// Returns the body of a deployment that uses the secrets `own`, `lent` and `late`.
@@ -21,48 +23,50 @@ fn deployment(jar: &str) -> Value {
 }
 
 /// Stores secrets that no dispatcher can decrypt. The deployment can then create its jobs, but they stay waiting.
-async fn put_undecryptable(site: &Secured, secrets: &[&str], allowed: &str) {
+async fn put_undecryptable(cluster: &SecuredCluster, secrets: &[&str], allowed: &str) {
     let value = json!({ "key_id": "lost", "ciphertext": "" });
     for name in secrets {
-        site.put(
-            &format!("/run-secret/{name}"),
-            &json!({ "v": 1, "value": value, "allowed": [allowed], "updated_at_ms": 1 }),
-        )
-        .await;
+        cluster
+            .put(
+                &format!("/run-secret/{name}"),
+                &json!({ "v": 1, "value": value, "allowed": [allowed], "updated_at_ms": 1 }),
+            )
+            .await;
     }
 }
 
-async fn put_as_admin(site: &Secured, secrets: &[&str]) {
+async fn put_as_admin(cluster: &SecuredCluster, secrets: &[&str]) {
     for name in secrets {
-        assert_response(
-            &site.send(site.request("admin", &format!("PUT /secrets/{name}")), "x").await,
-            200,
-            "",
-        );
+        assert_ok(&cluster.send(cluster.request("admin", &format!("PUT /secrets/{name}")), "x").await);
     }
 }
 
 /// Reads a record as JSON, or null if the key does not exist.
-pub(super) async fn record(site: &Secured, key: &str) -> Value {
-    let found = site.kv.range(RangeRequest::get(key.to_owned())).await.unwrap().value.kvs;
+pub(super) async fn record(cluster: &SecuredCluster, key: &str) -> Value {
+    let found = cluster.kv.range(RangeRequest::get(key.to_owned())).await.unwrap().value.kvs;
     found.first().map_or(Value::Null, |kv| serde_json::from_slice(&kv.value).unwrap())
 }
 
 /// Updates a job's record as a node does once Flink runs the job. A deployment can adopt only such a job.
-pub(super) async fn make_adoptable(site: &Secured, job: &str) {
+pub(super) async fn make_adoptable(cluster: &SecuredCluster, job: &str) {
     let key = JobKey { job: job.parse().unwrap() };
     let planner = |view: &records::View| {
         let mut job = view.get(&key)?.unwrap().value;
         job.extra.insert("snapshots".into(), json!({ "interval-ms": 1000 }));
         Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &job).returning(()))
     };
-    commit(&site.kv, &Scope::default().and_key(&key), planner).await.unwrap();
+    commit(&cluster.kv, &Scope::default().and_key(&key), planner).await.unwrap();
+}
+
+/// Waits until the deployment `d` has a job, and returns its id.
+async fn current_job(cluster: &SecuredCluster) -> String {
+    next_job(cluster, "no job").await
 }
 
 /// Waits until the deployment `d` has a job other than `before`, and returns its id.
-async fn next_job(site: &Secured, before: &str) -> String {
+async fn next_job(cluster: &SecuredCluster, before: &str) -> String {
     testkit::eventually_async(WAIT_TIMEOUT, "the deployment has a new job", || async {
-        let response = site.call("admin", "GET /deployments/d").await;
+        let response = cluster.call("admin", "GET /deployments/d").await;
         let job = response.json["job"].as_str().filter(|job| *job != before).map(str::to_owned);
         job.ok_or(response.text)
     })
@@ -71,293 +75,298 @@ async fn next_job(site: &Secured, before: &str) -> String {
 
 #[tokio::test]
 async fn members_share_a_deployment_by_their_roles_in_the_team() {
-    let site = Secured::start().await;
-    site.create_team("pay", false, &["alice=submitter", "viewer=submitter", "bob=viewer"]).await;
-    let jar = site.upload("alice/pay").await;
-    assert_response(&site.send_json("alice/pay", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
-    put_undecryptable(&site, &["own", "lent", "late"], "team:pay").await;
-    let job = next_job(&site, "").await;
+    let cluster = SecuredCluster::start().await;
+    cluster.create_public_team("pay", &["alice=submitter", "viewer=submitter", "bob=viewer"]).await;
+    let jar = cluster.upload("alice/pay").await;
+    assert_ok(&cluster.send_json("alice/pay", "PUT /deployments/d", &deployment(&jar)).await);
+    put_undecryptable(&cluster, &["own", "lent", "late"], "team:pay").await;
+    let job = current_job(&cluster).await;
     assert_response(
-        &site.call("bob", &format!("GET /jobs/{job}/creator")).await,
+        &cluster.call("bob", &format!("GET /jobs/{job}/creator")).await,
         200,
         r#""created-by":"alice","team":"pay""#,
     );
 
-    // The role in the team decides, not the role in the cluster.
+    // The role in the team decides, not the role in the cluster. In the team, bob is a viewer and `viewer` a submitter.
     assert_response(
-        &site.call("bob", "POST /deployments/d/restart").await,
+        &cluster.call("bob", "POST /deployments/d/restart").await,
         403,
         "role submitter in that team",
     );
-    assert_response(&site.call("viewer", "POST /deployments/d/restart").await, 200, "");
-    assert_response(&site.call("viewer", "GET /deployments/d").await, 200, "(user viewer)");
-    assert_eq!(record(&site, &format!("/job/{}", next_job(&site, &job).await)).await["owned_by"], "team:pay");
+    assert_ok(&cluster.call("viewer", "POST /deployments/d/restart").await);
+    assert_response(&cluster.call("viewer", "GET /deployments/d").await, 200, "(user viewer)");
+    assert_eq!(
+        record(&cluster, &format!("/job/{}", next_job(&cluster, &job).await)).await["owned_by"],
+        "team:pay"
+    );
 
     for name in ["own", "lent", "late"] {
-        assert_response(&site.call("admin", &format!("DELETE /secrets/{name}")).await, 200, "");
+        assert_ok(&cluster.call("admin", &format!("DELETE /secrets/{name}")).await);
     }
 
     // An update keeps the object's owner. A user with the cluster role viewer can create objects only for a team.
-    assert_response(&site.send_json("viewer", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
+    assert_ok(&cluster.send_json("viewer", "PUT /deployments/d", &deployment(&jar)).await);
     assert_response(
-        &site.send_json("viewer", "PUT /deployments/e", &deployment(&jar)).await,
+        &cluster.send_json("viewer", "PUT /deployments/e", &deployment(&jar)).await,
         403,
         "--team with one of pay",
     );
-    assert_response(&site.submit("bob/pay", "t", &jar, json!({})).await, 403, "role submitter in it");
-    assert_response(&site.submit("bob/absent", "t", &jar, json!({})).await, 400, "there is no team absent");
-    assert_response(&site.send_json("alice", "PUT /deployments/e", &deployment(&jar)).await, 200, "");
+    assert_response(&cluster.submit("bob/pay", "t", &jar, json!({})).await, 403, "role submitter in it");
     assert_response(
-        &site.send_json("alice/pay", "PUT /deployments/e", &deployment(&jar)).await,
+        &cluster.submit("bob/absent", "t", &jar, json!({})).await,
+        400,
+        "there is no team absent",
+    );
+    assert_ok(&cluster.send_json("alice", "PUT /deployments/e", &deployment(&jar)).await);
+    assert_response(
+        &cluster.send_json("alice/pay", "PUT /deployments/e", &deployment(&jar)).await,
         409,
         "belongs to user alice",
     );
 
     // A removed member loses access, and a team that owns objects cannot be deleted.
-    assert_response(&site.call("alice", "DELETE /teams/pay/members/bob").await, 403, "role admin in it");
-    assert_response(&site.call("admin", "DELETE /teams/pay/members/alice").await, 200, "");
-    assert_response(&site.call("alice", "POST /deployments/d/suspend").await, 403, "belongs to team pay");
-    assert_response(&site.call("admin", "DELETE /teams/pay").await, 409, "still owns deployment d");
-    site.stop().await;
+    assert_response(&cluster.call("alice", "DELETE /teams/pay/members/bob").await, 403, "role admin in it");
+    assert_ok(&cluster.call("admin", "DELETE /teams/pay/members/alice").await);
+    assert_response(&cluster.call("alice", "POST /deployments/d/suspend").await, 403, "belongs to team pay");
+    assert_response(&cluster.call("admin", "DELETE /teams/pay").await, 409, "still owns deployment d");
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_team_has_its_own_secrets_quota_and_package_names() {
-    let site = Secured::start().await;
-    site.create_team("pay", true, &["alice=submitter", "bob=submitter"]).await;
-    let jar = site.upload("alice/pay").await;
+    let cluster = SecuredCluster::start().await;
+    cluster.create_private_team("pay", &["alice=submitter", "bob=submitter"]).await;
+    let jar = cluster.upload("alice/pay").await;
     for (user, name) in [("alice/pay", "shared"), ("alice", "personal")] {
-        assert_response(
-            &site.send(site.request(user, &format!("PUT /secrets/{name}")), "sesame").await,
-            200,
-            "",
-        );
+        assert_ok(&cluster.send(cluster.request(user, &format!("PUT /secrets/{name}")), "sesame").await);
     }
     let using = |name: &str| json!({ "secretEnv": { "A": name } });
-    assert_response(&site.submit("alice/pay", "a", &jar, using("personal")).await, 403, "--allow team:pay");
-    assert_response(&site.submit("alice", "a", &jar, using("shared")).await, 403, "user alice may not use");
     assert_response(
-        &site.send_json("admin", "PUT /quotas/team:pay", &json!({ "waiting": 1 })).await,
-        200,
-        "",
+        &cluster.submit("alice/pay", "a", &jar, using("personal")).await,
+        403,
+        "--allow team:pay",
     );
-    assert_response(&site.submit("bob/pay", "a", &jar, using("shared")).await, 200, "");
-    assert_response(&site.submit("alice/pay", "b", &jar, json!({})).await, 429, "the quota of team pay");
-    assert_response(&site.submit("alice", "b", &jar, json!({})).await, 200, "");
+    assert_response(
+        &cluster.submit("alice", "a", &jar, using("shared")).await,
+        403,
+        "user alice may not use",
+    );
+    assert_ok(&cluster.send_json("admin", "PUT /quotas/team:pay", &json!({ "waiting": 1 })).await);
+    assert_ok(&cluster.submit("bob/pay", "a", &jar, using("shared")).await);
+    assert_response(&cluster.submit("alice/pay", "b", &jar, json!({})).await, 429, "the quota of team pay");
+    assert_ok(&cluster.submit("alice", "b", &jar, json!({})).await);
 
-    assert_response(&site.send_file("alice/pay", "PUT /icp/lib/1.0.0", "a", b"x").await, 200, "READY");
-    assert_response(&site.send_file("bob", "PUT /icp/lib/2.0.0", "a", b"y").await, 400, "pass --team pay");
-    assert_response(&site.send_file("bob/pay", "PUT /icp/lib/2.0.0", "a", b"y").await, 200, "READY");
-    assert_response(&site.call("alice", "GET /icp/lib/2.0.0").await, 200, r#""team":"pay""#);
+    assert_response(&cluster.send_file("alice/pay", "PUT /icp/lib/1.0.0", "a", b"x").await, 200, "READY");
+    assert_response(&cluster.send_file("bob", "PUT /icp/lib/2.0.0", "a", b"y").await, 400, "pass --team pay");
+    assert_response(&cluster.send_file("bob/pay", "PUT /icp/lib/2.0.0", "a", b"y").await, 200, "READY");
+    assert_response(&cluster.call("alice", "GET /icp/lib/2.0.0").await, 200, r#""team":"pay""#);
 
     let on_flink = json!({ "flinkConfiguration": { "engine": "flink" } });
-    assert_response(&site.submit("alice/pay", "c", &jar, on_flink).await, 400, "shared session cluster");
-    assert_response(&site.call("alice/pay", "POST /jobs").await, 400, "shared session cluster");
-    site.stop().await;
+    assert_response(&cluster.submit("alice/pay", "c", &jar, on_flink).await, 400, "shared session cluster");
+    assert_response(&cluster.call("alice/pay", "POST /jobs").await, 400, "shared session cluster");
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
-    let site = Secured::start().await;
-    site.create_team("pay", true, &["alice=submitter", "viewer=submitter"]).await;
+    let cluster = SecuredCluster::start().await;
+    cluster.create_private_team("pay", &["alice=submitter", "viewer=submitter"]).await;
     for (user, target) in [("alice", "own"), ("bob", "lent?allow=alice"), ("bob", "unused?allow=alice")] {
-        assert_response(
-            &site.send(site.request(user, &format!("PUT /secrets/{target}")), "sesame").await,
-            200,
-            "",
-        );
+        assert_ok(&cluster.send(cluster.request(user, &format!("PUT /secrets/{target}")), "sesame").await);
     }
-    let jar = site.upload("alice").await;
-    assert_response(&site.send_json("alice", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
+    let jar = cluster.upload("alice").await;
+    assert_ok(&cluster.send_json("alice", "PUT /deployments/d", &deployment(&jar)).await);
     let mut schedule = deployment(&jar);
     schedule["cron"] = json!("@yearly");
-    assert_response(&site.send_json("alice", "PUT /schedules/s", &schedule).await, 200, "");
-    put_undecryptable(&site, &["late"], "alice").await;
-    let job = next_job(&site, "").await;
-    assert_response(&site.call("admin", "DELETE /secrets/late").await, 200, "");
+    assert_ok(&cluster.send_json("alice", "PUT /schedules/s", &schedule).await);
+    put_undecryptable(&cluster, &["late"], "alice").await;
+    let job = current_job(&cluster).await;
+    assert_ok(&cluster.call("admin", "DELETE /secrets/late").await);
 
-    // Alice transfers her objects to the team, and then leaves.
+    // These transfers are denied: the caller is not a submitter of the team, or does not own the objects.
     for (user, from) in [("bob", "alice"), ("bob", "bob"), ("viewer", "alice"), ("alice", "team:other")] {
         assert_response(
-            &site.call(user, &format!("POST /teams/pay/transfer?from={from}")).await,
+            &cluster.call(user, &format!("POST /teams/pay/transfer?from={from}")).await,
             403,
             "requires the role",
         );
     }
+    // Alice transfers her objects to the team, and then leaves.
     let moved = json!({ "deployments": 1, "jars": 1, "jobs": 1, "packages": 1, "runs": 1, "schedules": 1, "secrets": 1 });
-    assert_eq!(site.call("alice", "POST /teams/pay/transfer?from=alice").await.json["moved"], moved);
-    assert_eq!(site.call("admin", "POST /teams/pay/transfer?from=alice").await.json["moved"], json!({}));
-    assert_response(&site.call("admin", "DELETE /teams/pay/members/alice").await, 200, "");
-    site.revoke("alice").await;
+    assert_eq!(cluster.call("alice", "POST /teams/pay/transfer?from=alice").await.json["moved"], moved);
+    assert_eq!(cluster.call("admin", "POST /teams/pay/transfer?from=alice").await.json["moved"], json!({}));
+    assert_ok(&cluster.call("admin", "DELETE /teams/pay/members/alice").await);
+    cluster.revoke("alice").await;
 
     // The job keeps running with the team's rights. The team gains access only to the secrets that are in use.
-    assert_eq!(next_job(&site, "").await, job);
-    assert_eq!(record(&site, &format!("/job-secrets/grant/{job}")).await["restricted_to"], "team:pay");
-    assert_eq!(record(&site, "/run-secret/lent").await["allowed"], json!(["alice", "team:pay"]));
-    assert_eq!(record(&site, "/run-secret/unused").await["allowed"], json!(["alice"]));
-    assert_eq!(site.call("bob", &format!("GET /jobs/{job}")).await.status, 403);
+    assert_eq!(current_job(&cluster).await, job);
+    assert_eq!(record(&cluster, &format!("/job-secrets/grant/{job}")).await["restricted_to"], "team:pay");
+    assert_eq!(record(&cluster, "/run-secret/lent").await["allowed"], json!(["alice", "team:pay"]));
+    assert_eq!(record(&cluster, "/run-secret/unused").await["allowed"], json!(["alice"]));
+    assert_eq!(cluster.call("bob", &format!("GET /jobs/{job}")).await.status, 403);
     assert_response(
-        &site.send_json("viewer/pay", "PUT /deployments/d", &deployment(&jar)).await,
+        &cluster.send_json("viewer/pay", "PUT /deployments/d", &deployment(&jar)).await,
         200,
         r#""is-new":false"#,
     );
-    let triggered = site.call("viewer", "POST /schedules/s/trigger").await;
-    let run = record(&site, &format!("/run/{}", triggered.json["trigger-id"].as_str().unwrap())).await;
+    let triggered = cluster.call("viewer", "POST /schedules/s/trigger").await;
+    let run = record(&cluster, &format!("/run/{}", triggered.json["trigger-id"].as_str().unwrap())).await;
     assert_eq!(run["owned_by"], "team:pay", "{}", triggered.text);
     assert_eq!(
-        record(&site, &format!("/job-secrets/grant/{}", run["job"].as_str().unwrap())).await["restricted_to"],
+        record(&cluster, &format!("/job-secrets/grant/{}", run["job"].as_str().unwrap())).await["restricted_to"],
         "team:pay"
     );
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn an_admins_request_does_not_implicitly_grant_a_secret_to_the_owner() {
-    let site = Secured::start().await;
-    site.create_team("pay", false, &["alice=submitter"]).await;
-    let jar = site.upload("alice").await;
-    assert_response(&site.send_json("alice", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
-    put_as_admin(&site, &["own", "lent", "late"]).await;
+    let cluster = SecuredCluster::start().await;
+    cluster.create_public_team("pay", &["alice=submitter"]).await;
+    let jar = cluster.upload("alice").await;
+    assert_ok(&cluster.send_json("alice", "PUT /deployments/d", &deployment(&jar)).await);
+    put_as_admin(&cluster, &["own", "lent", "late"]).await;
     let mut changed = deployment(&jar);
     changed["run"]["parallelism"] = json!(99);
-    let for_team = site.send_json("admin/pay", "PUT /deployments/e", &changed).await;
+    let for_team = cluster.send_json("admin/pay", "PUT /deployments/e", &changed).await;
     assert_response(&for_team, 403, "team pay may not use secret");
 
     assert_response(
-        &site.send_json("admin", "PUT /deployments/d", &changed).await,
+        &cluster.send_json("admin", "PUT /deployments/d", &changed).await,
         403,
         "alice may not use secret",
     );
-    assert_response(&site.call("admin", "POST /teams/pay/transfer?from=alice").await, 200, "");
+    assert_ok(&cluster.call("admin", "POST /teams/pay/transfer?from=alice").await);
     assert_response(
-        &site.send_json("alice/pay", "PUT /deployments/d", &changed).await,
+        &cluster.send_json("alice/pay", "PUT /deployments/d", &changed).await,
         403,
         "pay may not use secret",
     );
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn an_unknown_team_or_a_wildcard_member_is_rejected() {
-    let site = Secured::start().await;
-    site.create_team("pay", false, &[]).await;
+    let cluster = SecuredCluster::start().await;
+    cluster.create_public_team("pay", &[]).await;
     for line in [
         "PUT /quotas/team:pya",
         "PUT /secrets/db?allow=bob,team:pya",
         "POST /teams/pay/transfer?from=team:pya",
     ] {
-        assert_response(&site.send_json("admin", line, &json!({})).await, 404, "there is no team pya");
+        assert_response(&cluster.send_json("admin", line, &json!({})).await, 404, "there is no team pya");
     }
-    assert_response(&site.call("admin", "PUT /teams/pay/members/group:*?role=viewer").await, 400, "wildcard");
-    site.stop().await;
+    assert_response(
+        &cluster.call("admin", "PUT /teams/pay/members/group:*?role=viewer").await,
+        400,
+        "wildcard",
+    );
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_corrupt_team_record_counts_as_private_and_a_certificate_cannot_pose_as_a_team() {
-    let site = Secured::start().await;
-    site.create_team("pay", false, &["alice=submitter", "group:ops=admin"]).await;
-    let jar = site.upload("alice/pay").await;
+    let cluster = SecuredCluster::start().await;
+    cluster.create_public_team("pay", &["alice=submitter", "group:ops=admin"]).await;
+    let jar = cluster.upload("alice/pay").await;
     for name in ["team:pay", "group:ops"] {
-        let peer = site.peer_with(name, Some(tls_kit::Role::Submitter));
-        let request = site.request("", &format!("DELETE /jars/{jar}")).extension(peer);
-        assert_eq!(site.send(request, ()).await.status, 403, "{name}");
+        let peer = cluster.peer_with(name, Some(tls_kit::Role::Submitter));
+        let request = cluster.request(ANONYMOUS, &format!("DELETE /jars/{jar}")).extension(peer);
+        assert_eq!(cluster.send(request, ()).await.status, 403, "{name}");
     }
-    site.kv
+    cluster
+        .kv
         .put(PutRequest { key: "/run-team/pay".into(), value: "{".into(), ..PutRequest::default() })
         .await
         .unwrap();
-    site.create_team("later", false, &[]).await;
-    let guest = site.create_token("guest", UserRole::Viewer, None).await;
-    assert!(!site.call(&guest, "GET /jars").await.text.contains(&jar));
-    assert_response(&site.call("admin", "PUT /teams/pay").await, 200, "");
-    assert!(!site.call(&guest, "GET /jars").await.text.contains(&jar));
-    assert_response(&site.call("admin", "PUT /teams/pay?private=false").await, 200, "");
-    assert_response(&site.call(&guest, "GET /jars").await, 200, &jar);
-    assert_response(&site.call("admin", "DELETE /teams/later").await, 200, "");
-    site.stop().await;
+    cluster.create_public_team("later", &[]).await;
+    let guest = cluster.create_token("guest", UserRole::Viewer, None).await;
+    assert!(!cluster.call(&guest, "GET /jars").await.text.contains(&jar));
+    // A PUT repairs the record, and the team stays private until it is made public.
+    assert_ok(&cluster.call("admin", "PUT /teams/pay").await);
+    assert!(!cluster.call(&guest, "GET /jars").await.text.contains(&jar));
+    assert_ok(&cluster.call("admin", "PUT /teams/pay?private=false").await);
+    assert_response(&cluster.call(&guest, "GET /jars").await, 200, &jar);
+    assert_ok(&cluster.call("admin", "DELETE /teams/later").await);
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     let job = "1".repeat(32);
-    site.add_state_checker().await;
-    site.create_team("pay", true, &["alice=admin"]).await;
-    site.create_team("next", true, &["alice=submitter"]).await;
-    assert_response(&site.send(site.request("alice", "PUT /secrets/own"), "x").await, 200, "");
+    cluster.add_state_checker().await;
+    cluster.create_private_team("pay", &["alice=admin"]).await;
+    cluster.create_private_team("next", &["alice=submitter"]).await;
+    assert_ok(&cluster.send(cluster.request("alice", "PUT /secrets/own"), "x").await);
     let fields =
         json!({ "triggerId": "t", "jobId": job, "mode": "application", "secretEnv": { "A": "own" } })
             .to_string();
     let (content_type, form) =
         multipart(&[Part::text("request", &fields), Part::file("jarfile", "a.sql", b"x;")]);
-    let request = site.request("alice", "POST /run-async").header("content-type", content_type);
-    assert_response(&site.send(request, form).await, 200, "");
-    make_adoptable(&site, &job).await;
-    let package = record(&site, &format!("/job/{job}")).await["spec"]["program"]["unit"]["name"].take();
+    let request = cluster.request("alice", "POST /run-async").header("content-type", content_type);
+    assert_ok(&cluster.send(request, form).await);
+    make_adoptable(&cluster, &job).await;
+    let package = record(&cluster, &format!("/job/{job}")).await["spec"]["program"]["unit"]["name"].take();
     let reads = [
         format!("GET /jobs/{job}/creator"),
         "GET /run-async/t".into(),
         format!("GET /icp/{}/1", package.as_str().unwrap()),
     ];
 
-    let file = json!({ "run": { "jarId": site.upload("admin").await, "mode": "application" } });
+    let file = json!({ "run": { "jarId": cluster.upload("admin").await, "mode": "application" } });
     let on_session_cluster = format!("PUT /deployments/d?adopt={FOREIGN_JOB}");
     assert_response(
-        &site.send_json("admin/pay", &on_session_cluster, &file).await,
+        &cluster.send_json("admin/pay", &on_session_cluster, &file).await,
         400,
         "shared session cluster",
     );
     // Bob can still read the job after a dry run, but not after the private team has adopted it.
-    for (query, status) in [("&dry-run=true", 200), ("", 403)] {
-        assert_response(
-            &site.send_json("alice/pay", &format!("PUT /deployments/d?adopt={job}{query}"), &file).await,
-            200,
-            "",
+    for (query, status_for_bob) in [("&dry-run=true", 200), ("", 403)] {
+        assert_ok(
+            &cluster.send_json("alice/pay", &format!("PUT /deployments/d?adopt={job}{query}"), &file).await,
         );
         for line in &reads {
-            assert_response(&site.call("bob", line).await, status, "");
+            assert_status(&cluster.call("bob", line).await, status_for_bob);
         }
     }
     // The job uses the secret with the rights of the secret's owner.
-    for (from, user) in [("team:pay", "alice"), ("alice", "team:next")] {
-        assert_response(
-            &site.call("alice", &format!("POST /teams/next/transfer?from={from}")).await,
-            200,
-            "",
+    for (from, secret_owner) in [("team:pay", "alice"), ("alice", "team:next")] {
+        assert_ok(&cluster.call("alice", &format!("POST /teams/next/transfer?from={from}")).await);
+        assert_eq!(
+            record(&cluster, &format!("/job-secrets/grant/{job}")).await["restricted_to"],
+            secret_owner
         );
-        assert_eq!(record(&site, &format!("/job-secrets/grant/{job}")).await["restricted_to"], user);
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_new_team_does_not_inherit_the_ended_runs_of_a_deleted_team_with_its_name() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     let job = "1".repeat(32);
-    site.create_team("pay", false, &["alice=submitter"]).await;
-    assert_response(
-        &site.submit("alice/pay", "t", &site.upload("admin").await, json!({ "jobId": job })).await,
-        200,
-        "",
+    cluster.create_public_team("pay", &["alice=submitter"]).await;
+    assert_ok(
+        &cluster.submit("alice/pay", "t", &cluster.upload("admin").await, json!({ "jobId": job })).await,
     );
-    assert_response(&site.call("alice", &format!("PATCH /jobs/{job}")).await, 202, "");
-    assert_response(&site.call("alice", "GET /run-async/t?wait=1m").await, 200, "COMPLETED");
-    assert_response(&site.call("admin", "DELETE /teams/pay").await, 200, "");
-    site.create_team("pay", false, &["bob=submitter"]).await;
+    assert_status(&cluster.call("alice", &format!("PATCH /jobs/{job}")).await, 202);
+    assert_response(&cluster.call("alice", "GET /run-async/t?wait=1m").await, 200, "COMPLETED");
+    assert_ok(&cluster.call("admin", "DELETE /teams/pay").await);
+    cluster.create_public_team("pay", &["bob=submitter"]).await;
     for user in ["bob", "alice"] {
         assert_response(
-            &site.call(user, "DELETE /run-async/t").await,
+            &cluster.call(user, "DELETE /run-async/t").await,
             403,
             "belongs to the deleted team pay",
         );
     }
-    assert_eq!(record(&site, &format!("/job/{job}")).await["owned_by"], "deleted-team:pay");
+    assert_eq!(record(&cluster, &format!("/job/{job}")).await["owned_by"], "deleted-team:pay");
 
     // Version 0.2.0 left a deleted team's name on ended jobs. Creating a team with that name must not claim them.
-    let mut ended = record(&site, &format!("/job/{job}")).await;
+    let mut ended = record(&cluster, &format!("/job/{job}")).await;
     ended["owned_by"] = "team:old".into();
-    site.put(&format!("/job/{job}"), &ended).await;
-    site.create_team("old", false, &[]).await;
-    assert_eq!(record(&site, &format!("/job/{job}")).await["owned_by"], "deleted-team:old");
-    site.stop().await;
+    cluster.put(&format!("/job/{job}"), &ended).await;
+    cluster.create_public_team("old", &[]).await;
+    assert_eq!(record(&cluster, &format!("/job/{job}")).await["owned_by"], "deleted-team:old");
+    cluster.stop().await;
 }

@@ -4,7 +4,7 @@
 use super::recordings::testdata;
 use super::replay::jar;
 use crate::support::http::Part;
-use crate::support::{Cluster, TestResponse};
+use crate::support::{Cluster, D1, Slots, TestResponse};
 
 /// The calls whose status intentionally differs from Flink's: the route, the dispatcher's status, and the reason.
 const STATUS_DIFFERENCES: &[(&str, u16, &str)] = &[
@@ -63,22 +63,28 @@ struct Client {
 }
 
 impl Client {
+    /// Replaces a step `<uuid>_NAME` with the id of this session's JAR of that name, if there is one.
+    fn with_jar_id(&self, path: String) -> String {
+        let Some(suffix) = path.split('/').find_map(|step| step.strip_prefix("<uuid>")) else { return path };
+        match self.jars.iter().find(|id| !suffix.is_empty() && id.ends_with(suffix)) {
+            Some(id) => path.replace(&format!("<uuid>{suffix}"), id),
+            None => path,
+        }
+    }
+
     /// Sends a recorded call, with the masked ids replaced by this session's.
     async fn send(&mut self, call: &Call) -> TestResponse {
         let path = call.path.replace("<id>", &self.job);
-        let masked =
-            path.split('/').find_map(|step| step.strip_prefix("<uuid>")).unwrap_or_default().to_owned();
-        let jar_id = self.jars.iter().find(|id| !masked.is_empty() && id.ends_with(&masked));
-        let path = jar_id.map_or(path.clone(), |id| path.replace(&format!("<uuid>{masked}"), id));
+        let path = self.with_jar_id(path);
         let response = if call.content_type.starts_with("multipart/") {
             let quoted = |name: &str| call.body.split(name).nth(1).unwrap().split('"').nth(1).unwrap();
             let (field, file) = (quoted(" name="), quoted(" filename="));
             let bytes = jar(Some(file.trim_end_matches(".jar")));
-            self.cluster.post_multipart(0, &path, &[Part::file(field, file, &bytes)]).await
+            self.cluster.post_multipart(D1, &path, &[Part::file(field, file, &bytes)]).await
         } else {
             let headers: &[_] = &[("content-type", call.content_type.as_str())];
             let headers = if call.content_type.is_empty() { &[] } else { headers };
-            self.cluster.send(0, &call.method, &path, headers, call.body.clone().into_bytes()).await
+            self.cluster.send(D1, &call.method, &path, headers, call.body.clone().into_bytes()).await
         };
         if let Some(file) = response.json["filename"].as_str() {
             self.jars.push(file.rsplit('/').next().unwrap().to_owned());
@@ -92,8 +98,8 @@ impl Client {
 
 #[tokio::test]
 async fn each_recorded_client_call_gets_the_same_status_as_from_flink() {
-    let cluster = Cluster::start(1).await;
-    cluster.node("n1", 8).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(8)).await;
     let mut client = Client { cluster, jars: Vec::new(), job: String::new() };
     let calls = calls();
     assert_eq!(calls.len(), 33);

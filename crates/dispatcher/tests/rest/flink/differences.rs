@@ -1,6 +1,6 @@
 //! Lists where the dispatcher intentionally differs from Flink, and why. Any other difference fails the replay. An entry
-//! that matches no recorded case, or that has no effect, fails too. docs/reference/flink-compat.md documents these
-//! differences for users.
+//! that matches no recorded case fails the test in this file. So does a `STATUS` entry that equals Flink's status, and a
+//! `FIELDS` entry whose field is not in the recording. docs/reference/flink-compat.md documents the differences for users.
 
 use super::recordings::{Case, VERSIONS, cases};
 
@@ -12,6 +12,7 @@ const OWN_JOBS: &str = "the test cluster has different jobs";
 /// well-formed.
 const STATUS: &[(&str, u16, &str)] = &[
     ("get_run-async", 200, "the list of runs, which Flink does not have"),
+    // `get_` is the recording of `GET /`.
     ("get_", 404, "Flink's web UI is not served"),
     ("get_index.html", 404, "Flink's web UI is not served"),
     ("jar_plan_get", 501, NEEDS_FLINK),
@@ -100,20 +101,20 @@ pub fn has_other_message(case: &Case) -> bool {
 #[test]
 fn every_listed_difference_matches_a_recorded_case() {
     let all: Vec<Case> = VERSIONS.iter().flat_map(|version| cases(version)).collect();
-    let named = |name: &str| all.iter().filter(|case| case.name == name).collect::<Vec<_>>();
+    let cases_named = |name: &str| all.iter().filter(|case| case.name == name).collect::<Vec<_>>();
     for (name, status, why) in STATUS {
-        let cases = named(name);
+        let cases = cases_named(name);
         assert!(!cases.is_empty() && !why.is_empty(), "{name}");
         assert!(cases.iter().any(|case| case.status != *status), "{name}: Flink returns {status} too");
     }
     for (name, fields, why) in FIELDS {
-        let has = |field: &&str| {
+        let is_recorded = |field: &&str| {
             let quoted = format!("\"{field}\":");
-            named(name).iter().any(|case| case.response.to_string().contains(&quoted))
+            cases_named(name).iter().any(|case| case.response.to_string().contains(&quoted))
         };
-        assert!(fields.iter().all(has) && !why.is_empty(), "{name}: {fields:?}");
+        assert!(fields.iter().all(is_recorded) && !why.is_empty(), "{name}: {fields:?}");
     }
     for (name, why) in MESSAGES {
-        assert!(!named(name).is_empty() && !why.is_empty(), "{name}");
+        assert!(!cases_named(name).is_empty() && !why.is_empty(), "{name}");
     }
 }

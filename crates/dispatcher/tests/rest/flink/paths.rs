@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::recordings::endpoints;
-use crate::support::{Cluster, TestResponse};
+use crate::support::fake_node::{RUNS_FOREVER, run_body};
+use crate::support::{Cluster, D1, Slots, TestResponse};
 
 /// A valid id that belongs to no job, vertex or trigger.
 const UNKNOWN_ID: &str = "1b84c0c49187ce28dda32398092f14b3";
@@ -22,6 +23,7 @@ fn documented() -> BTreeMap<Endpoint, String> {
         let columns: Vec<&str> = row.split('|').map(str::trim).collect();
         let (endpoints, kind, why) = (columns[1], columns[2], columns[3]);
         assert!(kind == "ours" || !why.is_empty(), "{row}: the reason is missing");
+        // The first column has one or more endpoints in backticks.
         for endpoint in endpoints.split('`').skip(1).step_by(2) {
             let (method, path) = endpoint.split_once(' ').unwrap();
             let before = all.insert((method.to_owned(), path.to_owned()), kind.to_owned());
@@ -65,17 +67,17 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let cluster = Cluster::start(1).await;
-        cluster.node("n1", 4).await;
+        let cluster = Cluster::with_dispatchers(1).await;
+        cluster.add_fake_node("n1", Slots(4)).await;
         let jar = cluster.upload().await;
-        let run = cluster.post(0, &format!("/jars/{jar}/run"), r#"{"entryClass": "Forever"}"#).await;
+        let run = cluster.post(D1, &format!("/jars/{jar}/run"), &run_body(RUNS_FOREVER)).await;
         assert_eq!(run.status, 200, "{}", run.text);
         let job = run.json["jobid"].as_str().unwrap().to_owned();
         Self { cluster, job, jar }
     }
 
     async fn send(&self, method: &str, path: &str) -> TestResponse {
-        self.cluster.send(0, method, path, &[], Vec::new()).await
+        self.cluster.send(D1, method, path, &[], Vec::new()).await
     }
 }
 
@@ -126,7 +128,7 @@ async fn a_malformed_id_is_400_and_an_unknown_id_is_404() {
             seen += 1;
         }
     }
-    assert!(seen > 20, "{seen}");
+    assert!(seen > 20, "only {seen} routes were checked");
     for path in ["savepoints/x", "checkpoints/x", "rescaling/x"] {
         let response = fixture.send("GET", &format!("/jobs/{}/{path}", fixture.job)).await;
         assert_eq!(response.status, 400, "{path}: {}", response.text);
@@ -154,6 +156,6 @@ async fn an_unsupported_method_is_an_unknown_route() {
             seen += 1;
         }
     }
-    assert!(seen > 200, "{seen}");
+    assert!(seen > 200, "only {seen} routes were checked");
     fixture.cluster.stop().await;
 }

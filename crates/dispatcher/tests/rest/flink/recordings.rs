@@ -17,6 +17,7 @@ pub struct Case {
     pub path: String,
     pub content_type: Option<String>,
     pub body: Option<String>,
+    /// Describes a body that was not recorded, such as a multipart form.
     pub note: Option<String>,
     pub status: u16,
     pub headers: BTreeMap<String, String>,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::recordings::{Case, VERSIONS, cases};
 use super::{compare, differences};
 use crate::support::http::Part;
-use crate::support::{Cluster, TestResponse};
+use crate::support::{Cluster, D1, Slots, TestResponse};
 
 /// A part larger than this is sent with its recorded size. Smaller parts are replaced by a small JAR.
 const LARGE: usize = 1 << 20;
@@ -33,9 +33,10 @@ struct Replay {
 
 impl Replay {
     async fn start() -> Self {
-        let cluster = Cluster::start(1).await;
-        cluster.node("n1", 4).await;
+        let cluster = Cluster::with_dispatchers(1).await;
+        cluster.add_fake_node("n1", Slots(4)).await;
         let mut jars = BTreeMap::new();
+        // The JARs that the recordings use. The fake node simulates each job by the name of its main class.
         for name in
             ["FinishJob", "ThrowJob", "NoJob", "TwoJobs", "FailTask", "ForeverJob", "nomain", "notajar"]
         {
@@ -58,7 +59,7 @@ impl Replay {
             ours = ours.replace(theirs, our);
         }
         let Some(at) = ours.find("/jars/") else { return ours };
-        let rest = &ours[at + 6..];
+        let rest = &ours[at + "/jars/".len()..];
         let segment = rest.split(['/', '?']).next().unwrap_or_default();
         // `<uuid>_NAME` is a JAR that was uploaded to Flink. An id of 32 digits without dashes is deliberately unknown.
         let name = segment.split_once('_').filter(|(uuid, _)| uuid.len() == 36).map(|(_, name)| name);
@@ -76,16 +77,19 @@ impl Replay {
         }
         let body = match (&case.body, &case.note) {
             (Some(body), _) => self.with_our_ids(body).into_bytes(),
+            // A body that was only described is a JAR.
             (None, Some(_)) => jar(Some("FinishJob")),
             (None, None) => Vec::new(),
         };
         let headers: Vec<_> = case.content_type.iter().map(|text| ("content-type", text.as_str())).collect();
-        self.cluster.send(0, &case.method, &path, &headers, body).await
+        self.cluster.send(D1, &case.method, &path, &headers, body).await
     }
 
-    /// Rebuilds a multipart request from the recording's description of its parts, and sends it.
+    /// Rebuilds a multipart request from the recording's description of its parts, and sends it. `notes` has an entry
+    /// `field=F filename=N content-type=T bytes=SIZE` for each part, with `; ` between the entries.
     async fn send_multipart(&self, case: &Case, path: &str, notes: &str) -> TestResponse {
-        let field = |part: &str, name: &str| {
+        // A value can contain spaces, so it ends only at the next attribute.
+        let attribute = |part: &str, name: &str| {
             let at = part.find(&format!("{name}="))? + name.len() + 1;
             let end = ["field=", "filename=", "content-type=", "bytes="]
                 .iter()
@@ -100,7 +104,9 @@ impl Replay {
         let described: Vec<_> = notes
             .split("; ")
             .filter(|part| part.starts_with("field="))
-            .map(|part| (field(part, "field").unwrap(), field(part, "filename"), field(part, "bytes")))
+            .map(|part| {
+                (attribute(part, "field").unwrap(), attribute(part, "filename"), attribute(part, "bytes"))
+            })
             .collect();
         let parts: Vec<Part<'_>> = described
             .iter()
@@ -115,7 +121,7 @@ impl Replay {
             })
             .collect();
         assert_eq!(case.method, "POST");
-        self.cluster.post_multipart(0, path, &parts).await
+        self.cluster.post_multipart(D1, path, &parts).await
     }
 
     /// Replays one case and records any difference. `twin` is the same case in the other Flink version.
@@ -137,7 +143,7 @@ impl Replay {
         if case.name == "yarn-cancel" {
             let job = case.path.split('/').nth(2).unwrap();
             let path = format!("/jars/{}/run", self.jars["ForeverJob.jar"]);
-            let started = self.cluster.post(0, &path, &format!("{{\"jobId\": \"{job}\"}}")).await;
+            let started = self.cluster.post(D1, &path, &format!("{{\"jobId\": \"{job}\"}}")).await;
             assert_eq!(started.status, 200, "{}", started.text);
         }
     }
@@ -159,9 +165,9 @@ impl Replay {
 
     async fn until_job_state(&self, job: &str, wanted: &str) {
         self.cluster
-            .until(|| async {
-                let status = self.cluster.get(0, &format!("/jobs/{job}/status")).await;
-                (status.json["status"] == wanted).then_some(())
+            .until_true(|| async {
+                let status = self.cluster.get(D1, &format!("/jobs/{job}/status")).await;
+                status.json["status"] == wanted
             })
             .await;
     }
@@ -173,7 +179,7 @@ fn difference(case: &Case, twin: Option<&Case>, response: &TestResponse) -> Opti
         return Some(format!("status {} instead of {wanted}: {}", response.status, response.text));
     }
     if case.status != wanted {
-        return malformation(response).map(|what| format!("{what}: {}", response.text));
+        return format_defect(response).map(|what| format!("{what}: {}", response.text));
     }
     // Flink allows every origin; a dispatcher allows none by default.
     let content_type = case.headers.get("content-type").map(String::as_str);
@@ -190,7 +196,7 @@ fn difference(case: &Case, twin: Option<&Case>, response: &TestResponse) -> Opti
 }
 
 /// Checks the format of a response that intentionally differs from Flink's. Returns the defect, if any.
-fn malformation(response: &TestResponse) -> Option<&'static str> {
+fn format_defect(response: &TestResponse) -> Option<&'static str> {
     if response.header("content-type") != Some("application/json; charset=UTF-8") {
         return Some("no JSON");
     }

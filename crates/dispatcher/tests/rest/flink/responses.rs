@@ -3,7 +3,8 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, TestResponse};
+use crate::support::fake_node::{FAILS_IN_TASK, RUNS_FOREVER};
+use crate::support::{Cluster, D1, Slots, TestResponse};
 
 struct Fixture {
     cluster: Cluster,
@@ -12,21 +13,21 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let cluster = Cluster::start(1).await;
-        cluster.node("n1", 4).await;
+        let cluster = Cluster::with_dispatchers(1).await;
+        cluster.add_fake_node("n1", Slots(4)).await;
         let jar = cluster.upload().await;
         Self { cluster, jar }
     }
 
     async fn run(&self, body: &Value) -> String {
-        let run = self.cluster.post(0, &format!("/jars/{}/run", self.jar), &body.to_string()).await;
+        let run = self.cluster.post(D1, &format!("/jars/{}/run", self.jar), &body.to_string()).await;
         assert_eq!(run.status, 200, "{}", run.text);
         run.json["jobid"].as_str().unwrap().to_owned()
     }
 
     /// Sends a GET for a path below `/jobs/{job}`.
     async fn get(&self, job: &str, path: &str) -> TestResponse {
-        self.cluster.get(0, &format!("/jobs/{job}{path}")).await
+        self.cluster.get(D1, &format!("/jobs/{job}{path}")).await
     }
 
     /// Like [`Self::get`], but asserts status 200 and returns the body.
@@ -38,8 +39,8 @@ impl Fixture {
 
     /// Waits until the job is in `state`, and returns its details.
     async fn until(&self, job: &str, state: &str) -> Value {
-        let is_in_state = || async { (self.get_json(job, "/status").await["status"] == state).then_some(()) };
-        self.cluster.until(is_in_state).await;
+        let is_in_state = || async { self.get_json(job, "/status").await["status"] == state };
+        self.cluster.until_true(is_in_state).await;
         self.get_json(job, "").await
     }
 }
@@ -47,7 +48,7 @@ impl Fixture {
 #[tokio::test]
 async fn a_failed_job_reports_its_exception() {
     let fixture = Fixture::start().await;
-    let job = fixture.run(&json!({ "entryClass": "FailTask" })).await;
+    let job = fixture.run(&json!({ "entryClass": FAILS_IN_TASK })).await;
     let ended = fixture.until(&job, "FAILED").await["end-time"].clone();
     let exceptions = fixture.get_json(&job, "/exceptions").await;
     let entry = json!({
@@ -88,7 +89,7 @@ async fn a_restarted_job_reports_its_failures_and_restart_count() {
     let fixed = "restart-strategy.fixed-delay";
     let job = fixture
         .run(&json!({
-            "entryClass": "FailTask",
+            "entryClass": FAILS_IN_TASK,
             "flinkConfiguration": {
                 "restart-strategy.type": "fixed-delay",
                 (format!("{fixed}.attempts")): "2",
@@ -122,14 +123,14 @@ async fn the_settings_of_a_job_are_shown_without_its_secrets() {
     let fixture = Fixture::start().await;
     let settings = json!({ "my.color": "red", "s3.secret-key": "hunter2" });
     let job = fixture
-        .run(&json!({ "entryClass": "Forever", "parallelism": 2, "flinkConfiguration": settings }))
+        .run(&json!({ "entryClass": RUNS_FOREVER, "parallelism": 2, "flinkConfiguration": settings }))
         .await;
     let config = fixture.get_json(&job, "/config").await;
     assert_eq!(
         config,
         json!({
             "jid": job,
-            "name": "Forever",
+            "name": RUNS_FOREVER,
             "execution-config": {
                 "restart-strategy": "Restart after the loss of a container only.",
                 "job-parallelism": 2,
@@ -155,13 +156,14 @@ async fn the_settings_of_a_job_are_shown_without_its_secrets() {
 #[tokio::test]
 async fn a_job_without_checkpoints_returns_flinks_empty_statistics_and_errors() {
     let fixture = Fixture::start().await;
-    let job = fixture.run(&json!({ "entryClass": "Forever" })).await;
+    let job = fixture.run(&json!({ "entryClass": RUNS_FOREVER })).await;
     let checkpoints = fixture.get_json(&job, "/checkpoints").await;
     assert!(checkpoints["counts"].as_object().unwrap().values().all(|count| count == 0), "{checkpoints}");
     let config = fixture.get(&job, "/checkpoints/config").await;
     assert_eq!(config.status, 404);
     let text = format!("Checkpointing is not enabled for this job ({job}).");
     assert!(config.error().ends_with(&text), "{}", config.text);
+    // Here and below, the job's id serves as a well-formed vertex id.
     for path in ["/checkpoints/details/7", &format!("/checkpoints/details/7/subtasks/{job}")] {
         let details = fixture.get(&job, path).await;
         let text = "Could not find checkpointing statistics for checkpoint 7.";
@@ -180,8 +182,9 @@ async fn a_job_without_checkpoints_returns_flinks_empty_statistics_and_errors() 
 #[tokio::test]
 async fn a_get_of_yarn_cancel_cancels_the_job_as_in_flink() {
     let fixture = Fixture::start().await;
-    let job = fixture.run(&json!({ "entryClass": "Forever" })).await;
+    let job = fixture.run(&json!({ "entryClass": RUNS_FOREVER })).await;
     let stop = fixture.get(&job, "/yarn-stop").await;
+    // As in Flink, the obsolete `yarn-stop` returns 308 and does not stop the job.
     assert!(stop.status == 308 && stop.error().contains("use mode=cancel"), "{}", stop.text);
     assert_eq!(fixture.get_json(&job, "/status").await["status"], "RUNNING");
     let cancel = fixture.get(&job, "/yarn-cancel").await;
@@ -196,7 +199,7 @@ async fn a_get_of_yarn_cancel_cancels_the_job_as_in_flink() {
 #[tokio::test]
 async fn the_job_manager_routes_describe_the_responding_dispatcher() {
     let fixture = Fixture::start().await;
-    let get = |path: &'static str| fixture.cluster.get(0, path);
+    let get = |path: &'static str| fixture.cluster.get(D1, path);
     let config = get("/jobmanager/config").await.json;
     let value_of = |key: &str| {
         let rows = config.as_array().unwrap().iter().filter(|row| row["key"] == key);
@@ -204,16 +207,12 @@ async fn the_job_manager_routes_describe_the_responding_dispatcher() {
         assert_eq!(values.len(), 1, "{key}");
         values[0].clone()
     };
-    assert_eq!(
-        (value_of("node.name").as_str(), value_of("icp.grace").as_str()),
-        ("d1", "3s"),
-        "the configured values"
-    );
-    assert_eq!(
-        (value_of("parallelism.default").as_str(), value_of("run.token-retention").as_str()),
-        ("1", "7d")
-    );
+    assert_eq!(value_of("node.name").as_str(), "d1", "the configured values");
+    assert_eq!(value_of("icp.grace").as_str(), "3s", "the configured values");
+    assert_eq!(value_of("parallelism.default").as_str(), "1");
+    assert_eq!(value_of("run.token-retention").as_str(), "7d");
     assert_eq!(value_of("restart-strategy.type"), "on-container-loss");
+    // The dispatchers of the test cluster run no node, which is what this key means.
     assert_eq!(value_of("jobmanager.jobmaster.single.enable"), "true");
     let environment = get("/jobmanager/environment").await.json;
     assert!(environment["jvm"]["version"].as_str().unwrap().starts_with("none: "), "{environment}");
@@ -228,20 +227,22 @@ async fn the_job_manager_routes_describe_the_responding_dispatcher() {
 #[tokio::test]
 async fn a_server_node_shows_the_jobs_that_it_runs() {
     let fixture = Fixture::start().await;
-    let job = fixture.run(&json!({ "entryClass": "Forever", "parallelism": 3 })).await;
-    let listed = fixture.cluster.get(0, "/taskmanagers").await.json["taskmanagers"][0].clone();
-    let node = fixture.cluster.get(0, "/taskmanagers/n1").await;
+    let job = fixture.run(&json!({ "entryClass": RUNS_FOREVER, "parallelism": 3 })).await;
+    let listed = fixture.cluster.get(D1, "/taskmanagers").await.json["taskmanagers"][0].clone();
+    let node = fixture.cluster.get(D1, "/taskmanagers/n1").await;
     assert_eq!(node.status, 200, "{}", node.text);
     for field in ["id", "slotsNumber", "freeSlots", "totalResource", "hardware", "memoryConfiguration"] {
         assert_eq!(node.json[field], listed[field], "{field}");
     }
-    assert_eq!((&node.json["slotsNumber"], &node.json["freeSlots"]), (&json!(4), &json!(1)));
+    assert_eq!(node.json["slotsNumber"], 4);
+    assert_eq!(node.json["freeSlots"], 1);
     let slots = node.json["allocatedSlots"].as_array().unwrap();
     assert_eq!(slots.len(), 1, "{}", node.text);
-    assert_eq!((&slots[0]["jobId"], &slots[0]["resource"]["cpuCores"]), (&json!(job), &json!(3.0)));
+    assert_eq!(slots[0]["jobId"], json!(job));
+    assert_eq!(slots[0]["resource"]["cpuCores"], json!(3.0));
     assert_eq!(node.json["metrics"]["heapUsed"], 0);
     for id in ["n2", "d1"] {
-        let none = fixture.cluster.get(0, &format!("/taskmanagers/{id}")).await;
+        let none = fixture.cluster.get(D1, &format!("/taskmanagers/{id}")).await;
         let text = format!("Could not find TaskExecutor {id}.");
         assert!(none.status == 404 && none.error().ends_with(&text), "{}", none.text);
     }

@@ -3,7 +3,7 @@
 use std::io::{Cursor, Write};
 use std::os::unix::fs::MetadataExt;
 
-use super::rig::{Rig, form};
+use super::rig::{TestServer, form};
 
 /// One entry of an archive, as its local header and the central directory describe it.
 #[derive(Clone)]
@@ -34,10 +34,14 @@ fn file(name: &'static str, content: &[u8]) -> Entry {
 }
 
 fn crc32(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |crc, byte| {
-        (0..8)
-            .fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0xedb8_8320 & (!(crc & 1)).wrapping_add(1)))
-    })
+    let mut crc = u32::MAX;
+    for byte in bytes {
+        crc ^= u32::from(*byte);
+        for _ in 0..8 {
+            crc = if crc & 1 == 1 { (crc >> 1) ^ 0xedb8_8320 } else { crc >> 1 };
+        }
+    }
+    !crc
 }
 
 /// Builds an archive with uncompressed entries.
@@ -47,6 +51,8 @@ fn zip(entries: &[Entry]) -> Vec<u8> {
         let offset = if entry.overlaps { 0 } else { bytes.len() as u32 };
         let size = entry.size.unwrap_or(entry.content.len() as u32);
         let crc = entry.crc.unwrap_or_else(|| crc32(&entry.content));
+        // Both headers have: version 2.0, flags, method 0 (stored), time and date, the CRC, the compressed and the
+        // uncompressed size, and the lengths of the name and of the extra field.
         let common_fields = |name: &str| {
             let (flags, zero) = (entry.flags.to_le_bytes(), [0; 4]);
             let numbers = [crc, size, size].map(u32::to_le_bytes).concat();
@@ -57,12 +63,14 @@ fn zip(entries: &[Entry]) -> Vec<u8> {
             let name = entry.local_name.unwrap_or(entry.name);
             bytes.extend([b"PK\x03\x04", &common_fields(name)[..], name.as_bytes(), &entry.content].concat());
         }
+        // The central directory adds: comment length, disk, internal attributes, Unix mode, local header offset.
         let attributes = [&[0; 6][..], &(entry.mode << 16).to_le_bytes(), &offset.to_le_bytes()].concat();
         directory.extend(
             [b"PK\x01\x02\x14\x03", &common_fields(entry.name)[..], &attributes, entry.name.as_bytes()]
                 .concat(),
         );
     }
+    // The end record has 22 bytes. It gives the number of entries, and the size and offset of the central directory.
     let (count, start) = ((entries.len() as u16).to_le_bytes(), (bytes.len() as u32).to_le_bytes());
     let size = (directory.len() as u32).to_le_bytes();
     [&bytes[..], &directory, b"PK\x05\x06\0\0\0\0", &count, &count, &size, &start, &[0, 0]].concat()
@@ -113,22 +121,23 @@ pub fn archives() -> Vec<(&'static str, Vec<u8>)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_package_stores_malicious_archives_without_unpacking_them() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let archives = archives();
     let names: Vec<String> = (0..archives.len()).map(|i| format!("lib/{i}.jar")).collect();
     let files: Vec<(&[u8], &[u8])> =
         names.iter().zip(&archives).map(|(name, (_, bytes))| (name.as_bytes(), &bytes[..])).collect();
-    let created = rig.put("/icp/archives/1.0.0", form(&files)).await;
+    let created = server.put("/icp/archives/1.0.0", form(&files)).await;
     assert_eq!(created.status, 200, "{}", created.text);
-    let lib = rig.directory.path().join("work/icp/archives/1.0.0/lib");
+    let lib = server.directory.path().join("work/icp/archives/1.0.0/lib");
     assert_eq!(std::fs::read_dir(&lib).unwrap().count(), archives.len(), "nothing was unpacked");
     for (name, (case, bytes)) in names.iter().zip(&archives) {
         let at = lib.join(name.strip_prefix("lib/").unwrap());
         let metadata = std::fs::symlink_metadata(&at).unwrap();
-        assert_eq!((metadata.mode() & 0o7777, metadata.is_file()), (0o444, true), "{case}");
+        assert_eq!(metadata.mode() & 0o7777, 0o444, "{case}");
+        assert!(metadata.is_file(), "{case}");
         assert_eq!(&std::fs::read(at).unwrap(), bytes, "{case}");
     }
-    rig.remove("/icp/archives/1.0.0").await;
-    rig.until_clean("archives").await;
-    rig.cluster.stop().await;
+    server.remove("/icp/archives/1.0.0").await;
+    server.until_clean("archives").await;
+    server.cluster.stop().await;
 }

@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 
 use super::names::{bad_names, clashes};
-use super::rig::{Reply, Rig, Then};
+use super::rig::{ANY_TEXT, Reply, TestServer, Then};
+use crate::support::D1;
 
 const PATH: &str = "/icp/bad/1.0.0";
 
@@ -16,7 +17,7 @@ fn file(path: &str, content: &[u8]) -> Value {
     json!({ "path": path, "size": content.len(), "blake3": digest(content) })
 }
 
-impl Rig {
+impl TestServer {
     async fn put_list(&self, body: &[u8]) -> Reply {
         let length = body.len();
         let head = format!(
@@ -33,19 +34,20 @@ impl Rig {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_file_list_is_rejected() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let assert_rejected = async |case: &str, body: &[u8], status: u16, why: &str| {
-        let reply = rig.put_list(body).await;
+        let reply = server.put_list(body).await;
         assert_eq!(reply.status, status, "{case}: {}", reply.text);
         assert!(reply.text.contains("\"errors\"") && reply.text.contains(why), "{case}: {}", reply.text);
-        rig.until_clean(case).await;
+        server.until_clean(case).await;
     };
     // Invalid paths, conflicting paths, and too many files.
-    let names = bad_names(&rig.outside());
+    let names = bad_names(&server.outside_path());
     let text = |name: &[u8]| String::from_utf8(name.to_vec()).unwrap();
     let more = [("a\0b", "the character"), ("a\u{1}b", "the character"), ("a\nb", "the character")];
     let names = names.iter().map(|(name, why)| (text(name), *why));
     for (name, why) in names.chain(more.map(|(name, why)| (name.to_owned(), why))) {
+        // The error is a JSON string, so the backslashes in `why` are escaped once more.
         let list = json!({ "files": [file("good", b"x"), file(&name, b"evil")] }).to_string();
         assert_rejected(&name, list.as_bytes(), 400, &why.replace('\\', "\\\\")).await;
     }
@@ -58,7 +60,8 @@ async fn an_invalid_file_list_is_rejected() {
         .await;
 
     // Invalid sizes, hashes and JSON.
-    let one = |size: Value, hash: &str| json!({ "files": [{ "path": "a", "size": size, "blake3": hash }] });
+    let list_of_one =
+        |size: Value, hash: &str| json!({ "files": [{ "path": "a", "size": size, "blake3": hash }] });
     let good = digest(b"x");
     let twice = json!({ "files": [
         { "path": "a", "size": 1, "blake3": good }, { "path": "b", "size": 2, "blake3": good },
@@ -66,19 +69,19 @@ async fn an_invalid_file_list_is_rejected() {
     for (case, list, why) in [
         ("no file", json!({ "files": [] }), "at least one file"),
         ("no list", json!({}), "files"),
-        ("an array", json!([]), ""),
+        ("an array", json!([]), ANY_TEXT),
         ("another field", json!({ "files": [file("a", b"x")], "owner": "root" }), "owner"),
-        ("a negative size", one(json!(-1), &good), "size"),
-        ("a size with a fraction", one(json!(1.5), &good), "size"),
-        ("a size as text", one(json!("1"), &good), "size"),
-        ("a size that overflows", one(json!(1e300), &good), "size"),
-        ("a short hash", one(json!(1), "beef"), "invalid file list"),
+        ("a negative size", list_of_one(json!(-1), &good), "size"),
+        ("a size with a fraction", list_of_one(json!(1.5), &good), "size"),
+        ("a size as text", list_of_one(json!("1"), &good), "size"),
+        ("a size that overflows", list_of_one(json!(1e300), &good), "size"),
+        ("a short hash", list_of_one(json!(1), "beef"), "invalid file list"),
         (
             "a hash that is a path",
-            one(json!(1), "../../../../../../../../../../../../../../../../../../../../x.x"),
-            "",
+            list_of_one(json!(1), "../../../../../../../../../../../../../../../../../../../../x.x"),
+            ANY_TEXT,
         ),
-        ("a size that contradicts the hash", one(json!(7), &digest(b"")), "cannot have 7 bytes"),
+        ("a size that contradicts the hash", list_of_one(json!(7), &digest(b"")), "cannot have 7 bytes"),
         ("two sizes of one hash", twice, "cannot have 2 bytes"),
     ] {
         assert_rejected(case, list.to_string().as_bytes(), 400, why).await;
@@ -88,17 +91,17 @@ async fn an_invalid_file_list_is_rejected() {
     assert_rejected("invalid UTF-8", b"{\"files\":[{\"path\":\"\xff\"}]}", 400, "list of files").await;
     assert_rejected("depth", "[".repeat(100_000).as_bytes(), 400, "invalid file list").await;
     assert_rejected("5 MiB", &[b' '; 5 << 20], 413, "larger than").await;
-    let exabytes = one(json!(u64::MAX), &digest(b"never")).to_string();
+    let exabytes = list_of_one(json!(u64::MAX), &digest(b"never")).to_string();
     assert_rejected("the largest size", exabytes.as_bytes(), 507, "not enough disk space").await;
-    rig.assert_serves().await;
-    rig.cluster.stop().await;
+    server.assert_serves().await;
+    server.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_that_do_not_match_the_list_are_rejected() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let content = vec![b'c'; 100_000];
-    let begun = rig.put_list(json!({ "files": [file("a.jar", &content)] }).to_string().as_bytes()).await;
+    let begun = server.put_list(json!({ "files": [file("a.jar", &content)] }).to_string().as_bytes()).await;
     assert_eq!(begun.status, 202, "{}", begun.text);
     let upload_state: Value = serde_json::from_str(&begun.text).unwrap();
     let (op, hash) = (upload_state["op"].as_str().unwrap(), digest(&content));
@@ -115,8 +118,15 @@ async fn files_that_do_not_match_the_list_are_rejected() {
             404,
             "no file with hash",
         ),
-        ("a hash that is a path", format!("..%2F..%2F..%2Fx?op={op}"), length_header(b"x"), b"x", 400, ""),
-        ("an invalid hash", format!("{}?op={op}", "g".repeat(64)), length_header(b"x"), b"x", 400, ""),
+        (
+            "a hash that is a path",
+            format!("..%2F..%2F..%2Fx?op={op}"),
+            length_header(b"x"),
+            b"x",
+            400,
+            ANY_TEXT,
+        ),
+        ("an invalid hash", format!("{}?op={op}", "g".repeat(64)), length_header(b"x"), b"x", 400, ANY_TEXT),
         (
             "an operation that is a path",
             format!("{hash}?op=..%2F..%2Fx"),
@@ -152,7 +162,7 @@ async fn files_that_do_not_match_the_list_are_rejected() {
             "unknown query parameter",
         ),
         (
-            "a chunk that is no number",
+            "a chunk size that is not a number",
             path_at("0"),
             "transfer-encoding: chunked\r\n".into(),
             b"xyz\r\n",
@@ -169,40 +179,42 @@ async fn files_that_do_not_match_the_list_are_rejected() {
             "listed size of 100000 bytes",
         ),
     ] {
-        let reply = rig.put_file(&path, &headers, body, Then::Read).await;
+        let reply = server.put_file(&path, &headers, body, Then::Read).await;
         assert_eq!(reply.status, status, "{case}: {}", reply.text);
         assert!(reply.text.contains(why), "{case}: {}", reply.text);
     }
     // The client disconnects at 99 %. The node keeps the received bytes, and a resumed upload completes the package.
-    rig.put_file(&path_at("0"), &length_header(&content), &content[..99_000], Then::Disconnect).await;
+    server.put_file(&path_at("0"), &length_header(&content), &content[..99_000], Then::Disconnect).await;
     let upload = format!("{PATH}/upload?op={op}");
-    let sent = rig
+    let sent = server
         .cluster
         .until(|| async {
-            let received = rig.cluster.get(0, &upload).await.json["missing"][0]["received"].as_u64()?;
+            let received = server.cluster.get(D1, &upload).await.json["missing"][0]["received"].as_u64()?;
             let rest = &content[usize::try_from(received).unwrap()..];
-            let sent =
-                rig.put_file(&path_at(&received.to_string()), &length_header(rest), rest, Then::Read).await;
+            let sent = server
+                .put_file(&path_at(&received.to_string()), &length_header(rest), rest, Then::Read)
+                .await;
             // 409 means that more bytes arrived meanwhile, so retry from the new offset.
             (sent.status != 409).then_some(sent)
         })
         .await;
     assert_eq!(sent.status, 200, "{}", sent.text);
-    rig.cluster
-        .until(|| async { (rig.cluster.get(0, PATH).await.json["status"] == "READY").then_some(()) })
+    server
+        .cluster
+        .until_true(|| async { server.cluster.get(D1, PATH).await.json["status"] == "READY" })
         .await;
-    let tree = rig.directory.path().join("work/icp/bad/1.0.0");
+    let tree = server.directory.path().join("work/icp/bad/1.0.0");
     assert_eq!(std::fs::read(tree.join("a.jar")).unwrap(), content);
     assert_eq!(std::fs::read_dir(&tree).unwrap().count(), 1);
-    rig.remove(PATH).await;
-    rig.until_clean("a list and its file").await;
+    server.remove(PATH).await;
+    server.until_clean("a list and its file").await;
 
     // An upload whose files never arrive times out and leaves nothing.
     let list = json!({ "files": [file("a.jar", &content)] }).to_string();
     let headers = [("content-type", "application/json")];
     let path = format!("{PATH}?timeout_ms=500");
-    assert_eq!(rig.cluster.send(0, "PUT", &path, &headers, list.into()).await.status, 202);
-    rig.until_clean("files that never came").await;
-    rig.assert_serves().await;
-    rig.cluster.stop().await;
+    assert_eq!(server.cluster.send(D1, "PUT", &path, &headers, list.into()).await.status, 202);
+    server.until_clean("files that never came").await;
+    server.assert_serves().await;
+    server.cluster.stop().await;
 }

@@ -2,7 +2,8 @@
 
 use serde_json::json;
 
-use super::rig::{Rig, form, request};
+use super::rig::{ANY_TEXT, TestServer, form, request};
+use crate::support::{D1, NO_BODY};
 
 /// Returns invalid file names, each with text that its error must contain.
 pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
@@ -53,14 +54,14 @@ pub fn clashes() -> [(&'static [&'static str], &'static str); 6] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_package_rejects_invalid_and_traversing_file_names() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let assert_rejected = async |case: &str, body: Vec<u8>, why: &str| {
-        let reply = rig.put("/icp/bad/1.0.0", body).await;
+        let reply = server.put("/icp/bad/1.0.0", body).await;
         assert_eq!(reply.status, 400, "{case}: {}", reply.text);
         assert!(reply.text.contains("\"errors\"") && reply.text.contains(why), "{case}: {}", reply.text);
-        rig.until_clean(case).await;
+        server.until_clean(case).await;
     };
-    for (name, why) in bad_names(&rig.outside()) {
+    for (name, why) in bad_names(&server.outside_path()) {
         let case = String::from_utf8_lossy(&name).into_owned();
         // The error is a JSON string, so its backslashes are escaped once more.
         let why = why.replace('\\', "\\\\");
@@ -70,7 +71,7 @@ async fn a_package_rejects_invalid_and_traversing_file_names() {
     }
     // Names that are invalid in a header, and a name that is not UTF-8.
     for name in [&b"a\0b"[..], b"a\x01b", b"a\nb", b"a\rb", b"a\r\nx: y"] {
-        assert_rejected(&format!("{name:?}"), form(&[(name, b"evil")]), "").await;
+        assert_rejected(&format!("{name:?}"), form(&[(name, b"evil")]), ANY_TEXT).await;
     }
     assert_rejected("not UTF-8", form(&[(b"a\xffb", b"evil")]), "file name cannot be read").await;
     for (paths, why) in clashes() {
@@ -81,29 +82,29 @@ async fn a_package_rejects_invalid_and_traversing_file_names() {
     let names: Vec<String> = (0..4097).map(|i| format!("d{}/f{i}", i % 7)).collect();
     let many: Vec<(&[u8], &[u8])> = names.iter().map(|name| (name.as_bytes(), &b""[..])).collect();
     assert_rejected("too many", form(&many), "more than 4096 files").await;
-    rig.assert_serves().await;
-    rig.cluster.stop().await;
+    server.assert_serves().await;
+    server.cluster.stop().await;
 }
 
 /// A name that would be dangerous only after decoding or shell expansion is stored literally.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn file_names_are_not_decoded_or_expanded() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let names = ["..%2f..%2fx", "%2e%2e/x", "a%00b", "~/x", "$HOME/x", "-rf", "a'b;c", "&amp;"];
     let files: Vec<(&[u8], &[u8])> = names.iter().map(|name| (name.as_bytes(), &b"x"[..])).collect();
-    let reply = rig.put("/icp/odd/1.0.0", form(&files)).await;
+    let reply = server.put("/icp/odd/1.0.0", form(&files)).await;
     assert_eq!(reply.status, 200, "{}", reply.text);
     for name in names {
-        assert!(rig.directory.path().join("work/icp/odd/1.0.0").join(name).is_file(), "{name}");
+        assert!(server.directory.path().join("work/icp/odd/1.0.0").join(name).is_file(), "{name}");
     }
-    rig.remove("/icp/odd/1.0.0").await;
-    rig.until_clean("odd names").await;
-    rig.cluster.stop().await;
+    server.remove("/icp/odd/1.0.0").await;
+    server.until_clean("odd names").await;
+    server.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_route_allows_path_traversal_in_its_url() {
-    let rig = Rig::start().await;
+    let server = TestServer::start().await;
     let long = "n".repeat(129);
     let names = [
         "..%2F..%2Fetc",
@@ -150,20 +151,22 @@ async fn no_route_allows_path_traversal_in_its_url() {
             for method in ["GET", "PUT", "POST", "DELETE"] {
                 // Like Flink, the dispatcher returns 500 for a run of an unknown JAR.
                 let as_flink = method == "POST" && path.ends_with("/run");
-                let reply = rig.send(&request(method, &path, &body), super::rig::Then::Read).await;
+                let reply = server.send(&request(method, &path, &body), super::rig::Then::Read).await;
                 let is_rejected =
                     matches!(reply.status, 400 | 404 | 405) || (as_flink && reply.status == 500);
                 assert!(is_rejected, "{method} {path}: {} {}", reply.status, reply.text);
+                // `root:` would be the start of /etc/passwd.
                 assert!(!reply.text.contains("root:"), "{method} {path}: {}", reply.text);
                 assert!(reply.text.starts_with("{\"errors\":["), "{method} {path}: {}", reply.text);
             }
         }
-        rig.until_clean(name).await;
+        server.until_clean(name).await;
     }
-    let from = format!("/icp/good/1.0.0/register?from={}", "/etc");
-    let reply = rig.cluster.post(0, &from, "").await;
+    // A registration cannot copy from an arbitrary directory.
+    let from = "/icp/good/1.0.0/register?from=/etc";
+    let reply = server.cluster.post(D1, from, NO_BODY).await;
     assert_eq!((reply.status, &reply.json["reason"]), (400, &json!("NOT_ALLOWED")), "{}", reply.text);
-    rig.until_clean("a directory that is not allowed").await;
-    rig.assert_serves().await;
-    rig.cluster.stop().await;
+    server.until_clean("a directory that is not allowed").await;
+    server.assert_serves().await;
+    server.cluster.stop().await;
 }

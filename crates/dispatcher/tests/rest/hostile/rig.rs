@@ -8,13 +8,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, WAIT_TIMEOUT};
+use crate::support::{Cluster, D1, WAIT_TIMEOUT};
 
 /// The boundary of every multipart form in these tests.
 pub const BOUNDARY: &str = "B0undary";
 
+/// As the expected part of an error, accepts any text.
+pub const ANY_TEXT: &str = "";
+/// The status of a [`Reply`] if the connection was closed without a response.
+pub const NO_RESPONSE: u16 = 0;
+
 /// The dispatcher under test, and its directory.
-pub struct Rig {
+pub struct TestServer {
     pub cluster: Cluster,
     pub directory: tempfile::TempDir,
     /// The paths in the directory while no upload is in progress.
@@ -24,7 +29,6 @@ pub struct Rig {
 /// The response that the client has read.
 #[derive(Debug, Clone)]
 pub struct Reply {
-    /// 0 if the connection was closed without a response.
     pub status: u16,
     pub text: String,
 }
@@ -40,14 +44,14 @@ pub enum Then {
     Disconnect,
 }
 
-impl Rig {
+impl TestServer {
     pub async fn start() -> Self {
-        let mut cluster = Cluster::start(0).await;
-        let directory = cluster.host("d1").await;
-        let mut rig = Self { cluster, directory, baseline: BTreeSet::new() };
-        rig.baseline = rig.paths_on_disk();
-        rig.assert_serves().await;
-        rig
+        let mut cluster = Cluster::without_dispatchers();
+        let directory = cluster.add_hosting_dispatcher("d1").await;
+        let mut server = Self { cluster, directory, baseline: BTreeSet::new() };
+        server.baseline = server.paths_on_disk();
+        server.assert_serves().await;
+        server
     }
 
     fn paths_on_disk(&self) -> BTreeSet<String> {
@@ -57,7 +61,7 @@ impl Rig {
     }
 
     /// Returns a path next to the node's directories, at which no upload may create a file.
-    pub fn outside(&self) -> String {
+    pub fn outside_path(&self) -> String {
         self.directory.path().join("outside").display().to_string()
     }
 
@@ -87,8 +91,8 @@ impl Rig {
 
     /// Removes a package and waits until it is gone.
     pub async fn remove(&self, path: &str) {
-        assert_eq!(self.cluster.delete(0, &format!("{path}?mode=force")).await.status, 200);
-        self.cluster.until(|| async { (self.cluster.get(0, path).await.status == 404).then_some(()) }).await;
+        assert_eq!(self.cluster.delete(D1, &format!("{path}?mode=force")).await.status, 200);
+        self.cluster.until_true(|| async { self.cluster.get(D1, path).await.status == 404 }).await;
     }
 
     /// PUTs a multipart form and reads the response.
@@ -133,7 +137,7 @@ async fn exchange(address: std::net::SocketAddr, bytes: &[u8], then: Then) -> Re
     };
     if then == Then::Disconnect {
         drop(writing.await);
-        return Reply { status: 0, text: String::new() };
+        return Reply { status: NO_RESPONSE, text: String::new() };
     }
     let reading = read_reply(&mut from);
     let (_open, reply) = tokio::join!(writing, reading);
@@ -150,7 +154,7 @@ pub async fn read_reply(from: &mut (impl AsyncReadExt + Unpin)) -> Reply {
         let mut chunk = [0; 8192];
         match from.read(&mut chunk).await {
             Ok(count) if count > 0 => read.extend_from_slice(&chunk[..count]),
-            _ => return Reply { status: 0, text: String::from_utf8_lossy(&read).into_owned() },
+            _ => return Reply { status: NO_RESPONSE, text: String::from_utf8_lossy(&read).into_owned() },
         }
     }
 }
@@ -188,7 +192,7 @@ pub fn form(files: &[(&[u8], &[u8])]) -> Vec<u8> {
         let head: [&[u8]; 3] = [b"form-data; name=\"file\"; filename=\"", name, b"\""];
         part(&head.concat(), content)
     });
-    end(parts.collect())
+    form_of_parts(parts.collect())
 }
 
 /// Builds one part with this `Content-Disposition`.
@@ -198,6 +202,6 @@ pub fn part(disposition: &[u8], content: &[u8]) -> Vec<u8> {
 }
 
 /// Joins parts into a form, and adds the closing boundary.
-pub fn end(parts: Vec<Vec<u8>>) -> Vec<u8> {
+pub fn form_of_parts(parts: Vec<Vec<u8>>) -> Vec<u8> {
     [parts.concat(), format!("--{BOUNDARY}--\r\n").into_bytes()].concat()
 }

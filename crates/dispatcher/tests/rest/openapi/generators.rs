@@ -106,7 +106,7 @@ fn every_upload_and_download_is_binary() {
             files += 1;
         }
     }
-    assert!(files >= 10, "{files}");
+    assert!(files >= 10, "only {files} bodies were checked");
 }
 
 #[test]
@@ -118,7 +118,9 @@ fn the_license_has_an_identifier() {
 fn references_have_no_keyword_that_breaks_generated_code() {
     let document = document();
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
-        for (field, schema) in schema::members(&document, schema).0 {
+        let (fields, _) = schema::members(&document, schema);
+        for (field, schema) in fields {
+            // A `$ref` must have no `default` beside it, and in a `oneOf` no `description`.
             assert!(schema["$ref"].is_null() || schema["default"].is_null(), "{name}.{field}");
         }
         for alternative in schema["oneOf"].as_array().into_iter().flatten() {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, D1};
 
 const METHODS: [&str; 5] = ["get", "put", "post", "delete", "patch"];
 
@@ -32,12 +32,21 @@ fn operations(document: &Value) -> Vec<(&str, &str, &Value)> {
         .collect()
 }
 
-/// Returns the ids of the operations that need a cluster with security, or of the others.
-fn operation_ids(document: &Value, needs_security: bool) -> BTreeSet<String> {
+/// The kind of cluster on which an operation is tested.
+#[derive(PartialEq)]
+enum Security {
+    Enabled,
+    Disabled,
+}
+
+/// Returns the ids of the operations for this kind of cluster. Only logins and teams need security.
+fn operation_ids(document: &Value, security: Security) -> BTreeSet<String> {
     operations(document)
         .iter()
         .filter(|(_, _, operation)| {
-            (operation["tags"][0] == "sso" || operation["tags"][0] == "teams") == needs_security
+            let tag = &operation["tags"][0];
+            let needed = if tag == "sso" || tag == "teams" { Security::Enabled } else { Security::Disabled };
+            needed == security
         })
         .map(|(_, _, operation)| operation["operationId"].as_str().unwrap().to_owned())
         .collect()
@@ -139,6 +148,7 @@ fn check_content(document: &Value, at: &str, body: &Value) {
 fn every_route_except_flinks_is_described() {
     let sources =
         [include_str!("../../../src/api/router/mod.rs"), include_str!("../../../src/api/flink_routes.rs")];
+    // Every second piece between quotation marks is a string literal.
     let quoted = sources.iter().flat_map(|source| source.split('"').skip(1).step_by(2));
     let literal: Vec<&str> = quoted.filter(|text| text.starts_with('/')).collect();
     for path in ["/jars", "/savepoint-disposal"] {
@@ -171,7 +181,7 @@ fn every_route_except_flinks_is_described() {
 
 #[tokio::test]
 async fn a_documented_path_serves_exactly_its_documented_methods() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     let document = document();
     let described: BTreeSet<(&str, &str)> =
         operations(&document).iter().map(|(path, method, _)| (*path, *method)).collect();
@@ -182,7 +192,7 @@ async fn a_documented_path_serves_exactly_its_documented_methods() {
             path.split('/').map(|step| if step.starts_with('{') { "1" } else { step }).collect();
         let filled = filled.join("/");
         for method in METHODS {
-            let response = cluster.send(0, &method.to_uppercase(), &filled, &[], vec![]).await;
+            let response = cluster.send(D1, &method.to_uppercase(), &filled, &[], vec![]).await;
             // The fallback imitates Flink's, so only the message distinguishes an unknown route from a missing object.
             let no_route =
                 [format!("Unable to load requested file {filled}."), format!("Not found: {filled}")];
@@ -198,9 +208,9 @@ async fn a_documented_path_serves_exactly_its_documented_methods() {
 
 #[tokio::test]
 async fn a_dispatcher_serves_the_document() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     for path in ["/openapi.json", "/v1/openapi.json"] {
-        let response = cluster.get(0, path).await;
+        let response = cluster.get(D1, path).await;
         assert_eq!((response.status, &response.json), (200, &document()));
     }
     cluster.stop().await;

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::{document, operations};
-use crate::support::{Cluster, TestResponse};
+use crate::support::{Cluster, D1, TestResponse};
 
 /// The string parameters that have a fixed syntax.
 const STRUCTURED: [&str; 10] =
@@ -37,16 +37,16 @@ fn has_syntax(parameter: &Value) -> bool {
         || STRUCTURED.iter().any(|name| parameter["name"] == *name)
 }
 
-fn assert_error_names(response: &TestResponse, name: &str, at: &str) {
-    assert_eq!(response.status, 400, "{at}: {}", response.text);
-    assert_eq!(response.header("content-type"), Some("application/json; charset=UTF-8"), "{at}");
+fn assert_error_names(response: &TestResponse, name: &str, request_line: &str) {
+    assert_eq!(response.status, 400, "{request_line}: {}", response.text);
+    assert_eq!(response.header("content-type"), Some("application/json; charset=UTF-8"), "{request_line}");
     let error = response.error();
-    assert!(error.contains(name) && !error.contains("org.apache"), "{at}: {error}");
+    assert!(error.contains(name) && !error.contains("org.apache"), "{request_line}: {error}");
 }
 
 #[tokio::test]
 async fn every_endpoint_names_an_invalid_query_parameter() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     let document = document();
     let mut seen = 0;
     for (path, method, operation) in operations(&document) {
@@ -56,22 +56,22 @@ async fn every_endpoint_names_an_invalid_query_parameter() {
         let path = filled(path, operation);
         let send = async |query: &str| {
             let path = format!("{path}{query}");
-            (cluster.send(0, &method.to_uppercase(), &path, &[], vec![]).await, format!("{method} {path}"))
+            (cluster.send(D1, &method.to_uppercase(), &path, &[], vec![]).await, format!("{method} {path}"))
         };
-        let (response, at) = send("nonsense=1").await;
-        assert_error_names(&response, "nonsense", &at);
+        let (response, request_line) = send("nonsense=1").await;
+        assert_error_names(&response, "nonsense", &request_line);
         for parameter in parameters(operation) {
             let name = parameter["name"].as_str().unwrap();
-            let (response, at) = send(&format!("{name}=1&{name}=2")).await;
-            assert_error_names(&response, name, &at);
+            let (response, request_line) = send(&format!("{name}=1&{name}=2")).await;
+            assert_error_names(&response, name, &request_line);
             if has_syntax(parameter) {
-                let (response, at) = send(&format!("{name}=abc")).await;
-                assert_error_names(&response, name, &at);
-                assert!(response.error().contains("expected "), "{at}: {}", response.text);
+                let (response, request_line) = send(&format!("{name}=abc")).await;
+                assert_error_names(&response, name, &request_line);
+                assert!(response.error().contains("expected "), "{request_line}: {}", response.text);
                 seen += 1;
             }
         }
     }
-    assert!(seen > 15, "{seen}");
+    assert!(seen > 15, "only {seen} parameters were checked");
     cluster.stop().await;
 }

@@ -9,9 +9,9 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{document, operation_ids, operations, schema};
+use super::{Security, document, operation_ids, operations, schema};
 use crate::support::http::Part;
-use crate::support::{Cluster, TestResponse, hello_jar, multipart};
+use crate::support::{Cluster, D1, TestResponse, hello_jar, multipart};
 
 /// Sends requests, and checks each response against the definition of its operation.
 struct Checker {
@@ -39,7 +39,7 @@ impl Checker {
             .into_iter()
             .find(|(_, _, definition)| definition["operationId"] == operation);
         let (template, method, described) = found.unwrap_or_else(|| panic!("no operation {operation}"));
-        let response = self.cluster.send(0, &method.to_uppercase(), path, headers, body).await;
+        let response = self.cluster.send(D1, &method.to_uppercase(), path, headers, body).await;
         assert_eq!(response.status, status, "{method} {path}: {}", response.text);
         let responses = &described["responses"];
         let code = status.to_string();
@@ -62,8 +62,8 @@ impl Checker {
 
 #[tokio::test]
 async fn responses_conform_to_the_document() {
-    let mut cluster = Cluster::start(0).await;
-    let directory = cluster.host_with_state("d1").await;
+    let mut cluster = Cluster::without_dispatchers();
+    let directory = cluster.add_hosting_dispatcher_with_state("d1").await;
     let checker = Checker { cluster, directory, document: document(), succeeded: Mutex::default() };
     packages(&checker).await;
     runs(&checker).await;
@@ -72,8 +72,9 @@ async fn responses_conform_to_the_document() {
     schedules(&checker).await;
     errors(&checker).await;
     expired_run(&checker).await;
-    let described = operation_ids(&checker.document, false);
+    let described = operation_ids(&checker.document, Security::Disabled);
     let mut succeeded = checker.succeeded.into_inner();
+    // The following operations cannot succeed in this cluster, so they are exempt.
     // Needs Java. `errors` checks its error response.
     succeeded.insert("job_output".to_owned());
     // Needs a Flink cluster; its body is that of `job_snapshots`.
@@ -107,18 +108,16 @@ async fn packages(checker: &Checker) {
     checker.call_with("icp_upload_file", &file, 422, &[], b"another one!".to_vec()).await;
     checker.call_with("icp_upload_file", &file, 200, &[], content.to_vec()).await;
     let ready = || async {
-        let status = checker.cluster.get(0, "/icp/listed/1.0.0").await;
-        (status.json["status"] == "READY").then_some(())
+        let status = checker.cluster.get(D1, "/icp/listed/1.0.0").await;
+        status.json["status"] == "READY"
     };
-    checker.cluster.until(ready).await;
+    checker.cluster.until_true(ready).await;
     let file = format!("/icp/listed/1.0.0/files/{digest}");
     let whole = checker.call("icp_file", &file, 200).await;
     assert_eq!(whole.text.as_bytes(), content);
     let rest = checker.call_with("icp_file", &file, 206, &[("range", "bytes=7-")], vec![]).await;
-    assert_eq!(
-        (rest.text.as_str(), &rest.headers["content-range"]),
-        ("first", &HeaderValue::from_static("bytes 7-11/12"))
-    );
+    assert_eq!(rest.text.as_str(), "first");
+    assert_eq!(rest.headers["content-range"], HeaderValue::from_static("bytes 7-11/12"));
     checker.call_with("icp_file", &file, 416, &[("range", "bytes=99-")], vec![]).await;
     // Listing, checking and pulling packages.
     checker.call("icp_list", "/icp", 200).await;
@@ -158,7 +157,7 @@ async fn packages(checker: &Checker) {
     checker.call("metrics_targets", "/metrics/targets?cluster=c", 200).await;
     checker.call("whoami", "/whoami", 200).await;
     checker.call("store_members", "/records/members", 200).await;
-    // The first range is /node/, and the second the key `k` of another application.
+    // Keys are in Base64. The first range is /node/, and the second is the key `k` of another application.
     for (range, status) in [(r#""key":"L25vZGUv","end":"L25vZGUw""#, 200), (r#""key":"aw==""#, 400)] {
         let body = format!(r#"{{"ranges":[{{{range}}}]}}"#).into_bytes();
         checker
@@ -180,7 +179,7 @@ async fn runs(checker: &Checker) {
     checker.call("run_status", "/run-async/T1", 404).await;
     checker.call_with("run_submit", "/run-async", 200, &[("content-type", &form)], body).await;
     checker.call("run_status", "/run-async/T1", 200).await;
-    let completed = checker.cluster.completed(0, "T1").await;
+    let completed = checker.cluster.until_completed(D1, "T1").await;
     let job = completed.json["run"]["jobid"].as_str().unwrap();
     checker.call("job_history", &format!("/jobs/{job}/history"), 200).await;
     checker.call("run_history", "/run-async/T1/history", 200).await;
@@ -275,7 +274,7 @@ async fn expired_run(checker: &Checker) {
     let jar = hello_jar();
     let (form, body) = multipart(&[Part::text("triggerId", "T2"), Part::file("jarfile", "hello.jar", &jar)]);
     checker.call_with("run_submit", "/run-async", 200, &[("content-type", &form)], body).await;
-    checker.cluster.completed(0, "T2").await;
+    checker.cluster.until_completed(D1, "T2").await;
     checker.call("run_status", "/run-async/T2?wait=1s", 200).await;
     checker.cluster.kv.advance(std::time::Duration::from_secs(25 * 3600));
     checker.call("run_status", "/run-async/T2", 410).await;
@@ -286,7 +285,8 @@ async fn expired_run(checker: &Checker) {
 fn the_run_request_schema_matches_the_parser() {
     let document = document();
     let schema = &document["components"]["schemas"]["RunRequest"];
-    let described: BTreeSet<&str> = schema::members(&document, schema).0.into_keys().collect();
+    let (fields, _) = schema::members(&document, schema);
+    let described: BTreeSet<&str> = fields.into_keys().collect();
     assert_eq!(described, BTreeSet::from_iter(BODY_FIELDS.iter().copied()));
     let body = json!({
         "triggerId": "T1", "jarId": "x.jar", "entryClass": "Main", "programArgsList": ["a"], "parallelism": 1,

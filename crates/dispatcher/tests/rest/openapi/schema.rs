@@ -114,7 +114,11 @@ pub fn conforms(document: &Value, schema: &Value, value: &Value) -> Result<(), S
         items.iter().enumerate().try_for_each(each)?;
     }
     let (known, required) = members(document, schema);
-    let (Some(object), false) = (value.as_object(), known.is_empty()) else { return Ok(()) };
+    let Some(object) = value.as_object() else { return Ok(()) };
+    // A schema without properties describes a map with arbitrary keys.
+    if known.is_empty() {
+        return Ok(());
+    }
     if let Some(name) = required.iter().find(|name| !object.contains_key(**name)) {
         return Err(format!("{name} is missing"));
     }

@@ -4,13 +4,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
 
-use super::{document, operation_ids, operations, schema};
+use super::{Security, document, operation_ids, operations, schema};
 use crate::access::provider::{CLIENT, Provider};
-use crate::access::secured::{Secured, assert_response};
+use crate::access::secured::{ANONYMOUS, SecuredCluster, assert_ok};
 
 #[tokio::test]
 async fn responses_are_as_described() {
-    let site = Secured::start().await;
+    let cluster = SecuredCluster::start().await;
     let provider = Provider::start().await;
     let document = document();
     let mut called = BTreeSet::new();
@@ -21,10 +21,10 @@ async fn responses_are_as_described() {
         let (_, method, described) = found.unwrap();
         let line = format!("{} {path}", method.to_uppercase());
         let response = match body {
-            Some(body) => site.send_json(user, &line, &body).await,
-            None => site.call(user, &line).await,
+            Some(body) => cluster.send_json(user, &line, &body).await,
+            None => cluster.call(user, &line).await,
         };
-        assert_response(&response, 200, "");
+        assert_ok(&response);
         let schema = &described["responses"]["200"]["content"]["application/json"]["schema"];
         assert_eq!(schema::conforms(&document, schema, &response.json), Ok(()), "{line}");
         called.insert(operation.to_owned());
@@ -41,15 +41,16 @@ async fn responses_are_as_described() {
     call("admin", "sso_rule_put", "/sso/rules/ci", Some(rule)).await;
     call("admin", "sso_show", "/sso", None).await;
 
+    // Log in as a command-line client does, and then as a pipeline.
     let request = json!({ "redirect-uri": "http://127.0.0.1:1/callback" });
-    let mut started = call("", "sso_start", "/sso/start", Some(request)).await;
+    let mut started = call(ANONYMOUS, "sso_start", "/sso/start", Some(request)).await;
     let url = reqwest::Url::parse(started["url"].as_str().unwrap()).unwrap();
     let query: HashMap<_, _> = url.query_pairs().collect();
     provider.published.lock().id_token = provider.token(&json!({ "nonce": query["nonce"] }));
     started["proof"]["response"] = json!(format!("code=c&state={}&iss={}", query["state"], provider.url));
-    let finished = call("", "sso_finish", "/sso/finish", Some(started["proof"].take())).await;
+    let finished = call(ANONYMOUS, "sso_finish", "/sso/finish", Some(started["proof"].take())).await;
     let exchange = json!({ "user": "ci", "token": provider.token(&json!({})) });
-    call("", "sso_exchange", "/sso/exchange", Some(exchange)).await;
+    call(ANONYMOUS, "sso_exchange", "/sso/exchange", Some(exchange)).await;
     call("admin", "sso_session_list", "/sso/sessions", None).await;
 
     call(finished["session"]["token"].as_str().unwrap(), "sso_logout", "/sso/logout", None).await;
@@ -61,6 +62,6 @@ async fn responses_are_as_described() {
     call("admin", "sso_provider_delete", "/sso/provider", None).await;
     call("admin", "team_member_delete", "/teams/pay/members/ci", None).await;
     call("admin", "team_delete", "/teams/pay", None).await;
-    assert_eq!(called, operation_ids(&document, true));
-    site.stop().await;
+    assert_eq!(called, operation_ids(&document, Security::Enabled));
+    cluster.stop().await;
 }

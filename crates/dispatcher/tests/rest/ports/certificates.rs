@@ -12,7 +12,7 @@ use tls_kit::Role;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::{Site, assert_response, ports, send};
+use super::{CONNECTION_FAILED, Reply, TlsCluster, assert_response, assert_status, ports, send};
 use crate::support::WAIT_TIMEOUT;
 
 /// A path that both ports serve to a dispatcher.
@@ -20,8 +20,8 @@ const PATH: &str = "/reconcilers?local=true";
 
 #[tokio::test]
 async fn each_port_rejects_foreign_expired_and_revoked_certificates_and_plain_text() {
-    let site = Site::new();
-    let pki = &site.pki;
+    let cluster = TlsCluster::new();
+    let pki = &cluster.pki;
     let other = TestPki::new();
     let role = Some(Role::Dispatcher);
     let revoked = pki.issue("revoked", role);
@@ -31,11 +31,11 @@ async fn each_port_rejects_foreign_expired_and_revoked_certificates_and_plain_te
         (pki.issue_expired("expired", role), "has expired"),
         (revoked, "is revoked"),
     ];
-    for port in ports(&site.dispatcher("d1", site.secured("d1", Role::Dispatcher)).await) {
+    for port in ports(&cluster.dispatcher("d1", cluster.secured("d1", Role::Dispatcher)).await) {
         let url = format!("https://{port}{PATH}");
-        assert_response(send(site.client(Role::Dispatcher).get(&url)).await, 200, "reconcilers");
+        assert_response(send(cluster.client(Role::Dispatcher).get(&url)).await, 200, "reconcilers");
         for (cert, cause) in &rejected {
-            assert_response(send(pki.http_client(Some(cert)).get(&url)).await, 0, cause);
+            assert_response(send(pki.http_client(Some(cert)).get(&url)).await, CONNECTION_FAILED, cause);
         }
         assert_response(
             send(pki.http_client(None).get(format!("http://{port}/livez"))).await,
@@ -43,98 +43,103 @@ async fn each_port_rejects_foreign_expired_and_revoked_certificates_and_plain_te
             "use https://",
         );
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn the_node_port_serves_only_dispatchers_and_nodes() {
-    let site = Site::new();
-    let port = site.node("n1", site.secured("n1", Role::Node)).await.address();
+    let cluster = TlsCluster::new();
+    let port = cluster.node("n1", cluster.secured("n1", Role::Node)).await.address();
     // Each client, with its expected status on the API and on `/metrics`.
     let mut clients = vec![
-        (site.pki.http_client(None), 401, 401),
-        (site.pki.http_client(Some(&site.pki.issue("no-role", None))), 403, 403),
+        (cluster.pki.http_client(None), 401, 401),
+        (cluster.pki.http_client(Some(&cluster.pki.issue("no-role", None))), 403, 403),
     ];
-    clients.extend(Role::ALL.map(|role| {
-        (site.client(role), if matches!(role, Role::Dispatcher | Role::Node) { 200 } else { 403 }, 200)
-    }));
+    for role in Role::ALL {
+        let api_status = if matches!(role, Role::Dispatcher | Role::Node) { 200 } else { 403 };
+        clients.push((cluster.client(role), api_status, 200));
+    }
     let url = |path: &str| format!("https://{port}{path}");
-    for (client, api, metrics) in clients {
-        for (path, status) in [("/livez", 200), ("/metrics", metrics), ("/packages", api)] {
-            assert_eq!(send(client.get(url(path))).await.0, status, "{path}");
+    for (client, api_status, metrics_status) in clients {
+        for (path, status) in [("/livez", 200), ("/metrics", metrics_status), ("/packages", api_status)] {
+            assert_eq!(send(client.get(url(path))).await.status, status, "{path}");
         }
-        assert!([200, 503].contains(&send(client.get(url("/readyz"))).await.0));
-        if api != 200 {
+        // The probe is open to every client, but the node may not be ready yet.
+        assert!([200, 503].contains(&send(client.get(url("/readyz"))).await.status));
+        if api_status != 200 {
             for path in ["/packages/a/1.0.0", "/jobs/0/attempts/1/stdout", "/livez/", "/unknown"] {
-                assert_eq!(send(client.put(url(path))).await.0, api, "{path}");
+                assert_eq!(send(client.put(url(path))).await.status, api_status, "{path}");
             }
         }
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn the_rest_port_authorizes_by_the_certificate_of_the_connection() {
-    let site = Site::new();
-    let port = site.dispatcher("d1", site.secured("d1", Role::Dispatcher)).await.rest_address;
+    let cluster = TlsCluster::new();
+    let port = cluster.dispatcher("d1", cluster.secured("d1", Role::Dispatcher)).await.rest_address;
     for (client, status) in [
-        (site.pki.http_client(None), 401),
-        (site.client(Role::Node), 403),
-        (site.client(Role::Replica), 403),
-        (site.client(Role::Viewer), 200),
+        (cluster.pki.http_client(None), 401),
+        (cluster.client(Role::Node), 403),
+        (cluster.client(Role::Replica), 403),
+        (cluster.client(Role::Viewer), 200),
     ] {
-        assert_response(send(client.get(format!("https://{port}/jobs"))).await, status, "");
+        assert_status(send(client.get(format!("https://{port}/jobs"))).await, status);
         assert_response(send(client.get(format!("https://{port}/livez"))).await, 200, "ok");
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn tls_alone_serves_clients_without_a_certificate() {
-    let site = Site::new();
-    for port in ports(&site.dispatcher("d1", site.encrypted(site.pki.issue("d1", None))).await) {
-        assert_response(send(site.pki.http_client(None).get(format!("https://{port}{PATH}"))).await, 200, "");
+    let cluster = TlsCluster::new();
+    for port in ports(&cluster.dispatcher("d1", cluster.encrypted(cluster.pki.issue("d1", None))).await) {
+        assert_status(send(cluster.pki.http_client(None).get(format!("https://{port}{PATH}"))).await, 200);
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn both_ports_reload_the_certificate_the_cas_and_the_crl() {
-    let site = Site::new();
-    let next = TestPki::new();
-    let security = site.secured("d1", Role::Dispatcher);
-    let ports = ports(&site.dispatcher("d1", security.clone()).await);
-    let (own, user) = (next.issue("d1", Some(Role::Dispatcher)), next.issue("d2", Some(Role::Dispatcher)));
-    let client = next.http_client(Some(&user));
-    let until = async |expected: u16| {
+    let cluster = TlsCluster::new();
+    let next_pki = TestPki::new();
+    let security = cluster.secured("d1", Role::Dispatcher);
+    let ports = ports(&cluster.dispatcher("d1", security.clone()).await);
+    let (server_cert, client_cert) =
+        (next_pki.issue("d1", Some(Role::Dispatcher)), next_pki.issue("d2", Some(Role::Dispatcher)));
+    let client = next_pki.http_client(Some(&client_cert));
+    let until_status = async |expected: u16| {
         for port in ports {
             eventually_async(WAIT_TIMEOUT, "the files are reloaded", || async {
-                let (status, text) = send(client.get(format!("https://{port}{PATH}"))).await;
+                let Reply { status, text } = send(client.get(format!("https://{port}{PATH}"))).await;
                 if status == expected { Ok(()) } else { Err(text) }
             })
             .await;
         }
     };
-    // A client of the next CA fails to connect (status 0) until the files are replaced, and again once it is revoked.
-    until(0).await;
-    for (from, to) in
-        [(own.cert, security.cert_file), (own.key, security.key_file), (next.ca_file(), security.ca_file)]
-    {
+    // A client of the next CA fails to connect until the files are replaced, and again once it is revoked.
+    until_status(CONNECTION_FAILED).await;
+    for (from, to) in [
+        (server_cert.cert, security.cert_file),
+        (server_cert.key, security.key_file),
+        (next_pki.ca_file(), security.ca_file),
+    ] {
         fs::copy(from, to).unwrap();
     }
-    until(200).await;
-    next.revoke(&user);
-    fs::copy(next.crl_file(), security.crl_file).unwrap();
-    until(0).await;
-    site.stop().await;
+    until_status(200).await;
+    next_pki.revoke(&client_cert);
+    fs::copy(next_pki.crl_file(), security.crl_file).unwrap();
+    until_status(CONNECTION_FAILED).await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn half_open_handshakes_are_closed_and_block_no_other_client() {
-    let site = Site::new();
-    let client = site.client(Role::Dispatcher);
+    let cluster = TlsCluster::new();
+    let client = cluster.client(Role::Dispatcher);
     let mut stalled = Vec::new();
-    for port in ports(&site.dispatcher("d1", site.secured("d1", Role::Dispatcher)).await) {
+    for port in ports(&cluster.dispatcher("d1", cluster.secured("d1", Role::Dispatcher)).await) {
         for _ in 0..50 {
             let mut stream = TcpStream::connect(port).await.unwrap();
             // The header of a handshake record whose content never follows.
@@ -148,17 +153,17 @@ async fn half_open_handshakes_are_closed_and_block_no_other_client() {
     tokio::time::resume();
     let closed = join_all(stalled.iter_mut().map(|stream| stream.read_u8()));
     assert!(tokio::time::timeout(WAIT_TIMEOUT, closed).await.unwrap().iter().all(Result::is_err));
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[test]
 fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
     type Change<'a> = &'a dyn Fn(&mut DispatcherOptions, &mut HostConfig);
-    let site = Site::new();
-    let (good, other) = (site.secured("d1", Role::Dispatcher), site.secured("n1", Role::Node));
-    let expired = site.encrypted(site.pki.issue_expired("old", Some(Role::Dispatcher)));
+    let cluster = TlsCluster::new();
+    let (good, other) = (cluster.secured("d1", Role::Dispatcher), cluster.secured("n1", Role::Node));
+    let expired = cluster.encrypted(cluster.pki.issue_expired("old", Some(Role::Dispatcher)));
     let check = |change: Change<'_>| {
-        let (mut options, mut host) = site.config("d1", good.clone());
+        let (mut options, mut host) = cluster.config("d1", good.clone());
         change(&mut options, &mut host);
         Dispatcher::check(&options, &host).map_err(|error| error.to_string())
     };
@@ -176,7 +181,10 @@ fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
         (&|options, _| options.listen_rest = ([0, 0, 0, 0], 1).into(), "advertise.rest: must be set"),
         (&|_, host| host.listen_node = Some(([0, 0, 0, 0], 1).into()), "advertise.node: must be set"),
         (
-            &|options, host| (options.listen_rest, host.security.enable) = (([0, 0, 0, 0], 1).into(), false),
+            &|options, host| {
+                options.listen_rest = ([0, 0, 0, 0], 1).into();
+                host.security.enable = false;
+            },
             "security.insecure",
         ),
     ];
@@ -185,8 +193,11 @@ fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
         assert!(error.contains(expected) && error.lines().count() == 1, "{expected}: {error}");
     }
     // These similar settings are valid.
-    check(&|options, host| (options.advertise_rest, host.security.enable) = ("d1.example:1".into(), false))
-        .unwrap();
+    check(&|options, host| {
+        options.advertise_rest = "d1.example:1".into();
+        host.security.enable = false;
+    })
+    .unwrap();
     check(&|options, host| {
         options.listen_rest = ([0, 0, 0, 0], 1).into();
         options.advertise_rest = "localhost:1".into();

@@ -10,7 +10,8 @@ use serde_json::json;
 use testkit::pki::{TestCert, TestPki};
 use tls_kit::{ClientAuth, Role};
 
-use super::{Site, assert_response, send};
+use super::{TlsCluster, assert_response, send};
+use crate::support::disable_node;
 
 /// Responds with the name of the client's certificate, and with Flink's CORS headers.
 fn echo() -> Router {
@@ -32,42 +33,43 @@ fn host(url: &str, flink_tls: FlinkTlsOptions) -> HostConfig {
 #[tokio::test]
 async fn the_proxy_presents_only_the_certificate_for_flink() {
     // Flink has the cluster's CA here, so it would accept the dispatcher's own certificate.
-    let site = Site::new();
-    let pki = &site.pki;
-    let client = site.client(Role::Admin);
-    let url = site.mock(pki.options(Some(&pki.issue("flink", None))), ClientAuth::Optional, echo()).await;
+    let cluster = TlsCluster::new();
+    let pki = &cluster.pki;
+    let client = cluster.client(Role::Admin);
+    let url = cluster.mock(pki.options(Some(&pki.issue("flink", None))), ClientAuth::Optional, echo()).await;
     for (name, flink_tls, status, expected) in [
         ("d1", tls_options(pki, Some(pki.issue("flink-client", None))), 200, "flink-client"),
         ("d2", tls_options(pki, None), 200, "anonymous"),
         ("d3", FlinkTlsOptions::default(), 503, "not signed by a trusted CA"),
     ] {
-        let (mut options, own) = site.config(name, site.secured(name, Role::Dispatcher));
-        options.single_enable = true;
-        let host = HostConfig { security: own.security, ..host(&url, flink_tls) };
-        let address = site.start((options, host)).await.rest_address;
+        let (mut options, secured_host) = cluster.config(name, cluster.secured(name, Role::Dispatcher));
+        disable_node(&mut options);
+        let host = HostConfig { security: secured_host.security, ..host(&url, flink_tls) };
+        let address = cluster.start((options, host)).await.rest_address;
         let request = || client.get(format!("https://{address}/jobs/metrics"));
         assert_response(send(request()).await, status, expected);
+        // The proxy removes Flink's CORS headers.
         let headers = request().send().await.unwrap().headers().clone();
         assert!(headers.keys().all(|name| !name.as_str().starts_with("access-control-")), "{headers:?}");
     }
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_redirect_is_followed_with_the_certificate_only_to_configured_addresses() {
-    let site = Site::new();
-    let pki = &site.pki;
+    let cluster = TlsCluster::new();
+    let pki = &cluster.pki;
     let server = pki.options(Some(&pki.issue("flink", None)));
-    let other = site.mock(server.clone(), ClientAuth::Required, echo()).await;
+    let other = cluster.mock(server.clone(), ClientAuth::Required, echo()).await;
     let target = format!("{other}/config");
     let app = Router::new().route("/config", get(move || async move { Redirect::temporary(&target) }));
-    let url = site.mock(server, ClientAuth::Required, app).await;
+    let url = cluster.mock(server, ClientAuth::Required, app).await;
     let mut host = host(&url, tls_options(pki, Some(pki.issue("flink-client", None))));
     let error = host.flink_cluster().unwrap().unwrap().get("/config").await.unwrap_err().to_string();
     assert!(error.contains("not a configured https address"), "{error}");
     host.flink_rest.push(other);
     assert_eq!(host.flink_cluster().unwrap().unwrap().get("/config").await.unwrap(), "flink-client");
-    site.stop().await;
+    cluster.stop().await;
 }
 
 #[test]

@@ -26,14 +26,14 @@ use tokio::sync::watch;
 use crate::support::WAIT_TIMEOUT;
 
 /// A store and a CA, for dispatchers and real nodes.
-struct Site {
+struct TlsCluster {
     pki: TestPki,
     kv: MemKv,
     shutdown: Shutdown,
     dir: tempfile::TempDir,
 }
 
-impl Site {
+impl TlsCluster {
     fn new() -> Self {
         Self {
             pki: TestPki::new(),
@@ -83,15 +83,15 @@ impl Site {
     async fn start(&self, (options, host): (DispatcherOptions, HostConfig)) -> Dispatcher {
         let started = Dispatcher::start(Arc::new(self.kv.clone()), options, host, self.shutdown.clone());
         let dispatcher = started.await.unwrap();
-        registered(dispatcher.session.clone()).await;
+        until_registered(dispatcher.session.clone()).await;
         dispatcher
     }
 
     async fn node(&self, name: &str, security: SecurityOptions) -> Node {
-        let options =
-            NodeOptions { name: name.into(), host: self.config(name, security).1, ..Default::default() };
+        let (_, host) = self.config(name, security);
+        let options = NodeOptions { name: name.into(), host, ..Default::default() };
         let node = Node::start(Arc::new(self.kv.clone()), options, self.shutdown.clone()).await.unwrap();
-        registered(node.session()).await;
+        until_registered(node.session()).await;
         node
     }
 
@@ -114,7 +114,7 @@ impl Site {
     }
 }
 
-async fn registered(mut session: watch::Receiver<Option<Session>>) {
+async fn until_registered(mut session: watch::Receiver<Option<Session>>) {
     tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
 }
 
@@ -123,15 +123,29 @@ fn ports(dispatcher: &Dispatcher) -> [SocketAddr; 2] {
     [dispatcher.rest_address, dispatcher.node.as_ref().unwrap().address()]
 }
 
-/// Returns the status and the body, or 0 and the cause of a failure.
-async fn send(request: RequestBuilder) -> (u16, String) {
+/// The status of a [`Reply`] if the connection or the TLS handshake failed.
+const CONNECTION_FAILED: u16 = 0;
+
+struct Reply {
+    status: u16,
+    /// The body, or the cause of a failed connection.
+    text: String,
+}
+
+async fn send(request: RequestBuilder) -> Reply {
     match request.send().await {
-        Ok(response) => (response.status().as_u16(), response.text().await.unwrap()),
-        Err(error) => (0, icp_store::transport::describe(&error)),
+        Ok(response) => Reply { status: response.status().as_u16(), text: response.text().await.unwrap() },
+        Err(error) => Reply { status: CONNECTION_FAILED, text: icp_store::transport::describe(&error) },
     }
 }
 
 #[track_caller]
-fn assert_response((status, text): (u16, String), expected: u16, part: &str) {
+fn assert_status(reply: Reply, expected: u16) {
+    assert_eq!(reply.status, expected, "{}", reply.text);
+}
+
+/// Asserts the status, and that the text contains `part`.
+#[track_caller]
+fn assert_response(Reply { status, text }: Reply, expected: u16, part: &str) {
     assert!(status == expected && text.contains(part), "expected {expected} {part:?}, got {status} {text}");
 }

@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, TestResponse};
+use crate::support::fake_node::{BLOCKS_IN_MAIN, FINISHES};
+use crate::support::{Cluster, D1, Slots, TestResponse};
 
 async fn submit(
     cluster: &Cluster,
@@ -12,12 +13,12 @@ async fn submit(
     configuration: Value,
 ) -> TestResponse {
     let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class, "flinkConfiguration": configuration });
-    cluster.post(0, "/run-async", &body.to_string()).await
+    cluster.post(D1, "/run-async", &body.to_string()).await
 }
 
 async fn until_waiting(cluster: &Cluster, trigger: &str, reason: &str) -> Value {
     let waits = || async {
-        let run = cluster.get(0, &format!("/run-async/{trigger}")).await.json["run"].clone();
+        let run = cluster.get(D1, &format!("/run-async/{trigger}")).await.json["run"].clone();
         run["waiting"].as_str().is_some_and(|why| why.contains(reason)).then_some(run)
     };
     cluster.until(waits).await
@@ -25,31 +26,32 @@ async fn until_waiting(cluster: &Cluster, trigger: &str, reason: &str) -> Value 
 
 #[tokio::test]
 async fn a_run_that_waits_for_a_capability_reports_it_and_does_not_block_later_runs() {
-    let cluster = Cluster::start(1).await;
-    let node = cluster.node("n1", 1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    let node = cluster.add_fake_node("n1", Slots(1)).await;
     let jar = cluster.upload().await;
-    submit(&cluster, "first", &jar, "Block", json!({})).await;
-    cluster.until(|| async { (node.starts() == 1).then_some(()) }).await;
-    submit(&cluster, "needs", &jar, "Finish", json!({ "containerized.master.env.API_KEY": "hunter2" })).await;
+    submit(&cluster, "first", &jar, BLOCKS_IN_MAIN, json!({})).await;
+    cluster.until_true(|| async { node.starts() == 1 }).await;
+    // An environment variable needs the capability `environment`, which the fake node lacks.
+    submit(&cluster, "needs", &jar, FINISHES, json!({ "containerized.master.env.API_KEY": "hunter2" })).await;
     let run = until_waiting(&cluster, "needs", "capabilities environment").await;
-    submit(&cluster, "later", &jar, "Finish", json!({})).await;
+    submit(&cluster, "later", &jar, FINISHES, json!({})).await;
     until_waiting(&cluster, "later", "free slots").await;
 
     // The value of the environment variable is masked.
     for path in ["config", "jobmanager/config"] {
-        let shown = cluster.get(0, &format!("/jobs/{}/{path}", run["jobid"].as_str().unwrap())).await.text;
+        let shown = cluster.get(D1, &format!("/jobs/{}/{path}", run["jobid"].as_str().unwrap())).await.text;
         assert!(shown.contains("API_KEY") && !shown.contains("hunter2"), "{shown}");
     }
     // When the slot becomes free, `later` overtakes the run that still waits for the capability.
-    cluster.delete(0, "/run-async/first").await;
-    cluster.until(|| async { (node.starts() == 2).then_some(()) }).await;
+    cluster.delete(D1, "/run-async/first").await;
+    cluster.until_true(|| async { node.starts() == 2 }).await;
     until_waiting(&cluster, "needs", "capabilities environment").await;
 
     // JVM options cause a warning on Flink, and an invalid one is rejected.
     let on_flink = json!({ "engine": "flink", "env.java.opts.taskmanager": "-Xmx1g" });
-    let warned = submit(&cluster, "warned", &jar, "Finish", on_flink).await;
+    let warned = submit(&cluster, "warned", &jar, FINISHES, on_flink).await;
     assert!(warned.json["warnings"].to_string().contains("no effect under engine flink"), "{}", warned.text);
-    let rejected = submit(&cluster, "bad", &jar, "Finish", json!({ "env.java.opts": "-version" })).await;
+    let rejected = submit(&cluster, "bad", &jar, FINISHES, json!({ "env.java.opts": "-version" })).await;
     assert_eq!(rejected.status, 400, "{}", rejected.text);
     cluster.stop().await;
 }

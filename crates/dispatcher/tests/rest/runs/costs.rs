@@ -1,15 +1,12 @@
 //! Counts the store operations of a submission and of a status query. Unlike latencies, these counts are the same on
 //! every machine.
 
-use std::sync::Arc;
-
 use futures_util::future::join_all;
-use meta_client::testing::faulty::Faulty;
 use meta_types::codec::encode_body;
 use meta_types::{Op, Txn};
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, D1, Slots};
 
 /// Counts how often a request reads, puts or deletes a key with this prefix.
 fn uses(txn: &Txn, prefix: &str) -> usize {
@@ -24,18 +21,18 @@ fn uses(txn: &Txn, prefix: &str) -> usize {
 
 #[tokio::test]
 async fn a_submission_takes_one_read_and_one_write_and_a_query_one_read() {
-    let mut cluster = Cluster::start(0).await;
-    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    let mut cluster = Cluster::without_dispatchers();
+    let store = cluster.faulty_store();
     cluster.add_dispatcher(store.clone()).await;
-    let _node = cluster.node("n", 0).await;
+    let _node = cluster.add_fake_node("n", Slots(0)).await;
     let jar = cluster.upload().await;
     let submit = async |trigger: String| {
         let run = json!({ "triggerId": trigger, "jarId": jar }).to_string();
-        assert_eq!(cluster.post(0, "/run-async", &run).await.status, 200);
+        assert_eq!(cluster.post(D1, "/run-async", &run).await.status, 200);
     };
     // Drains the recorded store requests, without the reconcilers'. Only a REST request reads a run's token, and only an
     // admission writes a pin.
-    let requests = || {
+    let take_rest_requests = || {
         let mut requests = store.take_requests();
         requests.retain(|txn| uses(txn, if txn.is_read_only() { "/run-token/t" } else { "/icp/pin/" }) > 0);
         requests
@@ -43,25 +40,27 @@ async fn a_submission_takes_one_read_and_one_write_and_a_query_one_read() {
     submit("t0".into()).await;
     // Once the run has a wait reason, the watch cache contains the run, and therefore also the JAR.
     cluster
-        .until(|| async { cluster.get(0, "/run-async/t0").await.json["run"]["waiting"].as_str().map(drop) })
+        .until_true(|| async { cluster.get(D1, "/run-async/t0").await.json["run"]["waiting"].is_string() })
         .await;
-    requests();
+    take_rest_requests();
 
     // A status query is one read of six keys.
-    assert_eq!(cluster.get(0, "/run-async/t0").await.status, 200);
-    assert_eq!(Vec::from_iter(requests().iter().map(|txn| txn.success.len())), [6]);
+    assert_eq!(cluster.get(D1, "/run-async/t0").await.status, 200);
+    assert_eq!(Vec::from_iter(take_rest_requests().iter().map(|txn| txn.success.len())), [6]);
 
     // A submission is one read and one small write.
     submit("t1".into()).await;
-    let [read, write] = &requests()[..] else { panic!("expected one read and one write") };
+    let [read, write] = &take_rest_requests()[..] else { panic!("expected one read and one write") };
     assert_eq!(read.success.len(), 6);
-    assert_eq!((write.compare.len(), write.success.len(), write.failure.len()), (5, 6, 0));
+    assert_eq!(write.compare.len(), 5);
+    assert_eq!(write.success.len(), 6);
+    assert_eq!(write.failure.len(), 0);
     let bytes = encode_body(write).unwrap().len();
     assert!(bytes < 2_000, "the admission has {bytes} bytes");
 
     // Concurrent submissions do not conflict, so none is retried.
     join_all((2..66).map(|number| submit(format!("t{number}")))).await;
-    let admissions: usize = requests().iter().map(|txn| uses(txn, "/icp/pin/")).sum();
+    let admissions: usize = take_rest_requests().iter().map(|txn| uses(txn, "/icp/pin/")).sum();
     assert_eq!(admissions, 64, "concurrent submissions have conflicted");
     cluster.stop().await;
 }

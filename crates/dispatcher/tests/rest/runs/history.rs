@@ -1,16 +1,16 @@
 //! Tests the history routes, how retried requests are recorded, and the output of an attempt whose node is gone.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::testing::faulty::{Fault, Faulty};
+use meta_client::testing::faulty::Fault;
 use records::history::with_output;
 use records::jobs::{Ending, ended};
 use records::record::{Exit, JobState, OutputTail, StreamTail};
 use records::{JobId, Scope, View, commit};
 use serde_json::{Value, json};
 
-use crate::support::Cluster;
+use crate::support::fake_node::{IGNORES_CANCEL, THROWS_IN_MAIN};
+use crate::support::{Cluster, D1, D2, Slots};
 
 fn kinds(timeline: &Value) -> Vec<&str> {
     timeline["events"].as_array().unwrap().iter().map(|event| event["kind"].as_str().unwrap()).collect()
@@ -18,7 +18,7 @@ fn kinds(timeline: &Value) -> Vec<&str> {
 
 async fn until_state(cluster: &Cluster, state: &str) -> Value {
     let read = || async {
-        let timeline = cluster.get(0, "/run-async/a%2Fb/history").await.json;
+        let timeline = cluster.get(D1, "/run-async/a%2Fb/history").await.json;
         (timeline["state"] == state).then_some(timeline)
     };
     cluster.until(read).await
@@ -26,69 +26,69 @@ async fn until_state(cluster: &Cluster, state: &str) -> Value {
 
 #[tokio::test]
 async fn the_timeline_is_served_until_the_job_expires() {
-    let cluster = Cluster::start(2).await;
-    cluster.node("n1", 1).await;
-    let body =
-        json!({ "triggerId": "a/b", "jarId": cluster.upload().await, "entryClass": "Throw" }).to_string();
-    cluster.post(1, "/run-async", &body).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
+    let body = json!({ "triggerId": "a/b", "jarId": cluster.upload().await, "entryClass": THROWS_IN_MAIN })
+        .to_string();
+    cluster.post(D2, "/run-async", &body).await;
     let timeline = until_state(&cluster, "FAILED").await;
     // The job waits first if the dispatcher has not seen the node yet.
     let kinds: Vec<_> = kinds(&timeline).into_iter().filter(|kind| *kind != "waiting").collect();
     assert!(kinds.ends_with(&["placed", "fetched", "started", "attempt-ended", "ended"]), "{timeline}");
-    assert_eq!(
-        (&timeline["events"][0]["node"], &timeline["attempts"][0]["node"]),
-        (&json!("d2"), &json!("n1"))
-    );
+    // d2 admitted the run, and n1 ran it.
+    assert_eq!(timeline["events"][0]["node"], "d2");
+    assert_eq!(timeline["attempts"][0]["node"], "n1");
     assert_eq!(timeline["failure"]["text"], "boom: main threw");
     let of_job = format!("/jobs/{}/history", timeline["jobid"].as_str().unwrap());
-    assert_eq!(cluster.get(1, &of_job).await.json, timeline);
-    assert_eq!(cluster.get(1, "/run-async/a/b/history").await.json, timeline, "a proxy decoded the id");
+    assert_eq!(cluster.get(D2, &of_job).await.json, timeline);
+    assert_eq!(cluster.get(D2, "/run-async/a/b/history").await.json, timeline, "a proxy decoded the id");
 
     // Recording is best effort, so retry if an overloaded machine missed its deadline.
     let repeated = || async {
-        assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
-        let events = cluster.get(1, &of_job).await.json["events"].take();
+        assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
+        let events = cluster.get(D2, &of_job).await.json["events"].take();
         events.as_array().unwrap().iter().find(|event| event["kind"] == "repeated").cloned()
     };
     assert_eq!(cluster.until(repeated).await["node"], "d1");
 
     // The history outlives the run's details, and expires with the job's record.
-    cluster.completed(0, "a%2Fb").await;
-    assert_eq!(cluster.get(0, "/run-async/other/history").await.status, 404);
+    cluster.until_completed(D1, "a%2Fb").await;
+    assert_eq!(cluster.get(D1, "/run-async/other/history").await.status, 404);
     cluster.kv.advance(Duration::from_secs(25 * 3600));
-    assert_eq!(cluster.get(0, "/run-async/a%2Fb").await.status, 410);
-    assert_eq!(cluster.get(0, "/run-async/a%2Fb/history").await.status, 200);
+    assert_eq!(cluster.get(D1, "/run-async/a%2Fb").await.status, 410);
+    assert_eq!(cluster.get(D1, "/run-async/a%2Fb/history").await.status, 200);
     let delete = meta_types::Op::delete(format!("/job/{}", timeline["jobid"].as_str().unwrap()));
     cluster.kv.apply_txn(&meta_types::Txn { success: vec![delete], ..Default::default() }).unwrap();
-    assert_eq!(cluster.get(0, "/run-async/a%2Fb/history").await.status, 410);
-    assert_eq!(cluster.get(0, &of_job).await.status, 404);
+    assert_eq!(cluster.get(D1, "/run-async/a%2Fb/history").await.status, 410);
+    assert_eq!(cluster.get(D1, &of_job).await.status, 404);
     cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_retry_succeeds_when_the_store_is_out_of_space() {
-    let mut cluster = Cluster::start(1).await;
-    let full = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    let mut cluster = Cluster::with_dispatchers(1).await;
+    let full = cluster.faulty_store();
     cluster.add_dispatcher(full.clone()).await;
-    cluster.node("n1", 1).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
     let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await }).to_string();
-    assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
-    full.fail_writes("", Fault::NoSpace, u32::MAX);
-    let again = cluster.post(1, "/run-async", &body).await;
+    assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
+    let any_prefix = "";
+    full.fail_writes(any_prefix, Fault::NoSpace, u32::MAX);
+    let again = cluster.post(D2, "/run-async", &body).await;
     assert_eq!((again.status, again.header("idempotency-replayed")), (200, Some("true")), "{}", again.text);
-    assert_eq!(cluster.count("/job-repeat/"), 0);
+    assert_eq!(cluster.count("/job-repeat/"), 0, "the retry could not be recorded");
     full.stop_failing_writes();
     cluster.stop().await;
 }
 
 #[tokio::test]
 async fn the_stored_tail_is_served_when_the_node_is_gone() {
-    let cluster = Cluster::start(1).await;
-    let node = cluster.node("n1", 1).await;
-    let body = json!({ "triggerId": "a/b", "jarId": cluster.upload().await, "entryClass": "Stuck" });
-    cluster.post(0, "/run-async", &body.to_string()).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    let node = cluster.add_fake_node("n1", Slots(1)).await;
+    let body = json!({ "triggerId": "a/b", "jarId": cluster.upload().await, "entryClass": IGNORES_CANCEL });
+    cluster.post(D1, "/run-async", &body.to_string()).await;
     let started = || async {
-        let timeline = cluster.get(0, "/run-async/a%2Fb/history").await.json;
+        let timeline = cluster.get(D1, "/run-async/a%2Fb/history").await.json;
         Some((timeline["jobid"].as_str()?.parse::<JobId>().ok()?, timeline["attempts"][0]["epoch"].as_i64()?))
     };
     let (id, epoch) = cluster.until(started).await;
@@ -102,7 +102,7 @@ async fn the_stored_tail_is_served_when_the_node_is_gone() {
 
     // While the node lives, it serves the whole output. Afterwards the dispatcher serves the stored tail.
     let path = format!("/jobs/{id}/attempts/latest");
-    let whole = cluster.get(0, &format!("{path}/stdout")).await;
+    let whole = cluster.get(D1, &format!("{path}/stdout")).await;
     assert_eq!((whole.status, whole.header("x-log-tail-only")), (200, None));
     node.die();
     for (request, offset, text) in [
@@ -112,12 +112,10 @@ async fn the_stored_tail_is_served_when_the_node_is_gone() {
         ("stderr?offset=102&limit=2", "102", "23"),
         ("stderr?offset=999", "110", ""),
     ] {
-        let tail = cluster.get(0, &format!("{path}/{request}")).await;
-        assert_eq!(
-            (tail.status, tail.header("x-log-offset"), &*tail.text),
-            (200, Some(offset), text),
-            "{request}"
-        );
+        let tail = cluster.get(D1, &format!("{path}/{request}")).await;
+        assert_eq!(tail.status, 200, "{request}");
+        assert_eq!(tail.header("x-log-offset"), Some(offset), "{request}");
+        assert_eq!(&*tail.text, text, "{request}");
         assert_eq!(tail.header("x-log-tail-only"), Some("true"));
     }
     cluster.stop().await;

@@ -12,15 +12,16 @@ use records::UnitId;
 use records::record::{Attempt, Job, NodeRef, PackageRef, StatedRequest};
 use serde_json::{Value, json};
 
+use crate::support::fake_node::{BLOCKS_IN_MAIN, FINISHES, run_body};
 use crate::support::http::Part;
-use crate::support::{Cluster, WAIT_TIMEOUT, hello_jar};
+use crate::support::{Cluster, D1, D2, Slots, WAIT_TIMEOUT, hello_jar};
 
 /// The maximum number of packages of a job.
 const MAX_PACKAGES: usize = 32;
 
 /// Starts two dispatchers whose options `change` has modified.
 async fn start_with(change: impl Fn(&mut DispatcherOptions)) -> Cluster {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::without_dispatchers();
     for _ in 0..2 {
         let kv = Arc::new(cluster.kv.clone());
         cluster.add_dispatcher_with(kv, &change).await;
@@ -31,15 +32,16 @@ async fn start_with(change: impl Fn(&mut DispatcherOptions)) -> Cluster {
 #[tokio::test]
 async fn a_full_queue_rejects_only_new_runs_with_429_until_one_ends() {
     let cluster = start_with(|options| options.run_queue_max = 2).await;
-    let node = cluster.node("n1", 2).await;
+    let node = cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
-    let body =
-        |trigger: &str| json!({ "triggerId": trigger, "jarId": jar, "entryClass": "Block" }).to_string();
-    for (dispatcher, trigger) in [(0, "T1"), (1, "T2")] {
+    let body = |trigger: &str| {
+        json!({ "triggerId": trigger, "jarId": jar, "entryClass": BLOCKS_IN_MAIN }).to_string()
+    };
+    for (dispatcher, trigger) in [(D1, "T1"), (D2, "T2")] {
         assert_eq!(cluster.post(dispatcher, "/run-async", &body(trigger)).await.status, 200);
     }
-    cluster.until(|| async { (node.starts() == 2).then_some(()) }).await;
-    for dispatcher in [0, 1] {
+    cluster.until_true(|| async { node.starts() == 2 }).await;
+    for dispatcher in [D1, D2] {
         let full = cluster.post(dispatcher, "/run-async", &body("T3")).await;
         assert_eq!((full.status, full.headers["retry-after"].to_str().unwrap()), (429, "1"));
         assert!(
@@ -50,13 +52,15 @@ async fn a_full_queue_rejects_only_new_runs_with_429_until_one_ends() {
         // A retry succeeds, because it adds no run.
         assert_eq!(cluster.post(dispatcher, "/run-async", &body("T1")).await.status, 200);
     }
-    let sync = cluster.post(0, &format!("/jars/{jar}/run"), "{}").await;
-    assert_eq!((sync.status, sync.headers.contains_key("retry-after")), (429, true), "{}", sync.text);
-    assert_eq!(cluster.get(0, "/run-async/T3").await.status, 404);
-    let metrics = cluster.get(0, "/metrics").await.text;
+    let sync = cluster.post(D1, &format!("/jars/{jar}/run"), "{}").await;
+    assert_eq!(sync.status, 429, "{}", sync.text);
+    assert!(sync.headers.contains_key("retry-after"), "{}", sync.text);
+    assert_eq!(cluster.get(D1, "/run-async/T3").await.status, 404);
+    let metrics = cluster.get(D1, "/metrics").await.text;
+    // d1 has rejected T3 and the synchronous run.
     assert!(metrics.contains("run_requests_total{outcome=\"limited\"} 2"), "{metrics}");
-    assert_eq!(cluster.delete(1, "/run-async/T1").await.status, 200);
-    assert_eq!(cluster.post(0, "/run-async", &body("T3")).await.status, 200);
+    assert_eq!(cluster.delete(D2, "/run-async/T1").await.status, 200);
+    assert_eq!(cluster.post(D1, "/run-async", &body("T3")).await.status, 200);
     cluster.stop().await;
 }
 
@@ -64,29 +68,31 @@ async fn a_full_queue_rejects_only_new_runs_with_429_until_one_ends() {
 #[tokio::test]
 async fn concurrent_submissions_do_not_exceed_the_queue_limit() {
     let cluster = start_with(|options| options.run_queue_max = 3).await;
-    cluster.node("n1", 0).await;
+    cluster.add_fake_node("n1", Slots(0)).await;
     let jar = hello_jar();
-    let parts = |trigger: String| [("triggerId", trigger), ("entryClass", "Block".to_owned())];
+    let parts = |trigger: String| [("triggerId", trigger), ("entryClass", BLOCKS_IN_MAIN.to_owned())];
     let post = async |trigger: String| {
         let texts = parts(trigger);
         let texts = texts.iter().map(|(name, text)| Part::text(name, text));
         let parts: Vec<_> = texts.chain([Part::file("f", "h.jar", &jar)]).collect();
-        cluster.post_multipart(0, "/run-async", &parts).await.status
+        cluster.post_multipart(D1, "/run-async", &parts).await.status
     };
     let mut statuses = join_all((0..12).map(|i| post(format!("T{i}")))).await;
     statuses.sort_unstable();
     assert_eq!(statuses, [vec![200; 3], vec![429; 9]].concat());
-    assert_eq!((cluster.count("/run/"), cluster.count("/run-owner/")), (3, 3));
+    assert_eq!(cluster.count("/run/"), 3);
+    assert_eq!(cluster.count("/run-owner/"), 3);
+    // The JARs of the rejected submissions are removed.
     cluster
-        .until(|| async {
-            let list = cluster.get(0, "/icp").await;
+        .until_true(|| async {
+            let list = cluster.get(D1, "/icp").await;
             let left = list.json["packages"].as_array().unwrap().clone();
             let needed = left.iter().filter(|package| package["status"] != "REMOVING").count();
-            (needed == 3).then_some(())
+            needed == 3
         })
         .await;
-    let accepted = cluster.get(0, "/run-async").await.json[0]["request-id"].as_str().unwrap().to_owned();
-    assert_eq!(cluster.delete(0, &format!("/run-async/{accepted}")).await.status, 200);
+    let accepted = cluster.get(D1, "/run-async").await.json[0]["request-id"].as_str().unwrap().to_owned();
+    assert_eq!(cluster.delete(D1, &format!("/run-async/{accepted}")).await.status, 200);
     // The queue has capacity for one run, and these five requests are all the same run.
     let same = join_all((0..5).map(|_| post("same".to_owned()))).await;
     assert_eq!(same, [200; 5]);
@@ -97,7 +103,7 @@ async fn concurrent_submissions_do_not_exceed_the_queue_limit() {
 #[tokio::test]
 async fn submissions_beyond_a_dispatchers_concurrency_limit_are_503() {
     let cluster = start_with(|options| options.run_submit_concurrent = 1).await;
-    let node = cluster.node("n1", 2).await;
+    let node = cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
     // Occupy the only permit with a request that sends the first part of its body and then stalls.
@@ -112,7 +118,7 @@ async fn submissions_beyond_a_dispatchers_concurrency_limit_are_503() {
         .expect("the dispatcher reads the body")
         .unwrap();
     let other = json!({ "triggerId": "T2", "jarId": jar }).to_string();
-    let rejected = cluster.post(0, "/run-async", &other).await;
+    let rejected = cluster.post(D1, "/run-async", &other).await;
     assert_eq!(
         (rejected.status, rejected.headers["retry-after"].to_str().unwrap()),
         (503, "1"),
@@ -120,34 +126,36 @@ async fn submissions_beyond_a_dispatchers_concurrency_limit_are_503() {
         rejected.text
     );
     assert!(rejected.error().contains("run.submit.concurrent"), "{}", rejected.text);
-    assert_eq!(cluster.post(1, "/run-async", &other).await.status, 200, "the limit is per dispatcher");
+    assert_eq!(cluster.post(D2, "/run-async", &other).await.status, 200, "the limit is per dispatcher");
     rest_sender.send(rest.to_owned());
     drop(more);
     assert_eq!(slow.await.unwrap().status, 200);
     // A rejected request releases its permit, and a request that waits for main() holds none.
     for _ in 0..3 {
-        assert_eq!(cluster.post(0, "/run-async", "nonsense").await.status, 400);
+        assert_eq!(cluster.post(D1, "/run-async", "nonsense").await.status, 400);
     }
     let path = format!("/jars/{jar}/run");
-    let waiting = cluster.post(0, &path, r#"{"entryClass":"Block"}"#);
+    let blocking = run_body(BLOCKS_IN_MAIN);
+    let waiting = cluster.post(D1, &path, &blocking);
     tokio::select! {
         response = waiting => panic!("{}", response.text),
-        () = cluster.until(|| async { (node.starts() == 3).then_some(()) }) => {}
+        () = cluster.until_true(|| async { node.starts() == 3 }) => {}
     }
     let third = json!({ "triggerId": "T3", "jarId": jar }).to_string();
-    assert_eq!(cluster.post(0, "/run-async", &third).await.status, 200);
+    assert_eq!(cluster.post(D1, "/run-async", &third).await.status, 200);
     cluster.stop().await;
 }
 
 /// Returns arguments that make the request exactly as large as allowed. It takes several, because each has its own limit.
 fn longest_arguments(jar: &str, digest: &str) -> Vec<String> {
+    // In JSON, each argument takes three more bytes: two quotes and a comma.
     let mut arguments = vec!["x".repeat(MAX_ARGUMENT_BYTES); MAX_STATED_BYTES / (MAX_ARGUMENT_BYTES + 3)];
     arguments.push(String::new());
     let stated = StatedRequest {
         jar_id: Some(jar.to_owned()),
         jar_digest: Some(digest.to_owned()),
         program_args: Some(arguments.clone()),
-        entry_class: Some("Finish".into()),
+        entry_class: Some(FINISHES.into()),
         ..StatedRequest::default()
     };
     let left = MAX_STATED_BYTES - serde_json::to_vec(&stated).unwrap().len();
@@ -159,31 +167,31 @@ fn longest_arguments(jar: &str, digest: &str) -> Vec<String> {
 #[tokio::test]
 async fn a_run_of_the_largest_size_completes_and_one_byte_more_is_413() {
     let cluster = start_with(|_| {}).await;
-    cluster.node("n1", 2).await;
+    cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
     let record: Value = serde_json::from_str(&cluster.record(&format!("/jar/{jar}"))).unwrap();
     let arguments = longest_arguments(&jar, record["digest"].as_str().unwrap());
     let mut longer = arguments.clone();
     longer[0].push('x');
     let body = |trigger: &str, arguments: &[String]| {
-        json!({ "triggerId": trigger, "jarId": jar, "entryClass": "Finish", "programArgsList": arguments })
+        json!({ "triggerId": trigger, "jarId": jar, "entryClass": FINISHES, "programArgsList": arguments })
             .to_string()
     };
     // The indexer writes its status once, soon after the start.
-    cluster.until(async || (cluster.count("/job-index-status/") == 1).then_some(())).await;
+    cluster.until_true(|| async { cluster.count("/job-index-status/") == 1 }).await;
     let before = cluster.kv.snapshot().revision();
-    let rejected = cluster.post(0, "/run-async", &body("T1", &longer)).await;
+    let rejected = cluster.post(D1, "/run-async", &body("T1", &longer)).await;
     assert_eq!(rejected.status, 413, "{}", rejected.text);
     for words in ["has 393217 bytes", "the limit of 393216", "programArgs"] {
         assert!(rejected.error().contains(words), "{}", rejected.text);
     }
-    let sync = json!({ "entryClass": "Finish", "programArgsList": longer }).to_string();
-    assert_eq!(cluster.post(0, &format!("/jars/{jar}/run"), &sync).await.status, 413);
+    let sync = json!({ "entryClass": FINISHES, "programArgsList": longer }).to_string();
+    assert_eq!(cluster.post(D1, &format!("/jars/{jar}/run"), &sync).await.status, 413);
     assert_eq!(cluster.kv.snapshot().revision(), before, "a rejected request writes nothing");
 
-    assert_eq!(cluster.post(0, "/run-async", &body("T1", &arguments)).await.status, 200);
-    cluster.completed(1, "T1").await;
-    assert_eq!(cluster.delete(0, "/run-async/T1").await.status, 200);
+    assert_eq!(cluster.post(D1, "/run-async", &body("T1", &arguments)).await.status, 200);
+    cluster.until_completed(D2, "T1").await;
+    assert_eq!(cluster.delete(D1, "/run-async/T1").await.status, 200);
     cluster.stop().await;
 }
 

@@ -3,7 +3,10 @@
 use meta_client::Kv;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, TestResponse};
+use crate::support::fake_node::{BLOCKS_IN_MAIN, FINISHES, run_body};
+use crate::support::{Cluster, D1, D2, Slots, TestResponse};
+
+const NO_RUNS: [&str; 0] = [];
 
 /// Returns the trigger ids of a list response.
 pub(super) fn ids(response: &TestResponse) -> Vec<String> {
@@ -22,7 +25,7 @@ pub(super) fn next(response: &TestResponse) -> Option<String> {
 
 pub(super) async fn submit(cluster: &Cluster, trigger: &str, jar: &str, class: &str) {
     let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class }).to_string();
-    let response = cluster.post(0, "/run-async", &body).await;
+    let response = cluster.post(D1, "/run-async", &body).await;
     assert_eq!(response.status, 200, "{}", response.text);
 }
 
@@ -41,23 +44,24 @@ pub(super) async fn all_pages(cluster: &Cluster, first: &str) -> Vec<Vec<String>
 
 #[tokio::test]
 async fn all_pages_use_the_revision_of_the_first_page() {
-    let cluster = Cluster::start(2).await;
-    cluster.node("n1", 1).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
     let jar = cluster.upload().await;
     for trigger in ["a", "b", "d/x", "e"] {
-        submit(&cluster, trigger, &jar, "Block").await;
+        submit(&cluster, trigger, &jar, BLOCKS_IN_MAIN).await;
     }
-    let first = cluster.get(0, "/run-async?limit=2").await;
+    let first = cluster.get(D1, "/run-async?limit=2").await;
     assert_eq!(ids(&first), ["a", "b"]);
     // Add and delete runs after the first page was read. The second page must not show these changes.
-    submit(&cluster, "c", &jar, "Block").await;
-    assert_eq!(cluster.delete(0, "/run-async/e").await.status, 200);
-    assert_eq!(cluster.delete(0, "/run-async/a").await.status, 200);
-    submit(&cluster, "f", &jar, "Block").await;
-    let second = cluster.get(1, &next(&first).unwrap()).await;
-    assert_eq!((ids(&second), next(&second)), (vec!["d/x".to_owned(), "e".to_owned()], None));
+    submit(&cluster, "c", &jar, BLOCKS_IN_MAIN).await;
+    assert_eq!(cluster.delete(D1, "/run-async/e").await.status, 200);
+    assert_eq!(cluster.delete(D1, "/run-async/a").await.status, 200);
+    submit(&cluster, "f", &jar, BLOCKS_IN_MAIN).await;
+    let second = cluster.get(D2, &next(&first).unwrap()).await;
+    assert_eq!(ids(&second), vec!["d/x".to_owned(), "e".to_owned()]);
+    assert_eq!(next(&second), None);
     assert_eq!(
-        ids(&cluster.get(1, "/run-async").await),
+        ids(&cluster.get(D2, "/run-async").await),
         ["b", "c", "d/x", "f"],
         "a new list shows the changes"
     );
@@ -67,12 +71,12 @@ async fn all_pages_use_the_revision_of_the_first_page() {
 /// The link to the next page contains a trigger id, which must be escaped correctly.
 #[tokio::test]
 async fn paging_works_with_every_character_allowed_in_a_trigger_id() {
-    let cluster = Cluster::start(2).await;
-    cluster.node("n1", 0).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    cluster.add_fake_node("n1", Slots(0)).await;
     let jar = cluster.upload().await;
     let mut submitted: Vec<String> = ('!'..='~').map(|c| format!("a{c}b")).collect();
     for trigger in &submitted {
-        submit(&cluster, trigger, &jar, "Block").await;
+        submit(&cluster, trigger, &jar, BLOCKS_IN_MAIN).await;
     }
     let mut listed = all_pages(&cluster, "/run-async?limit=7").await.concat();
     listed.sort();
@@ -83,37 +87,38 @@ async fn paging_works_with_every_character_allowed_in_a_trigger_id() {
 
 #[tokio::test]
 async fn a_page_at_a_compacted_revision_is_410_and_at_a_future_revision_400() {
-    let cluster = Cluster::start(1).await;
-    cluster.node("n1", 0).await;
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(0)).await;
     let jar = cluster.upload().await;
     for trigger in ["a", "b"] {
-        submit(&cluster, trigger, &jar, "Block").await;
+        submit(&cluster, trigger, &jar, BLOCKS_IN_MAIN).await;
     }
-    let first = cluster.get(0, "/run-async?limit=1").await;
-    submit(&cluster, "c", &jar, "Block").await;
+    let first = cluster.get(D1, "/run-async?limit=1").await;
+    submit(&cluster, "c", &jar, BLOCKS_IN_MAIN).await;
     cluster.kv.compact(cluster.kv.revision()).await.unwrap();
-    let gone = cluster.get(0, &next(&first).unwrap()).await;
+    let gone = cluster.get(D1, &next(&first).unwrap()).await;
     assert_eq!(gone.status, 410, "{}", gone.text);
     assert!(gone.error().contains("restart the list from the first page"), "{}", gone.text);
-    let future = cluster.get(0, "/run-async?revision=1000000").await;
-    assert_eq!((future.status, future.error().contains("Link")), (400, true), "{}", future.text);
+    let future = cluster.get(D1, "/run-async?revision=1000000").await;
+    assert_eq!(future.status, 400, "{}", future.text);
+    assert!(future.error().contains("Link"), "{}", future.text);
     cluster.stop().await;
 }
 
 #[tokio::test]
 async fn filters_apply_before_the_limit_and_are_kept_in_the_link() {
-    let cluster = Cluster::start(2).await;
-    cluster.node("n1", 9).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    cluster.add_fake_node("n1", Slots(9)).await;
     let jar = cluster.upload().await;
     for n in 0..9 {
-        let class = if n % 3 == 0 { "Block" } else { "Finish" };
+        let class = if n % 3 == 0 { BLOCKS_IN_MAIN } else { FINISHES };
         submit(&cluster, &format!("r{n}"), &jar, class).await;
-        if class == "Finish" {
-            cluster.completed(0, &format!("r{n}")).await;
+        if class == FINISHES {
+            cluster.until_completed(D1, &format!("r{n}")).await;
         }
     }
     // A synchronous submission stores an internal run, which no list shows.
-    cluster.post(0, &format!("/jars/{jar}/run"), r#"{"entryClass":"Finish"}"#).await;
+    cluster.post(D1, &format!("/jars/{jar}/run"), &run_body(FINISHES)).await;
     assert_eq!(cluster.count("/run/"), 10);
     let completed = all_pages(&cluster, "/run-async?status=COMPLETED&limit=4").await;
     assert_eq!(completed, [vec!["r1", "r2", "r4", "r5"], vec!["r7", "r8"]]);
@@ -128,28 +133,28 @@ async fn filters_apply_before_the_limit_and_are_kept_in_the_link() {
 
 #[tokio::test]
 async fn since_accepts_epoch_milliseconds_and_rfc_3339() {
-    let cluster = Cluster::start(2).await;
-    cluster.node("n1", 0).await;
+    let cluster = Cluster::with_dispatchers(2).await;
+    cluster.add_fake_node("n1", Slots(0)).await;
     let jar = cluster.upload().await;
     for trigger in ["a", "b", "c"] {
-        submit(&cluster, trigger, &jar, "Block").await;
+        submit(&cluster, trigger, &jar, BLOCKS_IN_MAIN).await;
     }
     let accepted = |run: &TestResponse| run.json["run"]["accepted-at"].as_u64().unwrap();
-    let last = accepted(&cluster.get(0, "/run-async/c").await);
-    let from_the_last = ids(&cluster.get(0, &format!("/run-async?since={last}")).await);
+    let last = accepted(&cluster.get(D1, "/run-async/c").await);
+    let from_the_last = ids(&cluster.get(D1, &format!("/run-async?since={last}")).await);
     assert!(from_the_last.contains(&"c".to_owned()), "the bound is inclusive: {from_the_last:?}");
-    assert_eq!(ids(&cluster.get(0, &format!("/run-async?since={}", last + 1)).await), [""; 0]);
+    assert_eq!(ids(&cluster.get(D1, &format!("/run-async?since={}", last + 1)).await), NO_RUNS);
     let written = records::time::rfc3339(last).replace(':', "%3A");
     let pages = all_pages(&cluster, &format!("/run-async?since={written}&limit=2")).await.concat();
     assert!(pages.contains(&"c".to_owned()), "{pages:?}");
-    assert_eq!(ids(&cluster.get(0, "/run-async?since=2999-01-01T00:00:00Z").await), [""; 0]);
-    assert_eq!(ids(&cluster.get(0, "/run-async?since=1970-01-01T00:00:00Z").await), ["a", "b", "c"]);
+    assert_eq!(ids(&cluster.get(D1, "/run-async?since=2999-01-01T00:00:00Z").await), NO_RUNS);
+    assert_eq!(ids(&cluster.get(D1, "/run-async?since=1970-01-01T00:00:00Z").await), ["a", "b", "c"]);
     cluster.stop().await;
 }
 
 #[tokio::test]
 async fn invalid_query_parameters_are_rejected() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     for (path, message) in [
         ("/run-async?limit=0", "limit: expected a number above 0"),
         ("/run-async?limit=-1", "limit: expected a number above 0"),
@@ -163,12 +168,13 @@ async fn invalid_query_parameters_are_rejected() {
         ("/run-async/T?revision=7", "requires wait=DURATION"),
         ("/run-async/T?timeout=3s", "unknown query parameter \"timeout\""),
     ] {
-        let response = cluster.get(0, path).await;
+        let response = cluster.get(D1, path).await;
         assert_eq!(response.status, 400, "{path}: {}", response.text);
         assert!(response.error().contains(message), "{path}: {}", response.text);
     }
-    let response = cluster.delete(0, "/run-async/T?wait=3s").await;
-    assert_eq!((response.status, response.error().contains("timeout_ms")), (400, true), "{}", response.text);
-    assert_eq!(cluster.get(0, "/run-async").await.json, Value::Array(Vec::new()));
+    let response = cluster.delete(D1, "/run-async/T?wait=3s").await;
+    assert_eq!(response.status, 400, "{}", response.text);
+    assert!(response.error().contains("timeout_ms"), "{}", response.text);
+    assert_eq!(cluster.get(D1, "/run-async").await.json, Value::Array(Vec::new()));
     cluster.stop().await;
 }

@@ -8,23 +8,28 @@ use meta_types::{Op, Txn};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, D1, Slots};
 
 const WRITE_TIME: Duration = Duration::from_millis(2300);
 
+struct Setup {
+    dispatchers: usize,
+    runs: usize,
+}
+
 /// Admits `runs` runs that wait for a slot, pauses the clock, and slows the store. Also returns the last request.
-async fn with_waiting_runs(dispatchers: usize, runs: usize) -> (Cluster, Arc<Faulty>, String) {
-    let mut cluster = Cluster::start(0).await;
-    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+async fn with_waiting_runs(Setup { dispatchers, runs }: Setup) -> (Cluster, Arc<Faulty>, String) {
+    let mut cluster = Cluster::without_dispatchers();
+    let store = cluster.faulty_store();
     for _ in 0..dispatchers {
         cluster.add_dispatcher(store.clone()).await;
     }
-    cluster.node("holder", 0).await;
+    cluster.add_fake_node("holder", Slots(0)).await;
     let jar = cluster.upload().await;
     let mut body = String::new();
     for number in 0..runs {
         body = json!({ "triggerId": format!("T{number}"), "jarId": jar }).to_string();
-        assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
+        assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
     }
     tokio::time::pause();
     // Let the dispatchers write the wait reasons before the store slows down.
@@ -35,9 +40,9 @@ async fn with_waiting_runs(dispatchers: usize, runs: usize) -> (Cluster, Arc<Fau
 
 #[tokio::test]
 async fn a_retry_is_recorded_without_delaying_its_response() {
-    let (cluster, _store, body) = with_waiting_runs(1, 1).await;
+    let (cluster, _store, body) = with_waiting_runs(Setup { dispatchers: 1, runs: 1 }).await;
     let sent_at = Instant::now();
-    assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
+    assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
     assert!(sent_at.elapsed() < WRITE_TIME);
     sleep(WRITE_TIME * 2).await;
     assert_eq!(cluster.count("/job-repeat/"), 1);
@@ -46,13 +51,14 @@ async fn a_retry_is_recorded_without_delaying_its_response() {
 
 #[tokio::test]
 async fn a_batch_that_another_dispatcher_has_placed_is_not_retried_job_by_job() {
-    let (cluster, store, _) = with_waiting_runs(2, 10).await;
+    let (cluster, store, _) = with_waiting_runs(Setup { dispatchers: 2, runs: 10 }).await;
     store.take_requests();
-    cluster.non_claiming_node("n", 10).await;
+    cluster.add_non_claiming_node("n", Slots(10)).await;
     sleep(WRITE_TIME * 12).await;
     let writes_a_job =
         |txn: &&Txn| txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(b"/job/")));
     let writes = store.take_requests().iter().filter(writes_a_job).count();
+    // Each dispatcher sends one batch. The one that loses may try a single job before it sees that all are placed.
     assert!((2..=3).contains(&writes), "{writes} writes for two batches and one single step");
     cluster.stop().await;
 }

@@ -11,15 +11,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Cluster, WAIT_TIMEOUT};
+use crate::support::fake_node::{BLOCKS_IN_MAIN, FINISHES, IGNORES_CANCEL, run_body};
+use crate::support::{Cluster, D1, D2, Slots, WAIT_TIMEOUT};
 
 /// The time allowed for a shutdown, which is generous for slow machines.
 const GRACE: Duration = Duration::from_secs(30);
+/// The result of a shutdown in which every task has ended in time.
+const NO_UNFINISHED_TASKS: [&str; 0] = [];
 
 /// Starts two dispatchers. The first accepts one submission at a time, and the returned handle stops only that one.
 async fn start_two() -> (Cluster, Shutdown) {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::without_dispatchers();
     let (all, first) = (cluster.shutdown.clone(), Shutdown::new());
+    // A dispatcher gets the handle that the cluster has when it is added.
     cluster.shutdown = first.clone();
     let kv = Arc::new(cluster.kv.clone());
     cluster.add_dispatcher_with(kv, first_options).await;
@@ -30,10 +34,11 @@ async fn start_two() -> (Cluster, Shutdown) {
 
 /// Like [`start_two`], but the first dispatcher also hosts JobMasters in the returned directory.
 async fn start_two_with_first_hosting() -> (Cluster, Shutdown, tempfile::TempDir) {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::without_dispatchers();
     let (all, first) = (cluster.shutdown.clone(), Shutdown::new());
+    // A dispatcher gets the handle that the cluster has when it is added.
     cluster.shutdown = first.clone();
-    let directory = cluster.host_with("d1", first_options).await;
+    let directory = cluster.add_hosting_dispatcher_with("d1", first_options).await;
     cluster.shutdown = all;
     cluster.add_dispatcher(Arc::new(cluster.kv.clone())).await;
     (cluster, first, directory)
@@ -54,13 +59,13 @@ async fn begin_request(cluster: &Cluster, head: &str, half: &str) -> TcpStream {
 
 /// Waits until the first dispatcher is reading a submission, which shows when it rejects another one with 503.
 async fn until_submission_in_flight(cluster: &Cluster) {
-    let full = || async { (cluster.post(0, "/run-async", "nonsense").await.status == 503).then_some(()) };
-    cluster.until(full).await;
+    let full = || async { cluster.post(D1, "/run-async", "nonsense").await.status == 503 };
+    cluster.until_true(full).await;
 }
 
 /// Adds a node, and then calls [`send_half`].
 async fn add_node_and_send_half(cluster: &Cluster) -> (TcpStream, String) {
-    cluster.node("n1", 1).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
     send_half(cluster).await
 }
 
@@ -87,7 +92,7 @@ async fn read_all(mut stream: TcpStream) -> String {
 
 async fn until_connections_refused(cluster: &Cluster) {
     let address = cluster.dispatchers[0].rest_address;
-    cluster.until(|| async { TcpStream::connect(address).await.is_err().then_some(()) }).await;
+    cluster.until_true(|| async { TcpStream::connect(address).await.is_err() }).await;
 }
 
 /// A stopping dispatcher admits a POST that is in flight under its current registration, and another one adopts the run.
@@ -107,7 +112,7 @@ async fn a_request_in_flight_also_completes_on_a_hosting_dispatcher() {
     // one.
     let sent = send_half(&cluster).await;
     stop_and_complete_request(&cluster, first, sent).await;
-    cluster.node("n1", 1).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
     assert_run_completes_elsewhere(cluster).await;
 }
 
@@ -124,7 +129,7 @@ async fn stop_and_complete_request(
     until_connections_refused(cluster).await;
     let session = cluster.dispatchers[0].session.borrow().clone().expect("still registered");
     // The dispatcher keeps its lease while the request is in flight.
-    let lease_revoked = cluster.until(|| async { (!cluster.kv.keep_alive(session.lease)).then_some(()) });
+    let lease_revoked = cluster.until_true(|| async { !cluster.kv.keep_alive(session.lease) });
     assert!(timeout(Duration::from_millis(300), lease_revoked).await.is_err());
     stream.write_all(rest.as_bytes()).await.unwrap();
     let response = read_all(stream).await;
@@ -132,12 +137,12 @@ async fn stop_and_complete_request(
         response.starts_with("HTTP/1.1 200 OK") && response.contains(r#"{"request-id":"T1"}"#),
         "{response}"
     );
-    assert_eq!(stopping.await.unwrap(), [""; 0], "no task may miss the shutdown deadline");
+    assert_eq!(stopping.await.unwrap(), NO_UNFINISHED_TASKS);
     assert!(!cluster.kv.keep_alive(session.lease), "the lease must be revoked");
 }
 
 async fn assert_run_completes_elsewhere(cluster: Cluster) {
-    assert_eq!(cluster.completed(1, "T1").await.json["run"]["accepted-by"], "d1");
+    assert_eq!(cluster.until_completed(D2, "T1").await.json["run"]["accepted-by"], "d1");
     cluster.stop().await;
 }
 
@@ -148,11 +153,11 @@ async fn a_request_that_outlasts_the_shutdown_gets_503() {
     let (mut stream, rest) = add_node_and_send_half(&cluster).await;
     let session = cluster.dispatchers[0].session.borrow().clone().expect("registered");
     first.begin();
-    cluster.until(|| async { (!cluster.kv.keep_alive(session.lease)).then_some(()) }).await;
+    cluster.until_true(|| async { !cluster.kv.keep_alive(session.lease) }).await;
     stream.write_all(rest.as_bytes()).await.unwrap();
     let response = read_all(stream).await;
     assert!(response.starts_with("HTTP/1.1 503") && response.contains("retry-after: 1"), "{response}");
-    assert_eq!(cluster.get(1, "/run-async/T1").await.status, 404);
+    assert_eq!(cluster.get(D2, "/run-async/T1").await.status, 404);
     cluster.stop().await;
 }
 
@@ -160,19 +165,19 @@ async fn a_request_that_outlasts_the_shutdown_gets_503() {
 #[tokio::test]
 async fn the_runs_of_a_stopped_dispatcher_are_adopted_immediately_and_complete() {
     let (cluster, first) = start_two().await;
-    cluster.node("n1", 0).await;
+    cluster.add_fake_node("n1", Slots(0)).await;
     let jar = cluster.upload().await;
-    let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Finish" }).to_string();
-    assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
-    assert_eq!(cluster.get(1, "/run-async/T1").await.json["run"]["owner"], "d1");
-    assert_eq!(first.finish(GRACE).await, [""; 0]);
-    let owner = || async {
-        let run = cluster.get(1, "/run-async/T1").await;
-        (run.json["run"]["owner"] == "d2").then_some(())
+    let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": FINISHES }).to_string();
+    assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
+    assert_eq!(cluster.get(D2, "/run-async/T1").await.json["run"]["owner"], "d1");
+    assert_eq!(first.finish(GRACE).await, NO_UNFINISHED_TASKS);
+    let is_adopted = || async {
+        let run = cluster.get(D2, "/run-async/T1").await;
+        run.json["run"]["owner"] == "d2"
     };
-    cluster.until(owner).await;
-    cluster.node("n2", 1).await;
-    cluster.completed(1, "T1").await;
+    cluster.until_true(is_adopted).await;
+    cluster.add_fake_node("n2", Slots(1)).await;
+    cluster.until_completed(D2, "T1").await;
     cluster.stop().await;
 }
 
@@ -180,21 +185,21 @@ async fn the_runs_of_a_stopped_dispatcher_are_adopted_immediately_and_complete()
 #[tokio::test]
 async fn a_shutdown_ends_long_polls_and_synchronous_runs() {
     let (cluster, first) = start_two().await;
-    let node = cluster.node("n1", 2).await;
+    let node = cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
-    let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": "Stuck" }).to_string();
-    assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
+    let body = json!({ "triggerId": "T1", "jarId": jar, "entryClass": IGNORES_CANCEL }).to_string();
+    assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
     let close = "HTTP/1.1\r\nconnection: close";
     let poll = begin_request(&cluster, &format!("GET /run-async/T1?wait=60s {close}"), "").await;
-    let body = r#"{"entryClass":"Block"}"#;
+    let body = run_body(BLOCKS_IN_MAIN);
     let head = format!("POST /jars/{jar}/run {close}\r\ncontent-length: {}", body.len());
-    let sync = begin_request(&cluster, &head, body).await;
-    cluster.until(|| async { (node.starts() == 2).then_some(()) }).await;
+    let sync = begin_request(&cluster, &head, &body).await;
+    cluster.until_true(|| async { node.starts() == 2 }).await;
     first.begin();
     let poll = read_all(poll).await;
     assert!(poll.starts_with("HTTP/1.1 200 OK") && poll.contains("IN_PROGRESS"), "{poll}");
     let sync = read_all(sync).await;
     assert!(sync.starts_with("HTTP/1.1 504") && sync.contains("the run continues"), "{sync}");
-    assert_eq!(first.finish(GRACE).await, [""; 0]);
+    assert_eq!(first.finish(GRACE).await, NO_UNFINISHED_TASKS);
     cluster.stop().await;
 }

@@ -5,7 +5,8 @@ use meta_client::{Kv, MemKv};
 use meta_types::{DeleteRangeRequest, KeyRange, PutRequest};
 use serde_json::{Value, json};
 
-use crate::support::Cluster;
+use crate::support::fake_node::FINISHES;
+use crate::support::{Cluster, D1, Slots};
 
 /// A record with a version from the future.
 const NEWER: &str = r#"{"v":99}"#;
@@ -19,25 +20,27 @@ async fn put(kv: &MemKv, key: &str, value: &str) {
 async fn until_skipped(cluster: &Cluster, name: &str, record: &str) -> Value {
     cluster
         .until(|| async {
-            let response = cluster.get(0, "/reconcilers?local=true").await;
+            let response = cluster.get(D1, "/reconcilers?local=true").await;
             let rows = response.json["reconcilers"].as_array().unwrap().clone();
             let row = rows.into_iter().find(|row| row["name"] == name).unwrap();
-            Some(row["left-aside"].clone()).filter(|skipped| skipped[record].is_string())
+            // The API calls skipped records `left-aside`.
+            let skipped = &row["left-aside"];
+            skipped[record].is_string().then(|| skipped.clone())
         })
         .await
 }
 
 #[tokio::test]
 async fn an_unreadable_run_does_not_block_other_runs() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     // This node stores the JAR, but has no slot for a job.
-    cluster.node("n0", 0).await;
+    cluster.add_fake_node("n0", Slots(0)).await;
     let jar = cluster.upload().await;
     let submit = async |trigger: &str| {
-        let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": "Finish" }).to_string();
-        let response = cluster.post(0, "/run-async", &body).await;
+        let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": FINISHES }).to_string();
+        let response = cluster.post(D1, "/run-async", &body).await;
         assert_eq!(response.status, 200, "{}", response.text);
-        let run = cluster.get(0, &format!("/run-async/{trigger}")).await;
+        let run = cluster.get(D1, &format!("/run-async/{trigger}")).await;
         run.json["run"]["jobid"].as_str().unwrap().to_owned()
     };
     // Corrupt some records while these two runs still wait for a slot.
@@ -46,10 +49,10 @@ async fn an_unreadable_run_does_not_block_other_runs() {
     put(&cluster.kv, &format!("/job-cancel/{cancelled}"), "by hand").await;
     put(&cluster.kv, "/run/0", "{").await;
     put(&cluster.kv, "/node-drain/n1", NEWER).await;
-    cluster.node("n1", 4).await;
-    cluster.node("n2", 4).await;
+    cluster.add_fake_node("n1", Slots(4)).await;
+    cluster.add_fake_node("n2", Slots(4)).await;
     submit("C").await;
-    cluster.completed(0, "C").await;
+    cluster.until_completed(D1, "C").await;
 
     let runs = until_skipped(&cluster, "runs", "/run/A-newer").await;
     assert_eq!(
@@ -64,11 +67,11 @@ async fn an_unreadable_run_does_not_block_other_runs() {
     let range = KeyRange::one("/run/0");
     cluster.kv.delete_range(DeleteRangeRequest { range, prev_kv: false }).await.unwrap();
     cluster
-        .until(|| async {
-            let response = cluster.get(0, "/reconcilers?local=true").await;
+        .until_true(|| async {
+            let response = cluster.get(D1, "/reconcilers?local=true").await;
             let runs =
                 response.json["reconcilers"].as_array().unwrap().iter().find(|row| row["name"] == "runs");
-            runs.unwrap()["left-aside"]["/run/0"].is_null().then_some(())
+            runs.unwrap()["left-aside"]["/run/0"].is_null()
         })
         .await;
     cluster.stop().await;
@@ -76,10 +79,10 @@ async fn an_unreadable_run_does_not_block_other_runs() {
 
 #[tokio::test]
 async fn an_unreadable_manifest_does_not_block_the_collection_of_others() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::with_dispatchers(1).await;
     put(&cluster.kv, "/icp/manifest/a", NEWER).await;
     put(&cluster.kv, "/icp/manifest/b", r#"{"v":1,"files":[]}"#).await;
-    cluster.until(|| async { cluster.record("/icp/manifest/b").is_empty().then_some(()) }).await;
+    cluster.until_true(|| async { cluster.record("/icp/manifest/b").is_empty() }).await;
     until_skipped(&cluster, "packages", "/icp/manifest/a").await;
     assert_eq!(cluster.record("/icp/manifest/a"), NEWER);
     cluster.stop().await;

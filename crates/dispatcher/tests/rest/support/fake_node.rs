@@ -1,5 +1,5 @@
 //! A fake node. It stores packages and claims jobs with the same transactions as a real node, but only simulates the
-//! jobs. A job's entry class selects the simulated behaviour: see `FakeNode::run`.
+//! jobs. A job's entry class selects the simulated behaviour: see the constants below.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +28,37 @@ use records::record::{
 use records::{JobId, Scope, TxnBuilder, UnitId, commit};
 use serde_json::{Value, json};
 
+/// main() creates the job, which finishes at once. Any class that the node does not know behaves like this.
+pub const FINISHES: &str = "Finish";
+/// main() creates the job, which completes the run. The job runs until it is cancelled.
+pub const RUNS_FOREVER: &str = "Forever";
+/// main() creates the job, which completes the run. The job then fails with "a task failed".
+pub const FAILS_IN_TASK: &str = "FailTask";
+/// main() fails with "boom: main threw" before it creates a job.
+pub const THROWS_IN_MAIN: &str = "Throw";
+/// main() blocks before it creates a job, so the run stays in progress until it is cancelled.
+pub const BLOCKS_IN_MAIN: &str = "Block";
+/// Like [`BLOCKS_IN_MAIN`], but the process cannot be killed.
+pub const IGNORES_CANCEL: &str = "Stuck";
+
+/// Returns the body of a `POST /jars/{id}/run` with this entry class.
+pub fn run_body(entry_class: &str) -> String {
+    json!({ "entryClass": entry_class }).to_string()
+}
+
+/// What the next PUT of a package does instead of succeeding.
+enum PutFault {
+    Reject { status: u16, text: String },
+    Hang,
+}
+
+/// The stage that the end of an attempt reports. After a cancellation it is always `InMain`.
+#[derive(PartialEq)]
+enum Stage {
+    InMain,
+    JobCreated,
+}
+
 /// A handle to a fake node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct FakeNode(Arc<Inner>);
@@ -39,8 +70,7 @@ struct Inner {
     /// How often main() was started, by job.
     starts: Mutex<BTreeMap<JobId, usize>>,
     puts: AtomicUsize,
-    /// The status and error text for the next PUT of a package. With status 0, the PUT hangs.
-    next_put_error: Mutex<Option<(u16, String)>>,
+    next_put_fault: Mutex<Option<PutFault>>,
 }
 
 impl FakeNode {
@@ -85,7 +115,7 @@ impl FakeNode {
             lease,
             starts: Mutex::default(),
             puts: AtomicUsize::new(0),
-            next_put_error: Mutex::default(),
+            next_put_fault: Mutex::default(),
         };
         let node = Self(Arc::new(inner));
         let app = Router::new()
@@ -120,12 +150,12 @@ impl FakeNode {
 
     /// Makes the next PUT of a package fail with this status and error text.
     pub fn reject_next_put(&self, status: u16, text: &str) {
-        *self.0.next_put_error.lock() = Some((status, text.to_owned()));
+        *self.0.next_put_fault.lock() = Some(PutFault::Reject { status, text: text.to_owned() });
     }
 
     /// Makes the next PUT of a package hang.
     pub fn hang_next_put(&self) {
-        self.reject_next_put(0, "");
+        *self.0.next_put_fault.lock() = Some(PutFault::Hang);
     }
 
     /// Simulates the loss of the node by revoking its lease.
@@ -136,6 +166,7 @@ impl FakeNode {
     async fn claim_jobs(&self) {
         let kv = &self.0.kv;
         loop {
+            // The range covers `/job/` and every `/job-*` prefix.
             let range = KeyRange::between("/job", "/job0");
             let request = WatchRequest { range, ..WatchRequest::default() };
             let mut watcher = kv.watch(request).await.unwrap();
@@ -158,36 +189,37 @@ impl FakeNode {
         self.begin_uses(&id, &job, epoch).await;
         let packages: Vec<_> = job.packages().cloned().collect();
         let scope = Scope::start(&id, &packages, &self.0.me.node);
-        if commit(kv, &scope, |view| start_attempt(view, &id, epoch, 1)).await.is_err() {
-            self.end(&id, epoch, JobState::Canceled, false, "cancelled before it was started").await;
+        let (started_at_ms, created_at_ms) = (1, 2);
+        if commit(kv, &scope, |view| start_attempt(view, &id, epoch, started_at_ms)).await.is_err() {
+            self.end(&id, epoch, JobState::Canceled, Stage::InMain, "cancelled before it was started").await;
             return;
         }
         *self.0.starts.lock().entry(id.clone()).or_default() += 1;
+        // The classes without a constant occur in the requests that were recorded from Flink.
         match job.spec.entry_class.as_deref() {
-            Some("Throw" | "ThrowJob") => {
-                self.end(&id, epoch, JobState::Failed, false, "boom: main threw").await;
+            Some(THROWS_IN_MAIN | "ThrowJob") => {
+                self.end(&id, epoch, JobState::Failed, Stage::InMain, "boom: main threw").await;
             }
             Some("java.lang.String") => {
                 let text = "Error: Main method not found in class java.lang.String";
-                self.end(&id, epoch, JobState::Failed, false, text).await;
+                self.end(&id, epoch, JobState::Failed, Stage::InMain, text).await;
             }
             Some("NoJob") => {
                 let text = "No jobs included in application.";
-                self.end(&id, epoch, JobState::Failed, false, text).await;
+                self.end(&id, epoch, JobState::Failed, Stage::InMain, text).await;
             }
-            Some("Block") => self.until_cancelled(&id, epoch).await,
-            // Simulates a job that cannot be killed.
-            Some("Stuck") => {}
+            Some(BLOCKS_IN_MAIN) => self.until_cancelled(&id, epoch).await,
+            Some(IGNORES_CANCEL) => {}
             class => {
                 let scope = Scope::default().and_job(&id);
-                if commit(kv, &scope, |view| created(view, &id, epoch, 2)).await.is_err() {
-                    self.end(&id, epoch, JobState::Canceled, false, "").await;
-                } else if matches!(class, Some("Forever" | "ForeverJob")) {
+                if commit(kv, &scope, |view| created(view, &id, epoch, created_at_ms)).await.is_err() {
+                    self.end(&id, epoch, JobState::Canceled, Stage::InMain, "").await;
+                } else if matches!(class, Some(RUNS_FOREVER | "ForeverJob")) {
                     self.until_cancelled(&id, epoch).await;
-                } else if class == Some("FailTask") {
-                    self.end(&id, epoch, JobState::Failed, true, "a task failed").await;
+                } else if class == Some(FAILS_IN_TASK) {
+                    self.end(&id, epoch, JobState::Failed, Stage::JobCreated, "a task failed").await;
                 } else {
-                    self.end(&id, epoch, JobState::Finished, true, "").await;
+                    self.end(&id, epoch, JobState::Finished, Stage::JobCreated, "").await;
                 }
             }
         }
@@ -247,14 +279,14 @@ impl FakeNode {
         let mut watcher = self.0.kv.watch(request).await.unwrap();
         while let Some(Ok(batch)) = watcher.batches.next().await {
             if !batch.events.is_empty() {
-                return self.end(id, epoch, JobState::Canceled, false, "killed").await;
+                return self.end(id, epoch, JobState::Canceled, Stage::InMain, "killed").await;
             }
         }
     }
 
-    async fn end(&self, id: &JobId, epoch: i64, state: JobState, created: bool, text: &str) {
+    async fn end(&self, id: &JobId, epoch: i64, state: JobState, stage: Stage, text: &str) {
         let exit = Exit { code: Some(1), signal: None, class: None, text: text.into() };
-        let ending = Ending { state, exit, created, retention: 0, now_ms: 3 };
+        let ending = Ending { state, exit, created: stage == Stage::JobCreated, retention: 0, now_ms: 3 };
         let scope = Scope::default().and_job(id);
         if state == JobState::Failed {
             let failure = MainFailed { ending, ran_ms: 0, dice: 0 };
@@ -279,12 +311,13 @@ async fn put_package(
         files.push(ManifestFile { path, size: content.len() as u64, hash, executable: false });
     }
     node.0.puts.fetch_add(1, Ordering::SeqCst);
-    let error = node.0.next_put_error.lock().take();
-    if let Some((status, text)) = error {
-        if status == 0 {
-            std::future::pending::<()>().await;
+    let fault = node.0.next_put_fault.lock().take();
+    match fault {
+        Some(PutFault::Hang) => return std::future::pending().await,
+        Some(PutFault::Reject { status, text }) => {
+            return (StatusCode::from_u16(status).unwrap(), Json(json!({ "errors": [text] })));
         }
-        return (StatusCode::from_u16(status).unwrap(), Json(json!({ "errors": [text] })));
+        None => {}
     }
     let unit = UnitId::new(&name, &version).unwrap();
     // Only a JAR gets a manifest, because no test reads the file list of another package.

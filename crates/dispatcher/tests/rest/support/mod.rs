@@ -10,6 +10,7 @@ use dispatcher::{Dispatcher, DispatcherOptions};
 use jobmaster::HostConfig;
 use meta_client::Kv;
 use meta_client::mem::MemKv;
+use meta_client::testing::faulty::Faulty;
 use process_kit::Shutdown;
 use records::testing::{Caller, Roles};
 
@@ -22,6 +23,18 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A new JAR's package is unreferenced for a moment. On a busy machine, a shorter grace period would remove it.
 const GRACE: Duration = Duration::from_secs(3);
 
+/// The first digits of a current RFC 3339 timestamp, to check that a message contains one.
+pub const THIS_CENTURY: &str = "20";
+
+/// The indexes of the dispatchers `d1` and `d2`. A request helper's first argument selects the dispatcher to call.
+pub const D1: usize = 0;
+pub const D2: usize = 1;
+
+pub const NO_BODY: &str = "";
+
+/// A node's number of job slots. A node with `Slots(0)` stores packages, but runs no job.
+pub struct Slots(pub u32);
+
 /// Dispatchers that share one in-memory store.
 pub struct Cluster {
     pub kv: MemKv,
@@ -33,19 +46,30 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts dispatchers `d1..` that host no JobMasters.
-    pub async fn start(count: usize) -> Self {
-        let kv = MemKv::new();
-        let mut cluster = Self::on(kv.clone(), Vec::new());
+    /// Starts dispatchers `d1..` that run no node.
+    pub async fn with_dispatchers(count: usize) -> Self {
+        let mut cluster = Self::without_dispatchers();
         for _ in 0..count {
-            cluster.add_dispatcher(Arc::new(kv.clone())).await;
+            cluster.add_dispatcher(Arc::new(cluster.kv.clone())).await;
         }
         cluster
     }
 
-    fn on(kv: MemKv, dispatchers: Vec<Dispatcher>) -> Self {
+    pub fn without_dispatchers() -> Self {
+        let kv = MemKv::new();
         let roles = Some(Roles::new(kv.clone()));
-        Self { kv, dispatchers, shutdown: Shutdown::new(), spool: tempfile::tempdir().unwrap(), roles }
+        Self {
+            kv,
+            dispatchers: Vec::new(),
+            shutdown: Shutdown::new(),
+            spool: tempfile::tempdir().unwrap(),
+            roles,
+        }
+    }
+
+    /// Returns a new client of the store, into which a test can inject faults.
+    pub fn faulty_store(&self) -> Arc<Faulty> {
+        Arc::new(Faulty::new(self.kv.clone(), []))
     }
 
     fn restrict(&self, kv: Arc<dyn Kv>) -> Arc<dyn Kv> {
@@ -86,10 +110,10 @@ impl Cluster {
             node_name: format!("d{number}"),
             listen_rest: testkit::own_port(),
             web_tmpdir: self.spool.path().join(format!("d{number}")),
-            single_enable: true,
             icp_grace: GRACE,
             ..DispatcherOptions::default()
         };
+        disable_node(&mut options);
         change(&mut options);
         let kv = self.restrict(kv);
         let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
@@ -98,21 +122,22 @@ impl Cluster {
         self.dispatchers.push(dispatcher);
     }
 
-    /// Adds a dispatcher that hosts JobMasters, and returns its directory. It stores real packages, but has no Java.
-    pub async fn host(&mut self, name: &str) -> tempfile::TempDir {
-        self.host_with(name, |_| {}).await
+    /// Adds a dispatcher that also runs a node, and returns its directory. The node stores packages, but has no Java.
+    pub async fn add_hosting_dispatcher(&mut self, name: &str) -> tempfile::TempDir {
+        self.add_hosting_dispatcher_with(name, |_| {}).await
     }
 
-    pub async fn host_with(
+    pub async fn add_hosting_dispatcher_with(
         &mut self,
         name: &str,
         change: impl FnOnce(&mut DispatcherOptions),
     ) -> tempfile::TempDir {
-        self.host_in(tempfile::tempdir().unwrap(), name, HostConfig::default(), change).await
+        self.add_hosting_dispatcher_in(tempfile::tempdir().unwrap(), name, HostConfig::default(), change)
+            .await
     }
 
-    /// Like [`Self::host`], with the state directory `state` and a Flink installation that cannot run.
-    pub async fn host_with_state(&mut self, name: &str) -> tempfile::TempDir {
+    /// Like [`Self::add_hosting_dispatcher`], with the state directory `state` and a Flink installation that cannot run.
+    pub async fn add_hosting_dispatcher_with_state(&mut self, name: &str) -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         let (flink_home, state) = (directory.path().join("flink"), directory.path().join("state"));
         std::fs::create_dir(&state).unwrap();
@@ -122,10 +147,10 @@ impl Cluster {
         }
         let host =
             HostConfig { flink_home, flink_state_dir: state.display().to_string(), ..HostConfig::default() };
-        self.host_in(directory, name, host, |_| {}).await
+        self.add_hosting_dispatcher_in(directory, name, host, |_| {}).await
     }
 
-    async fn host_in(
+    async fn add_hosting_dispatcher_in(
         &mut self,
         directory: tempfile::TempDir,
         name: &str,
@@ -148,7 +173,7 @@ impl Cluster {
             java: "/no/such/java".into(),
             ..host
         };
-        assert!(!options.single_enable, "`single_enable` must be off by default");
+        assert!(!options.single_enable, "a dispatcher must run a node by default");
         let kv = Arc::new(self.kv.clone());
         let kv = self.restrict(kv);
         let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
@@ -164,12 +189,12 @@ impl Cluster {
     }
 
     /// Starts a fake node that claims and runs the jobs that are placed on it.
-    pub async fn node(&self, name: &str, slots: u32) -> FakeNode {
+    pub async fn add_fake_node(&self, name: &str, Slots(slots): Slots) -> FakeNode {
         FakeNode::start(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }
 
     /// Starts a node that never claims a job.
-    pub async fn non_claiming_node(&self, name: &str, slots: u32) -> FakeNode {
+    pub async fn add_non_claiming_node(&self, name: &str, Slots(slots): Slots) -> FakeNode {
         FakeNode::start_non_claiming(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }
 
@@ -181,7 +206,7 @@ impl Cluster {
     /// Uploads `bytes` as a JAR through the first dispatcher and returns the JAR id.
     pub async fn upload_as(&self, name: &str, bytes: &[u8]) -> String {
         let response =
-            self.post_multipart(0, "/jars/upload", &[http::Part::file("jarfile", name, bytes)]).await;
+            self.post_multipart(D1, "/jars/upload", &[http::Part::file("jarfile", name, bytes)]).await;
         assert_eq!(response.status, 200, "{}", response.text);
         let path = response.json["filename"].as_str().unwrap().to_owned();
         path.rsplit('/').next().unwrap().to_owned()
@@ -221,8 +246,8 @@ impl Cluster {
         http::send(&self.dispatchers[dispatcher].service, method, path, headers, body).await
     }
 
-    /// Polls a run until it is completed.
-    pub async fn completed(&self, dispatcher: usize, trigger: &str) -> TestResponse {
+    /// Polls a run until it is completed, which means that main() has created its job or has failed.
+    pub async fn until_completed(&self, dispatcher: usize, trigger: &str) -> TestResponse {
         testkit::eventually_async(WAIT_TIMEOUT, "the run completes", || async {
             let response = self.get(dispatcher, &format!("/run-async/{trigger}")).await;
             assert_eq!(response.status, 200, "{}", response.text);
@@ -239,6 +264,12 @@ impl Cluster {
     pub async fn until<T, F: Future<Output = Option<T>>>(&self, poll: impl Fn() -> F) -> T {
         let poll = || async { poll().await.ok_or_else(|| "not yet".to_owned()) };
         testkit::eventually_async(WAIT_TIMEOUT, "the polled condition holds", poll).await
+    }
+
+    /// Calls `condition` until it returns true. Panics after [`WAIT_TIMEOUT`].
+    pub async fn until_true<F: Future<Output = bool>>(&self, condition: impl Fn() -> F) {
+        let poll = || async { if condition().await { Ok(()) } else { Err("not yet".to_owned()) } };
+        testkit::eventually_async(WAIT_TIMEOUT, "the polled condition holds", poll).await;
     }
 
     /// Returns the value of a key as text, or an empty string if the key does not exist.
@@ -258,6 +289,11 @@ impl Cluster {
     pub async fn stop(self) {
         self.shutdown.finish(Duration::from_secs(5)).await;
     }
+}
+
+/// Makes a dispatcher run no node. `single_enable` means that JobMasters run only in separate node processes.
+pub fn disable_node(options: &mut DispatcherOptions) {
+    options.single_enable = true;
 }
 
 /// Returns the file with the key for secrets in `dir`, and creates it if it is missing.

@@ -4,6 +4,8 @@
 //!
 //! The parent module verifies what a user may request, so this test queries a dispatcher for that. It tracks the owners
 //! itself.
+//!
+//! A caller such as `"alice/pay"` is the user alice, acting on behalf of the team `pay`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,12 +19,13 @@ use records::ownership::Owned as _;
 use records::record::Job;
 use serde_json::{Value, json};
 
-use crate::access::start_state::{ALICES_JOB, EXPIRED_JOB, SAVEPOINT, Site};
+use crate::access::start_state::{ALICES_JOB, EXPIRED_JOB, SAVEPOINT, StateFixture};
 
 const STEPS: usize = 120;
 const USERS: [&str; 2] = ["alice", "bob"];
 const TEAMS: [&str; 2] = ["pay", "ads"];
-const STATES: [&str; 2] = [ALICES_JOB, EXPIRED_JOB];
+/// The ids of the jobs that have savepoints.
+const JOBS_WITH_STATE: [&str; 2] = [ALICES_JOB, EXPIRED_JOB];
 /// Both belong to the private team `pay`.
 const SECRET: &str = "db";
 const PACKAGE: &str = "models";
@@ -36,7 +39,7 @@ struct Model {
 }
 
 struct World {
-    site: Site,
+    fixture: StateFixture,
     random: StdRng,
     /// For each owner, a caller who has only that owner's rights.
     callers: BTreeMap<String, String>,
@@ -60,19 +63,24 @@ async fn campaign_no_job_gets_a_resource_that_its_owner_may_not_use() {
             world.check(&view, &before);
         }
         received.append(&mut world.received);
-        world.site.secured.stop().await;
+        world.fixture.secured.stop().await;
     }
-    assert_eq!(received, ["package", "secret", "state"].map(|kind| (kind, true)).into());
+    // Jobs have received every kind of resource, and never one that the model forbids.
+    let is_allowed = true;
+    assert_eq!(received, ["package", "secret", "state"].map(|kind| (kind, is_allowed)).into());
 }
 
 impl World {
     async fn start(seed: u64) -> Self {
-        let site = Site::start().await;
+        let fixture = StateFixture::start().await;
         let mut callers = BTreeMap::from(USERS.map(|user| (user.to_owned(), user.to_owned())));
         for team in TEAMS {
             let token =
-                site.secured.create_token(&format!("of-{team}"), "viewer".parse().unwrap(), None).await;
-            site.secured.call("admin", &format!("PUT /teams/{team}/members/of-{team}?role=submitter")).await;
+                fixture.secured.create_token(&format!("of-{team}"), "viewer".parse().unwrap(), None).await;
+            fixture
+                .secured
+                .call("admin", &format!("PUT /teams/{team}/members/of-{team}?role=submitter"))
+                .await;
             callers.insert(format!("team:{team}"), format!("{token}/{team}"));
         }
         let owners =
@@ -83,32 +91,34 @@ impl World {
         };
         let random = StdRng::seed_from_u64(seed);
         let mut world =
-            Self { site, random, callers, model, versions: 0, checked_at: 0, received: BTreeSet::new() };
+            Self { fixture, random, callers, model, versions: 0, checked_at: 0, received: BTreeSet::new() };
         world.publish().await;
         world.change_rights("admin/pay", &format!("PUT /secrets/{SECRET}?allow=alice,bob")).await;
         world
     }
 
-    fn any<T: Clone>(&mut self, items: &[T]) -> T {
+    fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         items.choose(&mut self.random).unwrap().clone()
     }
 
+    /// Sends a request and returns whether it succeeded.
     async fn send(&self, caller: &str, line: &str, body: &Value) -> bool {
-        let response = self.site.secured.send_json(caller, line, body).await;
+        let response = self.fixture.secured.send_json(caller, line, body).await;
         println!("  {caller}: {line} {body}: {}", response.status);
         assert!(response.status < 500, "{}", response.text);
         response.status < 300
     }
 
     async fn step(&mut self) {
-        let (user, team, state) = (self.any(&USERS), self.any(&TEAMS), self.any(&STATES));
-        let caller = self.any(&[user, "admin"]);
+        let (user, team, old_job) = (self.pick(&USERS), self.pick(&TEAMS), self.pick(&JOBS_WITH_STATE));
+        let caller = self.pick(&[user, "admin"]);
         let [deployment, schedule] = ["deployments", "schedules"].map(|kind| format!("{kind}/of-{user}"));
+        // The width of a range is the weight of its step.
         match self.random.random_range(0..60) {
             0..10 => self.apply(user, caller, &deployment).await,
             10..16 => self.apply(user, caller, &schedule).await,
             16..27 => {
-                let action = self.any(&[
+                let action = self.pick(&[
                     "restart",
                     "restart",
                     "restart",
@@ -123,7 +133,7 @@ impl World {
             30..35 => self.make_due(&format!("/run-schedule/of-{user}")).await,
             35..38 => self.fail_job(&deployment).await,
             38..42 => {
-                let allowed = self.any(&["", "alice", "bob", "alice,bob,team:ads"]);
+                let allowed = self.pick(&["", "alice", "bob", "alice,bob,team:ads"]);
                 self.change_rights("admin/pay", &format!("PUT /secrets/{SECRET}?allow={allowed}")).await;
             }
             42..45 => self.change_rights("admin", &format!("DELETE /teams/pay/members/{user}")).await,
@@ -132,13 +142,18 @@ impl World {
             }
             48..50 => self.publish().await,
             50 => self.transfer(user, team).await,
-            51 => self.expire(state).await,
+            51 => self.expire(old_job).await,
+            // Try to reuse the id of a job that has state.
             52..55 => {
                 let trigger = self.random.random::<u64>().to_string();
-                self.site.secured.submit(user, &trigger, &self.site.jar, json!({ "jobId": state })).await;
+                self.fixture
+                    .secured
+                    .submit(user, &trigger, &self.fixture.jar, json!({ "jobId": old_job }))
+                    .await;
             }
+            // Try to start from that job's savepoint.
             _ => {
-                let run = self.site.run(json!({ "savepointPath": savepoint_of(state) }));
+                let run = self.fixture.run(json!({ "savepointPath": savepoint_of(old_job) }));
                 self.send(user, "POST /run-async", &run).await;
             }
         }
@@ -146,22 +161,24 @@ impl World {
 
     /// Creates the object as `user` if it does not exist. Otherwise updates it as `caller`.
     async fn apply(&mut self, user: &str, caller: &str, object: &str) {
-        let mut run = self.any(&[run_using(SECRET), run_using(PACKAGE), run_using(PACKAGE), json!({})]);
+        let mut run = self.pick(&[run_using(SECRET), run_using(PACKAGE), run_using(PACKAGE), json!({})]);
         run["programArgsList"] = json!([self.random.random::<u32>().to_string()]);
         let owner = self.model.owners.get(object).cloned();
-        let caller = match owner.as_deref().map(|owner| owner.strip_prefix("team:")) {
+        let caller = match &owner {
             None => user.to_owned(),
-            Some(None) => caller.to_owned(),
-            Some(Some(team)) => format!("{caller}/{team}"),
+            Some(owner) => match owner.strip_prefix("team:") {
+                Some(team) => format!("{caller}/{team}"),
+                None => caller.to_owned(),
+            },
         };
-        let mut body = json!({ "run": self.site.run(run) });
+        let mut body = json!({ "run": self.fixture.run(run) });
         if object.starts_with("schedules") {
             body["cron"] = "@yearly".into();
             body["overlap"] = "replace".into();
             // Only the user sets a savepoint here, because setting one for another owner would grant that owner access to
             // it.
             if caller == user && self.random.random_bool(0.3) {
-                body["run"]["savepointPath"] = savepoint_of(self.any(&STATES)).into();
+                body["run"]["savepointPath"] = savepoint_of(self.pick(&JOBS_WITH_STATE)).into();
             }
         }
         if self.send(&caller, &format!("PUT /{object}"), &body).await && owner.is_none() {
@@ -169,19 +186,20 @@ impl World {
         }
     }
 
+    /// Moves a schedule's next run up to 50 s into the past. Does nothing if the schedule does not exist yet.
     async fn make_due(&mut self, key: &str) {
-        let Some(stored) = self.site.secured.kv.snapshot().get(key.as_bytes()).cloned() else { return };
+        let Some(stored) = self.fixture.secured.kv.snapshot().get(key.as_bytes()).cloned() else { return };
         let mut record: Value = serde_json::from_slice(&stored.value).unwrap();
         record["next_ms"] =
             ((cluster_member::now_ms() / 1000 - self.random.random_range(0..50)) * 1000).into();
-        self.site.secured.put(key, &record).await;
+        self.fixture.secured.put(key, &record).await;
     }
 
     /// Cancels the deployment's job, so that the deployment starts another one without any user's request.
     async fn fail_job(&self, deployment: &str) {
-        let found = self.site.secured.call("admin", &format!("GET /{deployment}")).await;
+        let found = self.fixture.secured.call("admin", &format!("GET /{deployment}")).await;
         if let Some(job) = found.json["job"].as_str() {
-            self.site.secured.call("admin", &format!("PATCH /jobs/{job}?mode=cancel")).await;
+            self.fixture.secured.call("admin", &format!("PATCH /jobs/{job}?mode=cancel")).await;
         }
     }
 
@@ -189,7 +207,7 @@ impl World {
     async fn publish(&mut self) {
         self.versions += 1;
         let line = format!("PUT /icp/{PACKAGE}/{}.0.0?nodes=d1", self.versions);
-        let response = self.site.secured.send_file("admin/pay", &line, "weights", b"1").await;
+        let response = self.fixture.secured.send_file("admin/pay", &line, "weights", b"1").await;
         assert!(response.status < 300, "{}", response.text);
     }
 
@@ -205,11 +223,11 @@ impl World {
 
     /// Cancels a job and deletes its record, as if its retention period had passed.
     async fn expire(&self, id: &str) {
-        self.site.secured.call("admin", &format!("PATCH /jobs/{id}?mode=cancel")).await;
+        self.fixture.secured.call("admin", &format!("PATCH /jobs/{id}?mode=cancel")).await;
         let key = JobKey { job: id.parse().unwrap() };
         if self.settle().await.get(&key).unwrap().is_some_and(|job| job.state.is_terminal()) {
             let request = DeleteRangeRequest { range: KeyRange::prefix(key.encode()), ..Default::default() };
-            self.site.secured.kv.delete_range(request).await.unwrap();
+            self.fixture.secured.kv.delete_range(request).await.unwrap();
         }
     }
 
@@ -224,8 +242,8 @@ impl World {
         self.model.rights.clear();
         for (owner, caller) in &self.callers {
             for name in [SECRET, PACKAGE] {
-                let run = self.site.run(run_using(name));
-                if self.site.secured.send_json(caller, "POST /run-preview", &run).await.status == 200 {
+                let run = self.fixture.run(run_using(name));
+                if self.fixture.secured.send_json(caller, "POST /run-preview", &run).await.status == 200 {
                     self.model.rights.insert((owner.clone(), name));
                 }
             }
@@ -234,7 +252,7 @@ impl World {
 
     /// Waits until the reconcilers stop writing, and returns a view of the store.
     async fn settle(&self) -> View {
-        let kv = &self.site.secured.kv;
+        let kv = &self.fixture.secured.kv;
         for _ in 0..200 {
             let revision = kv.snapshot().revision();
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -262,7 +280,7 @@ impl World {
             if job.create_revision > self.checked_at {
                 resources.extend(job.spec.class_path.iter().map(|_| ("package", PACKAGE)));
                 let is_readable = |id: &&str| job.readable_state().iter().any(|path| path.contains(id));
-                resources.extend(STATES.into_iter().filter(is_readable).map(|id| ("state", id)));
+                resources.extend(JOBS_WITH_STATE.into_iter().filter(is_readable).map(|id| ("state", id)));
             }
             for (kind, name) in resources {
                 let is_allowed = before.allows(&job, name) || self.model.allows(&job, name);
@@ -275,6 +293,7 @@ impl World {
 }
 
 impl Model {
+    /// Returns whether the job's owner may use `name`, which is a secret, a package, or the id of a job with state.
     fn allows(&self, job: &Job, name: &'static str) -> bool {
         let labels = job.labels();
         let object = ["deployment", "schedule"]

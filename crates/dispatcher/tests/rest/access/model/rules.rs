@@ -35,6 +35,7 @@ pub struct Object {
     pub kind: Kind,
     /// A user, or `team:NAME`.
     pub owner: String,
+    /// For a secret, the other owners that may use it.
     pub allowed: BTreeSet<String>,
 }
 
@@ -67,9 +68,15 @@ impl Model {
         let role = match proof {
             Proof::Ended => return None,
             Proof::Fixed(role) => Some(role),
-            Proof::Pipeline { repository } => Some(self.rule.filter(|rule| rule.0 == repository)?.1),
+            Proof::Pipeline { repository } => match self.rule {
+                Some((trusted, role)) if trusted == repository => Some(role),
+                _ => return None,
+            },
             Proof::Person { subject } => {
-                let (_, groups) = self.people.get(name).filter(|account| account.0 == subject)?;
+                let (known_subject, groups) = self.people.get(name)?;
+                if *known_subject != subject {
+                    return None;
+                }
                 let roles = self.roles.as_ref()?;
                 names.extend(groups.iter().map(|group| format!("group:{group}")));
                 groups.iter().filter_map(|group| roles.get(*group)).max().copied()
@@ -78,7 +85,13 @@ impl Model {
         let role_in = |team: &Team| names.iter().filter_map(|name| team.members.get(name)).max().copied();
         let teams: BTreeMap<_, _> =
             self.teams.iter().filter_map(|(name, team)| Some((*name, role_in(team)?))).collect();
-        Some(Access { name, role: role.or((!teams.is_empty()).then_some(Viewer))?, teams })
+        let role = match role {
+            Some(role) => role,
+            // A member of any team is at least a viewer of the cluster.
+            None if !teams.is_empty() => Viewer,
+            None => return None,
+        };
+        Some(Access { name, role, teams })
     }
 
     pub fn may_read(&self, access: &Access, owner: &str) -> bool {
@@ -88,8 +101,10 @@ impl Model {
 
     /// Returns the holder and the start of the text of each right that a restore must list.
     pub fn rights(&self) -> Vec<(String, String)> {
-        let mut rights =
-            Vec::from_iter(self.rule.map(|(_, role)| ("ci".to_owned(), format!("{role} as a pipeline"))));
+        let mut rights = Vec::new();
+        if let Some((_, role)) = self.rule {
+            rights.push(("ci".to_owned(), format!("{role} as a pipeline")));
+        }
         for (group, role) in self.roles.iter().flatten() {
             rights.push((format!("group:{group}"), format!("{role} of the cluster")));
         }
@@ -97,9 +112,9 @@ impl Model {
             rights.push((name.to_string(), format!("signs in as subject {subject}")));
         }
         for (name, team) in &self.teams {
-            rights.extend(
-                (!team.is_private).then(|| ("every viewer".to_owned(), format!("reads what team {name}"))),
-            );
+            if !team.is_private {
+                rights.push(("every viewer".to_owned(), format!("reads what team {name}")));
+            }
             rights.extend(
                 team.members.iter().map(|(member, role)| (member.clone(), format!("{role} of team {name}"))),
             );
@@ -115,7 +130,7 @@ impl Access {
     pub fn may_change(&self, owner: &str) -> bool {
         self.role == Admin
             || match owner.strip_prefix("team:") {
-                Some(team) => self.teams.get(team) >= Some(&Submitter),
+                Some(team) => self.teams.get(team).is_some_and(|role| *role >= Submitter),
                 None => owner == self.name && self.role >= Submitter,
             }
     }
