@@ -8,13 +8,13 @@ use std::process::{Child, Command, Stdio};
 
 use jobmaster::NodeOptions;
 use jobmaster::adopt_orphans;
-use jobmaster::guard::spec::{AttemptDir, Isolation};
+use jobmaster::guard::spec::Isolation;
 use jobmaster::guard::tree::{children, descendants};
 use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use testkit::eventually_async;
 
-use crate::common::{Cluster, TIMEOUT, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, deploy, fake_main, spec};
 
 /// Waits until `file` contains a process id, and returns it.
 async fn pid_in(file: &Path) -> Pid {
@@ -54,6 +54,7 @@ fn exists(pid: Pid) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_orphans_of_a_killed_guard_are_killed_and_reaped() {
     let test = "adoption::only_the_orphans_of_a_killed_guard_are_killed_and_reaped";
+    // The parent process only waits for the child process that runs the rest of the test.
     if !testkit::in_own_process(test, &[]) {
         return;
     }
@@ -64,24 +65,25 @@ async fn only_the_orphans_of_a_killed_guard_are_killed_and_reaped() {
     let cluster = Cluster::new().await;
     let isolation = Isolation::Subreaper;
     let a = cluster.node_with(NodeOptions { slots: 8, isolation, ..cluster.options("a") }).await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     let (finish_file, pid_file) = (cluster.dir.path().join("go"), cluster.dir.path().join("left"));
-    let mut neighbour = spec(&program, "until", &[&finish_file.to_string_lossy()]);
-    neighbour.restart = RestartStrategy::None;
-    let neighbour = cluster.admit(neighbour).await;
-    // The class `sheds` starts a detached child with an empty environment, and writes the child's id to the file.
-    let job = cluster.admit(spec(&program, "sheds", &[&pid_file.to_string_lossy()])).await;
-    for job in [&neighbour, &job] {
+    let mut other_job = spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[&finish_file.to_string_lossy()]);
+    other_job.restart = RestartStrategy::None;
+    let other_job = cluster.admit(other_job).await;
+    // The program starts a detached child with an empty environment, whose process id appears in `pid_file`.
+    let job =
+        cluster.admit(spec(&program, fake_main::STARTS_UNMARKED_CHILD, &[&pid_file.to_string_lossy()])).await;
+    for job in [&other_job, &job] {
         cluster.until_running(job).await;
     }
 
-    let dir = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join("1"));
+    let dir = a.first_attempt(&job);
     let guard = Pid::from_raw(dir.holder().unwrap()).unwrap();
     let detached = pid_in(&pid_file).await;
     let tree = KillTreeOnDrop(descendants(guard));
     assert!(
         tree.0.contains(&detached) && tree.0.len() >= 3,
-        "expected init, the program and its detached child: {:?}",
+        "expected the guard's init process, the program and its detached child: {:?}",
         tree.0
     );
     kill_process(guard, Signal::KILL).unwrap();
@@ -91,8 +93,10 @@ async fn only_the_orphans_of_a_killed_guard_are_killed_and_reaped() {
 
     // The other job's guard is unaffected, and its exit status still reaches the task that waits for it.
     std::fs::write(&finish_file, "").unwrap();
-    let (state, exit, record) = cluster.until_ended(&neighbour).await;
-    assert_eq!((state, exit.code, record.attempt), (JobState::Finished, Some(0), 1), "{exit:?}");
+    let (state, exit, record) = cluster.until_ended(&other_job).await;
+    assert_eq!(state, JobState::Finished, "{exit:?}");
+    assert_eq!(exit.code, Some(0), "{exit:?}");
+    assert_eq!(record.attempt, 1, "{exit:?}");
     assert_eq!(unrelated_child.0.try_wait().unwrap(), None, "an unrelated child was killed");
     a.stop().await;
 }

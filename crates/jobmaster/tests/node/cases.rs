@@ -12,7 +12,7 @@ use records::record::{CopyState, Job, JobState, NodeDrain, PackageRef};
 use records::{Scope, TxnBuilder, View, commit};
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, TestNode, deploy, snapshot_files, spec, unit};
+use crate::common::{Cluster, TestNode, deploy, deploy_to, fake_main, snapshot_files, spec, unit};
 
 /// Marks the node as draining, so that no job is placed on it.
 async fn drain(cluster: &Cluster, node: &str) {
@@ -29,10 +29,10 @@ async fn drain(cluster: &Cluster, node: &str) {
 async fn twenty_concurrent_jobs_share_one_package_transfer() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "copies=1").await;
+    let program = deploy_to(&cluster, &a, "app", "copies=1").await;
     drain(&cluster, "a").await;
     let b = cluster.node_with(NodeOptions { slots: 20, ..cluster.options("b") }).await;
-    let jobs = join_all((0..20).map(|_| cluster.admit(spec(&program, "finish", &[])))).await;
+    let jobs = join_all((0..20).map(|_| cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])))).await;
     for job in &jobs {
         let (state, exit, ended) = cluster.until_ended(job).await;
         assert_eq!((state, ended.attempt), (JobState::Finished, 1), "{exit:?}");
@@ -41,6 +41,7 @@ async fn twenty_concurrent_jobs_share_one_package_transfer() {
     assert!(metrics.contains("metastore_icp_fetches_total{end=\"ok\"} 1\n"), "{metrics}");
     assert!(!metrics.contains("metastore_icp_fetches_total{end=\"failed\"}"), "{metrics}");
     let (_, metrics) = a.get("/metrics").await;
+    // These strings are the contents of the package's two files.
     let sent = format!("metastore_icp_blob_bytes_total {}\n", "not read".len() + "dep".len());
     assert!(metrics.contains(&sent), "each file must be served once: {metrics}");
     a.stop().await;
@@ -51,9 +52,7 @@ async fn twenty_concurrent_jobs_share_one_package_transfer() {
 fn files_of(node: &TestNode, name: &str) -> BTreeMap<String, Vec<u8>> {
     let root = node.work_dir.join("icp").join(name).join("1.0.0");
     let files = snapshot_files(&root).into_iter().filter(|(path, _)| path.is_file());
-    files
-        .map(|(path, (_, _, _, bytes))| (path.strip_prefix(&root).unwrap().display().to_string(), bytes))
-        .collect()
+    files.map(|(path, file)| (path.strip_prefix(&root).unwrap().display().to_string(), file.bytes)).collect()
 }
 
 /// Every node has the same tree, with equal files and checksums, including a node that fetched the package later.
@@ -104,47 +103,50 @@ async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
     let cluster = Cluster::new().await;
     let one_slot = |name| NodeOptions { slots: 1, ..cluster.options(name) };
     let (a, b) = (cluster.node_with(one_slot("a")).await, cluster.node_with(one_slot("b")).await);
-    let lost = deploy(&cluster, &a, "lost", "nodes=all").await;
+    let corrupt = deploy_to(&cluster, &a, "corrupt", "nodes=all").await;
     // This package needs different content: equal files share an inode, and would share the corruption.
-    let unit = crate::common::unit("good");
+    let unit = unit("good");
     let (status, created) = a.put(&unit, "nodes=all", &[("app.jar", b"other bytes")]).await;
     assert_eq!(status, 200, "{created}");
     let good = PackageRef { unit, op: created["op"].as_str().unwrap().to_owned() };
-    let damaged = [&a, &b].map(|node| node.work_dir.join("icp/lost/1.0.0/app.jar"));
+    let damaged = [&a, &b].map(|node| node.work_dir.join("icp/corrupt/1.0.0/app.jar"));
     for file in &damaged {
         // Overwrite the file in place, which also corrupts the hard-linked blob that the node serves to its peers.
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).unwrap();
         std::fs::write(file, b"n0t read").unwrap();
     }
     for node in [&a, &b] {
-        let verify = format!("/packages/lost/1.0.0/verify?op={}&repair=true", lost.op);
+        let verify = format!("/packages/corrupt/1.0.0/verify?op={}&repair=true", corrupt.op);
         assert_eq!(peer::client().post(node.url(&verify)).send().await.unwrap().status(), 200);
     }
     for node in [&a, &b] {
-        until_copy_state(&cluster, &lost, node, CopyState::Failed).await;
+        until_copy_state(&cluster, &corrupt, node, CopyState::Failed).await;
     }
 
-    let waiting =
-        [cluster.admit(spec(&lost, "finish", &[])).await, cluster.admit(spec(&lost, "finish", &[])).await];
+    let waiting = [
+        cluster.admit(spec(&corrupt, fake_main::SUCCEEDS, &[])).await,
+        cluster.admit(spec(&corrupt, fake_main::SUCCEEDS, &[])).await,
+    ];
     let has_wait_reason = |job: &Job| {
-        job.waiting.as_ref().is_some_and(|why| why.contains("failed to fetch package lost:1.0.0"))
+        job.waiting.as_ref().is_some_and(|why| why.contains("failed to fetch package corrupt:1.0.0"))
     };
     for job in &waiting {
         cluster.until_job(job, "the wait reason", has_wait_reason).await;
     }
-    let others = join_all((0..6).map(|_| cluster.admit(spec(&good, "finish", &[])))).await;
+    let others = join_all((0..6).map(|_| cluster.admit(spec(&good, fake_main::SUCCEEDS, &[])))).await;
     for job in &others {
         let (state, exit, ended) = cluster.until_ended(job).await;
         assert_eq!((state, ended.attempt), (JobState::Finished, 1), "{exit:?}");
     }
     for job in &waiting {
         let record = cluster.until_job(job, "the wait reason", has_wait_reason).await;
-        assert_eq!((record.state, record.attempt), (JobState::Initializing, 0));
+        assert_eq!(record.state, JobState::Initializing);
+        assert_eq!(record.attempt, 0);
     }
     // Restore the original content on one node.
     std::fs::write(&damaged[0], b"not read").unwrap();
     for job in &waiting {
-        assert_eq!(cluster.until_ended(job).await.0, JobState::Finished);
+        assert_eq!(cluster.until_final_state(job).await, JobState::Finished);
     }
     a.stop().await;
     b.stop().await;
@@ -156,7 +158,7 @@ async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
 async fn a_corrupt_jar_fails_the_job_but_not_the_node() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     drain(&cluster, "a").await;
     let registration = b.node.session().borrow().as_ref().unwrap().me.clone();
     let damaged = b.work_dir.join("icp/app/1.0.0/app.jar");
@@ -165,14 +167,20 @@ async fn a_corrupt_jar_fails_the_job_but_not_the_node() {
     // Simulate bit rot, which the modification time does not reveal.
     std::fs::File::open(&damaged).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
 
+    // The fake `java` never reads the JAR, so an unknown class stands in for the failure to load one.
     let job = cluster.admit(spec(&program, "Broken", &[])).await;
     let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Failed);
     assert!(exit.text.contains("no class Broken"), "{exit:?}");
-    assert_eq!((b.get("/livez").await.0, b.get("/readyz").await.0), (200, 200));
-    assert_eq!(b.node.session().borrow().as_ref().unwrap().me, registration, "the node has registered again");
-    let next = cluster.admit(spec(&program, "finish", &[])).await;
-    assert_eq!(cluster.until_ended(&next).await.0, JobState::Finished, "the node must still run jobs");
+    assert_eq!(b.get_status("/livez").await, 200);
+    assert_eq!(b.get_status("/readyz").await, 200);
+    assert_eq!(
+        b.node.session().borrow().as_ref().unwrap().me,
+        registration,
+        "the node must keep its registration"
+    );
+    let next = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
+    assert_eq!(cluster.until_final_state(&next).await, JobState::Finished, "the node must still run jobs");
 
     // Starting a job does not hash the package again, so the copy stays PRESENT until a verification finds the damage.
     assert_eq!(copy_state(&cluster, &program, &b).await, CopyState::Present);
@@ -197,17 +205,17 @@ async fn no_job_fails_because_a_node_lost_its_java_or_a_package_file() {
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
     options.host.java = java.to_string_lossy().into_owned();
     let (a, b) = (cluster.node_with(options).await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "nodes=all").await;
+    let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
 
     std::fs::remove_file(a.work_dir.join("icp/app/1.0.0/app.jar")).unwrap();
-    let job = cluster.admit(spec(&program, "finish", &[])).await;
+    let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     until_copy_state(&cluster, &program, &a, CopyState::Present).await;
-    assert_eq!(files_of(&a, "app"), files_of(&b, "app"), "the copy was replaced");
+    assert_eq!(files_of(&a, "app"), files_of(&b, "app"), "the incomplete copy must be replaced");
 
     std::fs::remove_file(&java).unwrap();
-    let job = cluster.admit(spec(&program, "finish", &[])).await;
+    let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     assert_eq!(record.attempts.last().unwrap().owner.node, "b");
@@ -216,9 +224,10 @@ async fn no_job_fails_because_a_node_lost_its_java_or_a_package_file() {
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
     options.host.java = java.to_string_lossy().into_owned();
     let a = cluster.node_with(options).await;
-    let job = cluster.admit(spec(&program, "finish", &[])).await;
+    let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let (_, _, record) = cluster.until_ended(&job).await;
-    assert_eq!((record.attempt, record.attempts[0].owner.node.as_str()), (1, "b"));
+    assert_eq!(record.attempt, 1);
+    assert_eq!(record.attempts[0].owner.node.as_str(), "b");
     a.stop().await;
     b.stop().await;
 }

@@ -6,23 +6,24 @@ use records::Scope;
 use records::keys::UnitKey;
 use records::record::{JobState, PackageRef, UnitState};
 
-use crate::common::{Cluster, deploy, spec, unit};
+use crate::common::{Cluster, NO_QUERY, deploy, fake_main, spec, unit};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_packages_are_on_the_class_path_and_a_removal_of_one_waits_for_the_job() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "").await;
-    let (lib, other) = (deploy(&cluster, &a, "lib", "").await, deploy(&cluster, &a, "other", "").await);
+    let program = deploy(&cluster, &a, "app").await;
+    let (lib, other) = (deploy(&cluster, &a, "lib").await, deploy(&cluster, &a, "other").await);
     let job_spec = |class: &str| {
         let mut spec_with_libraries = spec(&program, class, &[]);
         spec_with_libraries.class_path = vec![lib.clone(), other.clone()];
         spec_with_libraries
     };
-    let job = cluster.admit(job_spec("finish")).await;
+    let job = cluster.admit(job_spec(fake_main::SUCCEEDS)).await;
     let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     let (_, output) = a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
+    // The fake `java` prints its class path.
     let class_path = output.lines().find_map(|line| line.strip_prefix("class_path=")).unwrap();
     let entries: Vec<&str> = class_path.split(':').collect();
     let path_of = |name: &str, file: &str| a.work_dir.join("icp").join(name).join("1.0.0").join(file);
@@ -33,22 +34,24 @@ async fn two_packages_are_on_the_class_path_and_a_removal_of_one_waits_for_the_j
         assert!(entries.contains(&entry.as_str()), "{entry} is missing in {class_path}");
     }
     let index_of = |entry: &String| entries.iter().position(|other_entry| other_entry == entry);
+    // The job's own JAR comes first, and the packages follow in the order of the spec.
+    let (last_of_lib, first_of_other) = (&expected[1], &expected[2]);
     assert!(
-        entries[0].ends_with("app/1.0.0/app.jar") && index_of(&expected[1]) < index_of(&expected[2]),
+        entries[0].ends_with("app/1.0.0/app.jar") && index_of(last_of_lib) < index_of(first_of_other),
         "{class_path}"
     );
 
-    let job = cluster.admit(job_spec("forever")).await;
+    let job = cluster.admit(job_spec(fake_main::RUNS_UNTIL_SIGTERM)).await;
     cluster.until_running(&job).await;
-    cluster.remove(&other.unit, false).await;
+    cluster.remove(&other.unit).await;
     let key = UnitKey::new(&other.unit);
     let state = |view: &records::View| view.get(&key).unwrap().map(|unit| unit.state);
     let view = cluster.view(Scope::package(&other.unit)).await;
     assert_eq!(state(&view), Some(UnitState::Removing));
-    // Create and remove another package. That proves that the node has processed removals, and has kept the pinned
-    // package.
-    let extra = deploy(&cluster, &a, "extra", "").await;
-    cluster.remove(&extra.unit, false).await;
+    // Create and remove another package. That proves that the node has processed the removals so far, and has kept the
+    // package that the job uses.
+    let extra = deploy(&cluster, &a, "extra").await;
+    cluster.remove(&extra.unit).await;
     cluster.until_absent(&extra.unit).await;
     assert!(a.has(&other.unit, "app.jar"));
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
@@ -67,15 +70,17 @@ async fn nested_jars_are_on_the_class_path_until_the_attempt_ends() {
     let jar = writer.finish().unwrap().into_inner();
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let (_, body) = a.put(&unit("app"), "", &[("app.jar", &jar)]).await;
+    let (_, body) = a.put(&unit("app"), NO_QUERY, &[("app.jar", &jar)]).await;
     let program = PackageRef { unit: unit("app"), op: body["op"].as_str().unwrap().to_owned() };
     let stop = cluster.dir.path().join("stop");
-    let job = cluster.admit(spec(&program, "until", &[stop.to_str().unwrap()])).await;
+    let job =
+        cluster.admit(spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[stop.to_str().unwrap()])).await;
     cluster.until_running(&job).await;
+    // The node extracts each nested JAR into the attempt's directory, with its index as a prefix.
     let extracted = a.work_dir.join(format!("jobs/{job}/1/launch/0-dep.jar"));
     assert_eq!(std::fs::read(&extracted).unwrap(), b"dep");
     std::fs::write(stop, "").unwrap();
-    assert_eq!(cluster.until_ended(&job).await.0, JobState::Finished);
+    assert_eq!(cluster.until_final_state(&job).await, JobState::Finished);
     let (_, output) = a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
     assert!(output.contains(&format!("app.jar:{}:", extracted.display())), "{output}");
     assert!(!extracted.parent().unwrap().exists());

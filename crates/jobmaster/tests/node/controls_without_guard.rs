@@ -1,9 +1,9 @@
-//! Tests that the job guard keeps two attempts of a job from overlapping, with a positive control for each fault.
+//! Tests that the job guard keeps two attempts of a job from overlapping.
 //!
-//! Each fault is injected twice: with the real guard, and with a stand-in script that only starts the program. Every
-//! attempt takes the same file lock, and records an overlap if the lock is held. The stand-in must cause a violation,
-//! which proves that the check can fail. `raft-tests/tests/system/frozen.rs` injects such faults into real node
-//! processes.
+//! Each fault is injected twice: with the real guard, and with a no-op guard (`tests/stand-in.sh`) that only starts the
+//! program. Every attempt takes the same file lock, and records an overlap if the lock is held. The run with the no-op
+//! guard must end in a violation, which proves that the check can fail. `raft-tests/tests/system/frozen.rs` injects
+//! such faults into real node processes.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -24,7 +24,7 @@ use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, fake_java, spec};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy_to, fake_java, fake_main, spec};
 
 const LEASE: Duration = Duration::from_secs(3);
 /// A guard that is resumed after its deadline must kill its attempt within this time.
@@ -34,18 +34,26 @@ const THAW_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Guard {
     Real,
-    StandIn,
+    NoOp,
 }
 
 impl Guard {
     fn command(self) -> Vec<OsString> {
         match self {
             Self::Real => vec![env!("CARGO_BIN_EXE_jobmaster-guard").into()],
-            Self::StandIn => {
+            Self::NoOp => {
                 vec!["/bin/sh".into(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stand-in.sh").into()]
             }
         }
     }
+}
+
+/// The result of a scenario.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Safe,
+    /// A process of an earlier attempt was alive when it must not have been.
+    Violation,
 }
 
 /// The file lock that every attempt takes. Attempts append a line to `lock.starts`, and to `lock.overlaps` if the lock
@@ -63,12 +71,13 @@ impl Lock {
 
     /// Counts the lines of the file `lock.<suffix>`.
     fn lines(&self, suffix: &str) -> usize {
-        let at = self.path.with_file_name(format!("lock.{suffix}"));
-        fs::read_to_string(at).unwrap_or_default().lines().count()
+        let file = self.path.with_file_name(format!("lock.{suffix}"));
+        fs::read_to_string(file).unwrap_or_default().lines().count()
     }
 
-    fn is_overlapped(&self) -> bool {
-        self.lines("overlaps") > 0
+    /// Reports a violation if an attempt has found the lock held.
+    fn verdict(&self) -> Verdict {
+        if self.lines("overlaps") > 0 { Verdict::Violation } else { Verdict::Safe }
     }
 
     /// Waits until exactly `times` attempts have started.
@@ -77,11 +86,11 @@ impl Lock {
         assert_eq!(self.lines("starts"), times);
     }
 
-    /// Waits for the program's long-lived child. Its other children come and go.
+    /// Waits for the program's detached child, `sleep 1000`. Its other children come and go.
     fn detached_child(&self) -> Pid {
         let is_sleep = |pid: &Pid| {
             fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid()))
-                .is_ok_and(|line| line == b"sleep\x001000\0")
+                .is_ok_and(|line| line == ["sleep\0", "1000\0"].concat().as_bytes())
         };
         testkit::eventually(TIMEOUT, "the program's child", || {
             self.holders().into_iter().find(is_sleep).ok_or_else(|| "not started".to_owned())
@@ -98,7 +107,7 @@ impl Lock {
     }
 }
 
-/// Kills the processes that the stand-in guard leaves behind.
+/// Kills the processes that the no-op guard leaves behind.
 impl Drop for Lock {
     fn drop(&mut self) {
         let deadline = Instant::now() + TIMEOUT;
@@ -138,6 +147,7 @@ fn guard_of(dir: &Path) -> Pid {
 
 fn is_alive(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).unwrap_or_default();
+    // The process's state follows its name, which is in parentheses. `Z` is a zombie.
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
@@ -145,9 +155,10 @@ fn is_alive(pid: Pid) -> bool {
 struct Frozen(Vec<Pid>);
 
 impl Frozen {
-    /// Stops the guard, its descendants and `child`, which has left the tree of a stand-in guard.
+    /// Stops the guard, its descendants and `child`, which has left the tree of a no-op guard.
     fn all_of(guard: Pid, child: Pid) -> Self {
         let mut frozen = Self(Vec::new());
+        // Repeat until no new process appears, because a process can fork before it is stopped.
         loop {
             let all = descendants(guard).into_iter().filter(|pid| *pid != child).chain([guard, child]);
             let new: Vec<Pid> = all.filter(|pid| is_alive(*pid) && !frozen.0.contains(pid)).collect();
@@ -162,6 +173,7 @@ impl Frozen {
         }
     }
 
+    /// Resumes the processes, and returns them.
     fn thaw(mut self) -> Vec<Pid> {
         self.resume();
         std::mem::take(&mut self.0)
@@ -190,21 +202,23 @@ struct Fixture {
 }
 
 impl Fixture {
+    /// Starts a job whose entry class is `class`, and waits until its first attempt holds `lock`.
     async fn start(guard: Guard, lock: &Lock, class: &str) -> Self {
         let cluster = Cluster::new().await;
         let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
-        let options = |name: &str, slots| {
+        let with_slots = |name: &str, slots| {
             let mut options = NodeOptions { slots, guard: guard.command(), ..cluster.options(name) };
             options.lease = LEASE;
             options.host.keep_alive = Duration::from_millis(200);
             options.host.lease_margin = Duration::from_millis(500);
             options
         };
-        let a = cluster.node_with_store(kv.clone(), options("a", 8)).await;
-        let b = cluster.node_with(options("b", 4)).await;
-        let program = deploy(&cluster, &a, "app", "nodes=all").await;
+        // The scheduler prefers `a`, which has more slots.
+        let a = cluster.node_with_store(kv.clone(), with_slots("a", 8)).await;
+        let b = cluster.node_with(with_slots("b", 4)).await;
+        let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
         let mut job_spec = spec(&program, class, &[&lock.path.to_string_lossy()]);
-        if class == "leaves" {
+        if class == fake_main::FAILS_WHILE_CHILD_HOLDS_LOCK {
             job_spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
         }
         let job = cluster.admit(job_spec).await;
@@ -215,12 +229,12 @@ impl Fixture {
     }
 
     fn guard(&self) -> Pid {
-        let jobs = self.a.work_dir.canonicalize().unwrap().join("jobs");
-        guard_of(&jobs.join(self.job.as_str()).join("1"))
+        guard_of(self.a.first_attempt(&self.job).path())
     }
 
     /// Partitions node `a`, and waits until its lease has expired and the job runs on `b`. The store and the guard
-    /// cannot tell this from a paused node: the lease is not renewed, and the control pipe stays open but silent.
+    /// cannot tell this from a paused node: the lease is not renewed, and the node's pipe to the guard stays
+    /// open but silent.
     async fn partition_until_failover(&self) {
         let lease = self.a.node.session().borrow().as_ref().unwrap().lease;
         self.kv.is_down.store(true, Ordering::SeqCst);
@@ -236,12 +250,11 @@ impl Fixture {
     }
 }
 
-/// Runs a scenario, and shuts its runtime down so that no further attempt starts. Returns true if the scenario saw a
-/// violation.
-fn has_violation(scenario: impl AsyncFnOnce(&Lock) -> bool) -> bool {
+/// Runs a scenario on its own runtime, and then shuts that runtime down so that no further attempt starts.
+fn run_with(guard: Guard, scenario: &impl AsyncFn(Guard, &Lock) -> Verdict) -> Verdict {
     let lock = Lock::new();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(scenario(&lock))));
+    let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(scenario(guard, &lock))));
     runtime.shutdown_timeout(TIMEOUT);
     result.unwrap_or_else(|panic| resume_unwind(panic))
 }
@@ -249,50 +262,47 @@ fn has_violation(scenario: impl AsyncFnOnce(&Lock) -> bool) -> bool {
 #[test]
 fn attempts_do_not_overlap_when_a_node_pauses_for_longer_than_its_lease() {
     let scenario = async |guard, lock: &Lock| {
-        let fixture = Fixture::start(guard, lock, "locked").await;
+        let fixture = Fixture::start(guard, lock, fake_main::HOLDS_LOCK).await;
         fixture.partition_until_failover().await;
         lock.expect_starts(2);
-        lock.is_overlapped()
+        lock.verdict()
     };
-    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
-    assert!(
-        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
-        "the check missed the violation without a guard"
-    );
+    assert_eq!(run_with(Guard::Real, &scenario), Verdict::Safe);
+    assert_eq!(run_with(Guard::NoOp, &scenario), Verdict::Violation, "the check missed the violation");
 }
 
 /// The node stays alive through the partition. After it reconnects, it must leave the job on the other node.
 #[test]
 fn attempts_do_not_overlap_in_a_partition_that_lasts_three_leases() {
     let scenario = async |guard, lock: &Lock| {
-        let fixture = Fixture::start(guard, lock, "locked").await;
-        let (since, mut sessions) = (Boottime::now(), fixture.a.node.session());
-        let before = sessions.borrow().as_ref().unwrap().me.incarnation;
+        let fixture = Fixture::start(guard, lock, fake_main::HOLDS_LOCK).await;
+        let partitioned_at = Boottime::now();
+        let mut sessions = fixture.a.node.session();
+        let old_incarnation = sessions.borrow().as_ref().unwrap().me.incarnation;
         fixture.partition_until_failover().await;
-        tokio::time::sleep(since.plus(LEASE * 3).left()).await;
+        tokio::time::sleep(partitioned_at.plus(LEASE * 3).left()).await;
         fixture.kv.is_down.store(false, Ordering::SeqCst);
         if guard == Guard::Real {
-            // A node registers again only after all of its attempts have ended, which never happens with the stand-in.
-            let registered = sessions.wait_for(|s| s.as_ref().is_some_and(|s| s.me.incarnation > before));
+            // A node registers again only after all of its attempts have ended, which never happens with the no-op guard.
+            let registered =
+                sessions.wait_for(|s| s.as_ref().is_some_and(|s| s.me.incarnation > old_incarnation));
             tokio::time::timeout(TIMEOUT, registered).await.expect("the node registers again").unwrap();
         }
         let job = fixture.cluster.job(&fixture.job).await;
-        assert_eq!((job.attempt, job.attempts[1].owner.node.as_str()), (2, "b"));
+        assert_eq!(job.attempt, 2);
+        assert_eq!(job.attempts[1].owner.node.as_str(), "b");
         lock.expect_starts(2);
-        lock.is_overlapped()
+        lock.verdict()
     };
-    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
-    assert!(
-        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
-        "the check missed the violation without a guard"
-    );
+    assert_eq!(run_with(Guard::Real, &scenario), Verdict::Safe);
+    assert_eq!(run_with(Guard::NoOp, &scenario), Verdict::Violation, "the check missed the violation");
 }
 
 /// A guard cannot kill its attempt while both are frozen. It must do so as soon as they are resumed.
 #[test]
 fn a_frozen_attempt_is_killed_when_it_thaws_after_its_deadline() {
     let scenario = async |guard, lock: &Lock| {
-        let fixture = Fixture::start(guard, lock, "locked").await;
+        let fixture = Fixture::start(guard, lock, fake_main::HOLDS_LOCK).await;
         let frozen = Frozen::all_of(fixture.guard(), lock.detached_child());
         assert!(frozen.0.len() >= 3, "expected the guard, the program and its child: {:?}", frozen.0);
         fixture.partition_until_failover().await;
@@ -301,51 +311,42 @@ fn a_frozen_attempt_is_killed_when_it_thaws_after_its_deadline() {
         while all.iter().any(|pid| is_alive(*pid)) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
-        all.iter().any(|pid| is_alive(*pid))
+        if all.iter().any(|pid| is_alive(*pid)) { Verdict::Violation } else { Verdict::Safe }
     };
-    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
-    assert!(
-        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
-        "the check missed the violation without a guard"
-    );
+    assert_eq!(run_with(Guard::Real, &scenario), Verdict::Safe);
+    assert_eq!(run_with(Guard::NoOp, &scenario), Verdict::Violation, "the check missed the violation");
 }
 
 /// main() fails and is restarted, while its detached child still holds the lock.
 #[test]
 fn attempts_do_not_overlap_when_a_detached_child_outlives_its_program() {
     let scenario = async |guard, lock: &Lock| {
-        let _fixture = Fixture::start(guard, lock, "leaves").await;
+        let _fixture = Fixture::start(guard, lock, fake_main::FAILS_WHILE_CHILD_HOLDS_LOCK).await;
         lock.expect_starts(2);
-        lock.is_overlapped()
+        lock.verdict()
     };
-    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
-    assert!(
-        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
-        "the check missed the violation without a guard"
-    );
+    assert_eq!(run_with(Guard::Real, &scenario), Verdict::Safe);
+    assert_eq!(run_with(Guard::NoOp, &scenario), Verdict::Violation, "the check missed the violation");
 }
 
 #[test]
 fn attempts_do_not_overlap_when_only_the_guard_is_killed() {
     let scenario = async |guard, lock: &Lock| {
-        let fixture = Fixture::start(guard, lock, "locked").await;
+        let fixture = Fixture::start(guard, lock, fake_main::HOLDS_LOCK).await;
         kill_process(fixture.guard(), Signal::KILL).unwrap();
         fixture.until_second_attempt().await;
         lock.expect_starts(2);
-        lock.is_overlapped()
+        lock.verdict()
     };
-    assert!(!has_violation(async |lock| scenario(Guard::Real, lock).await));
-    assert!(
-        has_violation(async |lock| scenario(Guard::StandIn, lock).await),
-        "the check missed the violation without a guard"
-    );
+    assert_eq!(run_with(Guard::Real, &scenario), Verdict::Safe);
+    assert_eq!(run_with(Guard::NoOp, &scenario), Verdict::Violation, "the check missed the violation");
 }
 
-/// Prepares an attempt's directory as a node does.
-fn prepare(at: &Path, lock: &Lock, attempt: u32) -> AttemptDir {
-    let dir = AttemptDir::at(at.join(attempt.to_string()));
-    let args = ["-cp", "none", "locked", &lock.path.to_string_lossy()].map(str::to_owned);
-    let job_mark = format!("{}/", at.display());
+/// Prepares an attempt's directory as a node does. A guard finds leftover processes by the two marks in `env`.
+fn prepare(job_dir: &Path, lock: &Lock, attempt: u32) -> AttemptDir {
+    let dir = AttemptDir::at(job_dir.join(attempt.to_string()));
+    let args = ["-cp", "none", fake_main::HOLDS_LOCK, &lock.path.to_string_lossy()].map(str::to_owned);
+    let job_mark = format!("{}/", job_dir.display());
     let spec = Spec {
         v: ATTEMPT_VERSION,
         job: "job".into(),
@@ -365,12 +366,12 @@ fn prepare(at: &Path, lock: &Lock, attempt: u32) -> AttemptDir {
     dir
 }
 
-/// A shell stands in for the node: it holds the guard's control pipe.
+/// The shell command `sleep 1000 | GUARD` stands in for the node, which keeps a pipe to the guard's stdin open.
 #[test]
 fn attempts_do_not_overlap_when_the_guard_and_its_node_are_killed_together() {
     let scenario = |guard: Guard| {
         let (lock, scratch) = (Lock::new(), tempfile::tempdir().unwrap());
-        let at = scratch.path().canonicalize().unwrap();
+        let job_dir = scratch.path().canonicalize().unwrap();
         let start = |dir: &AttemptDir| {
             let command: Vec<String> =
                 guard.command().iter().map(|arg| format!("'{}'", arg.display())).collect();
@@ -386,14 +387,14 @@ fn attempts_do_not_overlap_when_the_guard_and_its_node_are_killed_together() {
             all.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap());
             process.wait().unwrap();
         };
-        let mut first = start(&prepare(&at, &lock, 1));
+        let mut first = start(&prepare(&job_dir, &lock, 1));
         lock.expect_starts(1);
         kill(&mut first);
-        let mut second = start(&prepare(&at, &lock, 2));
+        let mut second = start(&prepare(&job_dir, &lock, 2));
         lock.expect_starts(2);
         kill(&mut second);
-        lock.is_overlapped()
+        lock.verdict()
     };
-    assert!(!scenario(Guard::Real));
-    assert!(scenario(Guard::StandIn), "the check missed the violation without a guard");
+    assert_eq!(scenario(Guard::Real), Verdict::Safe);
+    assert_eq!(scenario(Guard::NoOp), Verdict::Violation, "the check missed the violation");
 }

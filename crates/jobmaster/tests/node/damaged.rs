@@ -9,21 +9,22 @@ use records::keys::{CopyKey, JobKey, JobOwnerKey, PinKey, UseKey};
 use records::record::{CopyState, JobState};
 use records::{Scope, View, commit};
 
-use crate::common::{Cluster, deploy, spec};
+use crate::common::{Cluster, deploy, fake_main, spec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_job_can_be_cancelled_after_its_corrupt_record_is_salvaged() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
-    let program = deploy(&cluster, &node, "app", "").await;
+    let program = deploy(&cluster, &node, "app").await;
     for prefix in [JobKey::PREFIX, JobOwnerKey::PREFIX] {
-        let job = cluster.admit(spec(&program, "forever", &[])).await;
+        let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
         cluster.until_running(&job).await;
+        // Overwrite the job's record, or its owner key, with invalid JSON. `salvage_job` then repairs the damage.
         cluster.put(&format!("{prefix}{job}"), "{".into()).await;
         let cancel = Cancel { job: job.clone(), reason: "test".into(), retention: 0, now_ms: 0 };
         commit(&*cluster.kv, &job_scope(&job), |view| salvage_job(view, &cancel)).await.unwrap();
         cluster.cancel(&job).await;
-        assert_eq!(cluster.until_ended(&job).await.0, JobState::Canceled);
+        assert_eq!(cluster.until_final_state(&job).await, JobState::Canceled);
         // The job has released its package and its owner key.
         let view = cluster.view(Scope::everything()).await;
         for held in [PinKey::PREFIX, UseKey::PREFIX, JobOwnerKey::PREFIX] {
@@ -37,13 +38,13 @@ async fn a_running_job_can_be_cancelled_after_its_corrupt_record_is_salvaged() {
 async fn a_modified_package_file_is_repaired_before_a_job_starts() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     cluster.drain("b").await;
     let file = a.work_dir.join("icp/app/1.0.0/lib/dep.jar");
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
     std::fs::write(&file, "bad").unwrap();
-    let job = cluster.admit(spec(&program, "finish", &[])).await;
-    assert_eq!(cluster.until_ended(&job).await.0, JobState::Finished);
+    let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
+    assert_eq!(cluster.until_final_state(&job).await, JobState::Finished);
     assert_eq!(std::fs::read(file).unwrap(), b"dep");
     tokio::join!(a.stop(), b.stop());
 }
@@ -52,7 +53,7 @@ async fn a_modified_package_file_is_repaired_before_a_job_starts() {
 async fn a_node_rebuilds_the_damaged_record_of_its_copy() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
-    let program = deploy(&cluster, &node, "app", "").await;
+    let program = deploy(&cluster, &node, "app").await;
     let key = CopyKey::new(&program.unit, &node.name);
     cluster.put(&key.encode(), "{".into()).await;
     cluster.notify(&program.unit).await;

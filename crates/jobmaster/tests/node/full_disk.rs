@@ -1,8 +1,7 @@
 //! Tests a node whose disk is full. A job's exit must still be recorded, a job must not start without space for its
 //! exit record, and the files of ended jobs are evicted.
 //!
-//! Each test mounts a small tmpfs, so it runs in its own mount namespace. The class `fill` fills the disk, and `litter`
-//! writes a scratch file of the given size.
+//! Each test mounts a small tmpfs, so it runs in its own mount namespace.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,7 +14,7 @@ use meta_client::testing::faulty::{Fault, Faulty};
 use records::JobId;
 use records::record::JobState;
 
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec};
 
 /// Reruns the named test in a child process with its own mount namespace. Returns true only in that child.
 fn in_own_mount_namespace(test: &str) -> bool {
@@ -24,11 +23,7 @@ fn in_own_mount_namespace(test: &str) -> bool {
     !testkit::lacks_namespaces(&unshare) && testkit::in_own_process(&format!("full_disk::{test}"), &unshare)
 }
 
-fn mount(at: &Path) {
-    mount_of_size(at, "size=2m");
-}
-
-fn mount_of_size(at: &Path, size: &str) {
+fn mount_tmpfs(at: &Path, size: &str) {
     std::fs::create_dir_all(at).unwrap();
     let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", size, "none"]).arg(at).status().unwrap();
     assert!(mounted.success());
@@ -46,7 +41,7 @@ fn is_full(at: &Path) -> bool {
 /// Starts a node whose work directory has a capacity of 2 MiB.
 async fn small_node(cluster: &Cluster) -> TestNode {
     let options = NodeOptions { slots: 8, ..cluster.options("a") };
-    mount(&options.host.work_dir);
+    mount_tmpfs(&options.host.work_dir, "size=2m");
     cluster.node_with(options).await
 }
 
@@ -57,12 +52,15 @@ async fn a_job_that_fills_the_disk_and_exits_with_0_does_not_run_again() {
     }
     let cluster = Cluster::new().await;
     let a = small_node(&cluster).await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
+    // Each start of main() appends the line "1" to this file.
     let starts = cluster.dir.path().join("starts");
-    let job = cluster.admit(spec(&program, "fill", &[&starts.to_string_lossy()])).await;
+    let job = cluster.admit(spec(&program, fake_main::FILLS_DISK, &[&starts.to_string_lossy()])).await;
     let (state, exit, record) = cluster.until_ended(&job).await;
     assert!(is_full(&a.work_dir), "the program did not fill the disk");
-    assert_eq!((state, exit.code, record.attempt), (JobState::Finished, Some(0), 1), "{exit:?}");
+    assert_eq!(state, JobState::Finished, "{exit:?}");
+    assert_eq!(exit.code, Some(0), "{exit:?}");
+    assert_eq!(record.attempt, 1, "{exit:?}");
     assert_eq!(std::fs::read_to_string(&starts).unwrap(), "1\n");
     a.stop().await;
 }
@@ -74,27 +72,30 @@ async fn a_job_does_not_start_without_space_for_its_exit_record() {
     }
     let cluster = Cluster::new().await;
     let a = small_node(&cluster).await;
-    let program = deploy(&cluster, &a, "app", "nodes=all").await;
+    let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
+    // Each start of main() appends the line "1" to this file.
     let starts = cluster.dir.path().join("starts");
     let filler = a.work_dir.join("filler");
     let fill = format!("head -c 8m /dev/zero >> '{}'", filler.display());
     // Fill the disk until the filler stops growing, because the node may still be deleting temporary files.
-    let mut filled = 0;
+    let mut previous_size = 0;
     for _ in 0..20 {
         assert!(!Command::new("/bin/sh").args(["-c", &fill]).status().unwrap().success());
-        if std::mem::replace(&mut filled, filler.metadata().unwrap().len()) == filled {
+        let size = filler.metadata().unwrap().len();
+        if size == previous_size {
             break;
         }
+        previous_size = size;
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }
     // Free two pages: enough for the attempt's spec, but not for its exit record.
     let file = std::fs::OpenOptions::new().write(true).open(&filler).unwrap();
     file.set_len(file.metadata().unwrap().len() - 2 * 4096).unwrap();
     drop(file);
-    let job = cluster.admit(spec(&program, "fill", &[&starts.to_string_lossy()])).await;
+    let job = cluster.admit(spec(&program, fake_main::FILLS_DISK, &[&starts.to_string_lossy()])).await;
     cluster.until_job(&job, "a failed start", |job| job.false_starts() > 0).await;
     assert!(!starts.exists(), "main() must not start");
-    let first = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join("1"));
+    let first = a.first_attempt(&job);
     assert_eq!(first.read_exit(), Ok(None));
     // Once there is space, the job starts and its exit is recorded.
     std::fs::remove_file(filler).unwrap();
@@ -112,7 +113,7 @@ fn a_full_disk_drops_whole_lines_of_output() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    mount(dir.path());
+    mount_tmpfs(dir.path(), "size=2m");
     let all = Vec::from_iter((0..6000).flat_map(|line| format!("{line:06}\n").into_bytes()));
     let mut log = LogWriter::open(dir.path(), "stdout", 1 << 20);
     for (step, chunk) in all.chunks(1000).enumerate() {
@@ -127,13 +128,15 @@ fn a_full_disk_drops_whole_lines_of_output() {
     let head = logs::read(dir.path(), "stdout", 0, usize::MAX).unwrap().bytes;
     let tail = logs::read(dir.path(), "stdout", head.len() as i64, usize::MAX).unwrap().bytes;
     assert!(Command::new("umount").arg("--lazy").arg(dir.path()).status().unwrap().success());
+    // The lines that were written while the disk was full are missing between `head` and `tail`.
     assert!(all.starts_with(&head) && all.ends_with(&tail));
     // Each line has 7 bytes.
-    assert_eq!((head.len() % 7, tail.len() % 7), (0, 0));
+    assert_eq!(head.len() % 7, 0);
+    assert_eq!(tail.len() % 7, 0);
     assert!(log.lost() > 0 && head.len() + log.lost() as usize + tail.len() == all.len());
 }
 
-/// Returns the path of the file that the class `litter` writes.
+/// Returns the path of the file that `fake_main::WRITES_SCRATCH_FILE` writes.
 fn scratch_of(node: &TestNode, job: &JobId) -> std::path::PathBuf {
     node.work_dir.join("jobs").join(job.as_str()).join("1/cwd/scratch")
 }
@@ -155,31 +158,32 @@ async fn files_of_ended_jobs_are_evicted_oldest_first_and_those_of_a_running_job
     let cluster = Cluster::new().await;
     let options = NodeOptions { slots: 8, ..cluster.options("a") };
     // The node keeps a fifth of the disk free, which leaves space for five jobs of 18 MiB.
-    mount_of_size(&options.host.work_dir, "size=120m");
+    mount_tmpfs(&options.host.work_dir, "size=120m");
     let a = cluster.node_with(options).await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     let finish_file = cluster.dir.path().join("end");
-    let running = cluster.admit(spec(&program, "litter", &["18M", &finish_file.to_string_lossy()])).await;
+    let running = cluster
+        .admit(spec(&program, fake_main::WRITES_SCRATCH_FILE, &["18M", &finish_file.to_string_lossy()]))
+        .await;
     cluster.until_running(&running).await;
     let mut ended: Vec<JobId> = Vec::new();
     for number in 0..8_usize {
-        let job = cluster.admit(spec(&program, "litter", &["18M"])).await;
-        assert_eq!(cluster.until_ended(&job).await.0, JobState::Finished);
+        let job = cluster.admit(spec(&program, fake_main::WRITES_SCRATCH_FILE, &["18M"])).await;
+        assert_eq!(cluster.until_final_state(&job).await, JobState::Finished);
         assert_eq!(scratch_of(&a, &job).metadata().unwrap().len(), 18 << 20);
         ended.push(job);
+        // There is space for the running job and four ended ones, so each further job evicts the oldest.
         if let Some(oldest) = number.checked_sub(4) {
             until_deleted(&scratch_of(&a, &ended[oldest])).await;
         }
     }
     assert!(ended[4..].iter().chain([&running]).all(|job| scratch_of(&a, job).exists()));
     let output = async |job: &JobId| a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
+    // The oldest job has lost its output too. The job that was evicted last has lost only its working directory.
     let (status, text) = output(&ended[0]).await;
     assert!(status == 404 && text.contains("was deleted to free disk space on node a"), "{text}");
-    assert_eq!(
-        output(&ended[3]).await.0,
-        200,
-        "evicting this job's working directory must free enough space"
-    );
+    let (status, _) = output(&ended[3]).await;
+    assert_eq!(status, 200, "evicting this job's working directory must free enough space");
     std::fs::write(finish_file, "").unwrap();
     a.stop().await;
 }
@@ -193,13 +197,16 @@ async fn files_of_a_job_that_filled_the_disk_are_evicted_before_its_exit_reaches
     }
     let cluster = Cluster::new().await;
     let (options, store) = (cluster.options("a"), Arc::new(Faulty::new((*cluster.kv).clone(), [])));
-    mount_of_size(&options.host.work_dir, "size=40m");
+    mount_tmpfs(&options.host.work_dir, "size=40m");
     let a = cluster.node_with_store(store.clone(), options).await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     let finish_file = cluster.dir.path().join("end");
-    let job = cluster.admit(spec(&program, "litter", &["36M", &finish_file.to_string_lossy()])).await;
+    let job = cluster
+        .admit(spec(&program, fake_main::WRITES_SCRATCH_FILE, &["36M", &finish_file.to_string_lossy()]))
+        .await;
     cluster.until_running(&job).await;
     assert!(scratch_of(&a, &job).exists());
+    // Every write of a job's record fails from now on.
     store.fail_writes("/job/", Fault::NotSent, u32::MAX);
     std::fs::write(finish_file, "").unwrap();
     until_deleted(&scratch_of(&a, &job)).await;

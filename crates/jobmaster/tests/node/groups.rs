@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jobmaster::NodeOptions;
-use jobmaster::guard::spec::{AttemptDir, Isolation};
+use jobmaster::guard::spec::Isolation;
 use jobmaster::guard::tree::descendants;
 use process_kit::ByteSize;
 use records::record::JobState;
@@ -16,7 +16,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::Pid;
 use testkit::{Missing, eventually_async, skip};
 
-use crate::common::{Cluster, TIMEOUT, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, deploy, fake_main, spec};
 
 /// The time that an exiting process may take to disappear, even on a busy machine.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,27 +26,33 @@ const NO_GROUPS: Missing = Missing::Feature("writable control groups");
 /// The maximum number of processes of a job.
 const PROCESS_LIMIT: u64 = 20;
 
-/// The cgroup hierarchies as `/proc/PID/cgroup` names them: v2 (an empty name), and two v1 controllers.
-const HIERARCHIES: [&str; 3] = ["", "pids", "memory"];
+/// In `/proc/PID/cgroup`, the hierarchy of cgroup v2 has an empty name.
+const CGROUP_V2: &str = "";
+/// The hierarchy of cgroup v2, and two controllers of cgroup v1.
+const HIERARCHIES: [&str; 3] = [CGROUP_V2, "pids", "memory"];
 
 /// Returns the cgroup of a process in one hierarchy.
 fn group_of(pid: &str, hierarchy: &str) -> Option<String> {
     let all = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let mut lines = all.lines().map(|line| line.splitn(3, ':').skip(1).collect::<Vec<_>>());
-    lines
-        .find(|line| line[0].split(',').any(|controller| controller == hierarchy))
-        .map(|line| line[1].to_owned())
+    // Each line is `ID:CONTROLLERS:PATH`.
+    all.lines().find_map(|line| {
+        let (_id, rest) = line.split_once(':')?;
+        let (controllers, path) = rest.split_once(':')?;
+        controllers.split(',').any(|controller| controller == hierarchy).then(|| path.to_owned())
+    })
 }
 
 /// Returns the directory of this test's cgroup if a child cgroup can be created and joined there. It probes the kernel
 /// directly, so that a bug in the guard cannot cause a skip.
 fn writable_cgroup(hierarchy: &str) -> Option<PathBuf> {
     let own = group_of("self", hierarchy)?;
-    let mount_points = if hierarchy.is_empty() { vec!["unified", "."] } else { vec![hierarchy] };
+    let mount_points = if hierarchy == CGROUP_V2 { vec!["unified", "."] } else { vec![hierarchy] };
     mount_points.into_iter().find_map(|mount_point| {
         let own_dir = Path::new("/sys/fs/cgroup").join(mount_point).join(own.trim_start_matches('/'));
         // With cgroup v1, /sys/fs/cgroup itself is a plain tmpfs.
-        own_dir.join("cgroup.procs").exists().then_some(())?;
+        if !own_dir.join("cgroup.procs").exists() {
+            return None;
+        }
         // Named after the thread, because tests probe concurrently.
         let probe = own_dir.join(format!("probe-{}", rustix::thread::gettid().as_raw_pid()));
         fs::create_dir(&probe).ok()?;
@@ -71,44 +77,45 @@ async fn until_gone(pid: Pid, what: &str) {
 /// must be unaffected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fork_bomb_at_its_limit_disturbs_nothing_else() {
-    if writable_cgroup("pids").or_else(|| writable_cgroup("")).is_none() {
+    if writable_cgroup("pids").or_else(|| writable_cgroup(CGROUP_V2)).is_none() {
         return skip(NO_GROUPS);
     }
     let cluster = Cluster::new().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
     options.host.limit_processes = Some(PROCESS_LIMIT);
     let node = cluster.node_with(options).await;
-    let program = deploy(&cluster, &node, "app", "").await;
-    let neighbor = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy(&cluster, &node, "app").await;
+    let neighbor = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     cluster.until_running(&neighbor).await;
-    // After it has reached the limit, the bomb blocks on this FIFO and keeps its processes.
+    // At the limit, the bomb creates `stays.reached`. It then blocks on this FIFO, and keeps its processes.
     let fifo = cluster.dir.path().join("stays");
     mknodat(CWD, &fifo, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
-    let bomb = cluster.admit(spec(&program, "bomb", &[fifo.to_str().unwrap()])).await;
+    let bomb = cluster.admit(spec(&program, fake_main::FORK_BOMB, &[fifo.to_str().unwrap()])).await;
     eventually_async(TIMEOUT, "the bomb is at its limit", || async {
         if fifo.with_extension("reached").exists() { Ok(()) } else { Err("not yet".to_owned()) }
     })
     .await;
-    let dir = AttemptDir::at(node.work_dir.join("jobs").join(bomb.as_str()).join("1"));
+    let dir = node.first_attempt(&bomb);
     let guard = Pid::from_raw(dir.holder().expect("the attempt has a guard")).unwrap();
-    // Init does not count towards the limit. The shell whose fork failed has exited.
+    // Subtract the guard's init process, which does not count towards the limit. The count can be one below the limit,
+    // because the shell whose fork failed has exited.
     let processes = descendants(guard).len() as u64 - 1;
     assert!(
         (PROCESS_LIMIT - 1..=PROCESS_LIMIT).contains(&processes),
         "{processes} processes, but the limit is {PROCESS_LIMIT}"
     );
 
-    let meanwhile = join_all((0..6).map(|_| cluster.admit(spec(&program, "finish", &[])))).await;
+    let meanwhile = join_all((0..6).map(|_| cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])))).await;
     for job in &meanwhile {
         let (state, exit, ended) = cluster.until_ended(job).await;
         assert_eq!((state, ended.attempt), (JobState::Finished, 1), "{exit:?}");
     }
-    assert_eq!(node.get("/readyz").await.0, 200);
+    assert_eq!(node.get_status("/readyz").await, 200);
     for job in [&neighbor, &bomb] {
         let record = cluster.until_running(job).await;
         assert_eq!(record.attempt, 1, "the job was restarted");
         cluster.cancel(job).await;
-        assert_eq!(cluster.until_ended(job).await.0, JobState::Canceled);
+        assert_eq!(cluster.until_final_state(job).await, JobState::Canceled);
     }
     assert!(descendants(guard).is_empty());
     node.stop().await;
@@ -134,11 +141,11 @@ async fn every_process_of_an_attempt_is_in_its_cgroup_which_is_deleted_afterward
         options.host.limit_processes = Some(64);
         options.host.limit_memory = Some(ByteSize(1 << 30));
         let node = cluster.node_with(options).await;
-        let program = deploy(&cluster, &node, name, "").await;
-        // The class `stubborn` ignores SIGTERM, and starts a detached child.
-        let job = cluster.admit(spec(&program, "stubborn", &[])).await;
+        let program = deploy(&cluster, &node, name).await;
+        // This program also starts a detached child.
+        let job = cluster.admit(spec(&program, fake_main::IGNORES_SIGTERM, &[])).await;
         let epoch = cluster.until_running(&job).await.attempts[0].epoch;
-        let dir = AttemptDir::at(node.work_dir.join("jobs").join(job.as_str()).join("1"));
+        let dir = node.first_attempt(&job);
         let guard = Pid::from_raw(dir.holder().expect("the attempt has a guard")).unwrap();
 
         // Expect init, the program and its child. Short-lived processes in the list may already have exited.
@@ -160,8 +167,12 @@ async fn every_process_of_an_attempt_is_in_its_cgroup_which_is_deleted_afterward
                 }
             }
             assert!(members >= 3, "{name}: {members} in the group of {hierarchy:?}");
-            let own = (group_of("self", hierarchy), group_of(&guard.as_raw_pid().to_string(), hierarchy));
-            assert_eq!(own.0, own.1, "the guard must stay outside the cgroup that it kills");
+            let group_of_guard = group_of(&guard.as_raw_pid().to_string(), hierarchy);
+            assert_eq!(
+                group_of_guard,
+                group_of("self", hierarchy),
+                "the guard must stay outside the cgroup that it kills"
+            );
             assert!(parent.join(&group_name).is_dir());
         }
         if let Some((_, parent)) = hierarchies.iter().find(|(hierarchy, _)| *hierarchy == "pids") {
@@ -187,7 +198,7 @@ async fn every_process_of_an_attempt_is_in_its_cgroup_which_is_deleted_afterward
 /// An empty cgroup may belong to another node on this host that is about to start a program in it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_starting_node_does_not_delete_the_cgroups_of_other_nodes() {
-    let Some(parent) = writable_cgroup("pids").or_else(|| writable_cgroup("")) else {
+    let Some(parent) = writable_cgroup("pids").or_else(|| writable_cgroup(CGROUP_V2)) else {
         return skip(NO_GROUPS);
     };
     let group = parent.join(format!("metastore-job-of-another-{}", std::process::id()));

@@ -2,6 +2,8 @@
 //!
 //! The node controls a guard through a pipe on its stdin, and keeps extending its deadline. Whatever happens to the
 //! guard or the node, no process of the attempt may survive. A guard that is still alive records the exit on disk.
+//!
+//! The guard starts the program through an intermediate process, its *init*.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,6 +20,9 @@ use job_guard::tree::{JOB_MARK, MARK, children, kill_marked};
 use rustix::process::{Pid, Signal, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// Values in the spec of every attempt.
+const EPOCH: i64 = 7;
+const STREAM_LIMIT_BYTES: u64 = 4000;
 
 struct Attempt {
     _tmp: tempfile::TempDir,
@@ -32,12 +37,12 @@ fn attempt(script: &str, isolation: Isolation) -> Attempt {
         v: ATTEMPT_VERSION,
         job: "job".into(),
         attempt: 1,
-        epoch: 7,
+        epoch: EPOCH,
         program: "/bin/sh".into(),
         args: vec!["-c".into(), script.into()],
         env: BTreeMap::from([(MARK.into(), dir.mark())]),
         current_dir: dir.current_dir(),
-        stream_limit_bytes: 4000,
+        stream_limit_bytes: STREAM_LIMIT_BYTES,
         limits: Limits::default(),
         isolation,
         created_file: None,
@@ -55,6 +60,10 @@ fn start(attempt: &Attempt, ttl: Duration) -> Child {
         .stdin(Stdio::piped())
         .spawn()
         .unwrap()
+}
+
+fn last_line(attempt: &Attempt, stream: &str) -> String {
+    logs::last_lines(attempt.dir.path(), stream, 1)
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -84,6 +93,7 @@ fn isolations() -> [Isolation; 3] {
     [Isolation::Namespace, Isolation::UserNamespace, Isolation::Subreaper]
 }
 
+/// Waits until the three processes of [`TREE`] run.
 fn wait_for_tree(attempt: &Attempt) {
     until("the tree", || attempt.dir.current_dir().join("started").exists() && process_count(attempt) >= 3);
 }
@@ -93,9 +103,13 @@ fn the_exit_code_and_the_output_are_recorded() {
     for isolation in isolations() {
         let attempt = attempt("echo out; echo err >&2; exit 3", isolation);
         let exit = wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt);
-        assert_eq!((exit.cause, exit.code, exit.signal, exit.epoch), (Cause::Exited, Some(3), None, 7));
-        assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 5), "out");
-        assert_eq!(logs::last_lines(attempt.dir.path(), "stderr", 5), "err");
+        assert_eq!(exit.cause, Cause::Exited);
+        assert_eq!(exit.code, Some(3));
+        assert_eq!(exit.signal, None);
+        assert_eq!(exit.epoch, EPOCH);
+        let max_lines = 5;
+        assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", max_lines), "out");
+        assert_eq!(logs::last_lines(attempt.dir.path(), "stderr", max_lines), "err");
         assert!(attempt.dir.lock().is_ok(), "the attempt is still locked");
     }
 }
@@ -119,7 +133,7 @@ fn closing_the_control_pipe_kills_the_whole_process_tree() {
         assert_eq!(attempt.dir.lock().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
         drop(guard.stdin.take());
         let exit = wait_for_exit(&mut guard, &attempt);
-        assert_eq!((exit.cause, exit.signal), (Cause::ParentGone, Some(9)), "{isolation:?}");
+        assert_eq!((exit.cause, exit.signal), (Cause::ParentGone, Some(libc::SIGKILL)), "{isolation:?}");
         assert_eq!(process_count(&attempt), 0, "{isolation:?}");
     }
 }
@@ -174,12 +188,13 @@ fn the_attempt_is_killed_at_the_deadline_which_a_keep_alive_extends() {
         let line = Order::Deadline(extended).line();
         guard.stdin.as_mut().unwrap().write_all(line.as_bytes()).unwrap();
         let exit = wait_for_exit(&mut guard, &attempt);
-        assert_eq!((exit.cause, exit.signal), (Cause::Deadline, Some(9)), "{isolation:?}");
+        assert_eq!((exit.cause, exit.signal), (Cause::Deadline, Some(libc::SIGKILL)), "{isolation:?}");
         let late = Duration::from_nanos(Boottime::now().as_ns().saturating_sub(extended.as_ns()));
         assert!(
-            extended.left() <= Duration::from_millis(200) && late < Duration::from_secs(2),
-            "{late:?} late"
+            extended.left() <= Duration::from_millis(200),
+            "the attempt was killed before the new deadline"
         );
+        assert!(late < Duration::from_secs(2), "{late:?} late");
         assert_eq!(process_count(&attempt), 0, "{isolation:?}");
     }
 }
@@ -248,6 +263,7 @@ fn sleeps_and_ticks(pid: u32) -> u64 {
     let sleeps: u64 =
         fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|t| sleeps_of(t.unwrap().path())).sum();
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    // `utime` and `stime` are the 12th and 13th fields after the process's name.
     let fields = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
     sleeps + fields.map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>()
 }
@@ -280,7 +296,7 @@ fn terminate_lets_the_program_exit_cleanly_and_kill_does_not() {
         guard.stdin.as_mut().unwrap().write_all(Order::Terminate.line().as_bytes()).unwrap();
         let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.code), (Cause::Cancelled, Some(5)), "{isolation:?}");
-        assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 1), "bye");
+        assert_eq!(last_line(&attempt, "stdout"), "bye");
     }
     let stubborn = attempt("trap '' TERM; touch started; while :; do sleep 0.05; done", Isolation::Namespace);
     let mut guard = start(&stubborn, TIMEOUT);
@@ -288,7 +304,7 @@ fn terminate_lets_the_program_exit_cleanly_and_kill_does_not() {
     let orders = Order::Terminate.line() + &Order::Kill.line();
     guard.stdin.as_mut().unwrap().write_all(orders.as_bytes()).unwrap();
     let exit = wait_for_exit(&mut guard, &stubborn);
-    assert_eq!((exit.cause, exit.signal), (Cause::Cancelled, Some(9)));
+    assert_eq!((exit.cause, exit.signal), (Cause::Cancelled, Some(libc::SIGKILL)));
 }
 
 #[test]
@@ -300,7 +316,7 @@ fn terminate_gives_the_children_time_to_clean_up_after_the_program_has_exited() 
         until("the start", || attempt.dir.current_dir().join("started").exists());
         guard.stdin.as_mut().unwrap().write_all(Order::Terminate.line().as_bytes()).unwrap();
         let exit = wait_for_exit(&mut guard, &attempt);
-        assert_eq!((exit.cause, exit.signal), (Cause::Cancelled, Some(15)), "{isolation:?}");
+        assert_eq!((exit.cause, exit.signal), (Cause::Cancelled, Some(libc::SIGTERM)), "{isolation:?}");
         assert!(attempt.dir.current_dir().join("clean").exists(), "{isolation:?}");
     }
 }
@@ -310,9 +326,11 @@ fn endless_output_is_bounded_on_disk() {
     let attempt =
         attempt("i=0; while [ $i -lt 2000 ]; do echo line $i; i=$((i+1)); done", Isolation::Namespace);
     assert!(wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt).is_success());
-    assert!(bytes_of(attempt.dir.path(), "stdout") <= 4000);
-    assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 1), "line 1999");
-    assert!(logs::read(attempt.dir.path(), "stdout", 0, 10).unwrap().bytes.starts_with(b"line 0\n"));
+    assert!(bytes_of(attempt.dir.path(), "stdout") <= STREAM_LIMIT_BYTES);
+    assert_eq!(last_line(&attempt, "stdout"), "line 1999");
+    let (offset, max_bytes) = (0, 10);
+    let head = logs::read(attempt.dir.path(), "stdout", offset, max_bytes).unwrap();
+    assert!(head.bytes.starts_with(b"line 0\n"));
 }
 
 /// Returns the total size of the files of one output stream.
@@ -335,7 +353,7 @@ fn a_missing_program_is_reported_and_the_open_file_limit_is_applied() {
     let limits = Limits { open_files: Some(123), ..Limits::default() };
     limited.dir.prepare(&Spec { limits, ..limited.dir.read_spec().unwrap() }).unwrap();
     wait_for_exit(&mut start(&limited, TIMEOUT), &limited);
-    assert_eq!(logs::last_lines(limited.dir.path(), "stdout", 1), "123");
+    assert_eq!(last_line(&limited, "stdout"), "123");
 }
 
 #[test]
@@ -343,9 +361,10 @@ fn a_program_gets_the_soft_descriptor_limit_that_the_node_started_with() {
     let attempt = attempt("echo $(ulimit -Sn) ${JOB_GUARD_SOFT_OPEN_FILES-unset}", Isolation::Namespace);
     let mut command = Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"));
     command.arg(attempt.dir.path()).arg(Boottime::now().plus(TIMEOUT).as_ns().to_string());
+    // The node passes the limit in this variable, which the program must not inherit.
     command.env("JOB_GUARD_SOFT_OPEN_FILES", "200").stdin(Stdio::piped());
     wait_for_exit(&mut command.spawn().unwrap(), &attempt);
-    assert_eq!(logs::last_lines(attempt.dir.path(), "stdout", 1), "200 unset");
+    assert_eq!(last_line(&attempt, "stdout"), "200 unset");
 }
 
 /// A script that starts up to 200 processes, and prints the count after each one.
@@ -361,6 +380,7 @@ fn processes_can_be_limited() -> bool {
     if is_root && !is_writable {
         testkit::skip(testkit::Missing::Feature("a writable pids controller of cgroup v1"));
     }
+    // Root needs a cgroup, because `RLIMIT_NPROC` applies only to other users.
     is_writable || !is_root
 }
 
@@ -374,8 +394,10 @@ fn a_fork_bomb_stops_at_the_process_limit_and_is_killed_completely() {
         let limits = Limits { processes: Some(20), ..Limits::default() };
         bomb.dir.prepare(&Spec { job: job.clone(), limits, ..spec }).unwrap();
         wait_for_exit(&mut start(&bomb, TIMEOUT), &bomb);
-        let started = logs::last_lines(bomb.dir.path(), "stdout", 1).parse::<u32>().unwrap_or(0);
-        assert!(started < 20 || !is_limited, "{started} processes in {isolation:?}");
+        let started = last_line(&bomb, "stdout").parse::<u32>().unwrap_or(0);
+        if is_limited {
+            assert!(started < 20, "{started} processes in {isolation:?}");
+        }
         assert_eq!(process_count(&bomb), 0, "{isolation:?}");
         let left = fs::read_dir("/sys/fs/cgroup/pids").into_iter().flatten().flatten();
         let left = left.filter(|group| group.file_name().to_string_lossy().contains(&job));
@@ -386,6 +408,7 @@ fn a_fork_bomb_stops_at_the_process_limit_and_is_killed_completely() {
 /// If the kernel denies namespaces, the guard falls back to the next weaker isolation, and still kills the whole tree.
 #[test]
 fn without_namespaces_the_guard_falls_back_to_being_a_subreaper() {
+    // Runs `command` in a user namespace in which no further namespace can be created.
     let confined = |command: &str| {
         let script = format!(
             "echo 0 > /proc/sys/user/max_user_namespaces && \
@@ -417,18 +440,18 @@ fn without_namespaces_the_guard_falls_back_to_being_a_subreaper() {
     assert_eq!(process_count(&attempt), 0);
 }
 
-/// The lease may have been released before the guard took the attempt's lock.
+/// The node may have died, and its job may have failed over, before the guard took the attempt's lock.
 #[test]
 fn a_guard_whose_parent_is_already_dead_starts_nothing() {
     let attempt = attempt(TREE, Isolation::Subreaper);
     let (closed, _) = std::io::pipe().unwrap();
-    // A process that another test is starting may still hold a copy of the writing end.
+    // Wait for the end of the pipe, because a process that another test is starting may still hold its writing end.
     assert_eq!(std::io::read_to_string(&closed).unwrap(), "");
     let mut guard = Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"));
     guard.arg(attempt.dir.path()).arg(Boottime::NEVER.as_ns().to_string()).stdin(closed);
     assert!(guard.status().unwrap().success());
     assert_eq!(attempt.dir.read_exit().unwrap().unwrap().cause, Cause::ParentGone);
-    assert!(!attempt.dir.path().join("guard.json").exists(), "init was started");
+    assert!(!attempt.dir.path().join("guard.json").exists(), "the guard has started its init");
 }
 
 #[test]
@@ -463,7 +486,8 @@ fn leftover_processes_of_an_earlier_attempt_are_killed_before_the_next_one_start
         KillOnDrop(command.spawn().unwrap())
     };
     for isolation in isolations() {
-        let (mut left, mut unrelated) = (spawn_marked("job/op-1/"), spawn_marked("job/op-2/"));
+        // `JOB_MARK` identifies the processes of all attempts of one job.
+        let (mut leftover, mut unrelated) = (spawn_marked("job/op-1/"), spawn_marked("job/op-2/"));
         let attempt = attempt("true", isolation);
         let mut spec = attempt.dir.read_spec().unwrap();
         spec.attempt = 2;
@@ -472,7 +496,7 @@ fn leftover_processes_of_an_earlier_attempt_are_killed_before_the_next_one_start
         let mut guard = start(&attempt, TIMEOUT);
         let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!(exit.cause, Cause::Exited, "{exit:?}");
-        until("the leftover's exit", || left.0.try_wait().unwrap().is_some());
+        until("the leftover's exit", || leftover.0.try_wait().unwrap().is_some());
         assert!(
             unrelated.0.try_wait().unwrap().is_none(),
             "another cluster's job with the same id was killed"
@@ -483,6 +507,7 @@ fn leftover_processes_of_an_earlier_attempt_are_killed_before_the_next_one_start
 /// A killed process loses its environment first, and its files only after the kernel has freed its memory.
 #[test]
 fn the_next_attempt_waits_until_a_killed_leftover_has_released_its_locks() {
+    // The program fails if the leftover still holds the lock.
     let attempt = attempt("flock -n lock true", Isolation::Subreaper);
     let mut spec = attempt.dir.read_spec().unwrap();
     spec.attempt = 2;
@@ -490,11 +515,11 @@ fn the_next_attempt_waits_until_a_killed_leftover_has_released_its_locks() {
     attempt.dir.prepare(&spec).unwrap();
     let mut command = Command::new("/bin/sh");
     command.args(["-c", "exec 9> lock; flock 9; exec tail"]).env(JOB_MARK, "job/large/");
-    let mut left =
+    let mut leftover =
         KillOnDrop(command.current_dir(attempt.dir.current_dir()).stdin(Stdio::piped()).spawn().unwrap());
     // `tail` buffers these 300 MiB, so the kernel needs some time to free the killed process's memory.
     let megabyte = vec![0; 1 << 20];
-    (0..300).for_each(|_| left.0.stdin.as_mut().unwrap().write_all(&megabyte).unwrap());
+    (0..300).for_each(|_| leftover.0.stdin.as_mut().unwrap().write_all(&megabyte).unwrap());
     let exit = wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt);
     assert!(exit.is_success(), "{exit:?}");
 }

@@ -10,19 +10,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use jobmaster::NodeOptions;
-use jobmaster::guard::spec::{AttemptDir, Cause};
+use jobmaster::guard::spec::Cause;
 use records::jobs::{Cancel, cancel_by_force};
 use records::keys::{JobOwnerKey, NodeKey};
 use records::record::{JobState, OnLostStore};
 use records::{JobId, Scope, commit};
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec, until_guard_is_gone};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy_to, fake_main, spec, until_guard_is_gone};
 
 /// A short lease, so that an outage outlasts it quickly.
 const LEASE: Duration = Duration::from_millis(1500);
 
-fn options(cluster: &Cluster, name: &str, slots: u32) -> NodeOptions {
+fn options_with_slots(cluster: &Cluster, name: &str, slots: u32) -> NodeOptions {
     let mut options = NodeOptions { slots, lease: LEASE, ..cluster.options(name) };
     options.host.keep_alive = Duration::from_millis(300);
     options.host.lease_margin = Duration::from_millis(300);
@@ -47,29 +47,27 @@ impl Fixture {
     async fn start() -> Self {
         let cluster = Cluster::new().await;
         let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
-        let a = cluster.node_with_store(kv.clone(), options(&cluster, "a", 8)).await;
-        let b = cluster.node_with(options(&cluster, "b", 2)).await;
-        let program = deploy(&cluster, &a, "app", "nodes=all").await;
+        // The scheduler prefers `a`, which has more slots.
+        let a = cluster.node_with_store(kv.clone(), options_with_slots(&cluster, "a", 8)).await;
+        let b = cluster.node_with(options_with_slots(&cluster, "b", 2)).await;
+        let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
         let finish_file = cluster.dir.path().join("go");
-        let mut jobs = Vec::new();
-        for on_lost_store in [OnLostStore::Keep, OnLostStore::Kill] {
-            let mut spec = spec(&program, "until", &[&finish_file.to_string_lossy()]);
+        let run_on_a = async |on_lost_store| {
+            let mut spec =
+                spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[&finish_file.to_string_lossy()]);
             spec.on_lost_store = on_lost_store;
             let job = cluster.admit(spec).await;
             assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
-            jobs.push(job);
-        }
-        let (ordinary_job, kept_job) = (jobs.pop().unwrap(), jobs.pop().unwrap());
+            job
+        };
+        let kept_job = run_on_a(OnLostStore::Keep).await;
+        let ordinary_job = run_on_a(OnLostStore::Kill).await;
         Self { cluster, kv, a, _b: b, kept_job, ordinary_job, finish_file }
     }
 
-    fn attempt(&self, job: &JobId) -> AttemptDir {
-        let jobs = self.a.work_dir.canonicalize().unwrap().join("jobs");
-        AttemptDir::at(jobs.join(job.as_str()).join("1"))
-    }
-
+    /// A job guard holds its attempt's lock for as long as it lives.
     fn is_running(&self, job: &JobId) -> bool {
-        self.attempt(job).lock().is_err()
+        self.a.first_attempt(job).lock().is_err()
     }
 
     /// Waits until the kept job's guard has exited.
@@ -79,7 +77,7 @@ impl Fixture {
     }
 
     fn guard_pid(&self, job: &JobId) -> i32 {
-        self.attempt(job).holder().expect("a guard holds the attempt's lock")
+        self.a.first_attempt(job).holder().expect("a guard holds the attempt's lock")
     }
 
     /// Partitions node `a`, waits until the guard of the ordinary job has exited, and then expires the node's lease.
@@ -87,7 +85,7 @@ impl Fixture {
         let lease = self.a.node.session().borrow().clone().expect("the node is registered").lease;
         self.kv.ends_watches.store(true, Ordering::SeqCst);
         self.kv.is_down.store(true, Ordering::SeqCst);
-        until_guard_is_gone(&self.attempt(&self.ordinary_job)).await;
+        until_guard_is_gone(&self.a.first_attempt(&self.ordinary_job)).await;
         self.cluster.kv.revoke(lease);
     }
 
@@ -104,6 +102,7 @@ impl Fixture {
             .until("the node to own the kept job again", scope, |view| {
                 let node = view.get(&node).unwrap()?;
                 let owner = view.get(&owner).unwrap()?;
+                // A node's incarnation is the revision at which it registered.
                 (owner.incarnation == node.create_revision).then_some(())
             })
             .await;
@@ -120,14 +119,15 @@ impl Fixture {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kept_job_survives_two_outages_and_finishes_in_its_first_attempt() {
     let fixture = Fixture::start().await;
-    let (guard_pid, job) =
-        (fixture.guard_pid(&fixture.kept_job), fixture.cluster.job(&fixture.kept_job).await);
+    let guard_pid = fixture.guard_pid(&fixture.kept_job);
+    let before_outages = fixture.cluster.job(&fixture.kept_job).await;
     for round in 0..2 {
         fixture.partition().await;
         if round == 0 {
             // The ordinary job was killed at its deadline, before the lease expired, and fails over.
             let exit = fixture
-                .attempt(&fixture.ordinary_job)
+                .a
+                .first_attempt(&fixture.ordinary_job)
                 .read_exit()
                 .unwrap()
                 .expect("the job ended before the lease expired");
@@ -142,16 +142,15 @@ async fn a_kept_job_survives_two_outages_and_finishes_in_its_first_attempt() {
         fixture.reconnect();
         fixture.until_owned_again().await;
         let now = fixture.cluster.job(&fixture.kept_job).await;
-        assert_eq!(
-            (now.attempt, now.state, fixture.guard_pid(&fixture.kept_job)),
-            (1, JobState::Running, guard_pid)
-        );
+        assert_eq!(now.attempt, 1);
+        assert_eq!(now.state, JobState::Running);
+        assert_eq!(fixture.guard_pid(&fixture.kept_job), guard_pid);
         assert!(fixture.is_running(&fixture.kept_job), "the node killed the kept job when it reconnected");
     }
     std::fs::write(&fixture.finish_file, "").unwrap();
     let (state, _, done) = fixture.cluster.until_ended(&fixture.kept_job).await;
     assert_eq!((state, done.attempt), (JobState::Finished, 1));
-    assert_eq!(done.attempts, job.attempts);
+    assert_eq!(done.attempts, before_outages.attempts);
     fixture.cluster.until_ended(&fixture.ordinary_job).await;
     fixture.a.stop().await;
 }
@@ -159,13 +158,16 @@ async fn a_kept_job_survives_two_outages_and_finishes_in_its_first_attempt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kept_job_that_exits_during_an_outage_is_reported_afterwards() {
     let fixture = Fixture::start().await;
+    // Cut the node off before the programs exit, so that it cannot report their exits.
     fixture.kv.is_down.store(true, Ordering::SeqCst);
     std::fs::write(&fixture.finish_file, "").unwrap();
     fixture.partition().await;
     fixture.until_kept_job_exits().await;
     fixture.reconnect();
     let (state, exit, done) = fixture.cluster.until_ended(&fixture.kept_job).await;
-    assert_eq!((state, exit.code, done.attempt), (JobState::Finished, Some(0), 1));
+    assert_eq!(state, JobState::Finished);
+    assert_eq!(exit.code, Some(0));
+    assert_eq!(done.attempt, 1);
     fixture.a.stop().await;
 }
 
@@ -198,9 +200,10 @@ async fn a_kept_job_whose_node_stops_in_an_outage_restarts_only_when_the_node_re
     fixture.a.stop().await;
     assert!(!fixture.is_running(&fixture.kept_job), "the job outlived its node");
     let record = fixture.cluster.job(&fixture.kept_job).await;
-    assert_eq!((record.attempt, record.state), (1, JobState::Running), "no other node may start the job");
+    assert_eq!(record.attempt, 1, "no other node may start the job");
+    assert_eq!(record.state, JobState::Running, "no other node may start the job");
     fixture.reconnect();
-    let restarted = fixture.cluster.node_with(options(&fixture.cluster, "a", 8)).await;
+    let restarted = fixture.cluster.node_with(options_with_slots(&fixture.cluster, "a", 8)).await;
     let moved = fixture.cluster.until_job(&fixture.kept_job, "the next start", |job| job.attempt == 2).await;
     assert_eq!(moved.failures, 0);
     std::fs::write(&fixture.finish_file, "").unwrap();

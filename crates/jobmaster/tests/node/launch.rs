@@ -1,11 +1,9 @@
 //! Tests that a run's JVM options and environment variables, and a UTF-8 locale, reach its JVM.
 
 use jobmaster::NodeOptions;
-use records::Scope;
-use records::keys::UnitKey;
-use records::record::{JobSpec, JobState, PackageRef};
+use records::record::{JobSpec, JobState};
 
-use crate::common::{Cluster, deploy, spec, unit};
+use crate::common::{Cluster, NO_QUERY, create_package, deploy, fake_main, spec};
 
 /// Adds configuration entries to a job's spec.
 pub fn configured(mut spec: JobSpec, pairs: &[(&str, &str)]) -> JobSpec {
@@ -20,17 +18,17 @@ pub fn java_options(cluster: &Cluster) -> NodeOptions {
     options
 }
 
-/// Runs `examples/hello.jar` on a node of its own. Returns its state and both of its output streams.
+/// Runs `examples/hello.jar` on a node of its own, with the configuration entries in `pairs`. Returns the job's final
+/// state, and its stdout followed by its stderr.
 pub async fn hello(cluster: &Cluster, options: NodeOptions, pairs: &[(&str, &str)]) -> (JobState, String) {
-    let (node, unit) = (cluster.node_with(options).await, unit("hello"));
+    let node = cluster.node_with(options).await;
     let jar = include_bytes!("../../../../examples/hello.jar");
-    assert_eq!(node.put(&unit, "", &[("app.jar", jar)]).await.0, 200);
-    let op = cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().op.clone();
-    let job = cluster.admit(configured(spec(&PackageRef { unit, op }, "Hello", &["0"]), pairs)).await;
+    let program = create_package(cluster, &node, "hello", NO_QUERY, &[("app.jar", jar)]).await;
+    let job = cluster.admit(configured(spec(&program, "Hello", &["0"]), pairs)).await;
     let (state, _, _) = cluster.until_ended(&job).await;
     let mut output = String::new();
     for stream in ["stdout", "stderr"] {
-        output += &node.get(&format!("/jobs/{job}/attempts/1/{stream}")).await.1;
+        output += &node.get_body(&format!("/jobs/{job}/attempts/1/{stream}")).await;
     }
     node.stop().await;
     (state, output)
@@ -40,21 +38,24 @@ pub async fn hello(cluster: &Cluster, options: NodeOptions, pairs: &[(&str, &str
 async fn options_and_variables_reach_the_program_and_secrets_stay_off_its_command_line() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
-    let program = deploy(&cluster, &node, "app", "").await;
+    let program = deploy(&cluster, &node, "app").await;
+    // Returns the job's exit and stdout. The fake `java` prints each JVM option as `option=...`, and its `JOB_` variables.
     let run = async |pairs: &[(&str, &str)], argument: &str| {
-        let job = cluster.admit(configured(spec(&program, "finish", &[argument]), pairs)).await;
-        let (_, exit, _) = cluster.until_ended(&job).await;
-        (exit, node.get(&format!("/jobs/{job}/attempts/1/stdout")).await.1)
+        let job = cluster.admit(configured(spec(&program, fake_main::SUCCEEDS, &[argument]), pairs)).await;
+        let exit = cluster.until_exit(&job).await;
+        (exit, node.get_body(&format!("/jobs/{job}/attempts/1/stdout")).await)
     };
+    let no_argument = "";
     let options = ("env.java.opts.all", "-Da='b c' -Ddb.password=hunter2");
-    let (_, output) = run(&[options, ("containerized.master.env.JOB_NAME", "x=y z")], "").await;
+    let (_, output) = run(&[options, ("containerized.master.env.JOB_NAME", "x=y z")], no_argument).await;
     for line in ["option=-Da=b c\n", "JOB_NAME=x=y z\n"] {
         assert!(output.contains(line), "{output}");
     }
     assert!(!output.contains("hunter2"), "{output}");
 
-    // A dispatcher of an earlier release admits these without validating them.
-    let (exit, _) = run(&[("containerized.master.env.JOB_EPOCH", "1")], "").await;
+    // The node rejects a variable that it sets itself, and a non-ASCII argument in the C locale. A dispatcher of an
+    // earlier release admits both without validating them.
+    let (exit, _) = run(&[("containerized.master.env.JOB_EPOCH", "1")], no_argument).await;
     assert_eq!(exit.class.as_deref(), Some("BAD_CONFIGURATION"));
     let (exit, _) = run(&[("containerized.master.env.LC_ALL", "C")], "größe").await;
     assert_eq!(exit.class.as_deref(), Some("NO_UTF8_LOCALE"));

@@ -8,7 +8,7 @@ use icp_store::peer;
 use serde_json::{Value, json};
 use testkit::eventually_async;
 
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, unit};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, unit};
 
 /// Creates the directory that operation `op` would leave in `parent`, which is `staging` or `trash`.
 fn leave_directory(node: &TestNode, parent: &str, op: &str) -> PathBuf {
@@ -38,7 +38,7 @@ async fn until_gone(paths: &[&Path]) {
     .await;
 }
 
-/// Returns the counters of the node's garbage collector.
+/// Returns the counters of the node's garbage collector, which `/reconcilers` lists as `leftovers`.
 async fn gc_counters(node: &TestNode) -> Value {
     let (_, response) = node.get("/reconcilers").await;
     let response: Value = serde_json::from_str(&response).unwrap();
@@ -50,9 +50,9 @@ async fn gc_counters(node: &TestNode) -> Value {
 async fn unused_files_are_collected_without_a_restart() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let kept = deploy(&cluster, &a, "kept", "").await;
+    let kept = deploy(&cluster, &a, "kept").await;
     let b = cluster.node("b").await;
-    let removed = deploy(&cluster, &a, "going", "nodes=b").await;
+    let removed = deploy_to(&cluster, &a, "removed", "nodes=b").await;
     // Start an upload, and send only the first of its two files.
     let file = |path: &str, bytes: &[u8]| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes).to_string() });
     let list = json!({ "files": [file("a", b"sent"), file("b", b"not yet")] });
@@ -67,26 +67,27 @@ async fn unused_files_are_collected_without_a_restart() {
     // These leftovers must be collected.
     let (staged, trashed) =
         (leave_directory(&a, "staging", "dead-op"), leave_directory(&a, "trash", "dead-op-2"));
-    let orphan = leave_blob(&a, b"nobody's");
-    // These must stay: the directory of a READY package's operation, and a directory and a file that the node did not
-    // create.
-    let known = leave_directory(&a, "staging", &kept.op);
+    let unreferenced_blob = leave_blob(&a, b"unreferenced");
+    // These must stay: the directory of a READY package's operation, a directory without the marker file `op`, and a
+    // file that is not a blob.
+    let of_ready_package = leave_directory(&a, "staging", &kept.op);
     let unmarked = a.work_dir.join("icp-store/staging/strange");
     std::fs::create_dir_all(&unmarked).unwrap();
     let foreign_file = a.work_dir.join("icp-store/blobs/README");
-    std::fs::write(&foreign_file, "somebody's").unwrap();
+    std::fs::write(&foreign_file, "not a blob").unwrap();
 
     // Removing a package that this node coordinated triggers a collection.
-    cluster.remove(&removed.unit, false).await;
+    cluster.remove(&removed.unit).await;
     cluster.until_absent(&removed.unit).await;
-    until_gone(&[&staged, &trashed, &orphan]).await;
+    until_gone(&[&staged, &trashed, &unreferenced_blob]).await;
     eventually_async(TIMEOUT, "the collection is counted", || async {
         let counts = gc_counters(&a).await;
         let expected = json!({ "blobs-collected": 1, "operations-cleared": 2 });
         if counts == expected { Ok(()) } else { Err(counts.to_string()) }
     })
     .await;
-    assert!(known.exists() && unmarked.exists() && foreign_file.exists());
+    assert!(of_ready_package.exists() && unmarked.exists() && foreign_file.exists());
+    // "not read" is the content of `app.jar`.
     assert!(a.has(&kept.unit, "app.jar") && blob_path(&a, b"not read").exists());
     let upload = a.work_dir.join("icp-store/staging").join(slow_op);
     assert!(upload.exists() && blob_path(&a, b"sent").exists(), "the upload in progress was collected");
@@ -95,10 +96,10 @@ async fn unused_files_are_collected_without_a_restart() {
     let put = format!("/packages/slow/1.0.0/files/{}?op={slow_op}&offset=0", Digest::of(b"not yet"));
     assert_eq!(peer::client().put(a.url(&put)).body("not yet").send().await.unwrap().status(), 200);
     let ready = |view: &records::View| {
-        let found = view.get(&records::keys::UnitKey::new(&unit("slow"))).unwrap()?;
-        (found.state == records::record::UnitState::Ready).then_some(())
+        let found = view.get(&records::keys::UnitKey::new(&unit("slow"))).unwrap();
+        found.is_some_and(|found| found.state == records::record::UnitState::Ready)
     };
-    cluster.until("the upload to complete", records::Scope::package(&unit("slow")), ready).await;
+    cluster.until_true("the upload to complete", records::Scope::package(&unit("slow")), ready).await;
     assert!(a.has(&unit("slow"), "a") && a.has(&unit("slow"), "b"));
     a.stop().await;
     b.stop().await;

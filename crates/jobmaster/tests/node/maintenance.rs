@@ -14,7 +14,7 @@ use records::{Scope, UnitId, View, commit};
 use serde_json::{Value, json};
 
 use crate::common::requests::{register_record, server_record};
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec, unit};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, unit};
 
 /// The values of the `repair` argument of [`verify`].
 const REPAIR: bool = true;
@@ -63,8 +63,8 @@ async fn until_copy_state(
     node: &TestNode,
     state: CopyState,
 ) -> Stored<Copy> {
-    let now = node.node.session().borrow().as_ref().unwrap().me.incarnation;
-    let is_expected = |copy: &Stored<Copy>| copy.state == state && copy.incarnation == now;
+    let incarnation = node.node.session().borrow().as_ref().unwrap().me.incarnation;
+    let is_expected = |copy: &Stored<Copy>| copy.state == state && copy.incarnation == incarnation;
     cluster
         .until(&format!("{state:?} on {}", node.name), Scope::package(&package.unit), |view| {
             copy_record(view, package, node).filter(is_expected)
@@ -82,17 +82,19 @@ async fn restart(cluster: &Cluster, node: TestNode) -> TestNode {
 async fn a_flipped_bit_is_detected_and_repaired_from_another_node() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     let before = cluster.kv.snapshot().revision();
     flip_bit(&b, "app.jar");
     let intact_inode = std::fs::metadata(file(&b, "lib/dep.jar")).unwrap().ino();
     assert_eq!(verify(&a, &program, REPORT_ONLY).await["rows"], json!([]));
     let found = verify(&b, &program, REPORT_ONLY).await;
     assert_eq!(found["rows"], json!([{ "file": "app.jar", "state": "CORRUPT" }]));
-    assert_eq!((&found["files"], &found["repair"]), (&json!(2), &Value::Null));
+    assert_eq!(found["files"], 2);
+    assert_eq!(found["repair"], Value::Null);
     assert_eq!(cluster.kv.snapshot().revision(), before, "a verification must not write to the store");
 
     let found = verify(&b, &program, REPAIR).await;
+    // `uses` counts the jobs that run from the copy. A repair waits for them.
     assert_eq!(found["repair"], json!({ "state": "BEGUN", "uses": 0 }));
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
     assert_eq!(verify(&b, &program, REPAIR).await["rows"], json!([]));
@@ -113,7 +115,8 @@ async fn a_flipped_bit_is_detected_and_repaired_from_another_node() {
 async fn missing_and_extra_files_are_detected_and_repaired() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
+    // The package's root and `lib` are read-only.
     for dir in ["", "lib"] {
         std::fs::set_permissions(file(&b, dir), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
@@ -131,10 +134,10 @@ async fn missing_and_extra_files_are_detected_and_repaired() {
     std::fs::set_permissions(file(&b, ""), std::fs::Permissions::from_mode(0o755)).unwrap();
     std::fs::rename(file(&b, ""), b.work_dir.join("aside")).unwrap();
     let found = verify(&b, &program, REPAIR).await;
-    assert_eq!(
-        (&found["rows"][0]["file"], &found["rows"][0]["state"], found["rows"].as_array().unwrap().len()),
-        (&json!("*"), &json!("MISSING"), 1)
-    );
+    // The file `*` stands for the whole directory.
+    assert_eq!(found["rows"].as_array().unwrap().len(), 1);
+    assert_eq!(found["rows"][0]["file"], "*");
+    assert_eq!(found["rows"][0]["state"], "MISSING");
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
     assert!(b.has(&program.unit, "lib/dep.jar") && a.has(&program.unit, "lib/dep.jar"));
 }
@@ -144,12 +147,13 @@ async fn missing_and_extra_files_are_detected_and_repaired() {
 async fn a_corrupt_only_copy_is_reported_and_kept() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     flip_bit(&a, "app.jar");
     assert_eq!(verify(&a, &program, REPAIR).await["repair"]["state"], "BEGUN");
     let copy = until_copy_state(&cluster, &program, &a, CopyState::Failed).await;
     let why = copy.error.clone().unwrap();
     assert!(why.contains("app.jar CORRUPT") && why.contains("no live node holds"), "{why}");
+    // The flipped bit has turned "not read" into "oot read".
     assert_eq!(std::fs::read(file(&a, "app.jar")).unwrap(), b"oot read", "the corrupt file must be kept");
     assert_eq!(std::fs::read(file(&a, "lib/dep.jar")).unwrap(), b"dep", "the intact file must be kept");
     assert_eq!(
@@ -173,7 +177,7 @@ async fn a_corrupt_only_copy_is_reported_and_kept() {
 async fn a_copy_whose_record_was_deleted_is_verified_before_it_becomes_present() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     b.stop().await;
     flip_bit(&b, "lib/dep.jar");
     let scope = Scope::package(&program.unit);
@@ -188,25 +192,25 @@ async fn a_copy_whose_record_was_deleted_is_verified_before_it_becomes_present()
 async fn a_damaged_copy_is_replaced_only_when_no_job_uses_it() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "").await;
-    let job = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy(&cluster, &a, "app").await;
+    let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     let owner = cluster.until_running(&job).await.attempts.last().unwrap().owner.node.clone();
     let (node, other) = if owner == "a" { (&a, &b) } else { (&b, &a) };
     flip_bit(node, "lib/dep.jar");
-    let damaged = std::fs::metadata(file(node, "lib/dep.jar")).unwrap().ino();
+    let damaged_inode = std::fs::metadata(file(node, "lib/dep.jar")).unwrap().ino();
     let found = verify(node, &program, REPAIR).await;
     assert_eq!(found["repair"], json!({ "state": "WAITING", "uses": 1 }));
     let copy = until_copy_state(&cluster, &program, node, CopyState::Corrupt).await;
     assert_eq!(copy.error.as_deref(), Some("lib/dep.jar CORRUPT"));
 
     // A new job must neither start on the corrupt copy nor fail. It runs on the other node.
-    let second = cluster.admit(spec(&program, "finish", &[])).await;
+    let second = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let (state, exit, done) = cluster.until_ended(&second).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     assert_eq!(done.attempts.last().unwrap().owner.node, other.name);
     assert_eq!(
         std::fs::metadata(file(node, "lib/dep.jar")).unwrap().ino(),
-        damaged,
+        damaged_inode,
         "the file was replaced under a running job"
     );
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
@@ -221,39 +225,46 @@ async fn a_damaged_copy_is_replaced_only_when_no_job_uses_it() {
 async fn twenty_concurrent_pulls_share_one_transfer() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "copies=1").await;
+    let program = deploy_to(&cluster, &a, "app", "copies=1").await;
     let b = cluster.node("b").await;
     let pulls = join_all((0..20).map(|_| post(&b, "/packages/app/1.0.0/pull"))).await;
     for (status, body) in pulls {
-        assert_eq!((status, &body["status"], &body["node"]), (200, &json!("PRESENT"), &json!("b")), "{body}");
-        assert_eq!((&body["op"], &body["files"]), (&json!(program.op), &json!(2)));
+        assert_eq!(status, 200, "{body}");
+        assert_eq!(body["status"], "PRESENT");
+        assert_eq!(body["node"], "b");
+        assert_eq!(body["op"], program.op);
+        assert_eq!(body["files"], 2);
     }
     let (_, metrics) = b.get("/metrics").await;
     assert!(metrics.contains("metastore_icp_fetches_total{end=\"ok\"} 1\n"), "{metrics}");
     assert!(b.has(&program.unit, "lib/dep.jar"));
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
     // A pull succeeds on a node that already has the package.
-    assert_eq!(post(&a, "/packages/app/1.0.0/pull").await.0, 200);
+    let (status, _) = post(&a, "/packages/app/1.0.0/pull").await;
+    assert_eq!(status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_pull_and_verify_requests_are_rejected_with_a_reason() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     let op = &program.op;
     for (path, status, reason) in [
         ("nosuch/1.0.0/pull", 404, "NOT_FOUND"),
         ("app/latest/pull", 400, "BAD_REQUEST"),
+        // `con` is a reserved file name on Windows.
         ("con/1.0.0/pull", 400, "BAD_REQUEST"),
         ("app/1.0.0/pull?timeout_ms=0", 400, "BAD_REQUEST"),
         ("app/1.0.0/pull?timeout_ms=soon", 400, "BAD_REQUEST"),
         ("app/1.0.0/pull?node=a", 400, "BAD_REQUEST"),
         ("app/1.0.0/verify", 400, "BAD_REQUEST"),
         ("app/1.0.0/verify?op=", 400, "BAD_REQUEST"),
+        // `op` must be the id of the operation that created the package.
         ("app/1.0.0/verify?op=other", 409, "FENCED"),
         ("nosuch/1.0.0/verify?op=x", 404, "NOT_FOUND"),
         (&format!("app/1.0.0/verify?op={op}&repair=maybe"), 400, "BAD_REQUEST"),
+        // The parameter's name is misspelled.
         (&format!("app/1.0.0/verify?op={op}&repare=true"), 400, "BAD_REQUEST"),
         (&format!("..%2Fapp/1.0.0/verify?op={op}"), 400, "BAD_REQUEST"),
     ] {
@@ -261,9 +272,10 @@ async fn invalid_pull_and_verify_requests_are_rejected_with_a_reason() {
         assert_eq!((found, body["reason"].as_str()), (status, Some(reason)), "{path}: {body}");
         assert!(!body["errors"][0].as_str().unwrap().is_empty());
     }
-    cluster.remove(&program.unit, false).await;
+    cluster.remove(&program.unit).await;
     cluster.until_absent(&program.unit).await;
-    assert_eq!(post(&a, "/packages/app/1.0.0/pull").await.0, 404);
+    let (status, _) = post(&a, "/packages/app/1.0.0/pull").await;
+    assert_eq!(status, 404);
 }
 
 /// Registers a node that claims to have the package, and accepts connections but never responds.
@@ -274,7 +286,8 @@ async fn unresponsive_holder(cluster: &Cluster, package: &PackageRef) -> std::ne
     let me = register_record(&*cluster.kv, "ghost", node, lease).await.unwrap();
     let report = CopyReport { unit: package.unit.clone(), op: package.op.clone(), me, for_job: None };
     let scope = Scope::package(&package.unit);
-    commit(&*cluster.kv, &scope, |view| present(view, &report, 11)).await.unwrap();
+    let copy_bytes = 11;
+    commit(&*cluster.kv, &scope, |view| present(view, &report, copy_bytes)).await.unwrap();
     silent
 }
 
@@ -282,7 +295,7 @@ async fn unresponsive_holder(cluster: &Cluster, package: &PackageRef) -> std::ne
 async fn a_pull_fails_without_a_source_on_a_timeout_and_during_a_removal() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "copies=1").await;
+    let program = deploy_to(&cluster, &a, "app", "copies=1").await;
     let b = cluster.node("b").await;
     a.stop().await;
     let (status, body) = post(&b, "/packages/app/1.0.0/pull").await;
@@ -293,8 +306,8 @@ async fn a_pull_fails_without_a_source_on_a_timeout_and_during_a_removal() {
     let (status, body) = post(&b, "/packages/app/1.0.0/pull?timeout_ms=200").await;
     assert_eq!((status, body["reason"].as_str()), (504, Some("TIMEOUT")), "{body}");
 
-    cluster.remove(&unit("app"), false).await;
-    let response = post(&b, "/packages/app/1.0.0/pull").await;
-    assert_eq!((response.0, response.1["reason"].as_str()), (409, Some("UNIT_NOT_READY")), "{}", response.1);
+    cluster.remove(&unit("app")).await;
+    let (status, body) = post(&b, "/packages/app/1.0.0/pull").await;
+    assert_eq!((status, body["reason"].as_str()), (409, Some("UNIT_NOT_READY")), "{body}");
     assert!(tokio::time::timeout(TIMEOUT, b.stop()).await.is_ok());
 }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use jobmaster::guard::spec::AttemptDir;
 use records::record::JobState;
 use testkit::eventually_true;
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{Cluster, TIMEOUT, deploy, spec};
+use crate::common::{Cluster, TIMEOUT, deploy_to, fake_main, spec};
 
 /// main() exits with 0 while every call to the store fails. The store returns before the lease expires, and the node
 /// reports the exit under the same attempt. The failed calls must neither fail nor restart the job.
@@ -21,10 +20,13 @@ async fn a_job_that_succeeds_during_a_store_outage_is_recorded_as_finished() {
     options.lease = Duration::from_secs(30);
     let a = cluster.node_with_store(kv.clone(), options).await;
     let b = cluster.node("b").await;
-    let program = deploy(&cluster, &a, "app", "nodes=a").await;
+    let program = deploy_to(&cluster, &a, "app", "nodes=a").await;
     let finish_file = cluster.dir.path().join("go");
+    // Drain `b` until the job runs on `a`. Afterwards `b` could take the job over, which must not happen.
     cluster.drain("b").await;
-    let job = cluster.admit(spec(&program, "until", &[&finish_file.to_string_lossy()])).await;
+    let job = cluster
+        .admit(spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[&finish_file.to_string_lossy()]))
+        .await;
     assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
     cluster.cancel_drain("b").await;
 
@@ -32,7 +34,7 @@ async fn a_job_that_succeeds_during_a_store_outage_is_recorded_as_finished() {
     kv.ends_watches.store(true, Ordering::SeqCst);
     kv.is_down.store(true, Ordering::SeqCst);
     std::fs::write(&finish_file, "").unwrap();
-    let dir = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join("1"));
+    let dir = a.first_attempt(&job);
     eventually_true(TIMEOUT, "the guard records the exit", || dir.path().join("exit.json").exists()).await;
     // Let several more calls fail. The store still shows the job as running.
     let before = kv.failed_calls.load(Ordering::SeqCst);
@@ -44,7 +46,10 @@ async fn a_job_that_succeeds_during_a_store_outage_is_recorded_as_finished() {
     kv.ends_watches.store(false, Ordering::SeqCst);
     kv.is_down.store(false, Ordering::SeqCst);
     let (state, exit, record) = cluster.until_ended(&job).await;
-    assert_eq!((state, exit.code, record.attempt, record.failures), (JobState::Finished, Some(0), 1, 0));
+    assert_eq!(state, JobState::Finished);
+    assert_eq!(exit.code, Some(0));
+    assert_eq!(record.attempt, 1);
+    assert_eq!(record.failures, 0);
     a.stop().await;
     b.stop().await;
 }

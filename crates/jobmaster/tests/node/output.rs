@@ -13,13 +13,27 @@ use rand::{Rng as _, SeedableRng as _};
 use records::history::{output_scope, stored_output};
 use records::record::RestartStrategy;
 
-use crate::common::{Cluster, deploy, spec};
+use crate::common::{Cluster, deploy, fake_main, spec};
 
-/// Returns the offset and the content of each file of stdout, in order.
-fn segments(dir: &Path) -> Vec<(usize, Vec<u8>)> {
+/// One file of stdout.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Segment {
+    /// The offset of the file's first byte in the stream.
+    start: usize,
+    bytes: Vec<u8>,
+}
+
+impl Segment {
+    fn end(&self) -> usize {
+        self.start + self.bytes.len()
+    }
+}
+
+/// Reads the segments in order. The head is the file `stdout`, and each later segment is `stdout.<start>`.
+fn segments(dir: &Path) -> Vec<Segment> {
     let files = fs::read_dir(dir).unwrap().flatten().filter_map(|file| {
         let suffix = file.file_name().to_str()?.strip_prefix("stdout")?.trim_start_matches('.').to_owned();
-        Some((suffix.parse().unwrap_or(0), fs::read(file.path()).unwrap()))
+        Some(Segment { start: suffix.parse().unwrap_or(0), bytes: fs::read(file.path()).unwrap() })
     });
     let mut files = Vec::from_iter(files);
     files.sort();
@@ -31,6 +45,7 @@ fn random_lines(rng: &mut StdRng, limit: usize) -> Vec<u8> {
     let longest = [limit / 20, limit / 4, limit * 2][rng.random_range(0..3)].max(1);
     let (mut all, size) = (Vec::new(), rng.random_range(0..limit * 4));
     while all.len() < size {
+        // The random shift makes small values more common, here and in the test below.
         let length = rng.random_range(1..=longest) >> rng.random_range(0..6);
         all.extend((1..length).map(|_| rng.random_range(b'a'..=b'z')));
         all.push(b'\n');
@@ -42,32 +57,40 @@ fn random_lines(rng: &mut StdRng, limit: usize) -> Vec<u8> {
 /// between lines, and have at most one gap.
 fn check_files(dir: &Path, all: &[u8], written: usize, limit: usize) {
     let files = segments(dir);
+    // The directory for log shippers has the same files.
     assert_eq!(segments(&dir.join("shipped")), files);
-    let kept: usize = files.iter().map(|(_, bytes)| bytes.len()).sum();
+    let kept: usize = files.iter().map(|file| file.bytes.len()).sum();
     assert!(kept <= limit, "{kept} bytes are kept");
     assert!(written > limit || kept == written, "output within the limit is dropped");
     let line_length_at = |at: usize| {
         let before = all[..at].iter().rev().take_while(|byte| **byte != b'\n').count();
         before + all[at..].iter().take_while(|byte| **byte != b'\n').count() + 1
     };
-    for (start, bytes) in &files {
-        assert_eq!(bytes[..], all[*start..start + bytes.len()]);
-        for cut in [*start, start + bytes.len()].into_iter().filter(|cut| (1..written).contains(cut)) {
+    for file in &files {
+        assert_eq!(file.bytes[..], all[file.start..file.end()]);
+        // Only a line that is longer than a quarter of the limit may be split between files.
+        for cut in [file.start, file.end()].into_iter().filter(|cut| (1..written).contains(cut)) {
             assert!(all[cut - 1] == b'\n' || line_length_at(cut) > limit / 4, "a line is cut at {cut}");
         }
     }
-    assert_eq!((files[0].0, files.last().map(|(start, bytes)| start + bytes.len())), (0, Some(written)));
-    let recent = files.get(1).map_or(0, |(start, _)| written - start);
-    assert_eq!(files[0].1.len() + recent, kept, "there is a second gap");
-    // The head and the segment that was dropped last each have at most one line more than their sizes.
-    let longest = all.split(|byte| *byte == b'\n').map(|line| line.len() + 1).max().unwrap().min(limit / 4);
-    assert!(kept == written || recent + 2 * longest + 2 >= limit * 13 / 16, "{recent} recent bytes are kept");
+    let head = &files[0];
+    assert_eq!(head.start, 0);
+    assert_eq!(files.last().map(Segment::end), Some(written));
+    // The recent part is everything from the second file to the end of the stream.
+    let recent = files.get(1).map_or(0, |second| written - second.start);
+    assert_eq!(head.bytes.len() + recent, kept, "there is a second gap");
+    // The head takes 1/16 of the limit, and dropping a segment frees 2/16, which leaves 13/16 for the recent part. The
+    // head and the dropped segment can each exceed their share by one line, and by one byte of rounding.
+    let longest_line =
+        all.split(|byte| *byte == b'\n').map(|line| line.len() + 1).max().unwrap().min(limit / 4);
+    let tolerance = 2 * longest_line + 2;
+    assert!(kept == written || recent + tolerance >= limit * 13 / 16, "{recent} recent bytes are kept");
 }
 
-/// Reads from offset `at`, and checks that the bytes match the offset that the read reports. Returns the range that was
-/// read.
-fn follow(dir: &Path, all: &[u8], at: usize, limit: usize) -> (usize, usize) {
-    let chunk = logs::read(dir, "stdout", at as i64, limit).unwrap();
+/// Reads up to `max_bytes` from offset `at`, and checks that the bytes match the offset that the read reports. Returns
+/// the start and the end of the range that was read.
+fn follow(dir: &Path, all: &[u8], at: usize, max_bytes: usize) -> (usize, usize) {
+    let chunk = logs::read(dir, "stdout", at as i64, max_bytes).unwrap();
     let (start, end) = (chunk.offset as usize, chunk.offset as usize + chunk.bytes.len());
     assert!(start >= at && end <= chunk.end as usize, "a read from {at} has {start}..{end}");
     assert_eq!(chunk.bytes, all[start..end]);
@@ -76,7 +99,9 @@ fn follow(dir: &Path, all: &[u8], at: usize, limit: usize) -> (usize, usize) {
 
 #[test]
 fn campaign_output_is_bounded_recent_and_cut_between_lines() {
-    let seeds = testkit::seed().map_or(0..testkit::campaign_size(150, 600), |seed| seed..seed + 1);
+    let (quick_runs, full_runs) = (150, 600);
+    let all_seeds = 0..testkit::campaign_size(quick_runs, full_runs);
+    let seeds = testkit::seed().map_or(all_seeds, |seed| seed..seed + 1);
     for seed in seeds {
         println!("repeat with SEED={seed}");
         let (dir, mut rng) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed));
@@ -91,8 +116,8 @@ fn campaign_output_is_bounded_recent_and_cut_between_lines() {
             written = end;
             check_files(dir.path(), &all, written, limit);
             let (start, end) = follow(dir.path(), &all, at, rng.random_range(1..limit));
-            let is_skipped =
-                |(first, bytes): &(usize, Vec<u8>)| at.max(*first) < start.min(first + bytes.len());
+            // The read has skipped `at..start`, so no segment may overlap that range.
+            let is_skipped = |segment: &Segment| at.max(segment.start) < start.min(segment.end());
             assert!(!segments(dir.path()).iter().any(is_skipped), "a read skips retained output after {at}");
             assert!(end > start, "a read from {at} is empty");
             at = end;
@@ -110,10 +135,19 @@ fn a_reader_is_not_disturbed_by_a_writer_that_deletes_segments() {
         let mut at = 0;
         while !writer.is_finished() {
             let (start, end) = follow(dir.path(), &all, at, 1000);
+            // Each line has 8 bytes.
             assert!(start == at || start % 8 == 0, "a gap ends inside a line, at {start}");
             at = end;
         }
     });
+}
+
+/// The result of a read.
+#[derive(Debug, PartialEq)]
+struct Read {
+    offset: u64,
+    text: String,
+    stream_end: u64,
 }
 
 #[test]
@@ -122,38 +156,42 @@ fn output_of_an_earlier_release_is_readable_until_a_new_job_replaces_it() {
     for (name, text) in [("stdout", "one\ntwo\n"), ("stdout.16", "ur\nf"), ("stdout.20", "ive\n")] {
         fs::write(dir.path().join(name), text).unwrap();
     }
-    let read = |offset| {
+    // The bytes 8..16 were dropped, and the stream ends at 24. That release cut its files in the middle of a line.
+    let read_from = |offset| {
         let chunk = logs::read(dir.path(), "stdout", offset, 100).unwrap();
-        (chunk.offset, String::from_utf8(chunk.bytes).unwrap(), chunk.end)
+        Read { offset: chunk.offset, text: String::from_utf8(chunk.bytes).unwrap(), stream_end: chunk.end }
     };
-    assert_eq!(read(0), (0, "one\ntwo\n".into(), 24));
-    assert_eq!(read(8), (16, "ur\nfive\n".into(), 24));
-    assert_eq!(read(-5), (19, "five\n".into(), 24));
-    assert_eq!(read(99), (24, String::new(), 24));
+    assert_eq!(read_from(0), Read { offset: 0, text: "one\ntwo\n".into(), stream_end: 24 });
+    assert_eq!(read_from(8), Read { offset: 16, text: "ur\nfive\n".into(), stream_end: 24 });
+    // A negative offset counts from the end.
+    assert_eq!(read_from(-5), Read { offset: 19, text: "five\n".into(), stream_end: 24 });
+    assert_eq!(read_from(99), Read { offset: 24, text: String::new(), stream_end: 24 });
     LogWriter::open(dir.path(), "stdout", 4000).write(b"new\n");
-    assert_eq!(read(0), (0, "new\n".into(), 4));
+    assert_eq!(read_from(0), Read { offset: 0, text: "new\n".into(), stream_end: 4 });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
-    let program = deploy(&cluster, &node, "app", "").await;
-    // The program prints its arguments.
-    let mut failing = spec(&program, "signal", &["4", &"a line of output\n".repeat(300)]);
+    let program = deploy(&cluster, &node, "app").await;
+    // The program prints its arguments, and exits with 4. The job counts as created by then, so it restarts.
+    let mut failing =
+        spec(&program, fake_main::SIGNALS_CREATED_AND_EXITS, &["4", &"a line of output\n".repeat(300)]);
     failing.configuration.insert("engine.process.created".into(), "signal".into());
     failing.restart = RestartStrategy::FixedDelay { attempts: 6, delay_ms: 1 };
     let job = cluster.admit(failing).await;
     let (_, _, record) = cluster.until_ended(&job).await;
 
     // Of the seven attempts, the last five keep their own directory and their directory for shippers.
-    let shipped =
+    let shipper_dir =
         |attempt| node.work_dir.join(format!("logs/deployment=,job={job},process=main,attempt={attempt}"));
-    let own = |attempt| node.work_dir.join(format!("jobs/{job}/{attempt}"));
-    let kept =
+    let own_dir = |attempt| node.work_dir.join(format!("jobs/{job}/{attempt}"));
+    let attempts_with =
         |dir: &dyn Fn(u32) -> PathBuf| Vec::from_iter((1..=7).filter(|attempt| dir(*attempt).exists()));
-    assert_eq!([kept(&own), kept(&shipped)], [[3, 4, 5, 6, 7]; 2]);
-    assert_eq!(fs::read_dir(shipped(7)).unwrap().count(), 1, "shippers must see only the output");
+    assert_eq!(attempts_with(&own_dir), [3, 4, 5, 6, 7]);
+    assert_eq!(attempts_with(&shipper_dir), [3, 4, 5, 6, 7]);
+    assert_eq!(fs::read_dir(shipper_dir(7)).unwrap().count(), 1, "shippers must see only the output");
 
     let last = record.attempts.last().unwrap();
     let stored = stored_output(&cluster.view(output_scope(&job, last)).await, &job, last).unwrap().unwrap();
@@ -161,21 +199,25 @@ async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
 
     // A search by time needs the index `times.stdout`, which earlier releases did not write.
     let since = format!("/jobs/{job}/attempts/7/stdout?since=0");
-    assert_eq!(node.get(&since).await.0, 200);
-    fs::remove_file(own(7).join("times.stdout")).unwrap();
+    assert_eq!(node.get_status(&since).await, 200);
+    fs::remove_file(own_dir(7).join("times.stdout")).unwrap();
     let (status, text) = node.get(&since).await;
     assert!(status == 501 && text.contains("an earlier release started the attempt"), "{status} {text}");
     node.stop().await;
 
     // An earlier release deletes only the attempt's own directory.
-    fs::remove_dir_all(own(3)).unwrap();
+    fs::remove_dir_all(own_dir(3)).unwrap();
     let restarted = cluster.node("a").await;
     // The node's first cleanup of output runs 30 s after its start.
     testkit::eventually_async(
         Duration::from_secs(90),
         "the orphaned shipper directory is deleted",
         || async {
-            if kept(&shipped) == [4, 5, 6, 7] { Ok(()) } else { Err(format!("{:?}", kept(&shipped))) }
+            if attempts_with(&shipper_dir) == [4, 5, 6, 7] {
+                Ok(())
+            } else {
+                Err(format!("{:?}", attempts_with(&shipper_dir)))
+            }
         },
     )
     .await;

@@ -11,9 +11,8 @@ use records::packages::dead_copy;
 use records::record::{CopyState, JobState, UnitState};
 use serde_json::Value;
 
-use crate::common;
 use crate::common::flaky::{FlakyKv, PackageFault};
-use crate::common::{Cluster, TIMEOUT, deploy, spec, unit};
+use crate::common::{Cluster, NO_QUERY, TIMEOUT, deploy, deploy_to, fake_main, spec, unit};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_create_ends_ready_and_present_on_both_nodes_with_the_same_tree() {
@@ -32,19 +31,20 @@ async fn a_create_ends_ready_and_present_on_both_nodes_with_the_same_tree() {
             assert_eq!(std::fs::read(at).unwrap(), bytes, "{path} on {}", node.name);
         }
         let (_, listed) = node.get("/packages").await;
+        // PUBLISHED is the state of a complete copy on the node's own disk.
         assert!(listed.contains("PUBLISHED") && listed.contains("\"files\":3"), "{listed}");
     }
     let (_, manifest) = b.get("/packages/app/1.0.0/manifest").await;
     assert!(manifest.contains("a/b/c.jar"), "{manifest}");
 
     // Repeating the create succeeds, even through the other node. Different content is a conflict.
-    let (status, body) = b.put(&app, "", &files).await;
+    let (status, body) = b.put(&app, NO_QUERY, &files).await;
     assert_eq!(status, 200, "{body}");
-    let (status, body) = b.put(&app, "", &[("d.jar", b"other")]).await;
+    let (status, body) = b.put(&app, NO_QUERY, &[("d.jar", b"other")]).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("EXISTS")), "{body}");
     assert_eq!(std::fs::read_dir(b.work_dir.join("icp-store/staging")).unwrap().count(), 0);
 
-    cluster.remove(&app, false).await;
+    cluster.remove(&app).await;
     cluster.until_absent(&app).await;
     assert!(!a.has(&app, "d.jar") && !b.has(&app, "d.jar"));
 }
@@ -79,25 +79,29 @@ async fn invalid_uploads_are_rejected_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let app = unit("app");
-    for (files, why) in [
+    // The paths leave the package, differ only in case, or are equal.
+    for (files, expected_error) in [
         (&[("../x", &b"1"[..])][..], ".."),
         (&[("x", b"1"), ("X", b"2")], "case"),
         (&[("x", b"1"), ("x", b"2")], "twice"),
     ] {
-        let (status, body) = a.put(&app, "", files).await;
+        let (status, body) = a.put(&app, NO_QUERY, files).await;
         assert_eq!(status, 400, "{body}");
-        assert!(body["errors"][0].as_str().unwrap().contains(why), "{body}");
+        assert!(body["errors"][0].as_str().unwrap().contains(expected_error), "{body}");
         cluster.until_absent(&app).await;
     }
     for query in ["nodes=nobody", "copies=1&nodes=all", "origin=moon", "unknown=1"] {
-        assert_eq!(a.put(&app, query, &[("x", b"1")]).await.0, 400, "{query}");
+        let (status, _) = a.put(&app, query, &[("x", b"1")]).await;
+        assert_eq!(status, 400, "{query}");
     }
     let peer = icp_store::peer::Peer::new(icp_store::peer::client(), a.node.address().to_string());
-    let none: Vec<(String, futures_util::stream::Empty<Result<bytes::Bytes, std::io::Error>>)> = Vec::new();
-    let (status, _) = peer.put_package("..%2F..", "1", "", none, common::TIMEOUT).await.unwrap();
+    let no_files: Vec<(String, futures_util::stream::Empty<Result<bytes::Bytes, std::io::Error>>)> =
+        Vec::new();
+    let (escaping_name, version) = ("..%2F..", "1");
+    let (status, _) = peer.put_package(escaping_name, version, NO_QUERY, no_files, TIMEOUT).await.unwrap();
     assert_eq!(status, 400);
-    assert_eq!(a.get("/blobs/../../etc/passwd").await.0, 404);
-    assert_eq!(a.get("/blobs/xyz").await.0, 400);
+    assert_eq!(a.get_status("/blobs/../../etc/passwd").await, 404);
+    assert_eq!(a.get_status("/blobs/xyz").await, 400);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,12 +109,13 @@ async fn a_create_is_rolled_back_when_its_client_disconnects() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let app = unit("app");
-    let head = b"--x\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a.jar\"\r\n\r\nhalf";
+    // Send only the start of a multipart upload that announces 100,000 bytes.
+    let partial_body = b"--x\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a.jar\"\r\n\r\nhalf";
     let mut socket = tokio::net::TcpStream::connect(a.node.address()).await.unwrap();
     let request = "PUT /packages/app/1.0.0 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\nContent-Type: \
                    multipart/form-data; boundary=x\r\n\r\n";
     tokio::io::AsyncWriteExt::write_all(&mut socket, request.as_bytes()).await.unwrap();
-    tokio::io::AsyncWriteExt::write_all(&mut socket, head).await.unwrap();
+    tokio::io::AsyncWriteExt::write_all(&mut socket, partial_body).await.unwrap();
     let key = UnitKey::new(&app);
     cluster
         .until("CREATING", Scope::package(&app), |view| {
@@ -126,13 +131,13 @@ async fn a_create_is_rolled_back_when_its_client_disconnects() {
 async fn twenty_jobs_on_a_node_without_the_package_make_one_download() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "copies=1").await;
+    let program = deploy_to(&cluster, &a, "app", "copies=1").await;
     let mut options = cluster.options("b");
     options.slots = 40;
     let b = cluster.node_with(options).await;
     let mut jobs = Vec::new();
     for _ in 0..20 {
-        jobs.push(cluster.admit(spec(&program, "finish", &[])).await);
+        jobs.push(cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await);
     }
     for job in &jobs {
         let (state, exit, _) = cluster.until_ended(job).await;
@@ -146,11 +151,11 @@ async fn twenty_jobs_on_a_node_without_the_package_make_one_download() {
 async fn a_safe_removal_waits_for_the_running_job() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let program = deploy(&cluster, &a, "app", "").await;
-    let job = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy(&cluster, &a, "app").await;
+    let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     let running = cluster.until_running(&job).await;
     let owner = running.attempts.last().unwrap().owner.node.clone();
-    cluster.remove(&program.unit, false).await;
+    cluster.remove(&program.unit).await;
     let row = CopyKey::new(&program.unit, &owner);
     cluster
         .until("DRAINING", Scope::package(&program.unit), |view| {
@@ -162,7 +167,7 @@ async fn a_safe_removal_waits_for_the_running_job() {
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
     // The removal completes once the job has ended.
     cluster.cancel(&job).await;
-    assert_eq!(cluster.until_ended(&job).await.0, JobState::Canceled);
+    assert_eq!(cluster.until_final_state(&job).await, JobState::Canceled);
     cluster.until_absent(&program.unit).await;
     assert!(!a.has(&program.unit, "app.jar") && !b.has(&program.unit, "app.jar"));
 }
@@ -171,10 +176,10 @@ async fn a_safe_removal_waits_for_the_running_job() {
 async fn a_forced_removal_fails_the_running_job_and_deletes_the_files() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "").await;
-    let job = cluster.admit(spec(&program, "stubborn", &[])).await;
+    let program = deploy(&cluster, &a, "app").await;
+    let job = cluster.admit(spec(&program, fake_main::IGNORES_SIGTERM, &[])).await;
     cluster.until_running(&job).await;
-    cluster.remove(&program.unit, true).await;
+    cluster.force_remove(&program.unit).await;
     let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("PACKAGE_REMOVED")), "{exit:?}");
     cluster.until_absent(&program.unit).await;
@@ -185,10 +190,10 @@ async fn a_forced_removal_fails_the_running_job_and_deletes_the_files() {
 async fn a_restarted_node_deletes_removed_packages_and_keeps_unregistered_files() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     a.stop().await;
     // While the node is down, the package is removed and the record of the node's copy is deleted.
-    cluster.remove(&program.unit, true).await;
+    cluster.force_remove(&program.unit).await;
     let row = CopyKey::new(&program.unit, &"a".to_owned());
     records::commit(&*cluster.kv, &Scope::package(&program.unit), |view| {
         records::packages::dead_copy(view, &program.unit, &row.node)
@@ -225,6 +230,7 @@ async fn a_node_rolls_back_a_create_whose_reservation_got_no_response() {
         assert!(status >= 500, "{package_fault:?}: {status} {body}");
         *store.package_fault.lock() = PackageFault::Off;
         if package_fault == PackageFault::RequestDelayed {
+            // The reservation reaches the store only now, after the request has failed.
             assert_eq!(store.apply_delayed(), 1);
         }
         cluster.until_absent(&app).await;
@@ -268,20 +274,23 @@ async fn a_copy_on_a_dead_node_is_replicated_to_another_node() {
     let (status, body) = nodes[0].put(&app, "copies=2", &[("d.jar", b"d")]).await;
     assert_eq!(status, 200, "{body}");
     let (holders, spare): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.has(&app, "d.jar"));
-    assert_eq!((holders.len(), spare.len()), (2, 1));
+    assert_eq!(holders.len(), 2);
+    assert_eq!(spare.len(), 1);
     let stopped = holders.iter().find(|node| node.name != "n1").unwrap();
     stopped.stop().await;
     cluster
-        .until("the node to deregister", Scope::nodes(), |view| {
+        .until_true("the node to deregister", Scope::nodes(), |view| {
             let current = records::nodes::current(view, &stopped.name).unwrap();
-            current.is_none().then_some(())
+            current.is_none()
         })
         .await;
     assert!(!spare[0].has(&app, "d.jar"), "the dead node's copy must count until its record is deleted");
+    // As a dispatcher does, delete the record of the dead node's copy, and assign a replacement.
     records::commit(&*cluster.kv, &Scope::package(&app), |view| dead_copy(view, &app, &stopped.name))
         .await
         .unwrap();
-    let assign = |view: &records::View| records::packages::assign_copies(view, &app, false);
+    let has_new_source = false;
+    let assign = |view: &records::View| records::packages::assign_copies(view, &app, has_new_source);
     records::commit(&*cluster.kv, &Scope::package(&app), assign).await.unwrap();
     let row = CopyKey::new(&app, &spare[0].name);
     cluster
@@ -296,14 +305,15 @@ async fn a_copy_on_a_dead_node_is_replicated_to_another_node() {
 async fn a_package_with_unreadable_records_does_not_block_other_packages() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    deploy(&cluster, &a, "app", "").await;
-    deploy(&cluster, &a, "lib", "").await;
+    deploy(&cluster, &a, "app").await;
+    deploy(&cluster, &a, "lib").await;
     // Overwrite one record of each package with an unknown format version.
-    let (row, record) = ("/icp/node/app/1.0.0/b", "/icp/unit/lib/1.0.0");
-    cluster.put(row, r#"{"v":99}"#.into()).await;
-    cluster.put(record, r#"{"v":99}"#.into()).await;
+    let (copy_key, package_key) = ("/icp/node/app/1.0.0/b", "/icp/unit/lib/1.0.0");
+    cluster.put(copy_key, r#"{"v":99}"#.into()).await;
+    cluster.put(package_key, r#"{"v":99}"#.into()).await;
     cluster.notify(&unit("app")).await;
     cluster.notify(&unit("lib")).await;
+    // The package agent is the task that reconciles a node's copies with the store.
     let agent_status = async || {
         let (_, text) = b.get("/reconcilers").await;
         let rows: Value = serde_json::from_str(&text).unwrap();
@@ -311,18 +321,19 @@ async fn a_package_with_unreadable_records_does_not_block_other_packages() {
         rows.into_iter().find(|row| row["name"] == "package-agent").unwrap()
     };
     // These creates need the package agent of `b`, and make it reconcile all packages again.
-    deploy(&cluster, &a, "new", "nodes=all").await;
-    deploy(&cluster, &a, "newer", "nodes=all").await;
+    deploy_to(&cluster, &a, "new", "nodes=all").await;
+    deploy_to(&cluster, &a, "newer", "nodes=all").await;
     let status = tokio::time::timeout(TIMEOUT, async {
         loop {
             let status = agent_status().await;
+            // `left-aside` maps each package that the agent skips to the reason.
             if status["left-aside"]["/icp/unit/app/1.0.0"].is_string() {
                 return status;
             }
         }
     });
     let status = status.await.expect("the agent reports the skipped package");
-    assert!(status["left-aside"][record].as_str().unwrap().contains("version 99"), "{status}");
+    assert!(status["left-aside"][package_key].as_str().unwrap().contains("version 99"), "{status}");
     assert!(status["rounds"].as_u64().unwrap() < 200, "the agent is in a busy loop: {status}");
     assert!(b.has(&unit("lib"), "app.jar"), "a package with an unreadable record must not be deleted");
     a.stop().await;
@@ -345,6 +356,7 @@ async fn a_malformed_request_is_rejected_with_a_json_error() {
         ("/packages/app/1.0.0/upload?op=x&offset=y".to_owned(), "offset"),
         ("/packages/app/1.0.0/upload".to_owned(), "op"),
         ("/packages/app/1.0.0/inspection?of=x".to_owned(), "of"),
+        // Any error text is accepted here.
         ("/blobs/xyz".to_owned(), ""),
     ] {
         let (status, text) = a.get(&path).await;

@@ -1,7 +1,8 @@
 //! Tests *register*, which makes a package of files that an operator has already copied to the nodes.
 //!
 //! If all nodes have equal files, they adopt them (make them read-only) and the package becomes READY. If the register
-//! fails, every file must be restored to its previous state.
+//! fails, every file must be restored to its previous state. An adoption is therefore *tentative* until the node sees
+//! that the package is READY.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +20,9 @@ use serde_json::Value;
 use testkit::eventually_true;
 
 use crate::common::flaky::{FlakyKv, PackageFault};
-use crate::common::{Cluster, FileSnapshot, TIMEOUT, TestNode, snapshot_files, spec, unit};
+use crate::common::{
+    Cluster, FileSnapshot, NO_QUERY, TIMEOUT, TestNode, fake_main, snapshot_files, spec, unit,
+};
 
 const FILES: [(&str, &str); 2] = [("app.jar", "not read"), ("lib/dep.jar", "dep")];
 
@@ -39,7 +42,7 @@ fn write_files(root: &Path, files: &[(&str, &str)]) {
 }
 
 fn is_read_only(root: &Path) -> bool {
-    snapshot_files(root).values().all(|(_, mode, _, _)| mode & 0o222 == 0)
+    snapshot_files(root).values().all(|file| file.mode & 0o222 == 0)
 }
 
 /// Returns the content of the node's descriptor files, one for each package that it holds.
@@ -54,16 +57,13 @@ async fn register(node: &TestNode, query: &str) -> (u16, Value) {
     (response.status().as_u16(), response.json().await.unwrap())
 }
 
-/// Returns the (node, file, state) rows of a register's response.
-fn rows<'a>(body: &'a Value) -> Vec<(&'a str, &'a str, &'a str)> {
+/// Returns the (node, file, state) rows of a register's response. The file `*` stands for the node's whole directory.
+fn rows(body: &Value) -> Vec<(&str, &str, &str)> {
+    fn cell<'a>(row: &'a Value, name: &str) -> &'a str {
+        row[name].as_str().unwrap_or_else(|| panic!("no {name}: {row}"))
+    }
     let rows = body["rows"].as_array().unwrap_or_else(|| panic!("no rows: {body}"));
-    let [node, file, state] = ["node", "file", "state"];
-    let cells = |row: &'a Value| (row[node].as_str(), row[file].as_str(), row[state].as_str());
-    let row = |row| match cells(row) {
-        (Some(node), Some(file), Some(state)) => (node, file, state),
-        other => panic!("{other:?}"),
-    };
-    rows.iter().map(row).collect()
+    rows.iter().map(|row| (cell(row, "node"), cell(row, "file"), cell(row, "state"))).collect()
 }
 
 async fn package_record(cluster: &Cluster) -> Option<records::record::Unit> {
@@ -76,6 +76,7 @@ async fn package_record(cluster: &Cluster) -> Option<records::record::Unit> {
 async fn assert_untouched(cluster: &Cluster, nodes: &[(&TestNode, &FileSnapshot)]) {
     cluster.until_absent(&unit("app")).await;
     let all = cluster.kv.snapshot();
+    // Change notices outlive their package, so they do not count.
     let left = all.scan(b"/icp/").filter(|kv| records::packages::noticed_package(kv).is_none());
     assert_eq!(left.count(), 0, "records of the package are left in the store");
     for (node, before) in nodes {
@@ -94,7 +95,7 @@ async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_remove
     let cluster = Cluster::new().await;
     let nodes = [cluster.node("a").await, cluster.node("b").await, cluster.node("c").await];
     nodes.iter().for_each(|node| write_files(&root(node), &FILES));
-    let (status, body) = register(&nodes[0], "").await;
+    let (status, body) = register(&nodes[0], NO_QUERY).await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
     assert_eq!(rows(&body), [("a", "*", "OK"), ("b", "*", "OK"), ("c", "*", "OK")]);
     assert!(nodes.iter().all(|node| is_read_only(&root(node))));
@@ -114,7 +115,7 @@ async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_remove
     let late = cluster.node_with(options).await;
     let mut jobs = Vec::new();
     for _ in 0..8 {
-        jobs.push(cluster.admit(spec(&program, "finish", &[])).await);
+        jobs.push(cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await);
     }
     for job in &jobs {
         let (state, exit, _) = cluster.until_ended(job).await;
@@ -122,7 +123,7 @@ async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_remove
     }
     assert_eq!(fs::read_to_string(root(&late).join("lib/dep.jar")).unwrap(), "dep");
 
-    cluster.remove(&unit("app"), false).await;
+    cluster.remove(&unit("app")).await;
     cluster.until_absent(&unit("app")).await;
     for node in nodes.iter().chain([&late]) {
         assert!(!root(node).exists(), "{}", node.name);
@@ -154,7 +155,7 @@ async fn a_one_byte_difference_fails_the_register_and_the_error_names_the_node_a
     let digest = body["digest"].as_str().unwrap().to_owned();
     assert!(is_read_only(&root(&nodes[0])) && !is_read_only(&root(&nodes[1])));
     assert_eq!(snapshot_files(&root(&nodes[1])), before[1]);
-    cluster.remove(&unit("app"), false).await;
+    cluster.remove(&unit("app")).await;
     cluster.until_absent(&unit("app")).await;
     assert_eq!(snapshot_files(&root(&nodes[1])), before[1]);
     assert!(!root(&nodes[0]).exists());
@@ -164,10 +165,10 @@ async fn a_one_byte_difference_fails_the_register_and_the_error_names_the_node_a
     let (status, body) = register(&nodes[2], &format!("expect={digest}")).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("NOT_EQUAL")), "{body}");
     assert!(body["errors"][0].as_str().unwrap().contains(&digest), "{body}");
-    assert_eq!(rows(&body).len(), 3);
+    assert_eq!(rows(&body).len(), 3, "every node must be reported");
     // Only `a` has the original files. Without an expected digest the majority wins; with it, `b` and `c` are reported.
     write_files(&root(&nodes[0]), &FILES);
-    let (status, body) = register(&nodes[2], "").await;
+    let (status, body) = register(&nodes[2], NO_QUERY).await;
     assert_eq!((status, rows(&body)), (409, vec![("a", "app.jar", "DIFFERENT")]), "{body}");
     let (_, body) = register(&nodes[2], &format!("expect={digest}")).await;
     assert_eq!(rows(&body), [("b", "app.jar", "DIFFERENT"), ("c", "app.jar", "DIFFERENT")]);
@@ -178,7 +179,7 @@ async fn missing_or_unusable_files_are_reported_by_node_and_file() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     fs::create_dir_all(root(&b).join("lib")).unwrap();
-    let (status, body) = register(&a, "").await;
+    let (status, body) = register(&a, NO_QUERY).await;
     assert_eq!((status, body["reason"].as_str()), (404, Some("CONTENT_MISSING")), "{body}");
     assert_eq!(rows(&body), [("a", "*", "MISSING"), ("b", "*", "EMPTY")]);
     cluster.until_absent(&unit("app")).await;
@@ -186,19 +187,20 @@ async fn missing_or_unusable_files_are_reported_by_node_and_file() {
 
     write_files(&root(&a), &FILES);
     // Node `b` first has an empty directory, and then one that contains a symbolic link.
-    for (symlink, row) in [("", ("b", "*", "EMPTY")), ("lib/link", ("b", "lib/link", "REFUSED"))] {
-        if !symlink.is_empty() {
+    for (symlink, row) in [(None, ("b", "*", "EMPTY")), (Some("lib/link"), ("b", "lib/link", "REFUSED"))] {
+        if let Some(symlink) = symlink {
             write_files(&root(&b), &FILES);
             std::os::unix::fs::symlink("/etc/passwd", root(&b).join(symlink)).unwrap();
         }
         let before = [snapshot_files(&root(&a)), snapshot_files(&root(&b))];
-        let (status, body) = register(&b, "").await;
+        let (status, body) = register(&b, NO_QUERY).await;
         assert_eq!((status, body["reason"].as_str()), (409, Some("UNUSABLE")), "{body}");
         assert_eq!(rows(&body), [row]);
         assert!(body["errors"][0].as_str().unwrap().starts_with("node b: "), "{body}");
         cluster.until_absent(&unit("app")).await;
         assert_eq!([snapshot_files(&root(&a)), snapshot_files(&root(&b))], before);
     }
+    // Invalid queries are rejected.
     for query in
         ["nodes=majority", "nodes=nobody", "nodes=", "expect=abc", "from=libs", "from=/a/../b", "origin=icp"]
     {
@@ -206,7 +208,7 @@ async fn missing_or_unusable_files_are_reported_by_node_and_file() {
         assert_eq!(status, 400, "{query}: {body}");
     }
     assert_eq!(package_record(&cluster).await, None);
-    assert_eq!(a.get("/packages/app/1.0.0/inspection?op=none").await.0, 404);
+    assert_eq!(a.get_status("/packages/app/1.0.0/inspection?op=none").await, 404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,9 +218,9 @@ async fn a_register_from_an_allowed_directory_copies_the_files_and_keeps_the_ori
     write_files(&libs.join("app"), &FILES);
     let before = snapshot_files(&libs);
     // This node has no `icp.register-from`, so it may not read the directory.
-    let closed = cluster.node("closed").await;
+    let restricted = cluster.node("restricted").await;
     let from = format!("from={}", libs.join("app").display());
-    let (status, body) = register(&closed, &from).await;
+    let (status, body) = register(&restricted, &from).await;
     assert_eq!((status, body["reason"].as_str()), (400, Some("NOT_ALLOWED")), "{body}");
     assert!(body["errors"][0].as_str().unwrap().contains("icp.register-from"), "{body}");
     cluster.until_absent(&unit("app")).await;
@@ -229,48 +231,59 @@ async fn a_register_from_an_allowed_directory_copies_the_files_and_keeps_the_ori
         options
     };
     let (a, b) = (cluster.node_with(allowing_libs("a")).await, cluster.node_with(allowing_libs("b")).await);
+    // The register fails while that node is a target. It succeeds on `a` and `b`, even if that node coordinates it.
     let (status, body) = register(&a, &from).await;
-    assert_eq!((status, rows(&body)), (409, vec![("closed", "*", "NOT_ALLOWED")]), "{body}");
+    assert_eq!((status, rows(&body)), (409, vec![("restricted", "*", "NOT_ALLOWED")]), "{body}");
     cluster.until_absent(&unit("app")).await;
-    let named = format!("nodes=a,b&{from}");
-    let (status, body) = register(&closed, &named).await;
+    let on_a_and_b = format!("nodes=a,b&{from}");
+    let (status, body) = register(&restricted, &on_a_and_b).await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
     assert!(is_read_only(&root(&a)) && is_read_only(&root(&b)));
     assert_eq!(snapshot_files(&libs), before);
     // Repeating the register succeeds. After the source has changed, it is a conflict and the package is unaffected.
-    assert_eq!(register(&a, &named).await.0, 200);
+    let (status, _) = register(&a, &on_a_and_b).await;
+    assert_eq!(status, 200);
     fs::write(libs.join("app/app.jar"), "changed").unwrap();
-    let (status, body) = register(&a, &named).await;
+    let (status, body) = register(&a, &on_a_and_b).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("EXISTS")), "{body}");
     assert_eq!(fs::read_to_string(root(&b).join("app.jar")).unwrap(), "not read");
-    cluster.remove(&unit("app"), true).await;
+    cluster.force_remove(&unit("app")).await;
     cluster.until_absent(&unit("app")).await;
     assert!(!root(&a).exists() && libs.join("app/lib/dep.jar").exists());
 }
 
-/// Starts a register that stalls in CREATING: both nodes have adopted their files, but coordinator `a` cannot write
-/// READY. Returns the cluster, the nodes' store clients, the nodes, and the previous state of their files.
-async fn stalled_register() -> (Cluster, [Arc<FlakyKv>; 2], TestNode, TestNode, [FileSnapshot; 2]) {
+/// A register that has stalled in CREATING: both nodes have adopted their files, but coordinator `a` cannot write READY.
+struct StalledRegister {
+    cluster: Cluster,
+    store_of_a: Arc<FlakyKv>,
+    store_of_b: Arc<FlakyKv>,
+    a: TestNode,
+    b: TestNode,
+    /// The files of `a` and of `b` before the register.
+    before: [FileSnapshot; 2],
+}
+
+async fn stalled_register() -> StalledRegister {
     let cluster = Cluster::new().await;
     let new_client = || Arc::new(FlakyKv::new(cluster.kv.clone()));
-    let (store, store_of_b) = (new_client(), new_client());
-    let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
+    let (store_of_a, store_of_b) = (new_client(), new_client());
+    let a = cluster.node_with_store(store_of_a.clone(), cluster.options("a")).await;
     let b = cluster.node_with_store(store_of_b.clone(), cluster.options("b")).await;
     write_files(&root(&a), &FILES);
     write_files(&root(&b), &FILES);
     let before = [snapshot_files(&root(&a)), snapshot_files(&root(&b))];
-    *store.package_fault.lock() = PackageFault::FailReady;
+    *store_of_a.package_fault.lock() = PackageFault::FailReady;
     let url = a.url("/packages/app/1.0.0/register?timeout_ms=600000");
     tokio::spawn(async move { peer::client().post(url).send().await });
     let both_adopted = |view: &View| {
         let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &unit("app"))).unwrap();
         let adopted = rows.iter().filter(|(_, row)| row.state == CopyState::Present && row.digest.is_some());
-        (adopted.count() == 2).then_some(())
+        adopted.count() == 2
     };
-    cluster.until("both PRESENT", Scope::package(&unit("app")), both_adopted).await;
+    cluster.until_true("both PRESENT", Scope::package(&unit("app")), both_adopted).await;
     assert!(is_read_only(&root(&a)) && is_read_only(&root(&b)));
     assert_eq!(package_record(&cluster).await.unwrap().state, UnitState::Creating);
-    (cluster, [store, store_of_b], a, b, before)
+    StalledRegister { cluster, store_of_a, store_of_b, a, b, before }
 }
 
 /// Partitions the node and revokes its lease, so that it appears dead.
@@ -283,9 +296,9 @@ async fn disconnect(cluster: &Cluster, store: &FlakyKv, node: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollback_after_the_coordinators_death_restores_the_adopted_files() {
-    let (cluster, [store, _], a, b, before) = stalled_register().await;
+    let StalledRegister { cluster, store_of_a, a, b, before, .. } = stalled_register().await;
     let op = package_record(&cluster).await.unwrap().op;
-    disconnect(&cluster, &store, "a").await;
+    disconnect(&cluster, &store_of_a, "a").await;
     // Roll the register back, as a dispatcher does after its grace period.
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
     commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
@@ -294,17 +307,17 @@ async fn a_rollback_after_the_coordinators_death_restores_the_adopted_files() {
     assert_eq!(snapshot_files(&root(&b)), before[1]);
     // When node `a` reconnects, it finds no record of the register, and restores its files too.
     assert!(is_read_only(&root(&a)));
-    *store.package_fault.lock() = PackageFault::Off;
-    store.is_down.store(false, Ordering::SeqCst);
+    *store_of_a.package_fault.lock() = PackageFault::Off;
+    store_of_a.is_down.store(false, Ordering::SeqCst);
     eventually_true(TIMEOUT, "node a restores its files", || descriptors(&a).is_empty()).await;
     assert_untouched(&cluster, &[(&a, &before[0]), (&b, &before[1])]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_node_can_complete_a_register_after_the_coordinators_death() {
-    let (cluster, [store, store_of_b], a, b, _) = stalled_register().await;
+    let StalledRegister { cluster, store_of_a, store_of_b, a, b, .. } = stalled_register().await;
     let op = package_record(&cluster).await.unwrap().op;
-    disconnect(&cluster, &store, "a").await;
+    disconnect(&cluster, &store_of_a, "a").await;
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
     let key = NodeKey { node: "b".into() };
     let b_incarnation = cluster.view(Scope::nodes()).await.get(&key).unwrap().unwrap().create_revision;
@@ -315,8 +328,8 @@ async fn another_node_can_complete_a_register_after_the_coordinators_death() {
     let epoch = commit(&*cluster.kv, &scope, |view| take_over(view, &app, &op, &b_ref)).await.unwrap();
     commit(&*cluster.kv, &scope, |view| ready(view, &app, &op, epoch.result)).await.unwrap();
     store_of_b.is_down.store(false, Ordering::SeqCst);
-    *store.package_fault.lock() = PackageFault::Off;
-    store.is_down.store(false, Ordering::SeqCst);
+    *store_of_a.package_fault.lock() = PackageFault::Off;
+    store_of_a.is_down.store(false, Ordering::SeqCst);
     // Both nodes see that the package is READY, and make the adoption permanent.
     for node in [&a, &b] {
         eventually_true(TIMEOUT, "the confirmation", || {
@@ -325,19 +338,19 @@ async fn another_node_can_complete_a_register_after_the_coordinators_death() {
         .await;
         assert!(is_read_only(&root(node)));
     }
-    cluster.remove(&app, false).await;
+    cluster.remove(&app).await;
     cluster.until_absent(&app).await;
     assert!(!root(&a).exists() && !root(&b).exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_removal_during_a_register_restores_every_file() {
-    let (cluster, [store, _], a, b, before) = stalled_register().await;
+    let StalledRegister { cluster, store_of_a, a, b, before, .. } = stalled_register().await;
     let app = unit("app");
-    let (status, body) = register(&b, "").await;
+    let (status, body) = register(&b, NO_QUERY).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("IN_PROGRESS")), "{body}");
-    cluster.remove(&app, true).await;
-    *store.package_fault.lock() = PackageFault::Off;
+    cluster.force_remove(&app).await;
+    *store_of_a.package_fault.lock() = PackageFault::Off;
     assert_untouched(&cluster, &[(&a, &before[0]), (&b, &before[1])]).await;
 }
 
@@ -353,6 +366,7 @@ async fn a_late_target_adopts_its_files_only_if_they_are_equal() {
     let (status, body) = register(&nodes[0], "nodes=a").await;
     assert_eq!(status, 200, "{body}");
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
+    // Add `b` and `c` to the package's targets.
     commit(&*cluster.kv, &scope, |view| {
         let key = UnitKey::new(&app);
         let found = view.get(&key)?.unwrap();
@@ -363,16 +377,16 @@ async fn a_late_target_adopts_its_files_only_if_they_are_equal() {
     .await
     .unwrap();
     cluster.notify(&app).await;
-    let row = |node: &str, state: CopyState| {
+    let copy_in_state = |node: &str, state: CopyState| {
         let key = CopyKey::new(&app, &node.to_owned());
         move |view: &View| view.get(&key).unwrap().filter(|row| row.state == state)
     };
-    cluster.until("b PRESENT", scope.clone(), row("b", CopyState::Present)).await;
+    cluster.until("b PRESENT", scope.clone(), copy_in_state("b", CopyState::Present)).await;
     assert!(is_read_only(&root(&nodes[1])));
-    let failed = cluster.until("c FAILED", scope.clone(), row("c", CopyState::Failed)).await;
+    let failed = cluster.until("c FAILED", scope.clone(), copy_in_state("c", CopyState::Failed)).await;
     let why = failed.error.clone().unwrap();
     assert!(why.contains("differ from the registered files") && why.contains("move them away"), "{why}");
-    cluster.remove(&app, false).await;
+    cluster.remove(&app).await;
     cluster.until_absent(&app).await;
     assert_eq!(snapshot_files(&root(&nodes[2])), before);
     assert!(!root(&nodes[1]).exists());
@@ -381,15 +395,15 @@ async fn a_late_target_adopts_its_files_only_if_they_are_equal() {
 /// Node `a` was partitioned during the rollback, so it still holds the files of the first register.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_releases_the_files_of_a_rolled_back_register_before_the_next_one() {
-    let (cluster, [store, _], a, b, _) = stalled_register().await;
+    let StalledRegister { cluster, store_of_a, a, b, .. } = stalled_register().await;
     let op = package_record(&cluster).await.unwrap().op;
-    disconnect(&cluster, &store, "a").await;
+    disconnect(&cluster, &store_of_a, "a").await;
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
     commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
     commit(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
     cluster.until_absent(&app).await;
-    *store.package_fault.lock() = PackageFault::Off;
-    store.is_down.store(false, Ordering::SeqCst);
+    *store_of_a.package_fault.lock() = PackageFault::Off;
+    store_of_a.is_down.store(false, Ordering::SeqCst);
     cluster
         .until("node a to register again", Scope::nodes(), |view| {
             view.get(&NodeKey { node: "a".into() }).unwrap().map(|_| ())
@@ -397,7 +411,7 @@ async fn a_node_releases_the_files_of_a_rolled_back_register_before_the_next_one
         .await;
     let (status, body) = register(&b, "nodes=a,b").await;
     assert_eq!(status, 200, "{body}");
-    cluster.remove(&app, true).await;
+    cluster.force_remove(&app).await;
     cluster.until_absent(&app).await;
     assert!(!root(&a).exists() && !root(&b).exists(), "the removal of a READY package must delete its files");
 }
@@ -413,6 +427,7 @@ async fn a_damaged_copy_whose_adoption_is_still_tentative_is_replaced() {
     assert_eq!(status, 200, "{body}");
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
     eventually_true(TIMEOUT, "b's descriptor confirmed", || {
+        // No flag of the descriptor, such as `"tentative":true`, is set any more.
         descriptors(&b).iter().all(|text| !text.contains(":true"))
     })
     .await;
@@ -420,6 +435,7 @@ async fn a_damaged_copy_whose_adoption_is_still_tentative_is_replaced() {
     // Make the adoption tentative again, corrupt a file, and delete the record of the copy.
     let descriptor = fs::read_dir(b.work_dir.join("icp-store/descriptors")).unwrap().next().unwrap().unwrap();
     let mut content: Value = serde_json::from_slice(&fs::read(descriptor.path()).unwrap()).unwrap();
+    // A tentative descriptor has format version 2.
     content["v"] = 2.into();
     content["adopted"]["tentative"] = true.into();
     fs::write(descriptor.path(), content.to_string()).unwrap();
@@ -433,9 +449,10 @@ async fn a_damaged_copy_whose_adoption_is_still_tentative_is_replaced() {
     })
     .await
     .unwrap();
-    let _again = cluster.node("b").await;
+    let _restarted_b = cluster.node("b").await;
     let present = |view: &View| view.get(&key).unwrap().filter(|row| row.state == CopyState::Present);
     cluster.until("b PRESENT again", scope, present).await;
-    assert_eq!(fs::read_to_string(&damaged).unwrap(), FILES[0].1);
+    let (_, original_content) = FILES[0];
+    assert_eq!(fs::read_to_string(&damaged).unwrap(), original_content);
     assert!(is_read_only(&root(&b)));
 }

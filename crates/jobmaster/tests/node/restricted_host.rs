@@ -9,7 +9,7 @@ use process_kit::ByteSize;
 use records::record::{Exit, JobState};
 use serde_json::Value;
 
-use crate::common::{Cluster, deploy, spec};
+use crate::common::{Cluster, deploy, fake_main, spec};
 use crate::launch::{hello, java_options};
 
 fn compile_injector(cluster: &Cluster) -> PathBuf {
@@ -20,7 +20,13 @@ fn compile_injector(cluster: &Cluster) -> PathBuf {
     library
 }
 
-/// Changes `options` so that the comma-separated `steps` fail in the node's job guards.
+/// Changes `options` so that the comma-separated `steps` fail in the node's job guards. The steps are:
+///
+/// - `root-clone`, `user-clone`: creating a PID namespace without, or with, a user namespace;
+/// - `setgroups`, `gid_map`, `uid_map`: opening that file in `/proc/self`;
+/// - `proc-mount`: mounting `/proc`;
+/// - `crash`: the guard's init process exits while it sets up the user namespace;
+/// - `job-group`: creating the attempt's cgroup.
 fn denying(steps: &str, injector: &Path, mut options: NodeOptions) -> NodeOptions {
     let wrapper = ["env".to_owned(), format!("LD_PRELOAD={}", injector.display()), format!("DENY={steps}")];
     options.guard.splice(..0, wrapper.map(Into::into));
@@ -30,7 +36,7 @@ fn denying(steps: &str, injector: &Path, mut options: NodeOptions) -> NodeOption
 /// Runs one job on a new node. Returns the job's final state, its exit, and the `guard.json` of its first attempt.
 async fn run(cluster: &Cluster, options: NodeOptions, class: &str) -> (JobState, Exit, Value) {
     let node = cluster.node_with(options).await;
-    let program = deploy(cluster, &node, &node.name, "").await;
+    let program = deploy(cluster, &node, &node.name).await;
     let job = cluster.admit(spec(&program, class, &[])).await;
     let (state, exit, _) = cluster.until_ended(&job).await;
     let guard_json =
@@ -45,10 +51,11 @@ async fn a_job_starts_whichever_step_of_the_isolation_fails() {
     let injector = compile_injector(&cluster);
     // Find out whether this host allows user namespaces at all.
     let unprivileged = denying("root-clone,proc-mount", &injector, cluster.options("first"));
-    let (state, exit, guard_json) = run(&cluster, unprivileged, "finish").await;
+    let (state, exit, guard_json) = run(&cluster, unprivileged, fake_main::SUCCEEDS).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     let has_user_namespaces = guard_json["isolation"] == "user-namespace";
 
+    // Both kinds of namespace fail, so the guard falls back to being a subreaper. `guard.json` records the reason.
     for (step, reason) in [
         ("user-clone", "user-namespace: failed to clone"),
         ("setgroups", "failed to write /proc/self/setgroups"),
@@ -58,16 +65,15 @@ async fn a_job_starts_whichever_step_of_the_isolation_fails() {
     ] {
         let options = cluster.options(&step.replace('_', "-"));
         let options = denying(&format!("root-clone,{step}"), &injector, options);
-        let (state, exit, guard_json) = run(&cluster, options, "finish").await;
+        let (state, exit, guard_json) = run(&cluster, options, fake_main::SUCCEEDS).await;
         assert_eq!(
             (state, guard_json["isolation"].as_str()),
             (JobState::Finished, Some("subreaper")),
             "{step}: {exit:?}"
         );
-        assert!(
-            !has_user_namespaces || guard_json["failed"].to_string().contains(reason),
-            "{step}: {guard_json}"
-        );
+        if has_user_namespaces {
+            assert!(guard_json["failed"].to_string().contains(reason), "{step}: {guard_json}");
+        }
     }
 }
 
@@ -76,13 +82,13 @@ async fn a_configured_isolation_is_used_and_never_weakened() {
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
     options.host.isolation = "subreaper".into();
-    let (state, _, guard_json) = run(&cluster, options, "finish").await;
+    let (state, _, guard_json) = run(&cluster, options, fake_main::SUCCEEDS).await;
     assert_eq!((state, guard_json["isolation"].as_str()), (JobState::Finished, Some("subreaper")));
 
     let mut options = denying("setgroups", &compile_injector(&cluster), cluster.options("b"));
     options.host.isolation = "user-namespace".into();
     let node = cluster.node_with(options).await;
-    let job = cluster.admit(spec(&deploy(&cluster, &node, "b", "").await, "finish", &[])).await;
+    let job = cluster.admit(spec(&deploy(&cluster, &node, "b").await, fake_main::SUCCEEDS, &[])).await;
     let names_the_key = |why: &String| why.contains("engine.process.isolation = user-namespace");
     let record =
         cluster.until_job(&job, "the reason", |job| job.waiting.as_ref().is_some_and(names_the_key)).await;
@@ -96,8 +102,8 @@ async fn a_job_over_its_memory_limit_is_killed_and_the_failure_names_the_limit()
     let injector = compile_injector(&cluster);
     let mut options = denying("job-group", &injector, cluster.options("a"));
     options.host.limit_memory = Some(ByteSize(24 << 20));
-    let (state, exit, _) = run(&cluster, options, "hoard").await;
-    assert_eq!((state, exit.signal), (JobState::Failed, Some(9)), "{exit:?}");
+    let (state, exit, _) = run(&cluster, options, fake_main::HOLDS_32_MB).await;
+    assert_eq!((state, exit.signal), (JobState::Failed, Some(libc::SIGKILL)), "{exit:?}");
     assert!(exit.text.contains("exceeded its memory limit of 24MiB"), "{exit:?}");
 }
 
@@ -112,6 +118,7 @@ async fn a_jvm_runs_under_a_memory_limit_without_a_control_group() {
     let (state, output) =
         hello(&cluster, options, &[("env.java.opts.all", "-XX:+PrintCommandLineFlags")]).await;
     assert_eq!(state, JobState::Finished, "{output}");
+    // The node gives the heap a quarter of the memory limit.
     assert!(output.contains(&format!("-XX:MaxHeapSize={} ", 256 << 20)), "{output}");
 }
 
@@ -123,7 +130,9 @@ async fn a_node_reports_that_its_disk_is_full() {
     let node = cluster.node_with(options).await;
     let problem = cluster
         .until("the report", records::Scope::nodes(), |view| {
-            Some(records::nodes::live_servers(view).ok()?.first()?.1.disk_problem()?.to_owned())
+            let servers = records::nodes::live_servers(view).ok()?;
+            let (_, record) = servers.first()?;
+            record.disk_problem().map(ToOwned::to_owned)
         })
         .await;
     assert!(problem.contains("icp.min-free"), "{problem}");

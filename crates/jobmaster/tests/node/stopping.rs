@@ -1,7 +1,6 @@
 //! Tests how jobs leave a node that stops, is drained, cannot start them, or is partitioned from the store.
 //!
-//! A script stands in for `java`. Its class `forever` runs until SIGTERM, `stubborn` ignores SIGTERM, and `until` runs
-//! until a file exists.
+//! A script stands in for `java`. The entry class (a constant of `fake_main`) selects what it does.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,15 +20,11 @@ use records::record::{Job, JobState, RestartStrategy};
 use records::{JobId, Scope};
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec, until_guard_is_gone};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, until_guard_is_gone};
 
 /// Starts node `a` with more slots than other nodes, so that the scheduler prefers it.
 async fn preferred_node(cluster: &Cluster) -> TestNode {
     cluster.node_with(NodeOptions { slots: 8, ..cluster.options("a") }).await
-}
-
-fn first_attempt(node: &TestNode, job: &JobId) -> AttemptDir {
-    AttemptDir::at(node.work_dir.canonicalize().unwrap().join("jobs").join(job.as_str()).join("1"))
 }
 
 /// Returns the exit record of an attempt that has ended.
@@ -51,6 +46,7 @@ async fn watch_job(cluster: &Cluster, job: &JobId) -> impl FnMut() -> Vec<Job> {
     let mut watcher = cluster.kv.watch(request).await.unwrap();
     move || {
         let mut seen = Vec::new();
+        // Take the batches that have already arrived, without waiting for more.
         while let Some(Some(Ok(batch))) = futures_util::FutureExt::now_or_never(watcher.batches.next()) {
             seen.extend(batch.events.iter().map(|event| from_bytes::<Job>(&event.kv.value).unwrap()));
         }
@@ -70,10 +66,10 @@ async fn a_stopping_nodes_jobs_start_elsewhere_immediately() {
         let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
         options.host.stop_timeout = Duration::from_millis(1500);
         let a = cluster.node_with(options).await;
-        let program = deploy(&cluster, &a, "app", "nodes=all").await;
-        let job = cluster.admit(spec(&program, "forever", &[])).await;
+        let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
+        let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
         // This job delays the node's shutdown until the stop timeout.
-        let stubborn = cluster.admit(spec(&program, "stubborn", &[])).await;
+        let stubborn = cluster.admit(spec(&program, fake_main::IGNORES_SIGTERM, &[])).await;
         for job in [&job, &stubborn] {
             assert_eq!(cluster.until_running(job).await.attempts[0].owner.node, "a");
         }
@@ -82,11 +78,12 @@ async fn a_stopping_nodes_jobs_start_elsewhere_immediately() {
         let moved = cluster.until_job(&job, "the second start", |job| job.attempt == 2).await;
         assert_eq!(moved.attempts[1].owner.node, "b");
         let placements = versions().into_iter().filter_map(|job| job.placed).map(|placed| placed.node);
-        assert_eq!(placements.collect::<Vec<_>>().iter().find(|node| *node == "a"), None);
-        let exited_at = exit_of(&first_attempt(&a, &job)).ended_at_ms;
+        let placements = Vec::from_iter(placements);
+        assert!(placements.iter().all(|node| node != "a"), "{placements:?}");
+        let exited_at = exit_of(&a.first_attempt(&job)).ended_at_ms;
         let pause = Duration::from_millis(moved.attempts[1].started_at_ms.saturating_sub(exited_at));
         shortest_pause = shortest_pause.min(pause);
-        let stubborn_exited_at = exit_of(&first_attempt(&a, &stubborn)).ended_at_ms;
+        let stubborn_exited_at = exit_of(&a.first_attempt(&stubborn)).ended_at_ms;
         assert!(
             moved.attempts[1].started_at_ms < stubborn_exited_at,
             "the job waited for the node's shutdown"
@@ -111,9 +108,9 @@ async fn a_job_that_ignores_sigterm_is_killed_at_the_stop_timeout_before_its_nex
     options.host.stop_timeout = Duration::from_millis(1500);
     let a = cluster.node_with(options).await;
     let b = cluster.node("b").await;
-    let program = deploy(&cluster, &a, "app", "nodes=all").await;
-    let stubborn = cluster.admit(spec(&program, "stubborn", &[])).await;
-    let cooperative = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
+    let stubborn = cluster.admit(spec(&program, fake_main::IGNORES_SIGTERM, &[])).await;
+    let cooperative = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     for job in [&stubborn, &cooperative] {
         assert_eq!(cluster.until_running(job).await.attempts[0].owner.node, "a");
     }
@@ -122,9 +119,14 @@ async fn a_job_that_ignores_sigterm_is_killed_at_the_stop_timeout_before_its_nex
     assert!(stopped_at.elapsed() >= Duration::from_millis(1500), "the job was killed before the timeout");
     for job in [&stubborn, &cooperative] {
         let second = until_second_attempt(&cluster, job).await;
-        let exit = exit_of(&first_attempt(&a, job));
+        let exit = exit_of(&a.first_attempt(job));
         assert_eq!(exit.cause, Cause::Cancelled);
-        assert_eq!(exit.signal == Some(9), job == &stubborn, "{exit:?}");
+        let was_killed = exit.signal == Some(libc::SIGKILL);
+        assert_eq!(
+            was_killed,
+            job == &stubborn,
+            "only the job that ignores SIGTERM must be killed: {exit:?}"
+        );
         assert!(second.attempts[1].started_at_ms >= exit.ended_at_ms, "{second:?} overlaps with {exit:?}");
     }
     b.stop().await;
@@ -135,10 +137,10 @@ async fn a_drained_node_releases_restartable_jobs_and_waits_for_the_others() {
     let cluster = Cluster::new().await;
     let a = preferred_node(&cluster).await;
     let b = cluster.node("b").await;
-    let program = deploy(&cluster, &a, "app", "nodes=all").await;
+    let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
     let finish_file = cluster.dir.path().join("go");
-    let restartable = cluster.admit(spec(&program, "forever", &[])).await;
-    let mut no_restart = spec(&program, "until", &[&finish_file.to_string_lossy()]);
+    let restartable = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
+    let mut no_restart = spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[&finish_file.to_string_lossy()]);
     no_restart.restart = RestartStrategy::None;
     let no_restart = cluster.admit(no_restart).await;
     for job in [&restartable, &no_restart] {
@@ -146,10 +148,11 @@ async fn a_drained_node_releases_restartable_jobs_and_waits_for_the_others() {
     }
     cluster.drain("a").await;
     let moved = until_second_attempt(&cluster, &restartable).await;
-    assert_eq!((moved.attempts[1].owner.node.as_str(), moved.failures), ("b", 0));
-    assert_eq!(exit_of(&first_attempt(&a, &restartable)).cause, Cause::Cancelled);
+    assert_eq!(moved.attempts[1].owner.node.as_str(), "b");
+    assert_eq!(moved.failures, 0);
+    assert_eq!(exit_of(&a.first_attempt(&restartable)).cause, Cause::Cancelled);
     // A new job avoids the drained node, while the job that cannot restart keeps running there.
-    let new = cluster.admit(spec(&program, "forever", &[])).await;
+    let new = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     assert_eq!(cluster.until_running(&new).await.attempts[0].owner.node, "b");
     assert_eq!(cluster.job(&no_restart).await.state, JobState::Running);
     std::fs::write(&finish_file, "").unwrap();
@@ -164,8 +167,8 @@ async fn a_drained_node_releases_restartable_jobs_and_waits_for_the_others() {
 async fn a_job_on_the_only_node_waits_until_the_drain_is_cancelled() {
     let cluster = Cluster::new().await;
     let a = preferred_node(&cluster).await;
-    let program = deploy(&cluster, &a, "app", "").await;
-    let job = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy(&cluster, &a, "app").await;
+    let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     cluster.until_running(&job).await;
     let mut versions = watch_job(&cluster, &job).await;
     cluster.drain("a").await;
@@ -174,7 +177,7 @@ async fn a_job_on_the_only_node_waits_until_the_drain_is_cancelled() {
         .until_job(&job, "the wait reason", |job| job.waiting.as_deref() == Some(expected_reason))
         .await;
     assert_eq!(waiting.state, JobState::Restarting);
-    assert_eq!(exit_of(&first_attempt(&a, &job)).cause, Cause::Cancelled);
+    assert_eq!(exit_of(&a.first_attempt(&job)).cause, Cause::Cancelled);
     cluster.cancel_drain("a").await;
     let again = until_second_attempt(&cluster, &job).await;
     assert_eq!(again.attempts[1].owner.node, "a");
@@ -186,7 +189,7 @@ async fn a_job_on_the_only_node_waits_until_the_drain_is_cancelled() {
 async fn a_failed_main_restarts_according_to_its_restart_strategy() {
     let cluster = Cluster::new().await;
     let a = preferred_node(&cluster).await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     let with_one_restart = |class: &str, args: &[&str]| {
         let mut spec = spec(&program, class, args);
         spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
@@ -194,17 +197,23 @@ async fn a_failed_main_restarts_according_to_its_restart_strategy() {
     };
     let mark = cluster.dir.path().join("was-here");
     // The first job fails only once. The second always exits with 4 after 1.3 s, and the third does so immediately.
-    let recovers = cluster.admit(with_one_restart("once", &[&mark.to_string_lossy()])).await;
-    let fails = cluster.admit(with_one_restart("exit", &["4", "1.3"])).await;
-    let early = cluster.admit(with_one_restart("exit", &["4"])).await;
+    let recovers = cluster.admit(with_one_restart(fake_main::FAILS_ONCE, &[&mark.to_string_lossy()])).await;
+    let fails = cluster.admit(with_one_restart(fake_main::EXITS_WITH_CODE, &["4", "1.3"])).await;
+    let fails_early = cluster.admit(with_one_restart(fake_main::EXITS_WITH_CODE, &["4"])).await;
     let (state, _, record) = cluster.until_ended(&recovers).await;
-    assert_eq!((state, record.attempt, record.failures), (JobState::Finished, 2, 1));
+    assert_eq!(state, JobState::Finished);
+    assert_eq!(record.attempt, 2);
+    assert_eq!(record.failures, 1);
     let (state, exit, record) = cluster.until_ended(&fails).await;
-    assert_eq!((state, exit.code, record.attempt), (JobState::Failed, Some(4), 2));
+    assert_eq!(state, JobState::Failed);
+    assert_eq!(exit.code, Some(4));
+    assert_eq!(record.attempt, 2);
     assert!(record.attempts[1].epoch > record.attempts[0].epoch);
     // A program that fails before its job counts as created is a failed submission, and is not restarted.
-    let (state, _, record) = cluster.until_ended(&early).await;
-    assert_eq!((state, record.attempt, record.is_created()), (JobState::Failed, 1, false));
+    let (state, _, record) = cluster.until_ended(&fails_early).await;
+    assert_eq!(state, JobState::Failed);
+    assert_eq!(record.attempt, 1);
+    assert!(!record.is_created());
     a.stop().await;
 }
 
@@ -213,12 +222,14 @@ async fn a_job_whose_guard_cannot_start_moves_to_another_node_or_fails() {
     let cluster = Cluster::new().await;
     let guard = vec!["/no/such/guard".into()];
     let a = cluster.node_with(NodeOptions { slots: 8, guard, ..cluster.options("a") }).await;
-    let program = deploy(&cluster, &a, "app", "").await;
-    let mut no_restart = spec(&program, "finish", &[]);
+    let program = deploy(&cluster, &a, "app").await;
+    let mut no_restart = spec(&program, fake_main::SUCCEEDS, &[]);
     no_restart.restart = RestartStrategy::None;
     // With no other node, a job fails after five attempts whatever its restart strategy, because main() never started.
-    let (without_restart, with_restart) =
-        (cluster.admit(no_restart.clone()).await, cluster.admit(spec(&program, "finish", &[])).await);
+    let (without_restart, with_restart) = (
+        cluster.admit(no_restart.clone()).await,
+        cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await,
+    );
     for job in [&without_restart, &with_restart] {
         let (state, exit, record) = cluster.until_ended(job).await;
         assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("CANNOT_START")));
@@ -231,7 +242,9 @@ async fn a_job_whose_guard_cannot_start_moves_to_another_node_or_fails() {
     let job = cluster.admit(no_restart).await;
     let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
-    assert_eq!((record.attempt, record.main_starts(), record.attempts[1].owner.node.as_str()), (2, 1, "b"));
+    assert_eq!(record.attempt, 2);
+    assert_eq!(record.main_starts(), 1);
+    assert_eq!(record.attempts[1].owner.node.as_str(), "b");
     a.stop().await;
     b.stop().await;
 }
@@ -243,17 +256,17 @@ async fn a_guard_that_exits_immediately_is_restarted_with_a_backoff() {
     let cluster = Cluster::new().await;
     let guard = vec!["/bin/false".into()];
     let a = cluster.node_with(NodeOptions { slots: 8, guard, ..cluster.options("a") }).await;
-    let program = deploy(&cluster, &a, "app", "").await;
-    let mut no_restart = spec(&program, "finish", &[]);
+    let program = deploy(&cluster, &a, "app").await;
+    let mut no_restart = spec(&program, fake_main::SUCCEEDS, &[]);
     no_restart.restart = RestartStrategy::None;
-    let (state, exit, record) = {
-        let job = cluster.admit(no_restart).await;
-        cluster.until_ended(&job).await
-    };
-    assert_eq!((state, exit.class.as_deref(), record.attempt), (JobState::Failed, Some("OWNER_LOST"), 1));
-    let job = cluster.admit(spec(&program, "finish", &[])).await;
+    let (state, exit, record) = cluster.until_ended(&cluster.admit(no_restart).await).await;
+    assert_eq!(state, JobState::Failed);
+    assert_eq!(exit.class.as_deref(), Some("OWNER_LOST"));
+    assert_eq!(record.attempt, 1);
+    let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let record = cluster.until_job(&job, "a third attempt", |job| job.attempt == 3).await;
     let (first, third) = (record.attempts[0].started_at_ms, record.attempts[2].started_at_ms);
+    // The node waits for `RELEASE_PAUSE` before it releases the job, once after each of the first two attempts.
     let pauses = RELEASE_PAUSE.as_millis() as u64 * 2;
     assert!(third - first >= pauses, "{} ms for two starts", third - first);
     a.stop().await;
@@ -265,7 +278,7 @@ struct BlockedStart(PathBuf);
 
 impl BlockedStart {
     fn at(node: &TestNode, job: &JobId) -> Self {
-        let dir = first_attempt(node, job);
+        let dir = node.first_attempt(job);
         std::fs::create_dir_all(dir.path()).unwrap();
         let path = dir.path().join("spec.json.tmp");
         let mode = rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR;
@@ -289,12 +302,12 @@ impl Drop for BlockedStart {
 async fn a_cancelled_job_does_not_end_while_its_guard_is_starting() {
     let cluster = Cluster::new().await;
     let a = preferred_node(&cluster).await;
-    let program = deploy(&cluster, &a, "app", "").await;
-    let other = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy(&cluster, &a, "app").await;
+    let other = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     cluster.until_running(&other).await;
     let job = {
         // The job needs all 8 slots, so it waits for `other` while the test creates the FIFO.
-        let mut spec = spec(&program, "forever", &[]);
+        let mut spec = spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[]);
         spec.parallelism = 8;
         cluster.admit(spec).await
     };
@@ -304,12 +317,12 @@ async fn a_cancelled_job_does_not_end_while_its_guard_is_starting() {
     cluster.until_job(&job, "the start", |job| job.attempt == 1).await;
     cluster.cancel(&job).await;
     // Once the node has processed a later request, the removal of a package, it has also seen the cancellation.
-    let witness = deploy(&cluster, &a, "witness", "").await;
-    cluster.remove(&witness.unit, false).await;
+    let witness = deploy(&cluster, &a, "witness").await;
+    cluster.remove(&witness.unit).await;
     cluster.until_absent(&witness.unit).await;
     assert!(!cluster.job(&job).await.state.is_terminal(), "the job ended while its guard was starting");
     drop(blocked_start);
-    assert_eq!(cluster.until_ended(&job).await.0, JobState::Canceled);
+    assert_eq!(cluster.until_final_state(&job).await, JobState::Canceled);
     a.stop().await;
 }
 
@@ -324,12 +337,12 @@ async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
     options.host.lease_margin = Duration::from_millis(500);
     let a = cluster.node_with_store(kv.clone(), options).await;
     let b = cluster.node("b").await;
-    let program = deploy(&cluster, &a, "app", "nodes=all").await;
-    let job = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
+    let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
     let session = a.node.session().borrow().clone().unwrap();
     kv.is_down.store(true, Ordering::SeqCst);
-    let first = first_attempt(&a, &job);
+    let first = a.first_attempt(&job);
     until_guard_is_gone(&first).await;
     assert_eq!(exit_of(&first).cause, Cause::Deadline);
     // The lease expires in the store only after the guard's deadline.
@@ -341,14 +354,16 @@ async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
     let again = sessions.wait_for(|s| s.as_ref().is_some_and(|s| s.me.incarnation > session.me.incarnation));
     tokio::time::timeout(TIMEOUT, again).await.unwrap().unwrap();
     // Node `a` has registered again and runs new jobs, but the first job stays on `b`.
-    let new = cluster.admit(spec(&program, "forever", &[])).await;
+    let new = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     assert_eq!(cluster.until_running(&new).await.attempts[0].owner.node, "a");
     let now = cluster.job(&job).await;
-    assert_eq!((now.attempt, now.state), (2, JobState::Running));
+    assert_eq!(now.attempt, 2);
+    assert_eq!(now.state, JobState::Running);
     cluster.cancel(&job).await;
     let (state, _, record) = cluster.until_ended(&job).await;
     assert_eq!((state, record.attempt), (JobState::Canceled, 2));
     let (_, output) = b.get(&format!("/jobs/{job}/attempts/2/stdout")).await;
+    // The program prints this when it gets SIGTERM.
     assert!(output.contains("terminated"), "{output}");
     a.stop().await;
     b.stop().await;
@@ -358,22 +373,26 @@ async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
 async fn a_restarting_node_keeps_its_name_reserved_for_its_work_directory() {
     let cluster = Cluster::new().await;
     let mut node = cluster.node("a").await;
-    let program = deploy(&cluster, &node, "app", "").await;
+    let program = deploy(&cluster, &node, "app").await;
     for has_job in [false, true] {
         if has_job {
-            cluster.until_running(&cluster.admit(spec(&program, "forever", &[])).await).await;
+            cluster
+                .until_running(&cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await)
+                .await;
         }
         let mut other_node =
             cluster.view(Scope::nodes()).await.get(&NodeKey::new(&node.name)).unwrap().unwrap().value;
+        // Make the record of another process that has the same name, but another work directory.
         other_node.boot = "other".into();
         other_node.work_dir = Some("other".into());
         node.shutdown.begin_restart();
         node.stop().await;
-        // A node with the same name but another work directory must wait.
-        let (reasons, mut reason) = tokio::sync::mpsc::unbounded_channel();
+        // That process must wait for the name. `until_free` reports why it waits through the callback.
+        let (reason_sender, mut reasons) = tokio::sync::mpsc::unbounded_channel();
+        let report = |why: &str| drop(reason_sender.send(why.to_owned()));
         tokio::select! {
-            _ = until_free(&*cluster.kv, "a", &other_node, |why| drop(reasons.send(why.to_owned()))) => panic!("the name is free"),
-            why = reason.recv() => assert!(why.unwrap().contains("reserved for a restarting node")),
+            _ = until_free(&*cluster.kv, "a", &other_node, report) => panic!("the name is free"),
+            why = reasons.recv() => assert!(why.unwrap().contains("reserved for a restarting node")),
         }
         node = cluster.node("a").await;
     }

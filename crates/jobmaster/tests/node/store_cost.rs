@@ -12,7 +12,7 @@ use meta_types::{EventKind, KeyRange, Op, Txn};
 use records::keys::{JobKey, JobOwnerKey, ManifestKey, UseKey};
 use records::{JobId, Scope};
 
-use crate::common::{Cluster, deploy, spec};
+use crate::common::{Cluster, deploy, fake_main, spec};
 
 /// Returns true if the transaction that first recorded the job's use of its package also wrote the job's record.
 async fn started_in_one_transaction(cluster: &Cluster, job: &JobId) -> bool {
@@ -35,22 +35,25 @@ async fn started_in_one_transaction(cluster: &Cluster, job: &JobId) -> bool {
 async fn jobs_start_in_one_transaction_and_share_a_retention_lease() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
-    let program = deploy(&cluster, &node, "app", "").await;
-    let finish = async || {
-        let job = cluster.admit(spec(&program, "finish", &[])).await;
+    let program = deploy(&cluster, &node, "app").await;
+    let run_job = async || {
+        let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
         cluster.until_ended(&job).await;
         job
     };
-    // The first job may start before the watch cache shows the node's copy.
-    let jobs = [finish().await, finish().await, finish().await];
+    // Check the last job, because the first may start before the watch cache shows the node's copy of the package.
+    let jobs = [run_job().await, run_job().await, run_job().await];
     assert!(started_in_one_transaction(&cluster, &jobs[2]).await);
     let view = cluster.view(Scope::package(&program.unit).and_all::<JobKey>()).await;
+    // No job uses the package any more, and the records of all three are attached to one lease.
     assert!(view.snapshot().scan(UseKey::PREFIX.as_bytes()).next().is_none());
     let leases: BTreeSet<_> = view.all::<JobKey>().unwrap().iter().map(|(_, job)| job.lease).collect();
     let [shared] = Vec::from_iter(leases)[..] else { panic!("the jobs have several leases") };
     // A lease that has disappeared is replaced.
     assert!(cluster.kv.revoke(shared));
-    assert!(![0, shared].contains(&cluster.job(&finish().await).await.lease));
+    let new_lease = cluster.job(&run_job().await).await.lease;
+    assert_ne!(new_lease, 0, "the job's record has no lease");
+    assert_ne!(new_lease, shared);
     node.stop().await;
 }
 
@@ -59,29 +62,30 @@ async fn a_job_cancelled_during_another_jobs_slow_claim_is_never_claimed() {
     let cluster = Cluster::new().await;
     let store = Arc::new(Faulty::new((*cluster.kv).clone(), []));
     let node = cluster.node_with_store(store.clone(), cluster.options("a")).await;
-    let program = deploy(&cluster, &node, "app", "").await;
+    let program = deploy(&cluster, &node, "app").await;
+    // A node claims a job by writing the job's owner key.
     let is_claim = |txn: &Txn| {
         let prefix = JobOwnerKey::PREFIX.as_bytes();
         txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(prefix)))
     };
-    let next_claim = async || {
-        cluster
-            .until("a claim", Scope::default(), |_| store.take_requests().iter().any(is_claim).then_some(()))
-            .await
+    let until_next_claim = async || {
+        cluster.until_true("a claim", Scope::default(), |_| store.take_requests().iter().any(is_claim)).await
     };
-    let admit = async || cluster.admit(spec(&program, "finish", &[])).await;
+    let admit = async || cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
+    // The first call starts the recording of requests.
     store.take_requests();
     store.slow_writes(Duration::from_secs(1));
     admit().await;
-    next_claim().await;
-    // The node sees both jobs in one view, after it has claimed the first job. It then claims them in order.
+    until_next_claim().await;
+    // Two more jobs arrive during that slow claim, so the node sees them together and claims them in order. The last
+    // one is cancelled while the claim of `second` is in flight.
     let (second, cancelled) = (admit().await, admit().await);
-    next_claim().await;
+    until_next_claim().await;
     cluster.cancel(&cancelled).await;
     cluster.until_ended(&cancelled).await;
     store.slow_writes(Duration::ZERO);
     cluster.until_ended(&second).await;
-    assert!(!store.take_requests().iter().any(is_claim));
+    assert!(!store.take_requests().iter().any(is_claim), "the cancelled job was claimed");
     node.stop().await;
 }
 
@@ -90,10 +94,11 @@ async fn concurrent_creates_of_equal_content_write_their_manifest_once_each() {
     let cluster = Cluster::new().await;
     let store = Arc::new(Faulty::new((*cluster.kv).clone(), []));
     let node = cluster.node_with_store(store.clone(), cluster.options("a")).await;
+    // The first call starts the recording of requests.
     store.take_requests();
     store.slow_writes(Duration::from_millis(30));
     let names = Vec::from_iter((0..16).map(|number| format!("app-{number}")));
-    join_all(names.iter().map(|name| deploy(&cluster, &node, name, ""))).await;
+    join_all(names.iter().map(|name| deploy(&cluster, &node, name))).await;
     let is_manifest =
         |op: &Op| matches!(op, Op::Put(put) if put.key.starts_with(ManifestKey::PREFIX.as_bytes()));
     let writes = store.take_requests().iter().filter(|txn| txn.success.iter().any(is_manifest)).count();

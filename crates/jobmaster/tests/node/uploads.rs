@@ -17,7 +17,7 @@ use testkit::eventually_async;
 
 use crate::common::flaky::{FlakyKv, PackageFault};
 use crate::common::requests::{register_record, server_record};
-use crate::common::{Cluster, TIMEOUT, TestNode, unit};
+use crate::common::{Cluster, NO_QUERY, TIMEOUT, TestNode, unit};
 
 /// A client that uploads one package to one node.
 struct Client<'a> {
@@ -26,7 +26,8 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Posts the list of files. The response has the operation's id and the files that are missing.
+    /// Posts the list of files, each as its path and its content. The response has the operation's id and the
+    /// files that are missing.
     async fn begin(&self, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
         let files: Vec<Value> = files
             .iter()
@@ -48,8 +49,18 @@ impl Client<'_> {
         self.node.url(&format!("/packages/{name}/{version}/files/{digest}?op={op}&offset={offset}"))
     }
 
+    /// Sends the whole of `file`.
+    async fn send(&self, op: &str, file: &[u8]) -> (u16, Value) {
+        self.send_as(op, file, file).await
+    }
+
+    /// Sends `bytes`, and claims that they are `file`.
+    async fn send_as(&self, op: &str, file: &[u8], bytes: &[u8]) -> (u16, Value) {
+        self.send_at(op, file, 0, bytes).await
+    }
+
     /// Sends `bytes` as the part of `file` that starts at `offset`.
-    async fn send(&self, op: &str, file: &[u8], offset: usize, bytes: &[u8]) -> (u16, Value) {
+    async fn send_at(&self, op: &str, file: &[u8], offset: usize, bytes: &[u8]) -> (u16, Value) {
         send_request(peer::client().put(self.file_url(op, file, offset)).body(bytes.to_vec())).await
     }
 }
@@ -60,11 +71,23 @@ async fn send_request(request: reqwest::RequestBuilder) -> (u16, Value) {
     (response.status().as_u16(), response.json().await.unwrap_or_default())
 }
 
-/// Returns the digest of each file that the response lists as missing, and the number of bytes received so far.
-fn missing_files(response: &Value) -> Vec<(Digest, u64)> {
+/// A file that the node still needs.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct MissingFile {
+    digest: Digest,
+    received_bytes: u64,
+}
+
+/// Returns the entry of a file of which the node has received nothing.
+fn not_received(content: &[u8]) -> MissingFile {
+    MissingFile { digest: Digest::of(content), received_bytes: 0 }
+}
+
+fn missing_files(response: &Value) -> Vec<MissingFile> {
     let files = response["missing"].as_array().unwrap();
-    let parse = |file: &Value| {
-        (file["blake3"].as_str().unwrap().parse().unwrap(), file["received"].as_u64().unwrap())
+    let parse = |file: &Value| MissingFile {
+        digest: file["blake3"].as_str().unwrap().parse().unwrap(),
+        received_bytes: file["received"].as_u64().unwrap(),
     };
     files.iter().map(parse).collect()
 }
@@ -101,7 +124,7 @@ async fn only_files_that_no_node_has_are_requested() {
         [("lib/dep.jar", &lib), ("copy.jar", &lib), ("app.jar", b"one"), ("b.jar", b"on b"), ("empty", b"")];
     let (status, begun) = first.begin("request=r1", &files).await;
     assert_eq!((status, &begun["status"]), (202, &json!("CREATING")), "{begun}");
-    let mut expected = [(Digest::of(&lib), 0), (Digest::of(b"one"), 0)];
+    let mut expected = [not_received(&lib), not_received(b"one")];
     expected.sort();
     let mut missing = missing_files(&begun);
     missing.sort();
@@ -119,7 +142,7 @@ async fn only_files_that_no_node_has_are_requested() {
 
     // Sending the two missing files completes the package on both nodes.
     for bytes in [&lib[..], b"one"] {
-        let (status, sent) = first.send(op, bytes, 0, bytes).await;
+        let (status, sent) = first.send(op, bytes).await;
         assert_eq!((status, sent["received"].as_u64()), (200, Some(bytes.len() as u64)), "{sent}");
     }
     until_state(&cluster, &first.unit, UnitState::Ready).await;
@@ -138,13 +161,13 @@ async fn only_files_that_no_node_has_are_requested() {
     // A second version uploads only the file that changed. Repeating its create uploads nothing.
     let second = Client { node: &b, unit: UnitId::new("app", "2.0.0").unwrap() };
     let changed: [(&str, &[u8]); 3] = [("lib/dep.jar", &lib), ("copy.jar", &lib), ("app.jar", b"two")];
-    let (_, begun) = second.begin("", &changed).await;
-    assert_eq!(missing_files(&begun), [(Digest::of(b"two"), 0)]);
-    second.send(begun["op"].as_str().unwrap(), b"two", 0, b"two").await;
+    let (_, begun) = second.begin(NO_QUERY, &changed).await;
+    assert_eq!(missing_files(&begun), [not_received(b"two")]);
+    second.send(begun["op"].as_str().unwrap(), b"two").await;
     until_state(&cluster, &second.unit, UnitState::Ready).await;
-    let (status, same) = second.begin("", &changed).await;
+    let (status, same) = second.begin(NO_QUERY, &changed).await;
     assert_eq!((status, &same["status"]), (200, &json!("READY")), "{same}");
-    let (status, other) = second.begin("", &files).await;
+    let (status, other) = second.begin(NO_QUERY, &files).await;
     assert_eq!((status, &other["reason"]), (409, &json!("EXISTS")), "{other}");
 }
 
@@ -154,7 +177,7 @@ async fn an_interrupted_upload_resumes_at_its_last_offset() {
     let a = cluster.node("a").await;
     let client = Client { node: &a, unit: unit("app") };
     let bytes: Vec<u8> = (0..300_000u32).map(|i| (i % 251) as u8).collect();
-    let (_, begun) = client.begin("", &[("big.jar", &bytes)]).await;
+    let (_, begun) = client.begin(NO_QUERY, &[("big.jar", &bytes)]).await;
     let op = begun["op"].as_str().unwrap();
     // Send a third of the file, and then stall.
     let sent_bytes = 100_000;
@@ -167,24 +190,25 @@ async fn an_interrupted_upload_resumes_at_its_last_offset() {
     let received = eventually_async(TIMEOUT, "the node has received a third of the file", || async {
         let (_, response) = client.missing(op).await;
         let missing = missing_files(&response);
-        assert_eq!(missing[0].0, Digest::of(&bytes));
-        if missing[0].1 == sent_bytes as u64 {
+        assert_eq!(missing[0].digest, Digest::of(&bytes));
+        if missing[0].received_bytes == sent_bytes as u64 {
             Ok(sent_bytes)
         } else {
-            Err(format!("{} bytes", missing[0].1))
+            Err(format!("{} bytes", missing[0].received_bytes))
         }
     })
     .await;
     // The first sender is still connected. A new sender replaces it, but only at the correct offset.
-    let (status, wrong) = client.send(op, &bytes, received + 1, &bytes[received + 1..]).await;
+    let (status, wrong) = client.send_at(op, &bytes, received + 1, &bytes[received + 1..]).await;
     assert_eq!((status, &wrong["reason"]), (409, &json!("OFFSET")), "{wrong}");
     assert!(wrong["errors"][0].as_str().unwrap().contains("next byte of the file is 100000"), "{wrong}");
-    let (status, sent) = client.send(op, &bytes, received, &bytes[received..]).await;
+    let (status, sent) = client.send_at(op, &bytes, received, &bytes[received..]).await;
     assert_eq!((status, sent["received"].as_u64()), (200, Some(bytes.len() as u64)), "{sent}");
     drop(socket);
     until_state(&cluster, &client.unit, UnitState::Ready).await;
     assert_eq!(std::fs::read(a.work_dir.join("icp/app/1.0.0/big.jar")).unwrap(), bytes);
-    assert_eq!(client.missing(op).await.0, 404, "the completed upload still exists");
+    let (status, _) = client.missing(op).await;
+    assert_eq!(status, 404, "the completed upload still exists");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +216,7 @@ async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let client = Client { node: &a, unit: unit("app") };
-    for (files, why) in [
+    for (files, expected_error) in [
         (json!([]), "at least one file"),
         (json!([{ "path": "../x", "size": 1, "blake3": Digest::of(b"x") }]), ".."),
         (json!([{ "path": "x", "size": 1, "blake3": "beef" }]), "invalid file list"),
@@ -201,28 +225,33 @@ async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
         let url = a.url("/packages/app/1.0.0");
         let (status, body) = send_request(peer::client().post(url).json(&json!({ "files": files }))).await;
         assert_eq!(status, 400, "{body}");
-        assert!(body["errors"][0].as_str().unwrap().contains(why), "{body}");
+        assert!(body["errors"][0].as_str().unwrap().contains(expected_error), "{body}");
     }
     for query in ["request=", "request=a%2Fb", "origin=moon", "unknown=1"] {
-        assert_eq!(client.begin(query, &[("x", b"1")]).await.0, 400, "{query}");
+        let (status, _) = client.begin(query, &[("x", b"1")]).await;
+        assert_eq!(status, 400, "{query}");
     }
     cluster.until_absent(&client.unit).await;
 
     let (_, begun) = client.begin("request=r", &[("x.jar", b"right")]).await;
     let op = begun["op"].as_str().unwrap().to_owned();
-    let (status, body) = client.send(&op, b"right", 0, b"wrong").await;
+    let (status, body) = client.send_as(&op, b"right", b"wrong").await;
     assert_eq!((status, &body["reason"]), (422, &json!("HASH")), "{body}");
-    assert_eq!(missing_files(&client.missing(&op).await.1), [(Digest::of(b"right"), 0)]);
-    let (status, body) = client.send(&op, b"right", 0, b"right and more").await;
+    let (_, progress) = client.missing(&op).await;
+    assert_eq!(missing_files(&progress), [not_received(b"right")]);
+    let (status, body) = client.send_as(&op, b"right", b"right and more").await;
     assert_eq!(status, 400, "{body}");
-    assert_eq!(client.send(&op, b"never listed", 0, b"x").await.0, 404);
-    assert_eq!(client.send("another-op", b"right", 0, b"right").await.0, 404);
+    let (status, _) = client.send_as(&op, b"never listed", b"x").await;
+    assert_eq!(status, 404);
+    let (status, _) = client.send("another-op", b"right").await;
+    assert_eq!(status, 404);
 
     // A forced removal aborts the upload, and deletes its staged files.
-    cluster.remove(&client.unit, true).await;
+    cluster.force_remove(&client.unit).await;
     cluster.until_absent(&client.unit).await;
     until_nothing_is_staged(&a).await;
-    assert_eq!(client.missing(&op).await.0, 404);
+    let (status, _) = client.missing(&op).await;
+    assert_eq!(status, 404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -253,8 +282,8 @@ async fn a_package_is_distributed_along_a_tree() {
     }
     let client = Client { node: &nodes[0], unit: unit("app") };
     let bytes: Vec<u8> = (0..4u32 << 20).map(|i| (i % 249) as u8).collect();
-    let (_, begun) = client.begin("", &[("big.jar", &bytes)]).await;
-    let (status, sent) = client.send(begun["op"].as_str().unwrap(), &bytes, 0, &bytes).await;
+    let (_, begun) = client.begin(NO_QUERY, &[("big.jar", &bytes)]).await;
+    let (status, sent) = client.send(begun["op"].as_str().unwrap(), &bytes).await;
     assert_eq!(status, 200, "{sent}");
     until_state(&cluster, &client.unit, UnitState::Ready).await;
     let mut served_bytes = Vec::new();
@@ -269,23 +298,31 @@ async fn a_package_is_distributed_along_a_tree() {
         4 * bytes.len(),
         "each of the other four nodes must fetch the file once: {served_bytes:?}"
     );
-    assert_eq!(served_bytes[0], 2 * bytes.len(), "{served_bytes:?}");
+    assert_eq!(served_bytes[0], 2 * bytes.len(), "the coordinator must serve two nodes: {served_bytes:?}");
 }
 
+/// The content of `app.jar`, the only file of the package that [`announce_from_unreachable_node`] announces.
+const ANNOUNCED_JAR: &[u8] = b"everything";
+/// The id of that create operation.
+const ANNOUNCED_OP: &str = "00000000000000000000000000000000";
+
 /// Registers a node `x`, which announces package `app` for request `r` and serves no file. Returns the node's lease.
-async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8])) -> meta_types::LeaseId {
+async fn announce_from_unreachable_node(cluster: &Cluster) -> meta_types::LeaseId {
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     let request_lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     let node = server_record("x", Some("127.0.0.1:1".into()));
     let coordinator = register_record(&*cluster.kv, "x", node, lease).await.unwrap();
-    let entry =
-        FileEntry { path: content.0.into(), size: content.1.len() as u64, blake3: Digest::of(content.1) };
+    let entry = FileEntry {
+        path: "app.jar".into(),
+        size: ANNOUNCED_JAR.len() as u64,
+        blake3: Digest::of(ANNOUNCED_JAR),
+    };
     let manifest = Manifest::new(vec![entry]).unwrap();
     let digest = manifest.digest().to_string();
     let app = unit("app");
     let intent = Reserve {
         unit: app.clone(),
-        op: "0".repeat(32),
+        op: ANNOUNCED_OP.into(),
         origin: UnitOrigin::Icp,
         coordinator,
         manifest: Some((digest.clone(), jobmaster::manifest_record(&manifest))),
@@ -305,34 +342,35 @@ async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8]
 async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
     let cluster = Cluster::new().await;
     let (b, c) = (cluster.node("b").await, cluster.node("c").await);
-    let content: (&str, &[u8]) = ("app.jar", b"everything");
-    let lease = announce_from_unreachable_node(&cluster, content).await;
+    let lease = announce_from_unreachable_node(&cluster).await;
     let client = Client { node: &b, unit: unit("app") };
     let both_failed = |view: &records::View| {
         let rows = view.all::<CopyKey>().unwrap();
-        (rows.iter().filter(|(_, row)| row.state == CopyState::Failed).count() == 2).then_some(())
+        rows.iter().filter(|(_, row)| row.state == CopyState::Failed).count() == 2
     };
-    cluster.until("both fetches fail", Scope::packages(), both_failed).await;
+    cluster.until_true("both fetches fail", Scope::packages(), both_failed).await;
 
-    // The coordinator dies. The client retries on node `b`, which takes the create over in epoch 2.
+    // The coordinator dies. The client retries on node `b`, which takes the create over. That raises the
+    // package's epoch from 1 to 2.
     assert!(cluster.kv.revoke(lease));
-    let (status, begun) = client.begin("request=r", &[content]).await;
-    assert_eq!((status, missing_files(&begun)), (202, vec![(Digest::of(content.1), 0)]), "{begun}");
-    assert_eq!(client.send(&"0".repeat(32), content.1, 0, content.1).await.0, 200);
+    let (status, begun) = client.begin("request=r", &[("app.jar", ANNOUNCED_JAR)]).await;
+    assert_eq!((status, missing_files(&begun)), (202, vec![not_received(ANNOUNCED_JAR)]), "{begun}");
+    let (status, _) = client.send(ANNOUNCED_OP, ANNOUNCED_JAR).await;
+    assert_eq!(status, 200);
     assert_eq!(until_state(&cluster, &client.unit, UnitState::Ready).await.epoch, 2);
     assert!(b.has(&client.unit, "app.jar") && c.has(&client.unit, "app.jar"));
 }
 
-/// The node takes the create over only after the coordinator's lease has ended.
+/// The node takes the create over only after the coordinator's lease has ended. A takeover raises the package's epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_all_files_completes_the_create_of_a_dead_coordinator() {
     let cluster = Cluster::new().await;
     let b = cluster.node("b").await;
-    let content: (&str, &[u8]) = ("app.jar", b"everything");
-    assert_eq!(b.put(&unit("same"), "", &[content]).await.0, 200);
+    let (status, _) = b.put(&unit("same"), NO_QUERY, &[("app.jar", ANNOUNCED_JAR)]).await;
+    assert_eq!(status, 200);
 
     // Node `b` already has the content, so its copy becomes PRESENT without a fetch.
-    let (app, lease) = (unit("app"), announce_from_unreachable_node(&cluster, content).await);
+    let (app, lease) = (unit("app"), announce_from_unreachable_node(&cluster).await);
     let row = CopyKey::new(&app, &"b".to_owned());
     cluster
         .until("PRESENT on b", Scope::package(&app), |view| {
@@ -340,11 +378,13 @@ async fn a_node_with_all_files_completes_the_create_of_a_dead_coordinator() {
         })
         .await;
     let unit = cluster.view(Scope::package(&app)).await.get(&UnitKey::new(&app)).unwrap().unwrap();
-    assert_eq!((unit.state, unit.epoch), (UnitState::Creating, 1), "b took over from a live coordinator");
+    assert_eq!(unit.state, UnitState::Creating, "b took over from a live coordinator");
+    assert_eq!(unit.epoch, 1, "b took over from a live coordinator");
 
     assert!(cluster.kv.revoke(lease));
     let unit = until_state(&cluster, &app, UnitState::Ready).await;
-    assert_eq!((unit.epoch, unit.coordinator.node.as_str()), (2, "b"));
+    assert_eq!(unit.epoch, 2);
+    assert_eq!(unit.coordinator.node.as_str(), "b");
     assert!(b.has(&app, "app.jar"));
     let view = cluster.view(Scope::default().and_request("r")).await;
     assert_eq!(view.get(&ReqKey { request: "r".into() }).unwrap().unwrap().outcome, ReqOutcome::Ok);
@@ -352,7 +392,7 @@ async fn a_node_with_all_files_completes_the_create_of_a_dead_coordinator() {
 
 /// Returns how many rounds the node's package agent, which reconciles its copies, has run.
 async fn agent_rounds(node: &TestNode) -> u64 {
-    let response: Value = serde_json::from_str(&node.get("/reconcilers").await.1).unwrap();
+    let response: Value = serde_json::from_str(&node.get_body("/reconcilers").await).unwrap();
     let rows = response["reconcilers"].as_array().unwrap();
     rows.iter().find(|row| row["name"] == "package-agent").unwrap()["rounds"].as_u64().unwrap()
 }
@@ -389,11 +429,8 @@ async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
         tokio::join!(client.begin("nodes=a", &[("a.jar", b"one")]), release_after_agent_rounds);
     assert_eq!(status, 202, "{begun}");
     let op = begun["op"].as_str().unwrap();
-    assert_eq!(client.send(op, b"one", 0, b"one").await.0, 200);
-    let ready = |view: &records::View| {
-        let found = view.get(&UnitKey::new(&client.unit)).unwrap()?;
-        (found.state == UnitState::Ready).then_some(())
-    };
-    cluster.until("READY", Scope::package(&client.unit), ready).await;
+    let (status, _) = client.send(op, b"one").await;
+    assert_eq!(status, 200);
+    until_state(&cluster, &client.unit, UnitState::Ready).await;
     a.stop().await;
 }

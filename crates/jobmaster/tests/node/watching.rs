@@ -15,7 +15,7 @@ use testkit::eventually_async;
 
 use crate::common::flaky::FlakyKv;
 use crate::common::requests::register_as;
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, spec, unit};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, unit};
 
 /// Starts node `a`, and records what it receives.
 async fn recorded_node(cluster: &Cluster) -> (Arc<FlakyKv>, TestNode) {
@@ -29,7 +29,7 @@ fn received(kv: &FlakyKv, part: &str) -> Vec<String> {
 }
 
 /// Waits until the node has opened `times` watches that start at `first_key`.
-async fn until_watched(kv: &FlakyKv, first_key: &str, times: usize) {
+async fn until_watch_count(kv: &FlakyKv, first_key: &str, times: usize) {
     eventually_async(TIMEOUT, first_key, || async {
         let count = kv.watched.lock().iter().filter(|key| *key == first_key).count();
         if count >= times { Ok(()) } else { Err(format!("watched {count} times")) }
@@ -43,6 +43,7 @@ async fn write(cluster: &Cluster, txn: TxnBuilder) {
 
 /// Admits a job and places it on `node` as an earlier release does, without an index entry.
 async fn place_without_entry(cluster: &Cluster, node: &TestNode, spec: JobSpec) -> JobId {
+    // The drain keeps the scheduler from placing the job. The write below places it, and ends the drain.
     cluster.drain(&node.name).await;
     let id = cluster.admit(spec).await;
     let mut job = cluster.until_job(&id, "the wait reason", |job| job.waiting.is_some()).await;
@@ -58,26 +59,27 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
     let cluster = Cluster::new().await;
     let b = cluster.node("b").await;
     let (kv, a) = recorded_node(&cluster).await;
-    let program = deploy(&cluster, &b, "app", "nodes=all").await;
+    let program = deploy_to(&cluster, &b, "app", "nodes=all").await;
     cluster.drain("a").await;
     kv.received.lock().clear();
 
-    let no_restart = JobSpec { restart: RestartStrategy::None, ..spec(&program, "forever", &[]) };
+    let no_restart =
+        JobSpec { restart: RestartStrategy::None, ..spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[]) };
     let foreign = cluster.admit(no_restart).await;
     assert_eq!(cluster.until_running(&foreign).await.attempts[0].owner.node, "b");
     cluster.drain("b").await;
     cluster.cancel_drain("a").await;
-    let own = cluster.admit(spec(&program, "finish", &[])).await;
+    let own = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let (state, _, job) = cluster.until_ended(&own).await;
     assert_eq!((state, job.attempts[0].owner.node.as_str()), (JobState::Finished, "a"));
     assert!(!received(&kv, own.as_str()).is_empty());
-    assert_eq!(received(&kv, foreign.as_str()), [""; 0]);
-    assert_eq!(received(&kv, "/node/b"), [""; 0]);
+    assert_eq!(received(&kv, foreign.as_str()), Vec::<String>::new());
+    assert_eq!(received(&kv, "/node/b"), Vec::<String>::new());
 
     // The ended job's output is still on disk, and its record is not read at startup.
     a.stop().await;
     let (kv, a) = recorded_node(&cluster).await;
-    assert_eq!(received(&kv, own.as_str()), [""; 0]);
+    assert_eq!(received(&kv, own.as_str()), Vec::<String>::new());
     tokio::join!(a.stop(), b.stop());
 }
 
@@ -85,15 +87,18 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
 async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_cancel_it() {
     let cluster = Cluster::without_node_identity().await;
     let a = cluster.node("a").await;
-    let program = deploy(&cluster, &a, "app", "").await;
-    let id = cluster.admit(spec(&program, "forever", &[])).await;
+    let program = deploy(&cluster, &a, "app").await;
+    let id = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     cluster.until_running(&id).await;
     write(&cluster, TxnBuilder::new().delete(&JobAssignedKey::new(&a.name, &id))).await;
     // The node has seen the deletion once it has run a later job.
-    cluster.until_ended(&cluster.admit(spec(&program, "finish", &[])).await).await;
+    cluster.until_ended(&cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await).await;
+    // Cancel the job as an earlier release does, by writing only its cancel key.
     cluster.put(&JobCancelKey::new(&id).encode(), r#"{"v":1,"reason":"by metactl"}"#.into()).await;
     let (state, exit, job) = cluster.until_ended(&id).await;
-    assert_eq!((state, exit.text.as_str(), job.attempt), (JobState::Canceled, "by metactl", 1));
+    assert_eq!(state, JobState::Canceled);
+    assert_eq!(exit.text.as_str(), "by metactl");
+    assert_eq!(job.attempt, 1);
     a.stop().await;
 }
 
@@ -101,20 +106,22 @@ async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_c
 async fn a_node_watches_all_jobs_only_while_an_earlier_release_is_registered() {
     let cluster = Cluster::without_node_identity().await;
     let (kv, a) = recorded_node(&cluster).await;
-    let program = deploy(&cluster, &a, "app", "").await;
+    let program = deploy(&cluster, &a, "app").await;
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     // A dispatcher without capabilities stands in for an earlier release.
-    register_as(&*cluster.kv, "released", lease, Capabilities::default()).await.unwrap();
-    until_watched(&kv, JobCancelKey::PREFIX, 1).await;
-    let no_restart = JobSpec { restart: RestartStrategy::None, ..spec(&program, "forever", &[]) };
+    register_as(&*cluster.kv, "earlier-release", lease, Capabilities::default()).await.unwrap();
+    // The watch of all jobs starts at this prefix.
+    until_watch_count(&kv, JobCancelKey::PREFIX, 1).await;
+    let no_restart =
+        JobSpec { restart: RestartStrategy::None, ..spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[]) };
     let id = place_without_entry(&cluster, &a, no_restart).await;
     cluster.until_running(&id).await;
 
-    // Once that dispatcher is gone, the node watches its index again.
+    // Once that dispatcher is gone, the node watches its index for the second time.
     cluster.kv.revoke(lease);
-    until_watched(&kv, &assigned_to("a"), 2).await;
-    let later = cluster.admit(spec(&program, "finish", &[])).await;
-    assert_eq!(cluster.until_ended(&later).await.0, JobState::Finished);
+    until_watch_count(&kv, &assigned_to("a"), 2).await;
+    let later = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
+    assert_eq!(cluster.until_final_state(&later).await, JobState::Finished);
     cluster.cancel(&id).await;
     let (state, _, job) = cluster.until_ended(&id).await;
     assert_eq!((state, job.attempt), (JobState::Canceled, 1));
@@ -126,21 +133,22 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     let cluster = Cluster::new().await;
     let (b, c) = (cluster.node("b").await, cluster.node("c").await);
     let (kv, a) = recorded_node(&cluster).await;
-    deploy(&cluster, &b, "shared", "nodes=all").await;
+    deploy_to(&cluster, &b, "shared", "nodes=all").await;
     cluster.drain("a").await;
     kv.received.lock().clear();
 
-    let foreign = deploy(&cluster, &b, "foreign", "nodes=b,c").await;
-    cluster.until_ended(&cluster.admit(spec(&foreign, "finish", &[])).await).await;
-    cluster.remove(&foreign.unit, false).await;
+    let foreign = deploy_to(&cluster, &b, "foreign", "nodes=b,c").await;
+    cluster.until_ended(&cluster.admit(spec(&foreign, fake_main::SUCCEEDS, &[])).await).await;
+    cluster.remove(&foreign.unit).await;
     cluster.until_absent(&foreign.unit).await;
     // A node that restarts reports each of its copies again.
     c.stop().await;
     let c = cluster.node("c").await;
-    deploy(&cluster, &b, "later", "nodes=all").await;
+    deploy_to(&cluster, &b, "later", "nodes=all").await;
     assert!(!received(&kv, "/icp/unit/later/").is_empty());
-    assert_eq!(received(&kv, "foreign"), [""; 0]);
-    assert_eq!(received(&kv, "/icp/node/shared/1.0.0/c"), [""; 0]);
+    assert_eq!(received(&kv, "foreign"), Vec::<String>::new());
+    assert_eq!(received(&kv, "/icp/node/shared/1.0.0/c"), Vec::<String>::new());
+    // A node's record is `/node/NAME`. The keys of copies, under `/icp/node/`, do not count here.
     assert_eq!(
         received(&kv, "/node/b").iter().filter(|key| key.starts_with("/node/")).count(),
         0,
@@ -156,16 +164,16 @@ async fn a_restarted_node_reports_a_fetched_copy_and_deletes_it_on_removal() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let (app, copy) = (unit("app"), CopyKey::new(&unit("app"), &b.name));
-    let program = deploy(&cluster, &a, "app", "nodes=a").await;
+    let program = deploy_to(&cluster, &a, "app", "nodes=a").await;
     cluster.drain("a").await;
-    cluster.until_ended(&cluster.admit(spec(&program, "finish", &[])).await).await;
+    cluster.until_ended(&cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await).await;
     b.stop().await;
     let scope = Scope::package(&app);
     commit(&*cluster.kv, &scope, |view| records::packages::dead_copy(view, &app, "b")).await.unwrap();
 
     let b = cluster.node("b").await;
     cluster.until("the copy's record", scope, |view| view.get(&copy).unwrap()).await;
-    cluster.remove(&app, false).await;
+    cluster.remove(&app).await;
     cluster.until_absent(&app).await;
     assert!(!b.has(&app, "app.jar"));
     tokio::join!(a.stop(), b.stop());

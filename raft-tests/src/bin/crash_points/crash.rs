@@ -1,7 +1,7 @@
 //! Runs one crash point: starts an operation on a package, pauses a jobmaster node `Before` or `After` one of its
 //! writes, and kills a process, the *victim*. The package must end READY on all nodes (`Everywhere`) or none (`Undone`).
 //!
-//! `First` is the node that coordinates the operation, `Second` is the other (target) node, and `Leader` is the Raft leader.
+//! `Coordinator` is the node that coordinates the operation, `TargetNode` is the other node, and `Leader` is the Raft leader.
 //! A `Point` is (operation, paused node, write, `Before` or `After`, victim, expected outcome). The test writes its requests
 //! to the store as a dispatcher would, and then inspects the store and the disks.
 
@@ -18,7 +18,7 @@ use crate::points::Operation::{
     self, Create, CreateListed, OnDemand, Register, RegisterUnequal, Remove, RemoveByForce, RemovePinned,
 };
 use crate::points::Outcome::{Either, Everywhere, Undone};
-use crate::points::Process::{First, Leader, Second};
+use crate::points::Process::{Coordinator, Leader, TargetNode};
 use crate::points::{Outcome, Point, points};
 use crate::summary::PointResult;
 use crate::trap::When::After;
@@ -83,8 +83,8 @@ impl Crash<'_> {
             self.world.wait_until("settled", |view| checks::is_settled(view, &self.app)).await?;
         }
         match victim {
-            First => self.world.coordinator = self.world.restart_node(NODES[0]).await?,
-            Second => self.world.target_node = self.world.restart_node(NODES[1]).await?,
+            Coordinator => self.world.coordinator = self.world.restart_node(NODES[0]).await?,
+            TargetNode => self.world.target_node = self.world.restart_node(NODES[1]).await?,
             Leader => self.world.cluster.restart(&killed_replica),
         }
         if operation == OnDemand && victim != Leader {
@@ -131,20 +131,22 @@ impl Crash<'_> {
     /// victim was the leader, and an empty string otherwise.
     async fn pause_and_kill(&mut self) -> Result<String> {
         let (operation, paused, _, _, victim, _) = self.point;
-        let node = if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
+        let node =
+            if paused == Coordinator { &mut self.world.coordinator } else { &mut self.world.target_node };
         node.set_trap(self.point_index).await?;
         let pinning_job = self.start_operation(operation).await?;
-        let node = if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
+        let node =
+            if paused == Coordinator { &mut self.world.coordinator } else { &mut self.world.target_node };
         node.wait_until_paused().await?;
         let mut killed_replica = String::new();
         match victim {
-            First => self.world.coordinator.kill().await?,
-            Second => self.world.target_node.kill().await?,
+            Coordinator => self.world.coordinator.kill().await?,
+            TargetNode => self.world.target_node.kill().await?,
             Leader => killed_replica = self.world.kill_leader()?,
         }
         if paused != victim {
             let node =
-                if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
+                if paused == Coordinator { &mut self.world.coordinator } else { &mut self.world.target_node };
             node.resume().await?;
         }
         if let Some(job) = pinning_job {
@@ -163,8 +165,8 @@ impl Crash<'_> {
                 drop(tokio::spawn(client::post(app, node, "/register")));
             }
             OnDemand => self.start_fetch(),
-            Remove => requests::remove(kv, &app, false).await?,
-            RemoveByForce => requests::remove(kv, &app, true).await?,
+            Remove => requests::remove(kv, &app).await?,
+            RemoveByForce => requests::force_remove(kv, &app).await?,
             RemovePinned => {
                 let op = self.package_op_id().await?.context("the package does not exist")?;
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
@@ -172,7 +174,7 @@ impl Crash<'_> {
                 spec.parallelism = 1000;
                 let job =
                     requests::admit(kv, &self.world.dispatcher, self.world.dispatcher_lease, &spec).await?;
-                requests::remove(kv, &app, false).await?;
+                requests::remove(kv, &app).await?;
                 return Ok(Some(job));
             }
         }
@@ -212,7 +214,7 @@ impl Crash<'_> {
     /// Removes the package, and waits until no record or file is left for the next point.
     async fn clean_up(&self) -> Result<()> {
         if self.package_op_id().await?.is_some() {
-            self.retry_write(async || requests::remove(&*self.world.kv, &self.app, true).await).await?;
+            self.retry_write(async || requests::force_remove(&*self.world.kv, &self.app).await).await?;
         }
         let disks = self.world.disks();
         let is_clean = |view: &_| {

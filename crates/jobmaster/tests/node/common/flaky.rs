@@ -140,6 +140,7 @@ impl Kv for FlakyKv {
             }
             return Ok(reply);
         }
+        // Take the fault for this transaction, and set the fault for the next one.
         let fault = {
             let mut next = self.package_fault.lock();
             let current = *next;

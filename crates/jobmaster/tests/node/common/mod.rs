@@ -2,7 +2,9 @@
 //! scheduler.
 //!
 //! Jobs are real processes. `tests/fake-java.sh` stands in for `java`, and a job's entry class selects what it does.
+//! [`fake_main`] names those classes.
 
+pub mod fake_main;
 pub mod flaky;
 pub mod requests;
 
@@ -36,6 +38,8 @@ pub use requests::spec;
 
 /// The time limit of every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(40);
+/// The query of a package request that sets no parameter. The request's target nodes are then all live nodes.
+pub const NO_QUERY: &str = "";
 /// The pause between two polls of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -45,7 +49,7 @@ pub struct Cluster {
     pub dir: tempfile::TempDir,
     pub dispatcher: NodeRef,
     pub dispatcher_lease: i64,
-    end: Shutdown,
+    scheduler_shutdown: Shutdown,
     /// `None` if the nodes may access every key.
     roles: Option<Roles>,
 }
@@ -67,7 +71,7 @@ impl Cluster {
     /// Creates a cluster without nodes, and starts a task that places its jobs.
     pub async fn new() -> Self {
         let cluster = Self::without_placement().await;
-        tokio::spawn(place_jobs(cluster.kv.clone(), cluster.end.clone()));
+        tokio::spawn(place_jobs(cluster.kv.clone(), cluster.scheduler_shutdown.clone()));
         cluster
     }
 
@@ -76,9 +80,16 @@ impl Cluster {
         let kv = Arc::new(MemKv::new());
         let lease = kv.grant(Duration::from_secs(3600)).id;
         let dispatcher = requests::register_dispatcher(&*kv, lease).await.unwrap();
-        let end = Shutdown::new();
+        let scheduler_shutdown = Shutdown::new();
         let roles = Some(Roles::new((*kv).clone()));
-        Self { kv, dir: tempfile::tempdir().unwrap(), dispatcher, dispatcher_lease: lease, end, roles }
+        Self {
+            kv,
+            dir: tempfile::tempdir().unwrap(),
+            dispatcher,
+            dispatcher_lease: lease,
+            scheduler_shutdown,
+            roles,
+        }
     }
 
     /// Creates a cluster whose nodes may access every key. The access rules of `security.node-identity` need index
@@ -161,6 +172,11 @@ impl Cluster {
         }
     }
 
+    /// Like [`Self::until`], for a condition that has no value.
+    pub async fn until_true(&self, what: &str, scope: Scope, mut condition: impl FnMut(&View) -> bool) {
+        self.until(what, scope, |view| condition(view).then_some(())).await;
+    }
+
     /// Overwrites a key without validation, as an operator might. Returns the previous value.
     pub async fn put(&self, key: &str, value: Bytes) -> Bytes {
         let request =
@@ -195,6 +211,18 @@ impl Cluster {
         (job.state, job.exit.clone().unwrap(), job)
     }
 
+    /// Like [`Self::until_ended`], but returns only the terminal state.
+    pub async fn until_final_state(&self, id: &JobId) -> JobState {
+        let (state, _, _) = self.until_ended(id).await;
+        state
+    }
+
+    /// Like [`Self::until_ended`], but returns only the job's exit.
+    pub async fn until_exit(&self, id: &JobId) -> Exit {
+        let (_, exit, _) = self.until_ended(id).await;
+        exit
+    }
+
     pub async fn until_running(&self, id: &JobId) -> Job {
         self.until_job(id, "RUNNING", |job| job.state == JobState::Running).await
     }
@@ -204,16 +232,22 @@ impl Cluster {
     }
 
     pub async fn drain(&self, node: &str) {
-        commit(&*self.kv, &Scope::nodes(), |view| drain(view, node, 0)).await.unwrap();
+        let now_ms = 0;
+        commit(&*self.kv, &Scope::nodes(), |view| drain(view, node, now_ms)).await.unwrap();
     }
 
     pub async fn cancel_drain(&self, node: &str) {
         commit(&*self.kv, &Scope::nodes(), |view| cancel_drain(view, node)).await.unwrap();
     }
 
-    /// Requests the removal of a package. Without `force`, the removal waits for the jobs that use the package.
-    pub async fn remove(&self, unit: &UnitId, force: bool) {
-        requests::remove(&*self.kv, unit, force).await.unwrap();
+    /// Requests the removal of a package. The removal waits for the jobs that use the package.
+    pub async fn remove(&self, unit: &UnitId) {
+        requests::remove(&*self.kv, unit).await.unwrap();
+    }
+
+    /// Requests a forced removal of a package, which fails the jobs that use the package.
+    pub async fn force_remove(&self, unit: &UnitId) {
+        requests::force_remove(&*self.kv, unit).await.unwrap();
     }
 
     /// Makes the nodes read a package whose records were edited by hand, which saves the wait for their periodic read.
@@ -228,8 +262,8 @@ impl Cluster {
     /// Waits until the package has no record.
     pub async fn until_absent(&self, unit: &UnitId) {
         let key = UnitKey::new(unit);
-        self.until("the package's removal", Scope::package(unit), |view| {
-            view.get(&key).unwrap().is_none().then_some(())
+        self.until_true("the package's removal", Scope::package(unit), |view| {
+            view.get(&key).unwrap().is_none()
         })
         .await;
     }
@@ -237,7 +271,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.end.begin();
+        self.scheduler_shutdown.begin();
     }
 }
 
@@ -262,6 +296,23 @@ impl TestNode {
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
+    /// Returns the status of the response to a GET request.
+    pub async fn get_status(&self, path: &str) -> u16 {
+        let (status, _) = self.get(path).await;
+        status
+    }
+
+    /// Returns the body of the response to a GET request.
+    pub async fn get_body(&self, path: &str) -> String {
+        let (_, body) = self.get(path).await;
+        body
+    }
+
+    /// Returns the directory in which this node runs the job's first attempt.
+    pub fn first_attempt(&self, job: &JobId) -> AttemptDir {
+        AttemptDir::at(self.work_dir.canonicalize().unwrap().join("jobs").join(job.as_str()).join("1"))
+    }
+
     pub async fn stop(&self) {
         assert_eq!(
             self.shutdown.finish(TIMEOUT).await,
@@ -276,8 +327,17 @@ impl TestNode {
     }
 }
 
-/// The inode, mode, modification time and content of each path.
-pub type FileSnapshot = BTreeMap<PathBuf, (u64, u32, (i64, i64), Vec<u8>)>;
+#[derive(Debug, PartialEq, Eq)]
+pub struct FileState {
+    inode: u64,
+    pub mode: u32,
+    /// Seconds and nanoseconds.
+    modified: (i64, i64),
+    /// Empty unless the path is a regular file.
+    pub bytes: Vec<u8>,
+}
+
+pub type FileSnapshot = BTreeMap<PathBuf, FileState>;
 
 /// Records the state of `root` and everything below it, so that a test can check that nothing was modified.
 pub fn snapshot_files(root: &Path) -> FileSnapshot {
@@ -291,8 +351,8 @@ pub fn snapshot_files(root: &Path) -> FileSnapshot {
     } else if metadata.is_file() {
         bytes = std::fs::read(root).unwrap();
     }
-    let times = (metadata.mtime(), metadata.mtime_nsec());
-    found.insert(root.into(), (metadata.ino(), metadata.mode(), times, bytes));
+    let modified = (metadata.mtime(), metadata.mtime_nsec());
+    found.insert(root.into(), FileState { inode: metadata.ino(), mode: metadata.mode(), modified, bytes });
     found
 }
 
@@ -301,23 +361,41 @@ pub async fn until_guard_is_gone(dir: &AttemptDir) {
     testkit::eventually_true(TIMEOUT, "the guard exits", || dir.lock().is_ok()).await;
 }
 
-/// Returns the id of version 1.0.0 of the package `name`.
+/// Returns the id of version 1.0.0 of the package `name`. *Unit* is the records' word for a package.
 pub fn unit(name: &str) -> UnitId {
     UnitId::new(name, "1.0.0").unwrap()
 }
 
-/// Creates a package of two small files through `node`. `query` selects the nodes that get a copy, as in `nodes=all`.
-pub async fn deploy(cluster: &Cluster, node: &TestNode, name: &str, query: &str) -> PackageRef {
+/// Creates a package through `node`, with a copy on every live node. Its files are `app.jar`, which contains "not
+/// read", and `lib/dep.jar`, which contains "dep".
+pub async fn deploy(cluster: &Cluster, node: &TestNode, name: &str) -> PackageRef {
+    deploy_to(cluster, node, name, NO_QUERY).await
+}
+
+/// Like [`deploy`], but `query` selects the nodes that get a copy, as in `nodes=a,b` or `copies=1`.
+pub async fn deploy_to(cluster: &Cluster, node: &TestNode, name: &str, query: &str) -> PackageRef {
+    create_package(cluster, node, name, query, &[("app.jar", b"not read"), ("lib/dep.jar", b"dep")]).await
+}
+
+/// Creates version 1.0.0 of a package through `node`. `files` has the path and the content of each file.
+pub async fn create_package(
+    cluster: &Cluster,
+    node: &TestNode,
+    name: &str,
+    query: &str,
+    files: &[(&str, &[u8])],
+) -> PackageRef {
     let unit = unit(name);
-    let (status, body) = node.put(&unit, query, &[("app.jar", b"not read"), ("lib/dep.jar", b"dep")]).await;
+    let (status, body) = node.put(&unit, query, files).await;
     assert_eq!(status, 200, "{body}");
     let op = cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().op.clone();
     PackageRef { unit, op }
 }
 
 /// Stands in for a dispatcher: places the jobs that have no owner, and completes the removals of packages.
-async fn place_jobs(kv: Arc<MemKv>, end: Shutdown) {
-    let token = end.token();
+async fn place_jobs(kv: Arc<MemKv>, scheduler_shutdown: Shutdown) {
+    let token = scheduler_shutdown.token();
+    // For each job without an owner: the revision of its record, and since when it has had that revision.
     let mut seen: BTreeMap<JobId, (i64, Instant)> = BTreeMap::new();
     // The last revision at which no job was waiting. There is nothing to do until the store changes.
     let mut idle_at = None;
@@ -340,6 +418,7 @@ async fn place_jobs(kv: Arc<MemKv>, end: Shutdown) {
         }
         let view = View::load(&*kv, Scope::packages()).await.unwrap();
         for (key, found) in view.all::<UnitKey>().unwrap() {
+            // Skip the packages that are CREATING or READY.
             if found.state < UnitState::Removing {
                 continue;
             }

@@ -32,6 +32,7 @@ pub async fn register_as(
     let mut node = Node {
         roles: vec![Role::Dispatcher],
         rest_address: Some("127.0.0.1:1".into()),
+        // `jobmanager.jobmaster.single.enable`: no jobmaster node runs inside this dispatcher.
         single_enable: Some(true),
         ..server_record(name, None)
     };
@@ -39,7 +40,7 @@ pub async fn register_as(
     register_record(kv, name, node, lease).await
 }
 
-/// Returns the record of a jobmaster node that has no process and no slots.
+/// Returns the record of a jobmaster node that has no process and no slots. `boot` identifies one start of a node.
 pub fn server_record(boot: &str, node_address: Option<String>) -> Node {
     Node {
         roles: vec![Role::Jobmaster],
@@ -106,13 +107,22 @@ pub async fn cancel(kv: &dyn Kv, id: &JobId) -> Result<(), Failure> {
     commit(kv, &scope, |view| request_cancel(view, &intent)).await.map(drop)
 }
 
-pub async fn remove(kv: &dyn Kv, unit: &UnitId, force: bool) -> Result<(), Failure> {
-    let intent = Remove { unit: unit.clone(), op: None, reason: "removed".into() };
-    let planner = |view: &records::View| match force {
-        true => force_remove_as(view, &intent, &Actor::ANONYMOUS),
-        false => remove_safely(view, &intent),
-    };
-    commit(kv, &Scope::package(unit), planner).await.map(drop)
+/// Requests a removal that waits for the jobs that use the package.
+pub async fn remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
+    let intent = removal_of(unit);
+    commit(kv, &Scope::package(unit), |view| remove_safely(view, &intent)).await.map(drop)
+}
+
+/// Requests a removal that fails the jobs that use the package.
+pub async fn force_remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
+    let intent = removal_of(unit);
+    commit(kv, &Scope::package(unit), |view| force_remove_as(view, &intent, &Actor::ANONYMOUS))
+        .await
+        .map(drop)
+}
+
+fn removal_of(unit: &UnitId) -> Remove {
+    Remove { unit: unit.clone(), op: None, reason: "removed".into() }
 }
 
 /// Returns the spec of a job that runs `class` from the package's `app.jar`, and restarts only if its process is lost.

@@ -39,9 +39,10 @@ impl Disk<'_> {
         }
     }
 
-    /// Lists what operations have left behind: staged files, trash, and tentative descriptors. A node keeps one
-    /// descriptor file for each package, so it also reports a count that differs from `packages`.
-    pub fn leftovers(&self, packages: usize) -> Vec<String> {
+    /// Lists what operations have left behind: staged files, trash, and the descriptors of unconfirmed registers.
+    ///
+    /// A node keeps one descriptor file for each package. A count other than `expected_packages` is listed too.
+    pub fn leftovers(&self, expected_packages: usize) -> Vec<String> {
         let store = self.work_dir.join("icp-store");
         let list =
             |dir: &str| fs::read_dir(store.join(dir)).into_iter().flatten().flatten().map(|e| e.path());
@@ -51,7 +52,7 @@ impl Disk<'_> {
             .filter(|path| fs::read_to_string(path).is_ok_and(|text| text.contains("\"tentative\":true")));
         let mut left: Vec<String> = tentative.map(|path| path.display().to_string()).collect();
         left.extend(list("staging").chain(list("trash")).map(|path| path.display().to_string()));
-        if descriptors.len() != packages {
+        if descriptors.len() != expected_packages {
             left.push(format!("{} descriptors", descriptors.len()));
         }
         left
@@ -77,7 +78,8 @@ pub fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) -> bool {
             copy.state == CopyState::Present
                 && current.is_some_and(|current| current.incarnation == copy.incarnation)
         });
-        is_complete && is_reported && disk.leftovers(1).is_empty()
+        let expected_packages = 1;
+        is_complete && is_reported && disk.leftovers(expected_packages).is_empty()
     };
     found.state == UnitState::Ready && disks.iter().all(has_copy)
 }
@@ -85,16 +87,17 @@ pub fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) -> bool {
 /// Returns true if no package has a record in the store or a file on a disk. The files that a user provided for a
 /// register must still exist. `view` must cover the whole store.
 pub fn is_nowhere(view: &View, operation: Operation, disks: &[Disk<'_>; 2]) -> bool {
-    let clean = |disk: &Disk<'_>| {
+    let is_clean = |disk: &Disk<'_>| {
         let files = tree(&disk.work_dir.join("icp"));
-        let kept = match operation {
-            Register => files.iter().filter(|path| path.ends_with(".jar")).count() == 2,
+        let has_expected_files = match operation {
+            Register => files.iter().filter(|path| path.ends_with(".jar")).count() == FILES.len(),
             RegisterUnequal => !files.is_empty(),
             _ => !files.iter().any(|path| path.ends_with(".jar")),
         };
-        kept && disk.leftovers(0).is_empty()
+        let expected_packages = 0;
+        has_expected_files && disk.leftovers(expected_packages).is_empty()
     };
-    records_left(view) == 0 && disks.iter().all(clean)
+    records_left(view) == 0 && disks.iter().all(is_clean)
 }
 
 /// Counts the records of packages. It skips each node's last change notice, which lasts as long as the node.

@@ -25,7 +25,7 @@ impl Target {
         self.transport.client().build().expect("an HTTP client")
     }
 
-    /// Returns the URL of one of the package's routes.
+    /// Returns the URL of the package, followed by `route`, such as `/pull`.
     fn url(&self, unit: &UnitId, route: &str) -> String {
         self.transport.url(&self.address, &format!("/packages/{}/{}{route}", unit.name, unit.version))
     }
@@ -46,18 +46,20 @@ pub async fn create(unit: UnitId, node: Target) -> Option<u16> {
     create_on(unit, node, "all").await
 }
 
-/// Creates the package in two phases: posts the list of files, and then uploads each file. It never retries.
+/// Creates the package in two phases: posts the list of files, and then uploads each file. It never retries, and
+/// returns `None` as soon as a request fails.
 pub async fn create_listed(app: UnitId, node: Target) -> Option<()> {
     let files: Vec<_> = FILES
         .iter()
         .map(|(path, bytes)| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes.as_bytes()) }))
         .collect();
-    let (client, unit) = (node.client(), node.url(&app, ""));
-    let response = client.post(&unit).json(&json!({ "files": files })).timeout(TIMEOUT).send().await.ok()?;
+    let (client, package_url) = (node.client(), node.url(&app, ""));
+    let response =
+        client.post(&package_url).json(&json!({ "files": files })).timeout(TIMEOUT).send().await.ok()?;
     let response: Value = response.json().await.ok()?;
     let op = response["op"].as_str()?;
     for (_, bytes) in FILES {
-        let file = format!("{unit}/files/{}?op={op}&offset=0", Digest::of(bytes.as_bytes()));
+        let file = format!("{package_url}/files/{}?op={op}&offset=0", Digest::of(bytes.as_bytes()));
         client.put(file).body(bytes).timeout(TIMEOUT).send().await.ok()?;
     }
     Some(())

@@ -19,9 +19,9 @@ use super::client::{self, Target};
 use super::points::Operation::{
     self, Create, CreateListed, OnDemand, Register, RegisterUnequal, Remove, RemoveByForce, RemovePinned,
 };
-use super::points::Process::{self, First, Leader, Second};
+use super::points::Process::{self, Coordinator, Leader, TargetNode};
 use super::trap::TrapKv;
-use crate::common::{Cluster, TestNode, spec, unit};
+use crate::common::{Cluster, TestNode, fake_main, spec, unit};
 
 /// A node with its own Tokio runtime. Shutting that runtime down kills the node without letting it clean up.
 pub struct KillableNode {
@@ -53,7 +53,7 @@ impl KillableNode {
         Self { kv, runtime: Some(runtime), node }
     }
 
-    fn target(&self) -> Target {
+    fn endpoint(&self) -> Target {
         Target { transport: Transport::plain(), address: self.node.node.address().to_string() }
     }
 
@@ -83,11 +83,11 @@ impl Drop for KillableNode {
     }
 }
 
-/// A cluster of two nodes. `first` coordinates the operation, and `second` is its target.
+/// A cluster of two nodes: `a` coordinates the operation, and `b` is its target.
 pub struct Fixture {
     pub cluster: Cluster,
-    pub first: KillableNode,
-    pub second: KillableNode,
+    pub coordinator: KillableNode,
+    pub target_node: KillableNode,
     /// A pending job that pins the package, which delays its removal.
     pinned: Option<JobId>,
 }
@@ -96,30 +96,33 @@ impl Fixture {
     /// Starts the nodes, and creates the files or the package that `operation` requires.
     pub async fn new(operation: Operation) -> Self {
         let cluster = Cluster::new().await;
-        let (first, second) =
+        let (coordinator, target_node) =
             (KillableNode::start(&cluster, "a").await, KillableNode::start(&cluster, "b").await);
         let app = unit("app");
         match operation {
             Create | CreateListed => {}
-            Register => [&first, &second].iter().for_each(|node| node.disk().write_files(&app, &FILES)),
+            Register => {
+                [&coordinator, &target_node].iter().for_each(|node| node.disk().write_files(&app, &FILES))
+            }
             RegisterUnequal => {
-                first.disk().write_files(&app, &FILES);
-                second.disk().write_files(&app, &FILES[..1]);
+                coordinator.disk().write_files(&app, &FILES);
+                target_node.disk().write_files(&app, &FILES[..1]);
             }
             Remove | RemovePinned | RemoveByForce => {
-                assert_eq!(client::create(app, first.target()).await, Some(200));
+                assert_eq!(client::create(app, coordinator.endpoint()).await, Some(200));
             }
             OnDemand => {
-                assert_eq!(client::create_on(app, first.target(), "a").await, Some(200));
+                assert_eq!(client::create_on(app, coordinator.endpoint(), "a").await, Some(200));
             }
         }
-        Self { cluster, first, second, pinned: None }
+        Self { cluster, coordinator, target_node, pinned: None }
     }
 
+    /// Returns the node that `process` names. `Leader` is not a node, and no crash point pauses it.
     pub fn node(&mut self, process: Process) -> &mut KillableNode {
         match process {
-            First => &mut self.first,
-            Second | Leader => &mut self.second,
+            Coordinator => &mut self.coordinator,
+            TargetNode | Leader => &mut self.target_node,
         }
     }
 
@@ -127,29 +130,29 @@ impl Fixture {
     pub async fn start_operation(&mut self, operation: Operation) {
         let app = unit("app");
         match operation {
-            Create => drop(tokio::spawn(client::create(app, self.first.target()))),
-            CreateListed => drop(tokio::spawn(client::create_listed(app, self.first.target()))),
+            Create => drop(tokio::spawn(client::create(app, self.coordinator.endpoint()))),
+            CreateListed => drop(tokio::spawn(client::create_listed(app, self.coordinator.endpoint()))),
             Register | RegisterUnequal => {
-                drop(tokio::spawn(client::post(app, self.first.target(), "/register")));
+                drop(tokio::spawn(client::post(app, self.coordinator.endpoint(), "/register")));
             }
             OnDemand => self.pull(),
-            Remove => self.cluster.remove(&app, false).await,
-            RemoveByForce => self.cluster.remove(&app, true).await,
+            Remove => self.cluster.remove(&app).await,
+            RemoveByForce => self.cluster.force_remove(&app).await,
             RemovePinned => {
                 let op = self.unit_op().await.expect("the package exists");
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
-                let mut spec = spec(&PackageRef { unit: app.clone(), op }, "finish", &[]);
+                let mut spec = spec(&PackageRef { unit: app.clone(), op }, fake_main::SUCCEEDS, &[]);
                 spec.parallelism = 1000;
                 let job = self.cluster.admit(spec).await;
-                self.cluster.remove(&app, false).await;
+                self.cluster.remove(&app).await;
                 self.pinned = Some(job);
             }
         }
     }
 
-    /// Asks the second node to fetch the package.
+    /// Asks the target node to fetch the package.
     pub fn pull(&self) {
-        drop(tokio::spawn(client::post(unit("app"), self.second.target(), "/pull")));
+        drop(tokio::spawn(client::post(unit("app"), self.target_node.endpoint(), "/pull")));
     }
 
     /// Cancels the job that pins the package, if there is one.
@@ -160,7 +163,7 @@ impl Fixture {
     }
 
     pub async fn create_again(&self) -> Result<(), String> {
-        client::create_again(&unit("app"), &self.first.target()).await
+        client::create_again(&unit("app"), &self.coordinator.endpoint()).await
     }
 
     /// Returns the id of the operation that created the package, if the package exists.
@@ -179,7 +182,9 @@ impl Fixture {
     async fn reconcile(&self, roll_back: bool) {
         let (app, kv) = (unit("app"), &*self.cluster.kv);
         let scope = Scope::package(&app);
-        if let Some(op) = self.unit_op().await.filter(|_| roll_back) {
+        if let Some(op) = self.unit_op().await
+            && roll_back
+        {
             let _ = commit(kv, &scope, |view| coordinator_lost(view, &app, &op)).await;
         }
         for node in ["a", "b"] {
@@ -210,7 +215,7 @@ impl Fixture {
     }
 
     fn disks(&self) -> [Disk<'_>; 2] {
-        [&self.first, &self.second].map(KillableNode::disk)
+        [&self.coordinator, &self.target_node].map(KillableNode::disk)
     }
 
     pub fn is_everywhere(&self) -> bool {

@@ -23,7 +23,7 @@ use fixture::{Fixture, KillableNode};
 use points::Operation::{OnDemand, Register, RegisterUnequal};
 use points::Outcome::{Either, Everywhere, Undone};
 use points::Point;
-use points::Process::{First, Leader, Second};
+use points::Process::{Coordinator, Leader, TargetNode};
 use trap::When::After;
 use trap::{Trap, TrapAction};
 
@@ -41,8 +41,8 @@ async fn pause_and_kill(fixture: &mut Fixture, point: Point) -> Result<(), Strin
     fixture.start_operation(operation).await;
     timeout(TIMEOUT, kv.triggered()).await.map_err(|_| format!("{point:?} was not reached"))?;
     match victim {
-        First => fixture.first.kill(&fixture.cluster),
-        Second => fixture.second.kill(&fixture.cluster),
+        Coordinator => fixture.coordinator.kill(&fixture.cluster),
+        TargetNode => fixture.target_node.kill(&fixture.cluster),
         Leader => {}
     }
     kv.resume();
@@ -55,6 +55,7 @@ async fn crash(point: Point) -> Result<(), String> {
     let (operation, _, _, when, victim, outcome) = point;
     let mut fixture = Fixture::new(operation).await;
     pause_and_kill(&mut fixture, point).await?;
+    // If the package must become READY, the stand-in dispatcher does not roll back the create of a dead coordinator.
     let roll_back = outcome != Everywhere;
     // At `After` points, the survivors complete or roll back the operation before the victim restarts. At `Before`
     // points, the victim restarts immediately.
@@ -62,11 +63,11 @@ async fn crash(point: Point) -> Result<(), String> {
         fixture.until(&format!("settled after {point:?}"), roll_back, || fixture.is_settled()).await?;
     }
     match victim {
-        First => fixture.first = KillableNode::start(&fixture.cluster, "a").await,
-        Second => fixture.second = KillableNode::start(&fixture.cluster, "b").await,
+        Coordinator => fixture.coordinator = KillableNode::start(&fixture.cluster, "a").await,
+        TargetNode => fixture.target_node = KillableNode::start(&fixture.cluster, "b").await,
         Leader => {}
     }
-    // The kill may have ended the first fetch.
+    // The kill may have ended the fetch, so request it again.
     if operation == OnDemand && victim != Leader {
         fixture.pull();
     }

@@ -8,7 +8,7 @@ use Operation::{
     Create, CreateListed, OnDemand, Register, RegisterUnequal, Remove, RemoveByForce, RemovePinned,
 };
 use Outcome::{Either, Everywhere, Undone};
-use Process::{First, Leader, Second};
+use Process::{Coordinator, Leader, TargetNode};
 
 use super::trap::Step::{
     self, Abort, Adopted, Announce, Draining, Dropped, Fetching, Inspected, Present, Ready, Reserve,
@@ -29,15 +29,17 @@ pub enum Operation {
     /// A removal that has to wait for a job that pins the package.
     RemovePinned,
     RemoveByForce,
-    /// The second node fetches a package that only the first node has.
+    /// The target node fetches a package that only the coordinator has.
     OnDemand,
 }
 
-/// `First` is the node that coordinates the operation, `Second` is the target node, and `Leader` is the store's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Process {
-    First,
-    Second,
+    /// The node that coordinates the operation. In an `OnDemand` fetch, it is the source.
+    Coordinator,
+    /// The other node, which holds or receives a copy of the package.
+    TargetNode,
+    /// The store's Raft leader.
     Leader,
 }
 
@@ -55,96 +57,113 @@ pub enum Outcome {
 /// (operation, paused node, step, `Before` or `After` the step's write, victim, expected outcome)
 pub type Point = (Operation, Process, Step, When, Process, Outcome);
 
-/// Returns the points before and after one step. `outcomes` is in the same order.
-const fn both(
+/// The node that pauses, and the step at which it pauses.
+struct Pause(Process, Step);
+
+/// The process that dies during the pause.
+struct Kill(Process);
+
+/// The expected outcomes of a pause before the step's write, and of a pause after it.
+#[derive(Clone, Copy)]
+struct Expect {
+    before: Outcome,
+    after: Outcome,
+}
+
+/// Returns the two points before and after one step.
+const fn around(
     operation: Operation,
-    paused: Process,
-    step: Step,
-    victim: Process,
-    outcomes: [Outcome; 2],
+    Pause(paused, step): Pause,
+    Kill(victim): Kill,
+    expect: Expect,
 ) -> [Point; 2] {
     [
-        (operation, paused, step, Before, victim, outcomes[0]),
-        (operation, paused, step, After, victim, outcomes[1]),
+        (operation, paused, step, Before, victim, expect.before),
+        (operation, paused, step, After, victim, expect.after),
     ]
 }
 
 /// Returns all crash points.
 pub fn points() -> Vec<Point> {
-    let (ready, undone) = ([Everywhere; 2], [Undone; 2]);
+    let ready = Expect { before: Everywhere, after: Everywhere };
+    let undone = Expect { before: Undone, after: Undone };
+    let undone_then_either = Expect { before: Undone, after: Either };
+    let either_then_undone = Expect { before: Either, after: Undone };
+    let undone_then_ready = Expect { before: Undone, after: Everywhere };
     let rows = [
         // The coordinator pauses. If it dies before another node has the files, no node can complete the create.
-        both(Create, First, Reserve, First, undone),
+        around(Create, Pause(Coordinator, Reserve), Kill(Coordinator), undone),
         // The target may fetch all files before the coordinator dies, and then completes the create.
-        both(Create, First, Announce, First, [Undone, Either]),
-        both(Create, First, Ready, First, ready),
-        both(Create, First, Reserve, Leader, ready),
-        both(Create, First, Announce, Leader, ready),
-        both(Create, First, Present, Leader, ready),
-        both(Create, First, Ready, Leader, ready),
-        both(Create, First, Announce, Second, ready),
-        both(Create, First, Ready, Second, ready),
-        // The target pauses. A coordinator that restarts with its copy before the rollback completes the create.
-        both(Create, Second, Fetching, First, [Either, Undone]),
-        both(Create, Second, Present, First, ready),
-        both(Create, Second, Fetching, Second, ready),
-        both(Create, Second, Present, Second, ready),
-        both(Create, Second, Fetching, Leader, ready),
-        both(Create, Second, Present, Leader, ready),
+        around(Create, Pause(Coordinator, Announce), Kill(Coordinator), undone_then_either),
+        around(Create, Pause(Coordinator, Ready), Kill(Coordinator), ready),
+        around(Create, Pause(Coordinator, Reserve), Kill(Leader), ready),
+        around(Create, Pause(Coordinator, Announce), Kill(Leader), ready),
+        around(Create, Pause(Coordinator, Present), Kill(Leader), ready),
+        around(Create, Pause(Coordinator, Ready), Kill(Leader), ready),
+        around(Create, Pause(Coordinator, Announce), Kill(TargetNode), ready),
+        around(Create, Pause(Coordinator, Ready), Kill(TargetNode), ready),
+        // The target pauses. If the coordinator restarts before the rollback, it still has its copy and completes the
+        // create.
+        around(Create, Pause(TargetNode, Fetching), Kill(Coordinator), either_then_undone),
+        around(Create, Pause(TargetNode, Present), Kill(Coordinator), ready),
+        around(Create, Pause(TargetNode, Fetching), Kill(TargetNode), ready),
+        around(Create, Pause(TargetNode, Present), Kill(TargetNode), ready),
+        around(Create, Pause(TargetNode, Fetching), Kill(Leader), ready),
+        around(Create, Pause(TargetNode, Present), Kill(Leader), ready),
         // The same for a create that lists its files first. Uploaded files are lost if the coordinator dies.
-        both(CreateListed, First, Reserve, First, undone),
-        both(CreateListed, First, Announce, First, [Undone, Either]),
-        both(CreateListed, First, Ready, First, ready),
-        both(CreateListed, First, Reserve, Leader, ready),
-        both(CreateListed, First, Announce, Leader, ready),
-        both(CreateListed, First, Ready, Leader, ready),
-        both(CreateListed, First, Reserve, Second, ready),
-        both(CreateListed, First, Announce, Second, ready),
-        both(CreateListed, Second, Fetching, First, [Either, Undone]),
-        both(CreateListed, Second, Present, First, ready),
-        both(CreateListed, Second, Fetching, Second, ready),
-        both(CreateListed, Second, Present, Second, ready),
-        both(CreateListed, Second, Present, Leader, ready),
+        around(CreateListed, Pause(Coordinator, Reserve), Kill(Coordinator), undone),
+        around(CreateListed, Pause(Coordinator, Announce), Kill(Coordinator), undone_then_either),
+        around(CreateListed, Pause(Coordinator, Ready), Kill(Coordinator), ready),
+        around(CreateListed, Pause(Coordinator, Reserve), Kill(Leader), ready),
+        around(CreateListed, Pause(Coordinator, Announce), Kill(Leader), ready),
+        around(CreateListed, Pause(Coordinator, Ready), Kill(Leader), ready),
+        around(CreateListed, Pause(Coordinator, Reserve), Kill(TargetNode), ready),
+        around(CreateListed, Pause(Coordinator, Announce), Kill(TargetNode), ready),
+        around(CreateListed, Pause(TargetNode, Fetching), Kill(Coordinator), either_then_undone),
+        around(CreateListed, Pause(TargetNode, Present), Kill(Coordinator), ready),
+        around(CreateListed, Pause(TargetNode, Fetching), Kill(TargetNode), ready),
+        around(CreateListed, Pause(TargetNode, Present), Kill(TargetNode), ready),
+        around(CreateListed, Pause(TargetNode, Present), Kill(Leader), ready),
         // Only its coordinator can complete a register. A package that is already READY stays READY.
-        both(Register, First, Reserve, First, undone),
-        both(Register, First, Inspected, First, undone),
-        both(Register, First, Announce, First, undone),
-        both(Register, First, Adopted, First, [Undone, Either]),
-        both(Register, First, Ready, First, [Undone, Everywhere]),
-        both(Register, Second, Inspected, First, undone),
-        both(Register, Second, Adopted, First, [Undone, Either]),
-        both(Register, Second, Inspected, Second, ready),
-        both(Register, Second, Adopted, Second, ready),
-        both(Register, First, Ready, Second, ready),
-        both(Register, First, Reserve, Leader, ready),
-        both(Register, First, Inspected, Leader, ready),
-        both(Register, First, Announce, Leader, ready),
-        both(Register, First, Adopted, Leader, ready),
-        both(Register, First, Ready, Leader, ready),
-        both(Register, Second, Inspected, Leader, ready),
-        both(Register, Second, Adopted, Leader, ready),
-        both(RegisterUnequal, First, Abort, First, undone),
-        both(RegisterUnequal, First, Abort, Second, undone),
-        both(RegisterUnequal, First, Abort, Leader, undone),
-        both(RegisterUnequal, Second, Dropped, Second, undone),
-        both(RegisterUnequal, Second, Dropped, Leader, undone),
+        around(Register, Pause(Coordinator, Reserve), Kill(Coordinator), undone),
+        around(Register, Pause(Coordinator, Inspected), Kill(Coordinator), undone),
+        around(Register, Pause(Coordinator, Announce), Kill(Coordinator), undone),
+        around(Register, Pause(Coordinator, Adopted), Kill(Coordinator), undone_then_either),
+        around(Register, Pause(Coordinator, Ready), Kill(Coordinator), undone_then_ready),
+        around(Register, Pause(TargetNode, Inspected), Kill(Coordinator), undone),
+        around(Register, Pause(TargetNode, Adopted), Kill(Coordinator), undone_then_either),
+        around(Register, Pause(TargetNode, Inspected), Kill(TargetNode), ready),
+        around(Register, Pause(TargetNode, Adopted), Kill(TargetNode), ready),
+        around(Register, Pause(Coordinator, Ready), Kill(TargetNode), ready),
+        around(Register, Pause(Coordinator, Reserve), Kill(Leader), ready),
+        around(Register, Pause(Coordinator, Inspected), Kill(Leader), ready),
+        around(Register, Pause(Coordinator, Announce), Kill(Leader), ready),
+        around(Register, Pause(Coordinator, Adopted), Kill(Leader), ready),
+        around(Register, Pause(Coordinator, Ready), Kill(Leader), ready),
+        around(Register, Pause(TargetNode, Inspected), Kill(Leader), ready),
+        around(Register, Pause(TargetNode, Adopted), Kill(Leader), ready),
+        around(RegisterUnequal, Pause(Coordinator, Abort), Kill(Coordinator), undone),
+        around(RegisterUnequal, Pause(Coordinator, Abort), Kill(TargetNode), undone),
+        around(RegisterUnequal, Pause(Coordinator, Abort), Kill(Leader), undone),
+        around(RegisterUnequal, Pause(TargetNode, Dropped), Kill(TargetNode), undone),
+        around(RegisterUnequal, Pause(TargetNode, Dropped), Kill(Leader), undone),
         // A removal has no coordinator: each node deletes its own copy, even if the other node is dead.
-        both(Remove, First, Dropped, First, undone),
-        both(Remove, Second, Dropped, First, undone),
-        both(Remove, Second, Dropped, Leader, undone),
-        both(RemovePinned, First, Draining, First, undone),
-        both(RemovePinned, Second, Draining, First, undone),
-        both(RemovePinned, Second, Draining, Leader, undone),
-        both(RemoveByForce, First, Dropped, First, undone),
-        both(RemoveByForce, Second, Dropped, First, undone),
-        both(RemoveByForce, Second, Dropped, Leader, undone),
+        around(Remove, Pause(Coordinator, Dropped), Kill(Coordinator), undone),
+        around(Remove, Pause(TargetNode, Dropped), Kill(Coordinator), undone),
+        around(Remove, Pause(TargetNode, Dropped), Kill(Leader), undone),
+        around(RemovePinned, Pause(Coordinator, Draining), Kill(Coordinator), undone),
+        around(RemovePinned, Pause(TargetNode, Draining), Kill(Coordinator), undone),
+        around(RemovePinned, Pause(TargetNode, Draining), Kill(Leader), undone),
+        around(RemoveByForce, Pause(Coordinator, Dropped), Kill(Coordinator), undone),
+        around(RemoveByForce, Pause(TargetNode, Dropped), Kill(Coordinator), undone),
+        around(RemoveByForce, Pause(TargetNode, Dropped), Kill(Leader), undone),
         // During a fetch, the source, the target or the leader dies.
-        both(OnDemand, Second, Fetching, First, ready),
-        both(OnDemand, Second, Present, First, ready),
-        both(OnDemand, Second, Fetching, Second, ready),
-        both(OnDemand, Second, Present, Second, ready),
-        both(OnDemand, Second, Fetching, Leader, ready),
-        both(OnDemand, Second, Present, Leader, ready),
+        around(OnDemand, Pause(TargetNode, Fetching), Kill(Coordinator), ready),
+        around(OnDemand, Pause(TargetNode, Present), Kill(Coordinator), ready),
+        around(OnDemand, Pause(TargetNode, Fetching), Kill(TargetNode), ready),
+        around(OnDemand, Pause(TargetNode, Present), Kill(TargetNode), ready),
+        around(OnDemand, Pause(TargetNode, Fetching), Kill(Leader), ready),
+        around(OnDemand, Pause(TargetNode, Present), Kill(Leader), ready),
     ];
     rows.concat()
 }

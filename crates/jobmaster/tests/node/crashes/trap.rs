@@ -17,7 +17,7 @@ use records::keys::{CopyKey, UnitKey};
 use records::record::{Copy, CopyState, Unit, UnitState};
 use tokio::sync::Notify;
 
-/// gRPC's code for "no such lease".
+/// The gRPC status code of the error that a dead node gets for every call.
 const NOT_FOUND: i32 = 5;
 
 /// The steps of a package's life (docs/design/packages.md), each identified by its transaction.
@@ -97,13 +97,15 @@ fn step_of(txn: &Txn) -> Option<Step> {
         }
         Op::Put(put) if put.key.starts_with(CopyKey::PREFIX.as_bytes()) => {
             let copy: Copy = read(&put.value)?;
-            Some(match (copy.state, copy.digest.is_some()) {
-                (CopyState::Fetching, true) => Step::Inspected,
-                (CopyState::Fetching, false) => Step::Fetching,
-                (CopyState::Present, true) => Step::Adopted,
-                (CopyState::Present, false) => Step::Present,
-                (CopyState::Draining, _) => Step::Draining,
-                (CopyState::Failed | CopyState::Corrupt, _) => return None,
+            // Only a register reports a digest.
+            let is_register = copy.digest.is_some();
+            Some(match copy.state {
+                CopyState::Fetching if is_register => Step::Inspected,
+                CopyState::Fetching => Step::Fetching,
+                CopyState::Present if is_register => Step::Adopted,
+                CopyState::Present => Step::Present,
+                CopyState::Draining => Step::Draining,
+                CopyState::Failed | CopyState::Corrupt => return None,
             })
         }
         Op::DeleteRange(range) if range.range.key.starts_with(CopyKey::PREFIX.as_bytes()) => {
@@ -184,6 +186,7 @@ impl Kv for TrapKv {
         self.store()?.delete_range(request).await
     }
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
+        // Fail first if the node is dead, or if the store has no leader.
         self.store()?;
         let Some(trap) = self.take_trap(&txn) else { return self.inner.txn(txn).await };
         match (trap.action, trap.when) {

@@ -1,19 +1,22 @@
 //! Tests deployments in application mode, where nodes start a dedicated JobManager and TaskManagers for each job. The
 //! Flink processes are fakes.
+//!
+//! `orders` is the deployment under test. Applying a new version, such as `v2`, upgrades it. Its parallelism is 2 and
+//! each TaskManager has one slot, unless a test changes that.
 
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use records::deployments::Status;
-use records::keys::{PinKey, UnitKey};
-use records::record::{JobState, Mode, PackageRef, RestartStrategy, TaskManager};
+use records::keys::PinKey;
+use records::record::{JobState, Mode, RestartStrategy, TaskManager};
 use records::{JobId, Scope};
 use serde_json::json;
 
 use super::deployment::{Orders, until_is};
 use super::fake::processes::Processes;
-use crate::common::{Cluster, unit};
+use crate::common::{Cluster, NO_QUERY, create_package};
 
 /// Starts a node with 8 slots and a fake Flink installation. The deployment is not applied yet.
 pub async fn start() -> (Orders, Arc<Processes>) {
@@ -56,10 +59,10 @@ pub async fn until_processes(processes: &Processes, job: &JobId, names: &[&str])
 async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers() {
     let (orders, processes) = start().await;
     let first = orders.apply("v1").await;
-    let (flink, _) = processes.cluster(&first).await;
+    let flink = processes.flink(&first).await;
     // While this lock is held, the next job's second TaskManager cannot register.
     let slow_start = processes.later_task_managers.lock().await;
-    orders.request(orders.change_to("v2"), None).await;
+    orders.request(orders.change_to("v2")).await;
     let next =
         orders.until("the next job", |record| record.next_job().is_some()).await.next_job().unwrap().clone();
     until_processes(&processes, &next, &["jobmanager", "taskmanager-1", "taskmanager-2"]).await;
@@ -68,9 +71,10 @@ async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers()
     assert!(flink.is_running(&first));
     drop(slow_start);
     assert_eq!(orders.until_running().await, next);
-    let from = processes.cluster(&next).await.0.memory().executions[&next].submission.savepoint.clone();
-    assert_eq!(from, Some(orders.record().await.savepoints.pop().unwrap().path));
-    assert_eq!(processes.of(&first), [""; 0]);
+    let next_flink = processes.flink(&next).await;
+    let restored_from = next_flink.memory().executions[&next].submission.savepoint.clone();
+    assert_eq!(restored_from, Some(orders.record().await.savepoints.pop().unwrap().path));
+    assert_eq!(processes.of(&first), Vec::<String>::new());
     orders.end().await;
 }
 
@@ -78,7 +82,7 @@ async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers()
 async fn the_outcome_of_a_job_is_recorded_and_its_job_manager_is_shut_down() {
     let (orders, processes) = start().await;
     let job = orders.apply("v1").await;
-    let (flink, _) = processes.cluster(&job).await;
+    let flink = processes.flink(&job).await;
     flink.set(&job, "FINISHED");
     orders.until_status(Status::Finished).await;
     let outcome = orders.cluster.job(&job).await.application().unwrap().outcome;
@@ -92,8 +96,10 @@ async fn the_outcome_of_a_job_is_recorded_and_its_job_manager_is_shut_down() {
 async fn a_failed_job_stops_counting_as_running_before_its_end_is_recorded() {
     let (orders, processes) = start().await;
     let job = orders.apply("v1").await;
-    processes.cluster(&job).await.0.set(&job, "FAILED");
-    let history = json!(orders.cluster.until_ended(&job).await.2).to_string();
+    processes.flink(&job).await.set(&job, "FAILED");
+    let (_, _, record) = orders.cluster.until_ended(&job).await;
+    // The record keeps this earlier wait reason, which the node wrote before the job's end.
+    let history = json!(record).to_string();
     assert!(history.contains("the job is FAILED on the Flink cluster"), "{history}");
     orders.end().await;
 }
@@ -106,7 +112,7 @@ async fn a_job_manager_that_dies_is_replaced_and_recovers_the_same_job() {
     let record = orders
         .until_job(&job, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
         .await;
-    assert_eq!(record.last_failure.as_ref().unwrap().code, Some(137));
+    assert_eq!(record.last_failure.as_ref().unwrap().code, Some(137), "expected the exit code of SIGKILL");
     orders.request_savepoint(&job).await;
     orders.until_savepoint(&job).await;
     assert_eq!(orders.until_running().await, job);
@@ -117,7 +123,7 @@ async fn a_job_manager_that_dies_is_replaced_and_recovers_the_same_job() {
 async fn a_job_manager_that_hangs_is_replaced_and_its_task_managers_are_not() {
     let (orders, processes) = start_with_watchdog(Duration::from_secs(15)).await;
     let job = orders.apply("v1").await;
-    processes.cluster(&job).await.0.memory().is_hung = true;
+    processes.flink(&job).await.memory().is_hung = true;
     let record = orders
         .until_job(&job, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
         .await;
@@ -130,7 +136,8 @@ async fn a_job_manager_that_hangs_is_replaced_and_its_task_managers_are_not() {
 async fn a_task_manager_that_is_not_registered_is_replaced() {
     let (orders, processes) = start_with_watchdog(Duration::from_secs(15)).await;
     let job = orders.apply("v1").await;
-    let (flink, _) = processes.cluster(&job).await;
+    let flink = processes.flink(&job).await;
+    // Wait until the second TaskManager has registered, and remove it from the JobManager's list.
     until_is(
         "the TaskManager's registration",
         async || flink.memory().task_managers.remove("taskmanager-2"),
@@ -148,13 +155,14 @@ async fn a_task_manager_that_is_not_registered_is_replaced() {
 async fn a_rescale_adds_task_managers_and_releases_only_the_empty_ones() {
     let (mut orders, processes) = start().await;
     let job = orders.apply("v1").await;
-    let (flink, _) = processes.cluster(&job).await;
+    let flink = processes.flink(&job).await;
     orders.run.spec.parallelism = 3;
     assert_eq!(orders.apply("v1").await, job, "the job must be rescaled in place");
     assert_eq!(flink.memory().executions[&job].placement.len(), 3);
     orders.request_rescale(&job, 4).await;
     orders.until_rescaled(&job).await;
     assert_eq!(flink.memory().executions[&job].placement.len(), 4);
+    // The fake Flink places tasks on the newest TaskManager first.
     orders.request_rescale(&job, 1).await;
     until_processes(&processes, &job, &["jobmanager", "taskmanager-4"]).await;
     orders.end().await;
@@ -166,7 +174,7 @@ async fn a_scale_down_stops_busy_task_managers_only_if_restarts_are_unlimited_an
     orders.run.spec.parallelism = 8;
     orders.run.spec.configuration.insert("taskmanager.numberOfTaskSlots".into(), "2".into());
     let job = orders.apply("v1").await;
-    let (flink, _) = processes.cluster(&job).await;
+    let flink = processes.flink(&job).await;
     // Stopping a TaskManager that has tasks would use up one of the job's three restarts, so all four must stay.
     flink.memory().restart_strategy = Some("Restart with fixed delay (PT1S). #3 restart attempts.");
     orders.request_rescale(&job, 6).await;
@@ -199,7 +207,8 @@ async fn a_drain_moves_an_application_after_a_checkpoint() {
             job.state == JobState::Running && job.attempts.last().unwrap().owner.node == "b"
         })
         .await;
-    assert!(!processes.cluster(&job).await.0.memory().operations.is_empty());
+    // The only operation that the node can have requested is the checkpoint.
+    assert!(!processes.flink(&job).await.memory().operations.is_empty());
     orders.end().await;
     other.stop().await;
 }
@@ -211,11 +220,13 @@ async fn incompatible_state_fails_the_upgrade_and_the_old_job_keeps_running() {
         let (mut orders, processes) = start().await;
         orders.run.spec.parallelism = parallelism;
         let first = orders.apply("v1").await;
+        // The next JobManager reports that the old state of the operator `sum` does not match its job graph.
         let graph = |kind| json!({"state": {"mismatches": [{"kind": kind, "id": "ab", "name": "sum", "bytes": 7, "max_parallelism": 128}]}});
         *processes.graph.lock() = graph("no-operator");
-        orders.request(orders.change_to("v2"), None).await;
+        orders.request(orders.change_to("v2")).await;
         let failure = orders.until("the failure", |record| record.failure.is_some()).await.failure.unwrap();
         assert!(failure.contains("No operator takes the state of \"sum\" (7 B, id ab)"), "{failure}");
+        // No savepoint or stop was requested of the old job.
         assert!(orders.cluster.job(&first).await.snapshots().requests.is_empty());
 
         // State that the new version is allowed to drop only causes an event.
@@ -223,11 +234,9 @@ async fn incompatible_state_fails_the_upgrade_and_the_old_job_keeps_running() {
         assert_ne!(orders.apply("v3").await, first);
         let events = orders.record().await.events;
         let count = |text| events.iter().filter(|event| event.text.contains(text)).count();
-        assert_eq!(
-            (count("drops the state of"), count("the check has found no")),
-            (1, usize::from(parallelism == 5)),
-            "{events:#?}"
-        );
+        assert_eq!(count("drops the state of"), 1, "{events:#?}");
+        let passed_state_checks = if parallelism == 5 { 1 } else { 0 };
+        assert_eq!(count("the check has found no"), passed_state_checks, "{events:#?}");
         orders.end().await;
     }
 }
@@ -236,18 +245,21 @@ async fn incompatible_state_fails_the_upgrade_and_the_old_job_keeps_running() {
 async fn a_job_gets_the_slots_of_its_graph_or_leaves_its_predecessor_running() {
     let (mut orders, processes) = start().await;
     orders.run.spec.configuration.remove("jobmanager.scheduler");
+    // Each JobManager reports how many slots its job graph needs. The node has 8.
     *processes.graph.lock() = json!({"slots": 3});
     let first = orders.apply("v1").await;
     until_processes(&processes, &first, &["jobmanager", "taskmanager-1", "taskmanager-2", "taskmanager-3"])
         .await;
 
     *processes.graph.lock() = json!({"slots": 9});
-    orders.request(orders.change_to("v2"), None).await;
-    let numbers = "needs 9 slots, and its run has a parallelism of 2";
+    orders.request(orders.change_to("v2")).await;
+    let expected_reason = "needs 9 slots, and its run has a parallelism of 2";
     orders
-        .until("the wait reason", |record| record.waits_for("").is_some_and(|text| text.contains(numbers)))
+        .until("the wait reason", |record| {
+            record.waits_for("orders").is_some_and(|text| text.contains(expected_reason))
+        })
         .await;
-    assert!(processes.cluster(&first).await.0.is_running(&first));
+    assert!(processes.flink(&first).await.is_running(&first));
 
     // Six slots are available only once the first job has released its three.
     *processes.graph.lock() = json!({"slots": 6});
@@ -259,13 +271,13 @@ async fn a_job_gets_the_slots_of_its_graph_or_leaves_its_predecessor_running() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_process_has_the_files_of_the_run_and_pins_them() {
     let (mut orders, _processes) = start().await;
-    let unit = unit("settings");
-    assert_eq!(orders.node.put(&unit, "", &[("conf/app.yaml", b"topic")]).await.0, 200);
-    let op =
-        orders.cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().value.op;
+    let files: [(&str, &[u8]); 1] = [("conf/app.yaml", b"topic")];
+    let package = create_package(&orders.cluster, &orders.node, "settings", NO_QUERY, &files).await;
+    let unit = package.unit.clone();
     orders.run.options.files = vec![unit.to_string()];
-    orders.run.spec.class_path = vec![PackageRef { unit: unit.clone(), op }];
+    orders.run.spec.class_path = vec![package];
     let job = orders.apply("v1").await;
+    // Check the second TaskManager and the JobManager.
     for id in [TaskManager::job_id(&job, 2), job] {
         let file = orders.path(&format!("a/jobs/{id}/1/cwd/conf/app.yaml"));
         until_is("the file", async || fs::read(&file).unwrap_or_default(), |bytes| bytes == b"topic").await;
@@ -279,13 +291,14 @@ async fn every_process_has_the_files_of_the_run_and_pins_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_never_started_does_not_block_the_next_upgrade() {
     let (mut orders, _processes) = start().await;
-    let class = orders.run.spec.entry_class.replace("-not a class".into());
-    orders.request(orders.change_to("v1"), None).await;
+    // The node rejects this class name before it starts the JobManager.
+    let valid_class = orders.run.spec.entry_class.replace("-not a class".into());
+    orders.request(orders.change_to("v1")).await;
     assert_eq!(
         orders.until("the failure", |record| record.failure.is_some()).await.status(),
         Status::Restarting
     );
-    orders.run.spec.entry_class = class;
+    orders.run.spec.entry_class = valid_class;
     orders.apply("v2").await;
     orders.end().await;
 }

@@ -16,12 +16,12 @@ use meta_client::MemKv;
 use records::applications::{self, Due, Preparation, Tracker};
 use records::deployments::{self, Change, ChangeRequest, Status, Tick};
 use records::jobs::{Round, Scheduler, TakeSavepoint, request_savepoint};
-use records::keys::{DeploymentKey, NodeKey, UnitKey};
+use records::keys::{DeploymentKey, NodeKey};
 use records::ownership::Actor;
 use records::progress::Sample;
 use records::record::{
-    Capability, Deployment, DeploymentPolicy, Encrypted, Engine, Job, JobSpec, NodeRef, PackageRef,
-    RescaleRequest, RunTemplate, StartFrom, StatedRequest,
+    Capability, Deployment, DeploymentPolicy, Encrypted, Engine, Job, JobSpec, NodeRef, RescaleRequest,
+    RunTemplate, StartFrom, StatedRequest,
 };
 use records::scaling::request_rescale;
 use records::secrets::Cipher;
@@ -29,12 +29,16 @@ use records::{JobId, Scope, View, commit, nodes};
 use tokio::time::{Instant, sleep};
 
 use super::fake::local;
-use crate::common::{Cluster, TestNode, requests, spec, unit};
+use crate::common::{Cluster, NO_QUERY, TestNode, create_package, requests, spec};
 
 /// Covers three timeouts of a request to a JobManager that hangs, and a real Flink on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(100);
 const POLL: Duration = Duration::from_millis(100);
 const NAME: &str = "orders";
+
+fn all_namespaces() -> Scope {
+    Scope::namespaces(|_| true)
+}
 
 /// Polls until `probe` returns a value.
 pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
@@ -91,12 +95,10 @@ impl Orders {
         options.host.flink_forgotten_after = Duration::from_secs(1);
         configure(&mut options);
         let node = cluster.node_with(options.clone()).await;
-        let unit = unit("contract");
-        assert_eq!(node.put(&unit, "", &[("app.jar", jar)]).await.0, 200);
-        let op =
-            cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().value.op;
+        let program = create_package(&cluster, &node, "contract", NO_QUERY, &[("app.jar", jar)]).await;
         let dir = cluster.dir.path();
-        let spec = spec(&PackageRef { unit, op }, "Contract", &[dir.join("control").to_str().unwrap(), "v1"]);
+        // The program's arguments are its control file (see `inject_fault`) and its version (see `change_to`).
+        let spec = spec(&program, "Contract", &[dir.join("control").to_str().unwrap(), "v1"]);
         let spec = JobSpec {
             engine: Engine::Flink,
             parallelism: 2,
@@ -121,9 +123,14 @@ impl Orders {
         self.cluster.dir.path().join(name)
     }
 
-    /// Writes the job's control file: `fail` or `hang` injects that fault, and an empty command clears it.
-    pub fn control(&self, command: &str) {
+    /// Writes `command` to the job's control file. `fail` makes a task throw, and `hang` makes it block. The fake Flink
+    /// also knows `step-clock-back`, which sets its clock back by an hour.
+    pub fn inject_fault(&self, command: &str) {
         fs::write(self.path("control"), command).unwrap();
+    }
+
+    pub fn clear_fault(&self) {
+        fs::write(self.path("control"), "").unwrap();
     }
 
     pub async fn second_node(&self) -> TestNode {
@@ -134,10 +141,15 @@ impl Orders {
     }
 
     /// Requests a change of the deployment, without waiting for its effect.
-    pub async fn request(&self, change: Change, start: Option<StartFrom>) {
+    pub async fn request(&self, change: Change) {
+        self.request_with_start(change, None).await;
+    }
+
+    /// Like [`Self::request`]. If `start` is given, the next job starts from that state.
+    pub async fn request_with_start(&self, change: Change, start: Option<StartFrom>) {
         let mut request = ChangeRequest::new(NAME.into(), change, Actor::ANONYMOUS, rand::random(), now_ms());
         request.start = start;
-        commit(&*self.cluster.kv, &Scope::namespaces(|_| true), |view| deployments::change(view, &request))
+        commit(&*self.cluster.kv, &all_namespaces(), |view| deployments::change(view, &request))
             .await
             .unwrap();
     }
@@ -154,7 +166,7 @@ impl Orders {
 
     /// Applies `version`, waits until the deployment is running, and returns its job.
     pub async fn apply(&self, version: &str) -> JobId {
-        self.request(self.change_to(version), None).await;
+        self.request(self.change_to(version)).await;
         self.until_running().await
     }
 
@@ -199,7 +211,7 @@ impl Orders {
     pub async fn until_sample(&self, what: &str, is_wanted: impl Fn(&Sample) -> bool) -> Sample {
         let read = async || {
             let mut all: JobSamples =
-                serde_json::from_str(&self.node.get("/samples?after=0").await.1).unwrap();
+                serde_json::from_str(&self.node.get_body("/samples?after=0").await).unwrap();
             all.samples.pop().map(|of_job| of_job.sample)
         };
         until_is(what, read, |sample| sample.as_ref().is_some_and(&is_wanted)).await.unwrap()
@@ -215,7 +227,7 @@ impl Orders {
     pub async fn until_savepoint(&self, job: &JobId) -> String {
         let record = self.until_job(job, "the savepoint", |job| job.snapshots().pending().is_none()).await;
         let request = record.snapshots().requests.pop().unwrap();
-        request.savepoint.ok_or(request.error).unwrap()
+        request.savepoint.unwrap_or_else(|| panic!("the savepoint failed: {:?}", request.error))
     }
 
     pub async fn request_rescale(&self, job: &JobId, parallelism: u32) {
@@ -234,15 +246,16 @@ impl Orders {
     pub async fn assert_continues(&self, ended: &JobId, next: &JobId) {
         let left =
             self.path(&format!("checkpoints/{ended}")).read_dir().unwrap().map(|entry| entry.unwrap().path());
-        let id = |path: &PathBuf| path.to_str()?.rsplit_once("chk-")?.1.parse::<u64>().ok();
-        let newest = left.filter(|path| path.join("_metadata").exists()).max_by_key(id).unwrap();
+        // A checkpoint's directory is `chk-<id>`.
+        let checkpoint_id = |path: &PathBuf| path.to_str()?.rsplit_once("chk-")?.1.parse::<u64>().ok();
+        let newest = left.filter(|path| path.join("_metadata").exists()).max_by_key(checkpoint_id).unwrap();
         assert_eq!(self.cluster.job(next).await.spec.savepoint_path.as_deref().map(local), Some(&*newest));
     }
 
     /// Ends the job, which would otherwise stay on a real cluster, and stops the node.
     pub async fn end(self) {
         let job = self.record().await.job().cloned();
-        self.request(Change::ForceDelete, None).await;
+        self.request(Change::ForceDelete).await;
         if let Some(job) = job {
             self.cluster.until_ended(&job).await;
         }
@@ -250,6 +263,7 @@ impl Orders {
     }
 }
 
+/// The scheduler needs a cipher, although no job of these tests has a secret.
 struct NoSecrets;
 
 impl Cipher for NoSecrets {
@@ -265,7 +279,9 @@ impl Cipher for NoSecrets {
 /// Stands in for a dispatcher: runs its scheduler and its reconcilers of deployments and applications. A rejected
 /// transaction is planned again in the next round.
 async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
-    let (kv, all, key) = (&*kv, &Scope::namespaces(|_| true), DeploymentKey { name: NAME.into() });
+    let kv = &*kv;
+    let all = &all_namespaces();
+    let key = DeploymentKey { name: NAME.into() };
     let advertise = |view: &View| {
         let mut record = view.get(&NodeKey::new(&me.node))?.unwrap().value;
         record.advertise(Capability::STANDBY);
@@ -275,19 +291,24 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
         nodes::update(view, &me, &record)
     };
     commit(kv, all, advertise).await.unwrap();
-    let (mut tracker, mut scheduler, began) = (Tracker::default(), Scheduler::default(), Instant::now());
+    let mut tracker = Tracker::default();
+    let mut scheduler = Scheduler::default();
+    let began = Instant::now();
     loop {
         sleep(POLL).await;
         let tick = Tick::new(me.clone(), lease, now_ms());
         let view = View::load(kv, all.clone()).await.unwrap();
+        // Reconcile the deployment.
         if let Some(record) = view.get(&key).unwrap() {
             let scope = deployments::reconcile_scope(&key, &record).unwrap();
             let _ = commit(kv, &scope, |read| deployments::step(read, &key, &tick, Some(&view))).await;
         }
+        // Place the jobs.
         let round = Round::new(&me.node, began.elapsed().as_millis() as u64, now_ms(), &NoSecrets);
         for planned in scheduler.plan(&view, round).unwrap().steps {
             kv.apply_txn(planned.step.writes.returning(()).txn()).unwrap();
         }
+        // Reconcile the applications.
         for id in tracker.lacking_slots() {
             let _ = commit(kv, all, |read| applications::grant_graph_slots(read, id, &view, now_ms())).await;
         }

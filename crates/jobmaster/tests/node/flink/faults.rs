@@ -1,4 +1,6 @@
 //! Tests a deployment on a session cluster under the faults that only the fake Flink can cause at the right moment.
+//!
+//! `orders` is the deployment under test. Applying a new version, such as `v2`, upgrades it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +14,11 @@ use crate::common::Cluster;
 
 async fn start() -> (Orders, Arc<FakeFlink>) {
     let (flink, address) = FakeFlink::start().await;
-    flink.memory().task_managers.insert("worker".into(), 4);
-    (
-        Orders::new(Cluster::without_placement().await, b"not read", |options| {
-            options.host.flink_rest = vec![address]
-        })
-        .await,
-        flink,
-    )
+    let slots = 4;
+    flink.memory().task_managers.insert("worker".into(), slots);
+    let cluster = Cluster::without_placement().await;
+    let orders = Orders::new(cluster, b"not read", |options| options.host.flink_rest = vec![address]).await;
+    (orders, flink)
 }
 
 /// Waits until Flink has received an asynchronous operation, such as a savepoint.
@@ -46,11 +45,12 @@ async fn no_job_is_submitted_beside_a_predecessor_that_flinks_job_list_omits() {
     let lost = orders.apply("v1").await;
     flink.lose(&lost);
     orders.until_replaced(&lost).await;
-    orders.request(Change::Suspend, None).await;
+    orders.request(Change::Suspend).await;
     orders.until_status(Status::Suspended).await;
+    // The lost job runs again, but `GET /jobs` does not list it. The node must cancel it before it submits the next job.
     flink.omits_jobs.store(true, std::sync::atomic::Ordering::SeqCst);
     flink.set(&lost, "RUNNING");
-    orders.request(Change::Resume, None).await;
+    orders.request(Change::Resume).await;
     orders.until_running().await;
     assert!(!flink.is_running(&lost));
     orders.end().await;
@@ -92,10 +92,8 @@ async fn after_flink_loses_an_operation_a_savepoint_is_retried_and_a_completed_s
     flink.memory().withholds_results = true;
     let (next, ()) = tokio::join!(orders.apply("v2"), lose_operation());
     let stop = flink.memory().executions[&job].history.last().unwrap().clone();
-    assert_eq!(
-        (stop.kind, stop.path),
-        ("SYNC_SAVEPOINT", orders.cluster.job(&next).await.value.spec.savepoint_path)
-    );
+    assert_eq!(stop.kind, "SYNC_SAVEPOINT");
+    assert_eq!(stop.path, orders.cluster.job(&next).await.value.spec.savepoint_path);
     orders.end().await;
 }
 
@@ -104,12 +102,14 @@ async fn a_restart_without_checkpoints_is_detected_after_flinks_clock_has_steppe
     let (mut orders, flink) = start().await;
     orders.run.spec.configuration.remove("execution.checkpointing.interval");
     orders.policy.healthy_after = "1s".parse().unwrap();
-    orders.control("step-clock-back");
+    // The fake Flink reports a time that is an hour in the past.
+    orders.inject_fault("step-clock-back");
     let job = orders.apply("v1").await;
     flink.memory().executions.get_mut(&job).unwrap().fail();
     orders.request_savepoint(&job).await;
-    let ended = orders.until_job(&job, "its rejection", |job| job.tracking().rejection.is_some()).await;
-    assert_eq!(ended.snapshots().savepoints, [], "a savepoint of the empty state must not count");
+    // The job has restarted without a checkpoint, so it has lost its state. The node must reject the job.
+    let rejected = orders.until_job(&job, "its rejection", |job| job.tracking().rejection.is_some()).await;
+    assert_eq!(rejected.snapshots().savepoints, [], "a savepoint of the empty state must not count");
     orders.end().await;
 }
 
@@ -130,11 +130,11 @@ async fn a_job_that_has_not_restored_its_savepoint_is_cancelled() {
     let (orders, flink) = start().await;
     let first = orders.apply("v1").await;
     flink.memory().ignores_savepoints = true;
-    orders.request(orders.change_to("v2"), None).await;
+    orders.request(orders.change_to("v2")).await;
     let record = orders.until("the next job", |record| record.job().is_some_and(|job| *job != first)).await;
-    let (state, _, wrong) = orders.cluster.until_ended(record.job().unwrap()).await;
-    assert_eq!((state, wrong.snapshots().checkpoint), (JobState::Canceled, None));
-    assert!(wrong.tracking().rejection.is_some());
+    let (state, _, without_state) = orders.cluster.until_ended(record.job().unwrap()).await;
+    assert_eq!((state, without_state.snapshots().checkpoint), (JobState::Canceled, None));
+    assert!(without_state.tracking().rejection.is_some());
     orders.end().await;
 }
 
@@ -144,6 +144,7 @@ async fn a_rescale_waits_while_flink_omits_a_field_and_then_uses_the_free_slots(
         let (orders, flink) = start().await;
         let job = orders.apply("v1").await;
         flink.memory().omitted_field = Some(field);
+        // The job has a parallelism of 2, and the cluster has 4 slots, so it can get only a part of these 8.
         orders.request_rescale(&job, 8).await;
         // The node advances a rescale once a second, and would decide in the second step.
         tokio::time::sleep(Duration::from_secs(4)).await;
@@ -165,6 +166,7 @@ async fn each_failure_counts_once_towards_a_restart_loop() {
     let (orders, flink) = start().await;
     let job = orders.apply("v1").await;
     orders.until_sample("the first sample", |sample| sample.totals.restarts == Some(0)).await;
+    // The third failure makes a restart loop. If a failure counted twice, the loop would be reported earlier.
     for count in 1..=3 {
         assert_eq!(orders.record().await.problems(), [], "before failure {count}");
         flink.memory().executions.get_mut(&job).unwrap().fail();

@@ -3,6 +3,7 @@
 //!
 //! A node with a Flink installation runs main() in Flink's CLI (`tests/fake-flink/bin/flink`). A node without one
 //! uploads the JAR, and main() runs in the JobManager. In both cases the entry class selects what main() does.
+//! [`flink_main`] names those classes. The fakes' exceptions have placeholder classes, such as `a.B`.
 
 mod after_submission;
 mod applications;
@@ -11,6 +12,7 @@ mod deployment;
 mod election;
 pub mod fake;
 mod faults;
+mod flink_main;
 mod main_outcomes;
 mod parameters;
 mod release;
@@ -35,6 +37,7 @@ use crate::common::{Cluster, TestNode, deploy, spec};
 struct Fixture {
     cluster: Cluster,
     flink: Arc<FakeFlink>,
+    /// HOST:PORT of the fake cluster's REST API.
     address: String,
 }
 
@@ -44,21 +47,21 @@ impl Fixture {
         Self { cluster: Cluster::new().await, flink, address }
     }
 
-    /// Also starts a node that has Flink's CLI, and creates a package on it.
+    /// Creates the fixture, starts a node that has Flink's CLI, and creates a package on it.
     async fn with_a_node() -> (Self, TestNode, PackageRef) {
         let fixture = Self::new().await;
         let a = fixture.node("a").await;
-        let program = deploy(&fixture.cluster, &a, "app", "").await;
+        let program = deploy(&fixture.cluster, &a, "app").await;
         (fixture, a, program)
     }
 
-    /// Also starts a node that has no Flink installation, and creates a package on it.
+    /// Creates the fixture, starts a node that has no Flink installation, and creates a package on it.
     async fn with_a_node_without_cli() -> (Self, TestNode, PackageRef) {
         let fixture = Self::new().await;
         let mut options = fixture.options("a");
         options.host.flink_home = PathBuf::new();
         let a = fixture.cluster.node_with(options).await;
-        let program = deploy(&fixture.cluster, &a, "app", "").await;
+        let program = deploy(&fixture.cluster, &a, "app").await;
         (fixture, a, program)
     }
 
@@ -110,16 +113,16 @@ impl Fixture {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_ends_in_the_state_that_flink_reports() {
     let (fixture, a, program) = Fixture::with_a_node().await;
-    for (flink_state, state, class) in [
+    for (flink_state, state, exit_class) in [
         ("FINISHED", JobState::Finished, None),
         ("FAILED", JobState::Failed, Some("a.B")),
         ("CANCELED", JobState::Canceled, Some("CANCELED")),
     ] {
-        let job = fixture.admit(&program, "run", &[]).await;
+        let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
         fixture.cluster.until_running(&job).await;
         fixture.flink.set(&job, flink_state);
         let (ended, exit, record) = fixture.cluster.until_ended(&job).await;
-        assert_eq!((ended, exit.class.as_deref()), (state, class), "{exit:?}");
+        assert_eq!((ended, exit.class.as_deref()), (state, exit_class), "{exit:?}");
         assert!(record.is_created());
         if flink_state == "FAILED" {
             assert_eq!(exit.text, "a.B: a task failed\nCaused by: c.D: boom");
@@ -132,34 +135,43 @@ async fn a_job_ends_in_the_state_that_flink_reports() {
 async fn a_failed_submission_reports_the_cause() {
     let (fixture, a, program) = Fixture::with_a_node().await;
     for (class, cause) in [
-        ("throw", "a.B: The main method caused an error\nCaused by: java.lang.IllegalStateException: boom"),
         (
-            "database-down",
+            flink_main::THROWS,
+            "a.B: The main method caused an error\nCaused by: java.lang.IllegalStateException: boom",
+        ),
+        (
+            flink_main::CANNOT_REACH_DATABASE,
             "a.B: The main method caused an error\nCaused by: java.net.ConnectException: orders",
         ),
-        ("nojob", "No jobs included in application."),
-        ("no-savepoint", "x.JobInitializationException: a task failed\nCaused by: c.D: boom"),
+        (flink_main::SUBMITS_NOTHING, "No jobs included in application."),
+        (
+            flink_main::SUBMITS_JOB_THAT_CANNOT_START,
+            "x.JobInitializationException: a task failed\nCaused by: c.D: boom",
+        ),
     ] {
         let (state, exit, record) =
             fixture.cluster.until_ended(&fixture.admit(&program, class, &[]).await).await;
-        assert_eq!((state, exit.text.as_str(), record.is_created()), (JobState::Failed, cause, false));
+        assert_eq!(state, JobState::Failed);
+        assert_eq!(exit.text.as_str(), cause);
+        assert!(!record.is_created());
         assert_eq!(record.main_starts(), 1, "{class}");
     }
     a.stop().await;
 }
 
-/// Every user of the host can read a command line. The class `settings` fails with its command line and the last line
-/// of its configuration file.
+/// Every user of the host can read a command line. The fake CLI fails with its command line, then "Caused by: " and the
+/// last line of its configuration file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_runs_secrets_are_on_no_command_line() {
     let (fixture, a, program) = Fixture::with_a_node().await;
-    let mut spec = fixture.spec(&program, "settings", &[]);
+    let mut spec = fixture.spec(&program, flink_main::FAILS_WITH_COMMAND_LINE, &[]);
+    // A parallelism of 1 is what a run has if the user states none.
     spec.parallelism = 1;
     for (key, value) in [("s3.secret-key", "hunter2"), ("state.backend.type", "rocksdb")] {
         spec.configuration.insert(key.into(), value.into());
     }
     let job = fixture.cluster.admit(spec).await;
-    let (_, exit, _) = fixture.cluster.until_ended(&job).await;
+    let exit = fixture.cluster.until_exit(&job).await;
     let (line, file) = exit.text.split_once("Caused by: ").unwrap();
     assert!(line.contains("-Dstate.backend.type=rocksdb") && !line.contains("hunter2"), "{line}");
     assert!(!line.contains(" -p "), "the run has no parallelism, so Flink's default applies: {line}");
@@ -169,63 +181,70 @@ async fn a_runs_secrets_are_on_no_command_line() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jvm_options_and_variables_wait_for_a_node_with_flinks_client_and_reach_it() {
-    let (fixture, bare, program) = Fixture::with_a_node_without_cli().await;
+    let (fixture, without_cli, program) = Fixture::with_a_node_without_cli().await;
     let pairs =
         [("env.java.opts.client", "-Xss2m -Da='b c'"), ("containerized.master.env.GREETING", "hello")];
     let job = fixture
         .cluster
-        .admit(crate::launch::configured(fixture.spec(&program, "environment", &[]), &pairs))
+        .admit(crate::launch::configured(
+            fixture.spec(&program, flink_main::FAILS_WITH_ENVIRONMENT, &[]),
+            &pairs,
+        ))
         .await;
     let names_the_key = |why: &String| why.contains("engine.flink.home");
     fixture
         .cluster
         .until_job(&job, "the reason", |job| job.waiting.as_ref().is_some_and(names_the_key))
         .await;
-    let installed = fixture.node("b").await;
-    let (_, exit, _) = fixture.cluster.until_ended(&job).await;
+    let with_cli = fixture.node("b").await;
+    let exit = fixture.cluster.until_exit(&job).await;
+    // The fake CLI fails with its command line, then "Caused by: ", `$GREETING`, `$JVM_ARGS` and the file `jvm-options`.
     let (line, environment) = exit.text.split_once("Caused by: ").unwrap();
     assert!(!line.contains("GREETING"), "{line}");
     assert_eq!(environment, r#"hello -Xss2m @../jvm-options "-Da=b c""#);
-    installed.stop().await;
-    bare.stop().await;
+    with_cli.stop().await;
+    without_cli.stop().await;
 }
 
 /// The CLI dies by SIGKILL, as when the kernel runs out of memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_submission_is_retried_up_to_five_attempts() {
     let (fixture, a, program) = Fixture::with_a_node().await;
-    let job = fixture.admit(&program, "killed-once", &[]).await;
+    let job = fixture.admit(&program, flink_main::IS_KILLED_ONCE, &[]).await;
     fixture.cluster.until_running(&job).await;
     assert_eq!(fixture.flink.main_starts(), 2);
-    let job = fixture.admit(&program, "killed", &[]).await;
+    let job = fixture.admit(&program, flink_main::IS_ALWAYS_KILLED, &[]).await;
     let (state, exit, _) = fixture.cluster.until_ended(&job).await;
-    assert_eq!((state, exit.signal), (JobState::Failed, Some(9)));
-    assert_eq!(fixture.flink.main_starts(), 2 + 5);
+    assert_eq!((state, exit.signal), (JobState::Failed, Some(libc::SIGKILL)));
+    assert_eq!(
+        fixture.flink.main_starts(),
+        2 + 5,
+        "expected two starts of the first job and five of the second"
+    );
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_an_installation_main_runs_in_the_job_manager() {
     let (fixture, a, program) = Fixture::with_a_node_without_cli().await;
-    let job = fixture.admit(&program, "run", &[]).await;
+    let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&job).await;
     fixture.flink.set(&job, "FINISHED");
-    assert_eq!(fixture.cluster.until_ended(&job).await.0, JobState::Finished);
-    let (state, exit, _) = fixture.cluster.until_ended(&fixture.admit(&program, "throw", &[]).await).await;
+    assert_eq!(fixture.cluster.until_final_state(&job).await, JobState::Finished);
+    let (state, exit, _) =
+        fixture.cluster.until_ended(&fixture.admit(&program, flink_main::THROWS, &[]).await).await;
     let cause = "a.B: Could not execute application.\nCaused by: java.lang.IllegalStateException: boom";
     assert_eq!((state, exit.text.as_str()), (JobState::Failed, cause));
-    assert_eq!(
-        (fixture.flink.main_starts(), fixture.flink.jars()),
-        (2, 0),
-        "the uploaded JARs must be deleted"
-    );
+    assert_eq!(fixture.flink.main_starts(), 2);
+    assert_eq!(fixture.flink.jars(), 0, "the uploaded JARs must be deleted");
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_main_that_kills_its_job_manager_runs_at_most_five_times() {
     let (fixture, a, program) = Fixture::with_a_node_without_cli().await;
-    let (state, exit, _) = fixture.cluster.until_ended(&fixture.admit(&program, "exit", &[]).await).await;
+    let (state, exit, _) =
+        fixture.cluster.until_ended(&fixture.admit(&program, flink_main::KILLS_JOB_MANAGER, &[]).await).await;
     assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("NO_ANSWER")));
     assert_eq!(fixture.flink.main_starts(), 5);
     a.stop().await;
@@ -236,10 +255,11 @@ async fn a_main_that_kills_its_job_manager_runs_at_most_five_times() {
 async fn a_job_that_a_cancelled_run_submits_late_is_cancelled_when_it_appears() {
     let (fixture, a, program) = Fixture::with_a_node_without_cli().await;
     let resume_file = fixture.flink.path().join("go-on");
-    let job = fixture.admit(&program, "slow", &[resume_file.to_str().unwrap()]).await;
+    let job =
+        fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &[resume_file.to_str().unwrap()]).await;
     fixture.until_main_starts(1).await;
     fixture.cluster.cancel(&job).await;
-    assert_eq!(fixture.cluster.until_ended(&job).await.0, JobState::Canceled);
+    assert_eq!(fixture.cluster.until_final_state(&job).await, JobState::Canceled);
     fs::write(resume_file, "").unwrap();
     fixture.until_state(&job, "CANCELED").await;
     eventually_async(common::TIMEOUT, "the uploaded JAR is deleted", || async {
@@ -252,7 +272,7 @@ async fn a_job_that_a_cancelled_run_submits_late_is_cancelled_when_it_appears() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_node_takes_over_a_running_job_without_running_main_again() {
     let (fixture, a, program) = Fixture::with_a_node().await;
-    let job = fixture.admit(&program, "run", &[]).await;
+    let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&job).await;
     let b = fixture.node("b").await;
     a.stop().await;
@@ -260,20 +280,27 @@ async fn another_node_takes_over_a_running_job_without_running_main_again() {
         |job: &Job| job.state == JobState::Running && job.attempts.last().unwrap().owner.node == "b";
     fixture.cluster.until_job(&job, "node b to own the job", is_on_b).await;
     fixture.flink.set(&job, "FINISHED");
-    assert_eq!(fixture.cluster.until_ended(&job).await.0, JobState::Finished);
+    assert_eq!(fixture.cluster.until_final_state(&job).await, JobState::Finished);
     assert_eq!(fixture.flink.main_starts(), 1);
     b.stop().await;
+}
+
+#[derive(PartialEq)]
+enum JobManager {
+    KeepsRunning,
+    Restarts,
 }
 
 /// Revokes the node's lease while main() runs, so that the outcome of the submission is unknown. A retry is safe only
 /// if the JobManager has not restarted, because a restarted one forgets the jobs that have ended. Creating the returned
 /// file lets main() continue.
-async fn lose_lease_during_main(job_manager_restarts: bool) -> (Fixture, TestNode, JobId, PathBuf) {
+async fn lose_lease_during_main(job_manager: JobManager) -> (Fixture, TestNode, JobId, PathBuf) {
     let (fixture, a, program) = Fixture::with_a_node().await;
     let resume_file = fixture.flink.path().join("go-on");
-    let job = fixture.admit(&program, "slow", &[resume_file.to_str().unwrap()]).await;
+    let job =
+        fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &[resume_file.to_str().unwrap()]).await;
     fixture.until_main_starts(1).await;
-    if job_manager_restarts {
+    if job_manager == JobManager::Restarts {
         fixture.flink.starts.fetch_add(1, Ordering::SeqCst);
     }
     let lease = a.node.session().borrow().as_ref().unwrap().lease;
@@ -283,40 +310,42 @@ async fn lose_lease_during_main(job_manager_restarts: bool) -> (Fixture, TestNod
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_submission_is_retried_if_the_job_manager_has_not_restarted() {
-    let (fixture, a, job, resume_file) = lose_lease_during_main(false).await;
+    let (fixture, a, job, resume_file) = lose_lease_during_main(JobManager::KeepsRunning).await;
     fixture.until_main_starts(2).await;
     fs::write(resume_file, "").unwrap();
     fixture.cluster.until_running(&job).await;
     fixture.flink.set(&job, "FINISHED");
-    assert_eq!(fixture.cluster.until_ended(&job).await.0, JobState::Finished);
+    assert_eq!(fixture.cluster.until_final_state(&job).await, JobState::Finished);
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_submission_is_not_retried_after_a_job_manager_restart() {
-    let (fixture, a, job, _) = lose_lease_during_main(true).await;
+    let (fixture, a, job, _) = lose_lease_during_main(JobManager::Restarts).await;
     let (state, exit, record) = fixture.cluster.until_ended(&job).await;
     assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("OUTCOME_UNKNOWN")));
-    assert_eq!((record.is_created(), fixture.flink.main_starts()), (false, 1));
+    assert!(!record.is_created());
+    assert_eq!(fixture.flink.main_starts(), 1);
     a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_job_is_cancelled_in_flink_even_if_it_arrives_there_late() {
     let (fixture, a, program) = Fixture::with_a_node().await;
-    let job = fixture.admit(&program, "run", &[]).await;
+    let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&job).await;
     fixture.cluster.cancel(&job).await;
-    assert_eq!(fixture.cluster.until_ended(&job).await.0, JobState::Canceled);
+    assert_eq!(fixture.cluster.until_final_state(&job).await, JobState::Canceled);
     assert_eq!(fixture.flink.state(&job).as_deref(), Some("CANCELED"));
 
     // Cancel a job while its main() is blocked. Its submission then reaches Flink anyway.
     let never = fixture.flink.path().join("never");
-    let job = fixture.admit(&program, "slow", &[never.to_str().unwrap()]).await;
+    let job = fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &[never.to_str().unwrap()]).await;
     fixture.until_main_starts(2).await;
     fixture.cluster.cancel(&job).await;
     let (state, _, record) = fixture.cluster.until_ended(&job).await;
-    assert_eq!((state, record.is_created()), (JobState::Canceled, false));
+    assert_eq!(state, JobState::Canceled);
+    assert!(!record.is_created());
     fixture.flink.set(&job, "RUNNING");
     fixture.until_state(&job, "CANCELED").await;
     a.stop().await;
@@ -325,10 +354,10 @@ async fn a_cancelled_job_is_cancelled_in_flink_even_if_it_arrives_there_late() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_wait_and_do_not_fail_while_flink_has_no_leader() {
     let (fixture, a, program) = Fixture::with_a_node().await;
-    let running = fixture.admit(&program, "run", &[]).await;
+    let running = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&running).await;
     fixture.flink.has_no_leader.store(true, Ordering::SeqCst);
-    let later = fixture.admit(&program, "run", &[]).await;
+    let later = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     for job in [&running, &later] {
         let has_wait_reason = |job: &Job| {
             job.waiting
@@ -349,7 +378,8 @@ async fn jobs_wait_and_do_not_fail_while_flink_has_no_leader() {
 async fn a_node_can_stop_while_flink_is_unavailable() {
     let (fixture, a, program) = Fixture::with_a_node().await;
     let resume_file = fixture.flink.path().join("go-on");
-    let job = fixture.admit(&program, "slow", &[resume_file.to_str().unwrap()]).await;
+    let job =
+        fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &[resume_file.to_str().unwrap()]).await;
     fixture.until_main_starts(1).await;
     fixture.flink.has_no_leader.store(true, Ordering::SeqCst);
     fs::write(resume_file, "").unwrap();
@@ -363,8 +393,8 @@ async fn a_node_can_stop_while_flink_is_unavailable() {
 async fn a_job_waits_and_names_the_missing_setting_until_a_node_has_a_flink_cluster() {
     let fixture = Fixture::new().await;
     let a = fixture.cluster.node("a").await;
-    let program = deploy(&fixture.cluster, &a, "app", "").await;
-    let job = fixture.admit(&program, "run", &[]).await;
+    let program = deploy(&fixture.cluster, &a, "app").await;
+    let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     let has_wait_reason =
         |job: &Job| job.waiting.as_ref().is_some_and(|why| why.contains("engine.flink.rest"));
     fixture.cluster.until_job(&job, "the wait reason", has_wait_reason).await;

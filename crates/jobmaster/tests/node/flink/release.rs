@@ -6,28 +6,31 @@ use std::time::Duration;
 
 use jobmaster::{ReleaseError, release_lease};
 
-use super::Fixture;
+use super::{Fixture, flink_main};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_is_not_released_during_a_submission() {
     let (fixture, node, program) = Fixture::with_a_node().await;
-    // An in-process node cannot be killed. An unlocked directory that contains its boot id looks like that of a dead
-    // node.
+    // An in-process node cannot be killed. Instead, the test gives `release_lease` an unlocked directory, which looks
+    // like that of a dead node. The file `boots` lists the ids of the processes that have run in a directory.
     let dead_work_dir = tempfile::tempdir().unwrap();
-    let release = || release_lease(&*fixture.cluster.kv, "a", dead_work_dir.path(), Duration::ZERO);
+    let job_retention = Duration::ZERO;
+    // Returns true if it has revoked a lease.
+    let release = || release_lease(&*fixture.cluster.kv, "a", dead_work_dir.path(), job_retention);
     fs::write(dead_work_dir.path().join("boots"), "another-boot\n").unwrap();
-    assert!(!release().await.unwrap(), "the name is registered by a process of another directory");
+    assert!(!release().await.unwrap(), "the lease of another directory's process must not be revoked");
     fs::copy(node.work_dir.join("boots"), dead_work_dir.path().join("boots")).unwrap();
 
-    let running = fixture.admit(&program, "run", &[]).await;
+    let running = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&running).await;
-    let submitting = fixture.admit(&program, "slow", &["/nonexistent"]).await;
+    // This main() waits for a file that never appears, so its submission stays in flight.
+    let submitting = fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &["/nonexistent"]).await;
     fixture.until_main_starts(2).await;
     let outcome = release().await;
     assert!(matches!(&outcome, Err(ReleaseError::Submitting(job)) if *job == submitting), "{outcome:?}");
 
     fixture.cluster.cancel(&submitting).await;
     fixture.cluster.until_ended(&submitting).await;
-    assert!(release().await.unwrap(), "a job that Flink already has does not delay the release");
+    assert!(release().await.unwrap(), "a job that Flink already has must not prevent the release");
     node.stop().await;
 }

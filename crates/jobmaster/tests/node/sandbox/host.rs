@@ -30,8 +30,9 @@ pub enum NodeUser {
     Unprivileged,
 }
 
-/// Runs the calling test in a child process for each user that this machine offers. Returns true in those children.
-pub fn is_child_as(users: &[NodeUser]) -> bool {
+/// Reruns the calling test in a child process for each of `users` that this machine offers. Returns true in those
+/// children, which must run the test's body. Returns false in the parent, after all children have passed.
+pub fn runs_in_child_as(users: &[NodeUser]) -> bool {
     if std::env::var_os(GUARD).is_some() {
         return true;
     }
@@ -46,6 +47,7 @@ pub fn is_child_as(users: &[NodeUser]) -> bool {
         let mut command = Command::new("/proc/self/exe");
         command.args([test.as_str(), "--exact", "--nocapture"]).current_dir("/");
         command.env(GUARD, guard.as_raw_fd().to_string());
+        // The node's environment: two secrets that no job may see, and a variable that one test passes on to its job.
         command.envs([("NODE_SECRET", "sesame"), ("JVM_ARGS", "-Dsesame"), ("SHARED_NAME", "passed")]);
         if is_root {
             // Other users may have no access to root's temporary directory.
@@ -63,6 +65,7 @@ pub fn is_child_as(users: &[NodeUser]) -> bool {
                     // This capability also grants access to other users' /proc/PID/environ. Old kernels do not have it.
                     let _ = remove_capability_from_bounding_set(CapabilitySet::PERFMON);
                 }
+                // Let the child inherit the guard's descriptor.
                 Ok(fcntl_setfd(&guard, FdFlags::empty())?)
             });
         }
@@ -94,15 +97,24 @@ pub fn allows_namespaces() -> bool {
 
 /// Returns the version of the kernel's Landlock, or -1 if it has none.
 pub fn landlock_abi() -> libc::c_long {
+    const LANDLOCK_CREATE_RULESET_VERSION: u32 = 1;
     // SAFETY: with this flag the call reads no memory.
-    unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0_usize, 0_usize, 1_u32) }
+    unsafe {
+        libc::syscall(libc::SYS_landlock_create_ruleset, 0_usize, 0_usize, LANDLOCK_CREATE_RULESET_VERSION)
+    }
 }
 
 /// Makes a system call unavailable to all threads of this process, and to their children.
 pub fn deny_call(number: libc::c_long) {
     use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 
-    let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+    let step = |code: u32, skip_if_false, operand| libc::sock_filter {
+        code: code as u16,
+        jt: 0,
+        jf: skip_if_false,
+        k: operand,
+    };
+    // A seccomp filter: load the call's number, return ENOSYS if it equals `number`, and allow the call otherwise.
     let mut filter = [
         step(BPF_LD | BPF_W | BPF_ABS, 0, 0),
         step(BPF_JMP | BPF_JEQ, 1, number as u32),
@@ -119,6 +131,7 @@ pub fn deny_call(number: libc::c_long) {
 /// A cluster whose directory has `shared/`, which jobs can write to, and a `java` that runs its argument as a script.
 pub struct Host {
     pub cluster: Cluster,
+    /// The cluster's directory, which scripts know as `$TOP`.
     pub top: PathBuf,
 }
 
@@ -126,6 +139,7 @@ impl Host {
     pub async fn new() -> Self {
         let cluster = Cluster::new().await;
         let host = Self { top: cluster.dir.path().canonicalize().unwrap(), cluster };
+        // This `java` skips the JVM options, and evaluates the argument after `-cp CLASS_PATH CLASS`.
         host.write("java", "#!/bin/sh\n[ \"$1\" != -version ] || exit 0\nwhile [ \"$1\" != -cp ]; do shift; done\neval \"$4\"\n", 0o755);
         fs::create_dir(host.top.join("shared")).unwrap();
         set_mode(&host.top.join("shared"), 0o777);
@@ -162,7 +176,7 @@ impl Host {
     pub async fn start(&self, options: NodeOptions) -> (TestNode, PackageRef) {
         // Upload the package through a node without TLS on the same work directory, because `options` may enable TLS.
         let plain = self.cluster.node("a").await;
-        let program = deploy(&self.cluster, &plain, "app", "").await;
+        let program = deploy(&self.cluster, &plain, "app").await;
         plain.stop().await;
         (self.cluster.node_with(options).await, program)
     }
@@ -174,9 +188,10 @@ impl Host {
         self.cluster.admit(spec(program, "Script", &[&script])).await
     }
 
+    /// Waits until a job has created the file `shared/<name>`.
     pub async fn until_shared(&self, name: &str) {
         let path = self.top.join("shared").join(name);
-        self.cluster.until(name, Scope::jobs(), |_| path.exists().then_some(())).await;
+        self.cluster.until_true(name, Scope::jobs(), |_| path.exists()).await;
     }
 
     /// Returns the stdout of a job that finishes.
@@ -196,6 +211,7 @@ impl Host {
         allowed: &[&str],
         denied: &[&str],
     ) {
+        // The script prints each command that has the wrong result, and finally "checked".
         let allowed = allowed
             .iter()
             .map(|command| format!("({command}) > /dev/null || cat <<'END'\ndenied: {command}\nEND\n"));
@@ -210,7 +226,8 @@ impl Host {
     /// Returns the warning in the record of node `a`.
     pub async fn warning(&self) -> Option<String> {
         let servers = records::nodes::live_servers(&self.cluster.view(Scope::nodes()).await).unwrap();
-        servers[0].1.extra.get("isolation_warning").map(|text| text.as_str().unwrap().to_owned())
+        let (_, record) = &servers[0];
+        record.extra.get("isolation_warning").map(|text| text.as_str().unwrap().to_owned())
     }
 }
 

@@ -1,7 +1,10 @@
 //! Tests which files and processes a sandboxed job can access. Jobs are shell scripts, and they try only files and
 //! processes that the test set up.
 //!
-//! `$TOP` is the test's directory, and `sesame` is the content of every secret.
+//! `$TOP` is the test's directory, and `sesame` is the content of every secret. `$TOP/a` is the node's work directory,
+//! and jobs may write to `$TOP/shared`.
+//!
+//! `runs_in_child_as` reruns a test in child processes as other users. The parent process then returns early.
 
 mod host;
 mod restricted;
@@ -10,12 +13,11 @@ mod start_state;
 use std::fs;
 
 use jobmaster::Node;
-use jobmaster::guard::spec::AttemptDir;
 use process_kit::ByteSize;
 use records::record::{Engine, JobSpec, JobState, PackageRef};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-use self::host::{Host, NodeUser, allows_namespaces, is_child_as};
+use self::host::{Host, NodeUser, allows_namespaces, runs_in_child_as};
 use crate::common::{TestNode, deploy, snapshot_files, spec};
 use crate::flink::fake::FakeFlink;
 use crate::launch::{configured, hello};
@@ -27,12 +29,15 @@ const ALWAYS_ALLOWED: [&str; 5] = [
     "echo x > own && echo x > $TMPDIR/own && echo x > $HOME/own",
     "cat $TOP/a/icp/app/1.0.0/lib/dep.jar",
     "echo x > /dev/stderr",
+    // The job cannot gain privileges, and its four capability sets are empty.
     "grep -E '^NoNewPrivs:.1' /proc/self/status",
     "[ $(grep -cE '^Cap(Inh|Prm|Eff|Amb):.0+$' /proc/self/status) = 4 ]",
 ];
 /// Commands that must fail at every level of the sandbox.
-const ALWAYS_DENIED: [&str; 3] =
-    ["env | grep sesame", "env | grep JOB_GUARD", "[ -e /proc/self/fd/$INHERITED ]"];
+const ALWAYS_DENIED: [&str; 3] = [SEE_NODES_SECRETS, SEE_GUARDS_VARIABLES, SEE_INHERITED_DESCRIPTOR];
+const SEE_NODES_SECRETS: &str = "env | grep sesame";
+const SEE_GUARDS_VARIABLES: &str = "env | grep JOB_GUARD";
+const SEE_INHERITED_DESCRIPTOR: &str = "[ -e /proc/self/fd/$INHERITED ]";
 
 /// Returns shell assignments of the node's process id, and of a descriptor that must not leak into jobs.
 fn prelude() -> String {
@@ -41,7 +46,7 @@ fn prelude() -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
-    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
+    if !runs_in_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
@@ -56,7 +61,7 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     options.host.sandbox.pass_env = vec!["SHARED_*".into()];
     let (node, program) = host.start(options).await;
     assert_eq!(host.warning().await, None);
-    deploy(&host.cluster, &node, "foreign", "").await;
+    deploy(&host.cluster, &node, "foreign").await;
     // Start another job, whose files the job under test must not see.
     let neighbor = "echo x | tee mine /tmp/neighbor /dev/shm/$JOB_ID > $TOP/shared/started; await never";
     let neighbor = host.submit(&program, neighbor).await;
@@ -66,6 +71,7 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     let allowed = [
         "cat $TOP/etc/open",
         "echo x > $TOP/shared/result",
+        // `runs_in_child_as` sets this variable in the node's environment.
         "[ $SHARED_NAME = passed ]",
         "echo x > /dev/shm/own && head -c 1 /dev/urandom",
         "[ $(id -u) != 0 ] && [ $(id -un) = $USER ]",
@@ -74,22 +80,26 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
         "[ $(cut -d ' ' -f 5 /proc/self/stat) != 0 ]",
     ];
     let mut denied = vec![
+        // Hidden paths, the directory of a hidden file, and access beyond the configured paths.
         "cat $TOP/etc/node/password",
         "cat $TOP/etc/node/copy",
         "cat $TOP/etc/other/tls.key",
         "cat $TOP/replica/wal",
         "echo x > $TOP/etc/open",
+        // The files of the node, of other packages and of other jobs.
         "cat $TOP/a/id",
         "cat ../spec.json",
         "ls $TOP/a/icp/foreign",
         "cat $TOP/a/jobs/$NEIGHBOR/1/cwd/mine",
         "cat /tmp/neighbor",
         "cat /dev/shm/$NEIGHBOR",
+        // Making the package writable, or leaving the namespaces.
         "chmod u+w $TOP/a/icp/app/1.0.0/app.jar",
         "umount -l $TOP/a/icp/app/1.0.0",
         "mount -o remount,bind,rw $TOP/a/icp/app/1.0.0",
         "unshare --user true",
         "[ $(readlink /proc/self/ns/ipc) = $IPC ]",
+        // Other processes. Process 1 is the guard's init, and `nocapture` is on the node's command line.
         "grep -l sesame /proc/[0-9]*/environ | grep .",
         "cat /proc/1/environ",
         "ls /proc/1/root/",
@@ -97,9 +107,13 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
         "true < /proc/1/mem",
         "cat /proc/$NODE/root$TOP/replica/wal",
         "grep -a nocapture /proc/$NODE/cmdline",
+        // Writable mounts of system directories.
         "grep -E ' /(proc|sys|usr)[^ ]* rw' /proc/self/mountinfo",
     ];
-    denied.extend(geteuid().is_root().then_some("cat $TOP/etc/owner-only"));
+    if geteuid().is_root() {
+        // Only a root node runs its jobs as another user.
+        denied.push("cat $TOP/etc/owner-only");
+    }
     let ipc = fs::read_link("/proc/self/ns/ipc").unwrap();
     let prelude = format!("{} NEIGHBOR={neighbor} IPC='{}'", prelude(), ipc.display());
     host.check(
@@ -112,7 +126,7 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     .await;
     assert_eq!(snapshot_files(&node.work_dir.join("icp")), packages);
     host.cluster.cancel(&neighbor).await;
-    assert_eq!(host.cluster.until_ended(&neighbor).await.0, JobState::Canceled);
+    assert_eq!(host.cluster.until_final_state(&neighbor).await, JobState::Canceled);
     node.stop().await;
 }
 
@@ -142,7 +156,7 @@ async fn a_secret_stays_hidden_when_it_is_renewed_while_a_job_runs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
-    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
+    if !runs_in_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
@@ -151,6 +165,8 @@ async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
     let mut options = host.options();
     options.host.created = "signal".into();
     let (node, program) = host.start(options).await;
+    // The job tries to replace the files that the node writes with links, and leaves an unreadable directory for the
+    // node's cleanup.
     let script = "for name in stdout stdout.9 stderr exit.json exit.json.tmp lock missing-class-path; do
             ln -sf $TOP/replica/wal ../$name
         done
@@ -170,23 +186,39 @@ async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_guard_leaves_no_process_and_the_memory_limit_holds() {
-    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
+    if !runs_in_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
     let mut options = host.options();
     options.host.limit_memory = Some(ByteSize(24 << 20));
     let (node, program) = host.start(options).await;
-    kill_guard_and_expect_no_overlap(&host, &node, &program, "env -i").await;
+    kill_guard_and_expect_no_overlap(&host, &node, &program, ChildEnvironment::Cleared).await;
+    // This script holds 64 MB in a variable.
     let job = host.submit(&program, "x=$(head -c 64000000 /dev/zero | tr '\\0' x); sleep 1000").await;
-    let (_, exit, _) = host.cluster.until_ended(&job).await;
+    let exit = host.cluster.until_exit(&job).await;
     assert!(exit.text.contains("memory limit of 24MiB"), "{exit:?}");
     node.stop().await;
 }
 
-/// Kills the guard of a first attempt whose detached child, started through `wrapper`, holds a lock. The second attempt
-/// finishes only if that lock is free.
-async fn kill_guard_and_expect_no_overlap(host: &Host, node: &TestNode, program: &PackageRef, wrapper: &str) {
+/// The environment of a detached child. Without namespaces, a marker in the environment identifies a job's processes.
+enum ChildEnvironment {
+    Inherited,
+    Cleared,
+}
+
+/// Kills the guard of a first attempt whose detached child holds a lock. The second attempt finishes only if that lock
+/// is free.
+async fn kill_guard_and_expect_no_overlap(
+    host: &Host,
+    node: &TestNode,
+    program: &PackageRef,
+    environment: ChildEnvironment,
+) {
+    let wrapper = match environment {
+        ChildEnvironment::Inherited => "",
+        ChildEnvironment::Cleared => "env -i",
+    };
     let script = format!(
         "exec 9>> $TOP/shared/lock; flock -n 9 || exit 1; [ $JOB_ATTEMPT = 1 ] || exit 0
         {wrapper} setsid -f sleep 60; : > $TOP/shared/locked; await never"
@@ -195,7 +227,7 @@ async fn kill_guard_and_expect_no_overlap(host: &Host, node: &TestNode, program:
     let job = host.submit(program, &script).await;
     host.until_shared("locked").await;
     host.cluster.until_running(&job).await;
-    let guard = AttemptDir::at(node.work_dir.join(format!("jobs/{job}/1"))).holder().unwrap();
+    let guard = node.first_attempt(&job).holder().unwrap();
     kill_process(Pid::from_raw(guard).unwrap(), Signal::KILL).unwrap();
     let (state, exit, record) = host.cluster.until_ended(&job).await;
     assert_eq!((state, record.attempt), (JobState::Finished, 2), "{exit:?}");
@@ -203,12 +235,13 @@ async fn kill_guard_and_expect_no_overlap(host: &Host, node: &TestNode, program:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flinks_client_runs_in_the_sandbox() {
-    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
+    if !runs_in_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
-    let (host, (_flink, address)) = (Host::new().await, FakeFlink::start().await);
+    let host = Host::new().await;
+    let (_flink, address) = FakeFlink::start().await;
     // The fake client prints the files and the secrets that it can see, and fails so that they appear in the job's
-    // exit.
+    // exit. It lists the files of the run's own configuration directory as `copy/NAME`.
     let client = "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\ncd \"$(dirname \"$0\")/..\" && : > \"$FLINK_LOG_DIR/client.log\" &&
         echo $(ls -d */* \"$FLINK_CONF_DIR\"/* | sed 's,^/.*/,copy/,' | sort) $JVM_ARGS $NODE_SECRET \
         $(cat \"$HOME/../jvm-options\" \"$FLINK_CONF_DIR/config.yaml\") >&2; exit 1\n";
@@ -224,9 +257,13 @@ async fn flinks_client_runs_in_the_sandbox() {
     let (node, program) = host.start(options).await;
     let run = JobSpec { engine: Engine::Flink, ..spec(&program, "Main", &[]) };
     let run = configured(run, &[("s3.secret-key", "k"), ("env.java.opts.all", "-Ddb.password=p")]);
-    let (_, exit, _) = host.cluster.until_ended(&host.cluster.admit(run).await).await;
+    let exit = host.cluster.until_exit(&host.cluster.admit(run).await).await;
+    // The client sees neither the hidden key, nor other logs, nor the node's secrets. It gets the run's own secrets in
+    // files.
     let files = "bin/flink conf/config.yaml copy/config.yaml lib/a.jar";
-    assert_eq!(exit.text, format!(r#"{files} @../jvm-options "-Ddb.password=p" "s3.secret-key": "k""#));
+    let (jvm_args, jvm_options_file) = ("@../jvm-options", r#""-Ddb.password=p""#);
+    let config_file = r#""s3.secret-key": "k""#;
+    assert_eq!(exit.text, format!("{files} {jvm_args} {jvm_options_file} {config_file}"));
     node.stop().await;
 }
 
@@ -244,7 +281,9 @@ async fn a_jvm_runs_in_the_sandbox() {
     let pairs = [("env.java.opts.all", "-XshowSettings:properties -Da.secret=ö")];
     let (state, output) = hello(&host.cluster, options, &pairs).await;
     assert_eq!(state, JobState::Finished, "{output}");
-    assert!(output.contains("a.secret = ö") && output.contains("/1/cwd\n    user.language"), "{output}");
+    assert!(output.contains("a.secret = ö"), "{output}");
+    // The line before `user.language` is `user.home`, which must be the attempt's working directory.
+    assert!(output.contains("/1/cwd\n    user.language"), "{output}");
 }
 
 #[tokio::test]
@@ -253,16 +292,17 @@ async fn settings_that_would_undermine_the_sandbox_are_rejected() {
     host.write("a/id", "", 0o644);
     host.write("keys/tls.key", "", 0o600);
     std::os::unix::fs::symlink(host.path("keys"), host.path("shared/link")).unwrap();
-    let error = |change: &dyn Fn(&mut jobmaster::SandboxConfig)| {
+    let error_after = |change: &dyn Fn(&mut jobmaster::SandboxConfig)| {
         let mut options = host.options();
         options.host.sandbox.hidden_paths = vec![host.path("keys/tls.key")];
         change(&mut options.host.sandbox);
         Node::check(&options).unwrap_err().to_string()
     };
+    // The writable path is the test's whole directory, contains a hidden key, is in the work directory, or is absent.
     for (path, why) in
         [("", "must not replace"), ("keys", "tls.key"), ("a/id", "inside work-dir"), ("gone", "No such")]
     {
-        let error = error(&|config| config.write_paths = vec![host.path(path)]);
+        let error = error_after(&|config| config.write_paths = vec![host.path(path)]);
         assert!(error.contains("job.sandbox.write-paths") && error.contains(why), "{error}");
     }
     for (path, why) in [
@@ -271,7 +311,7 @@ async fn settings_that_would_undermine_the_sandbox_are_rejected() {
         ("/".into(), "name the directories"),
         ("data".into(), "not an absolute path"),
     ] {
-        let error = error(&|config| config.read_paths = vec![path.clone()]);
+        let error = error_after(&|config| config.read_paths = vec![path.clone()]);
         assert!(error.contains(why), "{error}");
     }
     let mut options = host.options();
@@ -281,7 +321,7 @@ async fn settings_that_would_undermine_the_sandbox_are_rejected() {
         geteuid().is_root(),
         "a root node must reject a user namespace, which would map only root"
     );
-    assert!(error(&|config| config.mode = "on".into()).contains("auto, required or off"));
-    let error = error(&|config| config.pass_env = vec!["TOKEN=sesame".into()]);
+    assert!(error_after(&|config| config.mode = "on".into()).contains("auto, required or off"));
+    let error = error_after(&|config| config.pass_env = vec!["TOKEN=sesame".into()]);
     assert!(error.contains("TOKEN") && !error.contains("sesame"), "{error}");
 }

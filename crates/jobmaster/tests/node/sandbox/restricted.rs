@@ -1,14 +1,23 @@
 //! Tests secured nodes on hosts that allow only part of the sandbox, or none of it.
+//!
+//! Jobs are shell scripts. `$TOP` is the test's directory, `$TOP/a` is the node's work directory, and `$NODE` is the
+//! node's process id. `await FILE` waits until `$TOP/shared/FILE` exists.
+//!
+//! `runs_in_child_as` reruns a test in child processes as other users. The parent process then returns early.
 
 use jobmaster::{Node, NodeOptions};
 use process_kit::Shutdown;
 use testkit::pki::TestPki;
 use tls_kit::Role;
 
-use super::host::{Host, NodeUser, deny_call, is_child_as, landlock_abi};
-use super::{ALWAYS_ALLOWED, ALWAYS_DENIED, kill_guard_and_expect_no_overlap, prelude};
+use super::host::{Host, NodeUser, deny_call, landlock_abi, runs_in_child_as};
+use super::{
+    ALWAYS_ALLOWED, ALWAYS_DENIED, ChildEnvironment, SEE_INHERITED_DESCRIPTOR, SEE_NODES_SECRETS,
+    kill_guard_and_expect_no_overlap, prelude,
+};
 
-/// Returns the options of a node with `security.enable` and this `job.sandbox.mode`.
+/// Returns the options of a node with `security.enable` and this `job.sandbox.mode`: `required` needs namespaces,
+/// `confined` also accepts Landlock, `auto` uses what the host allows, and `off` uses no sandbox.
 fn secured(host: &Host, pki: &TestPki, mode: &str) -> NodeOptions {
     let mut options = host.options();
     let (security, cert) = (&mut options.host.security, pki.issue("a", Some(Role::Node)));
@@ -24,7 +33,7 @@ fn secured(host: &Host, pki: &TestPki, mode: &str) -> NodeOptions {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn root_without_namespaces_runs_jobs_as_another_user_and_warns() {
-    if !is_child_as(&[NodeUser::ContainerRoot]) {
+    if !runs_in_child_as(&[NodeUser::ContainerRoot]) {
         return;
     }
     let (host, pki) = (Host::new().await, TestPki::new());
@@ -51,13 +60,13 @@ async fn root_without_namespaces_runs_jobs_as_another_user_and_warns() {
     host.check(&node, &program, &prelude, &ALWAYS_ALLOWED, &[&denied[..], &ALWAYS_DENIED].concat()).await;
     // This test's node adopts no orphans, so the detached process must keep the environment marker by which it is
     // found.
-    kill_guard_and_expect_no_overlap(&host, &node, &program, "").await;
+    kill_guard_and_expect_no_overlap(&host, &node, &program, ChildEnvironment::Inherited).await;
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
-    if !is_child_as(&[NodeUser::Unprivileged]) {
+    if !runs_in_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
     let abi = landlock_abi();
@@ -89,22 +98,26 @@ async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
         "cat /proc/$(cat $TOP/shared/pid)/environ",
         "unshare --user true",
     ];
-    if abi < 6 {
+    // Landlock allows links between directories since version 2, and restricts signals since version 6.
+    if abi >= 2 {
+        allowed.push("mkdir a b && : > a/file && ln a/file b/file");
+    }
+    if abi >= 6 {
+        denied.extend(["kill -0 $NODE", "kill -0 $PPID"]);
+    } else {
         testkit::skip(testkit::Missing::Feature("version 6 of Landlock, for some of the cases"));
     }
-    allowed.extend((abi >= 2).then_some("mkdir a b && : > a/file && ln a/file b/file"));
-    denied.extend((abi >= 6).then_some(["kill -0 $NODE", "kill -0 $PPID"]).into_iter().flatten());
     let prelude = format!("{} NEIGHBOR={neighbor} KEY={key} JAR=$TOP/a/icp/app/1.0.0/app.jar", prelude());
     allowed.extend(ALWAYS_ALLOWED);
     denied.extend(ALWAYS_DENIED);
     host.check(&node, &program, &prelude, &allowed, &denied).await;
-    kill_guard_and_expect_no_overlap(&host, &node, &program, "").await;
+    kill_guard_and_expect_no_overlap(&host, &node, &program, ChildEnvironment::Inherited).await;
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_without_namespaces_and_landlock_gets_a_warning_or_an_error() {
-    if !is_child_as(&[NodeUser::Unprivileged]) {
+    if !runs_in_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
     let (host, pki) = (Host::new().await, TestPki::new());
@@ -137,14 +150,14 @@ async fn a_host_without_namespaces_and_landlock_gets_a_warning_or_an_error() {
     options.host.sandbox.mode = "auto".into();
     let node = host.cluster.node_with(options).await;
     assert_eq!(host.warning().await, None);
-    host.check(&node, &program, &prelude(), &[ALWAYS_DENIED[0], ALWAYS_DENIED[2], "cat ../spec.json"], &[])
-        .await;
+    let (allowed, denied) = ([SEE_NODES_SECRETS, SEE_INHERITED_DESCRIPTOR, "cat ../spec.json"], []);
+    host.check(&node, &program, &prelude(), &allowed, &denied).await;
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_under_landlock_reads_a_file_that_the_host_has_replaced() {
-    if !is_child_as(&[NodeUser::Unprivileged]) {
+    if !runs_in_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
     if landlock_abi() < 1 {
@@ -170,7 +183,7 @@ async fn a_job_under_landlock_reads_a_file_that_the_host_has_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_pidfds_does_not_start() {
-    if !is_child_as(&[NodeUser::Unprivileged]) {
+    if !runs_in_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
     let host = Host::new().await;

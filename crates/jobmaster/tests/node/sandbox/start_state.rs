@@ -1,5 +1,7 @@
 //! Tests the sandbox of a Flink application that starts from a savepoint or checkpoint. The node reports which
 //! directories that snapshot needs, and the application's processes may read only those.
+//!
+//! `runs_in_child_as` reruns a test in child processes as other users. The parent process then returns early.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,12 +15,14 @@ use rustix::process::geteuid;
 use serde_json::{Value, json};
 
 use super::ROOT_AND_UNPRIVILEGED;
-use super::host::{Host, NodeUser, allows_namespaces, is_child_as, landlock_abi};
+use super::host::{Host, NodeUser, allows_namespaces, landlock_abi, runs_in_child_as};
 use crate::common::{TestNode, spec};
 use crate::launch::configured;
 
+/// The ids of Flink jobs, which name the directories of their checkpoints.
 const JOB_ID: &str = "0123456789abcdef0123456789abcdef";
 const EARLIER_JOB_ID: &str = "ffffffffffffffffffffffffffffffff";
+/// A savepoint's directory, relative to the node's state directory `state`.
 const SAVEPOINT: &str = "deployments/old/savepoints/savepoint-012345-0123456789ab";
 
 /// Returns the options of a node whose Flink runs `shared/script`, and whose state directory is reached through a link.
@@ -41,16 +45,30 @@ fn with_flink(host: &Host) -> NodeOptions {
     options
 }
 
-/// Writes a Flink `_metadata` file that refers to `files`. It also has inline state handles whose names are the paths
-/// in `inline`; those need no file.
-fn snapshot(host: &Host, directory: &str, files: &[String], inline: &[String]) {
-    // Flink's magic number, and padding so that the first path spans two of the 256 KiB chunks that the node reads.
-    let mut bytes = vec![0x49, 0x60, 0x67, 0x2d];
+/// Flink's magic number, with which a `_metadata` file starts.
+const MAGIC: &str = "\x49\x60\x67\x2d";
+
+/// A part of a snapshot's state.
+enum Handle {
+    /// The state is in the file at this path.
+    File(String),
+    /// The state is inside `_metadata`. Its name is a path, but it needs no file.
+    Inline(String),
+}
+
+/// Writes a Flink `_metadata` file with these state handles into `directory`.
+fn snapshot(host: &Host, directory: &str, handles: &[Handle]) {
+    // Pad the file, so that the first path spans two of the 256 KiB chunks that the node reads.
+    let mut bytes = MAGIC.as_bytes().to_vec();
     bytes.resize((256 << 10) - 30, 0);
-    for (head, paths) in [(&[2, 0, 0, 0, 0, 0, 0, 64, 0][..], files), (&[1][..], inline)] {
-        for path in paths.iter().map(|path| format!("file:{}", host.path(path))) {
-            bytes.extend([head, &u16::try_from(path.len()).unwrap().to_be_bytes(), path.as_bytes()].concat());
-        }
+    for handle in handles {
+        // A handle starts with its type. A file's handle also has the file's size, in eight bytes.
+        let (head, path): (&[u8], _) = match handle {
+            Handle::File(path) => (&[2, 0, 0, 0, 0, 0, 0, 64, 0], path),
+            Handle::Inline(path) => (&[1], path),
+        };
+        let url = format!("file:{}", host.path(path));
+        bytes.extend([head, &u16::try_from(url.len()).unwrap().to_be_bytes(), url.as_bytes()].concat());
     }
     fs::write(host.write(&format!("{directory}/_metadata"), "", 0o644), bytes).unwrap();
 }
@@ -70,7 +88,7 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
     }
     let host = Host::new().await;
     let node = host.cluster.node_with(with_flink(&host)).await;
-    snapshot(&host, &format!("state/{SAVEPOINT}"), &[], &[]);
+    snapshot(&host, &format!("state/{SAVEPOINT}"), &[]);
     fs::create_dir_all(host.path("state/deployments/empty/checkpoints")).unwrap();
     // A directory is occupied only if it contains state.
     let used = SAVEPOINT.split_once("/savepoints").unwrap().0;
@@ -82,7 +100,7 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
         let response = request.json(&json!({ "directory": directory })).send().await.unwrap();
         assert_eq!(response.text().await.unwrap(), expected, "{directory}");
     }
-    // Every spelling of the savepoint's path resolves to the same directory.
+    // Every spelling of the savepoint's path resolves to the same directory. `X` stands for `SAVEPOINT`.
     for path in ["state/X", "volume/X/", "state/X/_metadata", "keys/../state//X"] {
         for scheme in ["", "file:", "file://"] {
             let report =
@@ -102,32 +120,32 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
         format!("old/{EARLIER_JOB_ID}/shared"),
     ];
     let mut files = Vec::from_iter(needed.iter().map(|directory| format!("{directory}/file")));
+    // These two are not reported: every job sees `shared/`, and the second path is not in Flink's layout.
     files.extend([format!("shared/{EARLIER_JOB_ID}/shared/file"), "data/shared/input".into()]);
     files.iter().for_each(|file| drop(host.write(file, "", 0o644)));
-    snapshot(
-        &host,
-        &format!("old/{JOB_ID}/chk-7"),
-        &files,
-        &[format!("deleted/{EARLIER_JOB_ID}/shared/inline")],
-    );
+    let mut handles = Vec::from_iter(files.into_iter().map(Handle::File));
+    handles.push(Handle::Inline(format!("deleted/{EARLIER_JOB_ID}/shared/inline")));
+    snapshot(&host, &format!("old/{JOB_ID}/chk-7"), &handles);
     let report = inspect(&node, &host.path(&format!("old/{JOB_ID}/chk-7"))).await;
     let references = needed.map(|directory| host.path(&directory));
     let directory = host.path(&format!("old/{JOB_ID}/chk-7"));
     assert_eq!(report, json!({ "directory": directory, "references": references, "problem": null }));
-    // A copied savepoint does not need the original that its inline state is named after.
-    snapshot(&host, "shared/s", &[], &[format!("state/{SAVEPOINT}/inline")]);
+    // A copied savepoint does not need the original that its inline state is named after. Every job sees
+    // `shared/`, so the report lists no directory.
+    snapshot(&host, "shared/s", &[Handle::Inline(format!("state/{SAVEPOINT}/inline"))]);
     let report = inspect(&node, &host.path("shared/s")).await;
     assert_eq!(report, json!({ "directory": null, "references": [], "problem": null }));
 
     // Each unusable snapshot is reported with its cause.
     host.write("old/text/_metadata", "not Flink's", 0o644);
     for directory in ["keys/s", "state", "old/private"] {
-        snapshot(&host, directory, &[], &[]);
+        snapshot(&host, directory, &[]);
     }
-    snapshot(&host, "old/moved", &[format!("deleted/{JOB_ID}/shared/file")], &[]);
-    snapshot(&host, "old/forged", &[format!("state/../keys/{JOB_ID}/shared/file")], &[]);
+    snapshot(&host, "old/moved", &[Handle::File(format!("deleted/{JOB_ID}/shared/file"))]);
+    snapshot(&host, "old/forged", &[Handle::File(format!("state/../keys/{JOB_ID}/shared/file"))]);
     symlink(host.path(&format!("old/{JOB_ID}")), host.path("state/deployments/old/savepoints/link")).unwrap();
     symlink(host.path(&format!("state/{SAVEPOINT}")), host.path("shared/link")).unwrap();
+    // The node must not decode `%6f` to `o`.
     let encoded = format!("state/{}", SAVEPOINT.replace("old", "%6fld"));
     let mut unusable = vec![
         ("old/absent", "missing"),
@@ -143,7 +161,7 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
         ("shared/link", "symbolic link"),
     ];
     if geteuid().is_root() {
-        host.write("old/private/_metadata", "I`g-", 0o600);
+        host.write("old/private/_metadata", MAGIC, 0o600);
         unusable.push(("old/private", "who may not read"));
     }
     for (path, cause) in unusable {
@@ -171,7 +189,9 @@ async fn start_application(host: &Host, program: &PackageRef, readable: &[String
             request.readable_state = readable.iter().cloned().collect();
         })
         .await;
-    let (scope, inputs) = (applications::prepare_scope(&job), Preparation::new(7, None, 0));
+    // Prepare the application, as a dispatcher does.
+    let (ui_key, credential, now_ms) = (7, None, 0);
+    let (scope, inputs) = (applications::prepare_scope(&job), Preparation::new(ui_key, credential, now_ms));
     commit(&*host.cluster.kv, &scope, |view| applications::prepare(view, &job, &inputs)).await.unwrap();
     job
 }
@@ -186,6 +206,8 @@ async fn check_processes(host: &Host, options: NodeOptions) {
     }
     symlink(host.path("keys/tls.key"), host.path(&format!("state/{SAVEPOINT}/key"))).unwrap();
     symlink(host.path("state/deployments/old/ha"), host.path(&format!("state/{linked}"))).unwrap();
+    // Each process writes the commands that have the wrong result, and then "checked", to `shared/<its script's name>`.
+    // The commands of the first loop must succeed, and those of the second must fail.
     let script = format!(
         "S=$TOP/state/{SAVEPOINT}; result=$TOP/shared/$(basename $0)
         for command in \"cat $S/file\" \"cat $TOP/{foreign}/file\"; do $command || echo denied: $command >> $result.new; done
@@ -198,11 +220,14 @@ async fn check_processes(host: &Host, options: NodeOptions) {
     host.write("shared/script", &script, 0o644);
     let (node, program) = host.start(options).await;
     let pruned = "deployments/old/savepoints/pruned";
+    // Only the first two may be granted. The others are a link, an absent directory, a hidden one, and one that leaves
+    // the state directory.
     let readable =
         [SAVEPOINT, &host.path(&foreign), linked, pruned, &host.path("keys"), "../old"].map(String::from);
     let job = start_application(host, &program, &readable).await;
     host.until_shared("standalone-job.sh").await;
-    // The scheduler of these tests places only the JobManager.
+    // The scheduler of these tests places only the JobManager. Add a TaskManager by hand: `resize` does that only for
+    // an application that counts as placed, which means `last_number > 0`.
     let (kv, scope) = (&*host.cluster.kv, Scope::jobs());
     let epoch = host.cluster.view(scope.clone()).await.created_at(&JobOwnerKey::new(&job)).unwrap().unwrap();
     commit(kv, &scope, |view| {
@@ -210,7 +235,8 @@ async fn check_processes(host: &Host, options: NodeOptions) {
     })
     .await
     .unwrap();
-    commit(kv, &scope, |view| applications::resize(view, &job, 0)).await.unwrap();
+    let now_ms = 0;
+    commit(kv, &scope, |view| applications::resize(view, &job, now_ms)).await.unwrap();
     host.until_shared("taskmanager.sh").await;
     for process in ["standalone-job.sh", "taskmanager.sh"] {
         assert_eq!(
@@ -224,7 +250,7 @@ async fn check_processes(host: &Host, options: NodeOptions) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_can_read_only_its_start_state() {
-    if !is_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
+    if !runs_in_child_as(&ROOT_AND_UNPRIVILEGED) || !allows_namespaces() {
         return;
     }
     let host = Host::new().await;
@@ -233,7 +259,7 @@ async fn an_application_can_read_only_its_start_state() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_can_read_only_its_start_state_under_landlock() {
-    if !is_child_as(&[NodeUser::Unprivileged]) {
+    if !runs_in_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
     if landlock_abi() < 3 {
@@ -257,7 +283,7 @@ async fn a_directory_that_becomes_a_link_after_the_nodes_check_is_not_mounted() 
     host.write(&format!("state/{SAVEPOINT}/file"), "", 0o644);
     host.write("shared/script", "", 0o644);
     // This wrapper of the guard swaps the directory for a symlink after the node's check, as the job that owns the
-    // directory could.
+    // directory could. It skips the guards that the node starts for its own probes.
     let swap = format!(
         "case $1 in *sandbox-probe* | *self-test*) ;; *) rm -r {savepoint}; ln -s {} {savepoint};; esac; exec \"$0\" \"$@\"",
         host.path("keys")

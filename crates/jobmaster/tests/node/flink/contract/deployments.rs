@@ -1,4 +1,6 @@
 //! Tests what a node does for a deployment: checkpoints, savepoints, stops, samples and rescales.
+//!
+//! `orders` is the deployment under test. Applying a new version, such as `v2`, upgrades it.
 
 use std::fs;
 
@@ -15,13 +17,9 @@ use crate::flink::fake::local;
 
 async fn start() -> (Orders, Cluster) {
     let Target { address, client, jar, .. } = Target::start().await;
-    (
-        Orders::new(common::Cluster::without_placement().await, &jar, |options| {
-            options.host.flink_rest = vec![address]
-        })
-        .await,
-        client,
-    )
+    let cluster = common::Cluster::without_placement().await;
+    let orders = Orders::new(cluster, &jar, |options| options.host.flink_rest = vec![address]).await;
+    (orders, client)
 }
 
 async fn restored_from(flink: &Cluster, job: &JobId) -> String {
@@ -41,6 +39,7 @@ async fn an_upgrade_continues_from_the_savepoint_of_a_stop_that_does_not_drain()
     assert_eq!(restored_from(&flink, &second).await, savepoint);
     assert_eq!(flink.job_status(first.as_str()).await, Ok(Some(JobStatus::Finished)));
     let metadata = fs::read(local(&savepoint).join("_metadata")).unwrap();
+    // Flink writes the savepoint's type into the metadata. A stop that drains would write "Terminate Savepoint".
     assert!(String::from_utf8_lossy(&metadata).contains("Suspend Savepoint"));
     orders.end().await;
 }
@@ -60,8 +59,9 @@ async fn the_successor_of_a_cancelled_job_starts_from_its_latest_checkpoint() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_checkpoint_follows_each_savepoint_so_that_a_restart_cannot_restore_older_state() {
     let (mut orders, _) = start().await;
+    // No periodic checkpoint happens, so the only checkpoint is the one that follows the savepoint.
     orders.run.spec.configuration.insert("execution.checkpointing.interval".into(), "365d".into());
-    orders.request(orders.change_to("v1"), None).await;
+    orders.request(orders.change_to("v1")).await;
     let job = orders.until("a job", |record| record.job().is_some()).await.job().unwrap().clone();
     orders.until_sample("running tasks", |sample| sample.totals.slots == Some(2)).await;
     orders.until_job(&job, "its settings", |job| job.snapshots().interval_ms.is_some()).await;
@@ -84,6 +84,7 @@ async fn old_savepoints_are_deleted_unless_they_are_needed_or_manual() {
     let job = orders.apply("v2").await;
     orders.request_savepoint(&job).await;
     let (needed, manual) = (restored_from(&flink, &job).await, orders.until_savepoint(&job).await);
+    // Applying the same version again changes only the policy.
     orders.policy.savepoint_interval = "1s".parse().ok();
     orders.apply("v2").await;
     let listed =
@@ -98,7 +99,9 @@ async fn old_savepoints_are_deleted_unless_they_are_needed_or_manual() {
             record.savepoints.iter().all(|savepoint| ![gone, surplus].contains(&&savepoint.path))
         })
         .await;
-    assert_eq!([&needed, &manual, surplus].map(|path| local(path).is_dir()), [true, true, false]);
+    assert!(local(&needed).is_dir());
+    assert!(local(&manual).is_dir());
+    assert!(!local(surplus).is_dir());
     orders.end().await;
 }
 
@@ -120,14 +123,14 @@ async fn a_savepoint_that_fails_is_reported_with_its_cause() {
 async fn a_deployment_whose_savepoint_is_gone_is_blocked_until_a_user_names_one() {
     let (orders, flink) = start().await;
     orders.apply("v1").await;
-    orders.request(Change::Suspend, None).await;
+    orders.request(Change::Suspend).await;
     let savepoint = orders.until_status(Status::Suspended).await.savepoints.pop().unwrap().path;
     fs::rename(local(&savepoint), orders.path("moved")).unwrap();
-    orders.request(Change::Resume, None).await;
+    orders.request(Change::Resume).await;
     let advice = orders.until_status(Status::Blocked).await.waits_for("orders").unwrap();
     assert!(advice.starts_with(&format!("Flink cannot find {savepoint}")), "{advice}");
     let moved = format!("file:{}", orders.path("moved").display());
-    orders.request(Change::Resume, Some(StartFrom::Savepoint(moved.clone()))).await;
+    orders.request_with_start(Change::Resume, Some(StartFrom::Savepoint(moved.clone()))).await;
     assert_eq!(restored_from(&flink, &orders.until_running().await).await, moved);
     orders.end().await;
 }
@@ -136,6 +139,7 @@ async fn a_deployment_whose_savepoint_is_gone_is_blocked_until_a_user_names_one(
 async fn samples_have_the_rates_the_lag_and_the_watermark() {
     let (orders, _) = start().await;
     orders.apply("v1").await;
+    // The expected figures are those of the job in `Contract.java`. A measurement may deviate by 30%.
     let is_near =
         |rate: Option<f64>, expected: f64| rate.is_some_and(|rate| (rate / expected - 1.0).abs() < 0.3);
     let sample = orders.until_sample("the job's rates", |sample| {
@@ -147,7 +151,8 @@ async fn samples_have_the_rates_the_lag_and_the_watermark() {
             && totals.checkpoint_size_bytes > Some(0)
     });
     let sample = sample.await;
-    assert_eq!((sample.totals.lag_records, sample.totals.slots), (Some(7), Some(2)));
+    assert_eq!(sample.totals.lag_records, Some(7));
+    assert_eq!(sample.totals.slots, Some(2));
     let operators: Vec<_> =
         sample.operators.iter().map(|operator| (operator.name.as_str(), operator.parallelism)).collect();
     assert_eq!(operators, [("Source: orders", 1), ("enrich -> prices: Writer", 2)]);
@@ -160,15 +165,16 @@ async fn a_task_that_hangs_stalls_the_checkpoints_until_it_continues() {
     let (mut orders, _) = start().await;
     orders.policy.stall_timeout = "3s".parse().ok();
     orders.apply("v1").await;
-    orders.control("hang");
+    orders.inject_fault("hang");
     let cause_names_task = |record: &Deployment| {
         cause_of(record, ProblemKind::StalledCheckpoints)
             .is_some_and(|cause| cause.contains("is waiting for enrich"))
     };
     let record = orders.until("the stall", cause_names_task).await;
+    // The last event reports the stall, so this is the time that its detection took.
     let lasted_ms = record.events.last().unwrap().at - record.problems()[0].since;
-    assert!(lasted_ms < 30_000, "the default stall-timeout has applied: {lasted_ms} ms");
-    orders.control("");
+    assert!(lasted_ms < 30_000, "the policy's stall timeout was ignored: {lasted_ms} ms");
+    orders.clear_fault();
     orders.until("its end", |record| record.health() == DeploymentHealth::Healthy).await;
     orders.end().await;
 }
@@ -177,7 +183,7 @@ async fn a_task_that_hangs_stalls_the_checkpoints_until_it_continues() {
 async fn repeated_task_failures_are_reported_as_a_restart_loop_with_their_root_cause() {
     let (orders, _) = start().await;
     let job = orders.apply("v1").await;
-    orders.control("fail");
+    orders.inject_fault("fail");
     let cause = "java.io.IOException: the price list is unreachable";
     orders.until("the problem", |record| cause_of(record, ProblemKind::Restarts) == Some(cause)).await;
     orders
@@ -186,7 +192,7 @@ async fn repeated_task_failures_are_reported_as_a_restart_loop_with_their_root_c
                 && job.waiting.as_ref().is_some_and(|reason| reason.ends_with(cause))
         })
         .await;
-    orders.control("");
+    orders.clear_fault();
     orders.end().await;
 }
 
@@ -197,6 +203,7 @@ async fn a_rescale_changes_only_the_operators_that_the_program_has_not_fixed() {
     for parallelism in [3, 1] {
         orders.request_rescale(&job, parallelism).await;
         orders.until_rescaled(&job).await;
+        // The program fixes the parallelism of its first vertex, the source, at 1.
         let vertices = flink.job_details(job.as_str()).await.unwrap().vertices;
         assert_eq!(
             Vec::from_iter(vertices.iter().map(|vertex| vertex.parallelism)),
@@ -217,14 +224,15 @@ async fn an_upgrade_replaces_a_job_that_has_only_just_hung() {
         orders.run.spec.configuration.insert(format!("execution.checkpointing.{key}"), value.into());
     }
     let hung = orders.apply("v1").await;
-    orders.control("hang");
+    orders.inject_fault("hang");
     orders.until_sample("the hang", |sample| sample.totals.checkpoint_age_ms > Some(2000)).await;
-    orders.request(orders.change_to("v2"), None).await;
+    orders.request(orders.change_to("v2")).await;
+    // Wait until the upgrade has either replaced the job, or has given up and returned to generation 1.
     let record = orders
         .until("the end of the stops", |record| record.job() != Some(&hung) || record.desired == 1)
         .await;
     assert_eq!(record.failure, None);
-    orders.control("");
+    orders.clear_fault();
     orders.assert_continues(&hung, &orders.until_running().await).await;
     orders.end().await;
 }

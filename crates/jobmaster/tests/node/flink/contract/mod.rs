@@ -26,7 +26,8 @@ impl Target {
             Ok(address) => (address, fs::read(env::var("METASTORE_TEST_FLINK_JAR").unwrap()).unwrap(), true),
             Err(_) => {
                 let (fake, address) = FakeFlink::start().await;
-                fake.memory().task_managers.insert("worker".into(), 8);
+                let slots = 8;
+                fake.memory().task_managers.insert("worker".into(), slots);
                 (address, b"not read".into(), false)
             }
         };

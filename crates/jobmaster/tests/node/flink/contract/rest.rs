@@ -24,6 +24,13 @@ struct Recorder {
     responses: BTreeMap<&'static str, Value>,
 }
 
+/// What the job does after a savepoint.
+#[derive(PartialEq)]
+enum AfterSavepoint {
+    KeepRunning,
+    Stop,
+}
+
 fn random_id() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
@@ -38,7 +45,8 @@ async fn result_of(read: impl AsyncFn() -> Result<Progress, ClusterError>) -> Re
 }
 
 impl Recorder {
-    /// Gets `path`, and stores the response under `name`. A path without a leading slash is relative to the job's URL.
+    /// Gets `path` until the response is not an empty list, and stores that response under `name`.
+    /// A path without a leading slash is relative to the job's URL.
     async fn record(&mut self, name: &'static str, path: &str) {
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/jobs/{}/{path}", self.job) };
         let read = async || self.flink.get(path.trim_end_matches('/')).await.unwrap();
@@ -60,7 +68,7 @@ impl Recorder {
 
     async fn fail_to_restore(&mut self) {
         self.job = random_id();
-        // Flink reports the failure here only if it comes before the response.
+        // The submission itself fails only if the job fails before Flink responds, so its result is ignored.
         let _ = self.submit(Some("file:/absent")).await;
         let read = async || self.flink.failure_in_result(&self.job).await.unwrap();
         let (class, cause) = until_is("the failure", read, Option::is_some).await.unwrap();
@@ -74,18 +82,18 @@ impl Recorder {
         assert_eq!(flink.job_status(job).await, Ok(None));
         self.submit(None).await.unwrap();
         self.until_statistics(|found| found.checkpoint.is_some()).await;
+        // The job's tasks throw while its control file contains "fail".
         fs::write(&control, "fail").unwrap();
         until_is("a restart", async || flink.restarts(job).await.unwrap(), |count| *count > Some(0)).await;
         fs::write(&control, "").unwrap();
-        self.until_statistics(|found| {
-            found
-                .restored
-                .as_ref()
-                .zip(found.checkpoint.as_ref())
-                .is_some_and(|(from, last)| from.id + 1 < last.id)
+        // Wait until the job has restored a checkpoint, and has then completed one whose id is at least two higher.
+        self.until_statistics(|found| match (&found.restored, &found.checkpoint) {
+            (Some(restored), Some(latest)) => restored.id + 1 < latest.id,
+            _ => false,
         })
         .await;
-        assert_eq!(flink.failure(job).await.unwrap().0, "java.lang.IllegalStateException");
+        let (exception_class, _) = flink.failure(job).await.unwrap();
+        assert_eq!(exception_class, "java.lang.IllegalStateException");
         self.record("exceptions", "exceptions?maxExceptions=1").await;
     }
 
@@ -123,12 +131,22 @@ impl Recorder {
         }
     }
 
-    /// Takes a savepoint, or stops the job if `name` is `stop`. It repeats a successful request, as a job's next owner
-    /// may.
-    async fn savepoint(&mut self, name: &'static str, dir: &str) -> Result<String, String> {
+    /// Takes a savepoint in `dir`, and records the result under `name`. It repeats a successful request, as a job's
+    /// next owner may.
+    async fn savepoint(
+        &mut self,
+        name: &'static str,
+        dir: &str,
+        then: AfterSavepoint,
+    ) -> Result<String, String> {
         let (flink, job, trigger) = (&self.flink, &self.job, &random_id());
         assert_eq!(flink.savepoint_progress(job, trigger).await, Ok(Progress::Unknown));
-        let request = SavepointRequest { trigger, dir: Some(dir), stops: name == "stop", is_native: false };
+        let request = SavepointRequest {
+            trigger,
+            dir: Some(dir),
+            stops: then == AfterSavepoint::Stop,
+            is_native: false,
+        };
         flink.request_savepoint(job, request).await.unwrap();
         let result = result_of(async || flink.savepoint_progress(job, trigger).await).await;
         if result.is_ok() {
@@ -138,6 +156,7 @@ impl Recorder {
         result
     }
 
+    /// Triggers a checkpoint, and records its result under `name`.
     async fn checkpoint(&mut self, name: &'static str) -> Result<String, String> {
         let trigger = self.flink.trigger_checkpoint(&self.job).await.unwrap();
         let result = result_of(async || self.flink.checkpoint_progress(&self.job, &trigger).await).await;
@@ -145,6 +164,7 @@ impl Recorder {
         result
     }
 
+    /// Deletes the savepoint at `path`, and records the result under `name`.
     async fn dispose(&mut self, name: &'static str, path: &str) -> Result<String, String> {
         let trigger = self.flink.trigger_disposal(path).await.unwrap();
         let result = result_of(async || self.flink.disposal_progress(&trigger).await).await;
@@ -154,13 +174,14 @@ impl Recorder {
 
     async fn take_snapshots_and_stop(&mut self) {
         let dir = format!("file://{}/savepoints", self.dir.display());
-        self.savepoint("failed-savepoint", "nowhere://x").await.unwrap_err();
+        self.savepoint("failed-savepoint", "nowhere://x", AfterSavepoint::KeepRunning).await.unwrap_err();
         self.checkpoint("checkpoint").await.unwrap();
-        let savepoint = self.savepoint("savepoint", &dir).await.unwrap();
-        let stop = self.savepoint("stop", &dir).await.unwrap();
+        let savepoint = self.savepoint("savepoint", &dir, AfterSavepoint::KeepRunning).await.unwrap();
+        let stop = self.savepoint("stop", &dir, AfterSavepoint::Stop).await.unwrap();
         let found =
             self.until_statistics(|found| found.savepoints.last().is_some_and(|last| last.stops)).await;
         assert_eq!(found.savepoints.last().unwrap().path, Some(stop));
+        // The repeated requests must not have taken further savepoints.
         assert_eq!(self.dir.join("savepoints").read_dir().unwrap().count(), 2);
         self.record("checkpoints", "checkpoints").await;
         let status = async || self.flink.job_status(&self.job).await.unwrap();
@@ -187,7 +208,10 @@ fn shorten(value: &mut Value) {
     }
 }
 
-/// Returns the path and the type of each value. Ids and indexes count as one key.
+/// The path of a whole JSON document.
+const ROOT: &str = "";
+
+/// Returns the path and the type of each value, as in `.jobs.*.id: string`. `*` replaces every id and array index.
 fn fields(value: &Value, path: &str) -> BTreeSet<String> {
     let key = |key: &str| {
         if flink_rest::job_id::parse(key).is_some() { format!("{path}.*") } else { format!("{path}.{key}") }
@@ -214,19 +238,15 @@ async fn a_job_passes_through_every_route() {
     };
     recorder.start_and_fail_once().await;
     recorder.read_running_job().await;
-    // contract.py gives its cluster a fixed delay.
+    // The real cluster is configured to restart jobs with a fixed delay. The fake has Flink's exponential default.
     assert_eq!(recorder.flink.has_exponential_restarts(&recorder.job).await, Ok(!target.is_real));
     recorder.take_snapshots_and_stop().await;
     recorder.fail_to_restore().await;
     if !target.is_real {
         for file in fs::read_dir(RECORDINGS).unwrap().map(|entry| entry.unwrap().path()) {
-            let recorded = fields(&serde_json::from_slice(&fs::read(&file).unwrap()).unwrap(), "");
-            assert_eq!(
-                &fields(&json!(recorder.responses), "") - &recorded,
-                BTreeSet::new(),
-                "{}",
-                file.display()
-            );
+            let recorded = fields(&serde_json::from_slice(&fs::read(&file).unwrap()).unwrap(), ROOT);
+            let only_in_fake = &fields(&json!(recorder.responses), ROOT) - &recorded;
+            assert_eq!(only_in_fake, BTreeSet::new(), "{}", file.display());
         }
     } else if env::var_os("METASTORE_RECORD_FLINK").is_some() {
         // Drop the other settings, which contain paths of the recording machine.

@@ -18,7 +18,7 @@ pub struct Submission {
     pub settings: BTreeMap<String, String>,
     pub parallelism: u32,
     pub savepoint: Option<String>,
-    /// The file that makes the job `fail` or `hang`.
+    /// The control file. If it contains `fail`, the job's tasks throw. If it contains `hang`, they block.
     pub control: PathBuf,
 }
 
@@ -66,7 +66,7 @@ impl Snapshot {
 pub struct Execution {
     pub id: JobId,
     pub submission: Submission,
-    /// The parallelism that the second vertex aims at. The source has 1.
+    /// The requested parallelism of the second vertex. The first vertex, the source, always has a parallelism of 1.
     pub upper_bound: u32,
     /// The TaskManager of each subtask of the second vertex. Empty while the job waits for slots.
     pub placement: Vec<String>,
@@ -79,6 +79,7 @@ pub struct Execution {
     /// The failure to restore the savepoint. Flink reports it only in the job's execution result.
     pub restore_failure: Option<String>,
     pub restarts: u64,
+    /// The id of the latest snapshot.
     last_id: u64,
 }
 
@@ -93,6 +94,7 @@ impl Execution {
         if let Some(path) = &submission.savepoint {
             match fs::read_to_string(local(path).join("_metadata")) {
                 Ok(text) => {
+                    // The first line of the fake's metadata is the snapshot's id.
                     let id = text.lines().next().unwrap().parse().unwrap();
                     restored =
                         Some(Snapshot { id, kind: "SAVEPOINT", path: Some(path.clone()), at_ms: now_ms() });
@@ -121,13 +123,15 @@ impl Execution {
     /// Brings the job up to date: places its subtasks, and then fails, hangs or takes a checkpoint as its control file
     /// says.
     pub fn advance(&mut self, task_managers: &BTreeMap<String, u32>) {
-        // The newest TaskManagers come first, so that a shrink does not simply empty the last one.
+        // List every slot as (index, TaskManager). The newest TaskManagers come first, so that a scale-down does not
+        // simply empty the newest one.
         let mut slots: Vec<_> = task_managers
             .iter()
             .rev()
             .flat_map(|(id, slots)| (0..*slots).map(move |slot| (slot, id)))
             .collect();
-        // As with local recovery, the tasks may stay on all TaskManagers.
+        // Use the first slot of every TaskManager before any second slot. As with Flink's local recovery, a scale-down
+        // may then leave tasks on all TaskManagers.
         slots.sort_by_key(|(slot, _)| *slot);
         let placement: Vec<_> =
             slots.into_iter().take(self.upper_bound as usize).map(|(_, id)| id.clone()).collect();
@@ -143,14 +147,17 @@ impl Execution {
             self.placement = placement;
         }
         let last_ms = self.history.last().map_or(0, |last| last.at_ms).max(self.running_since_ms);
-        let is_due = self.submission.interval_ms().is_some_and(|interval| now_ms() >= last_ms + interval);
+        let is_checkpoint_due =
+            self.submission.interval_ms().is_some_and(|interval| now_ms() >= last_ms + interval);
         match self.command().as_str() {
+            // The job is waiting for slots.
             _ if self.placement.is_empty() => {}
             "fail" if now_ms() >= self.running_since_ms + RESTART_DELAY_MS => self.fail(),
             "hang" if !self.history.iter().any(|snapshot| self.is_in_progress(snapshot)) => {
                 self.begin_hung("CHECKPOINT")
             }
-            "" if is_due => self.checkpoint(),
+            // No fault is injected.
+            "" if is_checkpoint_due => self.checkpoint(),
             _ => {}
         }
     }
@@ -193,7 +200,7 @@ impl Execution {
         let parent = local(&self.submission.settings["execution.checkpointing.dir"]);
         self.write(&parent.join(format!("{}/chk-{}", self.id, self.last_id + 1)), "CHECKPOINT", "Checkpoint");
         if let Some(path) = subsumed {
-            // The directories of a test that has ended are gone.
+            // This can fail, because a test that has ended deletes its directories.
             let _ = fs::remove_dir_all(local(&path));
         }
     }
@@ -209,6 +216,7 @@ impl Execution {
         Ok(self.write(&local(parent).join(directory), kind, name))
     }
 
+    /// Completes a snapshot: writes its metadata, and adds it to the history. Returns its URL.
     fn write(&mut self, directory: &Path, kind: &'static str, name: &str) -> String {
         self.last_id += 1;
         fs::create_dir_all(directory).unwrap();

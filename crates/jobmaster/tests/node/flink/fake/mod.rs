@@ -25,6 +25,7 @@ use records::JobId;
 use serde_json::{Value, json};
 
 pub use self::execution::{Execution, Submission, local};
+use super::flink_main;
 use crate::common::TIMEOUT;
 
 /// How long the responses with a job's details, checkpoint statistics and exceptions are cached.
@@ -40,6 +41,7 @@ pub struct Memory {
     pub operations: BTreeMap<String, Value>,
     /// Operations on a hanging job are reported as in progress until this time.
     hangs_until_ms: u64,
+    /// The cached responses by request, each with the time at which it was cached.
     cache: BTreeMap<String, (u64, Value)>,
     /// No request gets a response.
     pub is_hung: bool,
@@ -53,6 +55,7 @@ pub struct Memory {
     pub restart_strategy: Option<&'static str>,
     /// True if main() has thrown an `Error`. As in Flink 1.20, a placeholder job is then listed, which has no details.
     pub lists_placeholder_job: bool,
+    /// True after `DELETE /cluster`.
     pub is_shut_down: bool,
 }
 
@@ -67,6 +70,7 @@ pub struct FakeFlink {
     pub omits_jobs: AtomicBool,
     /// Whether every job restarts between two requests for the overview.
     pub is_looping: AtomicBool,
+    /// The number of restarts that `is_looping` has caused.
     restarts: AtomicUsize,
     memory: Mutex<Memory>,
 }
@@ -101,6 +105,7 @@ impl FakeFlink {
             .route("/jars/{id}/run", post(run))
             .layer(from_fn_with_state(flink.clone(), routes::serve))
             .with_state(flink.clone());
+        // Serve the same routes below a path prefix too, as a reverse proxy does.
         let app = app.clone().nest("/prefix", app);
         let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -125,7 +130,9 @@ impl FakeFlink {
     /// Starts a job of the class `Contract`. The job fails if its savepoint is missing.
     pub fn submit(&self, id: &JobId, mut submission: Submission) {
         let mut memory = self.memory();
-        submission.savepoint.take_if(|_| memory.ignores_savepoints);
+        if memory.ignores_savepoints {
+            submission.savepoint = None;
+        }
         let execution = Execution::new(id, submission);
         self.set(id, if execution.restore_failure.is_some() { "FAILED" } else { "RUNNING" });
         memory.executions.insert(id.clone(), execution);
@@ -198,11 +205,13 @@ async fn jobs(State(flink): Shared) -> Response {
 }
 
 async fn overview(State(flink): Shared) -> Json<Value> {
-    let modified = flink.restarts.fetch_add(flink.is_looping.load(Ordering::SeqCst).into(), Ordering::SeqCst);
+    // A job without an execution reports the count of restarts as its modification time, so each restart changes it.
+    let new_restarts = if flink.is_looping.load(Ordering::SeqCst) { 1 } else { 0 };
+    let restarts = flink.restarts.fetch_add(new_restarts, Ordering::SeqCst);
     let memory = flink.memory();
     let row = |id: &JobId| {
         let modified =
-            memory.executions.get(id).map_or(modified as u64, |execution| execution.running_since_ms);
+            memory.executions.get(id).map_or(restarts as u64, |execution| execution.running_since_ms);
         let tasks = json!({
             "total": 2, "running": 2, "created": 0, "scheduled": 0, "deploying": 0, "initializing": 0, "finished": 0,
         });
@@ -250,8 +259,8 @@ async fn remove(State(flink): Shared, UrlPath(id): UrlPath<String>) -> Json<Valu
     Json(json!({}))
 }
 
-/// `POST /jars/:id/run`: runs main(), which continues even if the client disconnects. The entry class selects what it
-/// does.
+/// `POST /jars/:id/run`: runs main(), which continues even if the client disconnects. The entry class, a constant of
+/// `flink_main`, selects what it does.
 async fn run(
     State(flink): Shared,
     UrlPath(id): UrlPath<String>,
@@ -267,6 +276,7 @@ async fn run_main(flink: Arc<FakeFlink>, request: Value) -> (StatusCode, Json<Va
     writeln!(starts, "{class}").unwrap();
     fs::write(flink.path().join("request"), request.to_string()).unwrap();
     let until_resumed = async || {
+        // The first argument is the cluster's directory, and the second is the file to wait for.
         let file = PathBuf::from(request["programArgsList"][1].as_str().unwrap());
         testkit::eventually_async(TIMEOUT, "main() is resumed", || async {
             if file.exists() { Ok(()) } else { Err(String::new()) }
@@ -279,26 +289,32 @@ async fn run_main(flink: Arc<FakeFlink>, request: Value) -> (StatusCode, Json<Va
     };
     match class {
         // The response of a proxy after main() has killed the JobManager.
-        "exit" => return (StatusCode::BAD_GATEWAY, Json(json!({ "errors": ["gone"] }))),
-        "throw" => return error_response("java.lang.IllegalStateException: boom"),
-        "slow" => until_resumed().await,
+        flink_main::KILLS_JOB_MANAGER => {
+            return (StatusCode::BAD_GATEWAY, Json(json!({ "errors": ["gone"] })));
+        }
+        flink_main::THROWS => return error_response("java.lang.IllegalStateException: boom"),
+        flink_main::SUBMITS_WHEN_FILE_EXISTS => until_resumed().await,
         _ => {}
     }
     let job = request["jobId"].as_str().unwrap();
     if flink.state(&job.parse().unwrap()).is_some() {
         return error_response("org.apache.flink.runtime.client.DuplicateJobSubmissionException");
     }
-    if class != "Contract" {
-        flink.set(&job.parse().unwrap(), "RUNNING");
-    } else {
+    if class == "Contract" {
         flink.submit(&job.parse().unwrap(), Submission::of_request(&request));
+    } else {
+        flink.set(&job.parse().unwrap(), "RUNNING");
     }
-    if class == "await-then-throw" {
+    if class == flink_main::SUBMITS_THEN_THROWS_WHEN_FILE_EXISTS {
         until_resumed().await;
     }
     match class {
-        "two" => error_response("org.apache.flink.runtime.client.DuplicateApplicationSubmissionException"),
-        "run-then-throw" | "await-then-throw" => error_response("java.lang.IllegalStateException: boom"),
+        flink_main::SUBMITS_TWO_JOBS => {
+            error_response("org.apache.flink.runtime.client.DuplicateApplicationSubmissionException")
+        }
+        flink_main::SUBMITS_THEN_THROWS | flink_main::SUBMITS_THEN_THROWS_WHEN_FILE_EXISTS => {
+            error_response("java.lang.IllegalStateException: boom")
+        }
         _ => (StatusCode::OK, Json(json!({ "jobid": job }))),
     }
 }

@@ -27,16 +27,24 @@ const POLL: Duration = Duration::from_millis(50);
 /// The savepoint path of a JobManager that starts early during an upgrade, and waits for its real savepoint.
 const HELD_BACK: &str = "/metastore/held-back";
 
+/// How an application's JobManager reports on main().
+struct MainReport {
+    /// The file that the plugin writes, and the node reads.
+    file: String,
+    /// The JobManager's exit code, if a test has chosen one.
+    exit_code: Option<&'static str>,
+}
+
 pub struct Processes {
     kv: Arc<MemKv>,
+    /// Each application's fake Flink, and its address.
     clusters: tokio::sync::Mutex<BTreeMap<JobId, (Arc<FakeFlink>, String)>>,
     /// The live processes, by application and name (`jobmanager`, `standby` or `taskmanager-N`). Cancelling a token
     /// kills its process.
     live: Mutex<BTreeMap<(JobId, String), CancellationToken>>,
     /// What the next JobManagers report of their job's graph.
     pub graph: Mutex<Value>,
-    /// The file in which each application's JobManager reports on main(), and the exit code that ends that process.
-    main_reports: Mutex<BTreeMap<JobId, (String, &'static str)>>,
+    main_reports: Mutex<BTreeMap<JobId, MainReport>>,
     /// True if the main() of the next JobManagers throws an `Error`.
     pub lacks_class: Mutex<bool>,
     /// How many standbys have taken over.
@@ -49,6 +57,8 @@ impl Processes {
     /// Creates an installation of Flink in `home`.
     pub async fn install(kv: Arc<MemKv>, home: &Path) -> Arc<Self> {
         let listener = TcpListener::bind(testkit::own_port()).await.unwrap();
+        // The script connects through bash's `/dev/tcp`, sends its configuration directory and its arguments, and exits
+        // with the code that it receives.
         let device = format!("/dev/tcp/{}", listener.local_addr().unwrap()).replace(':', "/");
         let script = format!(
             "#!/bin/bash\nexec 3<> {device}\necho \"$FLINK_CONF_DIR $*\" >&3\nread -r code <&3\nexit \"$code\"\n"
@@ -60,6 +70,7 @@ impl Processes {
             ("conf/config.yaml", ""),
             ("lib/flink-dist-2.3.0.jar", ""),
             (
+                // The node detects the plugin's features by searching the JAR for these names.
                 "lib/metastore-flink-ha-2.3.jar",
                 "metastore/flink/Hold.class metastore/flink/GraphReport.class metastore/flink/Standby.class \
                  metastore/flink/Program.class metastore/flink/Endpoints.class",
@@ -90,12 +101,18 @@ impl Processes {
     }
 
     /// Returns the application's fake Flink and its address, and starts it on first use.
-    pub async fn cluster(&self, application: &JobId) -> (Arc<FakeFlink>, String) {
+    async fn cluster(&self, application: &JobId) -> (Arc<FakeFlink>, String) {
         let mut clusters = self.clusters.lock().await;
         if !clusters.contains_key(application) {
             clusters.insert(application.clone(), FakeFlink::start().await);
         }
         clusters[application].clone()
+    }
+
+    /// Like [`Self::cluster`], without the address.
+    pub async fn flink(&self, application: &JobId) -> Arc<FakeFlink> {
+        let (flink, _) = self.cluster(application).await;
+        flink
     }
 
     /// Returns the names of an application's live processes.
@@ -108,13 +125,13 @@ impl Processes {
     }
 
     pub fn report_main(&self, application: &JobId, report: &str) {
-        fs::write(&self.main_reports.lock()[application].0, report).unwrap();
+        fs::write(&self.main_reports.lock()[application].file, report).unwrap();
     }
 
     /// Ends the JobManager after a last report on its main().
     pub fn exit(&self, application: &JobId, report: &str, code: &'static str) {
         self.report_main(application, report);
-        self.main_reports.lock().get_mut(application).unwrap().1 = code;
+        self.main_reports.lock().get_mut(application).unwrap().exit_code = Some(code);
         self.kill(application, "jobmanager");
     }
 
@@ -126,8 +143,10 @@ impl Processes {
         let words: Vec<_> = line.split(' ').collect();
         let settings = read_settings(Path::new(words[0]));
         let id: JobId = settings["high-availability.cluster-id"].parse().unwrap();
-        let promotion = settings["high-availability.metastore.standby.promotion-file"].clone();
-        let role = if promotion.is_empty() { "jobmanager" } else { "standby" };
+        // Only a standby has a promotion file, which the node creates to make it the leader. Only a TaskManager has a
+        // resource id, which is its name.
+        let promotion_file = settings["high-availability.metastore.standby.promotion-file"].clone();
+        let role = if promotion_file.is_empty() { "jobmanager" } else { "standby" };
         let mut name = settings.get("taskmanager.resource-id").map_or(role, String::as_str).to_owned();
         let (flink, address) = self.cluster(&id).await;
         let (killed, lease) = (CancellationToken::new(), self.kv.grant(Duration::from_secs(3600)).id);
@@ -135,27 +154,30 @@ impl Processes {
         let work = async {
             if name == "standby" {
                 fs::write(&settings["high-availability.metastore.standby.ready-file"], "").unwrap();
-                while !Path::new(&promotion).exists() {
+                while !Path::new(&promotion_file).exists() {
                     sleep(POLL).await;
                 }
                 let mut live = self.live.lock();
-                live.remove(&(id.clone(), std::mem::replace(&mut name, "jobmanager".into())));
+                live.remove(&(id.clone(), name.clone()));
+                name = "jobmanager".into();
                 let predecessor = live.insert((id.clone(), name.clone()), killed.clone());
                 assert!(predecessor.is_none(), "two JobManagers lead");
                 *self.promotions.lock() += 1;
             }
             if name == "jobmanager" {
-                let after =
+                let argument_after =
                     |flag| words.iter().skip_while(|word| **word != flag).nth(1).map(|word| word.to_string());
                 let parallelism = settings["parallelism.default"].parse().unwrap();
                 let submission = Submission {
                     parallelism,
-                    savepoint: after("-s"),
-                    control: after("--").unwrap().into(),
+                    savepoint: argument_after("-s"),
+                    control: argument_after("--").unwrap().into(),
                     settings,
                 };
                 return self.lead(&id, (&flink, &address), lease, submission).await;
-            } else if name != "taskmanager-1" {
+            }
+            // The process is a TaskManager. All but the first wait here while a test holds the lock.
+            if name != "taskmanager-1" {
                 drop(self.later_task_managers.lock().await);
             }
             flink
@@ -164,18 +186,23 @@ impl Processes {
                 .insert(name.clone(), settings["taskmanager.numberOfTaskSlots"].parse().unwrap());
             std::future::pending().await
         };
-        let exit_code = tokio::select! {
-            () = work => "0",
-            () = killed.cancelled() => "137",
-            _ = lines.next_line() => "",
+        let mut exit_code = tokio::select! {
+            () = work => Some("0"),
+            // The exit code of a process that got SIGKILL.
+            () = killed.cancelled() => Some("137"),
+            // The node has killed the script, which closes the connection.
+            _ = lines.next_line() => None,
         };
-        let main = if name == "jobmanager" { self.main_reports.lock().remove(&id) } else { None };
-        let exit_code = main.map(|(_, code)| code).filter(|code| !code.is_empty()).unwrap_or(exit_code);
-        let exit_code = if exit_code.is_empty() { String::new() } else { format!("{exit_code}\n") };
+        if name == "jobmanager" {
+            let report = self.main_reports.lock().remove(&id);
+            exit_code = report.and_then(|report| report.exit_code).or(exit_code);
+        }
         self.kv.revoke(lease);
         flink.memory().task_managers.remove(&name);
         self.live.lock().remove(&(id, name));
-        let _ = writer.write_all(exit_code.as_bytes()).await;
+        if let Some(code) = exit_code {
+            let _ = writer.write_all(format!("{code}\n").as_bytes()).await;
+        }
     }
 
     /// Starts or recovers the job, and returns when the JobManager is shut down.
@@ -188,16 +215,23 @@ impl Processes {
     ) {
         flink.memory().is_hung = false;
         let report_file = submission.settings["high-availability.metastore.main.report-file"].clone();
-        self.main_reports.lock().insert(id.clone(), (report_file, ""));
+        self.main_reports.lock().insert(id.clone(), MainReport { file: report_file, exit_code: None });
         self.report_main(id, "returned");
-        let is_recovered =
-            flink.memory().executions.get_mut(id).map(|execution| execution.restart()).is_some();
+        // A job that an earlier JobManager has started is recovered, not submitted again.
+        let is_recovered = match flink.memory().executions.get_mut(id) {
+            Some(execution) => {
+                execution.restart();
+                true
+            }
+            None => false,
+        };
         let is_held = submission.savepoint.as_deref() == Some(HELD_BACK);
         fs::write(
             &submission.settings["high-availability.metastore.graph.report-file"],
             self.graph.lock().to_string(),
         )
         .unwrap();
+        // Publish the leader record, as the plugin does.
         let leader = json!({
             "v": 1, "session": lease.to_string(), "flink": "2.3.0", "since_ms": 1,
             "rest": format!("http://{address}"), "awaits_release": is_held,

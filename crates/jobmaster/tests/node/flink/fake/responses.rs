@@ -10,14 +10,17 @@ pub const SOURCE: &str = "000000000000000000000000000000a1";
 pub const ENRICH: &str = "000000000000000000000000000000a2";
 
 impl Execution {
+    /// Returns the TaskManager of each subtask. The source has one subtask, or none while the job waits for slots.
     fn subtasks_of(&self, vertex: &str) -> &[String] {
         if vertex == SOURCE { &self.placement[..self.placement.len().min(1)] } else { &self.placement }
     }
 
     /// Returns a vertex's metrics. The source reads 100 records a second, and the sink receives half of them.
     pub fn metrics(&self, vertex: &str) -> Vec<(&'static str, u64)> {
-        let ms = now_ms() - self.running_since_ms;
-        let (records, task_ms) = (ms / 10, ms * self.subtasks_of(vertex).len() as u64);
+        let running_ms = now_ms() - self.running_since_ms;
+        let records = running_ms / 10;
+        // The time of all subtasks together. They are busy for a tenth of it.
+        let task_ms = running_ms * self.subtasks_of(vertex).len() as u64;
         let mut all = vec![
             ("numRecordsIn", if vertex == SOURCE { 0 } else { records }),
             ("numRecordsOut", if vertex == SOURCE { records } else { 0 }),
@@ -36,6 +39,8 @@ impl Execution {
         all
     }
 
+    /// Returns the first five [`Self::metrics`] under the names that the job's details use. `divisor` is 1 for the whole
+    /// vertex, or the number of subtasks for the share of one.
     fn counters(&self, vertex: &str, divisor: usize) -> Value {
         let names = [
             "read-records",
@@ -57,7 +62,7 @@ impl Execution {
             })
         };
         let vertices = [vertex(SOURCE, "Source: orders"), vertex(ENRICH, "enrich -> prices: Writer")];
-        // Only the plugin of an application marks the operators.
+        // In an application, the plugin marks in each operator's description where its parallelism comes from.
         let is_application = self.submission.settings.contains_key("high-availability.cluster-id");
         let mark = |text| if is_application { text } else { "" };
         let inputs = json!([{ "id": SOURCE, "ship_strategy": "HASH" }]);
@@ -68,9 +73,10 @@ impl Execution {
         if self.placement.is_empty() {
             nodes.clear();
         }
-        let step_ms = if self.command() == "step-clock-back" { 3_600_000 } else { 0 };
+        // A test can set Flink's clock back by an hour, through the job's control file.
+        let clock_step_ms = if self.command() == "step-clock-back" { 3_600_000 } else { 0 };
         json!({
-            "name": "contract", "state": state, "now": now_ms() - step_ms, "vertices": vertices,
+            "name": "contract", "state": state, "now": now_ms() - clock_step_ms, "vertices": vertices,
             "timestamps": { "RUNNING": if nodes.is_empty() { 0 } else { self.running_since_ms } },
             "plan": { "type": "STREAMING", "nodes": nodes },
         })
@@ -88,6 +94,7 @@ impl Execution {
     }
 
     pub fn checkpoint_config(&self) -> Value {
+        // Flink reports an interval of `i64::MAX` if periodic checkpoints are off.
         let is_retained = self.submission.retains_checkpoints();
         json!({
             "interval": self.submission.interval_ms().unwrap_or(i64::MAX as u64), "timeout": self.submission.timeout_ms(),
@@ -120,13 +127,15 @@ impl Execution {
         let snapshot = self.history.iter().find(|snapshot| snapshot.id == id)?;
         let tasks =
             |all: usize, done: usize| json!({ "num_subtasks": all, "num_acknowledged_subtasks": done });
-        let all = self.placement.len();
+        let subtasks = self.placement.len();
+        // If the snapshot has not completed, only the source has acknowledged it.
+        let acknowledged = if snapshot.path.is_some() { subtasks } else { 0 };
         let mut details = self.entry(snapshot);
-        details["tasks"] =
-            json!({ SOURCE: tasks(1, 1), ENRICH: tasks(all, if snapshot.path.is_some() { all } else { 0 }) });
+        details["tasks"] = json!({ SOURCE: tasks(1, 1), ENRICH: tasks(subtasks, acknowledged) });
         Some(details)
     }
 
+    /// Returns a snapshot's entry in the checkpoint statistics.
     fn entry(&self, snapshot: &Snapshot) -> Value {
         let status = match snapshot.path {
             Some(_) => "COMPLETED",

@@ -31,7 +31,7 @@ pub async fn serve(State(flink): Shared, request: Request, next: Next) -> Respon
                 memory.change(&flink, method, &path, &serde_json::from_slice(&body).unwrap_or_default())
             }
         };
-        if let Some((response, field)) = found.as_mut().zip(memory.omitted_field) {
+        if let (Some(response), Some(field)) = (&mut found, memory.omitted_field) {
             omit(response, field);
         }
         found
@@ -72,23 +72,27 @@ impl Memory {
             }
             ["taskmanagers", "metrics"] => json!([{ "id": query.get("get"), "max": 1.0 }]),
             ["jobmanager", "thread-dump"] => json!({ "threadInfos": [] }),
+            // The status of an asynchronous operation. `checkpoints/config` is another route.
             ["jobs", _, "savepoints" | "checkpoints", trigger] | ["savepoint-disposal", trigger]
                 if trigger != "config" =>
             {
-                match self.operations.get(trigger)? {
-                    _ if self.withholds_results || now_ms() < self.hangs_until_ms => {
-                        json!({ "status": { "id": "IN_PROGRESS" }, "operation": null })
-                    }
-                    result => json!({ "status": { "id": "COMPLETED" }, "operation": result }),
+                let result = self.operations.get(trigger)?;
+                if self.withholds_results || now_ms() < self.hangs_until_ms {
+                    json!({ "status": { "id": "IN_PROGRESS" }, "operation": null })
+                } else {
+                    json!({ "status": { "id": "COMPLETED" }, "operation": result })
                 }
             }
             ["jobs", job, ref rest @ ..] => {
                 let fresh = self.read_job(flink, &job.parse().ok()?, rest, query)?;
-                if !matches!(rest, [] | ["checkpoints" | "exceptions"]) {
+                // Like Flink, cache a job's details, its checkpoint statistics and its exceptions.
+                let is_cached = matches!(rest, [] | ["checkpoints" | "exceptions"]);
+                if !is_cached {
                     return Some(fresh);
                 }
                 self.cache.retain(|_, (at_ms, _)| now_ms() < *at_ms + CACHE_MS);
-                self.cache.entry(format!("{path:?}{query:?}")).or_insert((now_ms(), fresh)).1.clone()
+                let (_, cached) = self.cache.entry(format!("{path:?}{query:?}")).or_insert((now_ms(), fresh));
+                cached.clone()
             }
             _ => return None,
         })
@@ -114,6 +118,7 @@ impl Memory {
             ["resource-requirements"] => execution.requirements(),
             ["vertices", vertex] => execution.vertex(vertex),
             ["vertices", vertex, "subtasks", "metrics"] => {
+                // Without `get`, Flink lists the names of all metrics. With it, Flink returns the values of the named ones.
                 let metric = |(id, value)| match query.get("get") {
                     None => Some(json!({ "id": id })),
                     Some(names) => names
@@ -134,6 +139,7 @@ impl Memory {
                 let trigger = body["triggerId"]
                     .as_str()
                     .map_or_else(|| format!("{:032x}", rand::random::<u128>()), Into::into);
+                // A request that repeats a trigger id does not repeat the operation.
                 if !self.operations.contains_key(&trigger) {
                     let result = self.operate(flink, path, body)?;
                     self.operations.insert(trigger.clone(), result);
@@ -149,7 +155,8 @@ impl Memory {
             ("PATCH", ["jobs", job]) => {
                 let execution = self.executions.get_mut(&job.parse().ok()?)?;
                 if flink.is_running(&execution.id) {
-                    // The worst case: another client has just filled the cache, and then a checkpoint completes.
+                    // Cancel the job in the way that is worst for the node: the statistics are cached, and then one more
+                    // checkpoint completes, which the cached response does not show.
                     let key = format!("{:?}{:?}", ["jobs", job, "checkpoints"], Query::default());
                     self.cache.insert(key, (now_ms(), execution.statistics()));
                     execution.checkpoint();
@@ -170,23 +177,28 @@ impl Memory {
         let ["jobs", job, action] = *path else { return None };
         let execution = self.executions.get_mut(&job.parse().ok()?)?;
         let ended = "a.FlinkJobNotFoundException: the job has ended";
-        let result = match (action, flink.is_running(&execution.id)) {
-            ("savepoints" | "stop", true) if execution.command() == "hang" => {
+        let is_running = flink.is_running(&execution.id);
+        let result = match action {
+            // Flink spells this field differently for checkpoints.
+            "checkpoints" if !is_running => return Some(json!({ "failureCause": { "stack-trace": ended } })),
+            _ if !is_running => Err(ended.to_owned()),
+            "savepoints" | "stop" if execution.command() == "hang" => {
                 execution.begin_hung(if action == "stop" { "SYNC_SAVEPOINT" } else { "SAVEPOINT" });
                 self.hangs_until_ms = now_ms() + execution.submission.timeout_ms();
                 Err("a.CheckpointException: Checkpoint expired before completing.".to_owned())
             }
-            ("checkpoints", true) => {
+            "checkpoints" => {
                 execution.checkpoint();
                 return Some(json!({}));
             }
-            ("checkpoints", false) => return Some(json!({ "failureCause": { "stack-trace": ended } })),
-            (_, false) => Err(ended.to_owned()),
-            ("savepoints", true) => execution.savepoint(body["target-directory"].as_str()?, "Savepoint"),
-            ("stop", true) => {
+            "savepoints" => execution.savepoint(body["target-directory"].as_str()?, "Savepoint"),
+            "stop" => {
                 let name = if body["drain"] == true { "Terminate Savepoint" } else { "Suspend Savepoint" };
                 let result = execution.savepoint(body["targetDirectory"].as_str()?, name);
-                result.inspect(|_| flink.set(&execution.id, "FINISHED"))
+                if result.is_ok() {
+                    flink.set(&execution.id, "FINISHED");
+                }
+                result
             }
             _ => return None,
         };
