@@ -9,18 +9,20 @@ use records::runs::{Admission, admit_run};
 use records::{Class, TxnBuilder, nodes};
 use serde_json::Value;
 
-use crate::world::{Proc, World, admit_request, drive_request, job, node};
+use crate::world::{NOW_MS, Proc, World, admit_request, drive_request, job, node};
 
 /// A cluster with one node that has no capabilities, and a request for job 1.
 fn before_the_upgrade() -> (World, Proc, Admission) {
     let world = World::default();
-    let (old, dispatcher) = (world.start("old", &[Role::Jobmaster], 8), world.dispatcher("d"));
-    let request = admit_request("t", 1, &world.package("p:1", &old, "x"), &dispatcher);
+    let (old, dispatcher) = (world.server_with_slots("old", 8), world.dispatcher("d"));
+    let request = admit_request("t", job(1), &world.package("p:1", &old, "x"), &dispatcher);
     (world, old, request)
 }
 
-fn capable_server(world: &World, slots: u32, capability: Capability) -> Proc {
-    let server = world.start("new", &[Role::Jobmaster], slots);
+/// Registers a node that has one slot and this capability.
+fn capable_server(world: &World, capability: Capability) -> Proc {
+    let slots = 1;
+    let server = world.server_with_slots("new", slots);
     let mut record = node(&[Role::Jobmaster], slots, "new-boot");
     record.advertise(capability);
     world.must(|view| nodes::update(view, &server.me, &record));
@@ -48,34 +50,44 @@ fn stored_pause(world: &World) -> u64 {
     serde_json::from_slice::<Value>(&stored.value).unwrap()["pause_ms"].as_u64().unwrap_or(0)
 }
 
-const A_CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
+#[track_caller]
+fn assert_held(world: &World, why: &str) {
+    const A_CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
+    assert!(stored_pause(world) > A_CENTURY_MS, "{why}");
+}
 
 #[test]
 fn a_job_waits_for_a_capable_node_and_stays_held_from_older_dispatchers() {
     let (world, _, mut request) = before_the_upgrade();
     request.spec.configuration.insert("env.java.opts.all".into(), "-Xmx1g".into());
     world.admit(&request);
-    assert!(stored_pause(&world) > A_CENTURY_MS);
+    assert_held(&world, "an older dispatcher must not place the job");
     assert_waits(&world, "capabilities jvm-options: upgrade a node");
 
-    let new = capable_server(&world, 1, Capability::JVM_OPTIONS);
+    let new = capable_server(&world, Capability::JVM_OPTIONS);
     assert_eq!(drive(&world), Driven::Placed(new.me.clone()), "although the other node has more free slots");
     let epoch = world.must(|view| jobs::claim(view, &job(1), &new.me, new.lease));
-    assert!(stored_pause(&world) > A_CENTURY_MS, "the owner can be lost at any time");
+    assert_held(&world, "the owner can be lost at any time");
 
     world.must(|view| {
-        jobs::release_job(view, jobs::Release::new(&job(1), epoch, "no package", 0).unstarted(Some(2000)))
+        jobs::release_job(
+            view,
+            jobs::Release::new(&job(1), epoch, "no package", NOW_MS).unstarted(Some(2000)),
+        )
     });
-    assert_eq!((record(&world).pause_ms, drive(&world)), (Some(2000), Driven::Pausing));
-    assert!(stored_pause(&world) > A_CENTURY_MS);
+    assert_eq!(record(&world).pause_ms, Some(2000));
+    assert_eq!(drive(&world), Driven::Pausing);
+    assert_held(&world, "a restart delay does not lift the hold");
 }
 
 #[test]
 fn a_job_without_requirements_is_not_held() {
     let (world, old, mut request) = before_the_upgrade();
+    // Blank JVM options require nothing.
     request.spec.configuration.insert("env.java.opts.all".into(), " ".into());
     world.admit(&request);
-    assert_eq!((stored_pause(&world), drive(&world)), (0, Driven::Placed(old.me)));
+    assert_eq!(stored_pause(&world), 0);
+    assert_eq!(drive(&world), Driven::Placed(old.me));
 }
 
 #[test]
@@ -88,7 +100,7 @@ fn a_job_inherits_the_requirements_of_its_packages_and_its_jar() {
     world.commit(TxnBuilder::new().if_unchanged(&key, &stored).put(&key, &unit).returning(())).unwrap();
     request.requires = Capability::JAR_LAUNCH.into();
     world.must(|view| admit_run(view, &request));
-    capable_server(&world, 1, Capability::FILE_MODES);
+    capable_server(&world, Capability::FILE_MODES);
     assert_waits(&world, "capabilities file-modes,jar-launch");
 }
 
@@ -107,7 +119,7 @@ fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
         world.rejection_of(|view| jobs::claim(view, &job(1), &old.me, old.lease)).class,
         Class::NotYet
     );
-    capable_server(&world, 1, Capability::ENVIRONMENT);
+    capable_server(&world, Capability::ENVIRONMENT);
     assert_waits(&world, "largest node has 1, among the nodes with the capabilities environment");
 }
 
@@ -116,8 +128,10 @@ fn stored_capabilities_and_requirements_are_parsed() {
     let node: Node = from_bytes(include_bytes!("../../testdata/node-with-capabilities.json")).unwrap();
     assert_eq!(node.capabilities().to_string(), "environment,jvm-options,of-a-later-release");
     let mut job: Job = from_bytes(include_bytes!("../../testdata/job-with-requirements.json")).unwrap();
-    assert_eq!((job.pause_ms, job.requirements().to_string()), (Some(2000), "file-modes,jvm-options".into()));
+    assert_eq!(job.pause_ms, Some(2000));
+    assert_eq!(job.requirements().to_string(), "file-modes,jvm-options");
 
+    // On Flink, the same settings require a Flink client instead.
     job.spec.engine = Engine::Flink;
     assert_eq!(job.requirements().to_string(), "file-modes,flink-client");
     job.created_at_ms = Some(1);
@@ -131,8 +145,6 @@ fn a_dispatchers_scheme_is_stored_beside_its_address() {
     node.set_rest_url("h:1");
     assert_eq!(node.rest_url().unwrap(), "http://h:1");
     node.set_rest_url("https://h:2");
-    assert_eq!(
-        (node.rest_url().unwrap().as_str(), node.rest_address.as_deref()),
-        ("https://h:2", Some("h:2"))
-    );
+    assert_eq!(node.rest_url().unwrap().as_str(), "https://h:2");
+    assert_eq!(node.rest_address.as_deref(), Some("h:2"));
 }

@@ -7,7 +7,7 @@ use records::ownership::Actor;
 use records::packages::{self, Remove, Reservation};
 use records::{Plan, Rejection};
 
-use crate::failover::setup;
+use crate::failover::cluster_with_job;
 use crate::world::{job, reserve};
 
 #[track_caller]
@@ -19,31 +19,42 @@ fn assert_same_txn<T>(old: Result<Plan<T>, Rejection>, new: Result<Plan<T>, Reje
 
 #[test]
 fn deprecated_job_functions_plan_the_same_transactions() {
-    let (cluster, id) = (setup(|_| {}), &job(1));
-    let epoch = cluster.world.launch(id, &cluster.place().clone());
+    let cluster = cluster_with_job();
+    let id = &job(1);
+    let epoch = cluster.world.launch(id, &cluster.place_job().clone());
     let view = &cluster.world.view();
-    let at = |now_ms| Release::new(id, epoch, "r", now_ms);
-    assert_same_txn(jobs::release(view, id, epoch, "r"), jobs::release_job(view, at(0)));
-    assert_same_txn(jobs::release_at(view, id, epoch, "r", 7), jobs::release_job(view, at(7)));
-    let paused = |now_ms| jobs::release_job(view, at(now_ms).unstarted(Some(5)));
-    assert_same_txn(jobs::release_unstarted(view, id, epoch, "r", Some(5)), paused(0));
-    assert_same_txn(jobs::release_unstarted_at(view, id, epoch, "r", Some(5), 7), paused(7));
+    let (reason, at_ms, delay_ms) = ("r", 7, Some(5));
+    // An adapter that takes no time passes 0.
+    let release_at = |now_ms| Release::new(id, epoch, reason, now_ms);
+    assert_same_txn(jobs::release(view, id, epoch, reason), jobs::release_job(view, release_at(0)));
     assert_same_txn(
-        jobs::say_waiting(view, id, epoch, Some("r")),
-        jobs::say_waiting_at(view, id, epoch, Some("r"), 0),
+        jobs::release_at(view, id, epoch, reason, at_ms),
+        jobs::release_job(view, release_at(at_ms)),
     );
-    let health = jobs::report_health_at(view, id, epoch, true, Some("r"), 0);
-    assert_same_txn(jobs::report_health(view, id, epoch, true, Some("r")), health);
+    let unstarted_at = |now_ms| jobs::release_job(view, release_at(now_ms).unstarted(delay_ms));
+    assert_same_txn(jobs::release_unstarted(view, id, epoch, reason, delay_ms), unstarted_at(0));
+    assert_same_txn(
+        jobs::release_unstarted_at(view, id, epoch, reason, delay_ms, at_ms),
+        unstarted_at(at_ms),
+    );
+    assert_same_txn(
+        jobs::say_waiting(view, id, epoch, Some(reason)),
+        jobs::say_waiting_at(view, id, epoch, Some(reason), 0),
+    );
+    let is_restarting = true;
+    let health = jobs::report_health_at(view, id, epoch, is_restarting, Some(reason), 0);
+    assert_same_txn(jobs::report_health(view, id, epoch, is_restarting, Some(reason)), health);
 }
 
 #[test]
 fn deprecated_package_functions_plan_the_same_transactions() {
-    let cluster = setup(|_| {});
+    let cluster = cluster_with_job();
     let (view, request) = (&cluster.world.view(), &reserve("new:1", "new", &cluster.a));
     let with_modes = Reservation::from(request).recording_modes(true);
     assert_same_txn(packages::reserve(view, request), packages::reserve_package(view, request));
     assert_same_txn(packages::reserve_with_modes(view, request), packages::reserve_package(view, with_modes));
-    cluster.world.must(|view| packages::reserve_as(view, request, false, &Actor::ANONYMOUS));
+    let records_modes = false;
+    cluster.world.must(|view| packages::reserve_as(view, request, records_modes, &Actor::ANONYMOUS));
     let (view, remove) =
         (&cluster.world.view(), &Remove { unit: request.unit.clone(), op: None, reason: "r".into() });
     assert_same_txn(

@@ -6,7 +6,7 @@ use records::keys::UnitKey;
 use records::packages::{self, Progress, Reserve, Targets, substitutes};
 use records::record::{Policy, UnitState};
 
-use crate::world::{Proc, World, content, report, reserve, unit};
+use crate::world::{FIRST_EPOCH, NO_BYTES_YET, PACKAGE_BYTES, Proc, World, content, report, reserve, unit};
 
 /// Returns the nodes that should fetch the package to replace its lost copies.
 fn substitutes_of(world: &World, id: &str) -> Vec<String> {
@@ -17,7 +17,7 @@ fn substitutes_of(world: &World, id: &str) -> Vec<String> {
 
 /// Reports that `node` has a complete copy.
 fn report_present(world: &World, intent: &Reserve, node: &Proc) {
-    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, node), 3));
+    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, node), PACKAGE_BYTES));
 }
 
 /// The client sends the manifest before the files. Until the upload is complete, no node may fetch the package, and it
@@ -30,24 +30,33 @@ fn a_package_cannot_be_fetched_during_its_upload() {
     world.must(|view| packages::reserve_package(view, &intent));
     for node in [&a, &b] {
         let report = report(&intent.unit, &intent.op, node);
-        assert_eq!(world.rejection_of(|view| packages::present(view, &report, 3)).class, Class::NotYet);
-        assert_eq!(world.rejection_of(|view| packages::fetching(view, &report, 0)).class, Class::NotYet);
+        assert_eq!(
+            world.rejection_of(|view| packages::present(view, &report, PACKAGE_BYTES)).class,
+            Class::NotYet
+        );
+        assert_eq!(
+            world.rejection_of(|view| packages::fetching(view, &report, NO_BYTES_YET)).class,
+            Class::NotYet
+        );
     }
     assert_eq!(
-        world.rejection_of(|view| packages::ready(view, &intent.unit, "op-x", 1)).class,
+        world.rejection_of(|view| packages::ready(view, &intent.unit, "op-x", FIRST_EPOCH)).class,
         Class::WrongState
     );
 
     let (digest, manifest) = content("x");
-    let announce = |view: &_| packages::announce(view, &intent.unit, "op-x", 1, &digest, &manifest);
-    let (other, list) = content("y");
-    let changed = world.rejection_of(|view| packages::announce(view, &intent.unit, "op-x", 1, &other, &list));
+    let announce = |view: &_| packages::announce(view, &intent.unit, "op-x", FIRST_EPOCH, &digest, &manifest);
+    let (other_digest, other_manifest) = content("y");
+    let changed = world.rejection_of(|view| {
+        packages::announce(view, &intent.unit, "op-x", FIRST_EPOCH, &other_digest, &other_manifest)
+    });
     assert_eq!(changed.class, Class::Fenced, "the upload must match the reserved manifest");
+    // Announcing is idempotent.
     world.must(announce);
     world.must(announce);
     report_present(&world, &intent, &a);
     report_present(&world, &intent, &b);
-    world.must(|view| packages::ready(view, &intent.unit, "op-x", 1));
+    world.must(|view| packages::ready(view, &intent.unit, "op-x", FIRST_EPOCH));
     assert_eq!(world.view().get(&UnitKey::new(&intent.unit)).unwrap().unwrap().state, UnitState::Ready);
 }
 
@@ -64,7 +73,7 @@ fn one_substitute_is_chosen_for_each_lost_copy() {
     assert!(substitutes_of(&world, "p:1").is_empty(), "only the targets fetch during a create");
     report_present(&world, &intent, &nodes[0]);
     report_present(&world, &intent, &nodes[1]);
-    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
     assert!(substitutes_of(&world, "p:1").is_empty());
 
     // A dead node's copy counts until its copy record is deleted.
@@ -77,7 +86,7 @@ fn one_substitute_is_chosen_for_each_lost_copy() {
     let (chosen, other) = if first == ["c"] { (&nodes[2], &nodes[3]) } else { (&nodes[3], &nodes[2]) };
     world.must(|view| packages::failed(view, &report(&intent.unit, &intent.op, chosen), "disk full"));
     assert_eq!(substitutes_of(&world, "p:1"), std::slice::from_ref(&other.me.node));
-    world.must(|view| packages::fetching(view, &report(&intent.unit, &intent.op, other), 0));
+    world.must(|view| packages::fetching(view, &report(&intent.unit, &intent.op, other), NO_BYTES_YET));
     assert!(substitutes_of(&world, "p:1").is_empty());
 
     // If no node has a copy, there is no source, so no substitute is chosen.
@@ -97,24 +106,25 @@ fn another_node_replaces_a_failed_target() {
     world.must(|view| packages::reserve_package(view, &intent));
     report_present(&world, &intent, &nodes[0]);
     let (unit, op) = (&intent.unit, intent.op.as_str());
-    let last = || {
+    let newest_target = || {
         let targets = world.view().get(&UnitKey::new(unit)).unwrap().unwrap().targets.clone();
         nodes.iter().find(|node| node.me.node == *targets.last().unwrap()).unwrap()
     };
+    // Twice, the newest target fails and another node stands in for it.
     for _ in 0..2 {
-        world.must(|view| packages::disk_full(view, &report(unit, op, last()), "no space left"));
+        world.must(|view| packages::disk_full(view, &report(unit, op, newest_target()), "no space left"));
         assert!(matches!(packages::progress(&world.view(), unit, op), Ok(Progress::Failed { .. })));
-        assert!(world.must(|view| packages::stand_in(view, unit, op, 1)));
-        let waits = Progress::Waiting { on: vec![last().me.node.clone()] };
+        assert!(world.must(|view| packages::stand_in(view, unit, op, FIRST_EPOCH)));
+        let waits = Progress::Waiting { on: vec![newest_target().me.node.clone()] };
         assert_eq!(packages::progress(&world.view(), unit, op).unwrap(), waits);
     }
-    report_present(&world, &intent, last());
-    world.must(|view| packages::ready(view, unit, op, 1));
+    report_present(&world, &intent, newest_target());
+    world.must(|view| packages::ready(view, unit, op, FIRST_EPOCH));
 
     // With `Policy::All`, no node replaces a target.
     let intent = reserve("q:1", "y", &nodes[0]);
     world.must(|view| packages::reserve_package(view, &intent));
-    assert!(!world.must(|view| packages::stand_in(view, &intent.unit, &intent.op, 1)));
+    assert!(!world.must(|view| packages::stand_in(view, &intent.unit, &intent.op, FIRST_EPOCH)));
 }
 
 #[test]
@@ -133,7 +143,7 @@ fn substitutes_for_different_packages_are_spread_over_the_nodes() {
         for node in nodes.iter().filter(|node| targets.contains(&node.me.node)) {
             report_present(&world, &intent, node);
         }
-        world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+        world.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
     }
     world.kill(&nodes[1]);
     for number in 0..20 {
@@ -153,10 +163,10 @@ fn ready_does_not_commit_if_a_counted_node_has_died() {
     world.must(|view| packages::reserve_package(view, &intent));
     report_present(&world, &intent, &a);
     report_present(&world, &intent, &b);
-    let decided = packages::ready(&world.view(), &intent.unit, &intent.op, 1).unwrap();
+    let decided = packages::ready(&world.view(), &intent.unit, &intent.op, FIRST_EPOCH).unwrap();
     world.kill(&b);
     assert!(world.commit(decided).is_none(), "the plan counted a node that has since died");
-    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
 }
 
 #[test]
@@ -166,7 +176,7 @@ fn a_removal_reaches_a_node_that_starts_a_fetch_while_it_is_planned() {
     let intent = Reserve { targets: Targets::Named(vec!["a".into()]), ..reserve("p:1", "x", &a) };
     world.must(|view| packages::reserve_package(view, &intent));
     report_present(&world, &intent, &a);
-    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
     assert!(world.view().get(&packages::notice_key("b")).unwrap().is_none());
 
     let removal = packages::Remove { unit: intent.unit.clone(), op: None, reason: "test".into() };
@@ -177,6 +187,7 @@ fn a_removal_reaches_a_node_that_starts_a_fetch_while_it_is_planned() {
     assert_eq!(world.view().get(&packages::notice_key("b")).unwrap().unwrap().unit, intent.unit);
 }
 
+/// A notice is a key that wakes a node when one of its packages changes.
 #[test]
 fn a_package_on_many_nodes_has_one_notice_for_all() {
     let world = World::default();
@@ -184,7 +195,7 @@ fn a_package_on_many_nodes_has_one_notice_for_all() {
     let intent = Reserve { targets: Targets::Live, ..reserve("p:1", "x", &nodes[0]) };
     world.must(|view| packages::reserve_package(view, &intent));
     nodes.iter().for_each(|node| report_present(&world, &intent, node));
-    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
     let notices = world.view().all::<records::keys::ReqKey>().unwrap();
     assert!(matches!(&notices[..], [(key, _)] if *key == packages::shared_notice_key()));
 }
@@ -194,7 +205,7 @@ fn a_notice_stays_hidden_from_a_limited_audience_after_its_package_is_deleted() 
     let world = World::default();
     let intent = reserve("p:1", "x", &world.server("a"));
     world.must(|view| packages::reserve_package(view, &intent));
-    world.must(|view| packages::abort(view, &intent.unit, &intent.op, 1, "test"));
+    world.must(|view| packages::abort(view, &intent.unit, &intent.op, FIRST_EPOCH, "test"));
     world.must(|view| packages::finish(view, &intent.unit, &intent.op));
     let (view, notice) = (world.view(), packages::notice_key("a"));
     assert!(view.get(&notice).unwrap().is_some());

@@ -10,7 +10,8 @@ use records::runs::{self, differing_fields};
 use records::{Class, jobs};
 
 use crate::world::{
-    World, admit_request, begin, content, drive_request, job, report, reserve, stated, trigger, unit,
+    FIRST_EPOCH, NO_BYTES_YET, NO_USES, NOW_MS, PACKAGE_BYTES, World, admit_request, begin, content,
+    drive_request, job, report, reserve, stated, trigger, unit,
 };
 
 fn remove_request(id: &str) -> Remove {
@@ -33,10 +34,11 @@ fn only_one_of_two_concurrent_creates_commits() {
         world.rejection_of(|view| packages::reserve_package(view, &intent_b)).class,
         Class::InProgress
     );
-    world.must(|view| packages::present(view, &report(&intent_a.unit, "op-x", &a), 3));
-    let fenced = world.rejection_of(|view| packages::present(view, &report(&intent_a.unit, "op-y", &b), 3));
+    world.must(|view| packages::present(view, &report(&intent_a.unit, "op-x", &a), PACKAGE_BYTES));
+    let fenced = world
+        .rejection_of(|view| packages::present(view, &report(&intent_a.unit, "op-y", &b), PACKAGE_BYTES));
     assert_eq!(fenced.class, Class::Fenced);
-    world.must(|view| packages::ready(view, &intent_a.unit, "op-x", 1));
+    world.must(|view| packages::ready(view, &intent_a.unit, "op-x", FIRST_EPOCH));
     assert_eq!(packages::ready_package(&world.view(), &unit("p:1")).unwrap().op, "op-x");
 }
 
@@ -52,9 +54,11 @@ fn a_coordinator_finds_and_aborts_its_stranded_create() {
     let rejection = world.rejection_of(|view| packages::coordinator_lost(view, &unit("p:1"), "op-x"));
     assert_eq!(rejection.class, Class::WrongState, "only a live coordinator itself may abort its create");
     assert!(packages::stranded(&world.view(), &b.me, |_| false).unwrap().is_empty());
-    let found = packages::stranded(&world.view(), &a.me, |op| op == "op-y").unwrap();
-    assert_eq!(found, [(unit("p:1"), "op-x".to_owned(), 1)]);
-    world.must(|view| packages::abort(view, &found[0].0, &found[0].1, found[0].2, "nobody carries it"));
+    let is_running = |op: &str| op == "op-y";
+    let found = packages::stranded(&world.view(), &a.me, is_running).unwrap();
+    assert_eq!(found, [(unit("p:1"), "op-x".to_owned(), FIRST_EPOCH)]);
+    let (stranded, op, epoch) = &found[0];
+    world.must(|view| packages::abort(view, stranded, op, *epoch, "stranded"));
     world.must(|view| packages::finish(view, &unit("p:1"), "op-x"));
 }
 
@@ -69,19 +73,21 @@ fn a_live_node_takes_a_create_over() {
     let rejection = world.rejection_of(|view| packages::take_over(view, &intent.unit, "op-x", &b.me));
     assert_eq!(rejection.class, Class::WrongState, "the coordinator is still alive");
     for node in [&a, &b] {
-        world.must(|view| packages::present(view, &report(&intent.unit, "op-x", node), 3));
+        world.must(|view| packages::present(view, &report(&intent.unit, "op-x", node), PACKAGE_BYTES));
     }
-    let late_ready = packages::ready(&world.view(), &intent.unit, "op-x", 1).unwrap();
-    let late_abort = packages::abort(&world.view(), &intent.unit, "op-x", 1, "time is up").unwrap();
+    let late_ready = packages::ready(&world.view(), &intent.unit, "op-x", FIRST_EPOCH).unwrap();
+    let late_abort = packages::abort(&world.view(), &intent.unit, "op-x", FIRST_EPOCH, "time is up").unwrap();
     world.kill(&a);
     let lost = packages::coordinator_lost(&world.view(), &intent.unit, "op-x").unwrap();
-    assert_eq!(world.must(|view| packages::take_over(view, &intent.unit, "op-x", &b.me)), 2);
+    let new_epoch = world.must(|view| packages::take_over(view, &intent.unit, "op-x", &b.me));
+    assert_eq!(new_epoch, FIRST_EPOCH + 1);
     for late in [late_ready, late_abort, lost] {
         assert!(world.commit(late).is_none());
     }
-    let fenced = world.rejection_of(|view| packages::abort(view, &intent.unit, "op-x", 1, "time is up"));
+    let fenced =
+        world.rejection_of(|view| packages::abort(view, &intent.unit, "op-x", FIRST_EPOCH, "time is up"));
     assert_eq!(fenced.class, Class::Fenced);
-    world.must(|view| packages::ready(view, &intent.unit, "op-x", 2));
+    world.must(|view| packages::ready(view, &intent.unit, "op-x", new_epoch));
 }
 
 /// Two clients that create one package with different content must not both succeed.
@@ -96,7 +102,8 @@ fn creating_an_existing_package_succeeds_only_with_the_same_content() {
     );
     let same = packages::Reserve { op: "op-z".into(), ..reserve("p:1", "x", &b) };
     let response = world.must(|view| packages::reserve_package(view, &same));
-    assert_eq!(response, Reserved::Ready { op: "op-x".into(), digest: Some(content("x").0) });
+    let (digest, _) = content("x");
+    assert_eq!(response, Reserved::Ready { op: "op-x".into(), digest: Some(digest) });
 }
 
 /// B believes that coordinator A is dead and plans to abort its create, but A completes the create first.
@@ -106,7 +113,7 @@ fn a_stale_abort_does_not_remove_a_package_that_became_ready() {
     let (a, _b) = (world.server("a"), world.server("b"));
     let intent = reserve("p:1", "x", &a);
     world.must(|view| packages::reserve_package(view, &intent));
-    world.must(|view| packages::present(view, &report(&intent.unit, "op-x", &a), 3));
+    world.must(|view| packages::present(view, &report(&intent.unit, "op-x", &a), PACKAGE_BYTES));
     // B plans on a view that lacks A's registration.
     let view_without_a = {
         let without_a = world.kv.snapshot();
@@ -115,7 +122,7 @@ fn a_stale_abort_does_not_remove_a_package_that_became_ready() {
         records::View::from(meta_client::Snapshot::new(without_a.revision(), covers, kept))
     };
     let plan_b = packages::coordinator_lost(&view_without_a, &intent.unit, "op-x").unwrap();
-    world.must(|view| packages::ready(view, &intent.unit, "op-x", 1));
+    world.must(|view| packages::ready(view, &intent.unit, "op-x", FIRST_EPOCH));
     world.kill(&a);
     assert!(world.commit(plan_b).is_none(), "the package has become READY since B planned");
     assert!(packages::ready_package(&world.view(), &intent.unit).is_ok());
@@ -129,21 +136,17 @@ fn a_removal_between_the_check_and_the_start_prevents_the_start() {
     let package = world.package("p:1", &a, "x");
     let late_start = packages::begin_use(&world.view(), &begin(&package, &job(1), &a)).unwrap();
     world.must(|view| packages::remove(view, &remove_request("p:1")));
-    world.must(|view| packages::draining(view, &report(&package.unit, &package.op, &a), 0));
+    world.must(|view| packages::draining(view, &report(&package.unit, &package.op, &a), NO_USES));
     world.must(|view| packages::dropped(view, &report(&package.unit, &package.op, &a)));
     assert!(world.commit(late_start).is_none(), "the copy it checked is gone");
     let rejection = world.rejection_of(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
     assert_eq!(rejection.class, Class::UnitNotReady);
 
     // The other order: the node plans to drop its copy first. No use can begin after that, so the drop commits.
-    let package = {
-        world.must(|view| packages::finish(view, &package.unit, &package.op));
-        world.package("p:1", &a, "y")
-    };
-    let late_drop = {
-        world.must(|view| packages::remove(view, &remove_request("p:1")));
-        packages::dropped(&world.view(), &report(&package.unit, &package.op, &a)).unwrap()
-    };
+    world.must(|view| packages::finish(view, &package.unit, &package.op));
+    let package = world.package("p:1", &a, "y");
+    world.must(|view| packages::remove(view, &remove_request("p:1")));
+    let late_drop = packages::dropped(&world.view(), &report(&package.unit, &package.op, &a)).unwrap();
     let rejection = world.rejection_of(|view| packages::begin_use(view, &begin(&package, &job(1), &a)));
     assert_eq!(rejection.class, Class::UnitNotReady, "the package is REMOVING, and the job has no pin");
     assert!(world.commit(late_drop).is_some());
@@ -156,12 +159,12 @@ fn a_use_cannot_begin_after_the_job_was_released() {
     let world = World::default();
     let (a, d) = (world.server("a"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_request("t", 1, &package, &d));
+    world.admit(&admit_request("t", job(1), &package, &d));
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let epoch = world.must(|view| jobs::claim(view, &job(1), &a.me, a.lease));
     let intent = packages::BeginUse { epoch: Some(epoch), ..begin(&package, &job(1), &a) };
     let late = packages::begin_use(&world.view(), &intent).unwrap();
-    world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "the node stops", 0)));
+    world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "the node stops", NOW_MS)));
     assert!(world.commit(late).is_none(), "the use would never be deleted");
     assert_eq!(world.rejection_of(|view| packages::begin_use(view, &intent)).class, Class::Fenced);
 }
@@ -173,8 +176,9 @@ fn a_removal_waits_for_a_recorded_fetch_and_rejects_a_later_one() {
     let world = World::default();
     let (a, b, c) = (world.server("a"), world.server("b"), world.server("c"));
     let package = world.package("p:1", &a, "x");
-    let fetch =
-        |proc| packages::fetching(&world.view(), &report(&package.unit, &package.op, proc), 0).unwrap();
+    let fetch = |proc| {
+        packages::fetching(&world.view(), &report(&package.unit, &package.op, proc), NO_BYTES_YET).unwrap()
+    };
     let (early_fetch, late_fetch) = (fetch(&b), fetch(&c));
     assert!(world.commit(early_fetch).is_some());
     world.must(|view| packages::remove(view, &remove_request("p:1")));
@@ -211,35 +215,34 @@ fn an_admitted_job_runs_and_fails_over_while_its_package_is_being_removed() {
     let world = World::default();
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_request("t", 1, &package, &d));
-    let late_admission = runs::admit_run(&world.view(), &admit_request("u", 2, &package, &d)).unwrap();
+    world.admit(&admit_request("t", job(1), &package, &d));
+    let late_admission = runs::admit_run(&world.view(), &admit_request("u", job(2), &package, &d)).unwrap();
     world.must(|view| packages::remove(view, &remove_request("p:1")));
     assert!(world.commit(late_admission).is_none(), "a new job cannot pin a REMOVING package");
-    let rejection = world.rejection_of(|view| runs::admit_run(view, &admit_request("u", 2, &package, &d)));
+    let rejection =
+        world.rejection_of(|view| runs::admit_run(view, &admit_request("u", job(2), &package, &d)));
     assert_eq!(rejection.class, Class::UnitNotReady);
     let rejection =
         world.rejection_of(|view| packages::dropped(view, &report(&package.unit, &package.op, &a)));
     assert_eq!(rejection.class, Class::NotYet, "a job may still start here");
-    world.must(|view| packages::draining(view, &report(&package.unit, &package.op, &a), 0));
+    world.must(|view| packages::draining(view, &report(&package.unit, &package.op, &a), NO_USES));
 
     // The job starts on the node where it is placed. That node dies, and the other one fetches the package to run the
     // job.
-    world.must(|view| {
-        let only_a = Some(b.me.clone());
-        jobs::drive(view, &jobs::Drive { give_up_on: only_a, ..drive_request(&job(1)) })
-    });
+    let avoiding_b = jobs::Drive { give_up_on: Some(b.me.clone()), ..drive_request(&job(1)) };
+    world.must(|view| jobs::drive(view, &avoiding_b));
     let placed = world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let (first, second) = if placed == jobs::Driven::Placed(a.me.clone()) { (&a, &b) } else { (&b, &a) };
     let fetch =
         |proc| packages::CopyReport { for_job: Some(job(1)), ..report(&package.unit, &package.op, proc) };
     if first.me == b.me {
-        world.must(|view| packages::present(view, &fetch(&b), 3));
+        world.must(|view| packages::present(view, &fetch(&b), PACKAGE_BYTES));
     }
     let epoch = world.launch(&job(1), first);
-    world.must(|view| jobs::created(view, &job(1), epoch, 0));
+    world.must(|view| jobs::created(view, &job(1), epoch, NOW_MS));
     world.kill(first);
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
-    world.must(|view| packages::present(view, &fetch(second), 3));
+    world.must(|view| packages::present(view, &fetch(second), PACKAGE_BYTES));
     let epoch = world.launch(&job(1), second);
     let state = records::record::JobState::Finished;
     let ending = jobs::Ending { state, exit: Default::default(), created: true, retention: 0, now_ms: 0 };
@@ -258,7 +261,7 @@ fn draining_does_not_interrupt_a_fetch_for_a_pinning_job() {
     let world = World::default();
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_request("t", 1, &package, &d));
+    world.admit(&admit_request("t", job(1), &package, &d));
     world.must(|view| packages::remove(view, &remove_request("p:1")));
     let copy = report(&package.unit, &package.op, &b);
     let fetch = packages::CopyReport { for_job: Some(job(1)), ..copy.clone() };
@@ -271,15 +274,18 @@ fn draining_does_not_interrupt_a_fetch_for_a_pinning_job() {
         match unfinished {
             CopyState::Failed => world.must(|view| packages::failed(view, &fetch, "no source")),
             CopyState::Corrupt => world.must(|view| packages::corrupt(view, &fetch, "app.jar differs")),
-            _ => world.must(|view| packages::fetching(view, &fetch, 1)),
+            _ => {
+                let bytes_done = 1;
+                world.must(|view| packages::fetching(view, &fetch, bytes_done));
+            }
         }
-        world.must(|view| packages::draining(view, &copy, 0));
+        world.must(|view| packages::draining(view, &copy, NO_USES));
         assert_eq!(state(), unfinished);
         let rejection = world.rejection_of(|view| packages::begin_use(view, &pinned));
         assert_eq!(rejection.class, Class::NotYet, "the node has no usable copy yet");
     }
-    world.must(|view| packages::present(view, &fetch, 3));
-    world.must(|view| packages::draining(view, &copy, 0));
+    world.must(|view| packages::present(view, &fetch, PACKAGE_BYTES));
+    world.must(|view| packages::draining(view, &copy, NO_USES));
     assert_eq!(state(), CopyState::Draining);
     world.must(|view| packages::begin_use(view, &pinned));
 }
@@ -291,7 +297,7 @@ fn a_returning_node_keeps_a_copy_that_a_job_pins() {
     let world = World::default();
     let (a, d) = (world.server("a"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_request("t", 1, &package, &d));
+    world.admit(&admit_request("t", job(1), &package, &d));
     world.must(|view| packages::remove(view, &remove_request("p:1")));
     world.kill(&a);
     world.must(|view| packages::dead_copy(view, &package.unit, "a"));
@@ -300,7 +306,7 @@ fn a_returning_node_keeps_a_copy_that_a_job_pins() {
     let rejection = world.rejection_of(|view| packages::dropped(view, &copy));
     assert_eq!(rejection.class, Class::NotYet);
     let for_job = packages::CopyReport { for_job: Some(job(1)), ..copy };
-    world.must(|view| packages::present(view, &for_job, 3));
+    world.must(|view| packages::present(view, &for_job, PACKAGE_BYTES));
     world.must(|view| packages::begin_use(view, &begin(&package, &job(1), &restarted)));
 }
 
@@ -310,7 +316,8 @@ fn two_dispatchers_create_one_job_for_one_trigger() {
     let world = World::default();
     let (a, d, e) = (world.server("a"), world.dispatcher("d"), world.dispatcher("e"));
     let package = world.package("p:1", &a, "x");
-    let (request_d, request_e) = (admit_request("t", 1, &package, &d), admit_request("t", 2, &package, &e));
+    let (request_d, request_e) =
+        (admit_request("t", job(1), &package, &d), admit_request("t", job(2), &package, &e));
     let view = world.view();
     let (plan_d, plan_e) =
         (runs::admit_run(&view, &request_d).unwrap(), runs::admit_run(&view, &request_e).unwrap());
@@ -318,7 +325,8 @@ fn two_dispatchers_create_one_job_for_one_trigger() {
     assert!(first.new);
     assert!(world.commit(plan_d).is_none());
     let second = world.admit(&request_d);
-    assert_eq!((second.job, second.new), (job(2), false), "the loser returns the winner's job");
+    assert_eq!(second.job, job(2), "the loser returns the winner's job");
+    assert!(!second.new, "the loser returns the winner's job");
     assert_eq!(jobs::jobs(&world.view()).unwrap().len(), 1);
 
     // The same trigger with another jar is rejected.
@@ -368,21 +376,21 @@ fn package_status_is_derived_from_copies_and_live_nodes() {
     let (a, b) = (world.server("a"), world.server("b"));
     let intent = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
     world.must(|view| packages::reserve_package(view, &intent));
-    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &a), 3));
+    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &a), PACKAGE_BYTES));
     assert_eq!(
         packages::progress(&world.view(), &intent.unit, &intent.op).unwrap(),
         packages::Progress::Waiting { on: vec!["b".into()] }
     );
     assert_eq!(
-        world.rejection_of(|view| packages::ready(view, &intent.unit, &intent.op, 1)).class,
+        world.rejection_of(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH)).class,
         Class::NotYet
     );
     world.must(|view| packages::disk_full(view, &report(&intent.unit, &intent.op, &b), "no space left"));
     let progress = packages::progress(&world.view(), &intent.unit, &intent.op).unwrap();
     let reason = "node b failed: no space left".to_owned();
     assert_eq!(progress, packages::Progress::Failed { reason, disk_full: true });
-    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &b), 3));
-    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &b), PACKAGE_BYTES));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
     let status = |world: &World| packages::package_status(&world.view(), &intent.unit).unwrap().status;
     assert_eq!(status(&world), "READY");
     world.kill(&b);

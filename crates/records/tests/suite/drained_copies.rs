@@ -5,20 +5,22 @@ use records::packages::{self, NeededCopies, Remove, Reserve, Targets, needed_cop
 use records::record::{Capability, PackageRef, Policy, UnitOrigin};
 use records::{UnitId, nodes};
 
-use crate::world::{Proc, World, admit_request, report, reserve, unit};
+use crate::world::{
+    FIRST_EPOCH, NOW_MS, PACKAGE_BYTES, Proc, World, admit_request, job, report, reserve, unit,
+};
 
-const NONE: [&str; 0] = [];
+const NO_NODES: [&str; 0] = [];
 
 /// Makes the package READY on `holders`, the first of which coordinates.
 fn create(world: &World, request: &Reserve, holders: &[&Proc]) -> PackageRef {
     world.must(|view| packages::reserve_package(view, request));
     holders.iter().for_each(|node| report_present(world, request, node));
-    world.must(|view| packages::ready(view, &request.unit, &request.op, 1));
+    world.must(|view| packages::ready(view, &request.unit, &request.op, FIRST_EPOCH));
     PackageRef { unit: request.unit.clone(), op: request.op.clone() }
 }
 
 fn report_present(world: &World, request: &Reserve, node: &Proc) {
-    world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), 3));
+    world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), PACKAGE_BYTES));
 }
 
 /// Returns the nodes that should fetch another copy of the package.
@@ -36,7 +38,7 @@ fn needed(world: &World, node: &str) -> NeededCopies {
 }
 
 fn drain(world: &World, node: &str) {
-    world.must(|view| nodes::drain(view, node, 0));
+    world.must(|view| nodes::drain(view, node, NOW_MS));
 }
 
 fn only_on(node: &Proc) -> Reserve {
@@ -68,22 +70,26 @@ fn a_drain_waits_until_another_node_has_the_copy_and_a_cordon_moves_none() {
     let mut record = world.view().get(&NodeKey::new(&a.me.node)).unwrap().unwrap().value;
     record.advertise(Capability::CORDON);
     world.must(|view| nodes::update(view, &a.me, &record));
-    world.must(|view| nodes::cordon(view, "a", 0));
-    assert_eq!((assigned(&world, &request.unit), needed(&world, "a")), Default::default());
+    world.must(|view| nodes::cordon(view, "a", NOW_MS));
+    assert_eq!(assigned(&world, &request.unit), NO_NODES);
+    assert_eq!(needed(&world, "a"), NeededCopies::default());
 
     drain(&world, "a");
     drain(&world, "c");
     assert_eq!(assigned(&world, &request.unit), ["b"]);
-    world.must(|view| packages::assign_copies(view, &request.unit, false));
-    assert_eq!(assigned(&world, &request.unit), NONE);
+    // Node b starts to fetch, so no further node is needed.
+    let has_new_source = false;
+    world.must(|view| packages::assign_copies(view, &request.unit, has_new_source));
+    assert_eq!(assigned(&world, &request.unit), NO_NODES);
     assert_eq!(needed(&world, "a").awaited, [unit("p:1")], "a copy that is being fetched does not count yet");
     report_present(&world, &request, &b);
     assert_eq!(needed(&world, "a"), NeededCopies::default());
 
     drain(&world, "b");
-    assert_eq!(assigned(&world, &request.unit), NONE);
+    assert_eq!(assigned(&world, &request.unit), NO_NODES);
     let last = needed(&world, "b");
-    assert_eq!((last.awaited, last.stranded), (vec![], vec![unit("p:1")]));
+    assert!(last.awaited.is_empty());
+    assert_eq!(last.stranded, [unit("p:1")]);
 }
 
 #[test]
@@ -111,7 +117,7 @@ fn a_drain_waits_for_a_private_or_removed_package_only_while_it_is_pinned() {
             let (a, _b) = (world.server("a"), world.server("b"));
             let package = create(&world, &Reserve { origin, ..only_on(&a) }, &[&a]);
             if is_pinned {
-                world.admit(&admit_request("t", 1, &package, &world.dispatcher("d")));
+                world.admit(&admit_request("t", job(1), &package, &world.dispatcher("d")));
             }
             if is_removed {
                 let request = Remove { unit: package.unit, op: None, reason: String::new() };

@@ -1,18 +1,24 @@
-//! Tests that skewed JobManager clocks do not change how a job's record judges its checkpoints and restarts (guarantees
-//! P9 and P12).
+//! Tests that skewed JobManager clocks do not change how a job's record judges its checkpoints and restarts. A wrong
+//! clock must neither cancel a healthy job nor hide a restart from the wrong state.
 
 use records::JobId;
 use records::jobs::{Checkpointing, Continuation, Observed, Report, Restart, Restored, continuation};
 use records::record::{Job, StateSnapshot};
 use serde_json::json;
 
+/// The savepoint that a job starts from, and its checkpoint id.
 const ORIGIN: &str = "s3://savepoints/origin";
 const ORIGIN_ID: u64 = 5;
 const NOON: u64 = 1_800_000_000_000;
 const HOUR: u64 = 3_600_000;
+/// Checkpoint intervals in milliseconds.
+const CHECKPOINTS_ON: u64 = 1000;
+const CHECKPOINTS_OFF: u64 = 0;
 
 /// The record of a stateful deployment's job.
-struct Tracked(Job);
+struct Tracked {
+    record: Job,
+}
 
 impl Tracked {
     fn new(origin: Option<&str>, interval_ms: u64) -> Self {
@@ -23,13 +29,13 @@ impl Tracked {
         let record = json!({
             "trigger": "t", "state": "RUNNING", "admitted_at_ms": 0, "spec": spec, "state_policy": { "is_stateful": true },
         });
-        let mut job = Self(serde_json::from_value(record).unwrap());
+        let mut job = Self { record: serde_json::from_value(record).unwrap() };
         job.observe(Observed::Settings(Checkpointing { interval_ms, ..Checkpointing::default() }));
         job
     }
 
     fn observe(&mut self, seen: Observed) {
-        self.0.observe(&JobId::from_random(1), &seen);
+        self.record.observe(&JobId::from_random(1), &seen);
     }
 
     /// Observes a report twice, as successive polls do. Returns the reason to cancel the job, if it runs on the wrong
@@ -37,7 +43,7 @@ impl Tracked {
     fn poll(&mut self, report: Report) -> Option<String> {
         self.observe(Observed::Running(report.clone()));
         self.observe(Observed::Running(report));
-        self.0.tracking().rejection
+        self.record.tracking().rejection
     }
 }
 
@@ -45,15 +51,18 @@ fn checkpoint_path(id: u64) -> String {
     format!("s3://checkpoints/{}/chk-{id}", JobId::from_random(1))
 }
 
+/// Returns the report of a job that restored the snapshot `id` at `at_ms`.
 fn restored(id: u64, at_ms: u64) -> Report {
     let path = if id == ORIGIN_ID { ORIGIN.to_owned() } else { checkpoint_path(id) };
     Report { restored: Some(Restored { id, path, at_ms }), ..Report::default() }
 }
 
+/// Returns the report of a job that started from empty state at `at_ms`.
 fn empty_since(at_ms: u64) -> Report {
     Report { running_since_ms: Some(at_ms), ..Report::default() }
 }
 
+/// Adds the checkpoint `id`, completed at `at_ms`, to a report.
 fn with_checkpoint(start: Report, id: u64, at_ms: u64) -> Report {
     let checkpoint = Some(StateSnapshot::new(id, Some(checkpoint_path(id)), at_ms));
     Report { checkpoint, has_triggered: true, ..start }
@@ -66,7 +75,7 @@ fn with_savepoint(start: Report, id: u64, at_ms: u64) -> Report {
 
 #[test]
 fn a_checkpoint_that_is_dated_before_its_start_cancels_no_job() {
-    let mut job = Tracked::new(Some(ORIGIN), 1000);
+    let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
     assert_eq!(job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 6, NOON - HOUR)), None);
     assert_eq!(job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 7, NOON - 2 * HOUR)), None);
 }
@@ -74,7 +83,7 @@ fn a_checkpoint_that_is_dated_before_its_start_cancels_no_job() {
 #[test]
 fn a_savepoint_that_is_dated_before_its_start_cancels_no_job() {
     for (origin, start) in [(Some(ORIGIN), restored(ORIGIN_ID, NOON)), (None, empty_since(NOON))] {
-        let mut job = Tracked::new(origin, 0);
+        let mut job = Tracked::new(origin, CHECKPOINTS_OFF);
         job.poll(start.clone());
         assert_eq!(job.poll(with_savepoint(start, 6, NOON - HOUR)), None);
     }
@@ -84,7 +93,7 @@ fn a_savepoint_that_is_dated_before_its_start_cancels_no_job() {
 fn a_restore_of_older_state_is_detected_although_the_job_managers_clock_is_behind() {
     let wrong = restored(ORIGIN_ID, NOON - HOUR);
     for report in [empty_since(NOON - HOUR), wrong.clone(), with_checkpoint(wrong, 11, NOON - HOUR + 1)] {
-        let mut job = Tracked::new(Some(ORIGIN), 1000);
+        let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
         job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1));
         assert!(job.poll(report).is_some_and(|reason| reason.ends_with("had completed snapshot 10")));
     }
@@ -92,11 +101,11 @@ fn a_restore_of_older_state_is_detected_although_the_job_managers_clock_is_behin
 
 #[test]
 fn a_restart_without_checkpoints_is_detected_although_the_clock_jumps_back() {
-    let mut job = Tracked::new(None, 0);
+    let mut job = Tracked::new(None, CHECKPOINTS_OFF);
     job.poll(empty_since(NOON));
     assert!(job.poll(empty_since(NOON - HOUR)).is_some());
 
-    let mut job = Tracked::new(Some(ORIGIN), 0);
+    let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_OFF);
     job.poll(with_savepoint(restored(ORIGIN_ID, NOON), 6, NOON + 1));
     assert!(job.poll(with_savepoint(restored(ORIGIN_ID, NOON - HOUR), 6, NOON + 1)).is_some());
 }
@@ -104,19 +113,19 @@ fn a_restart_without_checkpoints_is_detected_although_the_clock_jumps_back() {
 #[test]
 fn a_savepoint_stands_in_for_a_checkpoint_until_the_next_start() {
     for (savepoint_ms, restart_ms) in [(NOON - HOUR, NOON + HOUR), (NOON + HOUR, NOON - HOUR)] {
-        let mut job = Tracked::new(Some(ORIGIN), 1000);
+        let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
         job.poll(restored(ORIGIN_ID, NOON));
         job.poll(with_savepoint(restored(ORIGIN_ID, NOON), 6, savepoint_ms));
         let savepoint = Continuation::Snapshot(Some("s3://savepoints/6".into()));
-        assert_eq!(continuation(&job.0, Restart::Cancellation), savepoint);
+        assert_eq!(continuation(&job.record, Restart::Cancellation), savepoint);
         job.poll(with_savepoint(restored(ORIGIN_ID, restart_ms), 6, savepoint_ms));
-        assert_eq!(continuation(&job.0, Restart::Cancellation), Continuation::Origin);
+        assert_eq!(continuation(&job.record, Restart::Cancellation), Continuation::Origin);
     }
 }
 
 #[test]
 fn a_cached_report_of_the_previous_start_is_no_restart() {
-    let mut job = Tracked::new(Some(ORIGIN), 1000);
+    let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
     let first = with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1);
     job.poll(first.clone());
     assert_eq!(job.poll(with_checkpoint(restored(10, NOON + 2), 11, NOON + 3)), None);
@@ -125,22 +134,27 @@ fn a_cached_report_of_the_previous_start_is_no_restart() {
 
 #[test]
 fn a_start_that_only_an_earlier_release_has_seen_is_no_restart() {
-    let mut job = Tracked::new(Some(ORIGIN), 1000);
+    let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
     job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1));
     // That release records the checkpoints of the next start, and preserves the fields that it does not know.
-    let mut record = serde_json::to_value(&job.0).unwrap();
+    let mut record = serde_json::to_value(&job.record).unwrap();
     record["snapshots"]["checkpoint"] = json!(StateSnapshot::new(12, Some(checkpoint_path(12)), NOON + 3));
-    job.0 = serde_json::from_value(record).unwrap();
+    job.record = serde_json::from_value(record).unwrap();
     assert_eq!(job.poll(with_checkpoint(restored(10, NOON + 2), 13, NOON + 4)), None);
 }
 
 #[test]
 fn a_future_dated_failed_stop_does_not_delay_a_drain() {
-    let mut job = Tracked::new(None, 0);
+    let mut job = Tracked::new(None, CHECKPOINTS_OFF);
+    // A drain stops the job with a savepoint. That stop fails, and is dated by a clock that is an hour ahead.
     job.observe(Observed::Draining(NOON + HOUR));
-    job.observe(Observed::Completed(1, Err("failed".into()), Report::default()));
+    let request_number = 1;
+    job.observe(Observed::Completed(request_number, Err("failed".into()), Report::default()));
     job.observe(Observed::Draining(NOON + HOUR + 1));
-    assert!(job.0.snapshots().pending().is_none());
+    assert!(job.record.snapshots().pending().is_none(), "the retry waits for its backoff");
     job.observe(Observed::Draining(NOON));
-    assert!(job.0.snapshots().pending().is_some());
+    assert!(
+        job.record.snapshots().pending().is_some(),
+        "once the clock is corrected, the stop is retried at once"
+    );
 }

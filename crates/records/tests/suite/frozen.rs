@@ -17,7 +17,7 @@ use crate::world::*;
 fn freeze(world: &World) {
     let record = Frozen { since_ms: 1, snapshot_revision: 7, extra: Default::default() };
     let key = FrozenKey::new(&"1f".into()).encode();
-    let put = Op::put_leased(key, meta_client::to_bytes(&record), 0);
+    let put = Op::put_leased(key, meta_client::to_bytes(&record), NO_LEASE);
     world.kv.apply_txn(&Txn { success: vec![put], ..Txn::default() }).unwrap();
 }
 
@@ -25,7 +25,8 @@ fn freeze(world: &World) {
 fn no_process_can_register_in_a_frozen_cluster() {
     let world = World::default();
     let lease = world.kv.grant(Duration::from_secs(15)).id;
-    let request = Register { name: "n1".into(), node: node(&[Role::Jobmaster], 4, "n1-1"), lease };
+    let request =
+        Register { name: "n1".into(), node: node(&[Role::Jobmaster], DEFAULT_SLOTS, "n1-1"), lease };
     // A registration that was planned before the freeze fails its precondition.
     let early = register(&world.view(), &request).unwrap();
     freeze(&world);
@@ -46,7 +47,7 @@ fn giving_up_a_restored_job_fails_it_and_its_run() {
     let world = World::default();
     let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
     let package = world.package("app:1", &server, "a");
-    let request = admit_request("t1", 1, &package, &dispatcher);
+    let request = admit_request("t1", job(1), &package, &dispatcher);
     world.admit(&request);
     world.kill(&server);
     world.kill(&dispatcher);
@@ -76,7 +77,7 @@ fn a_queued_job_fails_on_resume_only_if_it_must_start_at_most_once() {
     for (number, restart, fails) in
         [(1, RestartStrategy::None, true), (2, RestartStrategy::OnContainerLoss, false)]
     {
-        let mut request = admit_request(&format!("t{number}"), number, &package, &dispatcher);
+        let mut request = admit_request(&format!("t{number}"), job(number), &package, &dispatcher);
         request.spec.restart = restart;
         world.admit(&request);
         let found = jobs::job(&world.view(), &job(number)).unwrap().unwrap();

@@ -13,30 +13,33 @@ use records::record::{
 };
 use records::{TxnBuilder, View};
 
-use crate::failover::{Setup, setup};
-use crate::world::{Proc, admit_request, begin, drive_request, job, spec, trigger};
+use crate::failover::{OneJobCluster, cluster_with_edited_job, cluster_with_job};
+use crate::world::{
+    FullChecks, JITTER_SEED, NOW_MS, Proc, admit_request, begin, drive_request, job, spec, trigger,
+};
 
 const ALWAYS: RestartStrategy = RestartStrategy::FixedDelay { attempts: 1000, delay_ms: 5 };
 
-fn restarting() -> Setup {
-    let mut cluster = setup(|request| request.spec.restart = ALWAYS);
-    cluster.world.skipped_checks = 20;
+fn restarting() -> OneJobCluster {
+    let mut cluster = cluster_with_edited_job(|request| request.spec.restart = ALWAYS);
+    cluster.world.full_checks = FullChecks::EveryNthRevision(21);
     cluster
 }
 
-fn timeline(cluster: &Setup) -> Timeline {
+fn timeline(cluster: &OneJobCluster) -> Timeline {
     history::timeline(&cluster.world.view(), &job(1)).unwrap().unwrap()
 }
 
+/// Returns each event as `TIME KIND`.
 fn lines(timeline: &Timeline) -> Vec<String> {
     timeline.events.iter().map(|event| format!("{} {}", event.at, event.kind.as_str())).collect()
 }
 
-fn record(cluster: &Setup) -> Job {
+fn record(cluster: &OneJobCluster) -> Job {
     cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value
 }
 
-fn drive(cluster: &Setup, now_ms: u64) -> Driven {
+fn drive_at(cluster: &OneJobCluster, now_ms: u64) -> Driven {
     cluster
         .world
         .must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, now_ms, ..drive_request(&job(1)) }))
@@ -44,9 +47,9 @@ fn drive(cluster: &Setup, now_ms: u64) -> Driven {
 
 /// Places the job at `now_ms`, starts it 1 ms later, and reports it as created after another 1 ms. Returns its node and
 /// epoch.
-fn start(cluster: &Setup, now_ms: u64) -> (&Proc, i64) {
-    drive(cluster, now_ms);
-    let (id, node) = (job(1), cluster.place());
+fn start_at(cluster: &OneJobCluster, now_ms: u64) -> (&Proc, i64) {
+    drive_at(cluster, now_ms);
+    let (id, node) = (job(1), cluster.place_job());
     let epoch = cluster.world.must(|view| jobs::claim(view, &id, &node.me, node.lease));
     let used = BeginUse { epoch: Some(epoch), ..begin(&record(cluster).spec.program, &id, node) };
     cluster.world.must(|view| packages::begin_use(view, &used));
@@ -59,15 +62,21 @@ fn failure(now_ms: u64) -> MainFailed {
     let text = "starting\nCaused by: no such file\n\tat Main.main\n".to_owned();
     let exit = Exit { code: Some(3), signal: None, class: Some("MAIN_FAILED".into()), text };
     let ending = Ending { state: JobState::Failed, exit, created: true, retention: 0, now_ms };
-    MainFailed { ending, ran_ms: 1, dice: 0 }
+    MainFailed { ending, ran_ms: 1, dice: JITTER_SEED }
 }
 
-fn fail(cluster: &Setup, epoch: i64, now_ms: u64) {
+fn fail_at(cluster: &OneJobCluster, epoch: i64, now_ms: u64) {
     cluster.world.must(|view| jobs::main_failed(view, &job(1), epoch, &failure(now_ms)));
 }
 
+/// Places and starts an attempt at the start of the period, and fails it at the end.
+fn run_and_fail(cluster: &OneJobCluster, period_ms: std::ops::Range<u64>) {
+    let (_, epoch) = start_at(cluster, period_ms.start);
+    fail_at(cluster, epoch, period_ms.end);
+}
+
 /// Removes the fields that an older release would not have stored.
-fn rewrite_as_older_release(cluster: &Setup) {
+fn rewrite_as_older_release(cluster: &OneJobCluster) {
     let mut stripped = record(cluster);
     stripped.extra.clear();
     cluster
@@ -79,10 +88,10 @@ fn rewrite_as_older_release(cluster: &Setup) {
 
 #[test]
 fn a_job_that_starts_once_stores_no_event() {
-    let cluster = setup(|request| request.now_ms = 5);
-    let (node, epoch) = start(&cluster, 10);
+    let cluster = cluster_with_edited_job(|request| request.now_ms = 5);
+    let (node, epoch) = start_at(&cluster, 10);
     assert_eq!(timeline(&cluster).attempts[0].outcome, AttemptOutcome::Running);
-    fail(&cluster, epoch, 20);
+    fail_at(&cluster, epoch, 20);
     assert!(!record(&cluster).extra.contains_key("history"));
     let shown = timeline(&cluster);
     assert_eq!(
@@ -91,33 +100,34 @@ fn a_job_that_starts_once_stores_no_event() {
     );
     assert_eq!(shown.events[0].text, "accepted by dispatcher d");
     let attempt = &shown.attempts[0];
-    assert_eq!((&attempt.node, attempt.epoch, attempt.started), (&node.me.node, epoch, 11));
-    assert_eq!(
-        (attempt.ended, attempt.outcome, attempt.exit_code),
-        (Some(20), AttemptOutcome::Failed, Some(3))
-    );
+    assert_eq!(&attempt.node, &node.me.node);
+    assert_eq!(attempt.epoch, epoch);
+    assert_eq!(attempt.started, 11);
+    assert_eq!(attempt.ended, Some(20));
+    assert_eq!(attempt.outcome, AttemptOutcome::Failed);
+    assert_eq!(attempt.exit_code, Some(3));
     assert_eq!(shown.failure.as_ref().unwrap().summary, "exit code 3: no such file");
     assert_eq!(serde_json::from_value::<Timeline>(serde_json::json!(shown)).unwrap(), shown);
     rewrite_as_older_release(&cluster);
-    assert_eq!(timeline(&cluster), shown, "the run names the dispatcher");
+    assert_eq!(timeline(&cluster), shown, "the dispatcher's name is then taken from the run");
 }
 
 #[test]
 fn each_attempt_keeps_its_cause() {
     let cluster = restarting();
-    fail(&cluster, start(&cluster, 10).1, 15);
-    let (_, epoch) = start(&cluster, 20);
+    run_and_fail(&cluster, 10..15);
+    let (_, epoch) = start_at(&cluster, 20);
     cluster.world.must(|view| {
         jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node x is being drained", 25))
     });
-    let (lost, _) = start(&cluster, 30);
+    let (lost, _) = start_at(&cluster, 30);
     cluster.world.kill(lost);
     assert_eq!(
         timeline(&cluster).attempts[2].outcome,
         AttemptOutcome::Lost,
         "the loss is visible before any write records it"
     );
-    let (last, _) = start(&cluster, 40);
+    let (last, _) = start_at(&cluster, 40);
     cluster.world.kill(last);
     let cancel = Cancel { job: job(1), reason: "cancelled by alice".into(), retention: 0, now_ms: 50 };
     cluster.world.must(|view| jobs::request_cancel(view, &cancel));
@@ -142,46 +152,49 @@ fn each_attempt_keeps_its_cause() {
 #[test]
 fn the_next_write_records_the_events_that_an_older_release_omitted() {
     let cluster = restarting();
-    fail(&cluster, start(&cluster, 10).1, 15);
+    run_and_fail(&cluster, 10..15);
     rewrite_as_older_release(&cluster);
     let attempt = timeline(&cluster).attempts.remove(0);
-    assert_eq!((attempt.exit_code, attempt.ended), (Some(3), None));
-    fail(&cluster, start(&cluster, 20).1, 25);
+    assert_eq!(attempt.exit_code, Some(3));
+    assert_eq!(attempt.ended, None);
+    run_and_fail(&cluster, 20..25);
     let attempt = timeline(&cluster).attempts.remove(0);
-    assert_eq!((attempt.exit_code, attempt.ended), (Some(3), Some(20)));
+    // The real end of the first attempt was not stored, so it gets the time of the next placement.
+    assert_eq!(attempt.exit_code, Some(3));
+    assert_eq!(attempt.ended, Some(20));
 }
 
 #[test]
 fn a_wait_is_one_event_while_only_its_numbers_change() {
-    let cluster = setup(|request| request.spec.parallelism = 8);
-    drive(&cluster, 10);
-    cluster.world.start("c", &[records::record::Role::Jobmaster], 5);
-    assert_eq!(drive(&cluster, 20), Driven::Waiting("needs 8 slots, largest node has 5".into()));
+    let cluster = cluster_with_edited_job(|request| request.spec.parallelism = 8);
+    drive_at(&cluster, 10);
+    cluster.world.server_with_slots("c", 5);
+    assert_eq!(drive_at(&cluster, 20), Driven::Waiting("needs 8 slots, largest node has 5".into()));
     let revision = cluster.world.view().revision();
-    drive(&cluster, 25);
+    drive_at(&cluster, 25);
     assert_eq!(cluster.world.view().revision(), revision);
-    cluster.world.start("e", &[records::record::Role::Jobmaster], 8);
-    drive(&cluster, 30);
+    cluster.world.server_with_slots("e", 8);
+    drive_at(&cluster, 30);
     assert_eq!(lines(&timeline(&cluster)), ["0 accepted", "10 waiting", "30 placed"]);
 }
 
 #[test]
 fn stored_wait_reasons_are_reworded_for_display() {
-    let cluster = setup(|request| request.spec.parallelism = 3);
+    let cluster = cluster_with_edited_job(|request| request.spec.parallelism = 3);
     let program = record(&cluster).spec.program;
     for number in [2, 3] {
-        let mut other = admit_request(&format!("t{number}"), number, &program, &cluster.d);
+        let mut other = admit_request(&format!("t{number}"), job(number), &program, &cluster.d);
         other.spec = spec(&program, 3, RestartStrategy::None);
         cluster.world.admit(&other);
         cluster.world.must(|view| jobs::drive(view, &drive_request(&job(number))));
     }
-    let shown = |view: &View| jobs::job(view, &job(1)).unwrap().unwrap().wait_reason(0).unwrap();
-    drive(&cluster, 10);
+    let shown = |view: &View| jobs::job(view, &job(1)).unwrap().unwrap().wait_reason(NOW_MS).unwrap();
+    drive_at(&cluster, 10);
     let full = "the nodes are busy: not enough free slots: the job needs 3, and the most on one node is 1";
     assert_eq!(shown(&cluster.world.view()), full);
     cluster.world.kill(&cluster.a);
     cluster.world.kill(&cluster.b);
-    drive(&cluster, 20);
+    drive_at(&cluster, 20);
     let none = "no node is registered: see metactl cluster status";
     assert_eq!(shown(&cluster.world.view()), none);
     let texts: Vec<_> = timeline(&cluster).events.into_iter().skip(1).map(|event| event.text).collect();
@@ -193,15 +206,17 @@ fn stored_wait_reasons_are_reworded_for_display() {
 fn a_long_history_keeps_its_first_and_last_events() {
     let cluster = restarting();
     for round in 1..=25 {
-        fail(&cluster, start(&cluster, round * 10).1, round * 10 + 5);
+        run_and_fail(&cluster, round * 10..round * 10 + 5);
     }
     let shown = timeline(&cluster);
     let kept = shown.events.iter().filter(|event| event.kind != EventKind::Dropped).count() as u64;
     // Accepted and created, and five events for each attempt.
     assert_eq!(kept + shown.dropped, 2 + 25 * 5);
-    assert_eq!((kept, shown.events.len()), (1 + 20 + 60, 82));
+    assert_eq!(kept, 81, "the first events and the last ones");
+    assert_eq!(shown.events.len(), 82, "one more event marks the gap");
     assert_eq!(lines(&shown)[1], "10 placed");
     assert_eq!(lines(&shown)[80], "255 attempt-ended");
+    // A job keeps 20 attempts. The end of the oldest one was among the dropped events.
     let outcomes = [shown.attempts[0].outcome, shown.attempts[19].outcome];
     assert_eq!(outcomes, [AttemptOutcome::Unknown, AttemptOutcome::Failed]);
     assert!(record(&cluster).extra["history"].to_string().len() < 6500);
@@ -209,16 +224,21 @@ fn a_long_history_keeps_its_first_and_last_events() {
 
 #[test]
 fn repeated_requests_are_bounded_and_do_not_write_the_job_record() {
-    let cluster = setup(|_| {});
-    let (_, epoch) = start(&cluster, 10);
-    let [early, late] = [100, 200].map(|ttl| cluster.world.kv.grant(Duration::from_secs(ttl)).id);
+    let cluster = cluster_with_job();
+    let (_, epoch) = start_at(&cluster, 10);
+    let [repeat_lease, job_lease] = [100, 200].map(|ttl| cluster.world.kv.grant(Duration::from_secs(ttl)).id);
     let repeat = |id: u32, at_ms| {
-        let request =
-            RepeatedRequest::new(trigger("t"), job(1), Repeat::new(id, at_ms, "d2", Some("bob")), early);
+        let request = RepeatedRequest::new(
+            trigger("t"),
+            job(1),
+            Repeat::new(id, at_ms, "d2", Some("bob")),
+            repeat_lease,
+        );
         cluster.world.must(|view| history::record_repeat(view, &request));
     };
-    let ending = Ending { retention: late, ..failure(20).ending };
+    let ending = Ending { retention: job_lease, ..failure(20).ending };
     let end = jobs::ended(&cluster.world.view(), &job(1), epoch, &ending).unwrap();
+    // The same repeat, at time 15, is recorded only once.
     repeat(0, 15);
     repeat(0, 15);
     assert!(cluster.world.commit(end).is_some(), "the owner's plan is still valid");
@@ -227,15 +247,19 @@ fn repeated_requests_are_bounded_and_do_not_write_the_job_record() {
     assert_eq!(shown.events[5].text, "dispatcher d2 answered a repeated request from user bob");
     let revision = cluster.world.view().revision();
     (1..40).for_each(|id| repeat(id, 30));
-    assert_eq!(cluster.world.view().revision() - revision, Repeats::MAX_KEPT as i64 - 1);
+    assert_eq!(
+        cluster.world.view().revision() - revision,
+        Repeats::MAX_KEPT as i64 - 1,
+        "one repeat was recorded before"
+    );
     assert!(timeline(&cluster).events.last().unwrap().text.ends_with("further repeats are not recorded"));
-    cluster.world.kv.revoke(late);
+    cluster.world.kv.revoke(job_lease);
     assert_eq!(
         cluster.world.view().count("/job-repeat/"),
         Ok(1),
         "the repeat record is attached to its own lease, not the job's"
     );
-    cluster.world.kv.revoke(early);
+    cluster.world.kv.revoke(repeat_lease);
     assert_eq!(cluster.world.view().count("/job-repeat/"), Ok(0));
 }
 
@@ -244,7 +268,8 @@ fn the_output_of_the_first_and_the_last_three_attempts_is_kept() {
     let cluster = restarting();
     let lease = cluster.world.kv.grant(Duration::from_secs(100)).id;
     for round in 1..=6 {
-        let (_, epoch) = start(&cluster, round * 10);
+        let (_, epoch) = start_at(&cluster, round * 10);
+        // Each byte of stdout is the attempt's number. Of the stream's 9000 bytes, only the last 4096 are stored.
         let output =
             OutputTail::new(epoch, StreamTail::new(&[round as u8; 5000], 9000), StreamTail::new(b"", 0));
         cluster.world.must(|view| {
@@ -263,7 +288,7 @@ fn the_output_of_the_first_and_the_last_three_attempts_is_kept() {
 
 #[test]
 fn stored_forms_load() {
-    let cluster = setup(|_| {});
+    let cluster = cluster_with_job();
     let put = |key: String, bytes: &'static [u8]| {
         let txn = meta_types::Txn { success: vec![meta_types::Op::put(key, bytes)], ..Default::default() };
         cluster.world.kv.apply_txn(&txn).unwrap();
@@ -275,7 +300,9 @@ fn stored_forms_load() {
         "5 accepted, 6 waiting, 10 placed, 11 fetched, 11 started, 12 created, 12 dropped, 15 attempt-ended, \
          15 waiting"
     );
-    assert_eq!((shown.dropped, shown.attempts[0].exit_code, &*shown.labels["team"]), (2, Some(3), "ads"));
+    assert_eq!(shown.dropped, 2);
+    assert_eq!(shown.attempts[0].exit_code, Some(3));
+    assert_eq!(&*shown.labels["team"], "ads");
     assert_eq!(shown.events[0].node.as_deref(), Some("d1"));
     let repeats: Repeats = from_bytes(include_bytes!("../../testdata/job-repeats.json")).unwrap();
     assert_eq!(repeats.requests, [Repeat::new(7, 15, "d2", Some("bob"))]);

@@ -11,13 +11,16 @@ use records::{Class, TxnBuilder, jobs};
 
 use crate::world::*;
 
+/// The time in `run-token-rebuilt.json`.
+const REBUILT_AT_MS: u64 = 5;
+
 /// Completes the run `t` of a running job, with leases of 2 s. Returns the job's epoch.
 fn completed(world: &World) -> i64 {
     let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
-    world.admit(&admit_request("t", 1, &world.package("p:1", &server, "p"), &dispatcher));
+    world.admit(&admit_request("t", job(1), &world.package("p:1", &server, "p"), &dispatcher));
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     let job_epoch = world.launch(&job(1), &server);
-    world.must(|view| jobs::created(view, &job(1), job_epoch, 1));
+    world.must(|view| jobs::created(view, &job(1), job_epoch, LATER_MS));
     let epoch = world.view().created_at(&RunOwnerKey::new(&trigger("t"))).unwrap().unwrap();
     let lease = world.kv.grant(Duration::from_secs(2)).id;
     let request =
@@ -26,6 +29,7 @@ fn completed(world: &World) -> i64 {
     job_epoch
 }
 
+/// Returns true if a retry of this request finds the trigger `t`.
 fn is_used(world: &World, request: &StatedRequest) -> bool {
     crate::world::lookup(&world.view(), &trigger("t"), request).unwrap().is_some()
 }
@@ -45,7 +49,8 @@ fn a_run_expires_only_after_its_job_has_ended() {
     let state = records::record::JobState::Finished;
     let end = jobs::Ending { state, exit: Default::default(), created: true, retention: 0, now_ms: 3 };
     world.must(|view| jobs::ended(view, &job(1), epoch, &end));
-    assert!(!world.must(|view| release(view, &trigger("t"), lease, lease)));
+    let is_still_held = world.must(|view| release(view, &trigger("t"), lease, lease));
+    assert!(!is_still_held);
     assert!(is_used(&world, &stated("d")));
     world.kv.advance(Duration::from_secs(3));
     assert!(!is_used(&world, &stated("d")));
@@ -62,7 +67,7 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
         .delete(&token)
         .delete_prefix("/run-index/");
     world.commit(expire.returning(()));
-    assert!(world.must(|view| hold(view, &job(1), 5)));
+    assert!(world.must(|view| hold(view, &job(1), REBUILT_AT_MS)));
     assert!(is_used(&world, &stated("d")));
     let other = StatedRequest { program_args: Some(vec!["other".into()]), ..stated("d") };
     assert_eq!(
@@ -78,7 +83,7 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
 fn a_rebuilt_token_has_the_options_of_its_job() {
     let world = World::default();
     let package = world.package("p:1", &world.server("n"), "x");
-    let mut request = crate::world::admit_request("t", 1, &package, &world.dispatcher("d"));
+    let mut request = crate::world::admit_request("t", job(1), &package, &world.dispatcher("d"));
     request.options.labels.insert("team".into(), "ads".into());
     world.admit(&request);
     let (run, owner) = (RunKey::new(&trigger("t")), RunOwnerKey::new(&trigger("t")));
@@ -91,7 +96,7 @@ fn a_rebuilt_token_has_the_options_of_its_job() {
 
     let expire = TxnBuilder::new().delete(&run).delete(&owner).returning(());
     world.kv.apply_txn(expire.txn()).unwrap();
-    world.kv.apply_txn(hold(&world.view(), &job(1), 5).unwrap().txn()).unwrap();
+    world.kv.apply_txn(hold(&world.view(), &job(1), REBUILT_AT_MS).unwrap().txn()).unwrap();
     let token = world.view().get(&RunTokenKey::new(&trigger("t"))).unwrap().unwrap();
     assert_eq!(token.options(), request.options);
 }

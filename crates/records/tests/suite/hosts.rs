@@ -5,6 +5,9 @@ use cluster_clock::{Ballot, Query, Role, Tally, Voter};
 use proptest::prelude::Strategy;
 
 pub const HOSTS: usize = 3;
+/// The Raft term and the steady time of the store's leader, which counts the votes. Neither changes in a test.
+const TERM: u64 = 1;
+const STEADY_MS: u64 = 0;
 
 /// Generates clock offsets: zero, or from 30 s to years in either direction. They are not round, so that no two
 /// timestamps are equal by accident.
@@ -26,7 +29,8 @@ impl Hosts {
     /// Returns the date that a dispatcher of `host` passes to its planners at the real time `real_ms`.
     pub fn date_on(&mut self, host: usize, real_ms: u64) -> u64 {
         self.leader_ms += 1000;
-        let mut verdict = self.tally.respond(Query::default(), 1, self.leader_ms, 0);
+        let mut verdict = self.tally.respond(Query::default(), TERM, self.leader_ms, STEADY_MS);
+        // Every host votes, and `host` votes last, so that its response reflects all ballots.
         for voting in (0..HOSTS).map(|later| (host + 1 + later) % HOSTS) {
             let ballot = Ballot {
                 voter: Voter { role: Role::Dispatcher, name: voting.to_string() },
@@ -35,8 +39,12 @@ impl Hosts {
                 wall_lead_ms: self.offsets_ms[voting],
                 calendar_lead_ms: None,
             };
-            verdict =
-                self.tally.respond(Query { ballot: Some(ballot), ..Query::default() }, 1, self.leader_ms, 0);
+            verdict = self.tally.respond(
+                Query { ballot: Some(ballot), ..Query::default() },
+                TERM,
+                self.leader_ms,
+                STEADY_MS,
+            );
         }
         real_ms.saturating_add_signed(verdict.calendar_lead_ms.unwrap())
     }

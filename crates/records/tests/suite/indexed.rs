@@ -11,7 +11,7 @@ use records::record::{Capability, Exit, JobState, PackageRef, Role};
 use records::runs::{self, Advance};
 use records::{Plan, Rejection, View, invariants};
 
-use crate::world::{Proc, World, admit_request, drive_request, job, node, trigger};
+use crate::world::{DEFAULT_SLOTS, LATER_MS, Proc, World, admit_request, drive_request, job, node, trigger};
 
 pub struct Indexed {
     pub world: World,
@@ -30,7 +30,7 @@ impl Indexed {
     pub fn new() -> Self {
         let world = World::default();
         let lease = || world.kv.grant(Duration::from_secs(3600)).id;
-        let mut node = node(&[Role::Dispatcher, Role::Jobmaster], 4, "h");
+        let mut node = node(&[Role::Dispatcher, Role::Jobmaster], DEFAULT_SLOTS, "h");
         node.advertise(Capability::INDEXES);
         let request = Register { name: "h".into(), node, lease: lease() };
         let host = Proc { me: world.must(|view| register(view, &request)), lease: request.lease };
@@ -60,7 +60,7 @@ impl Indexed {
 
     /// Admits run `t<number>` with job `number`.
     pub fn admit(&self, number: u128) {
-        let mut request = admit_request(&format!("t{number}"), number, &self.package, &self.host);
+        let mut request = admit_request(&format!("t{number}"), job(number), &self.package, &self.host);
         request.now_ms = number as u64;
         self.write(|view| runs::admit_run(view, &request));
     }
@@ -69,12 +69,17 @@ impl Indexed {
         self.write(|view| jobs::drive(view, &drive_request(&job(number))));
     }
 
-    /// Ends a job that has no owner. Its run will fail with `text`.
-    pub fn cancel(&self, number: u128, text: &str) {
+    /// Ends a job that has no owner.
+    pub fn cancel(&self, number: u128) {
+        self.cancel_with_reason(number, "");
+    }
+
+    fn cancel_with_reason(&self, number: u128, text: &str) {
         let request = Cancel { job: job(number), reason: text.into(), retention: self.retention, now_ms: 1 };
         self.write(|view| jobs::request_cancel(view, &request));
     }
 
+    /// Completes a run whose job has been created or has ended.
     pub fn complete(&self, number: u128) {
         let trigger = trigger(&format!("t{number}"));
         let epoch = runs::run(&self.world.view(), &trigger).unwrap().unwrap().epoch.unwrap();
@@ -85,9 +90,13 @@ impl Indexed {
     }
 
     /// Admits and cancels a run, which leaves an ended job, a completed run and a token.
-    pub fn finish(&self, number: u128, text: &str) {
+    pub fn finish(&self, number: u128) {
+        self.finish_with_failure_text(number, "");
+    }
+
+    pub fn finish_with_failure_text(&self, number: u128, text: &str) {
         self.admit(number);
-        self.cancel(number, text);
+        self.cancel_with_reason(number, text);
         self.complete(number);
     }
 
@@ -96,7 +105,7 @@ impl Indexed {
         self.admit(number);
         self.place(number);
         let epoch = self.world.launch(&job(number), &self.host);
-        self.write(|view| jobs::created(view, &job(number), epoch, 1));
+        self.write(|view| jobs::created(view, &job(number), epoch, LATER_MS));
         self.complete(number);
         let (state, retention) = (JobState::Finished, self.retention);
         let ending = Ending { state, exit: Exit::default(), created: true, retention, now_ms: 2 };
@@ -122,6 +131,7 @@ impl Indexed {
 
     #[track_caller]
     pub fn assert_consistent(&self) {
-        assert_eq!((self.is_trusted(), self.violations()), (true, Vec::new()));
+        assert!(self.is_trusted());
+        assert_eq!(self.violations(), Vec::<String>::new());
     }
 }

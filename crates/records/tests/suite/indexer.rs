@@ -10,18 +10,21 @@ use records::runs::{self, Delete};
 use records::{Scope, View, invariants};
 
 use crate::indexed::Indexed;
-use crate::world::{job, trigger};
+use crate::world::{NO_LEASE, job, trigger};
 
+/// The key that marks the indexes as trusted. It holds the *watermark*, the revision up to which they are verified.
 const STATUS: &str = "/job-index-status/v1";
 
 /// Returns a cluster with trusted indexes, a finished run 1 and a placed job 2.
 async fn trusted() -> (Indexed, Indexer) {
     let (cluster, mut indexer) = (Indexed::new(), Indexer::default());
-    cluster.finish(1, "");
+    cluster.finish(1);
     cluster.admit(2);
     cluster.place(2);
     let checked = cluster.check(&mut indexer).await;
-    assert_eq!((checked.is_trusted, checked.repaired, checked.records), (true, 0, 4));
+    assert!(checked.is_trusted);
+    assert_eq!(checked.repaired, 0);
+    assert_eq!(checked.records, 4);
     cluster.assert_consistent();
     (cluster, indexer)
 }
@@ -31,9 +34,9 @@ async fn old_records_are_indexed_and_trusted_once_the_last_process_of_an_older_r
     let (mut cluster, mut indexer) = (Indexed::new(), Indexer::default());
     let old_process = cluster.world.dispatcher("old");
     cluster.as_older_release = true;
-    (1..=70).for_each(|number| cluster.finish(number, ""));
+    (1..=70).for_each(|number| cluster.finish(number));
     cluster.admit(71);
-    assert_eq!(cluster.check(&mut indexer).await.repaired, 142);
+    assert_eq!(cluster.check(&mut indexer).await.repaired, 2 * 71, "each run and each job");
     assert!(!cluster.check(&mut indexer).await.is_trusted);
     assert!(cluster.keys(STATUS).is_empty());
 
@@ -49,13 +52,15 @@ async fn old_records_are_indexed_and_trusted_once_the_last_process_of_an_older_r
 
     assert_eq!(cluster.keys("/job-index/all/").len(), 70);
     cluster.world.kv.revoke(cluster.retention);
-    assert_eq!((cluster.keys("/job-index/"), cluster.keys("/run-index/")), (vec![], vec![]));
+    assert!(cluster.keys("/job-index/").is_empty());
+    assert!(cluster.keys("/run-index/").is_empty());
 }
 
 #[tokio::test]
 async fn a_process_of_an_older_release_makes_the_indexes_untrusted() {
     let (cluster, mut indexer) = trusted().await;
-    let planned = index::publish(&cluster.world.view(), 1).unwrap();
+    let verified_revision = 1;
+    let planned = index::publish(&cluster.world.view(), verified_revision).unwrap();
     let old_process = cluster.world.server("old");
     assert_eq!(cluster.world.commit(planned), None);
     assert!(!cluster.check(&mut indexer).await.is_trusted);
@@ -69,7 +74,7 @@ async fn a_process_of_an_older_release_makes_the_indexes_untrusted() {
 async fn a_new_indexer_repairs_the_writes_of_an_unregistered_process_since_the_watermark() {
     let (mut cluster, _) = trusted().await;
     cluster.as_older_release = true;
-    cluster.cancel(2, "");
+    cluster.cancel(2);
     cluster.admit(3);
     let delete = Delete { trigger: trigger("t1"), token_retention: 0, job_retention: 0, now_ms: 0 };
     cluster.write(|view| runs::delete(view, &delete));
@@ -78,6 +83,7 @@ async fn a_new_indexer_repairs_the_writes_of_an_unregistered_process_since_the_w
     for key in ["/job-live/", "/job-assigned/h/", "/job-index/all/", "/run-live/t3", "/run-index/"] {
         assert!(violations.iter().any(|text| text.contains(key)), "{key}: {violations:?}");
     }
+    // A view that does not include the index entries is not checked against them.
     let without_entries = View::load(&cluster.world.kv, Scope::everything()).await.unwrap();
     assert_eq!(invariants(&without_entries), []);
 
@@ -90,7 +96,8 @@ async fn many_missing_entries_make_the_indexes_untrusted_until_they_are_repaired
     let (mut cluster, mut indexer) = trusted().await;
     cluster.as_older_release = true;
     (10..70).for_each(|number| cluster.admit(number));
-    assert!(!cluster.check(&mut indexer).await.is_trusted && !cluster.is_trusted());
+    assert!(!cluster.check(&mut indexer).await.is_trusted);
+    assert!(!cluster.is_trusted());
     cluster.check(&mut indexer).await;
     cluster.assert_consistent();
 }
@@ -103,6 +110,7 @@ async fn every_deleted_entry_of_active_work_is_restored() {
     {
         cluster.apply(Op::delete(key));
         assert_eq!(cluster.violations().len(), 1);
+        // The indexer examines the entries of active work once in 12 checks.
         for _ in 0..12 {
             cluster.check(&mut indexer).await;
         }
@@ -113,8 +121,12 @@ async fn every_deleted_entry_of_active_work_is_restored() {
 #[tokio::test]
 async fn deleting_the_status_rebuilds_everything() {
     let (cluster, mut indexer) = trusted().await;
-    cluster.apply(Op::put_leased(cluster.keys("/job-index/state/").remove(0), r#"{"v":1}"#, 0));
-    cluster.apply(Op::put_leased(format!("/job-index/node/gone/ffffffffffff/{}", job(9)), r#"{"v":1}"#, 0));
+    cluster.apply(Op::put_leased(cluster.keys("/job-index/state/").remove(0), r#"{"v":1}"#, NO_LEASE));
+    cluster.apply(Op::put_leased(
+        format!("/job-index/node/gone/ffffffffffff/{}", job(9)),
+        r#"{"v":1}"#,
+        NO_LEASE,
+    ));
     assert_eq!(cluster.violations().len(), 2, "a wrong lease and a stale entry");
     cluster.apply(Op::delete(STATUS));
     assert_eq!(cluster.check(&mut indexer).await.repaired, 2);
@@ -125,9 +137,9 @@ async fn deleting_the_status_rebuilds_everything() {
 #[tokio::test]
 async fn a_steady_cluster_costs_no_writes_and_only_new_records_are_read() {
     let (cluster, mut indexer) = trusted().await;
-    cluster.finish(3, "");
+    cluster.finish(3);
     let revision = cluster.world.kv.revision();
-    assert_eq!(cluster.check(&mut indexer).await.examined, 2);
+    assert_eq!(cluster.check(&mut indexer).await.examined, 2, "the new run and its job");
     assert_eq!(cluster.check(&mut indexer).await.examined, 0);
     assert_eq!(cluster.world.kv.revision(), revision);
 }
@@ -135,20 +147,21 @@ async fn a_steady_cluster_costs_no_writes_and_only_new_records_are_read() {
 #[tokio::test]
 async fn an_unreadable_record_is_examined_once_and_does_not_prevent_trust() {
     let (cluster, mut indexer) = trusted().await;
-    cluster.apply(Op::put_leased(format!("/job/{}", job(9)), "damaged", 0));
-    cluster.apply(Op::put_leased(format!("/job/{}", job(2)), "damaged", 0));
+    cluster.apply(Op::put_leased(format!("/job/{}", job(9)), "damaged", NO_LEASE));
+    cluster.apply(Op::put_leased(format!("/job/{}", job(2)), "damaged", NO_LEASE));
     assert!(cluster.check(&mut indexer).await.is_trusted);
     assert_eq!(cluster.check(&mut indexer).await.examined, 0);
     assert_eq!(cluster.keys("/job-live/").len(), 1);
+    // Only invariant I1, that every record is readable, is violated.
     assert!(cluster.violations().iter().all(|text| text.starts_with("I1 ")));
 }
 
 #[tokio::test]
 async fn a_watermark_beyond_the_revision_of_a_restored_store_is_ignored() {
     let (mut cluster, _) = trusted().await;
-    cluster.apply(Op::put_leased(STATUS, r#"{"v":1,"verified":1000000}"#, 0));
+    cluster.apply(Op::put_leased(STATUS, r#"{"v":1,"verified":1000000}"#, NO_LEASE));
     cluster.as_older_release = true;
-    cluster.cancel(2, "");
+    cluster.cancel(2);
     cluster.check(&mut Indexer::default()).await;
     cluster.assert_consistent();
 }
@@ -160,7 +173,7 @@ fn a_repair_conflicts_with_a_write_of_its_record() {
     cluster.admit(1);
     let keys = cluster.keys("/job/");
     let planned = index::repair(&cluster.world.view(), &keys).unwrap();
-    cluster.cancel(1, "");
+    cluster.cancel(1);
     assert_eq!(cluster.world.commit(planned), None);
     assert_eq!(cluster.world.must(|view| index::repair(view, &keys)), 1);
     assert!(cluster.keys("/job-live/").is_empty());

@@ -55,7 +55,7 @@ fn campaign_random_interleavings_keep_every_invariant_and_settle() {
         "release_unstarted",
         "main_failed",
         "resume",
-        "give back",
+        "release_kept",
         "cancel_by_force",
         "drain",
         "cancel_drain",

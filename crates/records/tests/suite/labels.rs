@@ -29,13 +29,17 @@ fn invalid_labels_are_rejected_with_their_cause() {
     }
     assert!(Labels::new([("a=b", "c")]).unwrap_err().text.contains("must not contain \"=\""));
     let many = |count| Labels::new((0..count).map(|n: u32| (n.to_string(), "v".repeat(63))));
-    assert!(many(16).is_ok() && many(17).unwrap_err().text.contains("at most 16"));
+    assert!(many(16).is_ok());
+    assert!(many(17).unwrap_err().text.contains("at most 16"));
+    // Whitespace is trimmed, a value may contain `=`, and an equal label may be repeated.
     assert_eq!(labels(&[" a = b=c", "a=b=c"]).unwrap().as_map()["a"], "b=c");
 }
 
 #[test]
 fn a_token_from_an_older_release_matches_any_labels() {
     let world = World::default();
+    // Stores the token and retries its request with these labels. `Ok(true)` means that the retry finds the earlier
+    // run.
     let retry = |token: &RunToken, items: &[&str]| {
         let put = TxnBuilder::new().put(&RunTokenKey::new(&trigger("t")), token).returning(());
         world.kv.apply_txn(put.txn()).unwrap();
@@ -48,6 +52,7 @@ fn a_token_from_an_older_release_matches_any_labels() {
         from_bytes(include_bytes!("../../testdata/run-token-with-labels.json")).unwrap();
     assert_eq!(retry(&token, &["team=ads"]), Ok(true));
     assert_eq!(retry(&token, &["team=web"]), Err(Class::Different));
+    // An older release stored no labels in the token.
     token.extra.clear();
     assert_eq!(retry(&token, &["team=web"]), Ok(true));
 }

@@ -12,24 +12,31 @@ use serde_json::{Value, json};
 
 use crate::{deployments, due_times};
 
+/// The JSON pointer of the whole value.
+const ROOT: &str = "";
 /// The JSON pointers of the objects within a run template.
-const TEMPLATE: [&str; 5] = ["", "/stated", "/options", "/spec", "/spec/program"];
+const TEMPLATE: [&str; 5] = [ROOT, "/stated", "/options", "/spec", "/spec/program"];
 
 /// Adds an unknown field to each of these objects, and to each object of the run template at the pointer `run`.
 fn with_unknown_fields(mut stored: Value, objects: &[&str], run: Option<&str>) -> Value {
-    let parts = run.into_iter().flat_map(|run| TEMPLATE.map(|part| format!("{run}{part}")));
-    for pointer in objects.iter().map(ToString::to_string).chain(parts) {
+    let mut pointers: Vec<String> = objects.iter().map(ToString::to_string).collect();
+    if let Some(run) = run {
+        pointers.extend(TEMPLATE.map(|part| format!("{run}{part}")));
+    }
+    for pointer in pointers {
         stored.pointer_mut(&pointer).expect(&pointer)["later"] = json!({ "at": pointer });
     }
     stored
 }
 
+/// Checks that the fields of `with_unknown_fields` survive parsing as `T` and serializing again.
 fn assert_kept<T: Serialize + DeserializeOwned>(stored: Value, objects: &[&str], run: Option<&str>) {
     let known = json!(serde_json::from_value::<T>(stored).unwrap());
     let later = with_unknown_fields(known, objects, run);
     assert_eq!(json!(serde_json::from_value::<T>(later.clone()).unwrap()), later);
 }
 
+/// Returns the record with unknown fields in its policy, and in its run template at the pointer `run`.
 fn of_a_later_release<T: meta_client::Record>(record: &T, run: &str) -> T {
     let stored =
         with_unknown_fields(serde_json::from_slice(&to_bytes(record)).unwrap(), &["/policy"], Some(run));
@@ -44,16 +51,16 @@ fn nested_values_keep_unknown_fields() {
     let objects = ["/policy", "/generations/0", "/savepoints/0"];
     assert_kept::<Deployment>(deployment, &objects, Some("/generations/1/run"));
 
-    assert_kept::<Application>(json!({}), &["", "/task_manager"], None);
-    assert_kept::<Membership>(json!({}), &[""], None);
+    assert_kept::<Application>(json!({}), &[ROOT, "/task_manager"], None);
+    assert_kept::<Membership>(json!({}), &[ROOT], None);
     assert_kept::<TaskManager>(
         json!({ "application": "a".repeat(32), "number": 1, "version": "" }),
-        &[""],
+        &[ROOT],
         None,
     );
     let request = json!({ "number": 1, "action": "stop", "requested-at": 1, "started": false });
     let snapshots = json!({ "checkpoint": {}, "savepoints": [{}], "requests": [request] });
-    assert_kept::<Snapshots>(snapshots, &["", "/checkpoint", "/savepoints/0", "/requests/0"], None);
+    assert_kept::<Snapshots>(snapshots, &[ROOT, "/checkpoint", "/savepoints/0", "/requests/0"], None);
 }
 
 #[test]
@@ -86,6 +93,6 @@ fn reapplying_a_deployment_keeps_the_fields_of_a_newer_release() {
     assert!(model.apply("v1").differences.is_empty());
     assert_eq!(model.record(), later);
 
-    model.request(Change::Restart, None).unwrap();
+    model.request(Change::Restart).unwrap();
     assert_eq!(model.record().generations[1].run, later.generations[0].run);
 }

@@ -27,6 +27,8 @@ fn jvm_options_are_split_at_whitespace_and_respect_quotes() {
 
 #[test]
 fn invalid_settings_name_the_key_and_not_the_value() {
+    // `hunter2` stands for a password, which no error may quote. Each case has a key, its value and a part of the
+    // error.
     let long = format!("-Da={}", "x".repeat(64 << 10));
     for (key, value, expected) in [
         ("env.java.opts", "-Dpassword=a hunter2", "env.java.opts: word 2"),
@@ -48,6 +50,7 @@ fn invalid_settings_name_the_key_and_not_the_value() {
         let error = read(Engine::Process, &[(key, value)]).err().unwrap_or_else(|| panic!("accepted {key}"));
         assert!(error.contains(expected) && !error.contains("hunter2"), "{key}: {error}");
     }
+    // A process job has one environment, so the two values conflict. Under Flink, `JVM_ARGS` may not be set.
     let conflict = [("containerized.master.env.A", "1"), ("containerized.taskmanager.env.A", "2")];
     assert!(read(Engine::Process, &conflict).is_err());
     assert!(read(Engine::Flink, &[("containerized.master.env.JVM_ARGS", "-ea")]).is_err());
@@ -66,9 +69,11 @@ fn every_key_applies_or_gets_a_warning() {
     ];
     let process = read(Engine::Process, &pairs).unwrap();
     assert_eq!(process.jvm_options, ["-Da", "-Dc", "-Dt"]);
-    assert_eq!((process.environment.len(), process.warnings.len()), (2, 1));
+    assert_eq!(process.environment.len(), 2);
+    assert_eq!(process.warnings.len(), 1);
     let flink = read(Engine::Flink, &pairs).unwrap();
     assert_eq!(flink.jvm_options, ["-Da", "-Dc"]);
-    assert_eq!((flink.environment.len(), flink.warnings.len()), (1, 3));
+    assert_eq!(flink.environment.len(), 1);
+    assert_eq!(flink.warnings.len(), 3);
     assert!(flink.warnings[2].starts_with("env.java.opts.taskmanager has no effect under engine flink"));
 }

@@ -12,15 +12,15 @@ use records::record::{Engine, JobState, PackageRef, RunResult};
 use records::runs::{self, Advance, Advanced};
 use records::{Class, Failure, Reader, Scope, View};
 
-use crate::world::{Proc, World, admit_request, job, trigger};
+use crate::world::{NO_LEASE, Proc, World, admit_request, job, trigger};
 
-struct Setup {
+struct Cluster {
     world: World,
     dispatcher: Proc,
     package: PackageRef,
 }
 
-impl Setup {
+impl Cluster {
     /// Returns a cluster whose indexes are untrusted, because its processes do not advertise the capability.
     fn new() -> Self {
         let world = World::default();
@@ -38,11 +38,11 @@ impl Setup {
     fn trust_index(&self) {
         self.world.kill(&self.dispatcher);
         self.write(Op::delete("/node/a"));
-        self.write(Op::put_leased("/job-index-status/v1", r#"{"v":1,"verified":1}"#, 0));
+        self.write(Op::put_leased("/job-index-status/v1", r#"{"v":1,"verified":1}"#, NO_LEASE));
     }
 
     fn admit(&self, number: u128) {
-        self.world.admit(&admit_request(&format!("t{number}"), number, &self.package, &self.dispatcher));
+        self.world.admit(&admit_request(&format!("t{number}"), job(number), &self.package, &self.dispatcher));
     }
 
     fn cancel(&self, number: u128) {
@@ -73,7 +73,7 @@ impl Setup {
     /// Stores copies of the ended job 1 under other ids, without index entries.
     fn copy_ended_job(&self, numbers: std::ops::Range<u128>) {
         let value = self.world.kv.snapshot().get(key(1).as_bytes()).unwrap().value.clone();
-        numbers.for_each(|number| self.write(Op::put_leased(key(number), value.clone(), 0)));
+        numbers.for_each(|number| self.write(Op::put_leased(key(number), value.clone(), NO_LEASE)));
     }
 }
 
@@ -81,27 +81,39 @@ fn key(number: u128) -> String {
     JobKey::new(&job(number)).encode()
 }
 
-/// Returns the job keys and the trigger ids of the runs in a view.
-fn cached(view: &View) -> (Vec<String>, Vec<String>) {
-    let jobs = view.all::<JobKey>().unwrap().into_iter().map(|(key, _)| key.encode());
-    let runs = view.all::<RunKey>().unwrap().into_iter().map(|(key, _)| key.trigger.to_string());
-    (jobs.collect(), runs.collect())
+fn cached_jobs(view: &View) -> Vec<String> {
+    view.all::<JobKey>().unwrap().into_iter().map(|(key, _)| key.encode()).collect()
+}
+
+/// Returns the trigger ids of the runs in a view.
+fn cached_runs(view: &View) -> Vec<String> {
+    view.all::<RunKey>().unwrap().into_iter().map(|(key, _)| key.trigger.to_string()).collect()
 }
 
 /// Counts the job records that are read, and calls `after` with the number of each finished read.
-struct Observed<'a, F> {
+struct CountingReader<'a, F> {
     kv: &'a MemKv,
     after: F,
     reads: AtomicUsize,
-    jobs: AtomicUsize,
-    largest: AtomicUsize,
+    jobs_read: AtomicUsize,
+    most_jobs_in_one_read: AtomicUsize,
 }
 
-fn observed<F: Fn(usize) + Sync>(setup: &Setup, after: F) -> Observed<'_, F> {
-    Observed { kv: &setup.world.kv, after, reads: 0.into(), jobs: 0.into(), largest: 0.into() }
+fn counting_reader(cluster: &Cluster) -> CountingReader<'_, impl Fn(usize) + Sync> {
+    counting_reader_with_hook(cluster, |_| ())
 }
 
-impl<F: Fn(usize) + Sync> Reader for Observed<'_, F> {
+fn counting_reader_with_hook<F: Fn(usize) + Sync>(cluster: &Cluster, after: F) -> CountingReader<'_, F> {
+    CountingReader {
+        kv: &cluster.world.kv,
+        after,
+        reads: 0.into(),
+        jobs_read: 0.into(),
+        most_jobs_in_one_read: 0.into(),
+    }
+}
+
+impl<F: Fn(usize) + Sync> Reader for CountingReader<'_, F> {
     type Error = Failure;
 
     async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
@@ -111,8 +123,8 @@ impl<F: Fn(usize) + Sync> Reader for Observed<'_, F> {
             _ => 0,
         };
         let jobs = reply.value.replies.iter().map(jobs_in).sum();
-        self.jobs.fetch_add(jobs, Ordering::Relaxed);
-        self.largest.fetch_max(jobs, Ordering::Relaxed);
+        self.jobs_read.fetch_add(jobs, Ordering::Relaxed);
+        self.most_jobs_in_one_read.fetch_max(jobs, Ordering::Relaxed);
         (self.after)(self.reads.fetch_add(1, Ordering::Relaxed) + 1);
         Ok(reply)
     }
@@ -126,14 +138,14 @@ struct Cache {
 }
 
 impl Cache {
-    async fn load(setup: &Setup) -> Self {
+    async fn load(cluster: &Cluster) -> Self {
         let mut work = LiveWork::jobs_and_runs();
-        let snapshot = work.load(&setup.world.kv, live::scope(Scope::packages()).ranges()).await.unwrap();
-        Self { work, snapshot, store: setup.world.kv.snapshot() }
+        let snapshot = work.load(&cluster.world.kv, live::scope(Scope::packages()).ranges()).await.unwrap();
+        Self { work, snapshot, store: cluster.world.kv.snapshot() }
     }
 
-    async fn view(&mut self, setup: &Setup) -> View {
-        let store = setup.world.kv.snapshot();
+    async fn view(&mut self, cluster: &Cluster) -> View {
+        let store = cluster.world.kv.snapshot();
         let revision = store.revision();
         let events = store.differences(&self.store, b"").into_iter().map(|(old, new)| match new {
             Some(kv) => Event { kind: EventKind::Put, kv: kv.clone(), prev: None },
@@ -144,7 +156,7 @@ impl Cache {
             }
         });
         let batch = WatchBatch { revision, events: events.collect() };
-        self.work.apply(&setup.world.kv, &mut self.snapshot, &batch).await.unwrap();
+        self.work.apply(&cluster.world.kv, &mut self.snapshot, &batch).await.unwrap();
         self.store = store;
         self.snapshot.clone().into()
     }
@@ -152,120 +164,132 @@ impl Cache {
 
 #[tokio::test]
 async fn an_ended_job_stays_cached_until_its_run_completes() {
-    let setup = Setup::new();
-    let mut cache = Cache::load(&setup).await;
+    let cluster = Cluster::new();
+    let mut cache = Cache::load(&cluster).await;
     let at_start = cache.snapshot.iter().count();
-    setup.admit(1);
-    assert_eq!(cached(&cache.view(&setup).await), (vec![key(1)], vec!["t1".to_owned()]));
-    setup.cancel(1);
-    let view = cache.view(&setup).await;
+    cluster.admit(1);
+    let view = cache.view(&cluster).await;
+    assert_eq!(cached_jobs(&view), [key(1)]);
+    assert_eq!(cached_runs(&view), ["t1"]);
+    cluster.cancel(1);
+    let view = cache.view(&cluster).await;
     assert!(
-        view.snapshot().is_same_as(&Cache::load(&setup).await.snapshot),
+        view.snapshot().is_same_as(&Cache::load(&cluster).await.snapshot),
         "a reload caches the same records"
     );
-    let RunResult::FailureCause(cause) = setup.complete(&view, 1) else { panic!("the job was cancelled") };
+    let RunResult::FailureCause(cause) = cluster.complete(&view, 1) else { panic!("the job was cancelled") };
     assert_eq!(cause.class, "CANCELED");
 
-    setup.finish(2);
-    let view = cache.view(&setup).await;
+    cluster.finish(2);
+    let view = cache.view(&cluster).await;
     assert_eq!(view.snapshot().iter().count(), at_start);
+    // The cache does not report an evicted record as absent: reading or counting it is an error.
     assert_eq!(view.get(&JobKey::new(&job(1))).unwrap_err().class, Class::Internal);
     assert!(!view.knows(&RunKey::new(&trigger("t1"))) && !view.knows(&RunTokenKey::new(&trigger("t1"))));
     assert!(view.count(JobKey::PREFIX).is_err());
+    // The cache's own bookkeeping is empty again too.
     assert_eq!(format!("{:?}", cache.work), format!("{:?}", LiveWork::jobs_and_runs()));
 }
 
 #[tokio::test]
 async fn the_missing_job_of_a_run_in_progress_is_known_to_be_absent() {
-    let setup = Setup::new();
-    setup.admit(1);
-    let mut cache = Cache::load(&setup).await;
-    setup.write(Op::delete(key(1)));
-    assert_eq!(Cache::load(&setup).await.view(&setup).await.get(&JobKey::new(&job(1))), Ok(None));
-    let result = setup.complete(&cache.view(&setup).await, 1);
+    let cluster = Cluster::new();
+    cluster.admit(1);
+    let mut cache = Cache::load(&cluster).await;
+    cluster.write(Op::delete(key(1)));
+    assert_eq!(Cache::load(&cluster).await.view(&cluster).await.get(&JobKey::new(&job(1))), Ok(None));
+    let result = cluster.complete(&cache.view(&cluster).await, 1);
     assert!(matches!(result, RunResult::FailureCause(cause) if cause.class == "JOB_RECORD_LOST"));
 }
 
 #[tokio::test]
 async fn an_evicted_job_is_read_again_when_a_record_refers_to_it() {
-    let setup = Setup::new();
-    setup.finish(1);
-    let mut cache = Cache::load(&setup).await;
+    let cluster = Cluster::new();
+    cluster.finish(1);
+    let mut cache = Cache::load(&cluster).await;
     let cancel = format!("/job-cancel/{}", job(1));
-    setup.write(Op::put_leased(cancel.clone(), r#"{"v":1,"reason":"late"}"#, 0));
-    assert_eq!(cached(&cache.view(&setup).await).0, [key(1)]);
-    setup.write(Op::delete(cancel));
-    assert!(cached(&cache.view(&setup).await).0.is_empty());
+    cluster.write(Op::put_leased(cancel.clone(), r#"{"v":1,"reason":"late"}"#, NO_LEASE));
+    assert_eq!(cached_jobs(&cache.view(&cluster).await), [key(1)]);
+    cluster.write(Op::delete(cancel));
+    assert!(cached_jobs(&cache.view(&cluster).await).is_empty());
 }
 
 #[tokio::test]
 async fn with_a_trusted_index_no_finished_job_is_read() {
-    let setup = Setup::new();
-    (1..4).for_each(|number| setup.finish(number));
-    setup.admit(4);
-    setup.trust_index();
-    let source = observed(&setup, |_| ());
+    let cluster = Cluster::new();
+    (1..4).for_each(|number| cluster.finish(number));
+    cluster.admit(4);
+    cluster.trust_index();
+    let source = counting_reader(&cluster);
     let view = live::load(&source, Scope::default()).await.unwrap();
-    assert_eq!(cached(&view), (vec![key(4)], vec!["t4".to_owned()]));
+    assert_eq!(cached_jobs(&view), [key(4)]);
+    assert_eq!(cached_runs(&view), ["t4"]);
     let (totals, counts) = (live::totals(&source).await.unwrap(), live::count_jobs(&source).await.unwrap());
-    assert_eq!((totals.runs, totals.jobs, counts.active(), counts.ended(JobState::Canceled)), (4, 4, 1, 3));
-    assert_eq!(source.jobs.into_inner(), 1);
+    assert_eq!(totals.runs, 4);
+    assert_eq!(totals.jobs, 4);
+    assert_eq!(counts.active(), 1);
+    assert_eq!(counts.ended(JobState::Canceled), 3);
+    assert_eq!(source.jobs_read.into_inner(), 1);
 }
 
 #[tokio::test]
 async fn an_active_job_without_an_index_entry_is_found_despite_a_stale_index_status() {
-    let setup = Setup::new();
-    setup.finish(1);
-    setup.admit(2);
-    setup.trust_index();
+    let cluster = Cluster::new();
+    cluster.finish(1);
+    cluster.admit(2);
+    cluster.trust_index();
     let entry = format!("/job-live/{}", job(2));
     for key in [entry.as_str(), "/run/t2", "/run-live/t2"] {
-        setup.write(Op::delete(key.to_owned()));
+        cluster.write(Op::delete(key.to_owned()));
     }
-    assert_eq!(cached(&Cache::load(&setup).await.snapshot.into()).0, [key(2)]);
+    assert_eq!(cached_jobs(&Cache::load(&cluster).await.snapshot.into()), [key(2)]);
 
     // A leftover entry makes the numbers agree, so only the repair of the index reveals the job.
-    setup.write(Op::put_leased(format!("/job-live/{}", job(9)), r#"{"v":1}"#, 0));
-    let mut cache = Cache::load(&setup).await;
-    assert!(cached(&cache.view(&setup).await).0.is_empty());
-    setup.write(Op::put_leased(entry, r#"{"v":1}"#, 0));
-    assert_eq!(cached(&cache.view(&setup).await).0, [key(2)]);
+    cluster.write(Op::put_leased(format!("/job-live/{}", job(9)), r#"{"v":1}"#, NO_LEASE));
+    let mut cache = Cache::load(&cluster).await;
+    assert!(cached_jobs(&cache.view(&cluster).await).is_empty());
+    cluster.write(Op::put_leased(entry, r#"{"v":1}"#, NO_LEASE));
+    assert_eq!(cached_jobs(&cache.view(&cluster).await), [key(2)]);
 }
 
 #[tokio::test]
 async fn a_scan_is_paged_and_includes_concurrent_changes() {
-    let setup = Setup::new();
-    setup.finish(1);
-    setup.admit(2);
-    let active = setup.world.kv.snapshot().get(key(2).as_bytes()).unwrap().value.clone();
-    setup.write(Op::put_leased(key(3), active.clone(), 0));
-    setup.copy_ended_job(10..1100);
-    // The second read is the first page, which has the jobs up to 3.
-    let source = observed(&setup, |read| {
+    let cluster = Cluster::new();
+    cluster.finish(1);
+    cluster.admit(2);
+    let active = cluster.world.kv.snapshot().get(key(2).as_bytes()).unwrap().value.clone();
+    cluster.write(Op::put_leased(key(3), active.clone(), NO_LEASE));
+    cluster.copy_ended_job(10..1100);
+    // The second read is the first page, which has the jobs up to 3. Just after it, job 0 is admitted and job 3 ends.
+    let source = counting_reader_with_hook(&cluster, |read| {
         if read == 2 {
-            setup.write(Op::put_leased(key(0), active.clone(), 0));
-            setup.copy_ended_job(3..4);
+            cluster.write(Op::put_leased(key(0), active.clone(), NO_LEASE));
+            cluster.copy_ended_job(3..4);
         }
     });
     let view = live::load(&source, Scope::default()).await.unwrap();
-    assert_eq!((cached(&view).0, view.revision()), (vec![key(0), key(2)], setup.world.kv.revision()));
+    assert_eq!(cached_jobs(&view), [key(0), key(2)]);
+    assert_eq!(view.revision(), cluster.world.kv.revision());
     let counts = live::count_jobs(&source).await.unwrap();
-    assert_eq!((counts.active(), counts.ended(JobState::Canceled)), (2, 1092));
-    assert_eq!(source.largest.into_inner(), 500);
+    // The ended jobs are the 1090 copies, and jobs 1 and 3.
+    assert_eq!(counts.active(), 2);
+    assert_eq!(counts.ended(JobState::Canceled), 1090 + 2);
+    assert_eq!(source.most_jobs_in_one_read.into_inner(), 500, "the page size");
 }
 
 #[tokio::test]
 async fn the_index_and_the_scan_count_flink_jobs_alike() {
-    let setup = Setup::new();
-    setup.finish(1);
-    let mut request = admit_request("t2", 2, &setup.package, &setup.dispatcher);
+    let cluster = Cluster::new();
+    cluster.finish(1);
+    let mut request = admit_request("t2", job(2), &cluster.package, &cluster.dispatcher);
     request.spec.engine = Engine::Flink;
-    setup.world.admit(&request);
-    setup.cancel(2);
-    let scanned = live::count_jobs(&observed(&setup, |_| ())).await.unwrap();
-    assert_eq!((scanned.ended(JobState::Canceled), scanned.ended_on_flink(JobState::Canceled)), (2, 1));
-    setup.trust_index();
-    let source = observed(&setup, |_| ());
+    cluster.world.admit(&request);
+    cluster.cancel(2);
+    let scanned = live::count_jobs(&counting_reader(&cluster)).await.unwrap();
+    assert_eq!(scanned.ended(JobState::Canceled), 2);
+    assert_eq!(scanned.ended_on_flink(JobState::Canceled), 1);
+    cluster.trust_index();
+    let source = counting_reader(&cluster);
     assert_eq!(live::count_jobs(&source).await.unwrap(), scanned);
-    assert_eq!(source.jobs.into_inner(), 0);
+    assert_eq!(source.jobs_read.into_inner(), 0);
 }

@@ -8,6 +8,7 @@ use records::{Plan, TxnBuilder, invariants};
 
 use crate::world::{Proc, World, content, reserve, unit};
 
+/// The digest of `content("x")`.
 const DIGEST: &str = "digest-x";
 
 /// Stores a manifest that lists these packages as its holders, whether or not they exist.
@@ -22,7 +23,7 @@ fn manifest(world: &World) -> Option<Manifest> {
     world.view().get(&ManifestKey { digest: DIGEST.into() }).unwrap().map(|found| found.value)
 }
 
-fn world() -> (World, Proc) {
+fn world_with_node() -> (World, Proc) {
     let world = World::default();
     let node = world.server("n1");
     (world, node)
@@ -30,7 +31,7 @@ fn world() -> (World, Proc) {
 
 #[test]
 fn an_unreferenced_manifest_is_found_and_collected_once() {
-    let (world, node) = world();
+    let (world, node) = world_with_node();
     put_manifest(&world, &["gone:1", "not a package"]);
     world.kv.apply_txn(plan_create(&world, &node, "other:1", "y").txn()).unwrap();
     let view = world.view();
@@ -41,7 +42,8 @@ fn an_unreferenced_manifest_is_found_and_collected_once() {
     let scope = manifest_scope(&view, DIGEST).unwrap();
     assert_eq!(scope.ranges().len(), 2, "the manifest and gone:1");
     world.must(|view| collect_manifest(view, DIGEST));
-    assert_eq!((manifest(&world), invariants(&world.view())), (None, vec![]));
+    assert_eq!(manifest(&world), None);
+    assert_eq!(invariants(&world.view()), []);
     assert!(collect_manifest(&world.view(), DIGEST).unwrap().is_empty(), "the manifest is already deleted");
     assert!(
         collect_manifest(&world.view(), "digest-y").unwrap().is_empty(),
@@ -55,7 +57,7 @@ fn plan_create(world: &World, node: &Proc, id: &str, name: &str) -> Plan<package
 
 #[test]
 fn collection_removes_stale_holders_and_keeps_the_existing_one() {
-    let (world, node) = world();
+    let (world, node) = world_with_node();
     let package = world.package("lib:1", &node, "x");
     put_manifest(&world, &["lib:1", "gone:1"]);
     world.must(|view| collect_manifest(view, DIGEST));
@@ -66,8 +68,10 @@ fn collection_removes_stale_holders_and_keeps_the_existing_one() {
 /// Whichever transaction commits first, the new package ends up with a manifest.
 #[test]
 fn a_create_of_the_same_content_and_the_collection_exclude_each_other() {
+    // Each case has the package to create, and the stale holders that the manifest lists. `?` is not a valid package
+    // id.
     for (id, holders) in [("lib:1", vec!["lib:1"]), ("new:1", vec![]), ("new:1", vec!["new:1", "?"])] {
-        let (world, node) = world();
+        let (world, node) = world_with_node();
         put_manifest(&world, &holders);
         // The create commits first.
         let collect = collect_manifest(&world.view(), DIGEST).unwrap();
@@ -81,7 +85,7 @@ fn a_create_of_the_same_content_and_the_collection_exclude_each_other() {
         assert!(manifest(&world).unwrap().holders.contains(&id.to_owned()));
 
         // The collection commits first, and the create is planned again.
-        let (world, node) = self::world();
+        let (world, node) = world_with_node();
         put_manifest(&world, &holders);
         let create = plan_create(&world, &node, id, "x");
         world.must(|view| collect_manifest(view, DIGEST));

@@ -5,7 +5,7 @@ use meta_client::TypedKey;
 use records::jobs;
 use records::keys::{JobKey, ManifestKey};
 use records::packages::{collect_manifest, manifest_scope};
-use records::record::{Placed, Role};
+use records::record::Placed;
 use records::{Class, Failure, Plan, Scope, TxnBuilder, View, commit};
 
 use crate::world::{World, admit_request, content, drive_request, job};
@@ -17,11 +17,11 @@ const MANY: u32 = 150;
 async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
     let slots = testkit::campaign_size(10, MANY);
     let world = World::default();
-    let node = world.start("n1", &[Role::Jobmaster], slots);
+    let node = world.server_with_slots("n1", slots);
     let dispatcher = world.dispatcher("d1");
     let program = world.package("p:1", &node, "x");
     let place = |number| {
-        world.admit(&admit_request(&format!("t{number}"), number, &program, &dispatcher));
+        world.admit(&admit_request(&format!("t{number}"), job(number), &program, &dispatcher));
         world.must(|view| jobs::drive(view, &drive_request(&job(number))))
     };
     let (me, lease) = (&node.me, node.lease);
@@ -33,7 +33,7 @@ async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
     }
     // The node rejects one more job, even if a dispatcher with a stale view places it there.
     let id = job(0);
-    world.admit(&admit_request("t0", 0, &program, &dispatcher));
+    world.admit(&admit_request("t0", job(0), &program, &dispatcher));
     let driven = world.must(|view| jobs::drive(view, &drive_request(&id)));
     assert!(matches!(driven, jobs::Driven::Waiting(_)), "{driven:?}");
     let mut record = world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
@@ -50,6 +50,7 @@ async fn a_manifest_with_many_stale_holders_is_collected_in_batches() {
     manifest.holders = (0..2 * MANY).map(|number| format!("gone:{number}")).collect();
     let key = ManifestKey { digest };
     put(&world, &key, &manifest);
+    // Each round removes a batch of holders, and the last one deletes the manifest.
     for round in 1.. {
         let view = View::load(&world.kv, Scope::default().and_manifest(&key.digest)).await.unwrap();
         if view.get(&key).unwrap().is_none() {

@@ -8,7 +8,7 @@ use records::packages::{self, Remove, Reservation, content_version, force_remove
 use records::record::{FlinkJob, PackageRef, Unit};
 use records::runs::{self, Advance, Delete};
 
-use crate::world::{Proc, World, admit_request, job, report, reserve, trigger};
+use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, Proc, World, admit_request, job, report, reserve, trigger};
 
 fn users() -> (Actor, Actor) {
     (Actor::restricted("alice"), Actor::restricted("bob"))
@@ -17,16 +17,17 @@ fn users() -> (Actor, Actor) {
 fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef {
     let request = reserve(id, "x", node);
     world.must(|view| reserve_package(view, Reservation::from(&request).by(actor)));
-    world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), 3));
-    world.must(|view| packages::ready(view, &request.unit, &request.op, 1));
+    world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), PACKAGE_BYTES));
+    world.must(|view| packages::ready(view, &request.unit, &request.op, FIRST_EPOCH));
     PackageRef { unit: request.unit, op: request.op }
 }
 
 #[test]
 fn the_creator_of_a_run_survives_its_completion_and_deletion() {
-    let (world, (alice, bob)) = (World::default(), users());
+    let world = World::default();
+    let (alice, bob) = users();
     let request =
-        admit_request("t", 1, &world.package("p:1", &world.server("n"), "x"), &world.dispatcher("d"));
+        admit_request("t", job(1), &world.package("p:1", &world.server("n"), "x"), &world.dispatcher("d"));
     let admit_as = |view: &records::View, actor: &Actor| {
         let mut request = request.clone();
         request.actor = actor.clone();
@@ -56,18 +57,20 @@ fn the_creator_of_a_run_survives_its_completion_and_deletion() {
 #[test]
 fn a_record_without_a_creator_needs_an_admin() {
     let world = World::default();
+    let (alice, _) = users();
     let node = world.server("n");
     let key = UnitKey::new(&world.package("p:1", &node, "x").unit);
-    assert!(users().0.check(&world.view(), &key).unwrap_err().text.contains("no recorded owner"));
+    assert!(alice.check(&world.view(), &key).unwrap_err().text.contains("no recorded owner"));
     world.rejection_of(|view| {
-        reserve_package(view, Reservation::from(&reserve("p:2", "y", &node)).by(&users().0))
+        reserve_package(view, Reservation::from(&reserve("p:2", "y", &node)).by(&alice))
     });
     assert_eq!(Actor::admin("root").check(&world.view(), &key), Ok(()));
 }
 
 #[test]
 fn two_users_cannot_both_get_a_version_of_a_new_name() {
-    let (world, (alice, bob)) = (World::default(), users());
+    let world = World::default();
+    let (alice, bob) = users();
     let node = world.server("n");
     let racing =
         reserve_package(&world.view(), Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob)).unwrap();
@@ -81,10 +84,12 @@ fn two_users_cannot_both_get_a_version_of_a_new_name() {
 
 #[test]
 fn users_share_a_name_whose_versions_hash_their_content() {
-    let (world, (alice, bob)) = (World::default(), users());
+    let world = World::default();
+    let (alice, bob) = users();
     let node = world.server("n");
     let id = |content| format!("cp-app.jar:{}", content_version("app.jar", content));
     package_of(&world, &alice, &id("x"), &node);
+    // Bob may add a version to the name, but only with the content that the version hashes.
     let forged = world.rejection_of(|view| {
         reserve_package(view, Reservation::from(&reserve(&id("y"), "z", &node)).by(&bob))
     });
@@ -94,11 +99,12 @@ fn users_share_a_name_whose_versions_hash_their_content() {
 
 #[test]
 fn an_owners_forced_removal_fails_if_a_run_is_admitted_first() {
-    let (world, (alice, _)) = (World::default(), users());
+    let world = World::default();
+    let (alice, _) = users();
     let package = package_of(&world, &alice, "p:1", &world.server("n"));
     let remove = Remove { unit: package.unit.clone(), op: None, reason: String::new() };
     let racing = force_remove_as(&world.view(), &remove, &alice).unwrap();
-    world.admit(&admit_request("t", 1, &package, &world.dispatcher("d")));
+    world.admit(&admit_request("t", job(1), &package, &world.dispatcher("d")));
     assert!(world.commit(racing).is_none());
     world.rejection_of(|view| force_remove_as(view, &remove, &alice));
 }
@@ -107,8 +113,7 @@ fn an_owners_forced_removal_fails_if_a_run_is_admitted_first() {
 fn stored_records_with_a_creator_are_parsed() {
     let unit: Unit = from_bytes(include_bytes!("../../testdata/package-with-creator.json")).unwrap();
     let job: FlinkJob = from_bytes(include_bytes!("../../testdata/flink-job.json")).unwrap();
-    assert_eq!(
-        (unit.created_by(), job.created_by(), job.submitted_at_ms),
-        (Some("alice"), Some("alice"), 1000)
-    );
+    assert_eq!(unit.created_by(), Some("alice"));
+    assert_eq!(job.created_by(), Some("alice"));
+    assert_eq!(job.submitted_at_ms, 1000);
 }

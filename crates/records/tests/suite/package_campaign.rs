@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::sim::Sim;
-use crate::sim_literal::Literal;
+use crate::sim_literal::NaiveSteps;
 
 /// With at least this many schedules, every planner must have committed.
 const SCHEDULES_FOR_COVERAGE: u64 = 1000;
@@ -20,12 +20,12 @@ const STEPS: usize = 80;
 const CAUGHT_WITHIN: u64 = 200;
 
 /// Runs one schedule until the cluster has settled.
-fn schedule(seed: u64, literal: Literal) -> Sim {
+fn schedule(seed: u64, naive: NaiveSteps) -> Sim {
     let mut sim = Sim::empty(seed);
-    sim.literal = literal;
-    sim.world.allows_replay = literal != Literal::default();
+    sim.naive = naive;
+    sim.world.allows_replay = naive != NaiveSteps::default();
     // Half of the schedules start with a package that jobs can run on.
-    if sim.random_below(2) == 0 {
+    if sim.one_in(2) {
         sim.add_ready_package("a:1", "c0");
     }
     for _ in 0..STEPS {
@@ -47,7 +47,7 @@ fn run(seeds: std::ops::Range<u64>) -> CommitCounts {
             if seed >= seeds.end {
                 break;
             }
-            match catch_unwind(AssertUnwindSafe(|| schedule(seed, Literal::default()))) {
+            match catch_unwind(AssertUnwindSafe(|| schedule(seed, NaiveSteps::default()))) {
                 Ok(sim) => {
                     for (planner, count) in sim.commits {
                         *commits.entry(planner).or_default() += u64::from(count);
@@ -73,7 +73,8 @@ fn run(seeds: std::ops::Range<u64>) -> CommitCounts {
 #[test]
 fn campaign_every_schedule_keeps_the_package_invariants_and_leaks_nothing() {
     if let Some(seed) = testkit::seed() {
-        return drop(run(seed..seed + 1));
+        run(seed..seed + 1);
+        return;
     }
     let schedules = testkit::rounds(testkit::campaign_size(4, 100));
     let commits = run(0..schedules);
@@ -120,25 +121,27 @@ fn campaign_every_schedule_keeps_the_package_invariants_and_leaks_nothing() {
 
 /// Returns the seed of a schedule whose panic message contains `violation`, and the first line of that message. The search
 /// starts at the seed `first_seed`.
-fn find_violation(literal: Literal, violation: &str, first_seed: u64) -> (u64, String) {
+fn find_violation(naive: NaiveSteps, violation: &str, first_seed: u64) -> (u64, String) {
     for seed in (first_seed..CAUGHT_WITHIN).chain(0..first_seed) {
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| schedule(seed, literal))) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| schedule(seed, naive))) {
             let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             if text.contains(violation) {
                 return (seed, text.lines().next().unwrap_or_default().to_owned());
             }
         }
     }
-    panic!("{literal:?}: no {violation:?} within {CAUGHT_WITHIN} schedules");
+    panic!("{naive:?}: no {violation:?} within {CAUGHT_WITHIN} schedules");
 }
 
 #[test]
 fn the_simulation_detects_the_bugs_of_the_naive_protocol() {
-    for (literal, violation, first_seed) in [
-        (Literal { create: true, remove: false }, "invariant: ", 3),
-        (Literal { create: false, remove: true }, " is not on Proc", 20),
+    // The naive create breaks an invariant of the records. The naive removal lets a job start without its files, for
+    // which `Sim::start_main` panics with the second text. `first_seed` is tried first, to save time.
+    for (naive, violation, first_seed) in [
+        (NaiveSteps { create: true, remove: false }, "invariant: ", 3),
+        (NaiveSteps { create: false, remove: true }, " is not on Proc", 20),
     ] {
-        let (seed, text) = find_violation(literal, violation, first_seed);
-        println!("{literal:?} is caught by schedule {seed}: {text}");
+        let (seed, text) = find_violation(naive, violation, first_seed);
+        println!("{naive:?} is caught by schedule {seed}: {text}");
     }
 }

@@ -10,7 +10,11 @@ use records::packages::{
 };
 use records::record::{CopyState, PackageRef, UnitState};
 
-use crate::world::{Proc, World, admit_request, job, report, reserve, unit};
+use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, Proc, World, admit_request, job, report, reserve, unit};
+
+/// The last argument of `preview`.
+const FORCED: bool = true;
+const NOT_FORCED: bool = false;
 
 fn remove_request(id: &str) -> Remove {
     Remove { unit: unit(id), op: None, reason: "removed".into() }
@@ -19,7 +23,7 @@ fn remove_request(id: &str) -> Remove {
 /// Returns a package directory that the node itself has published.
 fn on_disk(id: &str, op: &str, digest: &str) -> Found {
     let unit = unit(id);
-    let published = Published { op: op.into(), digest: digest.into(), bytes: 3, files: 1 };
+    let published = Published { op: op.into(), digest: digest.into(), bytes: PACKAGE_BYTES, files: 1 };
     Found { name: unit.name, version: unit.version, published: Some(published) }
 }
 
@@ -33,12 +37,12 @@ fn package_in_use() -> (World, PackageRef, Proc, Proc) {
     let world = World::default();
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.admit(&admit_request("t", 1, &package, &d));
+    world.admit(&admit_request("t", job(1), &package, &d));
     world.must(|view| records::jobs::drive(view, &crate::world::drive_request(&job(1))));
     let placed = records::jobs::job(&world.view(), &job(1)).unwrap().unwrap().job.placed.clone().unwrap();
     let node = if placed.node == "a" { &a } else { &b };
     if placed.node == "b" {
-        world.must(|view| packages::present(view, &report(&package.unit, &package.op, &b), 3));
+        world.must(|view| packages::present(view, &report(&package.unit, &package.op, &b), PACKAGE_BYTES));
     }
     world.launch(&job(1), node);
     let (job_node, other) = if placed.node == "a" { (a, b) } else { (b, a) };
@@ -49,13 +53,17 @@ fn package_in_use() -> (World, PackageRef, Proc, Proc) {
 fn refs_list_the_run_job_attempt_and_nodes_that_hold_a_package() {
     let (world, package, job_node, _) = package_in_use();
     let held = refs(&world.view(), &package.unit).unwrap();
-    assert_eq!((held.op.as_str(), held.status), (package.op.as_str(), UnitState::Ready));
+    assert_eq!(held.op.as_str(), package.op.as_str());
+    assert_eq!(held.status, UnitState::Ready);
     assert_eq!(held.jobs.len(), 1);
-    assert_eq!((held.jobs[0].job.clone(), held.jobs[0].run.as_str()), (job(1), "t"));
+    assert_eq!(held.jobs[0].job.clone(), job(1));
+    assert_eq!(held.jobs[0].run.as_str(), "t");
     assert_eq!(held.uses.len(), 1);
     let using = &held.uses[0];
-    assert_eq!((using.node.as_str(), using.holder.as_str()), (job_node.me.node.as_str(), job(1).as_str()));
-    assert_eq!((using.run.as_ref().map(|run| run.as_str()), using.attempt), (Some("t"), 1));
+    assert_eq!(using.node.as_str(), job_node.me.node.as_str());
+    assert_eq!(using.holder.as_str(), job(1).as_str());
+    assert_eq!(using.run.as_ref().map(|run| run.as_str()), Some("t"));
+    assert_eq!(using.attempt, 1);
     assert!(
         held.nodes.iter().any(|hold| hold.node == "a" && hold.status == CopyState::Present && hold.alive)
     );
@@ -64,7 +72,8 @@ fn refs_list_the_run_job_attempt_and_nodes_that_hold_a_package() {
     // The node dies. Its use expires with its lease, but its copy record and the job's pin remain.
     world.kill(&job_node);
     let held = refs(&world.view(), &package.unit).unwrap();
-    assert_eq!((held.jobs.len(), held.uses.len()), (1, 0));
+    assert_eq!(held.jobs.len(), 1);
+    assert_eq!(held.uses.len(), 0);
     assert!(held.nodes.iter().any(|hold| hold.node == job_node.me.node && !hold.alive));
     assert_eq!(refs(&world.view(), &unit("p:2")).unwrap_err().class, Class::NotFound);
 }
@@ -73,11 +82,12 @@ fn refs_list_the_run_job_attempt_and_nodes_that_hold_a_package() {
 fn a_preview_describes_the_removal_and_writes_nothing() {
     let (world, package, job_node, _) = package_in_use();
     let revision = world.view().revision();
-    let safe = preview(&world.view(), &remove_request("p:1"), false).unwrap();
-    assert_eq!((safe.from, safe.to), (UnitState::Ready, UnitState::Removing));
+    let safe = preview(&world.view(), &remove_request("p:1"), NOT_FORCED).unwrap();
+    assert_eq!(safe.from, UnitState::Ready);
+    assert_eq!(safe.to, UnitState::Removing);
     assert_eq!(safe.waits_for, refs(&world.view(), &package.unit).unwrap().holders());
     assert!(safe.ends.is_empty() && safe.deletes.contains(&"a".to_owned()));
-    let forced = preview(&world.view(), &remove_request("p:1"), true).unwrap();
+    let forced = preview(&world.view(), &remove_request("p:1"), FORCED).unwrap();
     assert_eq!(forced.to, UnitState::Purging);
     assert_eq!(forced.ends, [format!("{} on {}", job(1), job_node.me.node)]);
     assert!(forced.waits_for.is_empty());
@@ -86,10 +96,17 @@ fn a_preview_describes_the_removal_and_writes_nothing() {
     // A preview is rejected where the removal would be, and the real removal matches its preview.
     let creating = reserve("q:1", "q", &job_node);
     world.must(|view| packages::reserve_package(view, &creating));
-    assert_eq!(preview(&world.view(), &remove_request("q:1"), false).unwrap_err().class, Class::InProgress);
-    assert_eq!(preview(&world.view(), &remove_request("r:1"), false).unwrap_err().class, Class::NotFound);
+    assert_eq!(
+        preview(&world.view(), &remove_request("q:1"), NOT_FORCED).unwrap_err().class,
+        Class::InProgress
+    );
+    assert_eq!(
+        preview(&world.view(), &remove_request("r:1"), NOT_FORCED).unwrap_err().class,
+        Class::NotFound
+    );
     let removal = world.must(|view| packages::remove(view, &remove_request("p:1")));
-    assert_eq!((removal.state, removal.refs.holders()), (safe.to, safe.waits_for));
+    assert_eq!(removal.state, safe.to);
+    assert_eq!(removal.refs.holders(), safe.waits_for);
 }
 
 /// Returns the only entry in the node's package listing. `disk` is `None` if the node did not respond.
@@ -106,14 +123,17 @@ fn a_record_that_matches_the_disk_is_not_drift() {
     let package = world.package("p:1", &a, "x");
     let good = [on_disk("p:1", &package.op, "digest-x")];
     let found = only_entry(&world, "a", Some(&good));
-    assert_eq!(
-        (found.status, found.disk.state, found.package),
-        (Some("PRESENT"), "PRESENT", Some(UnitState::Ready))
-    );
-    assert_eq!((found.drift, found.why, found.disk.files), (false, None, 1));
+    assert_eq!(found.status, Some("PRESENT"));
+    assert_eq!(found.disk.state, "PRESENT");
+    assert_eq!(found.package, Some(UnitState::Ready));
+    assert!(!found.drift);
+    assert_eq!(found.why, None);
+    assert_eq!(found.disk.files, 1);
     // If the node does not respond, its disk state is unknown, which is not drift.
     let found = only_entry(&world, "a", None);
-    assert_eq!((found.disk.state, found.drift, found.status), ("UNKNOWN", false, Some("PRESENT")));
+    assert_eq!(found.disk.state, "UNKNOWN");
+    assert!(!found.drift);
+    assert_eq!(found.status, Some("PRESENT"));
     // Directories that a user created are listed, even with invalid names.
     let disk = [
         good[0].clone(),
@@ -124,7 +144,8 @@ fn a_record_that_matches_the_disk_is_not_drift() {
     let rows = node_packages(&world.view(), "a", Some(&disk)).unwrap();
     assert_eq!(rows.len(), 4);
     let unregistered: Vec<_> = rows.iter().filter(|row| row.disk.state == "UNREGISTERED").collect();
-    assert!(unregistered.len() == 3 && unregistered.iter().all(|row| !row.drift && row.status.is_none()));
+    assert_eq!(unregistered.len(), 3);
+    assert!(unregistered.iter().all(|row| !row.drift && row.status.is_none()));
     // The listing of node b does not include the copies of node a.
     assert_eq!(node_packages(&world.view(), "b", Some(&[])).unwrap(), []);
 }
@@ -146,7 +167,8 @@ fn each_mismatch_of_record_and_disk_is_reported_as_drift_with_its_reason() {
     let copy = report(&package.unit, &package.op, &a);
     world.must(|view| packages::corrupt(view, &copy, "app.jar CORRUPT"));
     let damaged = only_entry(&world, "a", Some(&[on_disk("p:1", &package.op, "digest-x")]));
-    assert_eq!((damaged.status, damaged.drift), (Some("CORRUPT"), false));
+    assert_eq!(damaged.status, Some("CORRUPT"));
+    assert!(!damaged.drift);
     assert_eq!(damaged.error.as_deref(), Some("app.jar CORRUPT"));
     world.must(|view| packages::failed(view, &copy, "no source"));
     assert_drift(&[on_disk("p:1", &package.op, "digest-x")], "says FAILED, but the copy is on disk");
@@ -155,7 +177,8 @@ fn each_mismatch_of_record_and_disk_is_reported_as_drift_with_its_reason() {
     let disk = [on_disk("q:1", "gone", "digest-q")];
     let rows = node_packages(&world.view(), "b", Some(&disk)).unwrap();
     assert!(rows[0].drift && rows[0].why.as_ref().unwrap().contains("operation gone, which has no record"));
-    assert_eq!((rows[0].package, rows[0].status), (None, None));
+    assert_eq!(rows[0].package, None);
+    assert_eq!(rows[0].status, None);
     let rows = node_packages(&world.view(), "b", Some(&[on_disk("p:1", &package.op, "digest-x")])).unwrap();
     assert!(rows[0].why.as_ref().unwrap().contains("on disk, but has no record"));
 }
@@ -167,7 +190,9 @@ fn a_dead_node_is_listed_from_its_records() {
     world.package("p:1", &a, "x");
     world.kill(&a);
     let found = only_entry(&world, "a", None);
-    assert_eq!((found.status, found.alive, found.disk.state), (Some("PRESENT"), false, "UNKNOWN"));
+    assert_eq!(found.status, Some("PRESENT"));
+    assert!(!found.alive);
+    assert_eq!(found.disk.state, "UNKNOWN");
 }
 
 #[test]
@@ -195,12 +220,15 @@ fn a_package_is_usable_once_enough_live_nodes_have_a_copy() {
     else {
         panic!("no node has a copy yet")
     };
-    assert_eq!((state, present, needed, missing.len()), (UnitState::Creating, 0, 3, 3));
+    assert_eq!(state, UnitState::Creating);
+    assert_eq!(present, 0);
+    assert_eq!(needed, 3);
+    assert_eq!(missing.len(), 3);
     for node in [&a, &b] {
-        world.must(|view| packages::present(view, &report(&id, &create.op, node), 3));
+        world.must(|view| packages::present(view, &report(&id, &create.op, node), PACKAGE_BYTES));
     }
     assert!(matches!(availability(&NodeSelector::Majority), Availability::Waiting { .. }), "not READY yet");
-    world.must(|view| packages::ready(view, &id, &create.op, 1));
+    world.must(|view| packages::ready(view, &id, &create.op, FIRST_EPOCH));
     assert_eq!(
         availability(&NodeSelector::Majority),
         Availability::Usable { on: vec!["a".into(), "b".into()] }
@@ -244,7 +272,9 @@ fn waiting_ends_when_the_package_is_removed_or_its_create_fails() {
     assert!(end_reason("p:1").starts_with("p:1 is being removed"));
     let create = reserve("q:1", "q", &a);
     world.must(|view| packages::reserve_package(view, &create));
-    world.must(|view| packages::abort(view, &create.unit, &create.op, 1, "node a failed: disk full"));
+    world.must(|view| {
+        packages::abort(view, &create.unit, &create.op, FIRST_EPOCH, "node a failed: disk full")
+    });
     assert_eq!(end_reason("q:1"), "creating q:1 failed: node a failed: disk full");
     // `unknown_nodes` returns the names in a selector that match no node.
     let view = world.view();

@@ -1,14 +1,23 @@
 //! Tests the rates and the problems (stalled checkpoints, restart loops, growing lag) that are derived from a Flink
 //! job's metrics. A *reading* is one poll of those metrics.
 
+use std::ops::RangeInclusive;
+
 use records::progress::{CheckpointReading, Judge, Meter, Reading, Totals, VertexReading};
 use records::record::ProblemKind::{self, GrowingLag, Restarts, StalledCheckpoints};
 use records::record::root_cause;
 
-/// Returns a vertex whose two subtasks have run for `seconds`, at 100 records a second, with these shares of busy and
-/// backpressured time.
-fn vertex(id: &str, inputs: &[&str], seconds: f64, (busy, backpressured): (f64, f64)) -> VertexReading {
-    let (records, ms) = (Some(seconds * 100.0), |share: f64| Some(seconds * 2000.0 * share));
+/// The shares of its time for which a vertex is busy and backpressured.
+#[derive(Clone, Copy)]
+struct Load {
+    busy: f64,
+    backpressured: f64,
+}
+
+/// Returns a vertex whose two subtasks have run for `seconds`, at 100 records a second.
+fn vertex(id: &str, inputs: &[&str], seconds: f64, Load { busy, backpressured }: Load) -> VertexReading {
+    let records = Some(seconds * 100.0);
+    let ms = |share: f64| Some(seconds * 2000.0 * share);
     VertexReading {
         id: id.into(),
         inputs: inputs.iter().map(ToString::to_string).collect(),
@@ -16,8 +25,8 @@ fn vertex(id: &str, inputs: &[&str], seconds: f64, (busy, backpressured): (f64, 
         running_subtasks: 2,
         records_read: records,
         records_written: records,
-        source_records: records.filter(|_| inputs.is_empty()),
-        sink_records: records.filter(|_| id == "sink"),
+        source_records: if inputs.is_empty() { records } else { None },
+        sink_records: if id == "sink" { records } else { None },
         busy_ms: ms(busy),
         backpressured_ms: ms(backpressured),
         idle_ms: ms(1.0 - busy - backpressured),
@@ -25,8 +34,14 @@ fn vertex(id: &str, inputs: &[&str], seconds: f64, (busy, backpressured): (f64, 
     }
 }
 
-/// Returns the reading of a source, a map and a sink at the time `now_s`, with counters that cover `run_s` seconds.
-fn pipeline(now_s: u64, run_s: f64, shares: [(f64, f64); 3]) -> Reading {
+/// The time of a reading, and the seconds of running that its counters cover.
+struct At {
+    now_s: u64,
+    run_s: f64,
+}
+
+/// Returns the reading of a source, a map and a sink.
+fn pipeline(At { now_s, run_s }: At, shares: [Load; 3]) -> Reading {
     let vertices = vec![
         vertex("source", &[], run_s, shares[0]),
         vertex("map", &["source"], run_s, shares[1]),
@@ -35,31 +50,36 @@ fn pipeline(now_s: u64, run_s: f64, shares: [(f64, f64); 3]) -> Reading {
     Reading { now_ms: now_s * 1000, vertices, restarts: Some(0), ..Reading::default() }
 }
 
-const IDLE: [(f64, f64); 3] = [(0.1, 0.0); 3];
+const IDLE: [Load; 3] = [Load { busy: 0.1, backpressured: 0.0 }; 3];
 
 #[test]
 fn rates_are_exact_although_flink_reports_stale_counters() {
     let mut meter = Meter::default();
-    assert_eq!(meter.measure(&pipeline(100, 5.0, IDLE), 0).totals.records_in_per_second, None);
+    assert_eq!(
+        meter.measure(&pipeline(At { now_s: 100, run_s: 5.0 }, IDLE), 0).totals.records_in_per_second,
+        None
+    );
+    // The readings are 10 s apart, but their counters advance irregularly.
     for (now_s, run_s) in [(110, 7.0), (120, 25.0), (130, 25.0), (140, 44.0)] {
-        let sample = meter.measure(&pipeline(now_s, run_s, IDLE), 0);
+        let sample = meter.measure(&pipeline(At { now_s, run_s }, IDLE), 0);
         for operator in &sample.operators {
             assert_eq!([operator.records_in_per_second, operator.records_out_per_second], [Some(100.0); 2]);
         }
         let totals = sample.totals;
-        let found = [totals.records_in_per_second, totals.records_out_per_second, totals.busy];
-        assert_eq!(found, [Some(100.0), Some(100.0), Some(0.1)], "at {now_s}");
+        assert_eq!(totals.records_in_per_second, Some(100.0), "at {now_s}");
+        assert_eq!(totals.records_out_per_second, Some(100.0), "at {now_s}");
+        assert_eq!(totals.busy, Some(0.1), "at {now_s}");
     }
 }
 
 #[test]
 fn a_restart_or_a_missing_task_manager_gives_no_rate_instead_of_a_wrong_one() {
-    let mut incomplete = pipeline(110, 60.0, IDLE);
+    let mut incomplete = pipeline(At { now_s: 110, run_s: 60.0 }, IDLE);
     incomplete.vertices[0].records_read = None;
-    let restarted = Reading { restarts: Some(1), ..pipeline(110, 51.0, IDLE) };
-    for next in [pipeline(110, 2.0, IDLE), incomplete, restarted] {
+    let restarted = Reading { restarts: Some(1), ..pipeline(At { now_s: 110, run_s: 51.0 }, IDLE) };
+    for next in [pipeline(At { now_s: 110, run_s: 2.0 }, IDLE), incomplete, restarted] {
         let mut meter = Meter::default();
-        meter.measure(&pipeline(100, 50.0, IDLE), 0);
+        meter.measure(&pipeline(At { now_s: 100, run_s: 50.0 }, IDLE), 0);
         assert_eq!(meter.measure(&next, 0).totals.records_in_per_second, None);
     }
 }
@@ -68,21 +88,46 @@ fn a_restart_or_a_missing_task_manager_gives_no_rate_instead_of_a_wrong_one() {
 fn the_bottleneck_is_the_vertex_that_holds_up_the_others() {
     for (shares, expected) in [
         (IDLE, None),
-        ([(0.1, 0.9), (0.4, 0.6), (1.0, 0.0)], Some("sink")),
+        (
+            [
+                Load { busy: 0.1, backpressured: 0.9 },
+                Load { busy: 0.4, backpressured: 0.6 },
+                Load { busy: 1.0, backpressured: 0.0 },
+            ],
+            Some("sink"),
+        ),
         // One hot key: half of the map's subtasks are idle, and the sink is busier.
-        ([(0.1, 0.9), (0.5, 0.0), (0.6, 0.0)], Some("map")),
-        ([(0.95, 0.0), (0.2, 0.0), (0.1, 0.0)], Some("source")),
+        (
+            [
+                Load { busy: 0.1, backpressured: 0.9 },
+                Load { busy: 0.5, backpressured: 0.0 },
+                Load { busy: 0.6, backpressured: 0.0 },
+            ],
+            Some("map"),
+        ),
+        (
+            [
+                Load { busy: 0.95, backpressured: 0.0 },
+                Load { busy: 0.2, backpressured: 0.0 },
+                Load { busy: 0.1, backpressured: 0.0 },
+            ],
+            Some("source"),
+        ),
     ] {
         let mut meter = Meter::default();
-        meter.measure(&pipeline(100, 50.0, shares), 0);
-        let sample = meter.measure(&pipeline(110, 60.0, shares), 0);
+        meter.measure(&pipeline(At { now_s: 100, run_s: 50.0 }, shares), 0);
+        let sample = meter.measure(&pipeline(At { now_s: 110, run_s: 60.0 }, shares), 0);
         let found = sample.operators.iter().find(|operator| operator.is_bottleneck);
         assert_eq!(found.map(|operator| operator.id.as_str()), expected);
     }
 }
 
-/// Samples a job every 10 seconds for an hour, and returns the first and the last second at which it has the problem.
-fn problem_period(kind: ProblemKind, job: impl Fn(u64, &mut Reading, &mut Totals)) -> Option<(u64, u64)> {
+/// Samples a job every 10 seconds for an hour, and returns the seconds during which it has the problem. `job` edits the
+/// healthy reading of each second.
+fn problem_period(
+    kind: ProblemKind,
+    job: impl Fn(u64, &mut Reading, &mut Totals),
+) -> Option<RangeInclusive<u64>> {
     let mut judge = Judge::default();
     let mut has_problem = |second: &u64| {
         let checkpoints = CheckpointReading {
@@ -100,7 +145,7 @@ fn problem_period(kind: ProblemKind, job: impl Fn(u64, &mut Reading, &mut Totals
     };
     let seconds: Vec<u64> = (0..3600).step_by(10).filter(&mut has_problem).collect();
     assert!(seconds.windows(2).all(|pair| pair[1] - pair[0] == 10), "the problem flaps: {seconds:?}");
-    seconds.first().copied().zip(seconds.last().copied())
+    Some(*seconds.first()?..=*seconds.last()?)
 }
 
 #[test]
@@ -114,6 +159,7 @@ fn checkpoints_that_wait_for_the_store_are_not_stalled() {
     };
     let reading = Reading { is_running: true, checkpoints, ..Reading::default() };
     let mut judge = Judge::default();
+    // The store is down for 600 s. The stall timeout of 60 s starts only afterwards.
     let first_stalled = (0..1200).step_by(10).find(|second| {
         if *second <= 600 {
             judge.excuse_outage(second * 1000);
@@ -125,6 +171,7 @@ fn checkpoints_that_wait_for_the_store_are_not_stalled() {
 
 #[test]
 fn checkpoints_are_stalled_after_three_missed_checkpoint_cycles() {
+    // No checkpoint completes from second 100 to 460. A stall lasts three cycles, but at least 30 s.
     let outage = |change: fn(&mut CheckpointReading)| {
         problem_period(StalledCheckpoints, |second, reading, _| {
             if (100..460).contains(&second) {
@@ -133,23 +180,29 @@ fn checkpoints_are_stalled_after_three_missed_checkpoint_cycles() {
             change(&mut reading.checkpoints);
         })
     };
-    assert_eq!(outage(|_| {}), Some((140, 450)));
-    assert_eq!(outage(|checkpoints| checkpoints.interval_ms = 60_000), Some((290, 450)));
+    assert_eq!(outage(|_| {}), Some(140..=450));
+    assert_eq!(outage(|checkpoints| checkpoints.interval_ms = 60_000), Some(290..=450));
     assert_eq!(
-        outage(|checkpoints| (checkpoints.longest_ms, checkpoints.min_pause_ms) = (70_000, 60_000)),
+        outage(|checkpoints| {
+            checkpoints.longest_ms = 70_000;
+            checkpoints.min_pause_ms = 60_000;
+        }),
         None
     );
     assert_eq!(outage(|checkpoints| checkpoints.is_taking_savepoint = true), None);
     assert_eq!(outage(|checkpoints| checkpoints.interval_ms = 0), None);
     assert_eq!(outage(|checkpoints| checkpoints.pauses_in_backlog = true), None);
-    let hanging =
-        outage(|checkpoints| (checkpoints.pauses_in_backlog, checkpoints.in_progress) = (true, Some(102)));
-    assert_eq!(hanging, Some((140, 450)));
+    let hanging = outage(|checkpoints| {
+        checkpoints.pauses_in_backlog = true;
+        checkpoints.in_progress = Some(102);
+    });
+    assert_eq!(hanging, Some(140..=450));
 }
 
 #[test]
 fn a_restore_and_the_first_checkpoint_may_take_long() {
-    let first = |has_failed: bool| {
+    // The restore takes 1000 s, and the first checkpoint another 500 s.
+    let stall_period = |has_failed: bool| {
         problem_period(StalledCheckpoints, |second, reading, _| {
             reading.is_running = second >= 1000;
             if second < 1500 {
@@ -163,20 +216,22 @@ fn a_restore_and_the_first_checkpoint_may_take_long() {
             }
         })
     };
-    assert_eq!((first(false), first(true)), (None, Some((1040, 1490))));
+    let [while_in_progress, after_a_failure] = [false, true].map(stall_period);
+    assert_eq!(while_in_progress, None);
+    assert_eq!(after_a_failure, Some(1040..=1490));
 }
 
 #[test]
 fn three_failures_in_close_succession_are_a_restart_loop() {
+    // Fails the job every `every` seconds, until the second `until`.
     let failures = |every: u64, until: u64| {
         problem_period(Restarts, |second, reading, _| {
             reading.new_failures = (second % every == 0 && second <= until).into()
         })
     };
-    // `failures(every, until)` fails the job every `every` seconds until the second `until`.
     assert_eq!(failures(10, 10), None);
-    assert_eq!(failures(10, 300), Some((20, 350)));
-    assert_eq!(failures(300, 1500), Some((600, 2090)));
+    assert_eq!(failures(10, 300), Some(20..=350));
+    assert_eq!(failures(300, 1500), Some(600..=2090));
     assert_eq!(failures(600, 3600), None);
 }
 
@@ -186,8 +241,9 @@ fn only_a_large_lag_that_keeps_growing_is_a_problem() {
         problem_period(GrowingLag, |second, _, totals| totals.lag_records = Some(of(second)))
     };
     // It grows for 20 minutes, and shrinks as fast.
-    let (from, until) = lag(|second| 50 * second.min(2400_u64.saturating_sub(second))).unwrap();
-    assert!(from == 180 && (1200..1400).contains(&until), "{from} {until}");
+    let period = lag(|second| 50 * second.min(2400_u64.saturating_sub(second))).unwrap();
+    assert_eq!(*period.start(), 180, "the lag is judged over three minutes");
+    assert!((1200..1400).contains(period.end()), "{period:?}");
     assert_eq!(lag(|second| 1_000_000 - 100 * second), None, "the job is catching up");
     assert_eq!(lag(|second| second), None, "the lag is less than a minute of work");
     assert_eq!(lag(|second| 50_000 + second % 50 * 1000), None, "the input comes in bursts");
@@ -195,7 +251,8 @@ fn only_a_large_lag_that_keeps_growing_is_a_problem() {
 
 #[test]
 fn a_job_that_reads_nothing_is_stuck_unless_it_is_idle() {
-    let silent = |busy, backpressured| {
+    // The job reads nothing from second 100 to 1000.
+    let silent = |Load { busy, backpressured }| {
         problem_period(GrowingLag, |second, _, totals| {
             if (100..1000).contains(&second) {
                 totals.records_in_per_second = Some(0.0);
@@ -204,10 +261,9 @@ fn a_job_that_reads_nothing_is_stuck_unless_it_is_idle() {
             }
         })
     };
-    assert_eq!(
-        [silent(0.0, 0.0), silent(0.0, 1.0), silent(1.0, 0.0)],
-        [None, Some((280, 990)), Some((280, 990))]
-    );
+    assert_eq!(silent(Load { busy: 0.0, backpressured: 0.0 }), None);
+    assert_eq!(silent(Load { busy: 0.0, backpressured: 1.0 }), Some(280..=990));
+    assert_eq!(silent(Load { busy: 1.0, backpressured: 0.0 }), Some(280..=990));
 }
 
 #[test]

@@ -5,10 +5,10 @@ use records::packages::{self, Progress, Remove, Reserve, Targets, was_ready};
 use records::record::{CopyState, Unit, UnitOrigin, UnitState};
 use records::{Class, UnitId};
 
-use crate::world::{Proc, World, content, report, reserve, unit};
+use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, Proc, World, content, report, reserve, unit};
 
 /// Starts to register `p:1` on all live nodes. Returns the package and the operation id.
-fn begin(world: &World, coordinator: &Proc) -> (UnitId, String) {
+fn begin_register(world: &World, coordinator: &Proc) -> (UnitId, String) {
     let intent = Reserve {
         origin: UnitOrigin::Register,
         manifest: None,
@@ -31,7 +31,7 @@ fn stored(world: &World, unit: &UnitId) -> Unit {
 
 fn announce(world: &World, unit: &UnitId, op: &str) -> String {
     let (digest, manifest) = content("x");
-    world.must(|view| packages::announce(view, unit, op, 1, &digest, &manifest));
+    world.must(|view| packages::announce(view, unit, op, FIRST_EPOCH, &digest, &manifest));
     digest
 }
 
@@ -39,9 +39,9 @@ fn announce(world: &World, unit: &UnitId, op: &str) -> String {
 fn a_register_is_ready_once_every_live_target_has_adopted_the_announced_files() {
     let world = World::default();
     let nodes = [world.server("a"), world.server("b"), world.server("c")];
-    let (unit, op) = begin(&world, &nodes[0]);
+    let (unit, op) = begin_register(&world, &nodes[0]);
     for node in &nodes[..2] {
-        world.must(|view| packages::inspected(view, &report(&unit, &op, node), "digest-x", 3));
+        world.must(|view| packages::inspected(view, &report(&unit, &op, node), "digest-x", PACKAGE_BYTES));
     }
     let inspections = packages::inspections(&world.view(), &unit, &op).unwrap();
     assert_eq!(inspections.waiting, ["c"]);
@@ -49,12 +49,13 @@ fn a_register_is_ready_once_every_live_target_has_adopted_the_announced_files() 
     // Inspected files do not count as a copy until they are adopted.
     let status = packages::package_status(&world.view(), &unit).unwrap();
     assert!(status.nodes[..2].iter().all(|copy| copy.status == "FETCHING"));
-    let early =
-        world.rejection_of(|view| packages::adopted(view, &report(&unit, &op, &nodes[0]), "digest-x", 3));
+    let early = world.rejection_of(|view| {
+        packages::adopted(view, &report(&unit, &op, &nodes[0]), "digest-x", PACKAGE_BYTES)
+    });
     assert_eq!(early.class, Class::WrongState, "the manifest has not been announced yet");
 
     // A dead target is ignored. When it returns, the report of its previous incarnation does not count.
-    world.must(|view| packages::inspected(view, &report(&unit, &op, &nodes[2]), "digest-y", 3));
+    world.must(|view| packages::inspected(view, &report(&unit, &op, &nodes[2]), "digest-y", PACKAGE_BYTES));
     world.kill(&nodes[2]);
     assert_eq!(packages::inspections(&world.view(), &unit, &op).unwrap().found.len(), 2);
     let restarted = world.server("c");
@@ -65,28 +66,29 @@ fn a_register_is_ready_once_every_live_target_has_adopted_the_announced_files() 
     world.kill(&restarted);
 
     let digest = announce(&world, &unit, &op);
-    world.must(|view| packages::adopted(view, &report(&unit, &op, &nodes[0]), &digest, 3));
-    let rejection = world.rejection_of(|view| packages::ready(view, &unit, &op, 1));
+    world.must(|view| packages::adopted(view, &report(&unit, &op, &nodes[0]), &digest, PACKAGE_BYTES));
+    let rejection = world.rejection_of(|view| packages::ready(view, &unit, &op, FIRST_EPOCH));
     assert_eq!(rejection.class, Class::NotYet, "both live targets must adopt the files");
-    world.must(|view| packages::adopted(view, &report(&unit, &op, &nodes[1]), &digest, 3));
+    world.must(|view| packages::adopted(view, &report(&unit, &op, &nodes[1]), &digest, PACKAGE_BYTES));
     assert_eq!(packages::progress(&world.view(), &unit, &op).unwrap(), Progress::Enough);
-    world.must(|view| packages::ready(view, &unit, &op, 1));
+    world.must(|view| packages::ready(view, &unit, &op, FIRST_EPOCH));
 }
 
 #[test]
 fn a_target_with_different_files_fails_the_register() {
     let world = World::default();
     let nodes = [world.server("a"), world.server("b"), world.server("c")];
-    let (unit, op) = begin(&world, &nodes[0]);
+    let (unit, op) = begin_register(&world, &nodes[0]);
     let digest = announce(&world, &unit, &op);
     for node in &nodes[..2] {
-        world.must(|view| packages::adopted(view, &report(&unit, &op, node), &digest, 3));
+        world.must(|view| packages::adopted(view, &report(&unit, &op, node), &digest, PACKAGE_BYTES));
     }
-    let other =
-        world.rejection_of(|view| packages::adopted(view, &report(&unit, &op, &nodes[2]), "digest-y", 3));
+    let other = world.rejection_of(|view| {
+        packages::adopted(view, &report(&unit, &op, &nodes[2]), "digest-y", PACKAGE_BYTES)
+    });
     assert_eq!(other.class, Class::WrongState);
     // A copy that is reported without a digest fails the register, however many other copies match.
-    world.must(|view| packages::present(view, &report(&unit, &op, &nodes[2]), 3));
+    world.must(|view| packages::present(view, &report(&unit, &op, &nodes[2]), PACKAGE_BYTES));
     let progress = packages::progress(&world.view(), &unit, &op).unwrap();
     assert_eq!(
         progress,
@@ -95,7 +97,10 @@ fn a_target_with_different_files_fails_the_register() {
             disk_full: false
         }
     );
-    assert_eq!(world.rejection_of(|view| packages::ready(view, &unit, &op, 1)).class, Class::NotYet);
+    assert_eq!(
+        world.rejection_of(|view| packages::ready(view, &unit, &op, FIRST_EPOCH)).class,
+        Class::NotYet
+    );
 }
 
 #[test]
@@ -104,18 +109,20 @@ fn only_a_target_of_a_register_in_progress_may_report_an_inspection() {
     let (a, b) = (world.server("a"), world.server("b"));
     let created = reserve("q:1", "y", &a);
     world.must(|view| packages::reserve_package(view, &created));
-    let rejection =
-        world.rejection_of(|view| packages::inspected(view, &report(&created.unit, &created.op, &a), "d", 3));
+    let rejection = world.rejection_of(|view| {
+        packages::inspected(view, &report(&created.unit, &created.op, &a), "d", PACKAGE_BYTES)
+    });
     assert_eq!(rejection.class, Class::UnitNotReady, "the operation is a create, not a register");
 
-    let (unit, op) = begin(&world, &a);
-    world.must(|view| packages::inspected(view, &report(&unit, &op, &b), "digest-x", 3));
+    let (unit, op) = begin_register(&world, &a);
+    world.must(|view| packages::inspected(view, &report(&unit, &op, &b), "digest-x", PACKAGE_BYTES));
     let non_target = world.server("late");
-    let rejection =
-        world.rejection_of(|view| packages::inspected(view, &report(&unit, &op, &non_target), "d", 3));
+    let rejection = world
+        .rejection_of(|view| packages::inspected(view, &report(&unit, &op, &non_target), "d", PACKAGE_BYTES));
     assert_eq!(rejection.class, Class::UnitNotReady, "the node is not a target");
-    world.must(|view| packages::abort(view, &unit, &op, 1, "they differ"));
-    let late = world.rejection_of(|view| packages::inspected(view, &report(&unit, &op, &a), "digest-x", 3));
+    world.must(|view| packages::abort(view, &unit, &op, FIRST_EPOCH, "they differ"));
+    let late = world
+        .rejection_of(|view| packages::inspected(view, &report(&unit, &op, &a), "digest-x", PACKAGE_BYTES));
     assert_eq!(late.class, Class::UnitNotReady);
     assert_eq!(packages::inspections(&world.view(), &unit, &op).unwrap_err().class, Class::Fenced);
     world.must(|view| packages::dropped(view, &report(&unit, &op, &b)));
@@ -128,7 +135,7 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
     let removal = |unit: &UnitId| Remove { unit: unit.clone(), op: None, reason: "removed".into() };
     let world = World::default();
     let a = world.server("a");
-    let (id, op) = begin(&world, &a);
+    let (id, op) = begin_register(&world, &a);
     assert!(!was_ready(&stored(&world, &id)), "CREATING");
     // Force-removed while CREATING.
     let forced = World::clone(&world);
@@ -137,17 +144,17 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
     assert!(!was_ready(&stored(&forced, &id)), "force-removed while CREATING");
     forced.must(|view| packages::finish(view, &id, &op));
 
-    let (id, op) = begin(&world, &a);
+    let (id, op) = begin_register(&world, &a);
     world.kill(&a);
     world.must(|view| packages::coordinator_lost(view, &id, &op));
     assert!(!was_ready(&stored(&world, &id)), "its coordinator was lost");
     world.must(|view| packages::finish(view, &id, &op));
 
     let a = world.server("a");
-    let (id, op) = begin(&world, &a);
+    let (id, op) = begin_register(&world, &a);
     let digest = announce(&world, &id, &op);
-    world.must(|view| packages::adopted(view, &report(&id, &op, &a), &digest, 3));
-    world.must(|view| packages::ready(view, &id, &op, 1));
+    world.must(|view| packages::adopted(view, &report(&id, &op, &a), &digest, PACKAGE_BYTES));
+    world.must(|view| packages::ready(view, &id, &op, FIRST_EPOCH));
     assert!(was_ready(&stored(&world, &id)), "READY");
     world.must(|view| packages::remove(view, &removal(&id)));
     assert!(was_ready(&stored(&world, &id)), "REMOVING");
@@ -159,7 +166,8 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
 fn a_copy_record_without_a_digest_round_trips_unchanged() {
     let old = r#"{"v":1,"op":"o","state":"PRESENT","incarnation":5,"bytes_done":3,"uses":0}"#;
     let copy: records::record::Copy = serde_json::from_str(old).unwrap();
-    assert_eq!((copy.state, copy.digest.as_deref()), (CopyState::Present, None));
+    assert_eq!(copy.state, CopyState::Present);
+    assert_eq!(copy.digest.as_deref(), None);
     assert!(!serde_json::to_string(&copy).unwrap().contains("digest"));
     assert_eq!(unit("p:1").to_string(), "p:1");
 }

@@ -5,7 +5,7 @@ use records::keys::{CopyKey, UnitKey};
 use records::packages::{self, Progress, Reserve, Targets};
 use records::record::UnitOrigin;
 
-use crate::world::{World, content, report, reserve};
+use crate::world::{FIRST_EPOCH, NO_BYTES_YET, NO_LEASE, PACKAGE_BYTES, World, content, report, reserve};
 
 #[test]
 fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
@@ -14,7 +14,7 @@ fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
     let request = Reserve { targets: Targets::Live, ..reserve("p:1", "x", &a) };
     let unit = &request.unit;
     world.must(|view| packages::reserve_package(view, &request));
-    world.must(|view| packages::present(view, &report(unit, "op-x", &a), 3));
+    world.must(|view| packages::present(view, &report(unit, "op-x", &a), PACKAGE_BYTES));
     world.must(|view| packages::failed(view, &report(unit, "op-x", &c), "no source"));
     assert_eq!(
         world.rejection_of(|view| packages::resume(view, unit, "op-x", &b.me)).class,
@@ -22,28 +22,32 @@ fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
     );
 
     world.kill(&a);
-    // Two nodes race to resume the create. Resuming is idempotent, and raises the epoch to 2.
+    // Two nodes race to resume the create. Resuming is idempotent, and raises the epoch.
+    let new_epoch = FIRST_EPOCH + 1;
     let rival = packages::resume(&world.view(), unit, "op-x", &c.me).unwrap();
     for _ in 0..2 {
-        assert_eq!(world.must(|view| packages::resume(view, unit, "op-x", &b.me)), 2);
+        assert_eq!(world.must(|view| packages::resume(view, unit, "op-x", &b.me)), new_epoch);
     }
     assert!(world.commit(rival).is_none());
     assert!(world.view().get(&CopyKey::new(unit, &c.me.node)).unwrap().is_none());
     assert!(matches!(packages::progress(&world.view(), unit, "op-x"), Ok(Progress::Waiting { .. })));
     assert_eq!(
-        world.rejection_of(|view| packages::abort(view, unit, "op-x", 1, "late")).class,
+        world.rejection_of(|view| packages::abort(view, unit, "op-x", FIRST_EPOCH, "late")).class,
         Class::Fenced
     );
     // Nothing is fetched or READY until the new coordinator has the files.
-    assert_eq!(world.rejection_of(|view| packages::ready(view, unit, "op-x", 2)).class, Class::WrongState);
     assert_eq!(
-        world.rejection_of(|view| packages::fetching(view, &report(unit, "op-x", &c), 0)).class,
+        world.rejection_of(|view| packages::ready(view, unit, "op-x", new_epoch)).class,
+        Class::WrongState
+    );
+    assert_eq!(
+        world.rejection_of(|view| packages::fetching(view, &report(unit, "op-x", &c), NO_BYTES_YET)).class,
         Class::NotYet
     );
 
     let (digest, manifest) = content("x");
-    world.must(|view| packages::announce(view, unit, "op-x", 2, &digest, &manifest));
-    world.must(|view| packages::present(view, &report(unit, "op-x", &c), 3));
+    world.must(|view| packages::announce(view, unit, "op-x", new_epoch, &digest, &manifest));
+    world.must(|view| packages::present(view, &report(unit, "op-x", &c), PACKAGE_BYTES));
     world.kill(&b);
     assert!(packages::stalled(&world.view(), unit).unwrap().is_none(), "c can finish without the client");
     assert_eq!(
@@ -56,14 +60,21 @@ fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
 fn only_an_identical_request_counts_as_a_retry() {
     let world = World::default();
     let (a, _b) = (world.server("a"), world.server("b"));
-    let create = Reserve { request: Some(("r".into(), 0)), ..reserve("p:1", "x", &a) };
+    let create = Reserve { request: Some(("r".into(), NO_LEASE)), ..reserve("p:1", "x", &a) };
     let on_all = Reserve { targets: Targets::Live, ..reserve("q:1", "y", &a) };
     let register = Reserve { origin: UnitOrigin::Register, manifest: None, ..on_all };
-    let is_retry = |first: &Reserve, second: Reserve, id| {
+    // Returns true if `second`, sent with this request id, is a retry of `first`. A create is recognized by its request
+    // id and content, and a register by its directory and nodes.
+    let is_retry = |first: &Reserve, second: Reserve, request_id| {
         world.must(|view| packages::reserve_package(view, first));
         let view = world.view();
-        packages::is_repeated(&view, &view.get(&UnitKey::new(&first.unit)).unwrap().unwrap(), &second, id)
-            .unwrap()
+        packages::is_repeated(
+            &view,
+            &view.get(&UnitKey::new(&first.unit)).unwrap().unwrap(),
+            &second,
+            request_id,
+        )
+        .unwrap()
     };
     assert!(is_retry(&create, create.clone(), Some("r")));
     assert!(!is_retry(&create, create.clone(), Some("other")));

@@ -6,27 +6,29 @@ use records::record::{Exit, JobState, Phase, Run, RunToken, StatedRequest, Token
 use records::runs::{self, Admission, Advance, Delete};
 use records::{Class, packages};
 
-use crate::world::{Proc, World, admit_request, drive_request, job, report, trigger};
+use crate::world::{
+    LATER_MS, PACKAGE_BYTES, Proc, World, admit_request, drive_request, job, report, trigger,
+};
 
-struct Setup {
+struct AdmittedRun {
     world: World,
     node: Proc,
     request: Admission,
 }
 
 /// Returns a cluster in which dispatcher `d` has admitted a run at 00:00:01.
-fn setup() -> Setup {
+fn admitted_run() -> AdmittedRun {
     let world = World::default();
     let (node, d) = (world.server("a"), world.dispatcher("d"));
     let package = world.package("p:1", &node, "x");
-    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &node), 3));
-    let mut request = admit_request("t", 1, &package, &d);
+    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &node), PACKAGE_BYTES));
+    let mut request = admit_request("t", job(1), &package, &d);
     request.now_ms = 1_000;
     world.admit(&request);
-    Setup { world, node, request }
+    AdmittedRun { world, node, request }
 }
 
-impl Setup {
+impl AdmittedRun {
     fn run(&self) -> Run {
         runs::run(&self.world.view(), &trigger("t")).unwrap().unwrap().run.value
     }
@@ -35,7 +37,7 @@ impl Setup {
     fn complete_and_expire(&self) {
         self.world.must(|view| jobs::drive(view, &drive_request(&job(1))));
         let epoch = self.world.launch(&job(1), &self.node);
-        self.world.must(|view| jobs::created(view, &job(1), epoch, 1));
+        self.world.must(|view| jobs::created(view, &job(1), epoch, LATER_MS));
         let seen = jobs::job(&self.world.view(), &job(1)).unwrap().unwrap().job;
         assert_eq!(
             runs::shown_phase(&self.run(), Some(&seen)),
@@ -75,22 +77,24 @@ fn conflicting(stated: &StatedRequest) -> StatedRequest {
 
 #[test]
 fn a_conflicting_request_reports_the_differing_fields_and_the_original_admission() {
-    let cluster = setup();
+    let cluster = admitted_run();
     let expected = "triggerId t was used for a different request that d admitted at 1970-01-01T00:00:01Z; these fields \
                 differ: parallelism";
     let rejection = cluster.lookup(&conflicting(&cluster.request.stated)).unwrap_err();
-    assert_eq!((rejection.class, rejection.text.as_str()), (Class::Different, expected));
+    assert_eq!(rejection.class, Class::Different);
+    assert_eq!(rejection.text.as_str(), expected);
     // The error is the same when only the token is left.
     cluster.complete_and_expire();
     assert_eq!(runs::run(&cluster.world.view(), &trigger("t")).unwrap(), None);
     assert_eq!(cluster.lookup(&conflicting(&cluster.request.stated)).unwrap_err().text, expected);
     let earlier = cluster.lookup(&cluster.request.stated).unwrap().unwrap();
-    assert_eq!((earlier.job, earlier.new), (job(1), false));
+    assert_eq!(earlier.job, job(1));
+    assert!(!earlier.new);
 }
 
 #[test]
 fn a_retry_of_a_deleted_run_reports_the_time_of_the_deletion() {
-    let cluster = setup();
+    let cluster = admitted_run();
     cluster.complete_and_expire();
     let request = Delete { trigger: trigger("t"), token_retention: 0, job_retention: 0, now_ms: 120_000 };
     cluster.world.must(|view| runs::delete(view, &request));
@@ -107,8 +111,10 @@ fn records_without_the_admitting_dispatcher_are_parsed() {
     let token =
         r#"{"v":1,"stated":{},"job":"00000000000000000000000000000001","end":"deleted","ended_at_ms":5}"#;
     let token: RunToken = serde_json::from_str(token).unwrap();
-    assert_eq!((token.end, token.accepted_at_ms, token.accepted_by.as_str()), (TokenEnd::Deleted, 0, ""));
-    let cluster = setup();
+    assert_eq!(token.end, TokenEnd::Deleted);
+    assert_eq!(token.accepted_at_ms, 0);
+    assert_eq!(token.accepted_by.as_str(), "");
+    let cluster = admitted_run();
     let mut run = serde_json::to_value(cluster.run()).unwrap();
     assert!(run.as_object_mut().unwrap().remove("accepted_by").is_some());
     let run: Run = serde_json::from_value(run).unwrap();

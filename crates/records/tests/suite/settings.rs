@@ -8,11 +8,16 @@ use records::record::{Node, Role, Settings};
 
 use crate::world::{Proc, World, node};
 
-/// A key, its value, and the value's *caution* rank. If the values differ, the one with the highest rank is in effect.
-type Setting<'a> = (&'a str, &'a str, Option<u64>);
+#[derive(Clone, Copy)]
+struct Setting<'a> {
+    key: &'a str,
+    value: &'a str,
+    /// If the processes disagree, the value with the highest rank is in effect. Without ranks, each uses its own.
+    caution_rank: Option<u64>,
+}
 
-const WEEK: Setting = ("job.retention", "7d", Some(7));
-const DAY: Setting = ("job.retention", "1d", Some(1));
+const WEEK: Setting = Setting { key: "job.retention", value: "7d", caution_rank: Some(7) };
+const DAY: Setting = Setting { key: "job.retention", value: "1d", caution_rank: Some(1) };
 
 fn register(world: &World, name: &str, node: Node) -> Proc {
     let lease = world.kv.grant(Duration::from_secs(15)).id;
@@ -22,9 +27,11 @@ fn register(world: &World, name: &str, node: Node) -> Proc {
 
 fn start(world: &World, name: &str, values: &[Setting]) -> Proc {
     let (mut node, mut settings) = (node(&[Role::Jobmaster], 1, name), Settings::default());
-    for (key, value, caution) in values {
+    for Setting { key, value, caution_rank } in values {
         settings.values.insert((*key).to_owned(), (*value).to_owned());
-        settings.caution.extend(caution.map(|caution| ((*key).to_owned(), caution)));
+        if let Some(rank) = caution_rank {
+            settings.caution.insert((*key).to_owned(), *rank);
+        }
     }
     node.set_settings(&settings);
     register(world, name, node)
@@ -44,9 +51,10 @@ fn reported(world: &World, observed: &Observed) -> Vec<String> {
 #[test]
 fn the_minority_is_named_even_if_its_value_is_in_effect() {
     let (world, observed) = (World::default(), Observed::default());
+    // This node is of an earlier release, and reports no settings.
     world.server("released");
     start(&world, "a", &[DAY]);
-    assert_eq!(reported(&world, &observed), [""; 0]);
+    assert_eq!(reported(&world, &observed), Vec::<String>::new());
     start(&world, "b", &[WEEK]);
     let tie = "a: node a has job.retention = 1d, but b has 7d, and 7d decides what is deleted";
     assert_eq!(reported(&world, &observed), [tie]);
@@ -59,21 +67,30 @@ fn the_minority_is_named_even_if_its_value_is_in_effect() {
 #[test]
 fn a_process_that_has_left_is_named_only_while_its_value_is_in_effect() {
     let (world, observed) = (World::default(), Observed::default());
-    start(&world, "a", &[DAY, ("engine", "flink", None)]);
-    world.kill(&start(&world, "shorter", &[("job.retention", "1s", Some(0)), ("engine", "process", None)]));
+    start(&world, "a", &[DAY, Setting { key: "engine", value: "flink", caution_rank: None }]);
+    world.kill(&start(
+        &world,
+        "shorter",
+        &[
+            Setting { key: "job.retention", value: "1s", caution_rank: Some(0) },
+            Setting { key: "engine", value: "process", caution_rank: None },
+        ],
+    ));
     world.kill(&start(&world, "longer", &[WEEK]));
     let text = "longer: process longer has left with job.retention = 7d, but a has 1d, and 7d decides what is deleted for a \
                 day after it left";
     assert_eq!(reported(&world, &observed), [text]);
     world.must(|view| nodes::forget(view, "longer"));
-    assert_eq!(reported(&world, &observed), [""; 0]);
+    assert_eq!(reported(&world, &observed), Vec::<String>::new());
 }
 
 #[test]
 fn earlier_releases_are_compared_by_their_quota_and_their_mode() {
     let (world, mut observed) = (World::default(), Observed::default());
+    // A quota of 0 means that the replica has not reported one.
+    let is_voter = true;
     for (name, quota) in [("r1", 4 << 20), ("r2", 2 << 30), ("silent", 0)] {
-        observed.replicas.push(Replica::new(name, true, None).with_settings(Settings::default(), quota));
+        observed.replicas.push(Replica::new(name, is_voter, None).with_settings(Settings::default(), quota));
     }
     for (name, value) in [("d2", true), ("d1", false)] {
         register(&world, name, Node { single_enable: Some(value), ..node(&[Role::Dispatcher], 0, name) });
@@ -87,11 +104,16 @@ fn earlier_releases_are_compared_by_their_quota_and_their_mode() {
 fn a_process_with_many_differing_settings_does_not_hide_another() {
     let world = World::default();
     let keys: Vec<_> = (0..2 * MAX_REASONS_PER_KIND).map(|number| format!("a{number}")).collect();
+    // Node b differs in many settings, and node c only in the retention.
     for (name, value, retention) in [("a", "x", WEEK), ("b", "y", WEEK), ("c", "x", DAY)] {
-        let values: Vec<_> = keys.iter().map(|key| (key.as_str(), value, None)).chain([retention]).collect();
+        let values: Vec<_> = keys
+            .iter()
+            .map(|key| Setting { key: key.as_str(), value, caution_rank: None })
+            .chain([retention])
+            .collect();
         start(&world, name, &values);
     }
     let reasons = reported(&world, &Observed::default());
-    assert_eq!(reasons.len(), MAX_REASONS_PER_KIND + 1);
+    assert_eq!(reasons.len(), MAX_REASONS_PER_KIND + 1, "the last reason summarizes the rest");
     assert!(reasons[1].starts_with("c: "), "{reasons:?}");
 }

@@ -4,7 +4,7 @@ use records::ownership::Actor;
 use records::packages::{self, Remove, Reserve, shared_jar};
 use records::record::{PackageRef, UnitOrigin};
 
-use crate::world::{World, admit_request, report, reserve};
+use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, World, admit_request, job, report, reserve};
 
 #[test]
 fn only_a_pinned_and_replicated_package_of_the_same_owner_is_shared() {
@@ -13,18 +13,20 @@ fn only_a_pinned_and_replicated_package_of_the_same_owner_is_shared() {
     let request = Reserve { origin: UnitOrigin::Private, ..reserve("jar-x:1", "x", &a) };
     let package = PackageRef { unit: request.unit.clone(), op: request.op.clone() };
     world.must(|view| packages::reserve_package(view, &request));
-    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &a), 3));
-    world.must(|view| packages::ready(view, &package.unit, &package.op, 1));
-    let shared = |actor: &Actor| shared_jar(&world.view(), "digest-x", actor, 2).unwrap();
+    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &a), PACKAGE_BYTES));
+    world.must(|view| packages::ready(view, &package.unit, &package.op, FIRST_EPOCH));
+    // A cluster with fewer nodes needs fewer copies.
+    let needed_copies = 2;
+    let shared = |actor: &Actor| shared_jar(&world.view(), "digest-x", actor, needed_copies).unwrap();
     assert_eq!(shared(&Actor::ANONYMOUS), None, "no run has pinned it");
 
-    world.admit(&admit_request("t", 1, &package, &dispatcher));
+    world.admit(&admit_request("t", job(1), &package, &dispatcher));
     assert_eq!(shared(&Actor::ANONYMOUS).as_ref(), Some(&package));
     assert_eq!(shared(&Actor::restricted("bob")), None, "it has another owner");
 
     let b = world.server("b");
     assert_eq!(shared(&Actor::ANONYMOUS), None, "a new package would have two copies");
-    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &b), 3));
+    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &b), PACKAGE_BYTES));
     assert_eq!(shared(&Actor::ANONYMOUS).as_ref(), Some(&package));
 
     let removal = Remove { unit: package.unit, op: None, reason: String::new() };

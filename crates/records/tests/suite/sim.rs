@@ -8,8 +8,6 @@
 //! - a job runs twice at the same time;
 //! - a package becomes READY with too few copies;
 //! - a READY package disappears without a removal.
-//!
-//! P3, P4 and P5 are the guarantees of those names in TESTING.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +19,7 @@ use records::record::{JobState, NodeRef, OnLostStore, PackageRef, Policy, Role, 
 use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, keys, nodes};
 
 use crate::sim_disk::PackageDir;
-use crate::sim_literal::Literal;
+use crate::sim_literal::NaiveSteps;
 use crate::world::{Proc, World, node};
 
 pub const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
@@ -44,6 +42,12 @@ pub struct InFlight {
     effect: Effect,
     from: Proc,
     planner: &'static str,
+}
+
+#[derive(PartialEq)]
+enum Response {
+    Arrives,
+    IsLost,
 }
 
 /// A job's main() process on a node.
@@ -76,12 +80,15 @@ pub struct Sim {
     /// The operation id and digest of each package that became READY and has not been removed.
     ready_packages: BTreeMap<UnitId, (String, Option<String>)>,
     /// The revision and the disk contents at the last call of `check_copies`.
-    pub checked: (i64, BTreeMap<(String, UnitId), PackageDir>),
+    pub checked_revision: i64,
+    pub checked_disk: BTreeMap<(String, UnitId), PackageDir>,
+    /// The package ids that the actions choose from.
     pub units: &'static [&'static str],
-    pub literal: Literal,
+    pub naive: NaiveSteps,
     pub mains: BTreeMap<JobId, Main>,
     /// The epochs whose owner has decided to end or release the job. The owner starts nothing more in them.
     pub given_up: BTreeSet<(JobId, i64)>,
+    /// Every job that each trigger has ever had.
     pub jobs_of: BTreeMap<TriggerId, BTreeSet<JobId>>,
     /// Recent views, from which stale reads are served.
     views: Vec<View>,
@@ -123,9 +130,10 @@ impl Sim {
             was_ready: BTreeSet::new(),
             purged: BTreeSet::new(),
             ready_packages: BTreeMap::new(),
-            checked: Default::default(),
+            checked_revision: 0,
+            checked_disk: BTreeMap::new(),
             units: &["a:1", "b:1"],
-            literal: Literal::default(),
+            naive: NaiveSteps::default(),
             mains: BTreeMap::new(),
             given_up: BTreeSet::new(),
             jobs_of: BTreeMap::new(),
@@ -140,7 +148,7 @@ impl Sim {
         for name in SERVERS.iter().chain(&DISPATCHERS) {
             sim.boot(name);
         }
-        // From here on, invariant I19 compares the index entries with the records.
+        // Mark the indexes as trusted, so that the invariants also compare their entries with the records.
         assert!(sim.world.must(|view| records::index::publish(view, view.revision())));
         sim
     }
@@ -151,6 +159,11 @@ impl Sim {
         self.rng_state ^= self.rng_state >> 7;
         self.rng_state ^= self.rng_state << 17;
         (self.rng_state >> 16) as usize % bound.max(1)
+    }
+
+    /// Returns true with a probability of 1 in `odds`.
+    pub fn one_in(&mut self, odds: usize) -> bool {
+        self.random_below(odds) == 0
     }
 
     pub fn pick<T: Clone>(&mut self, from: &[T]) -> Option<T> {
@@ -180,8 +193,9 @@ impl Sim {
     /// Starts and registers a process, unless its previous registration still exists.
     pub fn boot(&mut self, name: &'static str) {
         let lease = self.world.kv.grant(TTL).id;
-        let roles: &[Role] = if name.starts_with('n') { &[Role::Jobmaster] } else { &[Role::Dispatcher] };
-        let mut node = node(roles, 3, &format!("{name}-{lease}"));
+        let roles: &[Role] = if SERVERS.contains(&name) { &[Role::Jobmaster] } else { &[Role::Dispatcher] };
+        let slots = 3;
+        let mut node = node(roles, slots, &format!("{name}-{lease}"));
         node.advertise(records::record::Capability::INDEXES);
         let request = Register { name: name.into(), node, lease };
         match register(&self.world.view(), &request) {
@@ -221,7 +235,13 @@ impl Sim {
         self.mains.retain(|job, main| main.node != proc.me || keeps(job));
     }
 
-    /// Renews the leases of live processes and advances time by half a TTL. Two calls expire a dead process's lease.
+    /// Lets a whole TTL pass, so that the leases of dead processes expire.
+    pub fn expire_dead_leases(&mut self) {
+        self.advance_time();
+        self.advance_time();
+    }
+
+    /// Renews the leases of live processes and advances time by half a TTL.
     pub fn advance_time(&mut self) {
         for proc in self.procs.values().flatten() {
             assert!(self.world.kv.keep_alive(proc.lease), "{proc:?} lost its lease");
@@ -249,12 +269,16 @@ impl Sim {
             return;
         }
         let flight = InFlight { txn: plan.txn().clone(), effect, from: from.clone(), planner };
-        // 0: the request is lost. 1 and 2: it is delayed. 3: the response is lost.
-        match if self.faults_disabled { 9 } else { self.random_below(10) } {
+        if self.faults_disabled {
+            return self.apply(flight, Response::Arrives);
+        }
+        match self.random_below(10) {
+            // The request is lost.
             0 => {}
+            // The request is delayed.
             1 | 2 => self.in_flight.push(flight),
-            3 => drop(self.apply(flight, false)),
-            _ => drop(self.apply(flight, true)),
+            3 => self.apply(flight, Response::IsLost),
+            _ => self.apply(flight, Response::Arrives),
         }
     }
 
@@ -263,12 +287,12 @@ impl Sim {
         if !self.in_flight.is_empty() {
             let at = self.random_below(self.in_flight.len());
             let flight = self.in_flight.swap_remove(at);
-            self.apply(flight, true);
+            self.apply(flight, Response::Arrives);
         }
     }
 
-    /// Applies a transaction and returns whether it committed. Its effect happens only if the sender gets the response.
-    fn apply(&mut self, flight: InFlight, response_arrives: bool) -> bool {
+    /// Applies a transaction. Its effect happens only if the sender gets the response.
+    fn apply(&mut self, flight: InFlight, response: Response) {
         let is_node = SERVERS.contains(&flight.from.me.node.as_str());
         let world = if is_node { self.world.on(&flight.from) } else { self.world.clone() };
         let revision = match world.try_apply(&flight.txn) {
@@ -278,20 +302,19 @@ impl Sim {
             }
         };
         if revision.is_none() {
-            return false;
+            return;
         }
         *self.commits.entry(flight.planner).or_default() += 1;
         self.log.push(format!("{} {} by {:?}", self.world.view().revision(), flight.planner, flight.from.me));
         self.check_triggers();
         self.check_ready_packages(flight.planner);
         let sender_is_alive = self.procs.values().flatten().any(|proc| proc.me == flight.from.me);
-        if response_arrives && sender_is_alive {
+        if response == Response::Arrives && sender_is_alive {
             self.apply_effect(&flight.from, flight.effect);
         }
-        true
     }
 
-    /// Checks P3: a trigger never creates a second job. Run tokens never expire in this simulation.
+    /// Checks that a trigger never creates a second job. Run tokens never expire in this simulation.
     fn check_triggers(&mut self) {
         let jobs = self.world.view().all::<keys::JobKey>().unwrap();
         for (key, job) in jobs {
@@ -301,7 +324,7 @@ impl Sim {
         assert!(duplicate.is_none(), "{duplicate:?} {:#?}", self.log);
     }
 
-    /// Checks P4: a package becomes READY only with as many intact copies as its policy requires. It then stays READY,
+    /// Checks that a package becomes READY only with as many intact copies as its policy requires. It then stays READY,
     /// with the same content, until it is removed.
     fn check_ready_packages(&mut self, planner: &str) {
         let units = self.world.view().all::<keys::UnitKey>().unwrap();
@@ -319,11 +342,12 @@ impl Sim {
             units.iter().filter(|(_, found)| found.state == UnitState::Ready)
         {
             let Some((_, digest)) = self.ready_packages.get(unit) else {
-                let (on_disk, needed) = (self.intact_copies(unit, found), self.needed(found));
+                // The package has just become READY.
+                let (on_disk, needed_copies) = (self.intact_copies(unit, found), self.needed_copies(found));
                 let log = &self.log;
                 assert!(
-                    on_disk >= needed,
-                    "{unit} is READY on {on_disk} of {needed} by {planner} {:#?} {log:#?}",
+                    on_disk >= needed_copies,
+                    "{unit} is READY on {on_disk} of {needed_copies} by {planner} {:#?} {log:#?}",
                     self.disk
                 );
                 self.ready_packages.insert(unit.clone(), (found.op.clone(), found.manifest.clone()));
@@ -340,7 +364,7 @@ impl Sim {
 
     /// Returns the number of copies that a package's policy requires. Only targets that have been registered without
     /// interruption since the reservation count.
-    fn needed(&self, found: &Stored<Unit>) -> usize {
+    fn needed_copies(&self, found: &Stored<Unit>) -> usize {
         let view = self.world.view();
         let lived = |node: &&String| {
             nodes::current(&view, node).unwrap().is_some_and(|now| now.incarnation < found.create_revision)
@@ -356,12 +380,14 @@ impl Sim {
     fn apply_effect(&mut self, from: &Proc, effect: Effect) {
         match effect {
             Effect::None => {}
-            Effect::RunCreate(op, files) => drop(self.creates.insert(op, (from.me.clone(), files))),
+            Effect::RunCreate(op, files) => {
+                self.creates.insert(op, (from.me.clone(), files));
+            }
             Effect::Start(job, epoch) => self.start_main(from, job, epoch),
         }
     }
 
-    /// Starts main(). Checks that the job is not running already (P5) and that its files are on the node (P4).
+    /// Starts main(). Checks that the job is not running already, and that its files are on the node.
     fn start_main(&mut self, from: &Proc, job: JobId, epoch: i64) {
         let runs = self.mains.get(&job).is_some_and(|main| main.node == from.me && main.epoch == epoch);
         if runs || self.given_up.contains(&(job.clone(), epoch)) {

@@ -7,7 +7,7 @@ use records::record::{CopyState, Unit, UnitOrigin, UnitState};
 use records::{JobId, UnitId, View, nodes};
 
 use crate::sim::{Effect, SERVERS, Sim};
-use crate::world::Proc;
+use crate::world::{NO_BYTES_YET, PACKAGE_BYTES, Proc};
 
 /// The content of one package's directory on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Sim {
 
     /// Deletes the operation's files from the node, or returns adopted files to their user.
     ///
-    /// Checks P4: only a forced removal deletes files under a running main(), and a user's files are deleted only if
+    /// Checks that only a forced removal deletes files under a running main(), and that a user's files are deleted only if
     /// the package was READY.
     pub fn discard_copy(&mut self, node: &Proc, unit: &UnitId, op: &str) {
         let at = (node.me.node.clone(), unit.clone());
@@ -107,15 +107,18 @@ impl Sim {
         let copy = now.get(&CopyKey::new(unit, &node.me.node)).unwrap().filter(|copy| copy.op == op);
         let own_state = copy.filter(|copy| copy.incarnation == node.me.incarnation).map(|copy| copy.state);
         match self.dir(&node.me.node, unit).cloned() {
+            // The copy is intact, and at most needs to be reported.
             Some(dir) if dir.op.as_deref() == Some(op) && !dir.damaged => {
+                // `drains` is true for a complete copy. While it drains, only a job that pins the package may use it.
                 let usable = own_state.is_some_and(|state| {
                     state == CopyState::Present || (drains(state) && report.for_job.is_some())
                 });
                 if !usable {
-                    self.send("present", node, packages::present(&now, &report, 3), Effect::None);
+                    self.send("present", node, packages::present(&now, &report, PACKAGE_BYTES), Effect::None);
                 }
                 return;
             }
+            // The copy is damaged. Report that first, and replace it once no job runs on it.
             Some(dir) if dir.op.as_deref() == Some(op) => {
                 if own_state != Some(CopyState::Corrupt) && own_state != Some(CopyState::Fetching) {
                     return self.send(
@@ -129,16 +132,18 @@ impl Sim {
                     return;
                 }
             }
+            // The files are left over from another operation.
             Some(PackageDir { op: Some(other), .. }) => self.discard_copy(node, unit, &other),
             Some(PackageDir { op: None, .. }) | None => {}
         }
         if own_state != Some(CopyState::Fetching) {
-            self.send("fetching", node, packages::fetching(&now, &report, 0), Effect::None);
+            self.send("fetching", node, packages::fetching(&now, &report, NO_BYTES_YET), Effect::None);
             let now = self.world.view().get(&CopyKey::new(unit, &node.me.node)).unwrap();
             let is_recorded = now.is_some_and(|copy| {
                 copy.state == CopyState::Fetching && copy.incarnation == node.me.incarnation
             });
-            if !is_recorded || (!self.faults_disabled && self.random_below(2) == 0) {
+            // Half of the time, the download is left to a later step.
+            if !is_recorded || (!self.faults_disabled && self.one_in(2)) {
                 return;
             }
         }
@@ -149,19 +154,29 @@ impl Sim {
     fn fetch(&mut self, node: &Proc, unit: &UnitId, found: &Stored<Unit>, report: &CopyReport) {
         let now = self.world.view();
         let wanted = content_of(found.manifest.as_deref().expect("announced"));
-        let disk_is_full = !self.faults_disabled && self.random_below(12) == 0;
+        let disk_is_full = !self.faults_disabled && self.one_in(12);
         let user_files = self.dir(&node.me.node, unit).filter(|dir| dir.op.is_none()).cloned();
         let why = match &user_files {
             _ if disk_is_full => "no space left on device",
             Some(dir) if may_adopt_late(node, found) && dir.content == wanted => {
                 self.adopt(&node.me.node, unit, &found.op);
-                return self.send("present", node, packages::present(&now, report, 3), Effect::None);
+                return self.send(
+                    "present",
+                    node,
+                    packages::present(&now, report, PACKAGE_BYTES),
+                    Effect::None,
+                );
             }
-            Some(_) => "files lie where it belongs",
+            Some(_) => "a user's files are in the package's directory",
             None if !self.has_source(&now, unit, found) => "no source",
             None => {
                 self.publish(&node.me.node, unit, &found.op, &wanted);
-                return self.send("present", node, packages::present(&now, report, 3), Effect::None);
+                return self.send(
+                    "present",
+                    node,
+                    packages::present(&now, report, PACKAGE_BYTES),
+                    Effect::None,
+                );
             }
         };
         self.send("failed", node, packages::failed(&now, report, why), Effect::None);
@@ -179,13 +194,15 @@ impl Sim {
         })
     }
 
-    /// Checks P4: each copy that a live node has recorded as PRESENT is on its disk, with the announced content.
+    /// Checks that each copy that a live node has recorded as PRESENT is on its disk, with the announced content.
     pub fn check_copies(&self) {
         let view = self.world.view();
         for (key, copy) in view.all::<CopyKey>().unwrap() {
             let unit = view.get(&UnitKey::new(&key.unit)).unwrap();
             let now = nodes::current(&view, &key.node).unwrap();
-            let Some(unit) = unit.filter(|unit| unit.op == copy.op && unit.state <= UnitState::Ready) else {
+            let Some(unit) = unit.filter(|unit| {
+                unit.op == copy.op && matches!(unit.state, UnitState::Creating | UnitState::Ready)
+            }) else {
                 continue;
             };
             if copy.state != CopyState::Present || now.is_none_or(|now| now.incarnation != copy.incarnation) {
@@ -214,6 +231,8 @@ impl Sim {
     }
 }
 
+/// Returns true if the node is a target of a register that became READY without it. It may then still adopt the user's
+/// files.
 fn may_adopt_late(node: &Proc, found: &Unit) -> bool {
     found.origin == UnitOrigin::Register
         && found.targets.contains(&node.me.node)

@@ -9,7 +9,7 @@ use records::runs::{self, Advance, Delete};
 use records::{JobId, View};
 
 use crate::sim::{DISPATCHERS, Effect, Main, SERVERS, Sim};
-use crate::world::{Proc, admit_request, begin, job, spec, stated, trigger};
+use crate::world::{NO_BYTES_YET, NOW_MS, Proc, admit_request, begin, job, spec, stated, trigger};
 
 /// The jobs' restart strategies. They allow few restarts, so that some jobs exhaust them.
 const STRATEGIES: [RestartStrategy; 4] = [
@@ -32,13 +32,15 @@ const STOPPED_FOR_RELEASE: JobState = JobState::Restarting;
 impl Sim {
     /// An operator drains a random node, or cancels its drain.
     pub fn drain_node(&mut self) {
-        let (Some(by), name) = (self.alive(&DISPATCHERS), SERVERS[self.random_below(3)]) else { return };
+        let dispatcher = self.alive(&DISPATCHERS);
+        let name = SERVERS[self.random_below(SERVERS.len())];
+        let Some(by) = dispatcher else { return };
         let view = self.view();
         let is_drained = nodes::is_draining(&view, name).unwrap();
         if is_drained || self.faults_disabled {
             self.send("cancel_drain", &by, nodes::cancel_drain(&view, name), Effect::None);
         } else {
-            self.send("drain", &by, nodes::drain(&view, name, 0), Effect::None);
+            self.send("drain", &by, nodes::drain(&view, name, NOW_MS), Effect::None);
         }
     }
 
@@ -75,15 +77,14 @@ impl Sim {
         let Some(program) = self.pick(&ready) else { return };
         let id = format!("t{}", self.random_below(40));
         self.next += 1;
-        let mut request = admit_request(&id, self.next, &program, &dispatcher);
+        let mut request = admit_request(&id, job(self.next), &program, &dispatcher);
         let restart = STRATEGIES[self.random_below(STRATEGIES.len())];
         request.spec = spec(&program, 1 + self.random_below(2) as u32, restart);
-        request.spec.on_lost_store =
-            if self.random_below(3) == 0 { OnLostStore::Keep } else { OnLostStore::Kill };
-        if self.random_below(8) == 0 {
+        request.spec.on_lost_store = if self.one_in(3) { OnLostStore::Keep } else { OnLostStore::Kill };
+        if self.one_in(8) {
             request.stated = stated("other");
         }
-        if self.random_below(8) == 0 {
+        if self.one_in(8) {
             request.job = job(1);
         }
         self.send("admit", &dispatcher, runs::admit_run(&view, &request), Effect::None);
@@ -95,8 +96,10 @@ impl Sim {
         // Usually pick a run that exists.
         let runs = view.all::<RunKey>().unwrap().into_iter().map(|(key, _)| key.trigger).collect::<Vec<_>>();
         let any = trigger(&format!("t{}", self.random_below(40)));
-        let known = self.pick(&runs).filter(|_| self.random_below(4) > 0);
-        let trigger = known.unwrap_or(any);
+        let trigger = match self.pick(&runs) {
+            Some(known) if !self.one_in(4) => known,
+            _ => any,
+        };
         let request = Delete { trigger, token_retention: 0, job_retention: 0, now_ms: 0 };
         self.send("delete", &dispatcher, runs::delete(&view, &request), Effect::None);
     }
@@ -108,7 +111,7 @@ impl Sim {
         let owned =
             view.all::<JobOwnerKey>().unwrap().into_iter().map(|(key, _)| key.job).collect::<Vec<_>>();
         let all = view.all::<JobKey>().unwrap().into_iter().map(|(key, _)| key.job).collect::<Vec<_>>();
-        let any = self.random_below(4) == 0;
+        let any = self.one_in(4);
         let Some(job) = self.pick(if any { &all } else { &owned }) else { return };
         let request = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
         self.send("cancel", &dispatcher, jobs::request_cancel(&view, &request), Effect::None);
@@ -137,7 +140,7 @@ impl Sim {
     pub fn drain_running(&mut self) {
         let (Some(by), Some((_, node))) = (self.alive(&DISPATCHERS), self.some_running()) else { return };
         let name = &node.me.node;
-        self.send_now("drain", &by, nodes::drain(&self.world.view(), name, 0));
+        self.send_now("drain", &by, nodes::drain(&self.world.view(), name, NOW_MS));
         for _ in 0..3 {
             self.work_of(&node);
         }
@@ -181,9 +184,9 @@ impl Sim {
                 None => {
                     self.given_up.insert((job.clone(), epoch));
                     self.send(
-                        "give back",
+                        "release_kept",
                         node,
-                        jobs::release_job(view, jobs::Release::new(&job, epoch, "gone", 0)),
+                        jobs::release_job(view, jobs::Release::new(&job, epoch, "gone", NOW_MS)),
                         Effect::None,
                     );
                 }
@@ -203,7 +206,7 @@ impl Sim {
             }
             self.send("begin_use", node, begun, Effect::None);
         }
-        let view = if self.random_below(2) == 0 { view.clone() } else { self.world.view() };
+        let view = if self.one_in(2) { view.clone() } else { self.world.view() };
         let resumed = jobs::resume(&view, job, main.epoch, &node.me);
         self.send("resume", node, resumed, Effect::None);
     }
@@ -219,7 +222,10 @@ impl Sim {
         }
         let Some((key, _)) = self.pick(&view.all::<RunKey>().unwrap()) else { return };
         let found = runs::run(&view, &key.trigger).unwrap().unwrap();
-        let Some(epoch) = found.epoch.filter(|_| found.owner == Some(dispatcher.me.clone())) else { return };
+        if found.owner != Some(dispatcher.me.clone()) {
+            return;
+        }
+        let Some(epoch) = found.epoch else { return };
         let step = Advance { trigger: key.trigger, epoch, run_retention: 0, token_retention: 0, now_ms: 0 };
         self.send("advance", &dispatcher, runs::advance(&view, &step), Effect::None);
     }
@@ -229,11 +235,14 @@ impl Sim {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let Some((job, found)) = self.pick(&jobs::ownerless(&view).unwrap()) else { return };
-        let give_up_on = found.placed.as_ref().filter(|_| self.random_below(4) == 0).map(|placed| {
-            records::record::NodeRef { node: placed.node.clone(), incarnation: placed.incarnation }
-        });
-        let waited_ms =
-            if self.faults_disabled || self.random_below(2) == 0 { 2 * PAUSE_MS } else { PAUSE_MS / 2 };
+        // Sometimes the dispatcher gives up on the node that has not claimed the job yet.
+        let give_up_on = match &found.placed {
+            Some(placed) if self.one_in(4) => {
+                Some(records::record::NodeRef { node: placed.node.clone(), incarnation: placed.incarnation })
+            }
+            _ => None,
+        };
+        let waited_ms = if self.faults_disabled || self.one_in(2) { 2 * PAUSE_MS } else { PAUSE_MS / 2 };
         let request = jobs::Drive { job, waited_ms, give_up_on, retention: 0, now_ms: 0 };
         self.send("drive", &dispatcher, jobs::drive(&view, &request), Effect::None);
     }
@@ -278,14 +287,14 @@ impl Sim {
         if found.cancel_wished || given_up {
             self.given_up.insert((job.clone(), epoch));
             let state = if found.cancel_wished { JobState::Canceled } else { JobState::Failed };
-            let plan = jobs::ended(view, job, epoch, &ending(state, false));
+            let plan = jobs::ended(view, job, epoch, &ending_before_creation(state));
             return self.send("ended", node, plan, Effect::None);
         }
         let program = found.job.spec.program.clone();
         let used = view.get(&UseKey::new(&program.unit, &node.me.node, &job.to_string())).unwrap();
         if used.is_some_and(|used| used.op == program.op && used.incarnation == node.me.incarnation) {
             // Once the use is recorded, the node starts the job without checking its disk again.
-            let plan = jobs::start_attempt(view, job, epoch, 0);
+            let plan = jobs::start_attempt(view, job, epoch, NOW_MS);
             return self.send("start_attempt", node, plan, Effect::Start(job.clone(), epoch));
         }
         if !self.holds(&node.me.node, &program.unit, &program.op) {
@@ -295,18 +304,18 @@ impl Sim {
                 me: node.me.clone(),
                 for_job: Some(job.clone()),
             };
-            if packages::fetching(view, &report, 0).is_err() {
+            if packages::fetching(view, &report, NO_BYTES_YET).is_err() {
                 self.given_up.insert((job.clone(), epoch));
-                let plan = jobs::ended(view, job, epoch, &ending(JobState::Failed, false));
+                let plan = jobs::ended(view, job, epoch, &ending_before_creation(JobState::Failed));
                 return self.send("ended", node, plan, Effect::None);
             }
             let copy = view.get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
-            if copy.is_some_and(|copy| copy.state == CopyState::Failed) && self.random_below(2) == 0 {
+            if copy.is_some_and(|copy| copy.state == CopyState::Failed) && self.one_in(2) {
                 self.given_up.insert((job.clone(), epoch));
                 return self.send(
                     "release",
                     node,
-                    jobs::release_job(view, jobs::Release::new(job, epoch, "not here", 0)),
+                    jobs::release_job(view, jobs::Release::new(job, epoch, "not here", NOW_MS)),
                     Effect::None,
                 );
             }
@@ -324,36 +333,37 @@ impl Sim {
         }
         if self.is_leaving(view, node) {
             self.given_up.insert((job.clone(), epoch));
-            let plan = jobs::release_job(view, jobs::Release::new(job, epoch, "leaving", 0).unstarted(None));
+            let plan =
+                jobs::release_job(view, jobs::Release::new(job, epoch, "leaving", NOW_MS).unstarted(None));
             return self.send("release_unstarted", node, plan, Effect::None);
         }
-        if !self.literal.remove && self.random_below(3) == 0 {
-            let plan = jobs::start_with_uses(view, job, epoch, node.lease, 0);
-            if self.random_below(8) == 0 {
+        // Sometimes one transaction records the use and starts the attempt.
+        if !self.naive.remove && self.one_in(3) {
+            let plan = jobs::start_with_uses(view, job, epoch, node.lease, NOW_MS);
+            if self.one_in(8) {
                 self.remove_in_between(node, &program);
             }
             return self.send("start_with_uses", node, plan, Effect::Start(job.clone(), epoch));
         }
-        let begun = match self.literal.remove {
-            true => crate::sim_literal::begin_use(view, &begin(&program, job, node)),
-            false => {
-                packages::begin_use(view, &BeginUse { epoch: Some(epoch), ..begin(&program, job, node) })
-            }
+        let begun = if self.naive.remove {
+            crate::sim_literal::begin_use(view, &begin(&program, job, node))
+        } else {
+            packages::begin_use(view, &BeginUse { epoch: Some(epoch), ..begin(&program, job, node) })
         };
-        if begun.is_err() || self.random_below(12) == 0 {
+        if begun.is_err() || self.one_in(12) {
             self.given_up.insert((job.clone(), epoch));
             let plan = jobs::release_job(
                 view,
-                jobs::Release::new(job, epoch, "not here", 0).unstarted(Some(PAUSE_MS)),
+                jobs::Release::new(job, epoch, "not here", NOW_MS).unstarted(Some(PAUSE_MS)),
             );
             return self.send("release_unstarted", node, plan, Effect::None);
         }
-        if self.random_below(8) == 0 {
+        if self.one_in(8) {
             self.remove_in_between(node, &program);
         }
         self.send("begin_use", node, begun, Effect::None);
         let fresh = self.view();
-        let plan = jobs::start_attempt(&fresh, job, epoch, 0);
+        let plan = jobs::start_attempt(&fresh, job, epoch, NOW_MS);
         self.send("start_attempt", node, plan, Effect::Start(job.clone(), epoch));
     }
 
@@ -377,14 +387,9 @@ impl Sim {
             } else if self.is_leaving(view, node) && found.job.spec.restart != RestartStrategy::None {
                 self.end_main(job, STOPPED_FOR_RELEASE);
             } else if !found.job.is_created() || found.job.state == JobState::Restarting {
-                self.send("created", node, jobs::created(view, job, epoch, 0), Effect::None);
-            } else if self.random_below(match found.job.spec.on_lost_store {
-                OnLostStore::Keep => 4,
-                OnLostStore::Kill if self.faults_disabled => 1,
-                OnLostStore::Kill => 3,
-            }) == 0
-            {
-                let state = if self.random_below(2) == 0 { JobState::Finished } else { JobState::Failed };
+                self.send("created", node, jobs::created(view, job, epoch, NOW_MS), Effect::None);
+            } else if self.main_exits_now(found.job.spec.on_lost_store) {
+                let state = if self.one_in(2) { JobState::Finished } else { JobState::Failed };
                 self.end_main(job, state);
             }
             return;
@@ -393,19 +398,29 @@ impl Sim {
             return self.send(
                 "release",
                 node,
-                jobs::release_job(view, jobs::Release::new(job, epoch, "leaving", 0)),
+                jobs::release_job(view, jobs::Release::new(job, epoch, "leaving", NOW_MS)),
                 Effect::None,
             );
         }
         let created = exit_state == JobState::Finished;
         if exit_state == JobState::Failed {
-            let dice = self.random_below(usize::MAX) as u32;
+            let jitter_seed = self.random_below(usize::MAX) as u32;
             let ran_ms = self.random_below(20) as u64;
-            let request = jobs::MainFailed { ending: ending(exit_state, created), ran_ms, dice };
+            let request = jobs::MainFailed { ending: ending(exit_state, created), ran_ms, dice: jitter_seed };
             let plan = jobs::main_failed(view, job, epoch, &request);
             return self.send("main_failed", node, plan, Effect::None);
         }
         self.send("ended", node, jobs::ended(view, job, epoch, &ending(exit_state, created)), Effect::None);
+    }
+
+    /// Decides randomly whether a running main() exits in this step. Kept jobs run longer, so that partitions hit them.
+    fn main_exits_now(&mut self, on_lost_store: OnLostStore) -> bool {
+        let odds = match on_lost_store {
+            OnLostStore::Keep => 4,
+            OnLostStore::Kill if self.faults_disabled => 1,
+            OnLostStore::Kill => 3,
+        };
+        self.one_in(odds)
     }
 
     /// Returns true if the node is draining or stopping.
@@ -422,7 +437,8 @@ impl Sim {
     /// Forgets the main() processes whose exit the store has recorded.
     pub fn reap(&mut self) {
         let view = self.world.view();
-        let owner_of = |job: &JobId| view.get(&JobOwnerKey::new(job)).unwrap().map(|o| o.create_revision);
+        let owner_of =
+            |job: &JobId| view.get(&JobOwnerKey::new(job)).unwrap().map(|owner| owner.create_revision);
         let known =
             |(job, main): &(&JobId, &Main)| main.exit_state.is_some() && owner_of(job) != Some(main.epoch);
         let ended: Vec<_> =
@@ -442,6 +458,10 @@ fn owned(view: &View, node: &Proc) -> Vec<(JobId, i64)> {
         .into_iter()
         .filter(|(_, owner)| owner.node == node.me.node && owner.incarnation == node.me.incarnation);
     mine.map(|(key, owner)| (key.job, owner.create_revision)).collect()
+}
+
+fn ending_before_creation(state: JobState) -> Ending {
+    Ending { state, exit: Default::default(), created: false, retention: 0, now_ms: 0 }
 }
 
 fn ending(state: JobState, created: bool) -> Ending {

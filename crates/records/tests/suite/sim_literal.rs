@@ -10,11 +10,11 @@ use records::record::{Manifest, NameHolder, Unit, UnitState, Use};
 use records::{Class, Plan, Rejection, TxnBuilder, UnitId, View, nodes};
 
 use crate::sim_disk::content_of;
-use crate::world::content;
+use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, content};
 
 /// Selects the operations that use the naive protocol.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Literal {
+pub struct NaiveSteps {
     /// Create checks for a record and then writes its own. It later marks READY, or deletes, whichever record it finds.
     pub create: bool,
     /// A job checks for READY and then increments the usage count. A node deletes its copy when the count is zero.
@@ -37,10 +37,10 @@ pub fn create(view: &View, request: Reserve, files: &str) -> Plan<()> {
         state: UnitState::Creating,
         origin: request.origin,
         coordinator: request.coordinator,
-        epoch: 1,
+        epoch: FIRST_EPOCH,
         manifest: Some(digest.clone()),
         uploading: false,
-        bytes: 3,
+        bytes: PACKAGE_BYTES,
         files: 1,
         policy: request.policy,
         targets: nodes::live_servers(view).unwrap().into_iter().map(|(node, _)| node.node).collect(),
@@ -80,8 +80,8 @@ pub fn forget(view: &View, unit: &UnitId) -> Plan<()> {
     let txn = release_manifest(view, TxnBuilder::new().delete(&key), unit, found.as_ref());
     let txn = txn.delete_prefix(&records::keys::below(CopyKey::PREFIX, unit));
     let prefix = records::keys::versions(&unit.name);
-    let others = view.count(&prefix).unwrap();
-    txn.when(others <= 1, |txn| txn.delete(&NameKey::of(&unit.name))).returning(())
+    let is_last_version = view.count(&prefix).unwrap() <= 1;
+    txn.when(is_last_version, |txn| txn.delete(&NameKey::of(&unit.name))).returning(())
 }
 
 /// Remove, step 4 and 5.1: "check status; when some user code starts, increase usageCount".
@@ -122,7 +122,8 @@ fn manifest_with_holder(view: &View, digest: &str, manifest: Manifest, unit: &Un
 fn release_manifest(view: &View, txn: TxnBuilder, unit: &UnitId, found: Option<&Stored<Unit>>) -> TxnBuilder {
     let Some(digest) = found.and_then(|found| found.manifest.clone()) else { return txn };
     let key = ManifestKey { digest: digest.clone() };
-    let mut record = manifest_with_holder(view, &digest, content(&content_of(&digest)).1, unit);
+    let (_, manifest) = content(&content_of(&digest));
+    let mut record = manifest_with_holder(view, &digest, manifest, unit);
     record.holders.retain(|holder| *holder != unit.to_string());
     if record.holders.is_empty() { txn.delete(&key) } else { txn.put(&key, &record) }
 }

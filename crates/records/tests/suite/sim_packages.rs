@@ -11,7 +11,7 @@ use records::{UnitId, View, nodes};
 
 use crate::sim::{DISPATCHERS, Effect, SERVERS, Sim};
 use crate::sim_disk::content_of;
-use crate::world::{Proc, content, reserve, unit};
+use crate::world::{NO_LEASE, NO_USES, Proc, content, reserve, unit};
 
 impl Sim {
     pub fn create(&mut self) {
@@ -21,20 +21,21 @@ impl Sim {
         let id = self.units[self.random_below(self.units.len())];
         let mut intent = reserve(id, &format!("{}", self.next), &node);
         let files = format!("c{}", self.random_below(2));
-        intent.manifest = Some(content(&files)).filter(|_| self.random_below(2) == 0);
-        intent.uploading = intent.manifest.is_some() && self.random_below(2) == 0;
-        intent.targets = [Targets::Live, Targets::Some(2), Targets::Named(vec!["n1".into()])]
-            [self.random_below(3)]
-        .clone();
+        intent.manifest = if self.one_in(2) { Some(content(&files)) } else { None };
+        intent.uploading = intent.manifest.is_some() && self.one_in(2);
+        let targets = [Targets::Live, Targets::Some(2), Targets::Named(vec!["n1".into()])];
+        intent.targets = targets[self.random_below(targets.len())].clone();
         intent.policy = [Policy::All, Policy::Majority, Policy::Copies(2)][self.random_below(3)];
         // The full simulation creates more private packages, so that some of them are garbage-collected.
-        let one_in = if self.units.len() > 2 { 2 } else { 4 };
-        intent.origin = if self.random_below(one_in) == 0 { UnitOrigin::Private } else { UnitOrigin::Icp };
-        intent.request =
-            Some((format!("r{}", self.random_below(30)), 0)).filter(|_| self.random_below(2) == 0);
-        let plan = match self.literal.create {
-            true => Ok(crate::sim_literal::create(&view, intent.clone(), &files)),
-            false => packages::reserve_package(&view, &intent).map(|plan| plan.map(drop)),
+        let is_full_simulation = self.units.len() > 2;
+        let odds = if is_full_simulation { 2 } else { 4 };
+        intent.origin = if self.one_in(odds) { UnitOrigin::Private } else { UnitOrigin::Icp };
+        let request_id = format!("r{}", self.random_below(30));
+        intent.request = if self.one_in(2) { Some((request_id, NO_LEASE)) } else { None };
+        let plan = if self.naive.create {
+            Ok(crate::sim_literal::create(&view, intent.clone(), &files))
+        } else {
+            packages::reserve_package(&view, &intent).map(|plan| plan.map(drop))
         };
         self.send("reserve", &node, plan, Effect::RunCreate(intent.op, files));
     }
@@ -60,7 +61,7 @@ impl Sim {
         let (op, epoch) = (found.op.clone(), found.epoch);
         if found.coordinator != node.me {
             let holds = self.holds(&node.me.node, unit, &op) && found.origin != UnitOrigin::Register;
-            if let (true, Ok(plan)) = (holds, packages::take_over(view, unit, &op, &node.me)) {
+            if holds && let Ok(plan) = packages::take_over(view, unit, &op, &node.me) {
                 let files = found.manifest.as_deref().map(content_of).unwrap_or_default();
                 self.send("take_over", node, Ok(plan), Effect::RunCreate(op, files));
             }
@@ -72,7 +73,7 @@ impl Sim {
             return self.send(
                 "stranded",
                 node,
-                packages::abort(view, unit, &op, epoch, "nobody carries it"),
+                packages::abort(view, unit, &op, epoch, "stranded"),
                 Effect::None,
             );
         };
@@ -87,11 +88,11 @@ impl Sim {
     /// disconnected.
     fn announce(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>, files: &str) {
         let (op, epoch) = (&found.op, found.epoch);
-        if !self.faults_disabled && self.random_below(10) == 0 {
+        if !self.faults_disabled && self.one_in(10) {
             return self.send(
                 "abort",
                 node,
-                packages::abort(view, unit, op, epoch, "broken off"),
+                packages::abort(view, unit, op, epoch, "the client disconnected"),
                 Effect::None,
             );
         }
@@ -112,8 +113,8 @@ impl Sim {
         let Some((UnitKey { unit }, found)) = self.pick(&creating) else { return };
         let is_running = self.creates.get(&found.op).is_some_and(|(by, _)| *by == found.coordinator);
         let coordinator = self.procs.values().flatten().find(|proc| proc.me == found.coordinator).cloned();
-        if let Some(node) = coordinator.filter(|_| is_running) {
-            let plan = packages::abort(&view, &unit, &found.op, found.epoch, "broken off");
+        if is_running && let Some(node) = coordinator {
+            let plan = packages::abort(&view, &unit, &found.op, found.epoch, "the client disconnected");
             self.send("abort", &node, plan, Effect::None);
         }
     }
@@ -122,13 +123,13 @@ impl Sim {
         let (op, epoch) = (&found.op, found.epoch);
         let give_up = |reason: &str| packages::abort(view, unit, op, epoch, reason);
         match packages::progress(view, unit, op) {
-            Ok(Progress::Enough) if self.literal.create => {
+            Ok(Progress::Enough) if self.naive.create => {
                 self.send("ready", node, Ok(crate::sim_literal::ready(view, unit)), Effect::None);
             }
             Ok(Progress::Enough) => {
                 self.send("ready", node, packages::ready(view, unit, op, epoch), Effect::None);
             }
-            Ok(Progress::Failed { .. } | Progress::NobodyLeft) if self.literal.create => {
+            Ok(Progress::Failed { .. } | Progress::NobodyLeft) if self.naive.create => {
                 self.send(
                     "removed by its create",
                     node,
@@ -142,7 +143,7 @@ impl Sim {
                 }
                 _ => self.send("abort", node, give_up(&reason), Effect::None),
             },
-            Ok(Progress::NobodyLeft) => self.send("abort", node, give_up("nobody"), Effect::None),
+            Ok(Progress::NobodyLeft) => self.send("abort", node, give_up("no target is left"), Effect::None),
             Ok(Progress::Waiting { .. }) | Err(_) => {}
         }
     }
@@ -150,7 +151,7 @@ impl Sim {
     /// A random node updates its copy of a random package to match the package's record.
     pub fn sync_copy(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
-        if self.random_below(8) == 0 {
+        if self.one_in(8) {
             return self.discard_orphans(&node);
         }
         let Some((view, unit, found)) = self.some_unit() else { return };
@@ -159,28 +160,29 @@ impl Sim {
 
     pub fn sync_copy_of(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
         let op = &found.op;
-        let target = found.targets.contains(&node.me.node);
+        let is_target = found.targets.contains(&node.me.node);
         let copy = view.get(&CopyKey::new(unit, &node.me.node)).unwrap().filter(|copy| copy.op == *op);
-        let own = copy.as_ref().filter(|copy| copy.incarnation == node.me.incarnation).map(|copy| copy.state);
-        let here = self.dir(&node.me.node, unit).filter(|dir| dir.op.as_ref() == Some(op)).cloned();
+        let own_state =
+            copy.as_ref().filter(|copy| copy.incarnation == node.me.incarnation).map(|copy| copy.state);
+        let dir_on_disk = self.dir(&node.me.node, unit).filter(|dir| dir.op.as_ref() == Some(op)).cloned();
         match found.state {
-            UnitState::Creating if found.origin == UnitOrigin::Register && target => {
+            UnitState::Creating if found.origin == UnitOrigin::Register && is_target => {
                 self.register_on_target(node, unit, op)
             }
             UnitState::Creating => {
                 let known = found.manifest.is_some() && !found.uploading;
-                if known && target && own.is_none_or(|state| state == CopyState::Fetching) {
+                if known && is_target && own_state.is_none_or(|state| state == CopyState::Fetching) {
                     self.ensure_copy(node, unit, op, None);
                 }
             }
-            UnitState::Ready if own == Some(CopyState::Present) => match here {
+            UnitState::Ready if own_state == Some(CopyState::Present) => match dir_on_disk {
                 Some(dir) if dir.adopted && !dir.confirmed => self.confirm(&node.me.node, unit, op),
                 Some(dir) if dir.damaged => self.ensure_copy(node, unit, op, None),
                 _ => {}
             },
             UnitState::Ready => {
                 let substitute = || packages::substitutes(view, unit, found).unwrap().contains(&node.me.node);
-                if copy.is_some() || here.is_some() || target || substitute() {
+                if copy.is_some() || dir_on_disk.is_some() || is_target || substitute() {
                     self.ensure_copy(node, unit, op, None);
                 }
             }
@@ -191,17 +193,20 @@ impl Sim {
                     self.kill_mains(node, unit, op);
                 }
                 // The naive protocol counts running jobs and ignores pins.
-                match pins.first().filter(|_| !forced && !self.literal.remove) {
-                    Some((pin, _)) if here.is_some() && own.is_none() => {
+                let pin = if forced || self.naive.remove { None } else { pins.first() };
+                match pin {
+                    // A job still needs the copy, which this incarnation has not reported yet.
+                    Some((pin, _)) if dir_on_disk.is_some() && own_state.is_none() => {
                         self.ensure_copy(node, unit, op, Some(pin.job.clone()));
                     }
-                    None if (self.literal.remove || !self.runs_on(node, unit, op))
-                        && (self.faults_disabled || self.random_below(3) > 0) =>
+                    // Nothing needs the copy. While faults are injected, dropping it is sometimes put off.
+                    None if (self.naive.remove || !self.runs_on(node, unit, op))
+                        && (self.faults_disabled || !self.one_in(3)) =>
                     {
                         self.drop_copy(node, unit, op);
                     }
                     _ => {
-                        let plan = packages::draining(view, &report(node, unit, op), 0);
+                        let plan = packages::draining(view, &report(node, unit, op), NO_USES);
                         self.send("draining", node, plan, Effect::None);
                     }
                 }
@@ -214,9 +219,10 @@ impl Sim {
     fn drop_copy(&mut self, node: &Proc, unit: &UnitId, op: &str) {
         let now = self.world.view();
         let report = report(node, unit, op);
-        let plan = match self.literal.remove {
-            true => crate::sim_literal::dropped(&now, &report),
-            false => packages::dropped(&now, &report),
+        let plan = if self.naive.remove {
+            crate::sim_literal::dropped(&now, &report)
+        } else {
+            packages::dropped(&now, &report)
         };
         let Ok(plan) = plan else { return };
         let found = now.get(&UnitKey::new(unit)).unwrap().filter(|found| found.op == op);
@@ -224,7 +230,7 @@ impl Sim {
             self.confirm(&node.me.node, unit, op);
         }
         self.discard_copy(node, unit, op);
-        if self.faults_disabled || self.random_below(4) > 0 {
+        if self.faults_disabled || !self.one_in(4) {
             self.send("dropped", node, Ok(plan), Effect::None);
         }
     }
@@ -270,7 +276,7 @@ impl Sim {
         let view = self.view();
         let id = self.units[self.random_below(self.units.len())];
         let intent = Remove { unit: unit(id), op: None, reason: "removed".into() };
-        if self.random_below(4) == 0 {
+        if self.one_in(4) {
             self.send(
                 "force_remove",
                 &dispatcher,
@@ -307,7 +313,7 @@ impl Sim {
     ///
     /// It skips the abort half of the time, so that another node can take the create over.
     pub fn reconcile_one(&mut self, view: &View, proc: &Proc, unit: &UnitId, found: &Stored<Unit>) {
-        if self.random_below(2) == 0 {
+        if self.one_in(2) {
             let plan = packages::coordinator_lost(view, unit, &found.op);
             self.send("coordinator_lost", proc, plan, Effect::None);
         }
@@ -318,7 +324,7 @@ impl Sim {
             }
         }
         self.send("finish", proc, packages::finish(view, unit, &found.op), Effect::None);
-        if self.faults_disabled || self.random_below(4) == 0 {
+        if self.faults_disabled || self.one_in(4) {
             self.send("sweep_private", proc, packages::sweep_private(view, unit), Effect::None);
         }
     }

@@ -8,14 +8,14 @@ use records::record::{CopyState, OnLostStore, Phase, UnitState};
 use records::{Plan, Rejection, View};
 
 use crate::sim::{DISPATCHERS, Effect, SERVERS, Sim};
-use crate::world::Proc;
+use crate::world::{FullChecks, Proc};
 
 /// The usual number of rounds in which all work completes after the faults stop. `settle` fails after four times as
 /// many.
 const SETTLE_ROUNDS: usize = 60;
 
 impl Sim {
-    /// Takes one random action on jobs, packages or processes.
+    /// Takes one random action on jobs, packages or processes. The more numbers an arm has, the likelier its action is.
     pub fn step(&mut self) {
         match self.random_below(40) {
             0 | 1 | 12 => self.create(),
@@ -26,13 +26,13 @@ impl Sim {
                 1 | 2 => self.drain_node(),
                 _ => self.stop_node(),
             },
-            8 => {
-                let name = self.some_server();
-                self.server_down_or_up(name);
+            8 | 14 => {
+                let name = self.server_with_kept_job_or_any();
+                self.disrupt_or_boot_server(name);
             }
             9 => {
                 let name = DISPATCHERS[self.random_below(2)];
-                if self.random_below(3) == 0 { self.crash(name) } else { self.boot_if_down(name) }
+                if self.one_in(3) { self.crash(name) } else { self.boot_if_down(name) }
             }
             10 => self.advance_time(),
             11 | 13 => self.deliver_delayed(),
@@ -43,10 +43,6 @@ impl Sim {
                 _ => self.sweep(),
             },
             16 => self.cancel_running(),
-            14 => {
-                let name = self.some_server();
-                self.server_down_or_up(name);
-            }
             _ => self.work_step(),
         }
         self.reap();
@@ -63,15 +59,14 @@ impl Sim {
     /// Partitions or crashes a node, preferably one with a kept job, and restarts it after its lease expires. A job
     /// that waits for it is sometimes force-cancelled.
     fn partition_node_with_kept_job(&mut self) {
-        let name = self.some_server();
-        if self.random_below(4) == 0 {
+        let name = self.server_with_kept_job_or_any();
+        if self.one_in(4) {
             self.crash(name)
         } else {
             self.partition(name)
         }
-        self.advance_time();
-        self.advance_time();
-        if self.random_below(4) == 0 {
+        self.expire_dead_leases();
+        if self.one_in(4) {
             self.cancel_waiting();
         }
         self.boot_if_down(name);
@@ -79,17 +74,16 @@ impl Sim {
 
     /// Crashes a node, expires its lease, and reconciles its packages before it returns.
     fn lose_server(&mut self) {
-        let name = self.some_server();
+        let name = self.server_with_kept_job_or_any();
         self.crash(name);
-        self.advance_time();
-        self.advance_time();
+        self.expire_dead_leases();
         for _ in 0..3 {
             self.reconcile();
         }
     }
 
     /// Returns a node that runs a job with `OnLostStore::Keep`, or a random node if there is none.
-    fn some_server(&mut self) -> &'static str {
+    fn server_with_kept_job_or_any(&mut self) -> &'static str {
         let any = SERVERS[self.random_below(3)];
         let view = self.world.view();
         let job = |job| view.get(&JobKey::new(job)).unwrap();
@@ -99,7 +93,7 @@ impl Sim {
         keeper.unwrap_or(any)
     }
 
-    fn server_down_or_up(&mut self, name: &'static str) {
+    fn disrupt_or_boot_server(&mut self, name: &'static str) {
         match self.random_below(6) {
             0 => self.crash(name),
             1 => self.partition(name),
@@ -109,14 +103,12 @@ impl Sim {
         // force-cancelled first.
         match self.random_below(3) {
             0 => {
-                self.advance_time();
-                self.advance_time();
+                self.expire_dead_leases();
                 self.cancel_waiting();
                 self.boot_if_down(name);
             }
             1 => {
-                self.advance_time();
-                self.advance_time();
+                self.expire_dead_leases();
                 self.boot_if_down(name);
             }
             _ => {}
@@ -154,18 +146,19 @@ impl Sim {
         match self.random_below(48) {
             0 | 1 => self.create(),
             2 => self.register(),
-            3 if self.random_below(8) == 0 => self.put_user_files("b:1"),
-            3 | 4 if self.random_below(2) == 0 => self.create(),
+            // If the condition of an arm fails, the number falls through to the next arm.
+            3 if self.one_in(8) => self.put_user_files("b:1"),
+            3 | 4 if self.one_in(2) => self.create(),
             3..=5 => self.remove_package(),
             6..=8 => self.submit(),
             9 => self.delete_or_cancel(),
             10..=12 => {
-                let name = self.some_server();
-                self.server_down_or_up(name);
+                let name = self.server_with_kept_job_or_any();
+                self.disrupt_or_boot_server(name);
             }
-            13 if self.random_below(2) == 0 => {
+            13 if self.one_in(2) => {
                 let name = DISPATCHERS[self.random_below(2)];
-                if self.random_below(3) == 0 { self.crash(name) } else { self.boot_if_down(name) }
+                if self.one_in(3) { self.crash(name) } else { self.boot_if_down(name) }
             }
             13 | 14 => self.advance_time(),
             15 | 16 => self.deliver_delayed(),
@@ -179,9 +172,10 @@ impl Sim {
             _ => self.work(),
         }
         self.reap();
-        if (self.world.kv.revision(), &self.disk) != (self.checked.0, &self.checked.1) {
+        if self.world.kv.revision() != self.checked_revision || self.disk != self.checked_disk {
             self.check_copies();
-            self.checked = (self.world.kv.revision(), self.disk.clone());
+            self.checked_revision = self.world.kv.revision();
+            self.checked_disk = self.disk.clone();
         }
     }
 
@@ -197,8 +191,7 @@ impl Sim {
             }
         }
         for name in SERVERS.iter().chain(&DISPATCHERS) {
-            self.advance_time();
-            self.advance_time();
+            self.expire_dead_leases();
             self.boot_if_down(name);
         }
         while !self.in_flight.is_empty() {
@@ -206,14 +199,14 @@ impl Sim {
         }
         // A delayed transaction may have started another drain.
         self.end_drains();
-        self.world.skipped_checks = 7;
+        self.world.full_checks = FullChecks::EveryNthRevision(8);
         // A job whose restart budget resets ends only by chance, which can take several restarts.
         for round in 0..4 * SETTLE_ROUNDS {
             // Users remove their files that block a package's directory.
             if round == SETTLE_ROUNDS / 3 {
                 self.disk.retain(|_, dir| dir.op.is_some());
             }
-            if round < SETTLE_ROUNDS / 3 && self.random_below(4) == 0 {
+            if round < SETTLE_ROUNDS / 3 && self.one_in(4) {
                 self.partition_node_with_kept_job();
             }
             // While faults are injected, few jobs run long enough to be cancelled or drained, so cover that here.

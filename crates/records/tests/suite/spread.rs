@@ -10,7 +10,9 @@ use records::nodes;
 use records::packages::{self, Progress, Reserve, Targets, needed_copies};
 use records::record::{Policy, Role, Unit, UnitOrigin};
 
-use crate::world::{Proc, World, node, report, reserve};
+use crate::world::{
+    DEFAULT_SLOTS, FIRST_EPOCH, FullChecks, NO_BYTES_YET, PACKAGE_BYTES, Proc, World, node, report, reserve,
+};
 
 /// What happens when a node is asked to fetch the package.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -19,6 +21,9 @@ enum Outcome {
     LacksSpace,
     Dies,
 }
+
+/// The `order` of `Cluster::create` in which the first waiting target always reports next.
+const IN_LISTED_ORDER: usize = 0;
 
 struct Member {
     process: Proc,
@@ -39,11 +44,11 @@ impl Cluster {
     /// Starts the nodes and reserves the package, with the first node as its coordinator. Each member is a host index
     /// and an outcome. `voters` is the size of the store, which determines the number of copies.
     fn new(zones: &[Option<usize>], members: &[(usize, Outcome)], voters: usize, seed: u32) -> Self {
-        let world = World { skipped_checks: 63, ..World::default() };
+        let world = World { full_checks: FullChecks::EveryNthRevision(64), ..World::default() };
         let start = |(number, &(host, outcome)): (usize, &(usize, Outcome))| {
             let (name, host) = (format!("n{number}"), host % zones.len());
             let process = world.server(&name);
-            let mut record = node(&[Role::Jobmaster], 4, &format!("{name}-{}", process.lease));
+            let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("{name}-{}", process.lease));
             record.node_address = Some(format!("[fd00::{host}]:{}", 8000 + number));
             record
                 .set_labels(&zones[host].iter().map(|zone| ("zone".to_owned(), zone.to_string())).collect());
@@ -70,7 +75,7 @@ impl Cluster {
         let member = self.members.iter_mut().find(|member| member.process.me.node == name).unwrap();
         let report = report(&self.request.unit, &self.request.op, &member.process);
         match member.outcome {
-            Outcome::Stores => self.world.must(|view| packages::present(view, &report, 3)),
+            Outcome::Stores => self.world.must(|view| packages::present(view, &report, PACKAGE_BYTES)),
             Outcome::LacksSpace => {
                 self.world.must(|view| packages::disk_full(view, &report, "no space left"))
             }
@@ -89,15 +94,20 @@ impl Cluster {
         for _ in 0..100 {
             let progress = packages::progress(&self.world.view(), &unit, &op).unwrap();
             if progress != Progress::Enough {
-                self.world.rejection_of(|view| packages::ready(view, &unit, &op, 1));
+                self.world.rejection_of(|view| packages::ready(view, &unit, &op, FIRST_EPOCH));
             }
             match progress {
-                Progress::Enough => return self.world.must(|view| packages::ready(view, &unit, &op, 1)),
+                Progress::Enough => {
+                    return self.world.must(|view| packages::ready(view, &unit, &op, FIRST_EPOCH));
+                }
                 Progress::Waiting { on } => {
                     self.fetch(&on[order % on.len()]);
                     order /= 2;
                 }
-                _ => assert!(self.world.must(|view| packages::stand_in(view, &unit, &op, 1)), "{progress:?}"),
+                _ => assert!(
+                    self.world.must(|view| packages::stand_in(view, &unit, &op, FIRST_EPOCH)),
+                    "{progress:?}"
+                ),
             }
         }
         panic!("the create does not end");
@@ -174,13 +184,16 @@ proptest! {
         (voters, tolerated) in prop::sample::select(vec![(1, 0), (3, 1), (4, 1), (5, 2), (7, 3), (9, 4)]),
         (seed, order, lost_zone) in (any::<u32>(), any::<usize>(), 0..3_usize),
     ) {
-        let (mut cluster, needed) = (Cluster::new(&zones, &members, voters, seed), 2.max(tolerated + 1));
+        let mut cluster = Cluster::new(&zones, &members, voters, seed);
+        // One copy more than the failures that the store tolerates, and at least two. At rest there are at least four.
+        let needed = 2.max(tolerated + 1);
         cluster.create(order);
         cluster.assert_spread(needed, "at the acknowledgement");
         cluster.settle();
         cluster.assert_spread(needed.max(4), "at rest");
 
         cluster.lose(|host| zones[host] == Some(lost_zone));
+        // The lost nodes may only be restarting, so no copy moves until their copy records are deleted.
         let before = cluster.status().holders();
         cluster.settle();
         prop_assert_eq!(cluster.status().holders(), before.clone(), "a restart has moved a copy");
@@ -192,20 +205,27 @@ proptest! {
     }
 }
 
-fn plain_cluster(nodes: usize, voters: usize) -> Cluster {
+struct Size {
+    nodes: usize,
+    store_voters: usize,
+}
+
+/// Returns a cluster without zones or faults, with one node on each host.
+fn plain_cluster(Size { nodes, store_voters: voters }: Size) -> Cluster {
+    let seed = 1;
     Cluster::new(
         &vec![None; nodes],
         &Vec::from_iter((0..nodes).map(|host| (host, Outcome::Stores))),
         voters,
-        1,
+        seed,
     )
 }
 
 #[test]
 fn a_large_cluster_gets_four_copies_but_the_create_waits_only_for_the_required_ones() {
     for (voters, needed) in [(3, 2), (5, 3)] {
-        let mut cluster = plain_cluster(40, voters);
-        cluster.create(0);
+        let mut cluster = plain_cluster(Size { nodes: 40, store_voters: voters });
+        cluster.create(IN_LISTED_ORDER);
         assert_eq!(cluster.status().holders().len(), needed);
         cluster.settle();
         assert_eq!(cluster.status().holders().len(), 4);
@@ -214,7 +234,7 @@ fn a_large_cluster_gets_four_copies_but_the_create_waits_only_for_the_required_o
 
 #[test]
 fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
-    let mut cluster = plain_cluster(2, 3);
+    let mut cluster = plain_cluster(Size { nodes: 2, store_voters: 3 });
     cluster.fetch("n0");
     let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
     world.must(|view| packages::failed(view, &report(unit, op, &cluster.members[1].process), "no source"));
@@ -222,42 +242,53 @@ fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
         packages::progress(&world.view(), unit, op),
         Ok(Progress::Failed { disk_full: false, .. })
     ));
-    assert!(!world.must(|view| packages::stand_in(view, unit, op, 1)));
+    assert!(!world.must(|view| packages::stand_in(view, unit, op, FIRST_EPOCH)));
 }
 
 #[test]
 fn reusing_a_package_requires_enough_live_holders_for_the_new_submission() {
-    let mut cluster = plain_cluster(8, 1);
-    cluster.create(0);
+    let mut cluster = plain_cluster(Size { nodes: 8, store_voters: 1 });
+    cluster.create(IN_LISTED_ORDER);
     cluster.settle();
     let holders = cluster.status().holders();
     let lacking = |cluster: &Cluster| {
         let holders = Vec::from_iter(holders.iter().map(String::as_str));
-        packages::lacking_holders(&cluster.world.view(), &cluster.request.unit, 3, &holders, &[]).unwrap()
+        let (needed_copies, failed_nodes) = (3, []);
+        packages::lacking_holders(
+            &cluster.world.view(),
+            &cluster.request.unit,
+            needed_copies,
+            &holders,
+            &failed_nodes,
+        )
+        .unwrap()
     };
     assert!(lacking(&cluster).is_empty());
+    // Three of the four holders are lost, so two more nodes need a copy.
     cluster.lose(|host| holders[..3].contains(&format!("n{host}")));
-    assert_eq!((lacking(&cluster).len(), cluster.status().status), (2, "DEGRADED"));
+    assert_eq!(lacking(&cluster).len(), 2);
+    assert_eq!(cluster.status().status, "DEGRADED");
 }
 
 #[test]
 fn the_stored_form_of_a_reused_file_is_read() {
     let unit: Unit =
         meta_client::record::from_bytes(include_bytes!("../../testdata/package-reused.json")).unwrap();
-    assert_eq!((unit.is_reused(), unit.policy), (true, Policy::Copies(3)));
+    assert!(unit.is_reused());
+    assert_eq!(unit.policy, Policy::Copies(3));
 }
 
 #[test]
 fn a_lost_package_gets_no_further_substitutes() {
-    let mut cluster = plain_cluster(8, 3);
-    cluster.create(0);
+    let mut cluster = plain_cluster(Size { nodes: 8, store_voters: 3 });
+    cluster.create(IN_LISTED_ORDER);
     cluster.settle();
     let holders = cluster.status().holders();
     cluster.lose(|host| holders.contains(&format!("n{host}")));
     cluster.forget_lost_copies();
     let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
     let fetcher = cluster.members.iter().find(|member| member.is_alive).unwrap();
-    world.must(|view| packages::fetching(view, &report(unit, op, &fetcher.process), 0));
+    world.must(|view| packages::fetching(view, &report(unit, op, &fetcher.process), NO_BYTES_YET));
     let found = world.view().get(&UnitKey::new(unit)).unwrap().unwrap();
     assert!(packages::substitutes(&world.view(), unit, &found).unwrap().is_empty());
 }

@@ -7,6 +7,7 @@ use records::record::{ENV_PREFIX, Overlap, PackageRef, RestoreMode, RunOptions, 
 use crate::world::World;
 use crate::{deployments, due_times};
 
+/// Puts `package` on the class path of a run whose request names it as `named`.
 fn with_lib(mut run: RunTemplate, named: &str, package: &PackageRef) -> RunTemplate {
     run.stated.packages = Some(vec![named.into()]);
     run.spec.class_path = vec![package.clone()];
@@ -68,6 +69,7 @@ fn run_fields_are_named_as_in_a_spec_file() {
 #[test]
 fn every_option_counts_as_a_difference_between_runs() {
     let run = due_times::model::Model::new(Overlap::Skip).run;
+    // One value of each type that an option can have. Each option is set to the first one that it accepts.
     let values = serde_json::json!([{ "a": "b" }, 2, "1GiB", "1m", "session", ["a:1"]]);
     for name in RunOptions::default().fields().keys() {
         let parse = |value| serde_json::from_value(serde_json::json!({ name: value })).ok();
@@ -84,7 +86,8 @@ fn a_schedule_stores_a_new_template_only_if_apply_reports_a_difference() {
     model.apply().unwrap();
     model.run.spec.class_path = vec![model.world.package("lib:2.0.0", &model.node, "l2")];
     assert_eq!(listed(&model.apply().unwrap().differences), ["run.classpath.lib: 1.0.0 -> 2.0.0"]);
-    assert_eq!((model.record().run, pinned_libs(&model.world)), (model.run.clone(), vec!["2.0.0".into()]));
+    assert_eq!(model.record().run, model.run.clone());
+    assert_eq!(pinned_libs(&model.world), ["2.0.0"]);
 
     // Neither another copy of the same JAR nor another default parallelism of the dispatcher is a difference.
     model.run.spec.program = model.world.package("copy:1", &model.node, "c");
@@ -109,20 +112,20 @@ fn a_restart_resolves_packages_again_and_a_rollback_does_not() {
     let holder = model.world.server("holder");
     let first = model.world.package("lib:1.0.0", &holder, "l1");
     let apply = |model: &mut deployments::model::Model, named, package| {
-        let run = with_lib(model.run("v1"), named, package);
-        model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap()
+        let run = with_lib(model.template("v1"), named, package);
+        model.request(Change::Apply(model.policy.clone(), Box::new(run))).unwrap()
     };
     apply(&mut model, "lib", &first);
     let second = model.world.package("lib:2.0.0", &holder, "l2");
-    let restarted = model.request(Change::Restart, None).unwrap();
+    let restarted = model.request(Change::Restart).unwrap();
     assert_eq!(listed(&restarted.differences), ["run.classpath.lib: 1.0.0 -> 2.0.0"]);
     assert_eq!(pinned_libs(&model.world), ["1.0.0", "2.0.0"]);
     assert!(!apply(&mut model, "lib", &second).is_new);
 
-    let rolled_back = model.request(Change::Rollback(Some(1)), None).unwrap();
+    let rolled_back = model.request(Change::Rollback(Some(1))).unwrap();
     assert_eq!(listed(&rolled_back.differences), ["run.classpath.lib: 2.0.0 -> 1.0.0"]);
     assert!(apply(&mut model, "lib", &second).is_new);
 
     apply(&mut model, "lib:1.0.0", &first);
-    assert!(model.request(Change::Restart, None).unwrap().differences.is_empty());
+    assert!(model.request(Change::Restart).unwrap().differences.is_empty());
 }

@@ -7,14 +7,19 @@ use records::invariants::unreadable;
 use records::record::{Token, UserRole};
 use records::tokens::{self, MAX_TOKENS_PER_USER, NewToken, Secret, check_user_name};
 
-use crate::world::World;
+use crate::world::{NO_LEASE, World};
 
-fn request(byte: u8, name: &str) -> NewToken {
-    NewToken::new(Secret::from_random([byte; 32]), name, UserRole::Submitter, 1000)
+/// The time of every request.
+const CREATED_AT_MS: u64 = 1000;
+
+/// Returns a request for a token. Requests with the same `seed` have the same secret.
+fn request(seed: u8, name: &str) -> NewToken {
+    NewToken::new(Secret::from_random([seed; 32]), name, UserRole::Submitter, CREATED_AT_MS)
 }
 
-fn additional(byte: u8) -> NewToken {
-    let mut request = request(byte, "alice");
+/// Returns a request for a further token of alice.
+fn additional(seed: u8) -> NewToken {
+    let mut request = request(seed, "alice");
     request.is_additional = true;
     request
 }
@@ -31,6 +36,7 @@ fn the_stored_form_holds_only_a_hash() {
     let token: Token = from_bytes(golden.as_bytes()).unwrap();
     assert!(request.secret.matches(&token) && token.hash.starts_with(&key.id));
     assert!(!token.is_expired(1999) && token.is_expired(2000));
+    // Neither the record nor the debug output has the secret. Its first four characters are a fixed prefix.
     assert!(!format!("{golden} {request:?}").contains(&request.secret.expose()[4..]));
 }
 
@@ -38,13 +44,14 @@ fn the_stored_form_holds_only_a_hash() {
 fn a_name_gets_a_second_token_only_on_request() {
     let world = World::default().as_admin();
     let racing = tokens::create(&world.view(), &request(2, "alice")).unwrap();
+    // A retry with the same secret succeeds.
     for _ in 0..2 {
         world.must(|view| tokens::create(view, &request(1, "alice")));
     }
     assert_eq!(world.commit(racing), None);
     assert_eq!(world.rejection_of(|view| tokens::create(view, &request(2, "alice"))).class, Class::Exists);
-    for byte in 2..=MAX_TOKENS_PER_USER as u8 {
-        world.must(|view| tokens::create(view, &additional(byte)));
+    for seed in 2..=MAX_TOKENS_PER_USER as u8 {
+        world.must(|view| tokens::create(view, &additional(seed)));
     }
     assert!(world.rejection_of(|view| tokens::create(view, &additional(0))).text.contains("limit"));
 
@@ -61,7 +68,7 @@ fn a_name_gets_a_second_token_only_on_request() {
 #[test]
 fn a_new_token_replaces_an_expired_one() {
     let (world, mut expired) = (World::default().as_admin(), request(1, "alice"));
-    expired.expires_at_ms = Some(1000);
+    expired.expires_at_ms = Some(CREATED_AT_MS);
     world.must(|view| tokens::create(view, &expired));
     world.must(|view| tokens::create(view, &request(2, "alice")));
     assert_eq!(tokens::list(&world.view()).unwrap().len(), 1);
@@ -79,8 +86,8 @@ fn a_bad_name_is_rejected_without_being_quoted() {
 #[test]
 fn only_a_damaged_token_is_reported_under_the_prefix() {
     let world = World::default();
-    let success =
-        ["/token/0123456789abcdef", "/token/of-another-application"].map(|key| Op::put_leased(key, "?", 0));
+    let success = ["/token/0123456789abcdef", "/token/of-another-application"]
+        .map(|key| Op::put_leased(key, "?", NO_LEASE));
     world.kv.apply_txn(&Txn { success: success.into(), ..Txn::default() }).unwrap();
     let keys: Vec<_> = unreadable(&world.view()).into_iter().map(|violation| violation.key).collect();
     assert_eq!(keys, ["/token/0123456789abcdef"]);
@@ -91,6 +98,16 @@ fn teams_and_logins_keep_their_stored_form() {
     use records::ownership::Owned as _;
     use records::record::{LoginProvider, LoginRule, NameHolder, Team};
 
+    // The lines of the file, each of which is one record.
+    const TEAM: usize = 0;
+    const PROVIDER: usize = 1;
+    const RULE: usize = 2;
+    const OLD_SESSION: usize = 3;
+    const NAME_HOLDER: usize = 4;
+    const USER: usize = 5;
+    const NEW_SESSION: usize = 6;
+    const RULE_WITH_KEYS: usize = 7;
+
     fn stored(line: usize) -> &'static str {
         include_str!("../../testdata/teams-and-logins.json").lines().nth(line).unwrap()
     }
@@ -100,12 +117,12 @@ fn teams_and_logins_keep_their_stored_form() {
         assert_eq!(to_bytes(&record), stored);
         record
     }
-    assert_eq!(read::<Team>(0).members["group:payments"], UserRole::Submitter);
-    assert_eq!(read::<LoginProvider>(1).settings.roles["ops"], UserRole::Admin);
-    assert_eq!(read::<LoginRule>(2).settings.session_ttl.millis(), 900_000);
-    assert_eq!(read::<Token>(3).groups(), ["payments"]);
-    assert_eq!(read::<NameHolder>(4).team(), Some("payments"));
-    assert!(read::<LoginRule>(7).settings.keys.is_some());
+    assert_eq!(read::<Team>(TEAM).members["group:payments"], UserRole::Submitter);
+    assert_eq!(read::<LoginProvider>(PROVIDER).settings.roles["ops"], UserRole::Admin);
+    assert_eq!(read::<LoginRule>(RULE).settings.session_ttl.millis(), 900_000);
+    assert_eq!(read::<Token>(OLD_SESSION).groups(), ["payments"]);
+    assert_eq!(read::<NameHolder>(NAME_HOLDER).team(), Some("payments"));
+    assert!(read::<LoginRule>(RULE_WITH_KEYS).settings.keys.is_some());
 
     // Check the rights of stored sessions before and after their login provider is rewritten.
     use records::keys::SessionKey;
@@ -113,21 +130,24 @@ fn teams_and_logins_keep_their_stored_form() {
     let (world, old, new) =
         (World::default(), SessionKey { id: "old".into() }, SessionKey { id: "new".into() });
     let put = |key: &'static str, line: usize| {
-        let success = vec![Op::put_leased(key, stored(line), 0)];
+        let success = vec![Op::put_leased(key, stored(line), NO_LEASE)];
         world.kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
     };
-    let put_provider = || put("/login/provider/oidc", 1);
+    let put_provider = || put("/login/provider/oidc", PROVIDER);
     let rights = |key| {
         logins::rights_of(&world.view(), &world.view().get(key).unwrap().unwrap())
             .map(|rights| (rights.role, rights.groups))
     };
     put_provider();
-    put("/login/user/ben%40example.com", 5);
-    put("/login/session/old", 3);
-    put("/login/session/new", 6);
-    assert!(read::<records::record::LoginUser>(5).linked && read::<Token>(6).attested().is_some());
+    put("/login/user/ben%40example.com", USER);
+    put("/login/session/old", OLD_SESSION);
+    put("/login/session/new", NEW_SESSION);
+    assert!(
+        read::<records::record::LoginUser>(USER).linked && read::<Token>(NEW_SESSION).attested().is_some()
+    );
     assert_eq!(rights(&old), Ok((None, vec!["payments".to_owned()])));
-    // A session of version 0.2.0 does not say what its role was derived from.
+    // The old session is from release 0.2.0. It does not record what its role was derived from, so any rewrite of the
+    // provider invalidates it.
     put_provider();
     assert!(rights(&old).is_err());
     assert_eq!(rights(&new), Ok((Some(UserRole::Admin), vec!["ops".to_owned()])));
@@ -138,7 +158,9 @@ fn a_login_over_the_limit_ends_the_oldest_session_of_its_user() {
     use records::logins::{self, Identity, NewSession};
 
     let world = World::default();
-    for (number, user) in (0..=65).map(|number| (number, if number == 0 { "bob" } else { "alice" })) {
+    // Bob logs in at time 0. Alice logs in at the times 1 to 65, which is once more than her limit of 64 sessions.
+    for number in 0..=65 {
+        let user = if number == 0 { "bob" } else { "alice" };
         let identity = Identity {
             user: user.into(),
             role: UserRole::Viewer,

@@ -17,6 +17,40 @@ use records::runs::{self, Admission};
 use records::testing::Caller;
 use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, invariants, step_violations};
 
+/// The size of every test package.
+pub const PACKAGE_BYTES: u64 = 3;
+/// The epoch of a package operation until another coordinator takes it over.
+pub const FIRST_EPOCH: u64 = 1;
+/// The progress of a fetch that has just begun.
+pub const NO_BYTES_YET: u64 = 0;
+/// The number of jobs that still run on a draining copy.
+pub const NO_USES: u64 = 0;
+pub const NO_LEASE: LeaseId = 0;
+/// The slots of a node, unless a test chooses another number.
+pub const DEFAULT_SLOTS: u32 = 4;
+/// The time of a step whose time does not matter to the test, and a time after it.
+pub const NOW_MS: u64 = 0;
+pub const LATER_MS: u64 = 1;
+/// The random value from which the jitter of a restart delay is computed.
+pub const JITTER_SEED: u32 = 0;
+
+/// Whether main() had created its job before it ended.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Created {
+    Yes,
+    No,
+}
+
+/// How often to check all invariants, which is slow because it parses every record. The changes that a transaction makes
+/// are always checked.
+#[derive(Clone, Copy, Default)]
+pub enum FullChecks {
+    #[default]
+    Always,
+    EveryNthRevision(i64),
+    Never,
+}
+
 /// A registered process.
 #[derive(Debug, Clone)]
 pub struct Proc {
@@ -30,9 +64,7 @@ pub struct World {
     /// Skips the check that a transaction cannot be applied twice. The naive protocol in `sim_literal` needs this,
     /// because its transactions have no preconditions.
     pub allows_replay: bool,
-    /// How many revisions to skip between two full checks of the invariants. A full check is slow, because it parses
-    /// every record.
-    pub skipped_checks: i64,
+    pub full_checks: FullChecks,
     pub writer: Writer,
 }
 
@@ -63,7 +95,8 @@ pub fn job(number: u128) -> JobId {
 
 /// Returns the digest and the manifest of a package with one file. The digest is `digest-{name}`.
 pub fn content(name: &str) -> (String, Manifest) {
-    let file = ManifestFile { path: "app.jar".into(), size: 3, hash: name.into(), executable: false };
+    let file =
+        ManifestFile { path: "app.jar".into(), size: PACKAGE_BYTES, hash: name.into(), executable: false };
     (format!("digest-{name}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
 }
 
@@ -144,7 +177,12 @@ impl World {
         };
         let after = self.view();
         let mut violations = step_violations(&before, &after);
-        if after.revision() % (self.skipped_checks + 1) == 0 {
+        let checks_all = match self.full_checks {
+            FullChecks::Always => true,
+            FullChecks::EveryNthRevision(interval) => after.revision() % interval == 0,
+            FullChecks::Never => false,
+        };
+        if checks_all {
             violations.extend(invariants(&after));
         }
         if !violations.is_empty() {
@@ -188,16 +226,20 @@ impl World {
     }
 
     /// Registers a process under a new lease.
-    pub fn start(&self, name: &str, roles: &[Role], slots: u32) -> Proc {
+    fn start(&self, name: &str, roles: &[Role], slots: u32) -> Proc {
         let lease = self.kv.grant(Duration::from_secs(15)).id;
         let node = node(roles, slots, &format!("{name}-{lease}"));
         let me = self.must(|view| register(view, &Register { name: name.into(), node: node.clone(), lease }));
         Proc { me, lease }
     }
 
-    /// Registers a node that runs jobs and has four slots.
+    /// Registers a node that runs jobs.
     pub fn server(&self, name: &str) -> Proc {
-        self.start(name, &[Role::Jobmaster], 4)
+        self.server_with_slots(name, DEFAULT_SLOTS)
+    }
+
+    pub fn server_with_slots(&self, name: &str, slots: u32) -> Proc {
+        self.start(name, &[Role::Jobmaster], slots)
     }
 
     pub fn dispatcher(&self, name: &str) -> Proc {
@@ -216,8 +258,10 @@ impl World {
         let intent = reserve(id, name, coordinator);
         let node = self.on(coordinator);
         node.must(|view| packages::reserve_package(view, &intent));
-        node.must(|view| packages::present(view, &report(&intent.unit, &intent.op, coordinator), 3));
-        node.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+        node.must(|view| {
+            packages::present(view, &report(&intent.unit, &intent.op, coordinator), PACKAGE_BYTES)
+        });
+        node.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
         PackageRef { unit: intent.unit, op: intent.op }
     }
 
@@ -230,7 +274,7 @@ impl World {
             let program = jobs::job(view, id)?.unwrap().job.spec.program.clone();
             packages::begin_use(view, &BeginUse { epoch: Some(epoch), ..begin(&program, id, node) })
         });
-        world.must(|view| jobs::start_attempt(view, id, epoch, 0));
+        world.must(|view| jobs::start_attempt(view, id, epoch, NOW_MS));
         epoch
     }
 
@@ -296,10 +340,10 @@ pub fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
     }
 }
 
-/// Returns a request to admit a run with the trigger `id` and the job `job(number)`.
-pub fn admit_request(id: &str, number: u128, program: &PackageRef, dispatcher: &Proc) -> Admission {
+/// Returns a request to admit a run with the trigger `id`. Its jar has the digest `d`.
+pub fn admit_request(id: &str, job: JobId, program: &PackageRef, dispatcher: &Proc) -> Admission {
     let spec = spec(program, 1, RestartStrategy::OnContainerLoss);
-    Admission::new(trigger(id), stated("d"), job(number), spec, dispatcher.me.clone(), dispatcher.lease)
+    Admission::new(trigger(id), stated("d"), job, spec, dispatcher.me.clone(), dispatcher.lease)
 }
 
 /// Returns a request for the scheduler's next step on a job, such as placing or restarting it.
@@ -323,14 +367,15 @@ fn assert_notified(before: &View, after: &View) {
     use records::keys::{CopyKey, UnitKey, below};
 
     for (old, new) in after.snapshot().differences(before.snapshot(), UnitKey::PREFIX.as_bytes()) {
+        // The package was created, changed or deleted, so at least one side has its key.
         let key = UnitKey::decode(std::str::from_utf8(&old.or(new).unwrap().key).unwrap()).unwrap();
         let [old, new] = [before, after].map(|view| view.readable(&key).unwrap().map(|unit| unit.value));
-        let phase = |unit: &Option<records::record::Unit>| {
+        let life_cycle = |unit: &Option<records::record::Unit>| {
             unit.as_ref().map(|unit| {
                 (unit.state, unit.epoch, unit.uploading, unit.manifest.clone(), unit.targets.clone())
             })
         };
-        if phase(&old) == phase(&new) {
+        if life_cycle(&old) == life_cycle(&new) {
             continue;
         }
         let named = old

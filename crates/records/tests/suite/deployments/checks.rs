@@ -1,7 +1,7 @@
 //! Tests that a bad generation does not stop a healthy job, however often it is applied.
 //!
 //! If the cluster has no capacity to start the new generation early, the deployment runs a *check*: a JobManager that
-//! runs main() but starts no job. `model` lists the special versions, such as `throws` and `hangs`.
+//! runs main() but starts no job.
 
 use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, Status};
@@ -10,6 +10,7 @@ use records::quotas;
 use records::record::{Caps, Deployment, GenerationVerdict, Job, JobRole, JobState, UpgradeMode};
 
 use super::model::{Config, Model};
+use super::versions::{FITS_NO_NODE, MAIN_HANGS, MAIN_THROWS, NEEDS_NINE_SLOTS, NEEDS_SAVEPOINT};
 
 /// Returns a running deployment whose quota leaves capacity for only one more JobManager.
 fn on_a_full_cluster() -> Model {
@@ -30,17 +31,15 @@ fn until_check(model: &mut Model) -> Job {
 fn a_check_fails_a_generation_before_the_job_stops() {
     let mut model = on_a_full_cluster();
     for (version, cause) in [
-        ("wide", "needs 9 slots, and its run has a parallelism of 1"),
-        ("throws", "boom"),
-        ("hangs", "was not ready"),
+        (NEEDS_NINE_SLOTS, "needs 9 slots, and its run has a parallelism of 1"),
+        (MAIN_THROWS, "boom"),
+        (MAIN_HANGS, "was not ready"),
     ] {
         model.apply(version);
         let check = until_check(&mut model);
-        assert!(
-            check.role() == JobRole::Check
-                && check.state_check().is_some_and(|state| state.path.is_some() && !state.is_final)
-        );
-        model.settle(Status::Running);
+        assert!(check.role() == JobRole::Check);
+        assert!(check.state_check().is_some_and(|state| state.path.is_some() && !state.is_final));
+        model.until_status(Status::Running);
         let failure = model.record().failure.unwrap();
         assert!(failure.contains(cause), "{failure}");
     }
@@ -50,30 +49,30 @@ fn a_check_fails_a_generation_before_the_job_stops() {
 #[test]
 fn an_early_start_that_loses_its_capacity_is_followed_by_a_check() {
     let mut model = Model::running_with(Config::starting_early());
-    model.apply("throws");
-    // Only the deployment takes steps, so nothing is placed.
+    model.apply(MAIN_THROWS);
+    // Only the deployment takes steps, so the early start is never placed, as on a full cluster.
     for _ in 0..2 {
         model.world.commit(model.plan()).unwrap();
         model.flink.now_ms += 11_000;
     }
     assert!(until_check(&mut model).role() == JobRole::Check);
-    model.settle(Status::Running);
+    model.until_status(Status::Running);
     assert_eq!(model.flink.starts.len(), 1);
 }
 
 #[test]
 fn reapplying_the_running_spec_cancels_a_pending_upgrade() {
     let mut model = on_a_full_cluster();
-    for version in ["huge", "hangs"] {
+    for version in [FITS_NO_NODE, MAIN_HANGS] {
         model.apply(version);
-        model.run_for(5);
+        model.run_secs(5);
         let changed = model.apply("v1");
-        assert_eq!((changed.generation, changed.is_new), (1, false));
-        model.run_for(60);
-        assert_eq!(
-            (model.record().status(), model.record().next_job(), model.flink.starts.len()),
-            (Status::Running, None, 1)
-        );
+        assert_eq!(changed.generation, 1);
+        assert!(!changed.is_new);
+        model.run_secs(60);
+        assert_eq!(model.record().status(), Status::Running);
+        assert_eq!(model.record().next_job(), None);
+        assert_eq!(model.flink.starts.len(), 1);
     }
 }
 
@@ -81,14 +80,12 @@ fn reapplying_the_running_spec_cancels_a_pending_upgrade() {
 fn a_job_is_not_cancelled_for_a_checkpoint_that_its_successor_cannot_read() {
     for mut model in [Model::running_with(Config::starting_early()), on_a_full_cluster()] {
         model.policy.upgrade_mode = UpgradeMode::LastState;
-        for (version, savepoints) in [("v2", 0), ("elsewhere", 1), ("v3", 1)] {
+        // The second number counts all savepoints so far. Only the second upgrade takes one.
+        for (version, savepoints) in [("v2", 0), (NEEDS_SAVEPOINT, 1), ("v3", 1)] {
             model.apply(version);
-            model.settle(Status::Running);
-            assert_eq!(
-                (model.record().failure, model.record().savepoints.len()),
-                (None, savepoints),
-                "{version}"
-            );
+            model.until_status(Status::Running);
+            assert_eq!(model.record().failure, None, "{version}");
+            assert_eq!(model.record().savepoints.len(), savepoints, "{version}");
         }
     }
 }
@@ -96,52 +93,58 @@ fn a_job_is_not_cancelled_for_a_checkpoint_that_its_successor_cannot_read() {
 #[test]
 fn a_check_never_becomes_the_job() {
     let mut model = on_a_full_cluster();
-    model.apply("hangs");
+    model.apply(MAIN_HANGS);
     until_check(&mut model);
     let (first, _) = model.job().unwrap();
     model.flink.end(&first, JobState::Failed);
     model.until(|model| model.job().is_some_and(|(id, _)| id != first));
-    assert!(model.job().unwrap().1.role() != JobRole::Check);
+    assert!(model.job_record().role() != JobRole::Check);
 }
 
 #[test]
 fn a_failed_spec_is_retried_only_on_request() {
     let mut model = on_a_full_cluster();
     model.retries = Some(false);
-    model.apply("throws");
-    model.settle(Status::Running);
-    model.request(Change::Restart, None).unwrap();
-    model.settle(Status::Running);
+    model.apply(MAIN_THROWS);
+    model.until_status(Status::Running);
+    model.request(Change::Restart).unwrap();
+    model.until_status(Status::Running);
     let before = model.record();
-    let again = model.apply("throws");
-    assert!(again.earlier_failure.unwrap().ends_with("boom") && !again.is_new && again.generation == 2);
+    let again = model.apply(MAIN_THROWS);
+    assert!(again.earlier_failure.unwrap().ends_with("boom"));
+    assert!(!again.is_new);
+    assert_eq!(again.generation, 2);
     assert_eq!(model.record(), before);
 
     model.policy.health_timeout = "31s".parse().unwrap();
-    assert!(model.apply("throws").is_new, "a changed setting makes it a different spec");
-    model.settle(Status::Running);
-    assert!(!model.apply("throws").is_new);
+    assert!(model.apply(MAIN_THROWS).is_new, "a changed setting makes it a different spec");
+    model.until_status(Status::Running);
+    assert!(!model.apply(MAIN_THROWS).is_new);
     model.retries = Some(true);
-    assert!(model.apply("throws").is_new);
+    assert!(model.apply(MAIN_THROWS).is_new);
 }
 
 #[test]
 fn a_resumed_or_retried_generation_gets_a_new_verdict() {
-    let mut model = Model::of(Config::application());
-    model.apply("huge");
+    let mut model = Model::with_config(Config::application());
+    model.apply(FITS_NO_NODE);
     model.until(|model| matches!(model.record().generations[0].verdict, GenerationVerdict::Failed(_)));
     assert!(
-        model.apply("huge").warnings.iter().any(|warning| warning.starts_with("generation 1 has failed"))
+        model
+            .apply(FITS_NO_NODE)
+            .warnings
+            .iter()
+            .any(|warning| warning.starts_with("generation 1 has failed"))
     );
-    model.request(Change::Suspend, None).unwrap();
+    model.request(Change::Suspend).unwrap();
     model.step();
-    model.request(Change::Resume, None).unwrap();
-    model.run_for(10);
+    model.request(Change::Resume).unwrap();
+    model.run_secs(10);
     assert_eq!(model.record().generations[0].verdict, GenerationVerdict::Pending);
 
     model.until(|model| matches!(model.record().generations[0].verdict, GenerationVerdict::Failed(_)));
     model.retries = Some(true);
-    model.apply("huge");
+    model.apply(FITS_NO_NODE);
     assert_eq!(model.record().generations[0].verdict, GenerationVerdict::Pending);
 }
 

@@ -5,6 +5,7 @@ use records::jobs::{Observed, TakeSavepoint, request_savepoint};
 use records::record::{JobState, UpgradeMode};
 
 use super::model::{Config, Model};
+use super::versions::{CANNOT_RESTORE, KEEPS_RESTARTING, SETS_OLD_SAVEPOINT};
 use super::windows::assert_blocked;
 
 fn without_checkpoints(config: Config) -> Model {
@@ -13,10 +14,10 @@ fn without_checkpoints(config: Config) -> Model {
 
 /// Takes a savepoint as a user does, and returns its state.
 fn savepoint(model: &mut Model) -> u64 {
-    let request = TakeSavepoint::new(model.job().unwrap().0, "mine".into(), model.flink.now_ms);
+    let request = TakeSavepoint::new(model.job_id(), "mine".into(), model.flink.now_ms);
     model.world.must(|view| request_savepoint(view, &request));
     model.until(|model| !model.record().savepoints.is_empty());
-    model.flink.floor
+    model.flink.min_start_state
 }
 
 fn until_replaced(model: &mut Model) {
@@ -47,7 +48,7 @@ fn a_job_without_checkpoints_continues_from_its_savepoint_or_is_blocked() {
 fn the_savepoint_of_a_job_that_has_just_restarted_empty_is_not_used() {
     let mut model = without_checkpoints(Config::default());
     model.apply("v2");
-    model.until(|model| model.job().unwrap().1.has_unsettled_stop());
+    model.until(|model| model.job_record().has_unsettled_stop());
     model.flink.kill_task_manager();
     assert_blocked(&mut model, "was restarted by Flink from empty state");
 }
@@ -60,14 +61,13 @@ fn only_a_job_with_checkpoints_is_rescaled_or_drained_in_place() {
             Model::running_with(Config { has_checkpoints, is_adaptive: true, ..Config::application() });
         model.parallelism = 2;
         model.apply("v1");
-        model.settle(Status::Running);
+        model.until_status(Status::Running);
         model.draining = model.job().map(|(id, _)| id);
-        model.run_for(40);
+        model.run_secs(40);
         let record = model.record();
-        assert_eq!(
-            (record.status(), model.flink.starts.len(), record.failure),
-            (Status::Running, jobs, None)
-        );
+        assert_eq!(record.status(), Status::Running);
+        assert_eq!(model.flink.starts.len(), jobs);
+        assert_eq!(record.failure, None);
     }
 }
 
@@ -75,12 +75,12 @@ fn only_a_job_with_checkpoints_is_rescaled_or_drained_in_place() {
 fn a_job_that_flink_has_started_from_other_state_is_rolled_back() {
     for has_checkpoints in [true, false] {
         let mut model = Model::running_with(Config { has_checkpoints, ..Config::default() });
-        model.apply("names-savepoint");
-        model.settle(Status::RollingBack);
+        model.apply(SETS_OLD_SAVEPOINT);
+        model.until_status(Status::RollingBack);
         let failure = model.record().failure.unwrap();
         assert!(failure.contains("was started by Flink from s3://old/savepoint-0 instead of"), "{failure}");
-        model.settle(Status::Running);
-        assert_eq!(model.last_start(), ("v1", model.flink.floor));
+        model.until_status(Status::Running);
+        assert_eq!(model.last_start(), ("v1", model.flink.min_start_state));
     }
 }
 
@@ -91,13 +91,17 @@ fn a_generation_becomes_healthy_by_a_checkpoint_that_only_the_next_job_manager_r
     model.until(|model| model.flink.starts.len() == 2);
     model.flink.checkpoint();
     model.kill_job_manager();
-    model.flink.jobs.get_mut(&model.job().unwrap().0).unwrap().version = "crash".into();
-    model.run_for(60);
-    assert_eq!((model.record().stable, model.flink.starts.len()), (Some(2), 2));
+    // From now on the job completes no checkpoint, so only the one above can make it healthy.
+    model.flink.jobs.get_mut(&model.job_id()).unwrap().version = KEEPS_RESTARTING.into();
+    model.run_secs(60);
+    assert_eq!(model.record().stable, Some(2));
+    assert_eq!(model.flink.starts.len(), 2);
 }
 
 #[test]
 fn a_lost_job_continues_only_from_a_checkpoint_that_is_known_to_be_its_newest() {
+    // A node can list local files, so it finds the checkpoints that it has not seen. In object storage it cannot, so it
+    // knows only the last checkpoint that it saw.
     for (has_local_files, checkpoints_kept, unseen_checkpoints, blocked_by) in [
         (true, 3, 2, None),
         (false, 1, 0, None),
@@ -118,10 +122,11 @@ fn a_lost_job_continues_only_from_a_checkpoint_that_is_known_to_be_its_newest() 
 #[test]
 fn a_savepoint_that_did_not_stop_the_job_does_not_win_over_its_checkpoint() {
     let model = Model::running();
-    let ((id, mut job), mut report) =
-        (model.job().unwrap(), model.flink.report(&model.job().unwrap().0, true));
+    let (id, mut job) = model.job().unwrap();
+    let mut report = model.flink.fresh_report(&id);
+    let newer_id = 99;
     report.savepoints.push(records::record::StateSnapshot::new(
-        99,
+        newer_id,
         Some("s3://later".into()),
         model.flink.now_ms,
     ));
@@ -134,7 +139,8 @@ fn a_savepoint_that_did_not_stop_the_job_does_not_win_over_its_checkpoint() {
 #[test]
 fn a_stop_outside_the_deployment_blocks_it_because_the_job_may_be_drained() {
     let mut model = Model::running();
-    model.flink.savepoint(&model.job().unwrap().0, true).unwrap();
+    let stops_job = true;
+    model.flink.savepoint(&model.job_id(), stops_job).unwrap();
     assert_blocked(&mut model, "if that drained it");
 }
 
@@ -144,10 +150,10 @@ fn after_a_restore_an_application_continues_from_its_newest_checkpoint() {
         let mut model = Model::running_with(Config { has_checkpoints, ..Config::application() });
         let backup = model.world.view();
         model.apply("v2");
-        model.settle(Status::Running);
+        model.until_status(Status::Running);
         if is_suspended {
-            model.request(Change::Suspend, None).unwrap();
-            model.settle(Status::Suspended);
+            model.request(Change::Suspend).unwrap();
+            model.until_status(Status::Suspended);
         }
         model.restore(&backup);
         if has_checkpoints && !is_suspended {
@@ -167,11 +173,11 @@ fn after_a_restore_a_session_deployment_is_blocked_unless_its_job_still_runs() {
         let backup = model.world.view();
         if was_upgraded {
             model.apply("v2");
-            model.settle(Status::Running);
+            model.until_status(Status::Running);
         }
         model.restore(&backup);
         model.apply("v3");
-        model.settle(if was_upgraded { Status::Blocked } else { Status::Running });
+        model.until_status(if was_upgraded { Status::Blocked } else { Status::Running });
     }
 }
 
@@ -179,11 +185,12 @@ fn after_a_restore_a_session_deployment_is_blocked_unless_its_job_still_runs() {
 fn a_rollback_reverts_the_settings_of_the_failed_apply() {
     let mut model = Model::running();
     model.policy.upgrade_mode = UpgradeMode::Stateless;
+    // The Flink model checks state continuity unless its own mode is stateless.
     model.flink.config.mode = UpgradeMode::Stateless;
-    model.apply("broken");
-    model.settle(Status::RollingBack);
+    model.apply(CANNOT_RESTORE);
+    model.until_status(Status::RollingBack);
     model.flink.config.mode = UpgradeMode::Savepoint;
-    model.settle(Status::Running);
+    model.until_status(Status::Running);
     assert_eq!(model.record().policy.upgrade_mode, UpgradeMode::Savepoint);
 }
 
@@ -191,18 +198,18 @@ fn a_rollback_reverts_the_settings_of_the_failed_apply() {
 fn apply_warns_of_a_stateful_run_without_checkpoints() {
     assert!(Model::new().apply("v1").warnings[0].contains("does not enable checkpoints"));
     assert!(without_checkpoints(Config::default()).apply("v2").warnings[0].contains("takes no checkpoints"));
-    assert_eq!(Model::running().apply("v2").warnings, [""; 0]);
+    assert_eq!(Model::running().apply("v2").warnings, Vec::<String>::new());
     assert_eq!(
-        Model::of(Config { mode: UpgradeMode::Stateless, ..Config::default() }).apply("v1").warnings,
-        [""; 0]
+        Model::with_config(Config { mode: UpgradeMode::Stateless, ..Config::default() }).apply("v1").warnings,
+        Vec::<String>::new()
     );
 }
 
 #[test]
 fn the_state_changelog_is_rejected() {
     let mut model = Model::new();
-    let mut run = model.run("v1");
+    let mut run = model.template("v1");
     run.spec.configuration.insert("state.changelog.enabled".into(), " True".into());
-    let rejection = model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap_err();
+    let rejection = model.request(Change::Apply(model.policy.clone(), Box::new(run))).unwrap_err();
     assert!(rejection.text.contains("state changelog"));
 }

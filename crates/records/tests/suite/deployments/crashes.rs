@@ -1,20 +1,29 @@
 //! Crashes processes at every step of an upgrade, and at random in random configurations. The Flink model checks that
-//! no job ever continues from older state than its predecessor reached (guarantee P9).
+//! no job ever continues from older state than its predecessor reached.
 
 use proptest::collection::vec;
 use proptest::prelude::{Strategy, any};
 use proptest::test_runner::{self, RngSeed, TestRunner};
+use records::JobId;
 use records::deployments::{Change, Status};
 use records::keys::JobKey;
 use records::record::{JobState, StartFrom, UpgradeMode};
 
 use super::model::{Config, Model};
+use super::versions::{CANNOT_RESTORE, FITS_NO_NODE, KEEPS_RESTARTING, SETS_OLD_SAVEPOINT};
 
 /// More steps than a failed upgrade and its rollback take.
 const STEPS: usize = 30;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Crash {
+    Dispatcher,
+    Node,
+    JobManager,
+}
+
 fn is_settled(model: &Model) -> bool {
-    let runs_correctly = |id: &_| model.flink.live() == [Clone::clone(id)] && !model.flink.jobs[id].is_wrong;
+    let runs_correctly = |id: &JobId| model.flink.live() == [id.clone()] && !model.flink.jobs[id].is_wrong;
     match model.record().status() {
         Status::Running => model.job().is_some_and(|(id, _)| runs_correctly(&id)),
         status => matches!(status, Status::Blocked | Status::Suspended),
@@ -23,29 +32,35 @@ fn is_settled(model: &Model) -> bool {
 
 #[test]
 fn campaign_a_crash_at_any_step_of_an_upgrade_loses_no_state() {
-    let crashes: [fn(&mut Model); 3] = [Model::kill_dispatcher, Model::kill_node, Model::kill_job_manager];
-    // Few cases end blocked, so a sample may have none.
+    let crashes = [Crash::Dispatcher, Crash::Node, Crash::JobManager];
+    // The quick run takes every 13th case. Few cases end blocked, so that sample may have none.
     let (stride, min_blocked) = testkit::campaign_size((13, 0), (1, 1));
     let mut blocked = 0;
-    let upgrades =
-        [(UpgradeMode::Savepoint, "v2"), (UpgradeMode::Savepoint, "broken"), (UpgradeMode::LastState, "v2")];
+    let upgrades = [
+        (UpgradeMode::Savepoint, "v2"),
+        (UpgradeMode::Savepoint, CANNOT_RESTORE),
+        (UpgradeMode::LastState, "v2"),
+    ];
     for (base, (mode, version)) in [Config::default(), Config::application(), Config::starting_early()]
         .into_iter()
         .flat_map(|config| upgrades.map(|upgrade| (config, upgrade)))
     {
-        let cases = (0..crashes.len()).flat_map(|kind| (0..STEPS).map(move |step| (kind, step)));
-        for (kind, step) in cases.step_by(stride) {
+        let cases = crashes.into_iter().flat_map(|crash| (0..STEPS).map(move |step| (crash, step)));
+        for (crash, step) in cases.step_by(stride) {
             let mut model = Model::running_with(Config { mode, ..base });
             model.apply(version);
-            (0..step).for_each(|_| model.step());
+            model.step_secs(step);
             let stale_plan = model.plan();
-            crashes[kind](&mut model);
+            match crash {
+                Crash::Dispatcher => model.kill_dispatcher(),
+                Crash::Node => model.kill_node(),
+                Crash::JobManager => model.kill_job_manager(),
+            }
             model.step();
             model.world.commit(stale_plan);
             model.until(is_settled);
             if model.record().status() == Status::Blocked {
-                // Crash 2 kills the JobManager.
-                let is_expected = kind == 2 && !base.is_application;
+                let is_expected = crash == Crash::JobManager && !base.is_application;
                 assert!(
                     is_expected,
                     "only the loss of a session cluster's JobManager may block the deployment: {:#?}",
@@ -53,7 +68,10 @@ fn campaign_a_crash_at_any_step_of_an_upgrade_loses_no_state() {
                 );
                 blocked += 1;
             } else {
-                assert_eq!(model.last_start().0, if version == "broken" { "v1" } else { version });
+                assert_eq!(
+                    model.last_started_version(),
+                    if version == CANNOT_RESTORE { "v1" } else { version }
+                );
             }
         }
     }
@@ -63,15 +81,19 @@ fn campaign_a_crash_at_any_step_of_an_upgrade_loses_no_state() {
 fn configs() -> impl Strategy<Value = Config> {
     let modes =
         [UpgradeMode::Savepoint, UpgradeMode::Savepoint, UpgradeMode::LastState, UpgradeMode::Stateless];
-    (any::<[bool; 6]>(), 0..modes.len()).prop_map(move |(choices, mode)| Config {
-        has_checkpoints: choices[0],
-        checkpoints_kept: if choices[1] { 3 } else { 1 },
-        is_application: choices[2],
-        is_adaptive: choices[3],
-        has_local_files: choices[4],
-        is_sandboxed: false,
-        holds_jobs: choices[5],
-        mode: modes[mode],
+    (any::<[bool; 6]>(), 0..modes.len()).prop_map(move |(choices, mode)| {
+        let [has_checkpoints, keeps_several, is_application, is_adaptive, has_local_files, holds_jobs] =
+            choices;
+        Config {
+            has_checkpoints,
+            checkpoints_kept: if keeps_several { 3 } else { 1 },
+            is_application,
+            is_adaptive,
+            has_local_files,
+            is_sandboxed: false,
+            holds_jobs,
+            mode: modes[mode],
+        }
     })
 }
 
@@ -83,14 +105,10 @@ fn unblock(model: &mut Model) {
     }
     let valid = model.flink.files.iter().filter(|(path, _)| !model.flink.tainted.contains(*path));
     let newest = valid.max_by_key(|(_, state)| **state).map(|(path, state)| (path.clone(), *state));
-    model.flink.floor = newest.as_ref().map_or(0, |(_, state)| *state);
+    model.flink.min_start_state = newest.as_ref().map_or(0, |(_, state)| *state);
     model.flink.committed = 0;
-    model
-        .request(
-            Change::Resume,
-            Some(newest.map_or(StartFrom::Empty, |(path, _)| StartFrom::Savepoint(path))),
-        )
-        .unwrap();
+    let start = newest.map_or(StartFrom::Empty, |(path, _)| StartFrom::Savepoint(path));
+    model.request_from(Change::Resume, start).unwrap();
 }
 
 /// Cancels the jobs on the session cluster that the restored store does not know, as an operator would have to.
@@ -102,11 +120,65 @@ fn stop_unknown_jobs(model: &mut Model) {
     }
 }
 
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Suspend,
+    Resume,
+    Restart,
+    Rollback,
+    ApplyGoodVersion,
+    ApplyBadVersion,
+    ChangeParallelism,
+    KillDispatcher,
+    KillNode,
+    KillJobManager,
+    KillTaskManager,
+    FailJob,
+    SwitchSavepointFailures,
+    CommitStalePlan,
+    Drain,
+    BackUpOrRestore,
+    Wait,
+    ReportStall,
+    Checkpoint,
+}
+
+/// The events to draw from. A checkpoint is three times as likely as the others.
+const EVENTS: [Event; 21] = {
+    use Event::*;
+    [
+        Suspend,
+        Resume,
+        Restart,
+        Rollback,
+        ApplyGoodVersion,
+        ApplyBadVersion,
+        ChangeParallelism,
+        KillDispatcher,
+        KillNode,
+        KillJobManager,
+        KillTaskManager,
+        FailJob,
+        SwitchSavepointFailures,
+        CommitStalePlan,
+        Drain,
+        BackUpOrRestore,
+        Wait,
+        ReportStall,
+        Checkpoint,
+        Checkpoint,
+        Checkpoint,
+    ]
+};
+
 /// Applies random requests and faults to a deployment that runs, and then lets it settle.
+///
+/// Each pair is an index in `EVENTS` and the number of steps to take afterwards. That number also chooses the variant of
+/// an event that has several.
 fn run_events(config: Config, events: Vec<(usize, usize)>) {
     let mut model = Model::running_with(config);
     // From now on, a start from empty state counts as lost state.
-    model.flink.floor = 1;
+    model.flink.min_start_state = 1;
     model.policy.savepoint_interval = "15s".parse().ok();
     model.policy.savepoint_keep = Some(1);
     model.policy.restart_after_stall = "2s".parse().ok();
@@ -114,39 +186,48 @@ fn run_events(config: Config, events: Vec<(usize, usize)>) {
     let (mut stale_plan, mut backup, mut was_restored) = (model.plan(), model.world.view(), false);
     for (number, (event, steps)) in events.into_iter().enumerate() {
         model.prune();
-        let changes = [Change::Suspend, Change::Resume, Change::Restart, Change::Rollback(None)];
         let (record, job) = (model.record(), model.job().map(|(id, _)| id));
-        match event {
+        match EVENTS[event] {
             _ if record.status() == Status::Blocked => {
                 let may_block = was_restored || !(config.is_application && config.has_checkpoints);
                 assert!(may_block, "an application with checkpoints is blocked: {:#?}", record.events);
                 unblock(&mut model);
             }
-            0..4 => drop(model.request(changes[event].clone(), None)),
-            4 => drop(model.apply(&format!("v{number}"))),
-            5 => drop(model.apply(["broken", "crash", "names-savepoint", "huge"][steps % 4])),
-            6 => {
-                model.parallelism = 3 - model.parallelism;
+            Event::Suspend => drop(model.request(Change::Suspend)),
+            Event::Resume => drop(model.request(Change::Resume)),
+            Event::Restart => drop(model.request(Change::Restart)),
+            Event::Rollback => drop(model.request(Change::Rollback(None))),
+            Event::ApplyGoodVersion => drop(model.apply(&format!("v{number}"))),
+            Event::ApplyBadVersion => drop(
+                model.apply([CANNOT_RESTORE, KEEPS_RESTARTING, SETS_OLD_SAVEPOINT, FITS_NO_NODE][steps % 4]),
+            ),
+            Event::ChangeParallelism => {
+                model.parallelism = if model.parallelism == 1 { 2 } else { 1 };
                 model.apply(&record.generation(record.desired).unwrap().run.spec.args[0]);
             }
-            7 => model.kill_dispatcher(),
-            8 => model.kill_node(),
-            9 => model.kill_job_manager(),
-            10 => model.flink.kill_task_manager(),
-            11 => model.flink.live().iter().for_each(|id| model.flink.end(id, JobState::Failed)),
-            12 => (model.flink.savepoints_fail, model.flink.stops_fail) = (steps == 0, steps == 1),
-            13 => drop(model.world.commit(std::mem::replace(&mut stale_plan, model.plan()))),
-            14 => model.draining = job.filter(|_| config.is_application),
-            15 if steps < 6 => backup = model.world.view(),
-            15 => {
+            Event::KillDispatcher => model.kill_dispatcher(),
+            Event::KillNode => model.kill_node(),
+            Event::KillJobManager => model.kill_job_manager(),
+            Event::KillTaskManager => model.flink.kill_task_manager(),
+            Event::FailJob => model.flink.live().iter().for_each(|id| model.flink.end(id, JobState::Failed)),
+            Event::SwitchSavepointFailures => {
+                model.flink.savepoints_fail = steps == 0;
+                model.flink.stops_fail = steps == 1;
+            }
+            Event::CommitStalePlan => {
+                drop(model.world.commit(std::mem::replace(&mut stale_plan, model.plan())))
+            }
+            Event::Drain => model.draining = if config.is_application { job } else { None },
+            Event::BackUpOrRestore if steps < 6 => backup = model.world.view(),
+            Event::BackUpOrRestore => {
                 model.restore(&backup);
                 was_restored = true;
             }
-            16 => model.run_for(20),
-            17 => super::problems::report_stall(&model),
-            _ => model.flink.checkpoint(),
+            Event::Wait => model.run_secs(20),
+            Event::ReportStall => super::problems::report_stall(&model),
+            Event::Checkpoint => model.flink.checkpoint(),
         }
-        (0..steps).for_each(|_| model.step());
+        model.step_secs(steps);
     }
     model.flink.savepoints_fail = false;
     model.flink.stops_fail = false;
@@ -168,7 +249,7 @@ fn campaign_of_random_requests_and_crashes_in_random_configurations() {
         ..Default::default()
     };
     let outcome = TestRunner::new(config).run(
-        &(configs(), vec((0..21_usize, 0..10_usize), 1..40)),
+        &(configs(), vec((0..EVENTS.len(), 0..10_usize), 1..40)),
         |(config, events)| {
             run_events(config, events);
             Ok(())

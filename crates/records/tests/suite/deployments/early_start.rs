@@ -7,8 +7,10 @@ use records::quotas;
 use records::record::{Caps, Hold, Job, JobRole, JobState, UpgradeMode};
 
 use super::model::{Config, Model};
+use super::versions::{MAIN_HANGS, MAIN_THROWS};
 
-fn next(model: &Model) -> Option<Job> {
+/// Returns the job that has started early, or the check, if there is one.
+fn next_job(model: &Model) -> Option<Job> {
     Some(model.world.view().get(&JobKey::new(model.record().next_job()?)).unwrap()?.value)
 }
 
@@ -22,29 +24,31 @@ fn the_old_job_stops_once_the_new_one_is_ready_and_the_new_one_starts_after_it_e
         let mut model = Model::running_with(Config { mode, ..Config::starting_early() });
         let (old, _) = model.job().unwrap();
         model.apply("v2");
-        model.until(|model| next(model).is_some_and(|job| job.hold() == Some(Hold::Ready)));
-        assert!(model.job().unwrap().1.snapshots().requests.is_empty() && model.flink.starts.len() == 1);
+        model.until(|model| next_job(model).is_some_and(|job| job.hold() == Some(Hold::Ready)));
+        assert!(model.job_record().snapshots().requests.is_empty() && model.flink.starts.len() == 1);
         model.until(|model| model.job().is_some_and(|(id, job)| id != old && !job.role().holds_job_back()));
         assert!(model.world.view().get(&FlinkApplicationKey::new(&old)).unwrap().is_none());
-        assert_eq!(model.job().unwrap().1.spec.savepoint_path.is_none(), mode == UpgradeMode::Stateless);
-        model.settle(Status::Running);
-        assert_eq!((model.last_start().0, model.job().unwrap().1.attempt), ("v2", 1));
+        assert_eq!(model.job_record().spec.savepoint_path.is_none(), mode == UpgradeMode::Stateless);
+        model.until_status(Status::Running);
+        assert_eq!(model.last_started_version(), "v2");
+        assert_eq!(model.job_record().attempt, 1);
     }
 }
 
 #[test]
 fn a_generation_that_cannot_start_never_stops_the_job() {
     let mut model = Model::running_with(Config::starting_early());
-    model.apply("throws");
-    model.settle(Status::Running);
+    model.apply(MAIN_THROWS);
+    model.until_status(Status::Running);
     assert!(model.record().failure.unwrap().ends_with("is FAILED: boom"));
     model.policy.health_timeout = "8s".parse().unwrap();
-    model.apply("hangs");
-    model.settle(Status::Running);
+    model.apply(MAIN_HANGS);
+    model.until_status(Status::Running);
     assert!(model.record().failure.unwrap().contains("was not ready"));
     model.until(|model| live_jobs(model) == 1);
-    assert_eq!((model.record().desired, model.flink.starts.len()), (1, 1));
-    assert_eq!(model.job().unwrap().1.state, JobState::Running);
+    assert_eq!(model.record().desired, 1);
+    assert_eq!(model.flink.starts.len(), 1);
+    assert_eq!(model.job_record().state, JobState::Running);
 }
 
 #[test]
@@ -59,43 +63,53 @@ fn the_old_job_stops_first_if_early_start_is_disabled_or_lacks_capacity() {
         }
         model.apply("v2");
         model.until(|model| {
-            assert!(next(model).is_none_or(|job| job.role() == JobRole::Check && lacks_capacity));
+            // Nothing starts early. Only a check may run, and only if capacity is what is lacking.
+            if let Some(job) = next_job(model) {
+                assert!(job.role() == JobRole::Check && lacks_capacity);
+            }
             model.record().status() == Status::Running
         });
-        assert_eq!(model.last_start().0, "v2");
+        assert_eq!(model.last_started_version(), "v2");
     }
 }
 
 #[test]
 fn a_corrected_upgrade_waits_for_the_first_try_to_free_its_capacity() {
     let mut model = Model::running_with(Config::starting_early());
+    // The quota allows the current application and one early start.
     let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "5GiB" })).unwrap();
     model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
-    model.apply("hangs");
-    model.until(|model| next(model).is_some_and(|job| job.attempt == 1));
-    model.apply("throws");
+    model.apply(MAIN_HANGS);
+    model.until(|model| next_job(model).is_some_and(|job| job.attempt == 1));
+    model.apply(MAIN_THROWS);
     // Two steps of the deployment pass before the node has ended the first try.
-    (0..2).for_each(|_| drop(model.world.commit(model.plan())));
-    model.settle(Status::Running);
+    for _ in 0..2 {
+        model.world.commit(model.plan());
+    }
+    model.until_status(Status::Running);
     assert_eq!(model.flink.starts.len(), 1, "{:#?}", model.record().events);
 }
 
 #[test]
 fn a_next_job_that_is_no_longer_wanted_ends() {
+    // `None` stands for applying another version.
     for change in [None, Some(Change::Suspend), Some(Change::ForceDelete)] {
         let mut model = Model::running_with(Config::starting_early());
-        model.apply("hangs");
-        model.until(|model| next(model).is_some_and(|job| job.attempt == 1));
+        model.apply(MAIN_HANGS);
+        model.until(|model| next_job(model).is_some_and(|job| job.attempt == 1));
         match change {
             Some(change) => {
-                model.request(change, None).unwrap();
-                (0..20).for_each(|_| model.step());
-                assert_eq!((live_jobs(&model), model.flink.starts.len()), (0, 1));
+                model.request(change).unwrap();
+                model.step_secs(20);
+                assert_eq!(live_jobs(&model), 0);
+                assert_eq!(model.flink.starts.len(), 1);
             }
             None => {
                 model.apply("v3");
-                model.settle(Status::Running);
-                assert_eq!((live_jobs(&model), model.flink.starts.len(), model.last_start().0), (1, 2, "v3"));
+                model.until_status(Status::Running);
+                assert_eq!(live_jobs(&model), 1);
+                assert_eq!(model.flink.starts.len(), 2);
+                assert_eq!(model.last_started_version(), "v3");
             }
         }
     }

@@ -1,5 +1,5 @@
 //! Models Flink, our Flink plugin and the checkpoint storage. Whenever Metastore starts or restarts a job, the model
-//! checks guarantee P9: one job runs at a time, and it continues from the newest state.
+//! checks the guarantee of state continuity (P9): one job runs at a time, and it continues from the newest state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,10 +12,11 @@ use records::keys::{FlinkLeaderKey, NewestStateKey};
 use records::record::{Backend, Job, JobState, NewestState, StateSnapshot};
 
 use super::model::Config;
+use super::versions::{CANNOT_RESTORE, KEEPS_RESTARTING, RESTORES_SLOWLY, SETS_OLD_SAVEPOINT};
 
-/// A savepoint from before the deployment, which the program of version `names-savepoint` starts from.
+/// A savepoint from before the deployment, which the version `SETS_OLD_SAVEPOINT` starts from.
 const OLD_SAVEPOINT: &str = "s3://old/savepoint-0";
-/// How long version `slow` restores its state. That is twice the default `health-timeout`.
+/// How long the version `RESTORES_SLOWLY` restores its state. That is twice the default `health-timeout`.
 const SLOW_RESTORE_MS: u64 = 600_000;
 /// How long the statistics take to show a start.
 const CACHE_MS: u64 = 3_000;
@@ -36,6 +37,7 @@ pub struct FlinkJob {
     /// True once its owner has polled it. Until then, a job on a session cluster completes no checkpoint.
     pub is_seen: bool,
     pub restoring_until_ms: u64,
+    /// The result of each savepoint operation, by its trigger id: a path or an error.
     pub operations: BTreeMap<String, Result<String, String>>,
     /// The snapshot that the job started from.
     origin: Option<String>,
@@ -46,6 +48,13 @@ pub struct FlinkJob {
     running_since_ms: u64,
     /// The checkpoint statistics of its current JobManager.
     statistics: Report,
+}
+
+/// A job that Flink has started, and the state that it started from.
+pub struct Start {
+    pub id: JobId,
+    pub version: String,
+    pub state: u64,
 }
 
 #[derive(Default)]
@@ -60,11 +69,11 @@ pub struct Flink {
     pub tainted: BTreeSet<String>,
     /// The state of the last savepoint that a job stopped with, or that was reported to a user. No job may continue
     /// from less.
-    pub floor: u64,
+    pub min_start_state: u64,
     /// The state up to which output is committed.
     pub committed: u64,
-    /// The id, version and initial state of every job so far.
-    pub starts: Vec<(JobId, String, u64)>,
+    /// Every job so far, oldest first.
+    pub starts: Vec<Start>,
     /// The number of restarts of a session cluster's JobManager.
     pub restarts: u32,
     pub savepoints_fail: bool,
@@ -83,7 +92,10 @@ pub struct Flink {
 
 impl FlinkJob {
     fn is_processing(&self, now_ms: u64) -> bool {
-        self.ended.is_none() && !self.is_down && self.version != "crash" && self.restoring_until_ms <= now_ms
+        self.ended.is_none()
+            && !self.is_down
+            && self.version != KEEPS_RESTARTING
+            && self.restoring_until_ms <= now_ms
     }
 }
 
@@ -112,7 +124,7 @@ impl Flink {
         if !self.config.has_checkpoints {
             return;
         }
-        let checkpoint = self.write(id, |number| format!("c/{id}/chk-{number}"));
+        let checkpoint = self.write_snapshot(id, |number| format!("c/{id}/chk-{number}"));
         let job = self.jobs.get_mut(id).unwrap();
         job.statistics.checkpoint = Some(checkpoint.clone());
         job.checkpoints.push(checkpoint.clone());
@@ -126,7 +138,8 @@ impl Flink {
         self.record(id, NewestState { id: checkpoint.id, path: checkpoint.path, ..NewestState::default() });
     }
 
-    fn write(&mut self, id: &JobId, name: impl Fn(u64) -> String) -> StateSnapshot {
+    /// Stores the job's state in a file. `name` turns the checkpoint id into the file's name.
+    fn write_snapshot(&mut self, id: &JobId, name: impl Fn(u64) -> String) -> StateSnapshot {
         // No two events of a JobManager have the same time.
         self.now_ms += 1;
         let (job, number) = (self.jobs.get_mut(id).unwrap(), self.ids.len() as u64 + 1);
@@ -135,7 +148,9 @@ impl Flink {
         job.statistics.has_triggered = true;
         self.files.insert(path.clone(), job.state);
         self.ids.insert(path.clone(), number);
-        self.tainted.extend(job.is_wrong.then(|| path.clone()));
+        if job.is_wrong {
+            self.tainted.insert(path.clone());
+        }
         StateSnapshot::new(number, Some(path), self.now_ms)
     }
 
@@ -163,13 +178,15 @@ impl Flink {
         }
     }
 
+    /// Asserts that starting from `path` loses no state. `None` is empty state.
     #[track_caller]
     fn assert_continues(&self, id: &JobId, path: Option<&String>) {
-        let (state, floor) = (path.map_or(0, |path| self.files[path]), self.floor.max(self.committed));
+        let (state, min_start_state) =
+            (path.map_or(0, |path| self.files[path]), self.min_start_state.max(self.committed));
         if self.config.is_stateful() {
             assert!(
-                state >= floor,
-                "P9: job {id} continues from {state} ({path:?}), and {floor} was reached"
+                state >= min_start_state,
+                "P9: job {id} continues from {state} ({path:?}), and {min_start_state} was reached"
             );
             assert!(path.is_none_or(|path| !self.tainted.contains(path)), "P9: {path:?} has the wrong state");
         }
@@ -192,25 +209,26 @@ impl Flink {
         if origin.as_ref().is_some_and(|path| !self.files.contains_key(path) || !is_visible(path)) {
             return Err("Cannot find checkpoint or savepoint file".into());
         }
-        if version == "broken" {
+        if version == CANNOT_RESTORE {
             return Err("Cannot map the state".into());
         }
         assert_eq!(self.live(), [], "P9: two jobs at once");
         self.assert_continues(id, origin.as_ref());
-        assert!(self.starts.iter().all(|(other, ..)| other != id), "job {id} starts twice");
-        self.starts.push((id.clone(), version.clone(), origin.as_ref().map_or(0, |path| self.files[path])));
-        self.index = origin.clone().filter(|_| self.config.has_checkpoints);
+        assert!(self.starts.iter().all(|start| start.id != *id), "job {id} starts twice");
+        let state = origin.as_ref().map_or(0, |path| self.files[path]);
+        self.starts.push(Start { id: id.clone(), version: version.clone(), state });
+        self.index = if self.config.has_checkpoints { origin.clone() } else { None };
         self.record(id, NewestState::default());
         // In an application, the plugin overrides the savepoint that the program names. A session cluster has no
         // plugin.
         let is_wrong =
-            version == "names-savepoint" && !self.config.is_application && self.config.is_stateful();
+            version == SETS_OLD_SAVEPOINT && !self.config.is_application && self.config.is_stateful();
         if is_wrong {
             origin = Some(OLD_SAVEPOINT.into());
             self.files.insert(OLD_SAVEPOINT.into(), 0);
             self.tainted.insert(OLD_SAVEPOINT.into());
         }
-        let is_slow = version == "slow" && origin.is_some();
+        let is_slow = version == RESTORES_SLOWLY && origin.is_some();
         let job = FlinkJob {
             version,
             origin,
@@ -241,12 +259,16 @@ impl Flink {
         job.running_since_ms = at_ms;
     }
 
-    /// Restarts a job in place because Metastore asks for it. A planned restart must also keep the job's progress.
-    pub fn restart(&mut self, id: &JobId, is_planned: bool) {
+    /// Restarts a job in place for a rescale or a move. A stateful job needs checkpoints to keep its progress.
+    pub fn planned_restart(&mut self, id: &JobId) {
         assert!(
-            !is_planned || self.config.has_checkpoints || !self.config.is_stateful(),
+            self.config.has_checkpoints || !self.config.is_stateful(),
             "P9: job {id} is moved without checkpoints"
         );
+        self.restart(id);
+    }
+
+    fn restart(&mut self, id: &JobId) {
         self.assert_continues(id, self.recovery_path(id).as_ref());
         self.start_tasks(id);
     }
@@ -260,7 +282,7 @@ impl Flink {
             }
             self.start_tasks(&id);
             let job = self.jobs.get_mut(&id).unwrap();
-            job.is_wrong |= job.state < self.floor && self.config.is_stateful();
+            job.is_wrong |= job.state < self.min_start_state && self.config.is_stateful();
         }
     }
 
@@ -288,7 +310,7 @@ impl Flink {
         job.statistics = Report::default();
         job.operations.clear();
         if job.ended.is_none() {
-            self.restart(id, false);
+            self.restart(id);
         }
     }
 
@@ -313,7 +335,7 @@ impl Flink {
             return Err("the savepoint failed".into());
         }
         self.jobs.get_mut(id).unwrap().state += 1;
-        let savepoint = self.write(id, |number| format!("s/savepoint-{id}-{number}"));
+        let savepoint = self.write_snapshot(id, |number| format!("s/savepoint-{id}-{number}"));
         let job = self.jobs.get_mut(id).unwrap();
         job.statistics.savepoints.push(savepoint.clone());
         job.statistics.ends_with_stop = stops;
@@ -322,7 +344,7 @@ impl Flink {
             return Ok(savepoint.path.unwrap());
         }
         if !job.is_wrong {
-            self.floor = job.state;
+            self.min_start_state = job.state;
         }
         self.end(id, if self.stops_fail { JobState::Failed } else { JobState::Finished });
         if self.stops_fail { Err("failed during stopping".into()) } else { Ok(savepoint.path.unwrap()) }
@@ -338,12 +360,19 @@ impl Flink {
         }
     }
 
-    /// Returns the job's checkpoint statistics. `has_waited` means that the caller has waited for Flink's REST cache to
-    /// expire.
-    pub fn report(&self, id: &JobId, has_waited: bool) -> Report {
+    /// Returns the job's checkpoint statistics. Flink's REST cache hides a start for `CACHE_MS`.
+    pub fn cached_report(&self, id: &JobId) -> Report {
+        self.report(id, self.jobs[id].running_since_ms + CACHE_MS < self.now_ms)
+    }
+
+    /// Returns the statistics as a caller sees them that has waited for the REST cache to expire.
+    pub fn fresh_report(&self, id: &JobId) -> Report {
+        self.report(id, true)
+    }
+
+    fn report(&self, id: &JobId, shows_start: bool) -> Report {
         let job = &self.jobs[id];
-        let is_settled = has_waited || job.running_since_ms + CACHE_MS < self.now_ms;
-        Report { running_since_ms: is_settled.then_some(job.running_since_ms), ..job.statistics.clone() }
+        Report { running_since_ms: shows_start.then_some(job.running_since_ms), ..job.statistics.clone() }
     }
 
     /// Returns the newest checkpoint in the job's directory, if any. The outer `None` means that the node cannot read

@@ -9,7 +9,7 @@ use records::{JobId, applications, nodes};
 use super::model::{Config, Model};
 use crate::world::drive_request;
 
-fn events(model: &Model, part: &str) -> Vec<String> {
+fn events_containing(model: &Model, part: &str) -> Vec<String> {
     model.record().events.into_iter().map(|event| event.text).filter(|text| text.contains(part)).collect()
 }
 
@@ -22,12 +22,12 @@ fn cause(model: &Model, kind: ProblemKind) -> String {
 }
 
 /// Takes only the deployment's own step, after this many seconds.
-fn reconcile(model: &mut Model, seconds: u64) {
+fn reconcile_after_secs(model: &mut Model, seconds: u64) {
     model.flink.now_ms += seconds * 1000;
     model.world.commit(model.plan()).unwrap();
 }
 
-fn drive(model: &Model, id: &JobId) {
+fn schedule(model: &Model, id: &JobId) {
     let request = jobs::Drive { waited_ms: u64::MAX, now_ms: model.flink.now_ms, ..drive_request(id) };
     model.world.must(|view| jobs::drive(view, &request));
 }
@@ -37,23 +37,28 @@ fn a_lost_node_is_reported_once_with_its_host_and_its_processes() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     let own_epoch = epoch(&model, &id);
-    model.world.must(|view| applications::report(view, &id, own_epoch, |it| it.last_number = 1));
+    // Start a TaskManager on the same node. It gets the next number, which is 2.
+    model
+        .world
+        .must(|view| applications::report(view, &id, own_epoch, |application| application.last_number = 1));
     model.world.must(|view| applications::resize(view, &id, model.flink.now_ms));
-    let (_, task_manager) = model.job().unwrap().1.task_manager_jobs(&id).remove(0);
-    drive(&model, &task_manager);
+    let (_, task_manager) = model.job_record().task_manager_jobs(&id).remove(0);
+    schedule(&model, &task_manager);
     model.world.launch(&task_manager, &model.node);
-    reconcile(&mut model, 1);
-    assert_eq!(events(&model, "node n"), [""; 0]);
+    reconcile_after_secs(&mut model, 1);
+    assert_eq!(events_containing(&model, "node n"), Vec::<String>::new());
 
+    // The node dies, and registers again with an address.
     let mut node = model.world.view().get(&NodeKey::new(&"n".into())).unwrap().unwrap().value;
     node.node_address = Some("10.0.0.7:8092".into());
     model.kill_node();
     node.boot = model.world.view().get(&NodeKey::new(&"n".into())).unwrap().unwrap().value.boot;
     model.world.must(|view| nodes::update(view, &model.node.me, &node));
-    [&id, &task_manager].into_iter().for_each(|job| drive(&model, job));
-    (0..3).for_each(|_| reconcile(&mut model, 1));
+    schedule(&model, &id);
+    schedule(&model, &task_manager);
+    (0..3).for_each(|_| reconcile_after_secs(&mut model, 1));
     assert_eq!(
-        events(&model, "and with it"),
+        events_containing(&model, "and with it"),
         ["node n on 10.0.0.7 was lost, and with it the JobManager, taskmanager-2"]
     );
 }
@@ -65,9 +70,12 @@ fn a_node_shutdown_is_reported_with_its_reason() {
     let release = || Release::new(&id, epoch(&model, &id), "node n is stopping", model.flink.now_ms);
     model.world.must(|view| jobs::release_job(view, release()));
     model.kill_job_manager();
-    model.settle(Status::Restarting);
-    model.settle(Status::Running);
-    assert_eq!(events(&model, "has stopped"), ["node n has stopped the JobManager: node n is stopping"]);
+    model.until_status(Status::Restarting);
+    model.until_status(Status::Running);
+    assert_eq!(
+        events_containing(&model, "has stopped"),
+        ["node n has stopped the JobManager: node n is stopping"]
+    );
 }
 
 #[test]
@@ -80,7 +88,7 @@ fn restarts_for_a_drain_do_not_count_as_a_restart_loop() {
             model.world.must(|view| jobs::release_job(view, release()));
             model.kill_job_manager();
             model.until(|model| model.record().restarts() == restarts);
-            model.settle(Status::Running);
+            model.until_status(Status::Running);
         }
         assert_eq!(!model.record().problems().is_empty(), is_loop, "{reason}");
     }
@@ -90,8 +98,8 @@ fn restarts_for_a_drain_do_not_count_as_a_restart_loop() {
 fn losing_the_owner_of_a_session_job_reports_no_interruption() {
     let mut model = Model::running();
     model.kill_node();
-    model.run_for(20);
-    assert_eq!(events(&model, "node n"), [""; 0]);
+    model.run_secs(20);
+    assert_eq!(events_containing(&model, "node n"), Vec::<String>::new());
 }
 
 #[test]
@@ -101,13 +109,13 @@ fn a_lost_node_is_not_blamed_on_an_earlier_failure() {
         let restarts = model.record().restarts();
         fault(model);
         model.until(|model| model.record().restarts() > restarts);
-        model.settle(Status::Running);
+        model.until_status(Status::Running);
     };
     restart(&mut model, Model::kill_job_manager);
     restart(&mut model, Model::kill_node);
     restart(&mut model, Model::kill_node);
     assert_eq!(cause(&model, ProblemKind::Restarts), "node n was lost");
-    assert!(events(&model, "is restarting").last().unwrap().ends_with("node n was lost"));
+    assert!(events_containing(&model, "is restarting").last().unwrap().ends_with("node n was lost"));
 }
 
 #[test]
@@ -115,17 +123,17 @@ fn the_cause_of_an_outage_is_updated_once_a_node_is_available() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     model.world.kill(&model.node);
-    drive(&model, &id);
-    reconcile(&mut model, 1);
-    reconcile(&mut model, 60);
+    schedule(&model, &id);
+    reconcile_after_secs(&mut model, 1);
+    reconcile_after_secs(&mut model, 60);
     assert!(cause(&model, ProblemKind::NotRunning).starts_with("no node is registered"));
 
     // `kill_node` starts a node with Flink, and needs a live one to replace.
     model.node = model.world.server("n");
     model.kill_node();
-    drive(&model, &id);
-    assert!(matches!(model.job().unwrap().1, Job { placed: Some(_), waiting: None, .. }));
-    reconcile(&mut model, 1);
+    schedule(&model, &id);
+    assert!(matches!(model.job_record(), Job { placed: Some(_), waiting: None, .. }));
+    reconcile_after_secs(&mut model, 1);
     assert_eq!(
         cause(&model, ProblemKind::NotRunning),
         "it is starting again after an interruption: node n was lost"
@@ -137,9 +145,9 @@ fn a_cause_is_not_rewritten_while_dispatchers_run_different_versions() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     model.world.kill(&model.node);
-    drive(&model, &id);
-    reconcile(&mut model, 1);
-    reconcile(&mut model, 60);
+    schedule(&model, &id);
+    reconcile_after_secs(&mut model, 1);
+    reconcile_after_secs(&mut model, 60);
     for version in ["0.2.0", "0.3.0"] {
         let me = model.world.dispatcher(version).me;
         let mut node = model.world.view().get(&NodeKey::new(&me.node)).unwrap().unwrap().value;
@@ -149,7 +157,7 @@ fn a_cause_is_not_rewritten_while_dispatchers_run_different_versions() {
     // With dispatchers of one version, these steps would change the cause, as in the test above.
     model.node = model.world.server("n");
     model.kill_node();
-    drive(&model, &id);
-    reconcile(&mut model, 1);
+    schedule(&model, &id);
+    reconcile_after_secs(&mut model, 1);
     assert!(cause(&model, ProblemKind::NotRunning).starts_with("no node is registered"));
 }

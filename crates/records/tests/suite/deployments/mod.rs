@@ -1,6 +1,5 @@
 //! Tests deployments against a model of Flink. A deployment keeps one long-lived job running, and each applied change
-//! of its run is a new *generation*. `model` has the fixture, and lists the special versions such as `broken` and
-//! `crash`.
+//! of its run is a new *generation*. `model` has the fixture, and `versions` lists the programs that misbehave.
 
 mod checks;
 mod clocks;
@@ -16,6 +15,7 @@ mod pruning;
 mod replacement;
 mod sandbox;
 mod scaling;
+mod versions;
 mod windows;
 
 use meta_client::record::{from_bytes, to_bytes};
@@ -25,6 +25,7 @@ use records::packages::{self, Remove};
 use records::record::{Deployment, Job, JobState, UpgradeMode};
 
 use self::model::{Model, key};
+use self::versions::{CANNOT_RESTORE, KEEPS_RESTARTING};
 
 fn verdicts(model: &Model) -> Vec<&'static str> {
     let record = model.record();
@@ -38,21 +39,22 @@ fn reapplying_the_same_run_writes_nothing_and_a_policy_change_restarts_nothing()
     assert!(!model.apply("v1").is_new && model.world.view().revision() == revision);
     model.policy.savepoint_keep = Some(3);
     let changed = model.apply("v1");
-    assert_eq!((changed.is_new, changed.differences[0].field.as_str()), (false, "savepoint-keep"));
+    assert!(!changed.is_new);
+    assert_eq!(changed.differences[0].field.as_str(), "savepoint-keep");
 }
 
 #[test]
 fn a_generation_that_fails_or_keeps_crashing_is_rolled_back() {
     let mut model = Model::running();
     for (version, cause) in [
-        ("broken", "Cannot map"),
-        ("crash", "keeps restarting: Flink is restarting the job; last failure: it crashes"),
+        (CANNOT_RESTORE, "Cannot map"),
+        (KEEPS_RESTARTING, "keeps restarting: Flink is restarting the job; last failure: it crashes"),
     ] {
         model.apply(version);
-        model.settle(Status::RollingBack);
+        model.until_status(Status::RollingBack);
         assert!(model.record().failure.unwrap().contains(cause));
-        model.settle(Status::Running);
-        assert_eq!(model.last_start(), ("v1", model.flink.floor));
+        model.until_status(Status::Running);
+        assert_eq!(model.last_start(), ("v1", model.flink.min_start_state));
     }
     assert_eq!(verdicts(&model), ["healthy", "failed", "failed"]);
 }
@@ -60,19 +62,16 @@ fn a_generation_that_fails_or_keeps_crashing_is_rolled_back() {
 #[test]
 fn a_rollback_avoids_the_node_of_the_failed_generation() {
     let mut model = Model::running();
-    for version in ["broken", "crash"] {
+    for version in [CANNOT_RESTORE, KEEPS_RESTARTING] {
         model.apply(version);
-        model.settle(Status::RollingBack);
-        model.settle(Status::Running);
-        assert_eq!(
-            model.job().unwrap().1.extra["failed_on"],
-            serde_json::json!([model.node.me]),
-            "{version}"
-        );
+        model.until_status(Status::RollingBack);
+        model.until_status(Status::Running);
+        assert_eq!(model.job_record().extra["failed_on"], serde_json::json!([model.node.me]), "{version}");
     }
     model.apply("v2");
+    // Generations 2 and 3 have failed, so `v2` is generation 4.
     model.until(|model| model.record().stable == Some(4));
-    assert!(!model.job().unwrap().1.extra.contains_key("failed_on"));
+    assert!(!model.job_record().extra.contains_key("failed_on"));
 }
 
 #[test]
@@ -80,13 +79,13 @@ fn a_job_whose_savepoint_fails_keeps_running() {
     let mut model = Model::running();
     model.flink.savepoints_fail = true;
     for change in [Change::Restart, Change::Suspend, Change::Delete] {
-        model.request(change, None).unwrap();
-        model.settle(Status::Running);
+        model.request(change).unwrap();
+        model.until_status(Status::Running);
         assert!(
             model.record().failure.unwrap().contains("the savepoint failed") && model.flink.starts.len() == 1
         );
     }
-    model.request(Change::ForceDelete, None).unwrap();
+    model.request(Change::ForceDelete).unwrap();
     model.until(|model| model.world.view().get(&key()).unwrap().is_none());
     assert!(model.flink.live().is_empty() && model.world.view().keys::<PinKey>().unwrap().is_empty());
 }
@@ -94,12 +93,13 @@ fn a_job_whose_savepoint_fails_keeps_running() {
 #[test]
 fn the_old_job_runs_until_the_new_one_can_start() {
     let mut model = Model::running();
-    let mut run = model.run("v2");
+    let mut run = model.template("v2");
     run.options.secret_env.insert("DB".into(), "db".into());
-    model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap();
-    model.settle(Status::Running);
+    model.request(Change::Apply(model.policy.clone(), Box::new(run))).unwrap();
+    model.until_status(Status::Running);
     assert!(model.record().failure.unwrap().contains("secret db does not exist"));
-    assert_eq!((verdicts(&model), model.flink.starts.len()), (vec!["healthy", "failed"], 1));
+    assert_eq!(verdicts(&model), ["healthy", "failed"]);
+    assert_eq!(model.flink.starts.len(), 1);
 }
 
 #[test]
@@ -108,10 +108,12 @@ fn a_rollback_keeps_its_package_despite_a_removal_and_many_failed_generations() 
     let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
     model.world.must(|view| packages::remove(view, &removal));
     for _ in 0..12 {
-        model.apply("broken");
-        model.settle(Status::Running);
+        model.apply(CANNOT_RESTORE);
+        model.until_status(Status::Running);
     }
-    assert_eq!((model.record().generations.len(), model.last_start().0), (10, "v1"));
+    // A deployment keeps only ten generations.
+    assert_eq!(model.record().generations.len(), 10);
+    assert_eq!(model.last_started_version(), "v1");
 }
 
 #[test]
@@ -120,11 +122,12 @@ fn a_stateless_upgrade_starts_empty_and_a_finished_job_is_not_restarted() {
     model.policy.upgrade_mode = UpgradeMode::Stateless;
     model.flink.config.mode = UpgradeMode::Stateless;
     model.apply("v2");
-    model.settle(Status::Running);
-    model.flink.end(&model.job().unwrap().0, JobState::Finished);
-    model.settle(Status::Finished);
-    (0..20).for_each(|_| model.step());
-    assert_eq!((model.last_start(), model.flink.starts.len()), (("v2", 0), 2));
+    model.until_status(Status::Running);
+    model.flink.end(&model.job_id(), JobState::Finished);
+    model.until_status(Status::Finished);
+    model.step_secs(20);
+    assert_eq!(model.last_start(), ("v2", 0));
+    assert_eq!(model.flink.starts.len(), 2);
 }
 
 #[test]
@@ -135,11 +138,13 @@ fn the_stored_forms_are_pinned() {
     ];
     let (record, job): (Deployment, Job) =
         (from_bytes(stored[0].as_bytes()).unwrap(), from_bytes(stored[1].as_bytes()).unwrap());
-    let later = r#","savepoint-format":null,"restore-timeout":null"#;
-    let written =
-        [to_bytes(&record), to_bytes(&job)].map(|bytes| String::from_utf8_lossy(&bytes).replace(later, ""));
+    // The stored form predates these two fields.
+    let newer_fields = r#","savepoint-format":null,"restore-timeout":null"#;
+    let written = [to_bytes(&record), to_bytes(&job)]
+        .map(|bytes| String::from_utf8_lossy(&bytes).replace(newer_fields, ""));
     assert_eq!(written, stored.map(str::trim_end));
-    assert_eq!((record.status(), record.stable), (Status::Running, Some(2)));
+    assert_eq!(record.status(), Status::Running);
+    assert_eq!(record.stable, Some(2));
     assert_eq!(job.snapshots().latest().unwrap().path.as_ref(), Some(&record.savepoints[0].path));
 }
 
@@ -154,12 +159,14 @@ fn newer_fields_are_pinned_and_survive_a_rewrite_by_the_first_release() {
     assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
     assert!(job.keeps_state() && job.has_native_savepoints() && job.tracking().backend.is_some());
 
+    // The first release drops the fields of the policy that it does not know.
     let mut rewritten: serde_json::Value = serde_json::from_str(stored[0]).unwrap();
     rewritten["policy"]
         .as_object_mut()
         .unwrap()
         .retain(|name, _| !["savepoint-format", "restore-timeout"].contains(&&**name));
     assert_eq!(from_bytes::<Deployment>(rewritten.to_string().as_bytes()).unwrap(), record);
-    assert_eq!((record.generations[0].flink(), record.events.len()), (Some("1.20"), 6));
+    assert_eq!(record.generations[0].flink(), Some("1.20"));
+    assert_eq!(record.events.len(), 6);
     assert_eq!(record.policy.savepoint_format, Some(records::record::SavepointFormat::Native));
 }

@@ -1,16 +1,7 @@
 //! Runs the planners of one deployment against models of Flink (`flink`) and of the node that owns its job (`owner`).
 //! Each call takes one step, so a test can crash any process between any two steps.
 //!
-//! A *version* is the program's only argument. Most versions, such as `v1`, run normally. These do not:
-//!
-//! - `broken` cannot restore its state;
-//! - `crash` starts, and then keeps restarting;
-//! - `slow` takes ten minutes to restore its state;
-//! - `huge` fits on no node;
-//! - `names-savepoint` sets its own, outdated savepoint path;
-//! - `throws` fails in main(), and `hangs` never submits its job, during an early start or a check;
-//! - `wide` reports to a check that it needs nine slots;
-//! - `elsewhere` reports that it needs a savepoint, because it cannot read the current job's checkpoints.
+//! A *version* is the program's only argument. `versions` lists those that misbehave.
 
 use std::cell::Cell;
 
@@ -28,7 +19,8 @@ use records::time::Now;
 use records::{JobId, Plan, Rejection, View, frozen, jobs, nodes};
 
 use super::flink::Flink;
-use crate::world::{Proc, World, node, spec, stated};
+use super::versions::FITS_NO_NODE;
+use crate::world::{DEFAULT_SLOTS, FullChecks, NOW_MS, Proc, World, node, spec, stated};
 
 /// The configuration of a modelled deployment and of its Flink.
 #[derive(Debug, Clone, Copy)]
@@ -87,6 +79,8 @@ pub struct Clocks {
     pub has_steady_time: bool,
 }
 
+/// The random bits of every request, which identify a new deployment.
+pub const RANDOM_BITS: u64 = 0xabc;
 /// The real time at which the model begins.
 const START_MS: u64 = 1 << 40;
 
@@ -97,10 +91,11 @@ pub struct Model {
     pub flink: Flink,
     pub policy: DeploymentPolicy,
     pub parallelism: u32,
+    /// Whether applying a spec that has already failed tries it again. `None` is the default of a request.
     pub retries: Option<bool>,
     pub program: PackageRef,
     /// The Flink release lines that the node offers, such as `1.20`, with the default first.
-    pub lines: Vec<&'static str>,
+    pub flink_versions: Vec<&'static str>,
     /// The job whose JobManagers exit during startup.
     pub crashing: Option<JobId>,
     /// The job whose node is being drained.
@@ -120,9 +115,9 @@ pub fn key() -> DeploymentKey {
 }
 
 /// Starts a node with 8 GiB.
-fn flink_node(world: &World, lines: &[&str], config: Config) -> Proc {
+fn flink_node(world: &World, flink_versions: &[&str], config: Config) -> Proc {
     let server = world.server("n");
-    let mut record = node(&[Role::Jobmaster], 4, &format!("n-{}", server.lease));
+    let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", server.lease));
     let (mut capabilities, mut offer) = (
         Capabilities::from_iter([
             Capability::AUTOSCALING,
@@ -133,7 +128,7 @@ fn flink_node(world: &World, lines: &[&str], config: Config) -> Proc {
         ]),
         Offer::default(),
     );
-    lines.iter().for_each(|line| capabilities.insert_flink(line));
+    flink_versions.iter().for_each(|line| capabilities.insert_flink(line));
     if config.holds_jobs {
         capabilities.insert(Capability::HELD_JOBS);
         capabilities.insert(Capability::CHECKS);
@@ -142,7 +137,7 @@ fn flink_node(world: &World, lines: &[&str], config: Config) -> Proc {
     offer.memory_bytes = 8 << 30;
     record.advertise(capabilities);
     record.set_offer(&offer);
-    record.set_flink_line(lines.first().copied());
+    record.set_flink_line(flink_versions.first().copied());
     world.must(|view| nodes::update(view, &server.me, &record));
     server
 }
@@ -159,17 +154,18 @@ fn dispatcher(world: &World) -> Proc {
 
 impl Model {
     pub fn new() -> Self {
-        Self::of(Config::default())
+        Self::with_config(Config::default())
     }
 
-    pub fn of(config: Config) -> Self {
-        let (world, lines) = (World { skipped_checks: 31, ..World::default() }, vec!["1.20"]);
-        let (node, dispatcher) = (flink_node(&world, &lines, config), dispatcher(&world));
+    pub fn with_config(config: Config) -> Self {
+        let (world, flink_versions) =
+            (World { full_checks: FullChecks::EveryNthRevision(32), ..World::default() }, vec!["1.20"]);
+        let (node, dispatcher) = (flink_node(&world, &flink_versions, config), dispatcher(&world));
         let (program, mut policy) = (world.package("p:1", &node, "x"), DeploymentPolicy::default());
         policy.upgrade_mode = config.mode;
         let mut flink = Flink::new(config, world.kv.clone());
         flink.now_ms = START_MS;
-        let (crashing, draining) = (None, None);
+
         Self {
             world,
             flink,
@@ -177,9 +173,9 @@ impl Model {
             parallelism: 1,
             retries: None,
             program,
-            lines,
-            crashing,
-            draining,
+            flink_versions,
+            crashing: None,
+            draining: None,
             single: None,
             asleep: Cell::new(None),
             node,
@@ -196,14 +192,14 @@ impl Model {
     }
 
     pub fn running_with(config: Config) -> Self {
-        let mut model = Self::of(config);
+        let mut model = Self::with_config(config);
         model.apply("v1");
-        model.settle(Status::Running);
+        model.until_status(Status::Running);
         model
     }
 
-    /// Returns the run template of a version. The module comment lists the special versions.
-    pub fn run(&self, version: &str) -> RunTemplate {
+    /// Returns the run template of a version.
+    pub fn template(&self, version: &str) -> RunTemplate {
         let (mut spec, mut stated) =
             (spec(&self.program, self.parallelism, RestartStrategy::default()), stated("d"));
         spec.engine = Engine::Flink;
@@ -216,13 +212,22 @@ impl Model {
         let mut run =
             RunTemplate::new(stated, Default::default(), spec, Default::default(), "app.jar".into());
         run.options.mode = self.flink.config.is_application.then_some(Mode::Application);
-        run.options.memory = (version == "huge").then(|| "1TiB".parse().unwrap());
+        run.options.memory = (version == FITS_NO_NODE).then(|| "1TiB".parse().unwrap());
         run
     }
 
-    pub fn request(&mut self, change: Change, start: Option<StartFrom>) -> Result<Changed, Rejection> {
+    pub fn request(&mut self, change: Change) -> Result<Changed, Rejection> {
+        self.commit_request(change, None)
+    }
+
+    /// Like `request`, but the user chooses the state from which the next job starts.
+    pub fn request_from(&mut self, change: Change, start: StartFrom) -> Result<Changed, Rejection> {
+        self.commit_request(change, Some(start))
+    }
+
+    fn commit_request(&mut self, change: Change, start: Option<StartFrom>) -> Result<Changed, Rejection> {
         let mut request =
-            ChangeRequest::new(key().name, change, Actor::ANONYMOUS, 0xabc, self.time_of(0).date_ms);
+            ChangeRequest::new(key().name, change, Actor::ANONYMOUS, RANDOM_BITS, self.time_of(0).date_ms);
         request.start = start;
         request.retries = self.retries;
         let scope = deployments::change_scope(&request, self.world.view().get(&key())?.as_deref());
@@ -232,7 +237,7 @@ impl Model {
 
     /// Admits a single run of this version.
     pub fn submit_single(&mut self, version: &str, id: &JobId) {
-        let (run, Proc { me, lease, .. }) = (self.run(version), &self.dispatcher);
+        let (run, Proc { me, lease, .. }) = (self.template(version), &self.dispatcher);
         let mut request =
             Admission::new("single".parse().unwrap(), run.stated, id.clone(), run.spec, me.clone(), *lease);
         request.options = run.options;
@@ -241,7 +246,7 @@ impl Model {
     }
 
     pub fn apply(&mut self, version: &str) -> Changed {
-        self.request(Change::Apply(self.policy.clone(), Box::new(self.run(version))), None).unwrap()
+        self.request(Change::Apply(self.policy.clone(), Box::new(self.template(version)))).unwrap()
     }
 
     pub fn record(&self) -> Deployment {
@@ -250,9 +255,26 @@ impl Model {
 
     pub fn job(&self) -> Option<(JobId, Job)> {
         let record = self.world.view().get(&key()).unwrap();
-        let id = record.map_or_else(|| self.single.clone(), |record| record.job().cloned())?;
+        let id = match record {
+            Some(record) => record.job().cloned()?,
+            None => self.single.clone()?,
+        };
         let job = self.world.view().get(&JobKey::new(&id)).unwrap()?.value;
         Some((id, job))
+    }
+
+    /// Returns the id of the current job. Panics if there is none.
+    #[track_caller]
+    pub fn job_id(&self) -> JobId {
+        let (id, _) = self.job().unwrap();
+        id
+    }
+
+    /// Returns the record of the current job. Panics if there is none.
+    #[track_caller]
+    pub fn job_record(&self) -> Job {
+        let (_, job) = self.job().unwrap();
+        job
     }
 
     /// Plans a dispatcher's step on the records of its scope. The caller may commit it late, or never.
@@ -290,6 +312,7 @@ impl Model {
             let due_ms = stepped
                 .due_ms
                 .map_or(u64::MAX, |due_ms| self.flink.now_ms.saturating_add(due_ms - tick.now_ms));
+            // Without steady time, the wake-up time cannot be compared with the real time.
             self.asleep.set(self.clocks.has_steady_time.then_some((all.revision(), due_ms)));
             return Plan::already(stepped);
         }
@@ -302,14 +325,16 @@ impl Model {
         plan
     }
 
+    /// Kills the dispatcher and starts a new one.
     pub fn kill_dispatcher(&mut self) {
         self.world.kill(&self.dispatcher);
         self.dispatcher = dispatcher(&self.world);
     }
 
+    /// Kills the node, with an application's JobManager, and starts a new one.
     pub fn kill_node(&mut self) {
         self.world.kill(&self.node);
-        self.node = flink_node(&self.world, &self.lines, self.flink.config);
+        self.node = flink_node(&self.world, &self.flink_versions, self.flink.config);
         if self.flink.config.is_application {
             self.flink.kill_job_manager();
         }
@@ -324,6 +349,7 @@ impl Model {
         self.kill_node();
         self.world.kill(&self.node);
         self.world.kill(&self.dispatcher);
+        // Delete every key, and put back those of the backup that had no lease.
         let present = self.world.view();
         let deletes = present.snapshot().scan(b"/").map(|kv| Op::delete(kv.key.clone()));
         let kept = backup.snapshot().scan(b"/").filter(|kv| kv.lease == 0);
@@ -337,7 +363,7 @@ impl Model {
             let request = jobs::Cancel { job, reason: "restored".into(), retention: 0, now_ms };
             self.world.must(|view| frozen::give_up(view, &request));
         }
-        self.node = flink_node(&self.world, &self.lines, self.flink.config);
+        self.node = flink_node(&self.world, &self.flink_versions, self.flink.config);
         self.dispatcher = dispatcher(&self.world);
     }
 
@@ -354,6 +380,13 @@ impl Model {
         self.owner_step();
     }
 
+    /// Takes one step a second. Unlike `run_secs`, it lets no checkpoint complete.
+    pub fn step_secs(&mut self, seconds: usize) {
+        for _ in 0..seconds {
+            self.step();
+        }
+    }
+
     fn reconcile_applications(&mut self) {
         for id in self.tracker.releasable(&self.world.view()).unwrap() {
             self.world.must(|view| applications::release(view, &id));
@@ -361,7 +394,10 @@ impl Model {
         for (id, due) in self.tracker.due(&self.world.view()).unwrap() {
             match due {
                 Due::Prepare => {
-                    self.world.must(|view| applications::prepare(view, &id, &Preparation::new(7, None, 0)))
+                    let ui_key = 7;
+                    self.world.must(|view| {
+                        applications::prepare(view, &id, &Preparation::new(ui_key, None, NOW_MS))
+                    })
                 }
                 Due::CleanUp => {
                     let scope = applications::clean_up_scope(&id);
@@ -395,19 +431,28 @@ impl Model {
 
     /// Takes steps until the deployment has this status.
     #[track_caller]
-    pub fn settle(&mut self, status: Status) {
+    pub fn until_status(&mut self, status: Status) {
         self.until(|model| model.record().status() == status);
     }
 
-    /// Lets this many seconds pass.
-    pub fn run_for(&mut self, seconds: u64) {
+    /// Lets this many seconds pass, with steps and checkpoints.
+    pub fn run_secs(&mut self, seconds: u64) {
         let end_ms = self.flink.now_ms + seconds * 1000;
         self.until(|model| model.flink.now_ms >= end_ms);
     }
 
     /// Returns the version and the initial state of the job that started last.
     pub fn last_start(&self) -> (&str, u64) {
-        let (_, version, state) = self.flink.starts.last().unwrap();
-        (version, *state)
+        let start = self.flink.starts.last().unwrap();
+        (&start.version, start.state)
+    }
+
+    pub fn last_started_version(&self) -> &str {
+        &self.flink.starts.last().unwrap().version
+    }
+
+    /// Returns the state from which the last job started. 0 is empty state.
+    pub fn last_initial_state(&self) -> u64 {
+        self.flink.starts.last().unwrap().state
     }
 }

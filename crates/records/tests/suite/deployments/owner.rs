@@ -9,7 +9,8 @@ use records::{JobId, deployments, packages};
 
 use super::flink::FlinkJob;
 use super::model::Model;
-use crate::world::{World, begin, drive_request, report};
+use super::versions::{KEEPS_RESTARTING, MAIN_HANGS, MAIN_THROWS, NEEDS_NINE_SLOTS, NEEDS_SAVEPOINT};
+use crate::world::{JITTER_SEED, NOW_MS, PACKAGE_BYTES, World, begin, drive_request, report};
 
 /// A job and the epoch of its owner.
 struct Owned {
@@ -27,12 +28,14 @@ impl Model {
         self.world.on(&self.node)
     }
 
-    /// Takes a step for each job that is held back for an early start or a check. The main() of version `throws` fails,
-    /// and that of `hangs` never submits its job.
+    /// Takes a step for each job that is held back for an early start or a check.
     pub fn held_steps(&mut self) {
         for (JobKey { job: id }, job) in self.world.view().all::<JobKey>().unwrap() {
-            let Some(hold) = job.hold().filter(|_| !job.state.is_terminal()) else { continue };
-            let Some(epoch) = self.place(&id, &job) else { continue };
+            if job.state.is_terminal() {
+                continue;
+            }
+            let Some(hold) = job.hold() else { continue };
+            let Some(epoch) = self.epoch_or_place(&id, &job) else { continue };
             let is_cancelled = self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some();
             let has_attempt = job.attempts.last().is_some_and(|last| last.epoch == epoch);
             let owned = &Owned { id, job: job.value, epoch };
@@ -40,16 +43,19 @@ impl Model {
                 let ending = self.ending(owned, state, failure(None, "boom"));
                 self.on_node().must(|view| jobs::ended(view, &owned.id, epoch, &ending));
             };
-            match owned.job.spec.args[0].as_str() {
+            let version = owned.job.spec.args[0].as_str();
+            match version {
                 _ if is_cancelled => end(JobState::Canceled),
                 _ if !has_attempt => self.begin_attempt(owned),
-                "throws" => end(JobState::Failed),
-                version if version != "hangs" && owned.job.role() == JobRole::Check => {
-                    let slots = if version == "wide" { 9 } else { 0 };
+                MAIN_THROWS => end(JobState::Failed),
+                MAIN_HANGS => {}
+                // A check reports what main() needs, and finishes.
+                _ if owned.job.role() == JobRole::Check => {
+                    let slots = if version == NEEDS_NINE_SLOTS { 9 } else { 0 };
                     self.on_node().must(|view| {
                         applications::report(view, &owned.id, epoch, |application| {
                             application.graph_slots = slots;
-                            application.needs_savepoint = version == "elsewhere";
+                            application.needs_savepoint = version == NEEDS_SAVEPOINT;
                         })
                     });
                     let ending = jobs::Ending {
@@ -58,11 +64,12 @@ impl Model {
                     };
                     self.on_node().must(|view| jobs::ended(view, &owned.id, epoch, &ending));
                 }
-                version if version != "hangs" && hold == Hold::Starting => {
+                // An early start reports that it is ready, and waits.
+                _ if hold == Hold::Starting => {
                     self.on_node().must(|view| {
                         applications::report(view, &owned.id, epoch, |application| {
                             application.hold = Some(Hold::Ready);
-                            application.needs_savepoint = version == "elsewhere";
+                            application.needs_savepoint = version == NEEDS_SAVEPOINT;
                         })
                     });
                 }
@@ -73,7 +80,7 @@ impl Model {
 
     /// Returns the epoch of the job's owner. If the job has no owner, takes the next step to place or claim it and
     /// returns `None`.
-    fn place(&self, id: &JobId, job: &Job) -> Option<i64> {
+    fn epoch_or_place(&self, id: &JobId, job: &Job) -> Option<i64> {
         let (view, me) = (self.world.view(), &self.node);
         let epoch = view.created_at(&JobOwnerKey::new(id)).unwrap();
         if epoch.is_some() {
@@ -91,7 +98,7 @@ impl Model {
     pub fn owner_step(&mut self) {
         let job = self.job().filter(|(_, job)| !job.state.is_terminal() && !job.role().holds_job_back());
         let Some((id, job)) = job else { return };
-        let Some(epoch) = self.place(&id, &job) else { return };
+        let Some(epoch) = self.epoch_or_place(&id, &job) else { return };
         let is_cancelled = self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some();
         let owned = &Owned { id, job, epoch };
         let Owned { id, job, .. } = owned;
@@ -101,13 +108,21 @@ impl Model {
         }
         let has_attempt = job.attempts.last().is_some_and(|last| last.epoch == epoch);
         match self.flink.jobs.get(id).cloned() {
+            // This owner has not started a JobManager yet.
             _ if job.is_application() && self.submitted != epoch => {
                 self.start_job_manager(owned, has_attempt)
             }
+            // The JobManager has exited.
             Some(FlinkJob { is_down: true, .. }) => self.job_manager_failed(owned),
+            // Flink does not have the job yet.
             None if !job.is_created() => self.submit(owned, has_attempt),
-            _ if !has_attempt => _ = self.on_node().must(|view| jobs::adopt(view, id, epoch, self.node_ms())),
+            // A previous owner has submitted the job.
+            _ if !has_attempt => {
+                self.on_node().must(|view| jobs::adopt(view, id, epoch, self.node_ms()));
+            }
+            // Flink had the job, and has lost it.
             None => self.finish(owned, JobState::Failed, failure(Some("ENGINE_FORGOT"), "forgotten")),
+            // The job is on Flink, and its record does not say so yet.
             Some(_) if !job.is_created() || job.state != JobState::Running && job.waiting.is_none() => {
                 self.on_node().must(|view| jobs::created(view, id, epoch, self.node_ms()));
                 self.flink.jobs.get_mut(id).unwrap().is_seen = true;
@@ -122,9 +137,10 @@ impl Model {
             for_job: Some(id.clone()),
             ..report(&self.program.unit, &self.program.op, &self.node)
         };
-        self.on_node().must(|view| packages::present(view, &copy, 3));
+        self.on_node().must(|view| packages::present(view, &copy, PACKAGE_BYTES));
         let using = packages::BeginUse { epoch: Some(*epoch), ..begin(&self.program, id, &self.node) };
         self.on_node().must(|view| packages::begin_use(view, &using));
+        // The number of restarts identifies the session cluster's JobManager.
         let job_manager = self.flink.restarts.to_string();
         self.on_node().must(|view| jobs::submit(view, id, *epoch, Some(&job_manager), self.node_ms()));
     }
@@ -135,6 +151,7 @@ impl Model {
         let is_forgotten =
             job.attempts.last().is_some_and(|last| last.job_manager.as_ref() != Some(&job_manager));
         if let Some(other) = self.flink.live().first() {
+            // Another job is still running. Cancel it if it is an earlier job of this deployment.
             let is_known = job.membership().unwrap().unconfirmed.contains(other);
             if is_known || deployments::sibling(id, other.as_str()) == Some(deployments::Sibling::Earlier) {
                 self.flink.end(other, JobState::Canceled);
@@ -180,7 +197,7 @@ impl Model {
     /// the job.
     fn job_manager_failed(&self, owned: &Owned) {
         let ending = self.ending(owned, JobState::Failed, failure(None, "the JobManager has exited"));
-        let failed = MainFailed { ending, ran_ms: u64::MAX / 2, dice: 0 };
+        let failed = MainFailed { ending, ran_ms: u64::MAX / 2, dice: JITTER_SEED };
         self.on_node().must(|view| jobs::main_failed(view, &owned.id, owned.epoch, &failed));
     }
 
@@ -192,36 +209,38 @@ impl Model {
     fn track(&mut self, owned: &Owned, live: &FlinkJob) {
         let Owned { id, job, epoch } = owned;
         let is_restoring = self.flink.now_ms < live.restoring_until_ms;
-        let crashes = live.version == "crash";
+        let crashes = live.version == KEEPS_RESTARTING;
         let cause =
             if crashes { Some(WaitCause::FlinkRestart) } else { is_restoring.then_some(WaitCause::Restore) };
         let waiting = cause.map(|cause| cause.describe("it crashes"));
-        self.on_node().must(|view| jobs::report_health_at(view, id, *epoch, crashes, waiting.as_deref(), 0));
+        self.on_node()
+            .must(|view| jobs::report_health_at(view, id, *epoch, crashes, waiting.as_deref(), NOW_MS));
         if job.tracking().backend.is_none() {
             self.observe(owned, Observed::Settings(self.flink.settings()));
         }
         let pending = job.snapshots().pending().cloned();
-        if pending.as_ref().is_none_or(|request| !request.started)
-            && self
-                .observe(owned, Observed::Running(self.flink.report(id, false)))
-                .tracking()
-                .rejection
-                .is_some()
-        {
-            return self.flink.end(id, JobState::Canceled);
+        if pending.as_ref().is_none_or(|request| !request.started) {
+            let observed = self.observe(owned, Observed::Running(self.flink.cached_report(id)));
+            let runs_on_wrong_state = observed.tracking().rejection.is_some();
+            if runs_on_wrong_state {
+                return self.flink.end(id, JobState::Canceled);
+            }
         }
         let Some(request) = pending else { return self.move_or_rescale(owned, live) };
         if !request.started {
-            return drop(self.observe(owned, Observed::Sending(request.number)));
+            self.observe(owned, Observed::Sending(request.number));
+            return;
         }
         if let Some(result) = live.operations.get(&request.flink_trigger()) {
-            let seen = Observed::Completed(request.number, result.clone(), self.flink.report(id, true));
+            let seen = Observed::Completed(request.number, result.clone(), self.flink.fresh_report(id));
             let reported = self.observe(owned, seen).snapshots().requests.pop().unwrap().savepoint;
-            if let Some(path) = reported.filter(|_| request.action == SnapshotAction::Savepoint) {
+            if let Some(path) = reported
+                && request.action == SnapshotAction::Savepoint
+            {
                 // A savepoint from before a wrong restart may be reported after it.
-                self.flink.floor = self.flink.floor.max(self.flink.files[&path]);
+                self.flink.min_start_state = self.flink.min_start_state.max(self.flink.files[&path]);
                 let job = self.flink.jobs.get_mut(id).unwrap();
-                job.is_wrong |= job.state < self.flink.floor && self.flink.config.is_stateful();
+                job.is_wrong |= job.state < self.flink.min_start_state && self.flink.config.is_stateful();
             }
             return;
         }
@@ -239,9 +258,9 @@ impl Model {
     }
 
     fn move_or_rescale(&mut self, owned: &Owned, live: &FlinkJob) {
-        let (id, epoch, job) = (&owned.id, owned.epoch, self.job().unwrap().1);
+        let (id, epoch, job) = (&owned.id, owned.epoch, self.job_record());
         if live.parallelism != job.spec.parallelism {
-            self.flink.restart(id, true);
+            self.flink.planned_restart(id);
             self.flink.jobs.get_mut(id).unwrap().parallelism = job.spec.parallelism;
         }
         if job
@@ -258,9 +277,10 @@ impl Model {
             return;
         }
         if job.forbids(Restart::Move).is_some() {
-            return drop(self.observe(owned, Observed::Draining(self.node_ms())));
+            self.observe(owned, Observed::Draining(self.node_ms()));
+            return;
         }
-        self.flink.restart(id, true);
+        self.flink.planned_restart(id);
         self.flink.kill_job_manager();
         self.draining = None;
         self.on_node()
@@ -275,17 +295,20 @@ impl Model {
             Some(ended) => {
                 let stop =
                     job.snapshots().pending().and_then(|stop| ended.operations.get(&stop.flink_trigger()));
-                if let Some(Ok(path)) =
-                    stop.filter(|_| job.has_unsettled_stop() && !job.must_verify_savepoints())
+                if let Some(Ok(path)) = stop
+                    && job.has_unsettled_stop()
+                    && !job.must_verify_savepoints()
                 {
-                    return drop(self.observe(owned, Observed::Stopped(path.clone(), self.flink.now_ms)));
+                    self.observe(owned, Observed::Stopped(path.clone(), self.flink.now_ms));
+                    return;
                 }
-                let report = self.flink.report(id, true);
+                let report = self.flink.fresh_report(id);
                 if job.snapshots().interval_ms.is_none() && report.has_triggered {
                     self.observe(owned, Observed::Settings(self.flink.settings()));
                 }
                 let state = ended.ended.unwrap();
-                return drop(self.observe(owned, Observed::Ended { state, report, is_undrained: false }));
+                self.observe(owned, Observed::Ended { state, report, is_undrained: false });
+                return;
             }
             None => {
                 self.observe(

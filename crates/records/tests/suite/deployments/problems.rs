@@ -9,7 +9,7 @@ use records::nodes;
 use records::record::{Capability, Deployment, Job, JobState, Problem, ProblemKind, Role, UpgradeMode};
 
 use super::model::{Config, Model};
-use crate::world::node;
+use crate::world::{DEFAULT_SLOTS, node};
 
 fn kinds(model: &Model) -> Vec<ProblemKind> {
     model.record().problems().iter().map(|problem| problem.kind).collect()
@@ -36,24 +36,22 @@ fn stall(model: &mut Model) -> u64 {
     since
 }
 
-fn steps(model: &mut Model, count: usize) {
-    (0..count).for_each(|_| model.step());
-}
-
 #[test]
 fn a_stall_is_shown_until_the_owner_withdraws_it_and_restarts_nothing() {
     let mut model = Model::running();
     assert_eq!(model.record().health(), DeploymentHealth::Healthy);
     let since = stall(&mut model);
     let revision = model.world.view().revision();
-    steps(&mut model, 300);
+    model.step_secs(300);
     let record = model.record();
-    assert_eq!((record.status(), record.health()), (Status::Running, DeploymentHealth::Unhealthy));
+    assert_eq!(record.status(), Status::Running);
+    assert_eq!(record.health(), DeploymentHealth::Unhealthy);
     assert_eq!(
         record.problems()[0].describe(since + 300_000),
         "checkpoints are stalled (for 5m): Connection refused"
     );
-    assert_eq!((model.world.view().revision(), model.flink.starts.len()), (revision, 1));
+    assert_eq!(model.world.view().revision(), revision);
+    assert_eq!(model.flink.starts.len(), 1);
 
     report(&model, &[]);
     model.step();
@@ -67,35 +65,36 @@ fn a_stalled_job_restarts_from_its_checkpoint_and_stays_unhealthy_until_it_compl
         let mut model = Model::running_with(config);
         model.policy.restart_after_stall = "2m".parse().ok();
         model.apply("v1");
-        model.run_for(20);
-        steps(&mut model, 3);
+        model.run_secs(20);
+        model.step_secs(3);
         let since = stall(&mut model);
-        steps(&mut model, 110);
+        model.step_secs(110);
         assert_eq!(model.flink.starts.len(), 1);
-        let checkpoint = model.job().unwrap().1.snapshots().checkpoint.unwrap().path.unwrap();
-        steps(&mut model, 40);
-        assert_eq!(
-            (model.flink.starts.len(), model.last_start()),
-            (2, ("v1", model.flink.files[&checkpoint]))
-        );
+        let checkpoint = model.job_record().snapshots().checkpoint.unwrap().path.unwrap();
+        model.step_secs(40);
+        assert_eq!(model.flink.starts.len(), 2);
+        assert_eq!(model.last_start(), ("v1", model.flink.files[&checkpoint]));
         let record = model.record();
-        assert_eq!((record.problems()[0].since, record.restarts(), record.desired), (since, 1, 1));
-        model.settle(Status::Running);
+        assert_eq!(record.problems()[0].since, since);
+        assert_eq!(record.restarts(), 1);
+        assert_eq!(record.desired, 1);
+        model.until_status(Status::Running);
         assert_eq!(model.record().health(), DeploymentHealth::Healthy);
     }
 }
 
 #[test]
 fn a_stalled_job_is_restarted_without_a_checkpoint_only_if_it_is_stateless() {
-    for (mode, starts) in [(UpgradeMode::Savepoint, 1), (UpgradeMode::Stateless, 2)] {
+    for (mode, starts, expected_skips) in [(UpgradeMode::Savepoint, 1, 1), (UpgradeMode::Stateless, 2, 0)] {
         let mut model = Model::running_with(Config { has_checkpoints: false, mode, ..Config::default() });
         model.policy.restart_after_stall = "5s".parse().ok();
         model.apply("v1");
         stall(&mut model);
-        steps(&mut model, 60);
+        model.step_secs(60);
         let skipped_restarts =
             model.record().events.iter().filter(|event| event.text.contains("is not restarted")).count();
-        assert_eq!((model.flink.starts.len(), skipped_restarts), (starts, 2 - starts));
+        assert_eq!(model.flink.starts.len(), starts);
+        assert_eq!(skipped_restarts, expected_skips);
         let stored = serde_json::json!(model.record());
         assert_eq!(stored["health"]["unrestartable_job"].is_string(), skipped_restarts == 1);
     }
@@ -107,12 +106,12 @@ fn a_failed_stop_cancels_only_a_job_that_is_reported_as_stalled() {
         let mut model = Model::running_with(Config::default());
         model.flink.savepoints_fail = true;
         // Ten minutes is within the job's `stall-timeout`, so only a report can mark the job as stalled.
-        steps(&mut model, 600);
+        model.step_secs(600);
         if is_stalled {
             stall(&mut model);
         }
         model.apply("v2");
-        steps(&mut model, 60);
+        model.step_secs(60);
         assert_eq!(model.flink.starts.len(), starts, "{:?}", model.record().events);
     }
 }
@@ -122,13 +121,13 @@ fn repeated_job_failures_are_a_problem_until_a_job_keeps_running() {
     let mut model = Model::running();
     for number in 1..=3 {
         assert_eq!(kinds(&model), []);
-        model.flink.end(&model.job().unwrap().0, JobState::Failed);
+        model.flink.end(&model.job_id(), JobState::Failed);
         model.until(|model| model.record().restarts() == number);
-        model.settle(Status::Running);
+        model.until_status(Status::Running);
     }
     assert_eq!(kinds(&model), [ProblemKind::Restarts]);
     assert!(model.record().problems()[0].cause.ends_with("it ended"));
-    model.run_for(120);
+    model.run_secs(120);
     assert_eq!(model.record().health(), DeploymentHealth::Healthy);
 }
 
@@ -137,12 +136,13 @@ fn a_crash_looping_job_manager_is_a_problem_until_the_deployment_is_suspended() 
     let mut model = Model::running_with(Config::application());
     model.crashing = model.job().map(|(id, _)| id);
     model.kill_job_manager();
-    model.run_for(90);
+    model.run_secs(90);
     assert_eq!(kinds(&model), [ProblemKind::Restarts, ProblemKind::NotRunning]);
     assert_eq!(model.record().problems()[0].cause, "the JobManager has exited");
-    model.request(Change::Suspend, None).unwrap();
-    model.settle(Status::Suspended);
-    assert_eq!((model.record().health(), kinds(&model)), (DeploymentHealth::Inactive, vec![]));
+    model.request(Change::Suspend).unwrap();
+    model.until_status(Status::Suspended);
+    assert_eq!(model.record().health(), DeploymentHealth::Inactive);
+    assert!(kinds(&model).is_empty());
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn failing_savepoints_are_a_problem_until_one_succeeds() {
     model.apply("v1");
     for (fails, expected) in [(true, vec![ProblemKind::FailingSavepoints]), (false, vec![])] {
         model.flink.savepoints_fail = fails;
-        model.run_for(20);
+        model.run_secs(20);
         assert_eq!(kinds(&model), expected);
     }
 }
@@ -177,9 +177,10 @@ fn a_stalled_job_is_not_restarted_from_before_its_last_savepoint() {
     model.policy.savepoint_interval = "10s".parse().ok();
     model.apply("v1");
     stall(&mut model);
-    steps(&mut model, 120);
+    model.step_secs(120);
     assert!(!model.record().savepoints.is_empty());
-    assert_eq!((model.flink.starts.len(), kinds(&model)), (1, vec![ProblemKind::StalledCheckpoints]));
+    assert_eq!(model.flink.starts.len(), 1);
+    assert_eq!(kinds(&model), [ProblemKind::StalledCheckpoints]);
 }
 
 #[test]
@@ -188,11 +189,13 @@ fn a_stall_ends_when_a_node_of_an_earlier_release_owns_the_job() {
     model.policy.restart_after_stall = "30s".parse().ok();
     model.apply("v1");
     stall(&mut model);
-    let mut earlier = node(&[Role::Jobmaster], 4, &format!("n-{}", model.node.lease));
+    // An earlier release lacks the capability to sample a job, so it would never withdraw the stall.
+    let mut earlier = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", model.node.lease));
     earlier.advertise(Capability::DEPLOYMENTS);
     model.world.must(|view| nodes::update(view, &model.node.me, &earlier));
-    steps(&mut model, 60);
-    assert_eq!((model.flink.starts.len(), model.record().health()), (1, DeploymentHealth::Healthy));
+    model.step_secs(60);
+    assert_eq!(model.flink.starts.len(), 1);
+    assert_eq!(model.record().health(), DeploymentHealth::Healthy);
 }
 
 #[test]
@@ -204,6 +207,7 @@ fn the_stored_forms_of_problems_are_pinned() {
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
     assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
-    assert_eq!((record.health(), record.problems()), (DeploymentHealth::Unhealthy, &*job.problems()));
+    assert_eq!(record.health(), DeploymentHealth::Unhealthy);
+    assert_eq!(record.problems(), job.problems().as_slice());
     assert_eq!(record.policy.restart_after_stall, "1m".parse().ok());
 }

@@ -5,12 +5,14 @@ use records::quotas;
 use records::record::{Caps, GenerationVerdict, UpgradeMode};
 
 use super::model::{Config, Model};
+use super::versions::{CANNOT_RESTORE, FITS_NO_NODE, KEEPS_RESTARTING, RESTORES_SLOWLY};
 
 fn assert_keeps_old_job(model: &mut Model, cause: &str) {
-    model.settle(Status::Running);
+    model.until_status(Status::Running);
     let record = model.record();
     assert!(record.failure.as_ref().unwrap().contains(cause), "{:?}", record.failure);
-    assert_eq!((record.desired, model.flink.starts.len()), (1, 1));
+    assert_eq!(record.desired, 1);
+    assert_eq!(model.flink.starts.len(), 1);
 }
 
 #[test]
@@ -19,7 +21,7 @@ fn a_run_that_fits_no_node_does_not_stop_the_old_job() {
         [(Config::default(), "no node can fit"), (Config::application(), "the nodes are too small")]
     {
         let mut model = Model::running_with(config);
-        model.apply("huge");
+        model.apply(FITS_NO_NODE);
         assert_keeps_old_job(&mut model, cause);
     }
 }
@@ -34,24 +36,25 @@ fn the_old_job_releases_its_share_of_the_quota_to_the_next() {
     assert_keeps_old_job(&mut model, "the default quota is reached");
     model.parallelism = 1;
     model.apply("v2");
-    model.settle(Status::Running);
-    assert_eq!(model.last_start().0, "v2");
+    model.until_status(Status::Running);
+    assert_eq!(model.last_started_version(), "v2");
 }
 
 #[test]
 fn the_timeout_of_a_start_that_cannot_proceed_excludes_the_time_spent_suspended() {
     let mut model = Model::running_with(Config::application());
-    model.request(Change::Suspend, None).unwrap();
+    model.request(Change::Suspend).unwrap();
     model.apply("v2");
-    model.run_for(600);
-    let lines = std::mem::take(&mut model.lines);
+    model.run_secs(600);
+    // For 30 s after the resume, the node offers no Flink version, so the job cannot start.
+    let flink_versions = std::mem::take(&mut model.flink_versions);
     model.kill_node();
-    model.request(Change::Resume, None).unwrap();
-    model.run_for(30);
-    model.lines = lines;
+    model.request(Change::Resume).unwrap();
+    model.run_secs(30);
+    model.flink_versions = flink_versions;
     model.kill_node();
-    model.settle(Status::Running);
-    assert_eq!(model.last_start().0, "v2");
+    model.until_status(Status::Running);
+    assert_eq!(model.last_started_version(), "v2");
 }
 
 #[test]
@@ -61,9 +64,9 @@ fn a_job_whose_job_managers_crash_on_startup_is_replaced_from_its_newest_checkpo
     let committed = model.flink.committed;
     model.crashing = model.job().map(|(id, _)| id);
     model.kill_job_manager();
-    model.settle(Status::Restarting);
+    model.until_status(Status::Restarting);
     model.apply("v2");
-    model.settle(Status::Running);
+    model.until_status(Status::Running);
     assert_eq!(model.last_start(), ("v2", committed));
 }
 
@@ -71,45 +74,47 @@ fn a_job_whose_job_managers_crash_on_startup_is_replaced_from_its_newest_checkpo
 fn a_job_whose_task_hangs_or_whose_cancellation_hangs_is_replaced() {
     for mode in [UpgradeMode::Savepoint, UpgradeMode::LastState] {
         let mut model = Model::running_with(Config { mode, ..Config::application() });
+        // A task that restores forever processes nothing, so every savepoint fails.
         model.flink.jobs.values_mut().for_each(|job| job.restoring_until_ms = u64::MAX);
         model.flink.cancels_slowly = mode == UpgradeMode::LastState;
         let committed = model.flink.committed;
         model.apply("v2");
-        model.settle(Status::Running);
+        model.until_status(Status::Running);
         assert_eq!(model.last_start(), ("v2", committed));
     }
 }
 
 #[test]
 fn a_restore_counts_against_its_own_timeout() {
-    for (timeout, expected) in [(None, "slow"), (Some("2m"), "v1")] {
+    // The restore takes ten minutes. With a timeout of two, the deployment rolls back to `v1`.
+    for (timeout, expected) in [(None, RESTORES_SLOWLY), (Some("2m"), "v1")] {
         let mut model = Model::running();
         model.policy.restore_timeout = timeout.map(|text| text.parse().unwrap());
-        model.apply("slow");
-        model.settle(Status::Running);
-        assert_eq!(model.last_start().0, expected);
+        model.apply(RESTORES_SLOWLY);
+        model.until_status(Status::Running);
+        assert_eq!(model.last_started_version(), expected);
     }
 }
 
 #[test]
 fn a_generation_keeps_the_flink_version_that_it_was_created_with() {
-    let version = |model: &Model| model.job().unwrap().1.options().flink_version.unwrap();
+    let version = |model: &Model| model.job_record().options().flink_version.unwrap();
     let mut model = Model::running_with(Config { mode: UpgradeMode::LastState, ..Config::application() });
-    model.lines = vec!["2.3", "1.20"];
+    // The node restarts with Flink 2.3 as its default.
+    model.flink_versions = vec!["2.3", "1.20"];
     model.kill_node();
-    model.run_for(20);
-    model.apply("broken");
-    model.settle(Status::Running);
+    model.run_secs(20);
+    model.apply(CANNOT_RESTORE);
+    model.until_status(Status::Running);
     let record = model.record();
     assert!(matches!(record.generations[1].verdict, GenerationVerdict::Failed(_)));
     // The upgrade took a savepoint, because a checkpoint is not portable between Flink versions.
-    assert_eq!(
-        (record.generations[1].flink(), record.savepoints.len(), &*version(&model)),
-        (Some("2.3"), 1, "1.20")
-    );
+    assert_eq!(record.generations[1].flink(), Some("2.3"));
+    assert_eq!(record.savepoints.len(), 1);
+    assert_eq!(version(&model).as_str(), "1.20");
     for (change, expected) in [(Change::Restart, "2.3"), (Change::Rollback(Some(1)), "1.20")] {
-        model.request(change, None).unwrap();
-        model.settle(Status::Running);
+        model.request(change).unwrap();
+        model.until_status(Status::Running);
         assert_eq!(version(&model), expected);
     }
 }
@@ -119,14 +124,14 @@ fn a_failed_savepoint_hides_neither_a_failed_upgrade_nor_a_crash_loop() {
     let mut model = Model::running();
     model.policy.savepoint_interval = "5s".parse().ok();
     model.apply("v1");
-    model.apply("huge");
-    model.settle(Status::Running);
+    model.apply(FITS_NO_NODE);
+    model.until_status(Status::Running);
     model.flink.savepoints_fail = true;
-    model.run_for(20);
+    model.run_secs(20);
     assert!(model.record().last_failure().unwrap().contains("no node can fit"));
-    model.flink.jobs.values_mut().for_each(|job| job.version = "crash".into());
-    model.settle(Status::Restarting);
-    let (record, job) = (model.record(), model.job().unwrap().1);
+    model.flink.jobs.values_mut().for_each(|job| job.version = KEEPS_RESTARTING.into());
+    model.until_status(Status::Restarting);
+    let (record, job) = (model.record(), model.job_record());
     assert!(
         record.last_failure().is_none() && record.problem("app", Some(&job)).unwrap().ends_with("it crashes")
     );

@@ -8,22 +8,32 @@ use records::ownership::Actor;
 use records::record::{JobState, Mode, StartFrom, UpgradeMode};
 use records::{JobId, View};
 
-use super::model::{Config, Model};
+use super::model::{Config, Model, RANDOM_BITS};
+use super::versions::CANNOT_RESTORE;
 
+/// A savepoint in another deployment's directory.
 const FOREIGN: &str = "deployments/old/savepoints/savepoint-ffffff-0123456789ab";
 
 fn sandboxed(mode: UpgradeMode, holds_jobs: bool) -> Model {
-    Model::of(Config { mode, holds_jobs, has_local_files: true, is_sandboxed: true, ..Config::application() })
+    Model::with_config(Config {
+        mode,
+        holds_jobs,
+        has_local_files: true,
+        is_sandboxed: true,
+        ..Config::application()
+    })
 }
 
-fn request(model: &Model, change: Change, start: Option<StartFrom>) -> ChangeRequest {
-    let mut request = ChangeRequest::new("app".into(), change, Actor::ANONYMOUS, 0xabc, model.flink.now_ms);
+/// Builds a request without committing it.
+fn build_request(model: &Model, change: Change, start: Option<StartFrom>) -> ChangeRequest {
+    let mut request =
+        ChangeRequest::new("app".into(), change, Actor::ANONYMOUS, RANDOM_BITS, model.flink.now_ms);
     request.start = start;
     request
 }
 
 fn apply(model: &Model, version: &str) -> Change {
-    Change::Apply(model.policy.clone(), Box::new(model.run(version)))
+    Change::Apply(model.policy.clone(), Box::new(model.template(version)))
 }
 
 /// Returns the state whose access must be checked before the request is accepted, if any.
@@ -32,7 +42,7 @@ fn to_check(view: &View, request: &ChangeRequest) -> Option<NextState> {
 }
 
 fn readable(model: &Model) -> Vec<String> {
-    Vec::from_iter(model.job().unwrap().1.readable_state())
+    Vec::from_iter(model.job_record().readable_state())
 }
 
 /// Starts a single run, and lets a new deployment adopt its job. Returns that job's id too.
@@ -40,8 +50,8 @@ fn with_adopted_application(mode: UpgradeMode, holds_jobs: bool) -> (Model, JobI
     let (mut model, id) = (sandboxed(mode, holds_jobs), JobId::from_random(u128::MAX));
     model.submit_single("v1", &id);
     model.until(|model| model.job().is_some_and(|(_, job)| job.snapshots().checkpoint.is_some()));
-    model.request(apply(&model, "v1"), Some(StartFrom::Adopt(id.clone()))).unwrap();
-    model.settle(Status::Running);
+    model.request_from(apply(&model, "v1"), StartFrom::Adopt(id.clone())).unwrap();
+    model.until_status(Status::Running);
     (model, id)
 }
 
@@ -49,23 +59,26 @@ fn with_adopted_application(mode: UpgradeMode, holds_jobs: bool) -> (Model, JobI
 fn the_state_of_an_adopted_application_survives_an_upgrade_and_its_rollback() {
     for mode in [UpgradeMode::Savepoint, UpgradeMode::LastState] {
         for holds_jobs in [false, true] {
-            for (version, running) in [("v2", "v2"), ("broken", "v1")] {
+            for (version, running) in [("v2", "v2"), (CANNOT_RESTORE, "v1")] {
                 let (mut model, adopted) = with_adopted_application(mode, holds_jobs);
                 assert_eq!(
-                    model.job().unwrap().1.state_deployment(),
+                    model.job_record().state_deployment(),
                     None,
                     "the adopted job keeps its run's directory"
                 );
                 model.apply(version);
                 model.until(|model| model.flink.starts.len() == 2);
-                model.settle(Status::Running);
-                assert!(model.last_start().0 == running && model.last_start().1 > 0);
+                model.until_status(Status::Running);
+                assert_eq!(model.last_started_version(), running);
+                assert!(model.last_initial_state() > 0);
                 assert_eq!(readable(&model), [format!("runs/{adopted}")]);
+                // After two restarts, the deployment no longer needs the adopted job's directory.
                 for _ in 0..2 {
-                    model.request(Change::Restart, None).unwrap();
-                    model.settle(Status::Running);
+                    model.request(Change::Restart).unwrap();
+                    model.until_status(Status::Running);
                 }
-                assert_eq!((readable(&model), model.flink.starts.len()), (vec![], 4));
+                assert!(readable(&model).is_empty());
+                assert_eq!(model.flink.starts.len(), 4);
             }
         }
     }
@@ -73,16 +86,18 @@ fn the_state_of_an_adopted_application_survives_an_upgrade_and_its_rollback() {
 
 #[test]
 fn every_successor_of_a_failed_adopted_application_reads_its_checkpoint() {
-    let (mut model, adopted) = with_adopted_application(UpgradeMode::Savepoint, false);
+    let holds_jobs = false;
+    let (mut model, adopted) = with_adopted_application(UpgradeMode::Savepoint, holds_jobs);
     for starts in 2..=3 {
-        model.flink.end(&model.job().unwrap().0, JobState::Failed);
+        model.flink.end(&model.job_id(), JobState::Failed);
         // No checkpoint completes in between.
         for _ in 0..200 {
             if model.flink.starts.len() < starts {
                 model.step();
             }
         }
-        assert_eq!((readable(&model), model.flink.starts.len()), (vec![format!("runs/{adopted}")], starts));
+        assert_eq!(readable(&model), [format!("runs/{adopted}")]);
+        assert_eq!(model.flink.starts.len(), starts);
     }
 }
 
@@ -92,20 +107,22 @@ fn a_named_savepoint_is_checked_once_and_stays_readable_until_the_deployment_has
         let (mut model, path) =
             (sandboxed(UpgradeMode::Savepoint, holds_jobs), format!("file:/state/{FOREIGN}"));
         model.apply("v1");
-        model.settle(Status::Running);
-        model.flink.files.insert(path.clone(), 1000);
-        let mut named = request(&model, Change::Restart, Some(StartFrom::Savepoint(path.clone())));
+        model.until_status(Status::Running);
+        let saved_state = 1000;
+        model.flink.files.insert(path.clone(), saved_state);
+        let mut named = build_request(&model, Change::Restart, Some(StartFrom::Savepoint(path.clone())));
         named.id = Some("once".into());
         assert_eq!(to_check(&model.world.view(), &named), Some(NextState::Named(path.clone())));
         named.grant = Some((path, BTreeSet::from([FOREIGN.to_owned()])));
         model.world.must(|view| deployments::change(view, &named));
         assert_eq!(to_check(&model.world.view(), &named), None, "a retry needs no second check");
-        model.settle(Status::Running);
-        assert_eq!((model.last_start().1, readable(&model)), (1000, vec![FOREIGN.to_owned()]));
+        model.until_status(Status::Running);
+        assert_eq!(model.last_initial_state(), saved_state);
+        assert_eq!(readable(&model), [FOREIGN.to_owned()]);
         for _ in 0..2 {
-            assert_eq!(to_check(&model.world.view(), &request(&model, Change::Restart, None)), None);
-            model.request(Change::Restart, None).unwrap();
-            model.settle(Status::Running);
+            assert_eq!(to_check(&model.world.view(), &build_request(&model, Change::Restart, None)), None);
+            model.request(Change::Restart).unwrap();
+            model.until_status(Status::Running);
         }
         assert!(readable(&model).is_empty() && model.record().granted_directories().is_empty());
     }
@@ -115,16 +132,16 @@ fn a_named_savepoint_is_checked_once_and_stays_readable_until_the_deployment_has
 fn a_move_from_the_session_cluster_is_checked_before_the_job_stops() {
     let mut model = Model::running();
     let as_application = |model: &Model| {
-        let mut run = model.run("v1");
+        let mut run = model.template("v1");
         run.options.mode = Some(Mode::Application);
         to_check(
             &model.world.view(),
-            &request(model, Change::Apply(model.policy.clone(), Box::new(run)), None),
+            &build_request(model, Change::Apply(model.policy.clone(), Box::new(run)), None),
         )
     };
     assert!(matches!(as_application(&model), Some(NextState::OfSessionJob(path)) if path.contains("/chk-")));
-    assert_eq!(to_check(&model.world.view(), &request(&model, apply(&model, "v2"), None)), None);
-    model.request(Change::Suspend, None).unwrap();
-    model.settle(Status::Suspended);
+    assert_eq!(to_check(&model.world.view(), &build_request(&model, apply(&model, "v2"), None)), None);
+    model.request(Change::Suspend).unwrap();
+    model.until_status(Status::Suspended);
     assert_eq!(as_application(&model), Some(NextState::Recorded(model.record().savepoints[0].path.clone())));
 }

@@ -9,6 +9,7 @@ use records::scaling::{self, Decision, Proposal};
 use records::{JobId, Plan, Rejection, View, quotas};
 
 use super::model::{Config, Model};
+use super::versions::{CANNOT_RESTORE, MAIN_HANGS};
 
 fn autoscale(mode: AutoscaleMode) -> Option<Autoscale> {
     let mut policy = Autoscale::default();
@@ -18,10 +19,10 @@ fn autoscale(mode: AutoscaleMode) -> Option<Autoscale> {
 }
 
 fn autoscaled(config: Config) -> Model {
-    let mut model = Model::of(config);
+    let mut model = Model::with_config(config);
     model.policy.autoscale = autoscale(AutoscaleMode::Apply);
     model.apply("v1");
-    model.settle(Status::Running);
+    model.until_status(Status::Running);
     model
 }
 
@@ -32,12 +33,12 @@ fn as_owner(model: &Model, step: impl Fn(&View, &JobId, i64) -> Result<Plan<()>,
 }
 
 /// Takes the owner's decision to scale the operator `a` from 1 to this parallelism, and lets the deployment see it.
-fn scale(model: &mut Model, parallelism: u32) {
+fn scale_to(model: &mut Model, parallelism: u32) {
     let (id, name) = ("a".to_owned(), "enrich".to_owned());
     let vertex = VertexReading { id, name, parallelism: 1, max_parallelism: 128, ..VertexReading::default() };
     let request = RescaleRequest { parallelism, ..RescaleRequest::default() };
     let granted = Proposal::requested(vec![vertex], &Default::default(), &request);
-    let known = model.job().unwrap().1.scaling();
+    let known = model.job_record().scaling();
     let (follows, now_ms) = (known.status.last_number(), model.flink.now_ms);
     let decision = Decision { granted, shortage: None, request: known.request, follows, now_ms };
     // A retry after a lost response.
@@ -47,52 +48,71 @@ fn scale(model: &mut Model, parallelism: u32) {
     model.step();
 }
 
-/// Returns the parallelism of `a` and the slots with which the next job starts.
-fn next_start(model: &mut Model) -> (Option<u32>, u32) {
+/// What a job inherits from the autoscaler.
+#[derive(Debug, PartialEq)]
+struct Inherited {
+    /// The parallelism of the operator `a`, or `None` if the program's own applies.
+    parallelism: Option<u32>,
+    /// The slots that are granted to the job, or 0 if it was not scaled.
+    slots: u32,
+}
+
+/// Steps until the next job is admitted, and returns what it inherits.
+fn next_start(model: &mut Model) -> Inherited {
     let before = model.job().map(|(id, _)| id);
     model.until(|model| model.job().is_some_and(|(id, _)| Some(id) != before));
     let (_, job) = model.job().unwrap();
-    (job.scaling().status.parallelism.get("a").copied(), job.application().unwrap().slots)
+    Inherited {
+        parallelism: job.scaling().status.parallelism.get("a").copied(),
+        slots: job.application().unwrap().slots,
+    }
 }
 
 /// Flink's Kubernetes operator lost its parallelism overrides on a spec change (FLINK-32589).
 #[test]
 fn scaled_parallelism_survives_a_reapply_an_upgrade_a_rollback_and_a_failover() {
     let mut model = autoscaled(Config::application());
-    scale(&mut model, 3);
-    assert_eq!((model.record().scaling().rescales, model.record().scaling().slots), (1, 3));
+    scale_to(&mut model, 3);
+    assert_eq!(model.record().scaling().rescales, 1);
+    assert_eq!(model.record().scaling().slots, 3);
     assert_eq!(model.record().events.last().unwrap().text, "rescale: requested by a user; enrich 1 to 3");
     let changed = model.apply("v1");
     assert!(!changed.is_new && changed.differences.is_empty());
 
     model.parallelism = 2;
     assert!(model.apply("v2").warnings.iter().any(|warning| warning.contains("min-parallelism")));
-    assert_eq!(next_start(&mut model), (Some(3), 3));
-    model.settle(Status::Running);
-    model.apply("broken");
-    assert_eq!([next_start(&mut model), next_start(&mut model)], [(Some(3), 3); 2]);
+    assert_eq!(next_start(&mut model), Inherited { parallelism: Some(3), slots: 3 });
+    model.until_status(Status::Running);
+    model.apply(CANNOT_RESTORE);
+    assert_eq!(
+        next_start(&mut model),
+        Inherited { parallelism: Some(3), slots: 3 },
+        "the failing generation"
+    );
+    assert_eq!(next_start(&mut model), Inherited { parallelism: Some(3), slots: 3 }, "its rollback");
     model.kill_node();
-    model.settle(Status::Running);
-    assert_eq!((model.record().scaling().parallelism["a"], model.record().scaling().rescales), (3, 1));
+    model.until_status(Status::Running);
+    assert_eq!(model.record().scaling().parallelism["a"], 3);
+    assert_eq!(model.record().scaling().rescales, 1);
 
     model.policy.autoscale.as_mut().unwrap().max_parallelism = 2;
     model.apply("v3");
-    assert_eq!(next_start(&mut model), (Some(2), 2));
+    assert_eq!(next_start(&mut model), Inherited { parallelism: Some(2), slots: 2 });
 }
 
 #[test]
 fn a_reset_or_the_removal_of_the_autoscaler_returns_to_the_programs_parallelism() {
     for removes in [false, true] {
         let mut model = autoscaled(Config { is_adaptive: true, ..Config::application() });
-        scale(&mut model, 3);
+        scale_to(&mut model, 3);
         if removes {
             model.policy.autoscale = None;
             assert!(model.apply("v1").is_new);
         } else {
-            model.request(Change::ResetScaling, None).unwrap();
+            model.request(Change::ResetScaling).unwrap();
         }
-        assert_eq!(next_start(&mut model), (None, 0));
-        model.settle(Status::Running);
+        assert_eq!(next_start(&mut model), Inherited { parallelism: None, slots: 0 });
+        model.until_status(Status::Running);
         assert!(model.record().scaling().parallelism.is_empty());
     }
 }
@@ -102,57 +122,59 @@ fn scaled_parallelism_survives_recommend_mode_and_a_rollback_to_before_autoscali
     let mut model = Model::running_with(Config::application());
     model.policy.autoscale = autoscale(AutoscaleMode::Apply);
     model.apply("v2");
-    model.settle(Status::Running);
-    scale(&mut model, 3);
-    model.request(Change::Rollback(Some(1)), None).unwrap();
-    assert_eq!(next_start(&mut model), (Some(3), 3));
-    model.settle(Status::Running);
+    model.until_status(Status::Running);
+    scale_to(&mut model, 3);
+    model.request(Change::Rollback(Some(1))).unwrap();
+    assert_eq!(next_start(&mut model), Inherited { parallelism: Some(3), slots: 3 });
+    model.until_status(Status::Running);
     model.policy.autoscale = autoscale(AutoscaleMode::Recommend);
     model.apply("v3");
-    assert_eq!(next_start(&mut model), (Some(3), 3));
+    assert_eq!(next_start(&mut model), Inherited { parallelism: Some(3), slots: 3 });
 }
 
 #[test]
 fn a_job_starts_with_at_least_the_runs_slots_and_at_most_those_that_exist() {
+    // In the first case the run asks for 3 slots. In the second, the node has capacity for only 3.
     for (parallelism, scaled, slots) in [(3, 2, 3), (1, 20, 3)] {
         let mut model = autoscaled(Config::application());
-        scale(&mut model, scaled);
-        model.request(Change::Suspend, None).unwrap();
-        model.settle(Status::Suspended);
+        scale_to(&mut model, scaled);
+        model.request(Change::Suspend).unwrap();
+        model.until_status(Status::Suspended);
         model.parallelism = parallelism;
         model.apply("v2");
-        model.request(Change::Resume, None).unwrap();
-        assert_eq!(next_start(&mut model), (Some(scaled), slots));
+        model.request(Change::Resume).unwrap();
+        assert_eq!(next_start(&mut model), Inherited { parallelism: Some(scaled), slots });
     }
 }
 
 #[test]
 fn switching_to_recommend_mode_neither_restarts_nor_rescales_the_job() {
     for first in [None, autoscale(AutoscaleMode::Apply)] {
-        let mut model = Model::of(Config::application());
+        let mut model = Model::with_config(Config::application());
         model.policy.autoscale = first;
         model.apply("v1");
-        model.settle(Status::Running);
+        model.until_status(Status::Running);
         model.policy.autoscale = autoscale(AutoscaleMode::Recommend);
         assert!(!model.apply("v1").is_new);
         model.step();
-        scale(&mut model, 3);
+        scale_to(&mut model, 3);
         assert_eq!(model.record().scaling().rescales, 0);
     }
 }
 
 #[test]
 fn the_first_autoscaled_application_with_a_parallelism_of_one_gets_a_warning() {
-    let mut model = Model::of(Config { is_application: true, ..Config::default() });
+    let mut model = Model::with_config(Config { is_application: true, ..Config::default() });
     model.policy.autoscale = autoscale(AutoscaleMode::Apply);
     let mut warns = || model.apply("v1").warnings.iter().any(|warning| warning.contains("may chain the job"));
-    assert_eq!([warns(), warns()], [true, false]);
+    assert!(warns());
+    assert!(!warns(), "only the first apply warns");
 }
 
 #[test]
 fn a_job_that_would_lose_state_is_not_rescaled() {
     let mut model = autoscaled(Config { has_checkpoints: false, ..Config::application() });
-    scale(&mut model, 3);
+    scale_to(&mut model, 3);
     let ((id, job), request) =
         (model.job().unwrap(), RescaleRequest { parallelism: 2, ..Default::default() });
     assert_eq!(job.scaling().status, Default::default());
@@ -163,9 +185,9 @@ fn a_job_that_would_lose_state_is_not_rescaled() {
 #[test]
 fn a_job_that_is_being_replaced_is_not_rescaled() {
     let mut model = autoscaled(Config::starting_early());
-    model.apply("hangs");
-    model.run_for(10);
-    scale(&mut model, 3);
+    model.apply(MAIN_HANGS);
+    model.run_secs(10);
+    scale_to(&mut model, 3);
     assert_eq!(model.record().scaling().rescales, 0);
 }
 
@@ -177,7 +199,9 @@ fn task_managers_are_granted_within_the_quota_and_the_free_capacity() {
         model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
     };
     set_quota(&model, "5GiB");
-    as_owner(&model, |view, id, epoch| scaling::request_slots(view, id, epoch, 8));
+    let wanted_slots = 8;
+    as_owner(&model, |view, id, epoch| scaling::request_slots(view, id, epoch, wanted_slots));
+    // First the quota limits the grant. Once the quota is raised, the node's memory does.
     for (slots, shortage) in [(2, "quota"), (3, "the nodes are busy")] {
         model.world.commit(model.plan()).unwrap();
         let (_, job) = model.job().unwrap();

@@ -1,4 +1,5 @@
-//! Tests schedules with one dispatcher on each of three hosts, whose wall clocks are skewed and jump (guarantee P12).
+//! Tests schedules with one dispatcher on each of three hosts, whose wall clocks are skewed and jump. Due times
+//! must follow the majority of the hosts.
 
 use proptest::collection::vec;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -44,9 +45,10 @@ fn campaign_one_skewed_host_changes_no_due_time_or_timestamp() {
             hosts.offsets_ms = std::array::from_fn(|host| if host == skewed_host { offset_ms } else { 0 });
             model.now_ms += MINUTE;
             let entries = take_steps(&mut model, &mut hosts);
-            let runs: Vec<_> =
-                entries.iter().map(|entry| (entry.due, entry.at, entry.job.is_some())).collect();
-            assert_eq!(runs, [(model.now_ms, model.now_ms, true)]);
+            let [entry] = &entries[..] else { panic!("expected one entry: {entries:?}") };
+            assert_eq!(entry.due, model.now_ms);
+            assert_eq!(entry.at, model.now_ms);
+            assert!(entry.job.is_some());
         }
         Ok(())
     });
@@ -57,6 +59,7 @@ fn campaign_one_skewed_host_changes_no_due_time_or_timestamp() {
 fn campaign_a_schedule_follows_the_correction_of_all_clocks_and_runs_nothing_twice() {
     let outcome = runner(testkit::campaign_size(4, 20)).run(&vec(skews(), 1..5), |steps| {
         let (mut model, mut hosts, mut started) = (Model::new(Overlap::Allow), Hosts::default(), Vec::new());
+        // All clocks are wrong by the same offsets, and then right for three minutes.
         for offset_ms in steps.into_iter().chain([0; 3]) {
             hosts.offsets_ms = [offset_ms; HOSTS];
             model.now_ms += MINUTE;
@@ -76,6 +79,7 @@ fn campaign_a_schedule_follows_the_correction_of_all_clocks_and_runs_nothing_twi
 #[test]
 fn a_schedule_that_an_older_release_dated_in_the_future_runs_again() {
     for minutes_ahead in [50, 90 * 1440] {
+        // A clock that is ahead has advanced the first schedule, and has dated a change of the second.
         let mut advanced = Model::new(Overlap::Allow);
         advanced.run_at_minute(minutes_ahead);
         let mut applied = Model::new(Overlap::Allow);
@@ -100,6 +104,7 @@ fn correcting_slow_clocks_starts_no_catch_up_and_cancels_no_run() {
         model.request(ScheduleChange::Trigger(None)).unwrap();
         model.run_at_minute(10_000);
         let before = (model.live(), model.record().next_due());
+        // The clocks fall behind twice, and are then corrected.
         minutes_behind.into_iter().for_each(|minutes| model.run_at_minute(10_000 - minutes));
         model.run_at_minute(10_000);
         assert_eq!((model.live(), model.record().next_due()), before, "{}", model.history());
@@ -112,6 +117,7 @@ fn a_due_time_that_has_run_already_replaces_no_run() {
     let mut model = Model::new(Overlap::Replace);
     model.run_at_minute(1);
     model.end(JobState::Finished);
+    // The clock jumps back, so minute 1 is due again while the run of minute 2 is active.
     for minute in [2, 0, 1] {
         model.run_at_minute(minute);
     }

@@ -20,6 +20,7 @@ use records::schedules::{ScheduleChange, ScheduleStatus, mark_all_restored};
 use records::{Class, Plan, Rejection};
 
 use self::model::{MINUTE, Model, START, key};
+use crate::world::FullChecks;
 
 fn backfill(from: &str, to: &str) -> ScheduleChange {
     ScheduleChange::Backfill(from.into(), to.into())
@@ -28,6 +29,7 @@ fn backfill(from: &str, to: &str) -> ScheduleChange {
 #[test]
 fn a_run_has_its_due_time_in_its_id_arguments_and_environment() {
     let mut model = Model::new(Overlap::Skip);
+    // 20:00 in New York is 01:00 UTC, which is an hour after the start.
     model.policy.cron = "0 20 * * *".into();
     model.policy.time_zone = "America/New_York".into();
     model.run.spec.args = vec!["${date}".into(), "t=${time},${timestamp}".into()];
@@ -39,10 +41,8 @@ fn a_run_has_its_due_time_in_its_id_arguments_and_environment() {
     assert!(model.live().is_empty());
     model.run_at_minute(60);
     let (_, job) = model.live().remove(0);
-    assert_eq!(
-        (job.trigger.as_str(), job.options().labels["schedule"].as_str()),
-        ("s-20270101T010000Z", "s")
-    );
+    assert_eq!(job.trigger.as_str(), "s-20270101T010000Z");
+    assert_eq!(job.options().labels["schedule"].as_str(), "s");
     assert_eq!(job.spec.args, ["2026-12-31", "t=2027-01-01T01:00:00Z,1798765200"]);
     assert_eq!(job.spec.configuration[&format!("{ENV_PREFIX}JOB_SCHEDULED_TIME")], "2027-01-01T01:00:00Z");
 }
@@ -53,7 +53,7 @@ fn a_run_on_flink_needs_no_client_for_its_variables() {
     model.run.spec.engine = Engine::Flink;
     model.apply().unwrap();
     model.run_at_minute(1);
-    assert!(!model.live()[0].1.requirements().contains(Capability::FLINK_CLIENT));
+    assert!(!model.oldest_live_job().requirements().contains(Capability::FLINK_CLIENT));
 }
 
 #[test]
@@ -77,7 +77,8 @@ fn each_overlap_rule_holds() {
 fn a_run_blocks_the_next_also_after_its_node_and_its_dispatcher_died() {
     let mut model = Model::new(Overlap::Skip);
     model.run_at_minute(1);
-    model.launch(&model.live()[0].0);
+    let (id, _) = model.live().remove(0);
+    model.launch(&id);
     model.world.kill(&model.node);
     model.world.kill(&model.dispatcher);
     model.dispatcher = model.world.dispatcher("other");
@@ -89,7 +90,8 @@ fn a_run_blocks_the_next_also_after_its_node_and_its_dispatcher_died() {
 fn the_start_of_daylight_saving_time_still_gives_one_run_a_day() {
     for zone in ["America/New_York", "UTC"] {
         let mut model = Model::new(Overlap::Allow);
-        let march_13 = 71 * 1440;
+        // In minutes since January 1. New York skips 02:00 on March 14.
+        let march_13 = 71 * 24 * 60;
         model.now_ms += march_13 * MINUTE;
         model.policy.cron = "0 2 * * *".into();
         model.policy.time_zone = zone.into();
@@ -119,14 +121,16 @@ fn catch_up_is_bounded_by_its_runs_and_its_window() {
     model.policy.cron = "@hourly".into();
     model.policy.catch_up_window = "10m".parse().unwrap();
     model.apply().unwrap();
+    // 2000 due times are too many to count, and the last one is a minute outside the window.
     model.run_at_minute(2000 * 60 + 11);
-    assert_eq!((model.history().as_str(), model.record().history[0].count), ("60-120000 missed", None));
+    assert_eq!(model.history().as_str(), "60-120000 missed");
+    assert_eq!(model.record().history[0].count, None);
 }
 
 #[test]
 fn a_schedule_has_at_most_fifty_active_runs() {
     let mut model = Model::new(Overlap::Allow);
-    model.world.skipped_checks = 50;
+    model.world.full_checks = FullChecks::EveryNthRevision(51);
     (1..=52).for_each(|minute| model.run_at_minute(minute));
     assert_eq!(model.live().len(), 50);
     model.end(JobState::Finished);
@@ -139,16 +143,12 @@ fn a_due_time_waits_while_the_cluster_admits_nothing() {
     let mut model = Model::new(Overlap::Skip);
     model.obstacle = Some("full".into());
     (1..=2).for_each(|minute| model.run_at_minute(minute));
-    assert_eq!(
-        (model.record().status(), model.record().history[0].note.as_deref()),
-        (ScheduleStatus::Blocked, Some("full"))
-    );
+    assert_eq!(model.record().status(), ScheduleStatus::Blocked);
+    assert_eq!(model.record().history[0].note.as_deref(), Some("full"));
     model.obstacle = None;
     model.run_at_minute(2);
-    assert_eq!(
-        (model.record().status(), model.history().as_str()),
-        (ScheduleStatus::Scheduled, "1 missed, 2 active")
-    );
+    assert_eq!(model.record().status(), ScheduleStatus::Scheduled);
+    assert_eq!(model.history().as_str(), "1 missed, 2 active");
 }
 
 #[test]
@@ -164,15 +164,15 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
     );
     model.end(JobState::Failed);
     for _ in 0..2 {
-        let changed =
-            model.request_as("again", ScheduleChange::Trigger(Some("2027-01-01T00:01:00Z".into()))).unwrap();
+        let changed = model
+            .request_with_id("again", ScheduleChange::Trigger(Some("2027-01-01T00:01:00Z".into())))
+            .unwrap();
+        // The suffix `-m1` marks the first manual run.
         assert_eq!(changed.trigger_id.unwrap().as_str(), "s-20270101T000100Z-m1");
         model.run_at_minute(1);
     }
-    assert_eq!(
-        (model.history().as_str(), model.record().status()),
-        ("1 failed, 1 active", ScheduleStatus::Failing)
-    );
+    assert_eq!(model.history().as_str(), "1 failed, 1 active");
+    assert_eq!(model.record().status(), ScheduleStatus::Failing);
     for (overlap, expected) in [(Overlap::Queue, "1 active"), (Overlap::Replace, "1 stopping")] {
         let mut model = Model::new(overlap);
         model.run_at_minute(1);
@@ -181,7 +181,7 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
         assert_eq!(model.history(), expected);
         model.end(JobState::Finished);
         model.run_at_minute(1);
-        assert!(model.live()[0].1.trigger.as_str().ends_with("-m1"));
+        assert!(model.oldest_live_job().trigger.as_str().ends_with("-m1"));
     }
 }
 
@@ -201,6 +201,7 @@ fn a_backfill_runs_only_the_gaps_and_skips_no_regular_due_time() {
     assert!(
         model.request(backfill("2027-01-01", "2027-01-01")).unwrap_err().text.contains("still backfilling")
     );
+    // The backfill takes turns with the regular run of minute 4. Each round finishes one run.
     for minute in [3, 4, 4, 4] {
         model.run_at_minute(minute);
         model.run_at_minute(4);
@@ -242,22 +243,55 @@ async fn a_restore_skips_what_may_have_run_unless_the_schedule_catches_up() {
     }
 }
 
+#[derive(Clone, Copy)]
+enum Event {
+    Step,
+    /// Commits the plan that was held back, and holds back a new one.
+    StaleStep,
+    TimePasses,
+    RunFinishes,
+    Trigger,
+    DispatcherRestarts,
+    Nothing,
+}
+
+/// The events to draw from. The more often one is listed, the likelier it is.
+const EVENTS: [Event; 12] = {
+    use Event::*;
+    [
+        Step,
+        Step,
+        Step,
+        StaleStep,
+        StaleStep,
+        TimePasses,
+        TimePasses,
+        RunFinishes,
+        RunFinishes,
+        Trigger,
+        DispatcherRestarts,
+        Nothing,
+    ]
+};
+
 #[test]
 fn campaign_each_due_time_is_run_or_skipped_exactly_once_despite_crashes() {
     let cases = testkit::campaign_size(12, 60);
     let config =
         Config { cases, rng_seed: RngSeed::Fixed(56), failure_persistence: None, ..Config::default() };
-    let outcome =
-        TestRunner::new(config).run(&(0..4_usize, vec((0..12_u8, 0..200_u64), 50)), |(rule, events)| {
+    let outcome = TestRunner::new(config).run(
+        &(0..4_usize, vec((0..EVENTS.len() as u8, 0..200_u64), 50)),
+        |(rule, events)| {
             let overlap = [Overlap::Skip, Overlap::Allow, Overlap::Queue, Overlap::Replace][rule];
             let (mut model, mut handled, mut runs) = (Model::new(overlap), Vec::new(), 0);
             let mut stale_plan = model.plan(START);
             for (event, seconds) in events {
                 // Each step is taken by a dispatcher whose clock is off by up to 2 s.
                 let clock_ms = model.now_ms + seconds * 20 - 2_000;
+                let event = EVENTS[usize::from(event)];
                 let plan = match event {
-                    0..3 => Some(model.plan(clock_ms)),
-                    3 | 4 => Some(std::mem::replace(&mut stale_plan, model.plan(clock_ms))),
+                    Event::Step => Some(model.plan(clock_ms)),
+                    Event::StaleStep => Some(std::mem::replace(&mut stale_plan, model.plan(clock_ms))),
                     _ => None,
                 };
                 let entries = plan
@@ -270,14 +304,14 @@ fn campaign_each_due_time_is_run_or_skipped_exactly_once_despite_crashes() {
                     handled.extend((entry.due..=entry.last_due).step_by(MINUTE as usize));
                 }
                 match event {
-                    5 | 6 => model.now_ms += seconds * 1000,
-                    7 | 8 => model.end(JobState::Finished),
-                    9 => drop(model.request(ScheduleChange::Trigger(None))),
-                    10 => {
+                    Event::TimePasses => model.now_ms += seconds * 1000,
+                    Event::RunFinishes => model.end(JobState::Finished),
+                    Event::Trigger => drop(model.request(ScheduleChange::Trigger(None))),
+                    Event::DispatcherRestarts => {
                         model.world.kill(&model.dispatcher);
                         model.dispatcher = model.world.dispatcher("d");
                     }
-                    _ => {}
+                    Event::Step | Event::StaleStep | Event::Nothing => {}
                 }
                 assert!(overlap == Overlap::Allow || model.live().len() <= 1);
             }
@@ -285,7 +319,8 @@ fn campaign_each_due_time_is_run_or_skipped_exactly_once_despite_crashes() {
             assert_eq!(handled, expected.collect::<Vec<_>>());
             assert_eq!(model.world.view().keys::<JobKey>().unwrap().len(), runs);
             Ok(())
-        });
+        },
+    );
     outcome.unwrap();
 }
 
@@ -297,13 +332,16 @@ fn the_stored_form_is_pinned() {
     model.request(backfill("2027-01-01", "2027-01-01")).unwrap();
     let stored = include_str!("../../../testdata/schedule.json").trim_end();
     let record: Schedule = from_bytes(stored.as_bytes()).unwrap();
-    assert_eq!((&record, to_bytes(&record)), (&model.record(), stored.into()));
+    assert_eq!(&record, &model.record());
+    assert_eq!(to_bytes(&record), stored);
 }
 
 #[test]
 fn a_read_outside_the_scope_is_a_lost_race_only_if_the_record_has_changed() {
     let mut model = Model::new(Overlap::Skip);
     let known = model.record();
+    // Runs a planner that fails with this class. `Internal` is the error of a read outside the scope, and `Ok(None)` a
+    // lost race.
     let plan = |model: &Model, class| {
         let planner = || Err::<Plan<()>, _>(Rejection::new(class, "why"));
         unless_stale(&model.world.view(), (&key(), &known), planner)

@@ -11,7 +11,7 @@ use records::record::{
 use records::schedules::{self, Advance, Advanced, ScheduleChange, ScheduleChanged, ScheduleRequest};
 use records::{JobId, Plan, Rejection, View, nodes};
 
-use crate::world::{Proc, World, drive_request, job, spec, stated};
+use crate::world::{DEFAULT_SLOTS, FullChecks, Proc, World, drive_request, job, spec, stated};
 
 pub const MINUTE: u64 = 60_000;
 /// 2027-01-01T00:00:00Z.
@@ -29,6 +29,7 @@ pub struct Model {
     pub may_rewind: bool,
     pub dispatcher: Proc,
     pub node: Proc,
+    /// A counter for unique request and job ids.
     ids: u128,
 }
 
@@ -39,9 +40,9 @@ pub fn key() -> ScheduleKey {
 impl Model {
     /// Returns a schedule that is due every minute, from one minute after [`START`].
     pub fn new(overlap: Overlap) -> Self {
-        let world = World { skipped_checks: 7, ..World::default() };
+        let world = World { full_checks: FullChecks::EveryNthRevision(8), ..World::default() };
         let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
-        let mut record = crate::world::node(&[Role::Jobmaster], 4, &format!("n-{}", node.lease));
+        let mut record = crate::world::node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", node.lease));
         record.advertise(Capability::ENVIRONMENT);
         world.must(|view| nodes::update(view, &node.me, &record));
         let (program, mut policy) = (world.package("p:1", &node, "x"), SchedulePolicy::default());
@@ -66,7 +67,11 @@ impl Model {
         model
     }
 
-    pub fn request_as(&mut self, id: &str, change: ScheduleChange) -> Result<ScheduleChanged, Rejection> {
+    pub fn request_with_id(
+        &mut self,
+        id: &str,
+        change: ScheduleChange,
+    ) -> Result<ScheduleChanged, Rejection> {
         let request = ScheduleRequest::new(key().name, change, id.into(), Actor::ANONYMOUS, self.now_ms);
         let scope = schedules::change_scope(&request, self.world.view().readable(&key())?.as_deref());
         let plan = schedules::change(&View::guess(&scope, &[&self.world.view()]), &request)?;
@@ -75,7 +80,7 @@ impl Model {
 
     pub fn request(&mut self, change: ScheduleChange) -> Result<ScheduleChanged, Rejection> {
         self.ids += 1;
-        self.request_as(&self.ids.to_string(), change)
+        self.request_with_id(&self.ids.to_string(), change)
     }
 
     pub fn apply(&mut self) -> Result<ScheduleChanged, Rejection> {
@@ -111,9 +116,15 @@ impl Model {
         panic!("the schedule never settles: {:#?}", self.record());
     }
 
+    /// Returns the jobs that have not ended, oldest first.
     pub fn live(&self) -> Vec<(JobId, Job)> {
         let jobs = self.world.view().all::<JobKey>().unwrap().into_iter();
         jobs.filter(|(_, job)| !job.state.is_terminal()).map(|(key, job)| (key.job, job.value)).collect()
+    }
+
+    pub fn oldest_live_job(&self) -> Job {
+        let (_, job) = self.live().remove(0);
+        job
     }
 
     /// Places a job and starts it, and returns its owner's epoch.

@@ -1,5 +1,5 @@
-//! Tests job fencing in the simulation of `sim`. A job's process must be dead before the job loses its owner (guarantee
-//! P5), and the job must survive process restarts and store outages (P10).
+//! Tests job fencing in the simulation of `sim`. A job's process must be dead before the job loses its owner, and the
+//! job must survive process restarts and store outages.
 //!
 //! A node may keep a job running while it renews its lease, or while all its *witnesses* (dispatchers) *promise* not to
 //! evict the job. The job's *fence* names that lease and those witnesses. `records::fencing` describes the protocol.
@@ -9,16 +9,17 @@ mod sim;
 
 use testkit::campaign_size;
 
-use self::sim::{Bug, NODE, PROCESSES, STORE, Sim, TTL_MS};
+use self::sim::{Bug, Config, NODE, PROCESSES, STORE, Sim, TTL_MS};
 
 const HALF_AN_HOUR_MS: u64 = 1_800_000;
 const DISPATCHERS: [usize; 3] = [NODE + 1, NODE + 2, NODE + 3];
 
 /// Injects up to twelve rounds of random faults, and stops once the job is evicted.
 fn run_seed(seed: u64, bug: Option<Bug>) -> Result<Sim, String> {
-    let mut sim = Sim::new(seed, 1 + (seed % 3) as usize, 4 * TTL_MS, bug);
+    // The seed also chooses the number of dispatchers, and how many messages are slow.
+    let mut sim = Sim::new(Config { seed, dispatchers: 1 + (seed % 3) as usize, outage_ms: 4 * TTL_MS, bug });
     sim.slow_one_in = [0, 30, 4][(seed / 3 % 3) as usize];
-    sim.run(5_000)?;
+    sim.run_ms(5_000)?;
     for _ in 0..12 {
         if sim.evicted_ms.is_some() {
             break;
@@ -28,7 +29,7 @@ fn run_seed(seed: u64, bug: Option<Bug>) -> Result<Sim, String> {
         }
         let longest_ms = [TTL_MS / 3, TTL_MS, 2 * TTL_MS, 6 * TTL_MS][sim.random_below(4) as usize];
         let ms = sim.random_below(longest_ms);
-        sim.run(ms)?;
+        sim.run_ms(ms)?;
     }
     Ok(sim)
 }
@@ -39,7 +40,7 @@ fn inject_fault(sim: &mut Sim) {
     let dispatcher = DISPATCHERS[sim.random_below(3) as usize];
     match sim.random_below(14) {
         0..=2 => {
-            sim.partition(&[]);
+            sim.heal_network();
             sim.has_quorum = true;
         }
         3 => sim.has_quorum = false,
@@ -48,16 +49,18 @@ fn inject_fault(sim: &mut Sim) {
             let side: Vec<_> = (0..PROCESSES).filter(|_| sim.random_below(2) == 0).collect();
             sim.partition(&side);
         }
+        // The next three cut one direction of a link.
         6 => sim.links[any][other] = false,
         7 => sim.links[NODE][STORE] = false,
         8 => sim.links[STORE][NODE] = false,
         9 => {
             let ms = sim.random_below(2 * TTL_MS);
-            sim.freeze(any.max(NODE), ms);
+            let process = if any == STORE { NODE } else { any };
+            sim.freeze(process, ms);
         }
         10 => sim.start(NODE),
         11 => sim.start(dispatcher),
-        12 => sim.replace(dispatcher),
+        12 => sim.start_new_dispatcher(dispatcher),
         _ => sim.kill(dispatcher),
     }
 }
@@ -78,37 +81,37 @@ type Scenario = fn(u64, Option<Bug>) -> Result<Sim, String>;
 /// A dispatcher joins, and the node and its old witness are cut off while the node is writing the new fence.
 fn cut_during_a_change(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = with_one_witness(bug)?;
-    sim.replace(DISPATCHERS[1]);
-    sim.run(offset * 100)?;
+    sim.start_new_dispatcher(DISPATCHERS[1]);
+    sim.run_ms(offset * 100)?;
     sim.partition(&[NODE, DISPATCHERS[0]]);
-    sim.run(7 * TTL_MS).map(|()| sim)
+    sim.run_ms(7 * TTL_MS).map(|()| sim)
 }
 
 /// The job runs on promises alone. The node reaches the store long enough to add a witness, but not to renew its lease.
 fn change_between_renewals(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = with_one_witness(bug)?;
     sim.partition(&[NODE, DISPATCHERS[0]]);
-    sim.replace(DISPATCHERS[1]);
-    sim.run(TTL_MS * 2 / 3 + offset * 100)?;
-    sim.partition(&[]);
-    sim.run(1_200)?;
+    sim.start_new_dispatcher(DISPATCHERS[1]);
+    sim.run_ms(TTL_MS * 2 / 3 + offset * 100)?;
+    sim.heal_network();
+    sim.run_ms(1_200)?;
     sim.partition(&[NODE]);
-    sim.run(2 * TTL_MS).map(|()| sim)
+    sim.run_ms(2 * TTL_MS).map(|()| sim)
 }
 
 /// The witness evicts the job, restarts without the store, and promises again.
 fn promise_after_an_eviction(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = with_one_witness(bug)?;
     sim.partition(&[NODE]);
-    sim.run(TTL_MS + offset * 100)?;
+    sim.run_ms(TTL_MS + offset * 100)?;
     sim.partition(&[STORE]);
     sim.start(DISPATCHERS[0]);
-    sim.run(TTL_MS).map(|()| sim)
+    sim.run_ms(TTL_MS).map(|()| sim)
 }
 
 fn with_one_witness(bug: Option<Bug>) -> Result<Sim, String> {
-    let mut sim = Sim::new(1, 1, 4 * TTL_MS, bug);
-    sim.run(TTL_MS).map(|()| sim)
+    let mut sim = Sim::new(Config { seed: 1, dispatchers: 1, outage_ms: 4 * TTL_MS, bug });
+    sim.run_ms(TTL_MS).map(|()| sim)
 }
 
 const OFFSETS: u64 = 30;
@@ -152,17 +155,18 @@ fn the_simulation_detects_every_injected_fencing_bug() {
 
 /// Returns a simulation with two dispatchers that has run for two lease TTLs without faults.
 fn settled() -> Sim {
-    let mut sim = Sim::new(1, 2, HALF_AN_HOUR_MS, None);
-    sim.run(2 * TTL_MS).unwrap();
+    let mut sim = Sim::new(Config { seed: 1, dispatchers: 2, outage_ms: HALF_AN_HOUR_MS, bug: None });
+    sim.run_ms(2 * TTL_MS).unwrap();
     sim
 }
 
 /// Heals all faults, and checks that the job is neither killed nor evicted.
 fn assert_survives(mut sim: Sim) {
-    sim.partition(&[]);
+    sim.heal_network();
     sim.has_quorum = true;
-    sim.run(4 * TTL_MS).unwrap();
-    assert_eq!((sim.killed_ms, sim.evicted_ms), (None, None));
+    sim.run_ms(4 * TTL_MS).unwrap();
+    assert_eq!(sim.killed_ms, None);
+    assert_eq!(sim.evicted_ms, None);
 }
 
 #[test]
@@ -170,11 +174,11 @@ fn a_job_outlives_ten_minutes_without_a_quorum_in_which_every_process_restarts()
     let mut sim = settled();
     sim.has_quorum = false;
     for process in [DISPATCHERS[0], NODE, DISPATCHERS[1]] {
-        sim.run(100_000).unwrap();
+        sim.run_ms(100_000).unwrap();
         sim.start(process);
     }
-    sim.replace(DISPATCHERS[2]);
-    sim.run(300_000).unwrap();
+    sim.start_new_dispatcher(DISPATCHERS[2]);
+    sim.run_ms(300_000).unwrap();
     assert_survives(sim);
 }
 
@@ -182,7 +186,7 @@ fn a_job_outlives_ten_minutes_without_a_quorum_in_which_every_process_restarts()
 fn a_job_outlives_a_partition_from_the_whole_store_in_which_all_leases_expire() {
     let mut sim = settled();
     sim.partition(&[STORE]);
-    sim.run(600_000).unwrap();
+    sim.run_ms(600_000).unwrap();
     assert_survives(sim);
 }
 
@@ -191,9 +195,9 @@ fn a_job_outlives_restarts_of_its_node() {
     let mut sim = settled();
     for pause_ms in (0..20).map(|round| round * 250) {
         sim.kill(NODE);
-        sim.run(pause_ms).unwrap();
+        sim.run_ms(pause_ms).unwrap();
         sim.start(NODE);
-        sim.run(TTL_MS / 2).unwrap();
+        sim.run_ms(TTL_MS / 2).unwrap();
     }
     assert_survives(sim);
 }
@@ -202,20 +206,20 @@ fn a_job_outlives_restarts_of_its_node() {
 fn an_outage_ends_a_job_after_the_outage_timeout() {
     let mut sim = settled();
     sim.has_quorum = false;
-    sim.run(HALF_AN_HOUR_MS).unwrap();
+    sim.run_ms(HALF_AN_HOUR_MS).unwrap();
     assert!(sim.killed_ms.is_some_and(|at_ms| at_ms > HALF_AN_HOUR_MS * 95 / 100), "{:?}", sim.killed_ms);
 }
 
 #[test]
 fn a_partitioned_nodes_job_moves_within_one_lease_or_two_if_the_node_still_reaches_the_dispatchers() {
-    for leases in [1, 2] {
+    for (reaches_dispatchers, leases) in [(false, 1), (true, 2)] {
         let mut sim = settled();
-        if leases == 1 {
-            sim.partition(&[NODE])
+        if reaches_dispatchers {
+            sim.links[NODE][STORE] = false;
         } else {
-            sim.links[NODE][STORE] = false
+            sim.partition(&[NODE]);
         }
-        sim.run(leases * TTL_MS + 2_000).unwrap();
+        sim.run_ms(leases * TTL_MS + 2_000).unwrap();
         assert!(sim.evicted_ms.is_some(), "not within {leases} leases");
     }
 }
@@ -224,9 +228,9 @@ fn a_partitioned_nodes_job_moves_within_one_lease_or_two_if_the_node_still_reach
 fn dispatchers_that_the_node_never_knew_move_its_job_after_the_outage_timeout() {
     let mut sim = settled();
     sim.kill(NODE);
-    DISPATCHERS.into_iter().for_each(|dispatcher| sim.replace(dispatcher));
-    sim.run(HALF_AN_HOUR_MS * 98 / 100).unwrap();
+    DISPATCHERS.into_iter().for_each(|dispatcher| sim.start_new_dispatcher(dispatcher));
+    sim.run_ms(HALF_AN_HOUR_MS * 98 / 100).unwrap();
     assert_eq!(sim.evicted_ms, None);
-    sim.run(HALF_AN_HOUR_MS / 20).unwrap();
+    sim.run_ms(HALF_AN_HOUR_MS / 20).unwrap();
     assert!(sim.evicted_ms.is_some());
 }

@@ -9,30 +9,36 @@ use records::fencing::{Permit, WitnessChoice, declare_dead, evict, note_stranded
 use records::keys::{JobKey, JobOwnerKey, NodeKey, RunOwnerKey};
 use records::nodes::{self, Register};
 use records::record::{Capability, Fence, JobOwner, JobState, NodeDrain, Role, Witness};
+use records::time::Now;
 use records::{Class, jobs, packages};
 
-use crate::failover::{Setup, setup};
-use crate::world::{Proc, begin, job, node, trigger};
+use crate::failover::{OneJobCluster, cluster_with_job};
+use crate::world::{DEFAULT_SLOTS, LATER_MS, NOW_MS, Proc, begin, job, node, trigger};
+
+const TTL_MS: u64 = 15_000;
+/// How long before the end of its lease or promise a job is killed.
+const MARGIN_MS: u64 = 3_000;
 
 fn fence(of: &Proc) -> Fence {
-    let mut fence = Fence::leased(of.lease, 15_000, 3_000);
+    let mut fence = Fence::leased(of.lease, TTL_MS, MARGIN_MS);
     fence.witnesses = vec![Witness::new("d/1".into(), "http://d".into())];
     fence.outage_ms = 60_000;
     fence
 }
 
 /// Starts job 1 with a fence that has one witness. Returns the cluster, the job's node and the owner's epoch.
-fn running() -> (Setup, Proc, i64) {
-    let cluster = setup(|_| {});
-    let first = cluster.place().clone();
+fn running() -> (OneJobCluster, Proc, i64) {
+    let cluster = cluster_with_job();
+    let first = cluster.place_job().clone();
     let epoch = cluster.world.launch(&job(1), &first);
     cluster.world.must(|view| set_fence(view, &job(1), epoch, &first.me, &fence(&first)));
     (cluster, first, epoch)
 }
 
-fn register(cluster: &Setup, name: &str, boot: &str) -> Proc {
+/// Registers a node. Its work directory is the part of `boot` before the hyphen.
+fn register(cluster: &OneJobCluster, name: &str, boot: &str) -> Proc {
     let (lease, mut node) =
-        (cluster.world.kv.grant(Duration::from_secs(15)).id, node(&[Role::Jobmaster], 4, boot));
+        (cluster.world.kv.grant(Duration::from_secs(15)).id, node(&[Role::Jobmaster], DEFAULT_SLOTS, boot));
     node.advertise(Capability::CORDON);
     let request = Register { name: name.into(), node, lease };
     Proc { me: cluster.world.must(|view| nodes::register(view, &request)), lease }
@@ -44,38 +50,42 @@ fn a_fenced_job_waits_for_its_eviction_and_is_not_kept() {
     cluster.world.kill(&first);
     let view = cluster.world.view();
     let waiting = jobs::job(&view, &job(1)).unwrap().unwrap();
-    assert_eq!((waiting.is_kept, jobs::lost_host(&view, &waiting)), (false, Ok(None)));
-    assert!(waiting.waits_for(&view, 0).unwrap().contains("moves after 60 s (node.outage-timeout)"));
+    assert!(!waiting.is_kept);
+    assert_eq!(jobs::lost_host(&view, &waiting), Ok(None));
+    assert!(waiting.waits_for(&view, NOW_MS).unwrap().contains("moves after 60 s (node.outage-timeout)"));
     let owner = view.get(&JobOwnerKey::new(&job(1))).unwrap().unwrap();
     assert!(cluster.world.must(|view| evict(view, &job(1), &owner)));
-    assert!(!cluster.world.must(|view| evict(view, &job(1), &owner)));
-    assert_ne!(cluster.place().me, first.me);
+    assert!(!cluster.world.must(|view| evict(view, &job(1), &owner)), "the job is already evicted");
+    assert_ne!(cluster.place_job().me, first.me);
 }
 
 #[test]
 fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
     let (cluster, first, epoch) = running();
-    cluster.world.must(|view| jobs::created(view, &job(1), epoch, 1));
+    cluster.world.must(|view| jobs::created(view, &job(1), epoch, LATER_MS));
     let owner = || cluster.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap();
     let shown = || jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap();
     let read = owner();
     assert!(!cluster.world.must(|view| declare_dead(view, &job(1), &read)), "the node is registered");
     cluster.world.kill(&first);
     assert_eq!(shown().state(), JobState::Running);
-    cluster.world.must(|view| Ok(note_stranded(view, &job(1), &read, 600_000)));
+    let (now_ms, moves_at_ms) = (200_000, 600_000);
+    cluster.world.must(|view| Ok(note_stranded(view, &job(1), &read, moves_at_ms)));
     assert_eq!(shown().state(), JobState::Restarting);
-    assert!(shown().waits_for(&cluster.world.view(), 200_000).unwrap().starts_with("moves in 7 min"));
+    assert!(shown().waits_for(&cluster.world.view(), now_ms).unwrap().starts_with("moves in 7 min"));
     let read = owner();
     assert!(cluster.world.must(|view| declare_dead(view, &job(1), &read)));
-    assert_ne!(cluster.place().me, first.me);
+    assert_ne!(cluster.place_job().me, first.me);
 }
 
 #[test]
 fn witnesses_need_not_promise_in_the_same_round() {
-    let mut fence = Fence::leased(1, 15_000, 3_000);
+    let lease = 1;
+    let mut fence = Fence::leased(lease, TTL_MS, MARGIN_MS);
     fence.witnesses = ["a", "b"].map(|id| Witness::new(id.into(), id.into())).into();
     fence.outage_ms = 60_000;
     let mut permit = Permit::new(fence, 0);
+    // The deadline is 12 s (the TTL less the margin) after the older of the two witnesses' latest promises.
     for (sent_ms, id, deadline_ms) in
         [(6_000, "a", 12_000), (8_000, "b", 18_000), (9_000, "b", 18_000), (10_000, "a", 21_000)]
     {
@@ -87,6 +97,7 @@ fn witnesses_need_not_promise_in_the_same_round() {
 #[test]
 fn a_departed_witness_is_kept_for_ten_minutes_if_all_others_are_on_the_nodes_own_host() {
     let mut choice = WitnessChoice::after(Vec::new());
+    // Returns the witnesses at `now_ms`, if these hosts have a dispatcher. `own` is the node's own host.
     let mut chosen = |hosts: &str, now_ms| {
         let dispatcher = |host| {
             let mut record = node(&[Role::Dispatcher], 0, host);
@@ -134,8 +145,10 @@ fn another_work_directory_gets_a_reserved_name_only_after_the_reserving_lease_ha
     let name = first.me.node.as_str();
     cluster.world.must(|view| nodes::reserve_name(view, &first.me, first.lease));
     cluster.world.must(|view| nodes::end_registration(view, &first.me));
+    // `ended` is a lease that the registering process knows to have ended.
     let is_admitted = |boot: &str, ended| {
-        let request = Register { name: name.into(), node: node(&[Role::Jobmaster], 4, boot), lease: 0 };
+        let request =
+            Register { name: name.into(), node: node(&[Role::Jobmaster], DEFAULT_SLOTS, boot), lease: 0 };
         nodes::register_unless_reserved(&cluster.world.view(), &request, ended).is_ok()
     };
     assert!(is_admitted(&format!("{name}-next"), None));
@@ -145,7 +158,7 @@ fn another_work_directory_gets_a_reserved_name_only_after_the_reserving_lease_ha
 
 #[test]
 fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
-    let cluster = setup(|_| {});
+    let cluster = cluster_with_job();
     assert!(!cluster.world.must(|view| nodes::end_registration(view, &cluster.d.me)));
     let view = cluster.world.view();
     assert_eq!(view.created_at(&RunOwnerKey::new(&trigger("t"))), Ok(None));
@@ -161,16 +174,16 @@ fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
     assert_eq!(witnesses([&newer].into_iter()).map(|all| all.len()), Some(1));
     assert_eq!(witnesses([&newer, &older].into_iter()), Some(Vec::new()));
     let (cluster, first, epoch) = running();
-    cluster
-        .world
-        .must(|view| set_fence(view, &job(1), epoch, &first.me, &Fence::leased(first.lease, 15_000, 3_000)));
+    cluster.world.must(|view| {
+        set_fence(view, &job(1), epoch, &first.me, &Fence::leased(first.lease, TTL_MS, MARGIN_MS))
+    });
     cluster.world.kill(&first);
     assert_eq!(cluster.world.view().created_at(&JobOwnerKey::new(&job(1))), Ok(None));
 }
 
 #[test]
 fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() {
-    let cluster = setup(|_| {});
+    let cluster = cluster_with_job();
     assert_eq!(
         cluster.world.rejection_of(|view| nodes::cordon(view, "a", 1)).class,
         Class::WrongState,
@@ -186,20 +199,21 @@ fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() 
             .map(|job| nodes::leaves_at(&cluster.world.view(), "c", job).unwrap().map(|at| at.date_ms))
     };
     cluster.world.must(|view| nodes::cordon(view, "c", 1));
-    assert_eq!((leave(), nodes::is_draining(&cluster.world.view(), "c")), ([None, None], Ok(true)));
-    cluster.world.must(|view| nodes::drain_until(view, "c", 1, 900));
+    assert_eq!(leave(), [None, None]);
+    assert_eq!(nodes::is_draining(&cluster.world.view(), "c"), Ok(true));
+    let deadline_ms = 900;
+    cluster.world.must(|view| nodes::drain_until(view, "c", 1, deadline_ms));
     cluster.world.must(|view| nodes::cordon(view, "c", 2));
-    assert_eq!(leave(), [Some(900), Some(0)]);
+    assert_eq!(leave(), [Some(deadline_ms), Some(0)], "a later cordon does not end the drain");
     cluster.world.must(|view| nodes::drain(view, "c", 3));
     assert_eq!(leave(), [Some(0), Some(0)]);
 
-    let at = |date_ms, steady_ms| records::time::Now { date_ms, steady_ms: Some(steady_ms) };
-    cluster.world.must(|view| nodes::drain_within(view, "c", at(5_000, 100), 900));
+    // The deadline follows steady time, not the wall clock.
+    let (start, duration_ms) = (Now { date_ms: 5_000, steady_ms: Some(100) }, 900);
+    cluster.world.must(|view| nodes::drain_within(view, "c", start, duration_ms));
     let must_leave = |now| nodes::must_leave(&cluster.world.view(), "c", &batch, now);
-    assert!(
-        !must_leave(at(u64::MAX, 999)) && must_leave(at(0, 1_000)),
-        "the deadline follows steady time, not the wall clock"
-    );
+    assert!(!must_leave(Now { date_ms: u64::MAX, steady_ms: Some(999) }));
+    assert!(must_leave(Now { date_ms: 0, steady_ms: Some(1_000) }));
 }
 
 #[test]
@@ -212,15 +226,15 @@ fn stored_fences_cordons_and_deadlines_keep_their_form() {
     }
     let fence =
         read::<JobOwner>(include_str!("../../../testdata/job-owner-with-fence.json")).fence().unwrap();
-    assert_eq!(
-        (fence.lease, fence.valid_ms(), fence.outage_ms),
-        (7_587_890_123_456_789_012, 12_000, 1_800_000)
-    );
+    assert_eq!(fence.lease, 7_587_890_123_456_789_012);
+    assert_eq!(fence.valid_ms(), 12_000);
+    assert_eq!(fence.outage_ms, 1_800_000);
     assert_eq!(fence.witnesses, [Witness::new("d1/w".into(), "https://d1:8081".into())]);
     let stranded = read::<JobOwner>(include_str!("../../../testdata/job-owner-stranded.json"));
     assert_eq!(stranded.fence().unwrap().moves_at_ms, Some(1_767_227_400_000));
     assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());
     let drain = read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-deadline.json"));
-    assert_eq!((drain.is_cordon(), drain.deadline_ms()), (false, Some(3_601_000)));
+    assert!(!drain.is_cordon());
+    assert_eq!(drain.deadline_ms(), Some(3_601_000));
     read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-steady-deadline.json"));
 }

@@ -12,7 +12,7 @@ use records::nodes::{Register, end_registration, register};
 use records::record::{Fence, Node as NodeRecord, PackageRef, Role, Witness};
 use records::{View, nodes, packages};
 
-use crate::world::{Proc, World, admit_request, begin, drive_request, job, node};
+use crate::world::{DEFAULT_SLOTS, FullChecks, Proc, World, admit_request, begin, drive_request, job, node};
 
 pub const TTL_MS: u64 = 15_000;
 /// The smallest safety margin that a node accepts.
@@ -51,15 +51,24 @@ enum Message {
         sent_ms: u64,
         is_alive: bool,
     },
-    Register(Box<NodeRecord>, String, u64),
-    Registered(Proc, u64),
+    Register {
+        record: Box<NodeRecord>,
+        name: String,
+        sent_ms: u64,
+    },
+    Registered {
+        session: Proc,
+        sent_ms: u64,
+    },
     Read,
     Records(View),
     /// A transaction, with the number of the node's change of its fence.
     Commit(Txn, u64),
     Committed(u64),
+    /// Asks the store whether a lease has ended.
     Probe(LeaseId),
     Ended(LeaseId),
+    /// Asks a witness for its promise on these leases.
     Ask {
         id: String,
         leases: BTreeSet<LeaseId>,
@@ -91,6 +100,14 @@ struct Process {
     change: Option<(Fence, u64)>,
     /// The promises of each round, by the time at which it was sent.
     rounds: BTreeMap<u64, BTreeSet<(String, LeaseId)>>,
+}
+
+pub struct Config {
+    pub seed: u64,
+    pub dispatchers: usize,
+    /// How long the job may run on promises alone.
+    pub outage_ms: u64,
+    pub bug: Option<Bug>,
 }
 
 pub struct Sim {
@@ -125,11 +142,11 @@ pub struct Sim {
 }
 
 impl Sim {
-    pub fn new(seed: u64, dispatchers: usize, outage_ms: u64, bug: Option<Bug>) -> Self {
-        let world = World { skipped_checks: i64::MAX - 1, allows_replay: true, ..World::default() };
+    pub fn new(Config { seed, dispatchers, outage_ms, bug }: Config) -> Self {
+        let world = World { full_checks: FullChecks::Never, allows_replay: true, ..World::default() };
         let (owner, admitting) = (world.server("n"), world.dispatcher("admitting"));
         let program = world.package("p:1", &owner, "x");
-        world.admit(&admit_request("t", 1, &program, &admitting));
+        world.admit(&admit_request("t", job(1), &program, &admitting));
         world.must(|view| records::jobs::drive(view, &drive_request(&job(1))));
         let epoch = world.launch(&job(1), &owner);
         world.kv.revoke(admitting.lease);
@@ -155,6 +172,7 @@ impl Sim {
             evicted_ms: None,
         };
         for at in 0..PROCESSES {
+            // Each clock runs 0.5% too slow or too fast.
             sim.processes[at].rate = 995 + 10 * sim.random_below(2);
             if at < NODE + 1 + dispatchers {
                 sim.start(at);
@@ -185,7 +203,7 @@ impl Sim {
     }
 
     /// Starts a dispatcher that has never been in the cluster.
-    pub fn replace(&mut self, at: usize) {
+    pub fn start_new_dispatcher(&mut self, at: usize) {
         self.sequence += 1;
         self.ids[at] = format!("d{at}-{}", self.sequence);
         self.start(at);
@@ -195,7 +213,11 @@ impl Sim {
         self.processes[at].frozen_until_ms = self.now_ms + ms;
     }
 
-    /// Partitions `side` from the other processes. An empty `side` heals the network.
+    pub fn heal_network(&mut self) {
+        self.links = [[true; PROCESSES]; PROCESSES];
+    }
+
+    /// Partitions `side` from the other processes.
     pub fn partition(&mut self, side: &[usize]) {
         for (from, row) in self.links.iter_mut().enumerate() {
             for (to, link) in row.iter_mut().enumerate() {
@@ -204,13 +226,17 @@ impl Sim {
         }
     }
 
-    /// Advances time. Fails if the job still runs after it has lost its owner, which violates P5.
-    pub fn run(&mut self, ms: u64) -> Result<(), String> {
+    /// Advances time. Fails if the job still runs after it has lost its owner.
+    pub fn run_ms(&mut self, ms: u64) -> Result<(), String> {
         let end_ms = self.now_ms + ms;
         while self.now_ms < end_ms {
             self.now_ms += STEP_MS;
             self.guard();
-            while let Some(entry) = self.in_flight.first_entry().filter(|next| next.key().0 <= self.now_ms) {
+            while let Some(entry) = self.in_flight.first_entry() {
+                let (due_ms, _) = *entry.key();
+                if due_ms > self.now_ms {
+                    break;
+                }
                 let flight = entry.remove();
                 self.deliver(flight);
             }
@@ -243,7 +269,9 @@ impl Sim {
     /// Kills the job once the permit's deadline has passed, as the job guard does.
     fn guard(&mut self) {
         if self.clock(NODE) >= self.permit.deadline_ms() {
-            self.killed_ms.get_or_insert(self.now_ms);
+            if self.killed_ms.is_none() {
+                self.killed_ms = Some(self.now_ms);
+            }
         } else if self.has(Bug::GuardAcceptsLateDeadline) {
             self.killed_ms = None;
         }
@@ -271,7 +299,7 @@ impl Sim {
             if let Some(response) = self.serve(from, message) {
                 self.send(STORE, from, boot, response);
             }
-            self.check_owner();
+            self.note_eviction();
         } else if let Message::Ask { id, mut leases, sent_ms } = message {
             if receiver.is_up && id == self.ids[to] {
                 let (now_ms, forgets) = (self.uptime(to), self.has(Bug::EvictsDespiteItsPromise));
@@ -284,9 +312,10 @@ impl Sim {
         }
     }
 
-    fn check_owner(&mut self) {
-        if self.world.view().created_at(&JobOwnerKey::new(&job(1))).unwrap().is_none() {
-            self.evicted_ms.get_or_insert(self.now_ms);
+    fn note_eviction(&mut self) {
+        let has_owner = self.world.view().created_at(&JobOwnerKey::new(&job(1))).unwrap().is_some();
+        if !has_owner && self.evicted_ms.is_none() {
+            self.evicted_ms = Some(self.now_ms);
         }
     }
 
@@ -295,10 +324,13 @@ impl Sim {
         let expiry = self.lease_time_us + TTL_MS * 1000;
         Some(match message {
             Message::Renew { lease, sent_ms } => {
-                let is_alive = self.expiries.get_mut(&lease).map(|at| *at = expiry).is_some();
+                let is_alive = self.expiries.contains_key(&lease);
+                if is_alive {
+                    self.expiries.insert(lease, expiry);
+                }
                 Message::Renewed { lease, sent_ms, is_alive }
             }
-            Message::Register(record, name, sent_ms) => {
+            Message::Register { record, name, sent_ms } => {
                 if let Some(earlier) = nodes::current(&self.world.view(), &name).unwrap() {
                     self.world.must(|view| end_registration(view, &earlier));
                 }
@@ -310,7 +342,7 @@ impl Sim {
                     self.world
                         .must(|view| packages::begin_use(view, &begin(&self.program, &job(1), &session)));
                 }
-                Message::Registered(session, sent_ms)
+                Message::Registered { session, sent_ms }
             }
             Message::Read => Message::Records(self.world.view()),
             Message::Commit(txn, number) => self.world.apply(&txn).map(|_| Message::Committed(number))?,
@@ -335,7 +367,7 @@ impl Sim {
                     self.permit.renewed(lease, sent_ms);
                 }
             }
-            Message::Registered(session, sent_ms) => {
+            Message::Registered { session, sent_ms } => {
                 process.session = Some(session);
                 process.renewed_ms = sent_ms;
                 process.change = None;
@@ -385,11 +417,14 @@ impl Sim {
         if at == STORE {
             return self.expire_leases();
         }
+        // A step is 100 ms. The offset keeps the processes from acting in the same step.
         let (now_ms, step) = (self.clock(at), self.now_ms / STEP_MS + at as u64 * 3);
         let session = self.processes[at].session.clone();
         if step.is_multiple_of(30) {
             let mut leases: BTreeSet<_> = session.iter().map(|session| session.lease).collect();
-            leases.extend(self.permit.fences().filter(|_| at == NODE).map(|fence| fence.lease));
+            if at == NODE {
+                leases.extend(self.permit.fences().map(|fence| fence.lease));
+            }
             for lease in leases {
                 self.request(at, STORE, Message::Renew { lease, sent_ms: now_ms });
             }
@@ -403,7 +438,10 @@ impl Sim {
         if at == NODE && step.is_multiple_of(20) {
             self.ask(now_ms);
         }
-        if let Some((session, view)) = session.zip(self.processes[at].view.clone()).filter(|_| step % 5 == 1)
+        // Act on the records one step after requesting them.
+        if step % 5 == 1
+            && let Some(session) = session
+            && let Some(view) = self.processes[at].view.clone()
         {
             if at == NODE { self.change_fence(&session, &view) } else { self.evict(at, &view) }
         }
@@ -411,11 +449,11 @@ impl Sim {
 
     fn expire_leases(&mut self) {
         self.lease_time_us += if self.has_quorum { STEP_MS * self.processes[STORE].rate } else { 0 };
-        let now_ms = self.lease_time_us;
-        for (lease, _) in self.expiries.clone().into_iter().filter(|(_, at_ms)| *at_ms <= now_ms) {
+        let now_us = self.lease_time_us;
+        for (lease, _) in self.expiries.clone().into_iter().filter(|(_, at_us)| *at_us <= now_us) {
             self.expiries.remove(&lease);
             self.world.kv.revoke(lease);
-            self.check_owner();
+            self.note_eviction();
         }
     }
 
@@ -426,10 +464,15 @@ impl Sim {
         } else {
             (self.ids[at].clone(), Role::Dispatcher)
         };
-        let mut record = node(&[role], 4, &format!("{name}-{}", self.sequence));
+        let mut record = node(&[role], DEFAULT_SLOTS, &format!("{name}-{}", self.sequence));
         record.set_witness_id(Some(&name));
+        // The URL is the process's index, which `ask` parses.
         record.set_rest_url(&at.to_string());
-        self.request(at, STORE, Message::Register(Box::new(record), name, self.clock(at)));
+        self.request(
+            at,
+            STORE,
+            Message::Register { record: Box::new(record), name, sent_ms: self.clock(at) },
+        );
     }
 
     /// Asks the witnesses for promises on the leases whose renewal is overdue.
@@ -456,13 +499,14 @@ impl Sim {
             return;
         }
         self.sequence += 1;
+        // A change that is in flight is retried before another one begins.
         let (fence, number) = self.processes[NODE].change.get_or_insert((wanted, self.sequence)).clone();
         let obeyed = self.as_obeyed(&fence);
         let may_write = match self.bug {
             Some(Bug::ObeysOnlyTheOldFenceDuringAChange) => self.permit.clone().propose(&obeyed, renewed_ms),
             bug => self.permit.propose(&obeyed, renewed_ms) || bug == Some(Bug::ChangesFenceWithoutWaiting),
         };
-        if let Some(Ok(plan)) = may_write.then(|| set_fence(view, &job(1), self.epoch, &session.me, &fence)) {
+        if may_write && let Ok(plan) = set_fence(view, &job(1), self.epoch, &session.me, &fence) {
             self.request(NODE, STORE, Message::Commit(plan.txn().clone(), number));
         }
     }
@@ -481,7 +525,10 @@ impl Sim {
         }
         if promises.may_evict(&fence, now_ms) {
             let mut txn = evict(view, &job(1), &owner).unwrap().txn().clone();
-            txn.compare.retain(|_| bug != Some(Bug::EvictsAChangedKey));
+            if bug == Some(Bug::EvictsAChangedKey) {
+                txn.compare.clear();
+            }
+            // An eviction is not a change of the fence, so its number is unused.
             self.request(at, STORE, Message::Commit(txn, 0));
         }
     }

@@ -14,16 +14,19 @@ use super::workload::Workload;
 use crate::world::{job, trigger};
 
 /// Counts the keys that the store returns.
-struct Counting(MemKv, AtomicUsize);
+struct CountingReader {
+    kv: MemKv,
+    keys: AtomicUsize,
+}
 
-impl Reader for Counting {
+impl Reader for CountingReader {
     type Error = Failure;
 
     async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
-        let reply = self.0.apply_txn(&txn)?;
+        let reply = self.kv.apply_txn(&txn)?;
         for op in &reply.value.replies {
             if let OpReply::Range(range) = op {
-                self.1.fetch_add(range.kvs.len(), Ordering::Relaxed);
+                self.keys.fetch_add(range.kvs.len(), Ordering::Relaxed);
             }
         }
         Ok(reply)
@@ -33,13 +36,15 @@ impl Reader for Counting {
 /// Stores ended jobs at the times `1..=count`, all with the label `team=a`. The runs of the first 100 have expired.
 /// The jobs up to 105 have failed.
 fn history(count: u64) -> MemKv {
-    let mut workload = Workload::new(0);
+    // Admit one run in a scratch store. Its records are the templates for the history.
+    let mut workload = Workload::with_seed(0);
     workload.admit();
     let view = workload.world.view();
-    let mut run = view.all::<RunKey>().unwrap().remove(0).1.value;
-    let mut record = view.all::<JobKey>().unwrap().remove(0).1.value;
+    let (_, run) = view.all::<RunKey>().unwrap().remove(0);
+    let (_, record) = view.all::<JobKey>().unwrap().remove(0);
+    let (mut run, mut record) = (run.value, record.value);
     record.extra.insert("labels".into(), serde_json::json!({ "team": "a" }));
-    let workload = Workload::new(0);
+    let workload = Workload::with_seed(0);
     for at_ms in 1..=count {
         let (id, time, entry) = (job(at_ms.into()), NewestFirst::of(at_ms), IndexEntry::default());
         record.trigger = trigger(&format!("t{at_ms}"));
@@ -66,15 +71,15 @@ fn history(count: u64) -> MemKv {
 async fn first_page(kv: &MemKv, mut query: Query, parameters: &[(&str, &str)]) -> (Page, usize) {
     query.limit = 10;
     parameters.iter().for_each(|(name, value)| query.set(name, value).unwrap());
-    let reader = Counting(kv.clone(), AtomicUsize::new(0));
-    (page(&reader, &query).await.unwrap(), reader.1.into_inner())
+    let reader = CountingReader { kv: kv.clone(), keys: AtomicUsize::new(0) };
+    (page(&reader, &query).await.unwrap(), reader.keys.into_inner())
 }
 
 #[tokio::test]
 async fn a_page_reads_a_bounded_number_of_keys() {
     let kv = history(600);
     let runs = || Query::new(Kind::Runs, Order::Newest);
-    // One batch of index entries, eleven rows, and the nodes.
+    // The 300 keys allow for one batch of index entries, the ten rows and the one after them, and the nodes.
     for parameters in [&[][..], &[("label", "team=a")], &[("state", "FINISHED"), ("until", "500")]] {
         for query in [runs(), Query::new(Kind::Jobs, Order::Newest)] {
             let (found, keys) = first_page(&kv, query, parameters).await;
@@ -83,9 +88,12 @@ async fn a_page_reads_a_bounded_number_of_keys() {
     }
     // The state is more selective than the label, and the failed jobs without a run are not read.
     let (found, keys) = first_page(&kv, runs(), &[("label", "team=a"), ("state", "FAILED")]).await;
-    assert_eq!((found.rows.len(), found.next), (5, None));
+    // Only the failed jobs 101 to 105 still have a run.
+    assert_eq!(found.rows.len(), 5);
+    assert_eq!(found.next, None);
     assert!(keys < 25, "{keys} keys");
 
+    // A filter that matches nothing ends the page after `max_examined` records.
     let mut by_id = Query::new(Kind::Runs, Order::Id);
     by_id.max_examined = 20;
     let (found, keys) = first_page(&kv, by_id, &[("label", "team=b")]).await;

@@ -17,6 +17,7 @@ use records::record::{Exit, JobState, Phase};
 use records::{Failure, TxnBuilder, View};
 
 use self::workload::{LABELS, NODES, USERS, Workload};
+use crate::world::NOW_MS;
 
 fn id_of(row: &Row) -> String {
     if row.run.is_some() { encode_segment(row.trigger.as_str()) } else { row.job_id.to_string() }
@@ -35,7 +36,8 @@ async fn list(reader: &impl Reader<Error = Failure>, first: &Query) -> Vec<Strin
         ids.extend(ids_of(&found));
         if query.cursor.is_none() && query.order != Order::Any {
             let rebuilt = found.export().into_page(&query).unwrap();
-            assert_eq!((ids_of(&rebuilt), &rebuilt.next), (ids_of(&found), &found.next), "{query:?}");
+            assert_eq!(ids_of(&rebuilt), ids_of(&found), "{query:?}");
+            assert_eq!(&rebuilt.next, &found.next, "{query:?}");
         }
         if found.next.is_none() {
             return ids;
@@ -51,21 +53,22 @@ async fn list(reader: &impl Reader<Error = Failure>, first: &Query) -> Vec<Strin
     panic!("the list does not end: {query:?}");
 }
 
+/// A run whose job has expired matches no condition on the job.
 fn job_matches(filter: &Filter, job: Option<&JobView>) -> bool {
-    let is_on = |job: &JobView, node: &String| {
+    let Some(job) = job else {
+        return filter.state.is_none()
+            && filter.labels.is_empty()
+            && filter.submitter.is_none()
+            && filter.node.is_none();
+    };
+    let is_on = |node: &String| {
         job.job.attempts.iter().any(|attempt| attempt.owner.node == *node)
             || (!job.state().is_terminal() && job.job.placed.as_ref().is_some_and(|at| at.node == *node))
     };
-    filter.state.is_none_or(|state| job.is_some_and(|job| job.state() == state))
-        && filter
-            .labels
-            .iter()
-            .all(|(name, value)| job.is_some_and(|job| job.job.labels().get(name) == Some(value)))
-        && filter
-            .submitter
-            .as_deref()
-            .is_none_or(|user| job.is_some_and(|job| job.job.created_by() == Some(user)))
-        && filter.node.as_ref().is_none_or(|node| job.is_some_and(|job| is_on(job, node)))
+    filter.state.is_none_or(|state| job.state() == state)
+        && filter.labels.iter().all(|(name, value)| job.job.labels().get(name) == Some(value))
+        && filter.submitter.as_deref().is_none_or(|user| job.job.created_by() == Some(user))
+        && filter.node.as_ref().is_none_or(is_on)
 }
 
 /// Computes a list from all records, without the code under test.
@@ -97,18 +100,20 @@ fn random_query(workload: &mut Workload) -> Query {
     use JobState::{Canceled, Cancelling, Failed, Finished, Initializing, Running};
     let kind = [Kind::Runs, Kind::Runs, Kind::Jobs][workload.random_below(3)];
     let mut query =
-        Query::new(kind, workload.sometimes(3, &[Order::Id, Order::Any]).unwrap_or(Order::Newest));
+        Query::new(kind, workload.pick_one_time_in(3, &[Order::Id, Order::Any]).unwrap_or(Order::Newest));
     query.limit = [1, 3, 7, 1000][workload.random_below(4)];
     query.max_examined = [2, 9, 5000][workload.random_below(3)];
     let filter = &mut query.filter;
-    filter.state = workload.sometimes(3, &[Initializing, Running, Cancelling, Finished, Failed, Canceled]);
-    let labels = [workload.sometimes(3, &LABELS), workload.sometimes(6, &LABELS)].into_iter().flatten();
+    filter.state =
+        workload.pick_one_time_in(3, &[Initializing, Running, Cancelling, Finished, Failed, Canceled]);
+    let labels =
+        [workload.pick_one_time_in(3, &LABELS), workload.pick_one_time_in(6, &LABELS)].into_iter().flatten();
     filter.labels = labels.map(|(name, value)| (name.into(), value.into())).collect();
-    filter.submitter = workload.sometimes(6, &USERS).map(String::from);
-    filter.node = workload.sometimes(5, &NODES).map(String::from);
-    filter.is_completed = workload.sometimes(4, &[true, false]);
-    filter.since_ms = workload.sometimes(4, &[0, 2, 5]);
-    filter.until_ms = workload.sometimes(4, &[5, 9, 14]);
+    filter.submitter = workload.pick_one_time_in(6, &USERS).map(String::from);
+    filter.node = workload.pick_one_time_in(5, &NODES).map(String::from);
+    filter.is_completed = workload.pick_one_time_in(4, &[true, false]);
+    filter.since_ms = workload.pick_one_time_in(4, &[0, 2, 5]);
+    filter.until_ms = workload.pick_one_time_in(4, &[5, 9, 14]);
     query
 }
 
@@ -116,7 +121,7 @@ fn random_query(workload: &mut Workload) -> Query {
 async fn campaign_the_indexes_and_the_scan_list_the_same_rows() {
     let mut listed = 0;
     for seed in 0..testkit::campaign_size(4, 200) {
-        let mut workload = Workload::new(seed);
+        let mut workload = Workload::with_seed(seed);
         for _ in 0..3 {
             (0..70).for_each(|_| workload.step());
             for _ in 0..12 {
@@ -153,12 +158,13 @@ impl Reader for ChangingStore {
 #[tokio::test]
 async fn campaign_a_row_that_ends_during_a_list_is_neither_lost_nor_repeated() {
     for seed in 0..testkit::campaign_size(16, 400) {
-        let mut workload = Workload::new(seed);
+        let mut workload = Workload::with_seed(seed);
         (0..8).for_each(|_| workload.admit());
         (0..seed % 20).for_each(|_| workload.progress());
         let mut query = Query::new([Kind::Runs, Kind::Jobs][workload.random_below(2)], Order::Newest);
         query.limit = [2, 100][workload.random_below(2)];
-        query.set("label", workload.sometimes(2, &["team=a"]).unwrap_or_default()).unwrap();
+        query.set("label", workload.pick_one_time_in(2, &["team=a"]).unwrap_or_default()).unwrap();
+        // Every fourth seed takes the scan path.
         workload.trust_indexes(seed % 4 > 0);
         let expected = expected_ids(&workload.world.view(), &query);
         assert_eq!(
@@ -171,11 +177,12 @@ async fn campaign_a_row_that_ends_during_a_list_is_neither_lost_nor_repeated() {
 
 #[tokio::test]
 async fn all_jobs_come_in_the_reverse_order_of_admission() {
-    let mut workload = Workload::new(1);
+    let mut workload = Workload::with_seed(1);
     (0..100).for_each(|_| workload.step());
     let kv = &workload.world.kv;
     let mut expected = jobs::jobs(&workload.world.view()).unwrap();
     expected.reverse();
+    // The caller already knows every third job.
     let mut all = AllJobs::find(kv, expected.iter().step_by(3).cloned().collect()).await.unwrap();
     assert_eq!(all.next_batch(kv).await.unwrap(), Some(expected));
     assert_eq!(all.next_batch(kv).await.unwrap(), None);
@@ -183,7 +190,7 @@ async fn all_jobs_come_in_the_reverse_order_of_admission() {
 
 #[tokio::test]
 async fn an_unreadable_record_is_reported_and_hides_no_other() {
-    let mut workload = Workload::new(2);
+    let mut workload = Workload::with_seed(2);
     (0..4).for_each(|_| workload.admit());
     let kv = &workload.world.kv;
     let rows = page(kv, &Query::new(Kind::Runs, Order::Id)).await.unwrap().rows;
@@ -195,6 +202,7 @@ async fn an_unreadable_record_is_reported_and_hides_no_other() {
     for (order, is_trusted) in [(Order::Id, true), (Order::Newest, true), (Order::Newest, false)] {
         workload.trust_indexes(is_trusted);
         let found = page(kv, &Query::new(Kind::Runs, order)).await.unwrap();
+        // The damaged run has no row. The run of the damaged job has one, with the state UNREADABLE.
         assert_eq!(found.rows.len(), rows.len() - 1);
         assert_eq!(found.rows.iter().filter(|row| row.state() == Some("UNREADABLE")).count(), 1);
         assert_eq!(found.unreadable().into_iter().map(|record| record.key).collect::<Vec<_>>(), damaged);
@@ -203,7 +211,7 @@ async fn an_unreadable_record_is_reported_and_hides_no_other() {
 
 #[tokio::test]
 async fn the_reason_of_a_failure_is_its_root_cause_in_one_line() {
-    let mut workload = Workload::new(3);
+    let mut workload = Workload::with_seed(3);
     workload.admit();
     let (key, mut job) = workload.world.view().all::<JobKey>().unwrap().remove(0);
     let trace = "log line\nException in main\n\tat A.main\nCaused by: no disk\n\tat B.open\n";
@@ -215,6 +223,6 @@ async fn the_reason_of_a_failure_is_its_root_cause_in_one_line() {
         job.value.exit = Some(Exit { code, signal: None, class: Some("OWNER_LOST".into()), text });
         workload.write(TxnBuilder::new().put::<JobKey>(&key, &job.value));
         let found = page(&workload.world.kv, &Query::new(Kind::Jobs, Order::Id)).await.unwrap();
-        assert_eq!(found.rows[0].reason(&found.view, 0), Some(expected));
+        assert_eq!(found.rows[0].reason(&found.view, NOW_MS), Some(expected));
     }
 }

@@ -8,15 +8,16 @@ use records::index::IndexStatus;
 use records::jobs::{self, Cancel, Driven, Ending};
 use records::keys::{CopyKey, IndexStatusKey, JobKey, NodeKey, RunKey, RunOwnerKey};
 use records::ownership::Actor;
-use records::record::{Capability, Exit, JobState, PackageRef, Role};
+use records::record::{Capability, Exit, JobState, PackageRef};
 use records::runs::{self, Advance, Delete};
 use records::{JobId, Plan, Rejection, TriggerId, TxnBuilder, View};
 
-use crate::world::{Proc, World, admit_request, drive_request};
+use crate::world::{FullChecks, Proc, World, admit_request, drive_request, job};
 
 pub const LABELS: [(&str, &str); 3] = [("team", "a"), ("team", "a/b"), ("tier", "x=1")];
 pub const USERS: [&str; 2] = ["alice", "bob"];
 pub const NODES: [&str; 2] = ["n1", "n2"];
+const RETENTION: Duration = Duration::from_secs(60);
 
 pub struct Workload {
     pub world: World,
@@ -26,16 +27,18 @@ pub struct Workload {
     nodes: Vec<Proc>,
     program: PackageRef,
     admitted: Vec<(TriggerId, JobId)>,
-    /// The retention leases of runs and of jobs.
-    leases: [LeaseId; 2],
+    /// The leases on which completed runs and ended jobs expire.
+    run_retention: LeaseId,
+    job_retention: LeaseId,
 }
 
 impl Workload {
-    pub fn new(seed: u64) -> Self {
+    pub fn with_seed(seed: u64) -> Self {
         // Other tests check the invariants, which would take most of the time here.
-        let world = World { allows_replay: true, skipped_checks: 1 << 40, ..World::default() };
-        let nodes = Vec::from(NODES.map(|name| world.start(name, &[Role::Jobmaster], 1000)));
+        let world = World { allows_replay: true, full_checks: FullChecks::Never, ..World::default() };
+        let nodes = Vec::from(NODES.map(|name| world.server_with_slots(name, 1000)));
         let (dispatcher, program) = (world.dispatcher("d1"), world.package("p:1", &nodes[0], "x"));
+        // Give the second node a copy of the package, and let every process maintain the indexes.
         let view = world.view();
         let copy = |node: &str| CopyKey::new(&program.unit, &node.to_owned());
         let mut txn = TxnBuilder::new().put(&copy("n2"), &view.get(&copy("n1")).unwrap().unwrap().value);
@@ -43,7 +46,8 @@ impl Workload {
             node.value.advertise(Capability::INDEXES);
             txn = txn.put_leased(&key, &node.value, node.lease);
         }
-        let leases = [(); 2].map(|()| world.kv.grant(Duration::from_secs(60)).id);
+        let run_retention = world.kv.grant(RETENTION).id;
+        let job_retention = world.kv.grant(RETENTION).id;
         let workload = Self {
             world,
             now_ms: 0,
@@ -52,7 +56,8 @@ impl Workload {
             nodes,
             program,
             admitted: Vec::new(),
-            leases,
+            run_retention,
+            job_retention,
         };
         workload.write(txn);
         workload.trust_indexes(true);
@@ -65,8 +70,8 @@ impl Workload {
         (self.rng_state >> 33) as usize % bound
     }
 
-    /// Returns a random one of `items` with a probability of 1 in `odds`, and `None` otherwise.
-    pub fn sometimes<T: Copy>(&mut self, odds: usize, items: &[T]) -> Option<T> {
+    /// Returns a random one of `items` once in `odds` calls, and `None` otherwise.
+    pub fn pick_one_time_in<T: Copy>(&mut self, odds: usize, items: &[T]) -> Option<T> {
         items.get(self.random_below(odds * items.len())).copied()
     }
 
@@ -84,14 +89,17 @@ impl Workload {
         self.now_ms += self.random_below(2) as u64;
         let number = self.admitted.len();
         let trigger = format!("{}{number}", ["a", "~", "a/", "%"][self.random_below(4)]);
-        let job = (self.random_below(1000) * 1000 + number) as u128;
-        // The clocks of dispatchers differ.
-        let now_ms = self.now_ms.saturating_sub(self.sometimes(5, &[3]).unwrap_or(0));
-        let mut request = admit_request(&trigger, job, &self.program, &self.dispatcher);
+        let job_number = (self.random_below(1000) * 1000 + number) as u128;
+        // One run in five is admitted by a dispatcher whose clock is 3 ms behind.
+        let clock_lag_ms = if self.random_below(5) == 0 { 3 } else { 0 };
+        let now_ms = self.now_ms.saturating_sub(clock_lag_ms);
+        let mut request = admit_request(&trigger, job(job_number), &self.program, &self.dispatcher);
         request.now_ms = now_ms;
         request.hidden = self.random_below(12) == 0;
-        request.actor = self.sometimes(2, &USERS).map_or(Actor::ANONYMOUS, Actor::admin);
-        let labels = [self.sometimes(1, &LABELS[..2]), self.sometimes(2, &LABELS[2..])];
+        request.actor = self.pick_one_time_in(2, &USERS).map_or(Actor::ANONYMOUS, Actor::admin);
+        // Every job has a team, and half of the jobs have a tier.
+        let (teams, tiers) = LABELS.split_at(2);
+        let labels = [Some(teams[self.random_below(teams.len())]), self.pick_one_time_in(2, tiers)];
         self.world.must(|view| runs::admit_run(view, &request));
         self.change(&JobKey::new(&request.job), |job| {
             job.extra.insert("labels".into(), labels.into_iter().flatten().collect());
@@ -106,7 +114,7 @@ impl Workload {
     }
 
     /// Commits a step, unless the state of the run or job does not allow it.
-    fn attempt<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> Option<T> {
+    fn commit_if_allowed<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> Option<T> {
         self.world.commit(planner(&self.world.view()).ok()?)
     }
 
@@ -114,30 +122,36 @@ impl Workload {
     pub fn progress(&mut self) {
         let index = self.admitted.len() - 1 - self.random_below(self.admitted.len().min(8));
         let (trigger, id) = self.admitted[index].clone();
-        let ([run_retention, retention], now_ms) = (self.leases, self.now_ms);
+        let (run_retention, retention, now_ms) = (self.run_retention, self.job_retention, self.now_ms);
         let view = self.world.view();
         let Some(job) = jobs::job(&view, &id).unwrap() else { return };
+        // The job has an epoch while a node owns it.
         match (self.random_below(8), job.epoch) {
+            // A client cancels the job.
             (0, _) => {
                 let cancel = Cancel { job: id, reason: "test".into(), retention, now_ms };
-                self.attempt(|view| jobs::request_cancel(view, &cancel));
+                self.commit_if_allowed(|view| jobs::request_cancel(view, &cancel));
             }
+            // The dispatcher advances the run.
             (1..=3, _) => {
                 let epoch = view.created_at(&RunOwnerKey::new(&trigger)).unwrap().unwrap_or(0);
                 let advance = Advance { trigger, epoch, run_retention, token_retention: 0, now_ms };
-                self.attempt(|view| runs::advance(view, &advance));
+                self.commit_if_allowed(|view| runs::advance(view, &advance));
             }
+            // The owner reports that main() has created the job.
             (4, Some(epoch)) => {
-                self.attempt(|view| jobs::created(view, &id, epoch, now_ms));
+                self.commit_if_allowed(|view| jobs::created(view, &id, epoch, now_ms));
             }
+            // The job ends.
             (_, Some(epoch)) => {
                 let state = [JobState::Finished, JobState::Failed][self.random_below(2)];
                 let ending = Ending { state, exit: Exit::default(), created: true, retention, now_ms };
-                self.attempt(|view| jobs::ended(view, &id, epoch, &ending));
+                self.commit_if_allowed(|view| jobs::ended(view, &id, epoch, &ending));
             }
+            // The job is placed and started.
             (_, None) => {
                 if let Some(Driven::Placed(node)) =
-                    self.attempt(|view| jobs::drive(view, &drive_request(&id)))
+                    self.commit_if_allowed(|view| jobs::drive(view, &drive_request(&id)))
                 {
                     self.world.launch(&id, self.nodes.iter().find(|server| server.me == node).unwrap());
                 }
@@ -150,23 +164,35 @@ impl Workload {
         match self.random_below(200) {
             _ if self.admitted.is_empty() => self.admit(),
             0..=29 => self.admit(),
-            kind @ 30..=31 => {
-                self.world.kv.revoke(self.leases[kind - 30]);
-                self.leases[kind - 30] = self.world.kv.grant(Duration::from_secs(60)).id;
-            }
-            kind @ 32..=35 => {
-                let index = self.random_below(self.admitted.len());
-                let trigger = self.admitted[index].0.clone();
-                if kind == 32 {
-                    // An earlier release leaves the index entries behind.
-                    self.write(TxnBuilder::new().delete(&RunKey::new(&trigger)));
-                } else {
-                    let delete =
-                        Delete { trigger, token_retention: 0, job_retention: 0, now_ms: self.now_ms };
-                    self.attempt(|view| runs::delete(view, &delete));
-                }
-            }
+            30 => self.run_retention = self.expire_and_replace(self.run_retention),
+            31 => self.job_retention = self.expire_and_replace(self.job_retention),
+            32 => self.delete_run_as_an_earlier_release(),
+            33..=35 => self.delete_run(),
             _ => self.progress(),
         }
+    }
+
+    /// Expires the records on a retention lease, and returns a new lease.
+    fn expire_and_replace(&self, lease: LeaseId) -> LeaseId {
+        self.world.kv.revoke(lease);
+        self.world.kv.grant(RETENTION).id
+    }
+
+    fn random_trigger(&mut self) -> TriggerId {
+        let index = self.random_below(self.admitted.len());
+        let (trigger, _) = &self.admitted[index];
+        trigger.clone()
+    }
+
+    fn delete_run(&mut self) {
+        let trigger = self.random_trigger();
+        let delete = Delete { trigger, token_retention: 0, job_retention: 0, now_ms: self.now_ms };
+        self.commit_if_allowed(|view| runs::delete(view, &delete));
+    }
+
+    /// Deletes the record of a run, but leaves its index entries behind.
+    fn delete_run_as_an_earlier_release(&mut self) {
+        let trigger = self.random_trigger();
+        self.write(TxnBuilder::new().delete(&RunKey::new(&trigger)));
     }
 }

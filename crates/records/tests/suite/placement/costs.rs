@@ -5,51 +5,56 @@ use records::Parsed;
 use records::applications::{grant_graph_slots, report};
 use records::jobs::{Round, Scheduler};
 use records::keys::{JobKey, JobOwnerKey};
-use records::record::Resources;
 use serde_json::json;
 
-use super::applications::{submit, with_nodes};
-use super::site::{GIB, Plain, Site};
+use super::applications::{submit_application, with_flink_nodes};
+use super::cluster::{Capacity, Cluster, FakeCipher, Slots};
+use crate::world::NOW_MS;
 
 const WAITING: usize = 40;
 
 /// Submits jobs that no node can run, so that they stay in the queue.
-fn queue(site: &mut Site) {
+fn fill_queue(cluster: &mut Cluster) {
     for _ in 0..WAITING {
-        site.submit("u", 1, json!({ "require": { "gpu": "yes" } }));
+        cluster.submit("u", Slots(1), json!({ "require": { "gpu": "yes" } }));
     }
 }
 
 #[test]
 fn the_scheduler_reuses_the_jobs_that_its_process_has_already_parsed() {
-    let mut site = Site::new(1);
-    site.start("a", Resources::new(1, GIB, 1000), "x");
-    queue(&mut site);
-    let (view, mut parsed) = (site.world.view(), Parsed::<JobKey>::default());
+    let mut cluster = Cluster::with_dispatchers(1);
+    cluster.start_in_zone("a", Capacity { slots: 1, gib: 1, cpus: 1 }, "x");
+    fill_queue(&mut cluster);
+    let (view, mut parsed) = (cluster.world.view(), Parsed::<JobKey>::default());
     parsed.update(&view);
-    let [alone, sharing] = [None, Some(&parsed)].map(|parsed| {
-        let mut round = Round::new("d0", 0, site.now_ms, &Plain);
+    let [decodes_without_cache, decodes_with_cache] = [None, Some(&parsed)].map(|parsed| {
+        let mut round = Round::new("d0", NOW_MS, cluster.now_ms, &FakeCipher);
         round.parsed = parsed;
-        count_decodes(|| Scheduler::default().plan(&view, round).unwrap()).1
+        let (_, decodes) = count_decodes(|| Scheduler::default().plan(&view, round).unwrap());
+        decodes
     });
-    assert_eq!(alone - sharing, WAITING);
+    assert_eq!(
+        decodes_without_cache - decodes_with_cache,
+        WAITING,
+        "the cache saves one decode for each job"
+    );
 }
 
 #[test]
 fn asking_for_free_capacity_parses_no_waiting_job() {
-    let [alone, beside_a_queue] = [false, true].map(|has_queue| {
-        let mut site = with_nodes(&["2.3"; 3]);
-        let id = submit(&mut site, 1);
-        site.tick();
-        let epoch = site.world.view().created_at(&JobOwnerKey::new(&id)).unwrap().unwrap();
-        site.world.must(|view| report(view, &id, epoch, |application| application.graph_slots = 2));
+    let [decodes_without_queue, decodes_with_queue] = [false, true].map(|has_queue| {
+        let mut cluster = with_flink_nodes(&["2.3"; 3]);
+        let id = submit_application(&mut cluster, Slots(1));
+        cluster.tick();
+        let epoch = cluster.world.view().created_at(&JobOwnerKey::new(&id)).unwrap().unwrap();
+        cluster.world.must(|view| report(view, &id, epoch, |application| application.graph_slots = 2));
         if has_queue {
-            queue(&mut site);
+            fill_queue(&mut cluster);
         }
-        let view = site.world.view();
-        let (plan, decodes) = count_decodes(|| grant_graph_slots(&view, &id, &view, site.now_ms).unwrap());
+        let view = cluster.world.view();
+        let (plan, decodes) = count_decodes(|| grant_graph_slots(&view, &id, &view, cluster.now_ms).unwrap());
         assert!(!plan.is_empty());
         decodes
     });
-    assert_eq!(beside_a_queue, alone);
+    assert_eq!(decodes_with_queue, decodes_without_queue);
 }

@@ -4,144 +4,156 @@
 use meta_client::record::to_bytes;
 use records::health::{Observed, ReasonKind, odd_hosts};
 use records::keys::NodeKey;
-use records::record::{Fault, Resources, RestartStrategy};
+use records::record::{Fault, RestartStrategy};
 use records::{Class, JobId, jobs, nodes};
 use serde_json::{Value, json};
 
-use super::applications::{reconcile, submit, task_managers, with_nodes};
-use super::site::{GIB, Site};
+use super::applications::{reconcile, submit_application, task_managers, with_flink_nodes};
+use super::cluster::{Capacity, Cluster, Slots};
 
-fn report(site: &Site, node: &str, fault: &Fault, text: Option<&str>) {
-    let server = &site.servers[node];
-    site.world.on(server).must(|view| nodes::faults::report(view, &server.me, fault, text));
+/// Reports a fault of a node with this text. `None` clears the fault.
+fn set_fault(cluster: &Cluster, node: &str, fault: &Fault, text: Option<&str>) {
+    let server = &cluster.nodes[node];
+    cluster.world.on(server).must(|view| nodes::faults::report(view, &server.me, fault, text));
 }
 
-fn set_java(site: &Site, node: &str, java: Option<&str>) {
-    let mut record = site.world.view().get(&NodeKey::new(&node.to_owned())).unwrap().unwrap().value;
+fn set_java(cluster: &Cluster, node: &str, java: Option<&str>) {
+    let mut record = cluster.world.view().get(&NodeKey::new(&node.to_owned())).unwrap().unwrap().value;
     record.java = java.map(Into::into);
-    site.world.must(|view| nodes::update(view, &site.servers[node].me, &record));
+    cluster.world.must(|view| nodes::update(view, &cluster.nodes[node].me, &record));
 }
 
 /// Returns nodes with these numbers of slots, named `0`, `1` and so on, whose jobs restart after every failure.
-fn with_slots(slots: &[u64]) -> Site {
-    let mut site = Site::new(2);
-    site.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
+fn with_slots(slots: &[u64]) -> Cluster {
+    let mut cluster = Cluster::with_dispatchers(2);
+    cluster.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
     for (name, slots) in slots.iter().enumerate() {
-        site.start(&name.to_string(), Resources::new(*slots, 4 * GIB, 4000), "x");
-        set_java(&site, &name.to_string(), Some("/bin/java"));
+        cluster.start_in_zone(&name.to_string(), Capacity { slots: *slots, gib: 4, cpus: 4 }, "x");
+        set_java(&cluster, &name.to_string(), Some("/bin/java"));
     }
-    site
+    cluster
 }
 
-fn next_node(site: &mut Site, id: &JobId) -> String {
-    assert!((0..60).any(|_| site.tick().contains(id)), "{:?}", site.record(id).waiting);
-    site.owner(id).unwrap()
+/// Waits until the job starts, and returns its node.
+fn next_node(cluster: &mut Cluster, id: &JobId) -> String {
+    assert!(cluster.starts_within_a_minute(id), "{:?}", cluster.record(id).waiting);
+    cluster.owner(id).unwrap()
 }
 
 #[test]
 fn a_job_that_fails_quickly_rotates_through_the_nodes_until_an_attempt_runs_long_enough() {
-    let mut site = with_slots(&[9, 8, 1]);
-    let id = site.submit("u", 1, json!({}));
+    let mut cluster = with_slots(&[9, 8, 1]);
+    let id = cluster.submit("u", Slots(1), json!({}));
+    // An attempt of 30 s is long enough: the job then returns to node 0, which has the most free slots.
     for (node, ran_ms) in [("0", 5), ("1", 5), ("2", 5), ("0", 5), ("1", 29_999), ("2", 30_000), ("0", 5)] {
-        assert_eq!(next_node(&mut site, &id), node);
-        site.fail(&id, ran_ms);
+        assert_eq!(next_node(&mut cluster, &id), node);
+        cluster.fail_after_ms(&id, ran_ms);
     }
-    let stored: Value = serde_json::from_slice(&to_bytes(&site.record(&id))).unwrap();
+    let stored: Value = serde_json::from_slice(&to_bytes(&cluster.record(&id))).unwrap();
     assert_eq!(
         stored["failed_on"],
-        json!([{ "node": "0", "incarnation": site.servers["0"].me.incarnation }])
+        json!([{ "node": "0", "incarnation": cluster.nodes["0"].me.incarnation }])
     );
-    let other = site.submit("u", 1, json!({}));
-    assert_eq!(next_node(&mut site, &other), "0", "one job's failures do not close the node to other jobs");
+    let other = cluster.submit("u", Slots(1), json!({}));
+    assert_eq!(
+        next_node(&mut cluster, &other),
+        "0",
+        "one job's failures do not close the node to other jobs"
+    );
 }
 
 #[test]
 fn a_task_manager_leaves_its_node_only_if_it_has_never_registered() {
-    let mut site = with_nodes(&["2.3"; 4]);
-    let id = submit(&mut site, 1);
-    site.tick();
-    let task_manager = &task_managers(&site, &id)[0];
-    let first = site.owner(task_manager).unwrap();
-    site.fail(task_manager, 2_000);
-    assert_eq!(next_node(&mut site, task_manager), first);
-    site.fail(task_manager, 0);
-    assert_ne!(next_node(&mut site, task_manager), first);
+    let mut cluster = with_flink_nodes(&["2.3"; 4]);
+    let id = submit_application(&mut cluster, Slots(1));
+    cluster.tick();
+    let task_manager = &task_managers(&cluster, &id)[0];
+    let first = cluster.owner(task_manager).unwrap();
+    // A TaskManager reports a run time of 0 if it has never registered with its JobManager.
+    cluster.fail_after_ms(task_manager, 2_000);
+    assert_eq!(next_node(&mut cluster, task_manager), first);
+    cluster.fail_after_ms(task_manager, 0);
+    assert_ne!(next_node(&mut cluster, task_manager), first);
 }
 
 #[test]
 fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
-    let mut site = with_nodes(&["2.3"]);
-    set_java(&site, "n0", Some("/bin/java"));
-    report(&site, "n0", &Fault::old_plugin("2.3"), Some("has an old plugin"));
-    report(&site, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
-    let application = submit(&mut site, 1);
-    site.assert_waits(&application, "no working node can take the job: node n0 cannot start Flink 2.3");
-    let plain = site.submit("u", 1, json!({}));
-    assert_eq!(site.tick(), std::slice::from_ref(&plain));
-    site.finish(&plain);
+    let mut cluster = with_flink_nodes(&["2.3"]);
+    set_java(&cluster, "n0", Some("/bin/java"));
+    set_fault(&cluster, "n0", &Fault::old_plugin("2.3"), Some("has an old plugin"));
+    set_fault(&cluster, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
+    let application = submit_application(&mut cluster, Slots(1));
+    cluster.assert_waits(&application, "no working node can take the job: node n0 cannot start Flink 2.3");
+    let process_job = cluster.submit("u", Slots(1), json!({}));
+    assert_eq!(cluster.tick(), std::slice::from_ref(&process_job));
+    cluster.finish(&process_job);
 
-    report(&site, "n0", &Fault::flink("2.3"), None);
-    report(&site, "n0", &Fault::JAVA, Some("cannot start Java"));
-    assert!(site.tick().contains(&application));
-    let plain = site.submit("u", 1, json!({}));
-    site.assert_waits(&plain, "node n0 cannot start Java");
-    assert!(jobs::free_slots(&site.world.view(), None).unwrap()[&site.servers["n0"].me].closed);
-    report(&site, "n0", &Fault::JAVA, None);
-    assert_eq!(site.tick(), [plain]);
+    set_fault(&cluster, "n0", &Fault::flink("2.3"), None);
+    set_fault(&cluster, "n0", &Fault::JAVA, Some("cannot start Java"));
+    assert!(cluster.tick().contains(&application));
+    let process_job = cluster.submit("u", Slots(1), json!({}));
+    cluster.assert_waits(&process_job, "node n0 cannot start Java");
+    assert!(jobs::free_slots(&cluster.world.view(), None).unwrap()[&cluster.nodes["n0"].me].closed);
+    set_fault(&cluster, "n0", &Fault::JAVA, None);
+    assert_eq!(cluster.tick(), [process_job]);
 }
 
 #[test]
 fn an_application_with_its_own_java_uses_a_faulty_node_only_as_a_last_resort() {
-    let mut site = with_nodes(&["2.3"]);
-    report(&site, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
-    site.configuration.insert("containerized.master.env.JAVA_HOME".into(), "/opt/java".into());
-    let id = submit(&mut site, 1);
-    let started = site.tick();
-    assert_eq!(started.len(), 2, "{:?}", site.record(&id).waiting);
-    started.iter().for_each(|job| site.finish(job));
+    let mut cluster = with_flink_nodes(&["2.3"]);
+    set_fault(&cluster, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
+    cluster.configuration.insert("containerized.master.env.JAVA_HOME".into(), "/opt/java".into());
+    let id = submit_application(&mut cluster, Slots(1));
+    let started = cluster.tick();
+    assert_eq!(started.len(), 2, "{:?}", cluster.record(&id).waiting);
+    started.iter().for_each(|job| cluster.finish(job));
 
-    site.start("small", Resources::new(1, 4 * GIB, 4000), "2.3");
-    let id = site.submit("u", 1, json!({ "mode": "application", "memory": "2GiB" }));
-    reconcile(&site);
-    site.tick();
-    for job in task_managers(&site, &id).iter().chain([&id]) {
-        assert_eq!(site.owner(job).unwrap(), "small");
+    // Once a working node exists, the application prefers it.
+    cluster.start_with_flink("small", Capacity { slots: 1, gib: 4, cpus: 4 }, "2.3");
+    let id = cluster.submit("u", Slots(1), json!({ "mode": "application", "memory": "2GiB" }));
+    reconcile(&cluster);
+    cluster.tick();
+    for job in task_managers(&cluster, &id).iter().chain([&id]) {
+        assert_eq!(cluster.owner(job).unwrap(), "small");
     }
 }
 
-/// A dispatcher of 0.5.0 places jobs without regard to faults.
+/// A dispatcher of release 0.5.0 places jobs without regard to faults, so the node must reject them itself.
 #[test]
 fn a_broken_node_claims_no_job_that_is_placed_on_it() {
-    let mut site = with_slots(&[1]);
-    let id = site.submit("u", 1, json!({}));
-    site.now_ms += 1000;
-    (0..2).for_each(|dispatcher| site.place(dispatcher, &site.world.view()));
-    report(&site, "0", &Fault::JAVA, Some("cannot start Java"));
-    let server = &site.servers["0"];
-    let rejection = site.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
-    assert_eq!((rejection.class, &*rejection.text), (Class::NotYet, "node 0 cannot start Java"));
+    let mut cluster = with_slots(&[1]);
+    let id = cluster.submit("u", Slots(1), json!({}));
+    cluster.now_ms += 1000;
+    for dispatcher in 0..2 {
+        cluster.run_scheduler(dispatcher, &cluster.world.view());
+    }
+    set_fault(&cluster, "0", &Fault::JAVA, Some("cannot start Java"));
+    let server = &cluster.nodes["0"];
+    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
+    assert_eq!(rejection.class, Class::NotYet);
+    assert_eq!(&*rejection.text, "node 0 cannot start Java");
 }
 
 #[test]
 fn missing_java_is_reported_only_if_another_node_has_java() {
-    let mut site = with_slots(&[9, 1]);
-    let reported = |site: &Site| {
-        let reasons = odd_hosts(&Observed::default(), &site.world.view()).unwrap();
+    let mut cluster = with_slots(&[9, 1]);
+    let reported = |cluster: &Cluster| {
+        let reasons = odd_hosts(&Observed::default(), &cluster.world.view()).unwrap();
         Vec::from_iter(reasons.into_iter().map(|reason| (reason.kind, reason.text)))
     };
-    set_java(&site, "0", None);
-    report(&site, "0", &Fault::JAVA, Some("cannot start Java"));
-    assert_eq!(reported(&site), [(ReasonKind::HostFault, "node 0 cannot start Java".to_owned())]);
-    let stored = site.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
+    set_java(&cluster, "0", None);
+    set_fault(&cluster, "0", &Fault::JAVA, Some("cannot start Java"));
+    assert_eq!(reported(&cluster), [(ReasonKind::HostFault, "node 0 cannot start Java".to_owned())]);
+    let stored = cluster.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
     assert_eq!(stored.extra["faults"], json!({ "java": "cannot start Java" }));
-    let id = site.submit("u", 1, json!({}));
-    assert_eq!(next_node(&mut site, &id), "1");
+    let id = cluster.submit("u", Slots(1), json!({}));
+    assert_eq!(next_node(&mut cluster, &id), "1");
 
-    set_java(&site, "1", None);
-    assert_eq!(reported(&site), []);
-    let id = site.submit("u", 1, json!({}));
+    set_java(&cluster, "1", None);
+    assert_eq!(reported(&cluster), []);
+    let id = cluster.submit("u", Slots(1), json!({}));
     assert_eq!(
-        next_node(&mut site, &id),
+        next_node(&mut cluster, &id),
         "0",
         "if no node has Java, the job is placed so that it fails with a clear error"
     );
@@ -149,17 +161,17 @@ fn missing_java_is_reported_only_if_another_node_has_java() {
 
 #[test]
 fn a_job_waits_while_the_disk_of_the_only_node_is_full() {
-    let mut site = with_slots(&[1]);
-    let report = |site: &Site, problem| {
-        let mut record = site.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
+    let mut cluster = with_slots(&[1]);
+    let set_disk_problem = |cluster: &Cluster, problem| {
+        let mut record = cluster.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
         record.set_disk_problem(problem);
-        site.world.must(|view| nodes::update(view, &site.servers["0"].me, &record));
+        cluster.world.must(|view| nodes::update(view, &cluster.nodes["0"].me, &record));
     };
-    report(&site, Some("it is full"));
-    let id = site.submit("u", 1, json!({}));
-    assert!((0..5).all(|_| site.tick().is_empty()));
+    set_disk_problem(&cluster, Some("it is full"));
+    let id = cluster.submit("u", Slots(1), json!({}));
+    assert!((0..5).all(|_| cluster.tick().is_empty()));
     let reason = "no working node can take the job: node 0 cannot store the job's files: it is full";
-    assert_eq!(site.record(&id).waiting.as_deref(), Some(reason));
-    report(&site, None);
-    assert_eq!(next_node(&mut site, &id), "0");
+    assert_eq!(cluster.record(&id).waiting.as_deref(), Some(reason));
+    set_disk_problem(&cluster, None);
+    assert_eq!(next_node(&mut cluster, &id), "0");
 }

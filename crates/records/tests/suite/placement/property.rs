@@ -11,11 +11,12 @@ use records::JobId;
 use records::record::{Resources, RestartStrategy};
 use serde_json::json;
 
-use super::site::{GIB, Site};
+use super::cluster::{Capacity, Cluster, GIB, Slots};
 
 const ZONES: [&str; 2] = ["x", "y"];
 const FAULTY_NODE: &str = "odd";
 const USERS: [&str; 2] = ["capped", "free"];
+const CAPPED_USER: usize = 0;
 /// The quota of the user `capped`.
 const CAP_CPUS: u64 = 4;
 /// Enough for every job to run twice, one at a time.
@@ -25,7 +26,9 @@ const MAX_TICKS: u64 = 250;
 #[derive(Debug, Clone)]
 struct TestJob {
     demand: Resources,
+    /// An index in `ZONES`, if the job requires a zone.
     zone: Option<usize>,
+    /// An index in `USERS`.
     user: usize,
     is_urgent: bool,
     has_limit: bool,
@@ -34,8 +37,15 @@ struct TestJob {
 }
 
 #[derive(Debug, Clone)]
+struct TestNode {
+    capacity: Resources,
+    /// An index in `ZONES`.
+    zone: usize,
+}
+
+#[derive(Debug, Clone)]
 struct Case {
-    nodes: Vec<(Resources, usize)>,
+    nodes: Vec<TestNode>,
     jobs: Vec<TestJob>,
     /// The tick at which the first node restarts.
     restart_at: u64,
@@ -45,6 +55,7 @@ struct Case {
     has_faulty_node: bool,
 }
 
+/// Generates 1 to 4 slots, with `least` to 4 GiB and CPUs.
 fn resources(least: u64) -> impl Strategy<Value = Resources> {
     (1..=4_u64, least..=4, least..=4)
         .prop_map(|(slots, gib, cpus)| Resources::new(slots, gib * GIB, cpus * 1000))
@@ -63,7 +74,8 @@ fn cases() -> impl Strategy<Value = Case> {
             lasts,
         },
     );
-    (vec((resources(2), 0..2_usize), 1..4), vec(job, 1..10), 0..20_u64, 0..3_usize, any::<bool>()).prop_map(
+    let node = (resources(2), 0..2_usize).prop_map(|(capacity, zone)| TestNode { capacity, zone });
+    (vec(node, 1..4), vec(job, 1..10), 0..20_u64, 0..3_usize, any::<bool>()).prop_map(
         |(nodes, jobs, restart_at, lag, has_faulty_node)| Case {
             nodes,
             jobs,
@@ -77,8 +89,8 @@ fn cases() -> impl Strategy<Value = Case> {
 impl TestJob {
     /// Submits the job. It gets no time limit if there is a faulty node, because the limit would count from its first
     /// start there and expire before the job's turn.
-    fn submit(&self, site: &mut Site) -> JobId {
-        let has_limit = self.has_limit && !site.servers.contains_key(FAULTY_NODE);
+    fn submit(&self, cluster: &mut Cluster) -> JobId {
+        let has_limit = self.has_limit && !cluster.nodes.contains_key(FAULTY_NODE);
         let Resources { slots, memory_bytes, cpu_millis, .. } = self.demand;
         let options = json!({
             "memory": (memory_bytes > 0).then_some(memory_bytes),
@@ -87,42 +99,54 @@ impl TestJob {
             "priority": self.is_urgent.then_some(70),
             "timeLimit": has_limit.then(|| format!("{}s", self.lasts + 1)),
         });
-        site.submit(USERS[self.user], u32::try_from(slots).unwrap(), options)
+        cluster.submit(USERS[self.user], Slots(u32::try_from(slots).unwrap()), options)
     }
 
-    fn fits(&self, (capacity, zone): &(Resources, usize)) -> bool {
-        self.demand.fits_in(*capacity) && self.zone.is_none_or(|wanted| wanted == *zone)
+    fn fits(&self, node: &TestNode) -> bool {
+        self.demand.fits_in(node.capacity) && self.zone.is_none_or(|wanted| wanted == node.zone)
     }
 }
 
 /// Checks that the running jobs exceed neither a node's capacity nor the quota, by the test's own accounting.
-fn check_load(case: &Case, site: &Site, running: &BTreeMap<JobId, u64>, all: &BTreeMap<JobId, TestJob>) {
+fn check_load(
+    case: &Case,
+    cluster: &Cluster,
+    running: &BTreeMap<JobId, u64>,
+    all: &BTreeMap<JobId, TestJob>,
+) {
     let (mut loads, mut charged) = (vec![Resources::default(); case.nodes.len()], 0);
     for id in running.keys() {
-        let (job, node) = (&all[id], site.owner(id).unwrap().parse::<usize>().unwrap());
+        let (job, node) = (&all[id], cluster.owner(id).unwrap().parse::<usize>().unwrap());
         loads[node] = loads[node].plus(job.demand);
         assert!(
-            job.fits(&case.nodes[node]) && loads[node].fits_in(case.nodes[node].0),
+            job.fits(&case.nodes[node]) && loads[node].fits_in(case.nodes[node].capacity),
             "node {node} is overcommitted"
         );
+        // A job that states no CPUs is charged one for each slot.
         let cpus = if job.demand.cpu_millis > 0 { job.demand.cpu_millis / 1000 } else { job.demand.slots };
-        charged += if job.user == 0 { cpus } else { 0 };
+        if job.user == CAPPED_USER {
+            charged += cpus;
+        }
     }
     assert!(charged <= CAP_CPUS, "the quota is exceeded");
 }
 
 fn run(case: &Case) {
-    let mut site = Site::new(2);
-    site.set_quota(USERS[0], json!({ "cpus": CAP_CPUS }));
-    let start = |site: &mut Site, node: usize| {
-        site.start(&node.to_string(), case.nodes[node].0, ZONES[case.nodes[node].1])
+    let mut cluster = Cluster::with_dispatchers(2);
+    cluster.set_quota(USERS[CAPPED_USER], json!({ "cpus": CAP_CPUS }));
+    let start = |cluster: &mut Cluster, node: usize| {
+        cluster.start_in_zone(&node.to_string(), case.nodes[node].capacity, ZONES[case.nodes[node].zone])
     };
-    (0..case.nodes.len()).for_each(|node| start(&mut site, node));
-    site.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
+    (0..case.nodes.len()).for_each(|node| start(&mut cluster, node));
+    cluster.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
     if case.has_faulty_node {
-        site.start(FAULTY_NODE, Resources::new(8, 4 * GIB, 4000), ZONES[0]);
+        cluster.start_in_zone(FAULTY_NODE, Capacity { slots: 8, gib: 4, cpus: 4 }, ZONES[0]);
     }
-    let (mut all, mut running, mut views) = (BTreeMap::new(), BTreeMap::<JobId, u64>::new(), Vec::new());
+    let mut all = BTreeMap::new();
+    // The tick at which each running job ends.
+    let mut running = BTreeMap::<JobId, u64>::new();
+    let mut views = Vec::new();
+    // The generated jobs that must still start, and the small jobs that are waiting.
     let (mut pending, mut small) = (Vec::new(), Vec::new());
     for tick in 0..MAX_TICKS {
         for job in case.jobs.iter().filter(|job| job.arrives == tick) {
@@ -131,15 +155,19 @@ fn run(case: &Case) {
             if !fits && case.has_faulty_node {
                 continue;
             }
-            let id = job.submit(&mut site);
-            pending.extend(fits.then(|| id.clone()));
+            let id = job.submit(&mut cluster);
+            if fits {
+                pending.push(id.clone());
+            }
             all.insert(id, job.clone());
         }
         // Small jobs are always waiting, and they end at different times, so a node never becomes empty by chance. With
         // a faulty node they stop arriving after tick 20, because a job returns to that node instead of reserving a
         // busy one.
         while small.len() < 2 && !(case.has_faulty_node && tick > 20) {
-            let (demand, user, lasts) = (Resources::new(1, 0, 0), all.len() % 2, 2 + all.len() as u64 % 3);
+            let demand = Resources::new(1, 0, 0);
+            let user = all.len() % USERS.len();
+            let lasts = 2 + all.len() as u64 % 3;
             let job = TestJob {
                 demand,
                 zone: None,
@@ -149,33 +177,36 @@ fn run(case: &Case) {
                 arrives: tick,
                 lasts,
             };
-            small.push(job.submit(&mut site));
-            all.insert(small[small.len() - 1].clone(), job);
+            let id = job.submit(&mut cluster);
+            small.push(id.clone());
+            all.insert(id, job);
         }
-        running.iter().filter(|(_, ends)| **ends <= tick).for_each(|(id, _)| site.finish(id));
+        running.iter().filter(|(_, ends)| **ends <= tick).for_each(|(id, _)| cluster.finish(id));
         running.retain(|_, ends| *ends > tick);
         if tick == case.restart_at {
-            start(&mut site, 0);
-            running.retain(|id, _| site.owner(id).is_some());
+            start(&mut cluster, 0);
+            running.retain(|id, _| cluster.owner(id).is_some());
         }
-        site.now_ms += 1000;
-        views.push(site.world.view());
-        site.place(0, &views[views.len() - 1]);
-        site.place(1, &views[(views.len() - 1).saturating_sub(case.lag)]);
-        for id in site.claim() {
-            if site.owner(&id).unwrap() == FAULTY_NODE {
-                site.fail(&id, 0);
+        cluster.now_ms += 1000;
+        views.push(cluster.world.view());
+        let newest = views.len() - 1;
+        cluster.run_scheduler(0, &views[newest]);
+        cluster.run_scheduler(1, &views[newest.saturating_sub(case.lag)]);
+        for id in cluster.claim_and_start() {
+            if cluster.owner(&id).unwrap() == FAULTY_NODE {
+                cluster.fail_after_ms(&id, 0);
                 continue;
             }
-            [&mut pending, &mut small].into_iter().for_each(|list| list.retain(|other| *other != id));
+            pending.retain(|other| *other != id);
+            small.retain(|other| *other != id);
             running.insert(id.clone(), tick + all[&id].lasts);
         }
-        check_load(case, &site, &running, &all);
+        check_load(case, &cluster, &running, &all);
         if pending.is_empty() && case.jobs.iter().all(|job| job.arrives <= tick) {
             return;
         }
     }
-    panic!("{:?} never started: {:?}", all[&pending[0]], site.record(&pending[0]).waiting);
+    panic!("{:?} never started: {:?}", all[&pending[0]], cluster.record(&pending[0]).waiting);
 }
 
 #[test]

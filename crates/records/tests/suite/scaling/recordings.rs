@@ -1,4 +1,4 @@
-//! Replays what a node has read of real jobs on Flink 2.3, and compares the model with that.
+//! Replays the metrics that were recorded from real jobs on Flink 2.3, and compares the model with them.
 //!
 //! `system-tests/systest/benchmarks/autoscaling_recordings.py` writes the recordings.
 //! Each job can process 40 records a second.
@@ -10,6 +10,7 @@ use records::scaling::{Autoscaler, Conditions, Outcome, slots};
 
 use super::model::{Operator, Stream, Work};
 
+/// The names of the recordings in `testdata/readings`. `model` describes the job of each.
 const KINDS: [&str; 6] = ["quota", "lookups", "timers", "windows", "sink", "bounded"];
 
 /// Returns the readings of a recorded job, each with the name of its phase.
@@ -25,7 +26,9 @@ fn replay(kind: &str, phase: &str) -> Vec<Outcome> {
     for (during, reading) in recording(kind) {
         let outcome = autoscaler
             .observe(&reading, Conditions { policy, fixed, baselines, slots_per_step: 1, now_ms: 0 });
-        outcomes.extend(outcome.filter(|_| during == phase));
+        if during == phase {
+            outcomes.extend(outcome);
+        }
     }
     assert!(outcomes.len() >= 5, "{kind} {phase}");
     outcomes
@@ -48,12 +51,13 @@ fn model(kind: &str) -> Stream {
         "timers" => vec![source, operator("enrich", &[0], 20.0, Work::Timers)],
         "windows" => vec![source, operator("Window", &[0], 20.0, Work::Windows(10))],
         "sink" => vec![source, operator("enrich", &[0], 20.0, Work::InTask)],
-        _ => vec![
+        "bounded" => vec![
             source,
             bounded(operator("Source: ended", &[], 1000.0, Work::Ended)),
             bounded(operator("drained", &[1], 1000.0, Work::InTask)),
             bounded(operator("Source: uneven", &[], 1000.0, Work::OneSplit)),
         ],
+        _ => panic!("unknown recording {kind}"),
     };
     Stream::new(operators, 0.0)
 }
@@ -65,9 +69,12 @@ fn shares(readings: &[Reading], name: &str) -> [f64; 3] {
         let vertex = reading.vertices.iter().find(|vertex| vertex.name.starts_with(name)).unwrap();
         let [busy, idle, backpressured] =
             [vertex.busy_ms, vertex.idle_ms, vertex.backpressured_ms].map(Option::unwrap);
-        [busy, backpressured, vertex.lag_records.unwrap_or(0) as f64 * 50.0, busy + idle + backpressured]
+        // At 20 records a second for each subtask, a record is 50 ms of work.
+        let lag_ms = vertex.lag_records.unwrap_or(0) as f64 * 50.0;
+        ([busy, backpressured, lag_ms], busy + idle + backpressured)
     });
-    [0, 1, 2].map(|at| (after[at] - before[at]) / (after[3] - before[3]))
+    let ((counters_before, total_ms_before), (counters_after, total_ms_after)) = (before, after);
+    std::array::from_fn(|at| (counters_after[at] - counters_before[at]) / (total_ms_after - total_ms_before))
 }
 
 #[test]
@@ -75,18 +82,19 @@ fn the_model_reports_what_flink_does() {
     for kind in KINDS {
         let mut stream = model(kind);
         for lines in recording(kind).chunk_by(|(one, _), (other, _)| one == other) {
-            let phase = lines[0].0.as_str();
-            (stream.rate, stream.operators[1].shared_limit) = match phase {
+            let (phase, _) = &lines[0];
+            (stream.rate, stream.operators[1].shared_limit) = match phase.as_str() {
                 "healthy" => (20.0, f64::INFINITY),
                 "overloaded" => (60.0, f64::INFINITY),
                 "limited" => (30.0, 20.0),
+                // The phase `down`.
                 _ => (30.0, 0.0),
             };
             let real: Vec<_> = lines.iter().map(|(_, reading)| reading.clone()).collect();
             let modelled: Vec<_> = lines.iter().map(|_| stream.advance()).collect();
             for Operator { id, .. } in &stream.operators {
                 let (real, modelled) = (shares(&real, id), shares(&modelled, id));
-                // The lag stands still while a window fires, and then jumps.
+                // The lag, which is the third share, is not compared for windows: it stands still while one fires.
                 let compared = if kind == "windows" { 2 } else { 3 };
                 let is_close = real[..compared]
                     .iter()
@@ -109,7 +117,8 @@ fn the_model_reports_what_flink_does() {
 fn a_healthy_job_gets_no_problem_and_does_not_grow() {
     for kind in KINDS {
         for Outcome { proposal, limit, .. } in replay(kind, "healthy") {
-            assert_eq!((proposal.map(|proposal| proposal.reason()), limit), (None, None), "{kind}");
+            assert_eq!(proposal.map(|proposal| proposal.reason()), None, "{kind}");
+            assert_eq!(limit, None, "{kind}");
         }
         let (mut meter, mut judge) = (Meter::default(), Judge::default());
         for (_, reading) in recording(kind).iter().filter(|(phase, _)| phase == "healthy") {
@@ -124,6 +133,7 @@ fn a_healthy_job_gets_no_problem_and_does_not_grow() {
 
 #[test]
 fn an_overloaded_job_grows_where_it_is_limited() {
+    // `limited` is the index of the operator that is too slow.
     for (kind, limited) in [("quota", 0), ("lookups", 1), ("timers", 1), ("windows", 1)] {
         let proposal =
             replay(kind, "overloaded").into_iter().find_map(|outcome| outcome.proposal).expect(kind);
@@ -136,7 +146,7 @@ fn an_overloaded_job_grows_where_it_is_limited() {
 #[test]
 fn a_sink_that_is_down_is_reported_as_blocked() {
     let outcomes = replay("sink", "down");
-    // The sink was too slow before it went down.
+    // The sink was too slow before it went down, so the first outcomes may still propose growth.
     assert!(outcomes[2..].iter().all(|outcome| outcome.proposal.is_none()));
     assert!(outcomes[4..].iter().all(|outcome| outcome.limit.as_ref().unwrap().contains("is blocked")));
 }

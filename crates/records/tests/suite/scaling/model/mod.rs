@@ -16,19 +16,40 @@ const STEP_SECONDS: u32 = 10;
 /// How long a restart stops the job.
 const PAUSE_SECONDS: f64 = 20.0;
 
+/// The indexes of the operators of [`Stream::pipeline`].
+pub const SOURCE: usize = 0;
+pub const ENRICH: usize = 1;
+pub const SINK: usize = 2;
+
+/// The parameters of [`Stream::pipeline`].
+pub struct Pipeline {
+    pub enrich_parallelism: u32,
+    pub records_per_second: f64,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Rescale {
+    /// The job's slots after the rescale.
+    pub slots: u32,
+    pub reason: String,
+}
+
 pub struct Stream {
     pub operators: Vec<Operator>,
+    /// The records that each source receives in a second.
     pub rate: f64,
+    /// The records that wait to be read.
     pub lag: f64,
     /// The most records that a source reads in a second.
     pub throttle: f64,
     pub policy: Autoscale,
     /// The operators whose parallelism the program has fixed.
     pub fixed: BTreeSet<String>,
+    /// The slots that are released together, which are those of one TaskManager.
     pub slots_per_step: u32,
     pub available_slots: u32,
-    /// The slots and the reason of each rescale.
-    pub rescales: Vec<(u32, String)>,
+    pub rescales: Vec<Rescale>,
+    /// What the autoscaler made of the last reading. `None` if it could not judge the job.
     pub outcome: Option<Outcome>,
     /// The lag that a source reports, which is the lag at its last fetch.
     fetched_lag: f64,
@@ -41,7 +62,7 @@ impl Stream {
     pub fn new(operators: Vec<Operator>, rate: f64) -> Self {
         let mut policy = Autoscale::default();
         policy.max_parallelism = 24;
-        let (fixed, rescales, baselines, autoscaler, reading) = Default::default();
+
         Self {
             operators,
             rate,
@@ -49,22 +70,28 @@ impl Stream {
             fetched_lag: 0.0,
             throttle: f64::INFINITY,
             policy,
-            fixed,
+            fixed: BTreeSet::new(),
             slots_per_step: 1,
             available_slots: u32::MAX,
-            rescales,
+            rescales: Vec::new(),
             outcome: None,
-            baselines,
-            autoscaler,
-            reading,
+            baselines: BTreeMap::new(),
+            autoscaler: Autoscaler::default(),
+            reading: Reading::default(),
         }
     }
 
-    /// Returns a job with a fast source, a keyed operator `enrich` with this parallelism, and a fast sink. Each subtask
-    /// of `enrich` processes 20 records a second.
-    pub fn pipeline(parallelism: u32, rate: f64) -> Self {
-        let enrich = Operator { parallelism, key_groups: Some(720), ..Operator::new("enrich", &[0], 20.0) };
-        Self::new(vec![Operator::new("source", &[], 1e5), enrich, Operator::new("sink", &[1], 1e5)], rate)
+    /// Returns a job with a fast source, a keyed operator `enrich` and a fast sink. Each subtask of `enrich`
+    /// processes 20 records a second.
+    pub fn pipeline(
+        Pipeline { enrich_parallelism: parallelism, records_per_second: rate }: Pipeline,
+    ) -> Self {
+        let enrich =
+            Operator { parallelism, key_groups: Some(720), ..Operator::new("enrich", &[SOURCE], 20.0) };
+        Self::new(
+            vec![Operator::new("source", &[], 1e5), enrich, Operator::new("sink", &[ENRICH], 1e5)],
+            rate,
+        )
     }
 
     pub fn parallelism(&self) -> Vec<u32> {
@@ -72,12 +99,12 @@ impl Stream {
     }
 
     /// Returns the job's slot count after each rescale so far.
-    pub fn slots(&self) -> Vec<u32> {
-        self.rescales.iter().map(|(slots, _)| *slots).collect()
+    pub fn slots_after_each_rescale(&self) -> Vec<u32> {
+        self.rescales.iter().map(|rescale| rescale.slots).collect()
     }
 
     /// Returns the autoscaler's explanation of what limits the job, or an empty string.
-    pub fn limit(&self) -> String {
+    pub fn reported_limit(&self) -> String {
         self.outcome.as_ref().and_then(|outcome| outcome.limit.clone()).unwrap_or_default()
     }
 
@@ -88,12 +115,24 @@ impl Stream {
         self.reading.vertices.clear();
     }
 
-    pub fn run(&mut self, seconds: u64) {
-        self.run_with(seconds, |_| {});
+    /// Runs the job while the JobManager keeps reporting the same times for the first subtask of `enrich`.
+    pub fn run_secs_with_a_frozen_subtask(&mut self, seconds: u64) {
+        let mut frozen = None;
+        self.run_secs_with(seconds, |reading| {
+            let times = &mut reading.vertices[ENRICH].subtask_times[0];
+            match frozen {
+                Some(first) => *times = first,
+                None => frozen = Some(*times),
+            }
+        });
+    }
+
+    pub fn run_secs(&mut self, seconds: u64) {
+        self.run_secs_with(seconds, |_| {});
     }
 
     /// Runs the job with the autoscaler. `distort` edits each reading before the autoscaler sees it.
-    pub fn run_with(&mut self, seconds: u64, mut distort: impl FnMut(&mut Reading)) {
+    pub fn run_secs_with(&mut self, seconds: u64, mut distort: impl FnMut(&mut Reading)) {
         let end_ms = self.reading.now_ms + seconds * 1000;
         while self.reading.now_ms < end_ms {
             let mut reading = self.advance();
@@ -112,7 +151,7 @@ impl Stream {
                     .iter_mut()
                     .zip(&granted.parallelism)
                     .for_each(|(operator, to)| operator.parallelism = *to);
-                self.rescales.push((granted.slots(), granted.reason()));
+                self.rescales.push(Rescale { slots: granted.slots(), reason: granted.reason() });
                 self.restart();
             }
         }
@@ -145,10 +184,16 @@ impl Stream {
     pub fn keeps_up(&self, rate: f64) -> bool {
         let mut copy = Self::new(self.operators.clone(), rate);
         // All bursts and waves repeat after this many readings.
-        let [earlier, later] = [85; 2].map(|count| {
-            (0..count).for_each(|_| drop(copy.advance()));
+        const CYCLE: usize = 85;
+        let mut backlog_after_a_cycle = || {
+            for _ in 0..CYCLE {
+                copy.advance();
+            }
             copy.lag + copy.operators.iter().map(|operator| operator.firing).sum::<f64>()
-        });
+        };
+        let earlier = backlog_after_a_cycle();
+        let later = backlog_after_a_cycle();
+        // Two seconds of input are tolerated.
         later <= earlier + 2.0 * rate
     }
 
@@ -192,6 +237,7 @@ impl Stream {
                 slowest.is_some_and(|slowest| slowest != index) && self.operators[index].inputs.is_empty()
             })
             .collect();
+        // Backpressure spreads from the slowest operator to its inputs, so go from the sinks to the sources.
         for (index, operator) in self.operators.iter_mut().enumerate().rev() {
             let busy = operator.process(read * volumes[index], second, &mut steps[index]);
             steps[index].backpressured += if is_held_up[index] { 1.0 - busy } else { 0.0 };

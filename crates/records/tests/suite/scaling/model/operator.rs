@@ -8,9 +8,10 @@ use super::STEP_SECONDS;
 const LOOKS_IDLE: f64 = 0.02;
 /// The number of records that fit into a task's network buffers while it reads none.
 const NETWORK_BUFFERS: f64 = 70.0;
-/// A task that is overloaded by timers reads its input in waves. These are their period in seconds and their relative
-/// amplitude.
-const WAVE: (u64, f64) = (34, 0.4);
+/// A task that is overloaded by timers reads its input in waves of this period.
+const WAVE_SECONDS: u64 = 34;
+/// The amplitude of those waves, as a share of the throughput.
+const WAVE_AMPLITUDE: f64 = 0.4;
 
 /// Where an operator works, which decides what Flink reports as its busy time.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -33,6 +34,7 @@ pub enum Work {
 #[derive(Debug, Clone)]
 pub struct Operator {
     pub id: String,
+    /// The indexes of the operators that it reads from. A source has none.
     pub inputs: Vec<usize>,
     pub parallelism: u32,
     /// The records that one subtask processes in a second.
@@ -41,6 +43,7 @@ pub struct Operator {
     pub selectivity: f64,
     pub key_groups: Option<u32>,
     pub partitions: Option<u32>,
+    /// True if its inputs are forward connections.
     pub is_forward: bool,
     /// The share of the records that belongs to one hot key.
     pub hot_share: f64,
@@ -70,6 +73,7 @@ pub(super) struct Step {
 }
 
 impl Operator {
+    /// Returns an operator with one subtask, which processes `capacity` records a second.
     pub fn new(id: &str, inputs: &[usize], capacity: f64) -> Self {
         Self {
             id: id.into(),
@@ -92,6 +96,7 @@ impl Operator {
         }
     }
 
+    /// Returns the share of all records that the busiest subtask gets.
     fn busiest_share(&self) -> f64 {
         if self.work == Work::OneSplit {
             return 1.0;
@@ -101,18 +106,19 @@ impl Operator {
             + (1.0 - self.hot_share) * f64::from(parts.div_ceil(self.parallelism)) / f64::from(parts)
     }
 
+    /// Returns the most records that all subtasks together process in a second.
     pub fn throughput(&self) -> f64 {
         (self.capacity / self.busiest_share()).min(self.shared_limit)
     }
 
     /// Returns the most records that it takes in this second.
     pub(super) fn intake(&self, second: u64) -> f64 {
-        let (length, height) = WAVE;
         match self.work {
             Work::Windows(_) if self.firing > self.throughput() => (NETWORK_BUFFERS - self.buffered).max(0.0),
             Work::Windows(_) => f64::INFINITY,
             Work::Timers if self.is_saturated => {
-                self.throughput() * if second % length < length / 2 { 1.0 + height } else { 1.0 - height }
+                let is_crest = second % WAVE_SECONDS < WAVE_SECONDS / 2;
+                self.throughput() * if is_crest { 1.0 + WAVE_AMPLITUDE } else { 1.0 - WAVE_AMPLITUDE }
             }
             _ => self.throughput(),
         }
@@ -137,6 +143,7 @@ impl Operator {
             Work::Ended => 1.0,
             Work::Requests if self.is_saturated => 1.0,
             Work::Fetches | Work::Requests => LOOKS_IDLE,
+            // With contention, the busy time grows faster than the load, and reaches 1 at full load.
             _ => load * (1.0 + (self.contention - 1.0) * load) / self.contention,
         };
         step.read += read;
@@ -162,9 +169,10 @@ impl Operator {
             add(&mut vertex.source_records, step.read);
             vertex.lag_records = (!is_bounded).then_some(lag as u64);
         }
-        let others = (1.0 / self.busiest_share() - 1.0) / f64::from(self.parallelism - 1);
+        // The load of each other subtask, relative to that of the busiest.
+        let relative_load = (1.0 / self.busiest_share() - 1.0) / f64::from(self.parallelism - 1);
         for (subtask, (busy_ms, run_ms)) in vertex.subtask_times.iter_mut().enumerate() {
-            let part = if subtask == 0 { 1.0 } else { others };
+            let part = if subtask == 0 { 1.0 } else { relative_load };
             let has_ended = is_bounded && subtask > 0;
             let (busy, backpressured) =
                 if has_ended { (seconds, 0.0) } else { (step.busy * part, step.backpressured) };

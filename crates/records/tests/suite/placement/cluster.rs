@@ -1,4 +1,4 @@
-//! The fixture of the placement tests: `Site` runs the real schedulers, simulated nodes and a clock over a [`World`].
+//! The fixture of the placement tests. It runs the real schedulers, simulated nodes and a clock over a [`World`].
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,44 @@ use records::record::{
 };
 use records::secrets::Cipher;
 use records::time::Now;
-use records::{JobId, View, nodes};
+use records::{JobId, TxnBuilder, View, nodes};
 use serde_json::Value;
 
-use crate::world::{Proc, World, admit_request, job, node};
+use crate::world::{FullChecks, JITTER_SEED, PACKAGE_BYTES, Proc, World, admit_request, job, node};
 
 pub const GIB: u64 = 1 << 30;
+/// Late enough that a test can set a clock back by months.
+const START_MS: u64 = 1 << 40;
 
-/// Stands in for cryptography: the "ciphertext" is the value, and only the key `k` is known.
-pub struct Plain;
+/// The size of a node.
+pub struct Capacity {
+    pub slots: u64,
+    pub gib: u64,
+    pub cpus: u64,
+}
 
-impl Cipher for Plain {
+impl From<Capacity> for Resources {
+    fn from(capacity: Capacity) -> Self {
+        Self::new(capacity.slots, capacity.gib * GIB, capacity.cpus * 1000)
+    }
+}
+
+/// The number of slots that a job needs, which is its parallelism.
+pub struct Slots(pub u32);
+
+/// The only key with which [`FakeCipher`] can decrypt.
+pub const KNOWN_KEY: &str = "k";
+
+/// A cipher whose "ciphertext" is the value itself. It seals `VALUE` for a node as `VALUE for NODE`.
+pub struct FakeCipher;
+
+impl Cipher for FakeCipher {
     fn decrypt(&self, _: &str, value: &Encrypted) -> Result<Vec<u8>, String> {
-        (value.key_id == "k").then(|| value.ciphertext.clone().into()).ok_or("unknown key".into())
+        if value.key_id == KNOWN_KEY {
+            Ok(value.ciphertext.clone().into())
+        } else {
+            Err("unknown key".into())
+        }
     }
 
     fn seal(&self, public_key: &str, _: &str, value: &[u8]) -> Result<String, String> {
@@ -32,7 +57,7 @@ impl Cipher for Plain {
     }
 }
 
-pub struct Site {
+pub struct Cluster {
     pub world: World,
     /// The real time, which is also the cluster's steady (monotonic) time.
     pub now_ms: u64,
@@ -41,38 +66,51 @@ pub struct Site {
     /// The configuration of the next runs.
     pub configuration: BTreeMap<String, String>,
     pub restart: RestartStrategy,
-    pub servers: BTreeMap<String, Proc>,
+    pub nodes: BTreeMap<String, Proc>,
     dispatchers: Vec<(Proc, Scheduler)>,
     /// The package of every job. It is stored on the node `holder`, which has no slots.
     program: PackageRef,
+    /// The number of runs so far.
     admitted: u128,
 }
 
-impl Site {
-    pub fn new(dispatchers: usize) -> Self {
-        let world = World { skipped_checks: 15, ..World::default() };
-        let program = world.package("p:1", &world.start("holder", &[Role::Jobmaster], 0), "x");
+impl Cluster {
+    /// Returns a cluster in which no node can run jobs yet.
+    pub fn with_dispatchers(dispatchers: usize) -> Self {
+        let world = World { full_checks: FullChecks::EveryNthRevision(16), ..World::default() };
+        let program = world.package("p:1", &world.server_with_slots("holder", 0), "x");
         let dispatchers =
             (0..dispatchers).map(|n| (world.dispatcher(&format!("d{n}")), Scheduler::default()));
         let dispatchers = dispatchers.collect();
         Self {
             world,
-            now_ms: 1 << 40,
+            now_ms: START_MS,
             skew_ms: 0,
             configuration: BTreeMap::new(),
             restart: RestartStrategy::default(),
-            servers: BTreeMap::new(),
+            nodes: BTreeMap::new(),
             dispatchers,
             program,
             admitted: 0,
         }
     }
 
-    /// Starts a node, after killing any node of the same name.
-    pub fn start(&mut self, name: &str, capacity: Resources, zone: &str) {
-        self.servers.remove(name).inspect(|old| self.world.kill(old));
+    /// Starts a node without Flink, after killing any node of the same name.
+    pub fn start_in_zone(&mut self, name: &str, capacity: impl Into<Resources>, zone: &str) {
+        self.start_node(name, capacity.into(), zone, None);
+    }
+
+    /// Starts a node that has this Flink version. The nodes with one version share a zone.
+    pub fn start_with_flink(&mut self, name: &str, capacity: Capacity, version: &str) {
+        self.start_node(name, capacity.into(), version, Some(version));
+    }
+
+    fn start_node(&mut self, name: &str, capacity: Resources, zone: &str, flink_version: Option<&str>) {
+        if let Some(old) = self.nodes.remove(name) {
+            self.world.kill(&old);
+        }
         let slots = u32::try_from(capacity.slots).unwrap();
-        let server = self.world.start(name, &[Role::Jobmaster], slots);
+        let server = self.world.server_with_slots(name, slots);
         let mut record = node(&[Role::Jobmaster], slots, &format!("{name}-{}", server.lease));
         let mut offer = Offer::default();
         offer.memory_bytes = capacity.memory_bytes;
@@ -84,15 +122,14 @@ impl Site {
         record.advertise(Capability::RESOURCES);
         record.advertise(Capability::SECRETS);
         record.advertise(Capability::STANDBY);
-        // A zone name such as `1.20` also gives the node that Flink version.
-        if zone.contains('.') {
+        if let Some(version) = flink_version {
             let mut capabilities = records::record::Capabilities::default();
-            capabilities.insert_flink(zone);
+            capabilities.insert_flink(version);
             record.advertise(capabilities);
-            record.set_flink_line(Some(zone));
+            record.set_flink_line(Some(version));
         }
         self.world.must(|view| nodes::update(view, &server.me, &record));
-        self.servers.insert(name.to_owned(), server);
+        self.nodes.insert(name.to_owned(), server);
     }
 
     pub fn now(&self) -> Now {
@@ -105,11 +142,11 @@ impl Site {
     }
 
     /// Admits a run. The dispatchers take turns.
-    pub fn submit(&mut self, user: &str, slots: u32, options: Value) -> JobId {
+    pub fn submit(&mut self, user: &str, Slots(slots): Slots, options: Value) -> JobId {
         self.admitted += 1;
         let (dispatcher, _) = &self.dispatchers[self.admitted as usize % self.dispatchers.len()];
         let mut request =
-            admit_request(&format!("t{}", self.admitted), self.admitted, &self.program, dispatcher);
+            admit_request(&format!("t{}", self.admitted), job(self.admitted), &self.program, dispatcher);
         request.options = serde_json::from_value::<RunOptions>(options).unwrap();
         request.actor = Actor::restricted(user);
         request.spec.parallelism = slots;
@@ -123,35 +160,42 @@ impl Site {
         job(self.admitted)
     }
 
-    /// Runs one round of a dispatcher on `view`, which may be stale, and commits the steps that do not conflict.
-    pub fn place(&mut self, dispatcher: usize, view: &View) {
+    /// Runs one round of a dispatcher's scheduler on `view`, which may be stale. Commits the steps that do not conflict.
+    pub fn run_scheduler(&mut self, dispatcher: usize, view: &View) {
         let now = self.now();
         let (proc, scheduler) = &mut self.dispatchers[dispatcher];
-        let mut round = Round::new(&proc.me.node, self.now_ms, now.date_ms, &Plain);
+        let mut round = Round::new(&proc.me.node, self.now_ms, now.date_ms, &FakeCipher);
         round.steady_ms = now.steady_ms;
         let scheduled = scheduler.plan(view, round).unwrap();
         assert!(scheduled.skipped.is_empty(), "{:?}", scheduled.skipped);
+        // A placement under a quota also rewrites the quota's record. That write conflicts with the placements of
+        // another dispatcher, so that the two cannot exceed the quota together.
         let mut fences = Fences::default();
         for planned in scheduled.steps {
-            let fence = planned.quota.as_ref().map(|key| fences.txn(view, key)).unwrap_or_default();
-            let committed = self.world.apply(planned.step.writes.and(fence).returning(()).txn());
-            planned.quota.zip(committed).inspect(|(key, revision)| fences.committed(key, *revision));
+            let quota_write = match &planned.quota {
+                Some(key) => fences.txn(view, key),
+                None => TxnBuilder::default(),
+            };
+            let committed = self.world.apply(planned.step.writes.and(quota_write).returning(()).txn());
+            if let (Some(key), Some(revision)) = (&planned.quota, committed) {
+                fences.committed(key, revision);
+            }
         }
     }
 
     /// Lets every node claim and start what is placed on it, and returns those jobs.
-    pub fn claim(&self) -> Vec<JobId> {
+    pub fn claim_and_start(&self) -> Vec<JobId> {
         let (mut started, view) = (Vec::new(), self.world.view());
         for (id, found) in jobs::ownerless(&view).unwrap() {
-            let Some(server) = self.servers.values().find(|server| jobs::is_claimable(&found, &server.me))
+            let Some(server) = self.nodes.values().find(|server| jobs::is_claimable(&found, &server.me))
             else {
                 continue;
             };
             let current = self.world.view();
             let mut taken = jobs::taken(&current, &server.me).unwrap();
-            if found.standby_job(&id).and_then(|standby| self.owner(&standby)).as_ref()
-                == Some(&server.me.node)
-            {
+            // A JobManager takes over the process of its standby, so the standby's capacity counts as free for it.
+            let standby_node = found.standby_job(&id).and_then(|standby| self.owner(&standby));
+            if standby_node.as_ref() == Some(&server.me.node) {
                 taken = taken.minus(found.demand());
             }
             let Ok(claim) = jobs::claim_within(&current, &id, &server.me, server.lease, taken) else {
@@ -170,7 +214,7 @@ impl Site {
             for_job: Some(id.clone()),
             ..crate::world::report(unit, &self.program.op, server)
         };
-        self.world.on(server).must(|view| records::packages::present(view, &report, 3));
+        self.world.on(server).must(|view| records::packages::present(view, &report, PACKAGE_BYTES));
         let begin = records::packages::BeginUse {
             epoch: Some(epoch),
             ..crate::world::begin(&self.program, id, server)
@@ -183,9 +227,14 @@ impl Site {
     pub fn tick(&mut self) -> Vec<JobId> {
         self.now_ms += 1000;
         for dispatcher in 0..self.dispatchers.len() {
-            self.place(dispatcher, &self.world.view());
+            self.run_scheduler(dispatcher, &self.world.view());
         }
-        self.claim()
+        self.claim_and_start()
+    }
+
+    /// Runs ticks until the job starts. Returns false if it has not started after 60.
+    pub fn starts_within_a_minute(&mut self, id: &JobId) -> bool {
+        (0..60).any(|_| self.tick().contains(id))
     }
 
     /// Ends a job that has an owner.
@@ -197,13 +246,13 @@ impl Site {
         self.world.must(|view| jobs::ended(view, id, epoch, &end));
     }
 
-    /// Reports that the main() of a job that has an owner has failed after this time.
-    pub fn fail(&self, id: &JobId, ran_ms: u64) {
+    /// Reports that the main() of a job that has an owner has failed after running for `ran_ms`.
+    pub fn fail_after_ms(&self, id: &JobId, ran_ms: u64) {
         let epoch = self.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
         let exit = Exit { code: Some(1), ..Exit::default() };
         let ending =
             Ending { state: JobState::Failed, exit, created: true, retention: 0, now_ms: self.now_ms };
-        let failure = MainFailed { ending, ran_ms, dice: 0 };
+        let failure = MainFailed { ending, ran_ms, dice: JITTER_SEED };
         self.world.must(|view| jobs::main_failed(view, id, epoch, &failure));
     }
 
