@@ -142,7 +142,7 @@ pub fn of_failure(failure: Failure, status_route: &str) -> ApiError {
 
 /// Like [`of_failure`], for a transaction that is the only effect of its request. If an overloaded store rejects it, the
 /// client may repeat even a request that is not idempotent.
-pub(crate) fn of_only_write(failure: Failure, status_route: &str) -> ApiError {
+pub(crate) fn of_failed_sole_write(failure: Failure, status_route: &str) -> ApiError {
     match failure {
         Failure::Store(error) if error.is_overload() => overloaded(STORE_REJECTED).into(),
         failure => of_failure(failure, status_route),
@@ -197,9 +197,9 @@ mod tests {
         let reason = "10.0.0.1:2379: etcdserver: too many requests";
         let rejected = || Failure::Store(KvError::NotSent(reason.into()));
         for (error, has_no_effect) in [
-            (of_only_write(rejected(), "GET /jobs"), true),
+            (of_failed_sole_write(rejected(), "GET /jobs"), true),
             (of_failure(rejected(), "GET /jobs"), false),
-            (of_only_write(Failure::Store(KvError::Unknown(reason.into())), "GET /jobs"), false),
+            (of_failed_sole_write(Failure::Store(KvError::Unknown(reason.into())), "GET /jobs"), false),
         ] {
             let error = RestError::from(error);
             assert_eq!(has_code(&error, ErrorCode::Overloaded), has_no_effect, "{error}");

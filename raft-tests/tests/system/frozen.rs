@@ -10,7 +10,7 @@ use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_reques
 use records::jobs::{Ending, ended};
 use records::keys::JobOwnerKey;
 use records::record::{Exit, JobState};
-use records::{Class, Failure, JobId, Plan, Scope, View, commit};
+use records::{Class, Failure, JobId, Plan, Scope, View};
 use rustix::process::Signal;
 use testkit::{Rest, eventually_async};
 
@@ -128,8 +128,10 @@ async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
     drop(paused);
     // The test writes as the former node would. Its earlier transaction fails, and so does one built from a new read.
     assert_eq!(commit(&kv, finish_plan.txn(), read_revision).await.unwrap(), Commit::Conflict);
-    let replanned =
-        commit(&kv, &Scope::default().and_job(&id), |view| ended(view, &id, epoch, &successful_exit())).await;
+    let replanned = records::commit(&kv, &Scope::default().and_job(&id), |view| {
+        ended(view, &id, epoch, &successful_exit())
+    })
+    .await;
     assert!(
         matches!(&replanned, Err(Failure::Refused(rejection)) if rejection.class == Class::Fenced),
         "{replanned:?}"

@@ -26,7 +26,7 @@ pub(super) struct Candidate {
     pub attached_jar: Option<SpooledFile>,
     /// The authenticated submitter.
     pub actor: Actor,
-    /// See [`AdmissionRequest::hidden`].
+    /// True for the internal run behind Flink's synchronous route, which lists omit.
     pub hidden: bool,
 }
 
@@ -71,8 +71,10 @@ impl Preflight {
         actor: &Actor,
     ) -> Result<Self, ApiError> {
         let key = jar_id.map(|id| JarKey { jar: id.to_owned() });
-        let scope = quotas::and_user(Scope::run(trigger), user_of(actor));
-        let scope = key.iter().fold(scope, |scope, key| scope.and_key(key));
+        let mut scope = quotas::and_user(Scope::run(trigger), user_of(actor));
+        if let Some(key) = &key {
+            scope = scope.and_key(key);
+        }
         // Each run in progress has one owner key.
         let owners = KeyRange::prefix(RunOwnerKey::PREFIX);
         let returned = app.queue.returned();

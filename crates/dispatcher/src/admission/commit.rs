@@ -11,7 +11,7 @@ use super::candidate::Candidate;
 use super::program::Program;
 use super::settings::job_spec;
 use super::validate::Validated;
-use crate::error::{ApiError, of_only_write, unavailable};
+use crate::error::{ApiError, of_failed_sole_write, unavailable};
 use crate::state::AppState;
 
 /// How many times the commit is attempted while this dispatcher keeps losing its session.
@@ -38,7 +38,7 @@ pub(super) async fn commit_run(
         scope = scope.and_key(&UnitKey::new(&package.unit));
     }
     for attempt in 1..=SESSION_ATTEMPTS {
-        let session = app.session_soon().await?;
+        let session = app.wait_for_session().await?;
         let (me, lease) = (session.me.clone(), session.lease);
         let mut admission =
             Admission::new(trigger.clone(), stated.clone(), job.clone(), spec.clone(), me, lease);
@@ -65,7 +65,7 @@ pub(super) async fn commit_run(
                 let is_unknown = matches!(failure, Failure::Store(KvError::Unknown(_)));
                 app.metrics.run(if is_unknown { "unknown" } else { "refused" });
                 let status_route = format!("GET /run-async/{}", encode_segment(trigger.as_str()));
-                return Err(of_only_write(failure, &status_route));
+                return Err(of_failed_sole_write(failure, &status_route));
             }
         }
     }

@@ -74,7 +74,7 @@ impl DryRun {
 
     /// Returns the dispatcher and the time for a [`Trial`].
     pub async fn tick(app: &AppState) -> Result<Tick, ApiError> {
-        let session = app.session_soon().await?;
+        let session = app.wait_for_session().await?;
         Ok(Tick::new(session.me, session.lease, now_ms()))
     }
 

@@ -33,7 +33,7 @@ pub(super) async fn lock_quota(
     if !submitter.has_waiting_cap() {
         return Ok(None);
     }
-    let lock = timeout(QUOTA_LOCK_WAIT, app.queue.turn_of(user_of(actor))).await.map_err(|_| {
+    let lock = timeout(QUOTA_LOCK_WAIT, app.queue.lock_user(user_of(actor))).await.map_err(|_| {
         app.metrics.run("limited");
         let cause = "too many submissions are waiting to be counted against the same quota";
         app.reject(Work::Submission, &actor.name().unwrap_or("anonymous"), cause)
@@ -52,7 +52,8 @@ pub(super) async fn acquire_permit<'a>(
         return Ok(permit);
     }
     let count_again = async {
-        let _turn = app.queue.turn().await;
+        // One request counts at a time, so that a full queue does not flood the store with reads.
+        let _recount_lock = app.queue.turn().await;
         loop {
             let counted = Preflight::read(app, &run.trigger, None, &run.actor).await?.counted;
             app.check_queue(counted.in_progress)?;

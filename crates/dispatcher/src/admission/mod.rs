@@ -1,8 +1,9 @@
 //! Admits the runs submitted through `/run-async` and `/jars/:jarid/run`. [`admit`] has the steps.
 //!
 //! A run's trigger id is its idempotency key. One transaction creates the run and its job, if no run has that id (see
-//! [`records::runs::admit_run`]). That compare alone guarantees one job for each id. The lookups here only let a retry skip
-//! the validation, the upload and the limits, which could reject a run that is already admitted.
+//! [`records::runs::admit_run`]). That compare alone guarantees one job for each id, until `run.token-retention` after the job's
+//! end. The lookups here only let a retry skip the validation, the upload and the limits, which could reject a run that is
+//! already admitted.
 
 mod candidate;
 mod commit;
@@ -59,7 +60,7 @@ pub struct Accepted {
     pub admitted: Admitted,
 }
 
-/// Admits a run, even if the client disconnects. `permit` is held until then.
+/// Admits a run, even if the client disconnects. `permit` limits the concurrent requests, and is held until the end.
 pub(crate) async fn admit_detached(
     app: &AppState,
     request: AdmissionRequest,
@@ -113,7 +114,7 @@ async fn store_and_commit(
 ) -> Result<Admitted, ApiError> {
     let submitter = Submitter::new(&preflight.view, &run.actor);
     if run.attached_jar.is_some() {
-        // The check below counts. This one saves the upload of a JAR whose run would be rejected.
+        // This only saves the upload of a JAR whose run would be rejected. The check under the lock is authoritative.
         submitter.check_waiting(app).await?;
     }
     let class_path = resolve_packages(app, &run.options.packages_with(&run.stated), &run.actor).await?;
@@ -138,6 +139,7 @@ async fn store_and_commit(
             admitted => return admitted,
         }
     }
+    // A private package belongs to the runs that use it, and is removed when the last of their jobs ends.
     let package = deploy_jar(app, "private", jar, &run.actor).await?.package;
     let admitted = commit_within_limits(Program { package: package.clone(), ..program }).await;
     remove_unused_upload(app, &package, &admitted).await;
@@ -158,9 +160,9 @@ async fn remove_unused_upload(app: &AppState, package: &PackageRef, admitted: &R
     if is_needed {
         return;
     }
-    let dropped =
+    let removed =
         app.commit_plan(&Scope::version(&package.unit), |view| sweep_private(view, &package.unit)).await;
-    if let Err(failure) = dropped {
+    if let Err(failure) = removed {
         tracing::warn!(package = %package.unit, %failure, "failed to remove an unused upload; the package reconciler will remove it");
     }
 }
@@ -195,6 +197,7 @@ async fn resolve_packages(
     if stated.is_empty() {
         return Ok(Vec::new());
     }
+    // This only bounds the read. The planner checks the exact limit, after it has merged names of the same version.
     if stated.len() > runs::MAX_PACKAGES {
         runs::check_package_count(stated.len())?;
     }

@@ -52,7 +52,7 @@ pub(crate) async fn step(
     let (mut _permit, mut _turn) = (None, None);
     if record.wants_run_at().is_some_and(|at| at <= request.tick.now_ms) {
         if submitter.has_waiting_cap() {
-            _turn = Some(app.queue.turn_of(user_of(&actor)).await);
+            _turn = Some(app.queue.lock_user(user_of(&actor)).await);
         }
         _permit = app.queue.enter(&capacity.counted);
         // The record keeps these texts, so they have no figure that changes.

@@ -146,6 +146,11 @@ impl AppState {
         Ok(records::Executed { answer: result, revision, wrote })
     }
 
+    #[deprecated(note = "internal to the dispatcher")]
+    pub async fn session_soon(&self) -> Result<Session, RestError> {
+        self.wait_for_session().await
+    }
+
     /// Reads all jobs and the live nodes from the store. Its cost grows with the history, so no route uses it.
     pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
         let view = self.view(Scope::jobs(), freshness).await?;

@@ -9,7 +9,7 @@ use records::keys::JobKey;
 use records::ownership::Actor;
 use records::{Class, Failure, JobId, Scope, View};
 
-use crate::error::{ApiError, of_only_write};
+use crate::error::{ApiError, of_failed_sole_write};
 use crate::state::AppState;
 
 /// Stores a cancel request. With `force`, the job ends without waiting for an unreachable host ([`cancel_by_force`]).
@@ -58,6 +58,6 @@ pub(super) async fn cancel_because(
             let text = "Job cancellation failed because the job has already reached another terminal state";
             Err(RestError::handler(StatusCode::CONFLICT, format!("{text}: {rejection}.")).into())
         }
-        Err(failure) => Err(of_only_write(failure, &status_route)),
+        Err(failure) => Err(of_failed_sole_write(failure, &status_route)),
     }
 }

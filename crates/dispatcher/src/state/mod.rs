@@ -209,7 +209,7 @@ impl AppState {
         Ok(done.map_err(|failure| error::of_failure(failure, status_route))?.result)
     }
 
-    /// Like [`Self::commit`], for the only effect of a request: see [`error::of_only_write`].
+    /// Like [`Self::commit`], for the only effect of a request: see [`error::of_failed_sole_write`].
     pub(crate) async fn commit_only_write<T: Send>(
         &self,
         scope: &Scope,
@@ -217,7 +217,7 @@ impl AppState {
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, ApiError> {
         let done = self.commit_plan(scope, planner).await;
-        Ok(done.map_err(|failure| error::of_only_write(failure, status_route))?.result)
+        Ok(done.map_err(|failure| error::of_failed_sole_write(failure, status_route))?.result)
     }
 
     /// Like [`Self::commit_plan`], but plans on the watch cache first, and guesses that the keys it lacks are absent.
@@ -267,7 +267,7 @@ impl AppState {
     }
 
     /// Like [`Self::session`], but waits up to [`SESSION_WAIT`] for a registration in progress.
-    pub async fn session_soon(&self) -> Result<Session, RestError> {
+    pub(crate) async fn wait_for_session(&self) -> Result<Session, RestError> {
         let mut session = self.session.clone();
         let registered =
             async { drop(tokio::time::timeout(SESSION_WAIT, session.wait_for(Option::is_some)).await) };

@@ -26,7 +26,7 @@ pub struct RunQueue {
     permits: watch::Sender<Permits>,
     turn: Mutex<()>,
     /// Serializes the admissions of each user whose waiting runs are capped.
-    user_turns: parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>,
+    user_locks: parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>,
     /// The other limit on new runs.
     pub(crate) quota: Quota,
 }
@@ -51,7 +51,7 @@ impl RunQueue {
             limit,
             permits: watch::Sender::new(Permits::default()),
             turn: Mutex::new(()),
-            user_turns: Default::default(),
+            user_locks: Default::default(),
             quota: Quota::default(),
         }
     }
@@ -84,9 +84,9 @@ impl RunQueue {
     }
 
     /// Waits until no other run of this user is being counted and stored.
-    pub(crate) async fn turn_of(&self, user: &str) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock_user(&self, user: &str) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = self.user_turns.lock();
+            let mut turns = self.user_locks.lock();
             turns.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let turn = Arc::default();
                 turns.retain(|_, turn| turn.strong_count() > 0);
@@ -119,10 +119,10 @@ mod tests {
     #[tokio::test]
     async fn a_user_waits_only_for_their_own_turn() {
         let queue = RunQueue::new(0);
-        let _turn = queue.turn_of("lee").await;
-        assert!(queue.turn_of("lee").now_or_never().is_none());
-        assert!((0..100).all(|user| queue.turn_of(&format!("user-{user}")).now_or_never().is_some()));
-        assert_eq!(queue.user_turns.lock().len(), 2);
+        let _turn = queue.lock_user("lee").await;
+        assert!(queue.lock_user("lee").now_or_never().is_none());
+        assert!((0..100).all(|user| queue.lock_user(&format!("user-{user}")).now_or_never().is_some()));
+        assert_eq!(queue.user_locks.lock().len(), 2);
     }
 
     #[test]

@@ -49,7 +49,7 @@ async fn try_resume(
         return Ok(None);
     }
     // The planner cannot tell two requests on one node apart, so the second must read the result of the first.
-    let _turn = host.turns.of(&unit.to_string()).lock_owned().await;
+    let _lock = host.turns.of(&unit.to_string()).lock_owned().await;
     let Some(view) = load().await else { return Ok(None) };
     let Some(found) = stalled(&view, unit)? else { return Ok(None) };
     actor.check(&view, &UnitKey::new(unit))?;

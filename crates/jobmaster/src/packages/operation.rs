@@ -64,7 +64,7 @@ impl Drop for CoordinatorGuard {
     fn drop(&mut self) {
         self.hold = None;
         // If the operation is unfinished, the package agent now rolls it back.
-        self.host.touch(&self.unit);
+        self.host.wake_package_agent(&self.unit);
     }
 }
 
@@ -94,7 +94,10 @@ impl Operation {
     /// Returns the keys of the package and of the request.
     pub fn scope(&self) -> Scope {
         let scope = Scope::operation(&self.unit);
-        self.request.iter().fold(scope, |scope, request| scope.and_request(request))
+        match &self.request {
+            Some(request_id) => scope.and_request(request_id),
+            None => scope,
+        }
     }
 
     /// Waits until no other operation of this node writes the manifest. All packages with equal content share that record,
@@ -173,7 +176,9 @@ impl Operation {
                 }
                 Some(Progress::Failed { reason, disk_full }) => {
                     let scope = self.scope();
-                    if !self.commit(&scope, |view| stand_in(view, unit, op, self.epoch)).await? {
+                    let added_replacement =
+                        self.commit(&scope, |view| stand_in(view, unit, op, self.epoch)).await?;
+                    if !added_replacement {
                         let error = if disk_full { CreateError::Full } else { CreateError::Undone };
                         return Err(error(reason));
                     }

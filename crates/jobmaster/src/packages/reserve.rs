@@ -16,21 +16,21 @@ use crate::transfer::error::CreateError;
 /// lost, it resumes that operation instead, and replaces `operation` with it.
 pub(crate) async fn reserve(
     operation: &mut Operation,
-    mut request: Reserve,
+    mut params: Reserve,
     actor: &Actor,
     modes: FileModes,
     retry_on: RetryOn,
 ) -> Result<Reserved, CreateError> {
-    if let Some(Resumed { operation: resumed, targets }) = resume_stalled(operation, &request, actor).await? {
+    if let Some(Resumed { operation: resumed, targets }) = resume_stalled(operation, &params, actor).await? {
         *operation = resumed;
         return Ok(Reserved::Started { targets });
     }
     let operation = &*operation;
     if let Some(request_id) = &operation.request {
-        request.request = Some((request_id.clone(), grant_outcome_lease(operation).await?));
+        params.request = Some((request_id.clone(), grant_outcome_lease(operation).await?));
     }
-    let reservation = Reservation::from(&request).by(actor).recording_modes(modes == FileModes::Recorded);
-    let digest = request.manifest.as_ref().map(|(digest, _)| digest);
+    let reservation = Reservation::from(&params).by(actor).recording_modes(modes == FileModes::Recorded);
+    let digest = params.manifest.as_ref().map(|(digest, _)| digest);
     let outcome = retry(retry_on, operation.deadline, || async {
         let (mut scope, mut _manifest_lock) = (operation.scope(), None);
         if let Some(digest) = digest {
@@ -43,7 +43,7 @@ pub(crate) async fn reserve(
     .await;
     // After an unknown outcome, the request's record may be attached to the lease.
     let may_use_lease = matches!(outcome, Ok(Reserved::Started { .. }) | Err(CreateError::Unknown(_)));
-    if !may_use_lease && let Some((_, lease)) = request.request {
+    if !may_use_lease && let Some((_, lease)) = params.request {
         let _ = operation.host.kv.lease_revoke(lease).await;
     }
     outcome

@@ -156,7 +156,7 @@ impl Host {
     }
 
     /// Makes the package agent look at one package's copy on disk again.
-    pub(crate) fn touch(&self, unit: &UnitId) {
+    pub(crate) fn wake_package_agent(&self, unit: &UnitId) {
         self.touched.lock().insert(unit.clone());
         self.disk_changed.notify_one();
     }

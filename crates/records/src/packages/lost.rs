@@ -35,16 +35,16 @@ pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>
 pub fn stranded(
     view: &View,
     me: &NodeRef,
-    carried: impl Fn(&str) -> bool,
+    is_running: impl Fn(&str) -> bool,
 ) -> Result<Vec<(UnitId, String, u64)>, Rejection> {
     let mut units = view.all::<UnitKey>()?;
-    units.retain(|(_, unit)| is_stranded(unit, me, &carried));
+    units.retain(|(_, unit)| is_stranded(unit, me, &is_running));
     Ok(units.into_iter().map(|(key, unit)| (key.unit, unit.op.clone(), unit.epoch)).collect())
 }
 
 /// Like [`stranded`], for one record that the caller has already parsed.
-pub fn is_stranded(unit: &Unit, me: &NodeRef, carried: impl Fn(&str) -> bool) -> bool {
-    unit.state == UnitState::Creating && unit.coordinator == *me && !carried(&unit.op)
+pub fn is_stranded(unit: &Unit, me: &NodeRef, is_running: impl Fn(&str) -> bool) -> bool {
+    unit.state == UnitState::Creating && unit.coordinator == *me && !is_running(&unit.op)
 }
 
 /// T2': makes `me` the coordinator of a create operation whose coordinator is lost, and returns the new epoch. Some

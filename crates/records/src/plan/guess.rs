@@ -82,7 +82,10 @@ async fn try_guess<T: Send>(
     had_unknown_outcome: &mut bool,
 ) -> Result<Option<(Committed<T>, View)>, KvError> {
     match planner(guess) {
-        Ok(plan) if !plan.is_empty() => Ok(commit_plan(kv, guess, plan, had_unknown_outcome).await?.ok()),
+        Ok(plan) if !plan.is_empty() => match send(kv, guess, plan, had_unknown_outcome).await? {
+            Sent::Committed(committed, after) => Ok(Some((committed, after))),
+            Sent::CompareFailed(_) => Ok(None),
+        },
         Ok(_) | Err(_) => Ok(None),
     }
 }
@@ -138,9 +141,10 @@ async fn plan_until_committed<T: Send>(
             let revision = view.revision();
             return Ok((Committed { result: plan.into_result(revision), revision, wrote: false }, view));
         }
-        match commit_plan(kv, &view, plan, had_unknown_outcome).await? {
-            Ok(done) => return Ok(done),
-            Err(sent) => unconfirmed = had_unknown_outcome.then_some(sent),
+        match send(kv, &view, plan, had_unknown_outcome).await? {
+            Sent::Committed(committed, after) => return Ok((committed, after)),
+            // After a lost response, the compare may have failed on this plan's own first attempt.
+            Sent::CompareFailed(sent) => unconfirmed = had_unknown_outcome.then_some(sent),
         }
     }
     Err(Failure::Contended)
@@ -154,15 +158,23 @@ fn has_deleted(txn: &Txn, view: &View) -> bool {
     })
 }
 
-/// Returns the plan after a conflict.
-async fn commit_plan<T: Send>(
+/// The outcome of a plan's transaction.
+enum Sent<T> {
+    /// The plan's result, and a guess of the records after the transaction.
+    Committed(Committed<T>, View),
+    /// A record has changed since the view. The plan is returned unused.
+    CompareFailed(Plan<T>),
+}
+
+/// Sends the transaction of a plan that was made on `view`.
+async fn send<T: Send>(
     kv: &dyn Kv,
     view: &View,
     plan: Plan<T>,
     had_unknown_outcome: &mut bool,
-) -> Result<Result<(Committed<T>, View), Plan<T>>, KvError> {
+) -> Result<Sent<T>, KvError> {
     let outcome = commit_noting_unknown(kv, plan.txn(), view.revision(), had_unknown_outcome).await?;
-    let Commit::Done(revision) = outcome else { return Ok(Err(plan)) };
+    let Commit::Done(revision) = outcome else { return Ok(Sent::CompareFailed(plan)) };
     let after = view.after(plan.txn(), revision);
-    Ok(Ok((Committed { result: plan.into_result(revision), revision, wrote: true }, after)))
+    Ok(Sent::Committed(Committed { result: plan.into_result(revision), revision, wrote: true }, after))
 }

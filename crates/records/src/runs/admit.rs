@@ -194,7 +194,7 @@ pub fn find_admitted(view: &View, request: Lookup<'_>) -> Result<Option<Admitted
     }
     let first_request = first_request(&token, stated);
     let first = First { stated: &first_request, at_ms: token.accepted_at_ms, by: &token.accepted_by };
-    // An option that the token's writer did not record matches, because an equal retry must succeed (P3).
+    // An option that the token's writer did not record matches, because an equal retry must succeed.
     let mut differing = differing_options(&token.options(), options);
     differing.retain(|name, _| token.extra.contains_key(name));
     same_request(trigger, &first, stated, differing)?;

@@ -173,7 +173,7 @@ impl PackageAgent {
             let (host, unit) = (self.host.clone(), unit.clone());
             tokio::spawn(async move {
                 sleep_until(retry_at).await;
-                host.touch(&unit);
+                host.wake_package_agent(&unit);
             });
         }
     }

@@ -1,4 +1,4 @@
-//! Implements the steps of a create that a register does not have, in the order in which [`super::create`] calls them.
+//! Implements the steps of [`super::create`] that write the reservation and this node's own copy, and that clean up.
 
 use std::sync::Arc;
 
@@ -96,7 +96,8 @@ impl Coordinator {
     /// node. It could not do so after the reservation, because the store would record the failure as the request's outcome.
     async fn check_space(&self, params: &Create, manifest: &Manifest) -> Result<(), CreateError> {
         let host = &self.operation.host;
-        if !matches!(params.targets, Targets::Some(_)) {
+        let any_nodes_will_do = matches!(params.targets, Targets::Some(_));
+        if !any_nodes_will_do {
             return Ok(());
         }
         let files = manifest.files().to_vec();
@@ -136,7 +137,7 @@ impl Coordinator {
         let (host, unit) = (&self.operation.host, self.operation.unit.clone());
         let published = host.on_disk(move |_| files.publish(&unit.name, &unit.version)).await;
         published.map_err(|error| self.disk_error(&error))?;
-        host.touch(&self.operation.unit);
+        host.wake_package_agent(&self.operation.unit);
         Ok(())
     }
 

@@ -1,5 +1,5 @@
 //! Creates a package: the node that gets the request coordinates it from its reservation to READY, or rolls it back on
-//! every node. [`create`] has the steps.
+//! every node. [`create`] has the steps. In released types, a package is called a *unit*, and in routes and settings an *ICP*.
 //!
 //! The coordinator sends the targets no messages that could be lost. Each target's package agent watches the package's
 //! record, and responds by writing the record of its own copy.
@@ -35,7 +35,7 @@ enum Created {
     StillRunning { op: String },
 }
 
-/// Runs a create from start to end.
+/// Runs a create from start to end. The aliases are the names of its messages in Apache Ignite's proposal IEP-144.
 #[doc(alias("UploadNewICP", "UploadNewICPDone"))]
 async fn create(
     host: Arc<Host>,

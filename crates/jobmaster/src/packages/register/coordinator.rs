@@ -1,4 +1,4 @@
-//! Implements the steps of a register that a create does not have, in the order in which [`super::register`] calls them.
+//! Implements the steps of [`super::register`] that reserve the name, and that collect and compare the targets' file lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

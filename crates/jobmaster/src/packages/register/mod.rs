@@ -3,7 +3,7 @@
 //!
 //! As in a create, each target's package agent watches the package's record, and responds by writing the record of its own
 //! copy. If the coordinator dies, the client's repeated request resumes the registration on another node, with the targets'
-//! reports. Otherwise a dispatcher rolls it back after `icp.grace`, and the nodes return the files to their owner.
+//! reports. Otherwise a dispatcher rolls it back after `icp.grace`, and the nodes leave the files as they found them.
 
 mod coordinator;
 mod existing;
@@ -77,7 +77,7 @@ pub(crate) async fn register_package(
     outcome
 }
 
-/// Runs a registration from start to end.
+/// Runs a registration from start to end. The aliases are the names of its messages in Apache Ignite's proposal IEP-144.
 #[doc(alias("RegisterNewICP", "RegisterNewICPDone"))]
 async fn register(host: Arc<Host>, params: Register, actor: Actor) -> Result<Registered, RegisterError> {
     let mut coordinator = Coordinator::new(host, params)?;
@@ -102,7 +102,7 @@ async fn register(host: Arc<Host>, params: Register, actor: Actor) -> Result<Reg
         // 3. Check that all digests are equal, and equal to the one that the client expects. Fetch that list from a target.
         let manifest = coordinator.agreed_manifest(&inspections).await?;
 
-        // 4. Announce the manifest. Each target adopts its files, and records its copy as PRESENT.
+        // 4. Announce the manifest. Each target makes its files its copy of the package, and records that copy as PRESENT.
         operation.announce(&manifest).await?;
 
         // 5. Wait until the copies of all live targets are PRESENT, and mark the package READY.
