@@ -16,7 +16,7 @@ fn in_own_process_fails_if_its_name_matches_no_test() {
 
 /// CI runs a test at its full size only if its name starts with `campaign_`. A test's name is the name of its thread.
 #[test]
-fn only_a_test_named_as_a_campaign_may_scale_its_size() {
+fn only_campaigns_may_scale_their_size() {
     let call_from_test = |name: &str| {
         let thread = std::thread::Builder::new().name(name.to_owned());
         let (quick, full) = (1, 1);
