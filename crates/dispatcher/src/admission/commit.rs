@@ -21,12 +21,12 @@ const SESSION_ATTEMPTS: usize = 3;
 /// registration in the store under a lease. If the session ends, the commit is retried in the next one.
 pub(super) async fn commit_run(
     app: &AppState,
-    run: &Candidate,
+    candidate: &Candidate,
     validated: &Validated,
     program: Program,
     class_path: Vec<PackageRef>,
 ) -> Result<Admitted, ApiError> {
-    let Candidate { trigger, stated, .. } = run;
+    let Candidate { trigger, stated, .. } = candidate;
     let required_capabilities = validated.settings.requirements(&program);
     let spec = job_spec(stated, program, class_path, validated.settings.clone());
     let job = stated.job_id.clone().unwrap_or_else(|| JobId::from_random(rand::random()));
@@ -42,9 +42,9 @@ pub(super) async fn commit_run(
         let (me, lease) = (session.me.clone(), session.lease);
         let mut admission =
             Admission::new(trigger.clone(), stated.clone(), job.clone(), spec.clone(), me, lease);
-        admission.actor = run.actor.clone();
-        admission.options = run.options.clone();
-        admission.hidden = run.hidden;
+        admission.actor = candidate.actor.clone();
+        admission.options = candidate.options.clone();
+        admission.hidden = candidate.hidden;
         admission.requires = required_capabilities.clone();
         admission.readable_state = validated.readable_state.clone();
         admission.now_ms = now_ms();

@@ -45,7 +45,7 @@ pub(super) async fn lock_quota(
 /// stored runs again, because those admissions may fail.
 pub(super) async fn acquire_permit<'a>(
     app: &'a AppState,
-    run: &Candidate,
+    candidate: &Candidate,
     preflight: &Preflight,
 ) -> Result<Permit<'a>, ApiError> {
     if let Some(permit) = app.queue.enter(&preflight.counted) {
@@ -55,7 +55,7 @@ pub(super) async fn acquire_permit<'a>(
         // One request counts at a time, so that a full queue does not flood the store with reads.
         let _recount_lock = app.queue.turn().await;
         loop {
-            let counted = Preflight::read(app, &run.trigger, None, &run.actor).await?.counted;
+            let counted = Preflight::read(app, &candidate.trigger, None, &candidate.actor).await?.counted;
             app.check_queue(counted.in_progress)?;
             if let Some(permit) = app.queue.enter(&counted) {
                 return Ok(permit);

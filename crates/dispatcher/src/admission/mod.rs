@@ -76,63 +76,64 @@ pub(crate) async fn admit_detached(
 
 /// Admits a run, or returns the equal one that was admitted before.
 pub(crate) async fn admit(app: &AppState, request: AdmissionRequest) -> Result<Accepted, ApiError> {
-    let (run, preflight) = Candidate::read(app, request).await?;
+    let (candidate, preflight) = Candidate::read(app, request).await?;
 
     // 1. A retry gets the earlier run. Another request with the same trigger id fails here.
-    let admitted = if let Some(earlier) = run.find_earlier(&preflight.view)? {
+    let admitted = if let Some(earlier) = candidate.find_earlier(&preflight.view)? {
         earlier
     } else {
         // 2. Check the request before anything is stored.
-        let validated = validate(app, &run, &preflight).await?;
+        let validated = validate(app, &candidate, &preflight).await?;
 
         // 3. Store an attached JAR, and commit the run.
-        let admitted = match store_and_commit(app, &run, &preflight, &validated).await {
+        let admitted = match store_and_commit(app, &candidate, &preflight, &validated).await {
             // A concurrent retry of this request may have taken the last capacity. Then the run is admitted after all.
             Err(error) if is_limit_reached(&error) => {
-                run.find_earlier(&app.fresh(Scope::run(&run.trigger)).await?)?.ok_or(error)?
+                candidate.find_earlier(&app.fresh(Scope::run(&candidate.trigger)).await?)?.ok_or(error)?
             }
             admitted => admitted?,
         };
         let node = &app.options.node_name;
-        tracing::info!(trigger = %run.trigger, job = %admitted.job, node, new = admitted.new, "run accepted");
+        tracing::info!(trigger = %candidate.trigger, job = %admitted.job, node, new = admitted.new, "run accepted");
         admitted
     };
 
     app.metrics.run(if admitted.new { "accepted" } else { "repeated" });
     if !admitted.new {
-        repeats::record(app, &run.trigger, &admitted.job, &run.actor).await;
+        repeats::record(app, &candidate.trigger, &admitted.job, &candidate.actor).await;
     }
-    Ok(Accepted { trigger: run.trigger, admitted })
+    Ok(Accepted { trigger: candidate.trigger, admitted })
 }
 
 /// Finds or creates the package that holds the run's JAR, and commits the run with it.
 async fn store_and_commit(
     app: &AppState,
-    run: &Candidate,
+    candidate: &Candidate,
     preflight: &Preflight,
     validated: &Validated,
 ) -> Result<Admitted, ApiError> {
-    let submitter = Submitter::new(&preflight.view, &run.actor);
-    if run.attached_jar.is_some() {
+    let submitter = Submitter::new(&preflight.view, &candidate.actor);
+    if candidate.attached_jar.is_some() {
         // This only saves the upload of a JAR whose run would be rejected. The check under the lock is authoritative.
         submitter.check_waiting(app).await?;
     }
-    let class_path = resolve_packages(app, &run.options.packages_with(&run.stated), &run.actor).await?;
+    let class_path =
+        resolve_packages(app, &candidate.options.packages_with(&candidate.stated), &candidate.actor).await?;
     let commit_within_limits = async |program: Program| {
-        let _quota_lock = lock_quota(app, &submitter, &run.actor).await?;
+        let _quota_lock = lock_quota(app, &submitter, &candidate.actor).await?;
         submitter.check_waiting(app).await?;
-        let _queue_permit = acquire_permit(app, run, preflight).await?;
-        commit_run(app, run, validated, program, class_path.clone()).await
+        let _queue_permit = acquire_permit(app, candidate, preflight).await?;
+        commit_run(app, candidate, validated, program, class_path.clone()).await
     };
 
-    let Some(jar) = &run.attached_jar else {
+    let Some(jar) = &candidate.attached_jar else {
         // The request names a JAR that was uploaded earlier.
-        return commit_within_limits(uploaded_program(&run.stated, preflight.jar.as_ref())?).await;
+        return commit_within_limits(uploaded_program(&candidate.stated, preflight.jar.as_ref())?).await;
     };
     // This fails for a JAR that cannot run, which is then not stored.
-    let program = attached_program(&run.stated, jar, None).await?;
+    let program = attached_program(&candidate.stated, jar, None).await?;
     // An earlier run of the same owner may have stored an equal JAR.
-    if let Some(package) = find_shared(app, jar, &run.actor).await? {
+    if let Some(package) = find_shared(app, jar, &candidate.actor).await? {
         match commit_within_limits(Program { package, ..program.clone() }).await {
             // That package was removed meanwhile, so the JAR must be stored again.
             Err(ApiError::Refused(Rejection { class: Class::NotFound | Class::UnitNotReady, .. })) => {}
@@ -140,7 +141,7 @@ async fn store_and_commit(
         }
     }
     // A private package belongs to the runs that use it, and is removed when the last of their jobs ends.
-    let package = deploy_jar(app, "private", jar, &run.actor).await?.package;
+    let package = deploy_jar(app, "private", jar, &candidate.actor).await?.package;
     let admitted = commit_within_limits(Program { package: package.clone(), ..program }).await;
     remove_unused_upload(app, &package, &admitted).await;
     admitted
@@ -173,40 +174,40 @@ pub(crate) async fn preview(
     request: AdmissionRequest,
     to_upload: &[UnitId],
 ) -> Result<(), ApiError> {
-    let (run, preflight) = Candidate::read(app, request).await?;
-    if run.find_earlier(&preflight.view)?.is_some() {
+    let (candidate, preflight) = Candidate::read(app, request).await?;
+    if candidate.find_earlier(&preflight.view)?.is_some() {
         return Ok(());
     }
-    validate(app, &run, &preflight).await?;
-    let packages = run.options.packages_with(&run.stated);
-    let class_path = template::class_path(app, &packages, to_upload, &run.actor).await?;
+    validate(app, &candidate, &preflight).await?;
+    let packages = candidate.options.packages_with(&candidate.stated);
+    let class_path = template::class_path(app, &packages, to_upload, &candidate.actor).await?;
     runs::check_package_count(BTreeSet::from_iter(class_path.iter().map(|package| &package.unit)).len())?;
-    match &run.attached_jar {
-        Some(jar) => attached_program(&run.stated, jar, None).await?,
-        None => uploaded_program(&run.stated, preflight.jar.as_ref())?,
+    match &candidate.attached_jar {
+        Some(jar) => attached_program(&candidate.stated, jar, None).await?,
+        None => uploaded_program(&candidate.stated, preflight.jar.as_ref())?,
     };
-    Submitter::new(&preflight.view, &run.actor).check_waiting(app).await
+    Submitter::new(&preflight.view, &candidate.actor).check_waiting(app).await
 }
 
 /// Resolves the packages that a request names, such as `lib` or `lib:1.2.0`, to stored versions.
 async fn resolve_packages(
     app: &AppState,
-    stated: &[String],
+    names: &[String],
     actor: &Actor,
 ) -> Result<Vec<PackageRef>, ApiError> {
-    if stated.is_empty() {
+    if names.is_empty() {
         return Ok(Vec::new());
     }
-    // This only bounds the read. The planner checks the exact limit, after it has merged names of the same version.
-    if stated.len() > runs::MAX_PACKAGES {
-        runs::check_package_count(stated.len())?;
+    // This only bounds the size of the read. The planner checks the exact limit, after it has merged duplicates.
+    if names.len() > runs::MAX_PACKAGES {
+        runs::check_package_count(names.len())?;
     }
-    let scope = stated.iter().fold(Scope::default(), |scope, text| match text.parse::<UnitId>() {
+    let scope = names.iter().fold(Scope::default(), |scope, text| match text.parse::<UnitId>() {
         Ok(unit) => scope.and_key(&UnitKey::new(&unit)),
         Err(_) => scope.and_versions(text.split(':').next().unwrap_or(text)),
     });
     let (view, audience) = (app.fresh(scope).await?, actor.audience());
-    let packages = stated.iter().map(|text| resolve_for(&view, text, &audience));
+    let packages = names.iter().map(|text| resolve_for(&view, text, &audience));
     Ok(packages.collect::<Result<_, _>>()?)
 }
 

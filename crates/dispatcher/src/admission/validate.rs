@@ -24,10 +24,10 @@ pub(super) struct Validated {
 /// Checks the request's size, the cluster's capacity, the settings, and the submitter's rights to resources, secrets and state.
 pub(super) async fn validate(
     app: &AppState,
-    run: &Candidate,
+    candidate: &Candidate,
     preflight: &Preflight,
 ) -> Result<Validated, ApiError> {
-    let Candidate { stated, options, attached_jar, actor, .. } = run;
+    let Candidate { stated, options, attached_jar, actor, .. } = candidate;
     check_size(stated)?;
     app.check_queue(preflight.counted.in_progress)?;
     app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;

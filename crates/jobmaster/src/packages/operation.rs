@@ -188,7 +188,9 @@ impl Operation {
                         "a target node failed to store the package, or was lost; using another node"
                     );
                 }
-                Some(_) => return Err(CreateError::Undone("no target node is alive".into())),
+                Some(Progress::NobodyLeft | Progress::Waiting { .. }) => {
+                    return Err(CreateError::Undone("no target node is alive".into()));
+                }
                 None => return Err(self.timed_out(&waiting)),
             }
         }

@@ -109,7 +109,8 @@ fn judge_copies(sites: &Sites, found: &Unit, goal: Goal, states: &TargetStates) 
         !nodes.is_empty() && sites.additions(found, goal, nodes, has_not_failed).next().is_none()
     };
     if suffice(&states.holders()) {
-        // Only full disks excuse a single copy. After other errors, the coordinator may be the node that is at fault.
+        // Accept a single copy only if every failure was a full disk. After other errors,
+        // the coordinator may be the node that is at fault.
         let is_single = states.present.len() == 1 && goal.copies > 1;
         let unexcused = states.failed.iter().find(|target| is_single && !target.disk_full);
         return unexcused.map_or(Progress::Enough, FailedTarget::progress);

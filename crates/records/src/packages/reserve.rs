@@ -90,7 +90,7 @@ pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rej
     actor.check(view, &NameKey::of(&unit.name))
 }
 
-/// A [`Reserve`], which cannot gain fields, with its optional inputs.
+/// A [`Reserve`] with its optional inputs. Released programs build that struct with a literal, so it cannot gain fields.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Reservation<'a> {

@@ -1,4 +1,4 @@
-//! Continues a create or register operation on another node when its client repeats the request (T2'').
+//! Continues a create or register operation on another node when its client repeats the request.
 //!
 //! The operation keeps its id, so the nodes keep what they have staged, hashed or adopted for it. The new epoch fences
 //! the former coordinator.

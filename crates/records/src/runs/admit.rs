@@ -71,25 +71,25 @@ pub struct Admission {
     pub readable_state: BTreeSet<String>,
     /// The value of [`Job::state_name`].
     pub(crate) state_name: Option<String>,
-    /// The owner of its deployment or schedule, whose secrets it may use in place of the actor's.
+    /// The owner of the run's deployment or schedule. The job may use that owner's secrets in place of the actor's.
     pub(crate) rights_of: Option<String>,
-    /// The job's tie to its deployment.
+    /// The deployment that the job belongs to.
     pub(crate) membership: Option<Membership>,
-    /// That deployment's settings for the job's owner.
+    /// The deployment's settings for the job's state, which the job's owner applies.
     pub(crate) state_policy: StatePolicy,
     /// The id under which a deployment or a schedule has pinned the packages.
     pub(crate) pin_holder: Option<JobId>,
     /// True for an application whose processes start while its deployment's previous job runs.
     pub(crate) is_held: bool,
-    /// True if that application is only checked.
+    /// True if the application starts only to be checked, and must not run its job.
     pub(crate) is_check: bool,
     /// The value of [`Job::state_check`].
     pub(crate) state_check: Option<StateCheck>,
     /// The slots of the job's graph, if an earlier main() has shown them, or 0.
     pub(crate) graph_slots: u32,
-    /// The parallelism that its deployment has scaled its operators to.
+    /// The parallelism to which the deployment has scaled the job's operators.
     pub(crate) scaling: JobScaling,
-    /// The nodes on which its deployment's jobs have just failed.
+    /// The nodes on which the deployment's jobs have just failed.
     pub(crate) failed_on: FailedOn,
 }
 
@@ -163,8 +163,9 @@ impl<'a> Lookup<'a> {
 pub struct Admitted {
     /// The run's job id.
     pub job: JobId,
-    /// The package that holds the admitted JAR, or `None` if only the run's token is left. If the caller uploaded a
-    /// different private package for this request, it lost the race and removes that package.
+    /// The package that holds the admitted JAR, or `None` if the run has expired and only its idempotency
+    /// record ([`crate::record::RunToken`]) is left. If the caller uploaded a different private package for this
+    /// request, it lost the race and removes that package.
     pub program: Option<PackageRef>,
     /// True if this transaction created the run.
     pub new: bool,
@@ -311,7 +312,8 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
         let needs_more =
             request.graph_slots > request.spec.parallelism && !request.spec.has_adaptive_scheduler();
         let graph_slots = if needs_more { request.graph_slots } else { 0 };
-        // A changed program may need the run's slots to start at all. Its owner releases those that stay empty.
+        // Even if the autoscaler has shrunk the job, start with at least the requested parallelism, because a changed program
+        // may need it. The job's owner later releases the slots that stay empty.
         let scaled = Some(request.scaling.status.slots).filter(|slots| *slots > 0);
         let slots = scaled.map_or(graph_slots, |slots| slots.max(request.spec.parallelism));
         job.set_application(Some(Application { slots, graph_slots, is_check: request.is_check, ..size }));

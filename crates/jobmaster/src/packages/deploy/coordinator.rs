@@ -180,7 +180,8 @@ impl Coordinator {
         let Operation { host, op, epoch, .. } = &self.operation;
         let found = self.read_record().await;
         // The second coordinator can be this node after it has registered again.
-        host.creates.count(op) > 1
+        let has_second_local_coordinator = host.creates.count(op) > 1;
+        has_second_local_coordinator
             || found.is_some_and(|found| {
                 found.op == *op && found.epoch > *epoch && found.state == UnitState::Creating
             })

@@ -1,11 +1,14 @@
 //! Creates a package: the node that gets the request coordinates it from its reservation to READY, or rolls it back on
-//! every node. [`create`] has the steps. In released types, a package is called a *unit*, and in routes and settings an *ICP*.
+//! every node. [`create`] has the steps. In the public types, a package is called a *unit*, and in routes and settings an *ICP*.
 //!
 //! The coordinator sends the targets no messages that could be lost. Each target's package agent watches the package's
 //! record, and responds by writing the record of its own copy.
 //!
-//! If the coordinator dies, a node that holds the complete package finishes the create ([`take_over`]). If no node holds it,
-//! the client's repeated request resumes the create on another node. Otherwise a dispatcher rolls it back after `icp.grace`.
+//! If the coordinator dies, the first of these that applies ends the create:
+//!
+//! - A node that holds the complete package finishes it ([`take_over`]).
+//! - The client repeats its request, and another node resumes it. A different request of the same owner rolls it back.
+//! - A dispatcher rolls it back after `icp.grace`.
 
 mod coordinator;
 mod receive;

@@ -45,7 +45,7 @@ pub struct Register {
 pub struct Registered {
     /// The package's status in the store.
     pub status: PackageStatus,
-    /// One row for each node.
+    /// The state of each node's copy.
     pub rows: Vec<Row>,
 }
 
