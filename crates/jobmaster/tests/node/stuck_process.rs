@@ -1,8 +1,8 @@
 //! Tests restarts of nodes and jobs beside a *stuck* process: one whose `/proc/PID/cmdline` and `environ` block on
 //! read, as when its memory map is locked. The tests simulate that by mounting FIFOs over those files.
 //!
-//! Before a restart, a job guard reads those files to find leftovers of the earlier attempt. Job processes have an
-//! `oom_score_adj` of 1000, so a stuck process with another score cannot be a leftover.
+//! Before a restart, a job guard (the supervisor process of an attempt) reads those files to find leftovers of the earlier
+//! attempt. Job processes have an `oom_score_adj` of 1000, so a stuck process with another score cannot be a leftover.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -96,12 +96,14 @@ async fn an_unrelated_stuck_process_does_not_delay_a_restart() {
     let is_main = |pid: &Pid| {
         fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.contains("fake-java"))
     };
+    // The program is a shell script whose forks have the same name, so take the lowest PID.
     let main = descendants(guard).into_iter().filter(is_main).min_by_key(|pid| pid.as_raw_pid()).unwrap();
     // Three processes get stuck: one that is not a job's, and the program and the guard of the running job.
     let other = Sleeper::with_oom_score("999");
     let _stuck = [other.pid(), main, guard].map(|pid| Stuck::new(pid, cluster.dir.path()));
 
-    // Restart the node, and then let another job restart. The running job must stay in its first attempt.
+    // Restart the node, and then let another job restart. The running job must stay in its first attempt: after
+    // `begin_restart`, the node stops without ending its jobs' processes.
     node.shutdown.begin_restart();
     node.stop().await;
     drop(node);
@@ -109,7 +111,7 @@ async fn an_unrelated_stuck_process_does_not_delay_a_restart() {
     let (state, _, restarted) = cluster.until_ended(&fails_once(&cluster, &program, "marker").await).await;
     assert_eq!((state, restarted.attempt), (JobState::Finished, 2));
     assert_eq!(cluster.job(&running).await.attempt, 1);
-    assert_eq!(attempt.read_exit(), Ok(None));
+    assert_eq!(attempt.read_exit(), Ok(None)); // The attempt has not exited.
     cluster.cancel(&running).await;
     assert_eq!(cluster.until_final_state(&running).await, JobState::Canceled);
     node.stop().await;
@@ -125,6 +127,7 @@ async fn a_restart_waits_for_a_stuck_process_that_may_be_a_leftover() {
     let program = deploy(&cluster, &node, "app").await;
     let mut suspect = Sleeper::with_oom_score("1000");
     let stuck = Stuck::new(suspect.pid(), cluster.dir.path());
+    // Both jobs must wait before their second attempt. One is cancelled during the wait, and the other runs afterwards.
     let (cancelled, waiting_job) =
         (fails_once(&cluster, &program, "marker-1").await, fails_once(&cluster, &program, "marker-2").await);
     let cause = format!("on node a, process {} is stuck", suspect.pid());

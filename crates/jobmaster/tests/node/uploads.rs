@@ -1,7 +1,7 @@
 //! Tests two-phase uploads, in which the client lists a package's files and then sends only those that no node has.
 //!
 //! The node that receives the upload is the *coordinator*. An interrupted upload resumes at its last offset. If the
-//! coordinator dies, a node that has all files completes the create.
+//! coordinator dies, a node that has all files completes the create. *Unit* is the records' word for a package.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,7 +179,7 @@ async fn an_interrupted_upload_resumes_at_its_last_offset() {
     let bytes: Vec<u8> = (0..300_000u32).map(|i| (i % 251) as u8).collect();
     let (_, begun) = client.begin(NO_QUERY, &[("big.jar", &bytes)]).await;
     let op = begun["op"].as_str().unwrap();
-    // Send a third of the file, and then stall.
+    // Send a third of the file over a plain TCP connection, and then stall.
     let sent_bytes = 100_000;
     let path = client.file_url(op, &bytes, 0);
     let path = path.split_once(&a.node.address().to_string()).unwrap().1;
@@ -241,6 +241,7 @@ async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
     assert_eq!(missing_files(&progress), [not_received(b"right")]);
     let (status, body) = client.send_as(&op, b"right", b"right and more").await;
     assert_eq!(status, 400, "{body}");
+    // A file that is not in the list is not found, and neither is an unknown operation.
     let (status, _) = client.send_as(&op, b"never listed", b"x").await;
     assert_eq!(status, 404);
     let (status, _) = client.send("another-op", b"right").await;
@@ -281,6 +282,7 @@ async fn a_package_is_distributed_along_a_tree() {
         nodes.push(cluster.node(name).await);
     }
     let client = Client { node: &nodes[0], unit: unit("app") };
+    // Only files of at least 1 MiB are distributed along a tree. This one has 4 MiB.
     let bytes: Vec<u8> = (0..4u32 << 20).map(|i| (i % 249) as u8).collect();
     let (_, begun) = client.begin(NO_QUERY, &[("big.jar", &bytes)]).await;
     let (status, sent) = client.send(begun["op"].as_str().unwrap(), &bytes).await;
@@ -306,7 +308,8 @@ const ANNOUNCED_JAR: &[u8] = b"everything";
 /// The id of that create operation.
 const ANNOUNCED_OP: &str = "00000000000000000000000000000000";
 
-/// Registers a node `x`, which announces package `app` for request `r` and serves no file. Returns the node's lease.
+/// Registers a node `x` that has no process, and starts a create of package `app` with `x` as its coordinator and `r` as
+/// its request id. The other nodes try to fetch the file from `x`, and fail. Returns the lease of `x`.
 async fn announce_from_unreachable_node(cluster: &Cluster) -> meta_types::LeaseId {
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     let request_lease = cluster.kv.grant(Duration::from_secs(3600)).id;
@@ -405,6 +408,7 @@ async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let client = Client { node: &a, unit: unit("app") };
+    // The store commits the reservation, but its response is held until `release_response` is notified.
     *store.package_fault.lock() = PackageFault::ResponseDelayed;
     let release_after_agent_rounds = async {
         let key = UnitKey::new(&client.unit);

@@ -17,7 +17,7 @@ use crate::common::flaky::FlakyKv;
 use crate::common::requests::register_as;
 use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, unit};
 
-/// Starts node `a`, and records what it receives.
+/// Starts node `a` behind a store wrapper that records the node's watches and the keys that it receives.
 async fn recorded_node(cluster: &Cluster) -> (Arc<FlakyKv>, TestNode) {
     let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
     (kv.clone(), cluster.node_with_store(kv, cluster.options("a")).await)
@@ -63,6 +63,7 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
     cluster.drain("a").await;
     kv.received.lock().clear();
 
+    // The drains steer one job to `b`, and then one to `a`. A job that may not restart stays on `b` when `b` is drained.
     let no_restart =
         JobSpec { restart: RestartStrategy::None, ..spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[]) };
     let foreign = cluster.admit(no_restart).await;
@@ -76,7 +77,7 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
     assert_eq!(received(&kv, foreign.as_str()), Vec::<String>::new());
     assert_eq!(received(&kv, "/node/b"), Vec::<String>::new());
 
-    // The ended job's output is still on disk, and its record is not read at startup.
+    // The ended job's output is still on disk, but a restarted node must not read the job's record.
     a.stop().await;
     let (kv, a) = recorded_node(&cluster).await;
     assert_eq!(received(&kv, own.as_str()), Vec::<String>::new());
@@ -85,6 +86,7 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_cancel_it() {
+    // The access rules of `security.node-identity` depend on the index entry that this test deletes.
     let cluster = Cluster::without_node_identity().await;
     let a = cluster.node("a").await;
     let program = deploy(&cluster, &a, "app").await;
@@ -104,20 +106,21 @@ async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_c
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_watches_all_jobs_only_while_an_earlier_release_is_registered() {
+    // The access rules of `security.node-identity` depend on index entries, which an earlier release does not write.
     let cluster = Cluster::without_node_identity().await;
     let (kv, a) = recorded_node(&cluster).await;
     let program = deploy(&cluster, &a, "app").await;
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     // A dispatcher without capabilities stands in for an earlier release.
     register_as(&*cluster.kv, "earlier-release", lease, Capabilities::default()).await.unwrap();
-    // The watch of all jobs starts at this prefix.
+    // The watch of all jobs covers cancel requests, owners and job records. Its range starts at the cancel requests.
     until_watch_count(&kv, JobCancelKey::PREFIX, 1).await;
     let no_restart =
         JobSpec { restart: RestartStrategy::None, ..spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[]) };
     let id = place_without_entry(&cluster, &a, no_restart).await;
     cluster.until_running(&id).await;
 
-    // Once that dispatcher is gone, the node watches its index for the second time.
+    // Once that dispatcher is gone, the node watches only its index again. The first such watch was at startup.
     cluster.kv.revoke(lease);
     until_watch_count(&kv, &assigned_to("a"), 2).await;
     let later = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
@@ -137,6 +140,7 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     cluster.drain("a").await;
     kv.received.lock().clear();
 
+    // A package is created, used by a job and removed, all without the drained node `a`.
     let foreign = deploy_to(&cluster, &b, "foreign", "nodes=b,c").await;
     cluster.until_ended(&cluster.admit(spec(&foreign, fake_main::SUCCEEDS, &[])).await).await;
     cluster.remove(&foreign.unit).await;
@@ -144,6 +148,7 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     // A node that restarts reports each of its copies again.
     c.stop().await;
     let c = cluster.node("c").await;
+    // Node `a` does receive this package, which shows that its watch has passed the earlier changes.
     deploy_to(&cluster, &b, "later", "nodes=all").await;
     assert!(!received(&kv, "/icp/unit/later/").is_empty());
     assert_eq!(received(&kv, "foreign"), Vec::<String>::new());
@@ -165,10 +170,12 @@ async fn a_restarted_node_reports_a_fetched_copy_and_deletes_it_on_removal() {
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let (app, copy) = (unit("app"), CopyKey::new(&unit("app"), &b.name));
     let program = deploy_to(&cluster, &a, "app", "nodes=a").await;
+    // The drain places the job on `b`, which must fetch the package to run it.
     cluster.drain("a").await;
     cluster.until_ended(&cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await).await;
     b.stop().await;
     let scope = Scope::package(&app);
+    // Delete the record of the copy, as the cluster does for a node that is no longer registered.
     commit(&*cluster.kv, &scope, |view| records::packages::dead_copy(view, &app, "b")).await.unwrap();
 
     let b = cluster.node("b").await;

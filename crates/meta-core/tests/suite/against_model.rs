@@ -241,7 +241,7 @@ impl Harness {
         let origin = Origin { member: 1, boot: self.current_boot.saturating_sub(1).max(UNREGISTERED_BOOT) };
         let command = if is_registration { Command::RegisterOrigin } else { Command::LeaseTick };
         let commands = vec![Sequenced { seq: 1, command }];
-        // Never register `UNREGISTERED_BOOT`: it would count as the newest boot, and retire the current one.
+        // Never register `UNREGISTERED_BOOT`. Boot ids have no order, so any unknown id retires the current boot.
         if is_registration && origin.boot == UNREGISTERED_BOOT {
             return;
         }

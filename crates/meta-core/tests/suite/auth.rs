@@ -116,6 +116,7 @@ fn only_internal_commands_run_without_a_user() {
     ] {
         assert_eq!(store.run(command.clone()), rejected(AuthRejection::NoUser), "{command:?}");
     }
+    // The store also proposes these two commands itself, so they need no user.
     assert_eq!(store.run(Command::Compact(1)), DONE);
     assert_eq!(store.run(Command::LeaseTick), DONE);
 }
@@ -205,6 +206,7 @@ fn users_and_roles_are_checkpointed_hashed_and_restored() {
         restored.auth().rights(Some(&user)).is_ok_and(|rights| !rights.are_all()),
         "`u` has no root access"
     );
+    // Disabling authentication keeps the incrementally maintained hash correct.
     assert_eq!(run_as(&mut store, &root, Command::Auth(AuthChange::Disable)), DONE);
     assert_eq!(store.core.state_hash(), store.core.recompute_hash());
 }

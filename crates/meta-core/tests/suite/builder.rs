@@ -77,6 +77,7 @@ fn an_import_with_any_compact_revision_equals_a_store_compacted_there() {
 
 #[test]
 fn an_import_compacts_history_that_exceeds_the_size_limit() {
+    // The history of the reference state exceeds each of these limits, in bytes.
     for limit in [1, 1_000, 2_000] {
         let core = import_reference_state(NEVER_COMPACTED, limit);
         assert!(core.compact_revision() > 2, "the first write, at revision 2, is compacted");

@@ -127,6 +127,7 @@ fn missing_reordered_or_corrupt_records_are_rejected() {
         incomplete.remove(missing);
         assert!(Core::import(incomplete.into_iter()).is_err(), "record {missing} is missing");
     }
+    // Record 0 is the header. Moving it would cause another error.
     for position in 1..complete.len() - 1 {
         let mut swapped = complete.clone();
         swapped.swap(position, position + 1);
@@ -229,7 +230,8 @@ fn the_hash_of_a_revision_does_not_depend_on_freeing_compacted_versions() {
     assert!(store.core.snapshot().hash_at(revision + 2).is_err(), "a future revision");
 }
 
-/// The *feature level* is the cluster's protocol version. `hash_kv` takes it as its second argument.
+/// `hash_kv` computes the response to etcd's `HashKV`. Its second argument is the *feature level*, the cluster's protocol
+/// version. The two snapshots have the same live keys, but only the first has their history.
 #[test]
 fn hash_kv_includes_the_history_only_below_feature_level_5() {
     let mut store = sample();
@@ -252,7 +254,7 @@ fn a_restore_bumps_the_revision_and_keeps_leases() {
     let start = EntryPosition { index: 1, term: 1 };
     let before = store.core.range(&RangeRequest::prefix("")).unwrap();
     let lease = store.core.lease(7);
-    let old = store.core.revision();
+    let old_revision = store.core.revision();
     let (bump, max_events) = (1_000, 9);
     let restored =
         Core::import(export_in_steps_of(&store.core, 99).into_iter()).unwrap().restored(cluster, start, bump);
@@ -262,18 +264,19 @@ fn a_restore_bumps_the_revision_and_keeps_leases() {
     assert_eq!(core.state_hash(), restored.state_hash());
     let mut store = TestStore { core, next_seq: 1, low_water: 1, log: vec![(start, None)], ..store };
     assert_eq!(store.core.range(&RangeRequest::prefix("")).unwrap(), before);
-    assert_eq!(store.core.revision(), old + bump);
-    assert_eq!(store.core.compact_revision(), old + bump);
+    assert_eq!(store.core.revision(), old_revision + bump);
+    assert_eq!(store.core.compact_revision(), old_revision + bump);
     assert_eq!(store.core.lease(7), lease);
     assert_eq!(
-        store.core.history(old, max_events).err(),
-        Some(Rejection::Compacted { compact_revision: old + bump })
+        store.core.history(old_revision, max_events).err(),
+        Some(Rejection::Compacted { compact_revision: old_revision + bump })
     );
-    assert_eq!(store.core.history(old + bump, max_events), Ok(vec![]));
+    assert_eq!(store.core.history(old_revision + bump, max_events), Ok(vec![]));
+    // A restore discards the deduplication state, so the proposer must register again.
     store.run(Command::RegisterOrigin).unwrap();
-    assert_eq!(store.outcome_of(put(b"a", "new")).revision, old + bump + 1);
-    assert_eq!(store.core.history(old + bump, max_events).unwrap().len(), 1);
-    store.run(Command::Compact(old + bump + 1)).unwrap();
+    assert_eq!(store.outcome_of(put(b"a", "new")).revision, old_revision + bump + 1);
+    assert_eq!(store.core.history(old_revision + bump, max_events).unwrap().len(), 1);
+    store.run(Command::Compact(old_revision + bump + 1)).unwrap();
     store.core.sweep(usize::MAX);
     assert_eq!(store.core.state_hash(), store.core.recompute_hash());
 }

@@ -2,7 +2,7 @@
 //! Each start of a member (a *boot*) registers as a new *origin*, which numbers its commands. Commands are rejected if
 //! their member has booted again since, or if their number is below the *low-water mark* that their origin has set.
 //! `TestStore` drives the state machine without Raft. `batch` only numbers commands, `apply` applies a batch, and `run`
-//! does both.
+//! does both. The file also tests replayed and missing log entries, and a repeated `SetCluster`.
 
 use meta_types::limits::MAX_DEDUP_WINDOW;
 use meta_types::{Batch, Command, Op, Origin, PutRequest, RangeRequest, Rejection, Response, Sequenced, Txn};
@@ -36,7 +36,7 @@ fn a_batch_may_mix_duplicates_and_new_commands() {
     let mut store = TestStore::new();
     let mut batch = store.batch(vec![put("a")]);
     store.apply(batch.clone());
-    batch.commands.push(Sequenced { seq: 50, command: put("a") });
+    batch.commands.push(Sequenced { seq: 50, command: put("a") }); // Any unused sequence number.
     let outcomes = store.apply(batch).outcomes;
     assert_eq!(outcomes.iter().map(|(seq, _)| *seq).collect::<Vec<_>>(), [50]);
     assert_eq!(version(&store, "a"), 2);

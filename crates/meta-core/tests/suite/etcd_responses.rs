@@ -272,6 +272,7 @@ fn a_range_compare_must_hold_for_every_key_and_treats_an_empty_range_as_a_missin
 #[test]
 fn later_operations_see_earlier_writes_under_one_revision() {
     let mut store = store_after([put("a", "1"), put("b", "1")]);
+    // Revision 3 is the state before the transaction.
     let old = Op::Range(RangeRequest { revision: 3, ..RangeRequest::prefix("") });
     let branch = vec![Op::put("c", "1"), Op::delete("a"), Op::Range(RangeRequest::prefix("")), old];
     let outcome = store.outcome_of(Command::Txn(txn_of(branch)));
@@ -335,6 +336,7 @@ fn a_range_at_a_compacted_revision_fails_the_whole_transaction() {
     assert_eq!(outcome.result, Err(compacted(8)));
     assert_eq!(outcome.revision, 11);
     assert_eq!(store.core.range(&RangeRequest::get("q")).unwrap().count, 0);
+    // Revision 12 is the one that the transaction's own put would create.
     let future_read = Op::Range(RangeRequest { revision: 12, ..RangeRequest::get("k") });
     let outcome = store.outcome_of(Command::Txn(txn_of(vec![Op::put("q", "1"), future_read])));
     assert_eq!(outcome.result, Err(Rejection::FutureRevision));
@@ -348,6 +350,7 @@ fn count_covers_the_whole_range() {
     assert_eq!(reply.count, 4);
     assert!(reply.more);
     assert_eq!(keys(&reply), ["key1", "key2"]);
+    // Only `key5`, which was written at revision 6, passes the filter.
     let newest =
         RangeRequest { range: KeyRange::between("key", "kez"), min_mod_revision: 6, ..Default::default() };
     let reply = store.core.range(&newest).unwrap();
@@ -448,6 +451,7 @@ fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
         (page(), 2), // One key beyond the limit shows whether there are more.
         (RangeRequest { revision: snapshot.revision(), ..page() }, 2),
         (RangeRequest { count_only: true, ..page() }, 0),
+        // The scan cannot stop early without a limit, at an older revision, with a filter, or when sorting by value.
         (RangeRequest { limit: 0, ..page() }, 5),
         (RangeRequest { revision: snapshot.revision() - 1, ..page() }, 5),
         (RangeRequest { min_mod_revision: 99, ..page() }, 5),

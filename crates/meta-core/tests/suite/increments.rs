@@ -14,7 +14,8 @@ use crate::rig::TestStore;
 /// The first key byte of a checkpoint record that holds a version of a key.
 pub const VERSION_TAG: u8 = 0x13;
 
-/// The stored values of one checkpoint. The values of every third revision count as cached, to test both paths.
+/// The stored values of one checkpoint. `cached` returns only the values of every third revision, so that the tests cover
+/// both a hit in the value cache and a load from disk.
 #[derive(Clone, Default)]
 struct StoredValues {
     by_id: BTreeMap<VersionId, Vec<u8>>,

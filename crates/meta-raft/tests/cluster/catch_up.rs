@@ -19,6 +19,7 @@ async fn a_lagging_replica_gets_a_checkpoint_and_then_restarts_from_it() {
     let last = cluster.at(lagging).status().borrow().last_log;
     cluster.nodes[lagging].stop().await;
     let other = (lagging + 1) % 3;
+    // Purge past the stopped replica's last entry, with a margin, so that it cannot catch up from the log.
     write_until_purged(&cluster, Via(other), PastIndex(last + 10)).await;
     write(cluster.at(other), "new", "v").await;
 
@@ -59,8 +60,8 @@ async fn a_full_restart_after_many_checkpoints_loses_no_key() {
     for i in 0..30 {
         assert_eq!(read(cluster.at(i % 3), &format!("k{i}")).await.as_deref(), Some("v"));
     }
-    // Each restart registers a new proposer, which changes the hash. The incremental hash must still equal a full
-    // recomputation.
+    // A restarted replica registers its new boot in the deduplication state, which changes the hash. The incrementally
+    // maintained hash must still equal a full recomputation.
     let hashes = |core: &meta_core::Core| (core.state_hash(), core.recompute_hash());
     let (incremental, recomputed) = hashes(&cluster.at(1).core().read());
     assert_ne!(incremental, hash_before_restart);

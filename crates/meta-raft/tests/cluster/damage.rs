@@ -111,6 +111,7 @@ fn zero_log_tail(cluster: &Cluster, i: usize, bytes: usize) {
 /// leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_leader_resends_the_lost_tail_of_a_followers_log() {
+    // The whole log fits into its first segment, which `zero_log_tail` rewrites.
     let mut cluster = Cluster::start(3, |options| options.wal.segment_bytes = 64 << 10).await;
     for i in 0..100 {
         write(cluster.at(0), &format!("k{i}"), "v").await;

@@ -81,8 +81,8 @@ async fn power_cuts_lose_no_acknowledged_write() {
     cluster.stop().await;
 }
 
-/// The newest revisions belong to deletes. After a compaction no key carries them, so only the stored revision counter
-/// preserves them.
+/// Each round ends with deletes. A compaction removes the deleted keys, so the newest revision cannot be derived from the
+/// keys. Only the stored revision counter preserves it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_power_cut_during_a_compaction_never_decreases_the_revision() {
     let mut cluster = Cluster::prepare(1, |options| {

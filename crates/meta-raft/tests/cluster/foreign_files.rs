@@ -1,5 +1,5 @@
 //! Tests that a replica fails to start if its data directory has files of another cluster or member, and that the
-//! failed start leaves its own files usable.
+//! failed start leaves its own files usable. A missing file and an outdated copy of the log also fail the start.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,8 @@ enum Log {
     Purged,
 }
 
-/// Returns a stopped cluster. All such clusters have the same cluster name and member names.
+/// Returns a stopped cluster that has the key `own`. All such clusters have the same cluster name and member names, so
+/// only their ids tell their files apart.
 async fn stopped_cluster(members: usize, log: Log) -> Cluster {
     let small = |options: &mut RaftOptions| {
         small_log(options);
@@ -96,6 +97,7 @@ async fn files_of_another_cluster_are_rejected() {
         assert_start_fails(node, "identity", Missing, "no identity file").await;
         assert_start_fails(node, "log", Missing, "its Raft log is missing").await;
     }
+    // A purged log has lost the entry with the cluster id. Its unknown member ids show that it is foreign.
     assert_start_fails(
         &mut old.nodes[0],
         "log",
@@ -125,6 +127,8 @@ async fn the_log_of_another_member_is_rejected() {
     }
 }
 
+/// The log is replaced with an older copy of itself. Each restart begins a new term, so the checkpoint has a later term
+/// than any entry in that copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_voter_rejects_a_log_from_before_its_checkpoints_term() {
     let mut cluster = stopped_cluster(1, Log::Whole).await;

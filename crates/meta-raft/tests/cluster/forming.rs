@@ -119,8 +119,8 @@ impl Workers for LateWorkers {
 /// Another process may open the directory as soon as the replica has stopped, so no write may still be pending.
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_waits_for_a_pending_write_of_the_identity_file() {
-    // An attempt proves something only if the level was written. On a busy machine, the replica can stop before that
-    // write is queued, so retry.
+    // The pending write records the feature level. An attempt proves something only if that write happened. On a busy
+    // machine, the replica can stop before the write is queued, so retry.
     for _ in 0..10 {
         if level_after_an_early_stop().await == FEATURE_LEVEL {
             return;
@@ -137,7 +137,7 @@ async fn level_after_an_early_stop() -> u32 {
     cluster.nodes[0].seams.workers = workers.clone();
     cluster.nodes[0].start().await;
     wait_for_cluster_info(cluster.at(0)).await;
-    // The write is queued when the level is applied, and begins 300 ms later.
+    // The write is queued when the feature level is applied, and begins 300 ms later. Stop the replica between the two.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let begun = std::time::Instant::now();
     cluster.nodes[0].stop().await;
@@ -204,6 +204,8 @@ async fn a_member_with_an_emptied_directory_is_rejected() {
     cluster.stop().await;
 }
 
+/// A missing log directory may only have been moved. The operator confirms the loss by creating an empty one, and the
+/// leader then refills the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_log_is_gone_starts_only_with_an_empty_log_directory() {
     let mut cluster = Cluster::start(3, default_options).await;
@@ -220,7 +222,7 @@ async fn a_member_whose_log_is_gone_starts_only_with_an_empty_log_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_has_other_names_or_is_in_use_is_rejected() {
+async fn a_start_fails_with_a_changed_cluster_or_node_name_or_a_directory_in_use() {
     let mut cluster = Cluster::start(1, default_options).await;
     cluster.stop().await;
     let node = &mut cluster.nodes[0];

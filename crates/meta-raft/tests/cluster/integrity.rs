@@ -9,8 +9,8 @@ use meta_types::{AlarmKind, Batch, Command, Origin, Sequenced};
 use crate::common::*;
 
 /// Starts three replicas and waits until they have applied their startup entries, so that a test cannot skip one of
-/// those. A replica without the cluster info would not compare hashes, and one without a proposer's registration would
-/// reject that proposer's alarm.
+/// those. A replica without the cluster info would not compare hashes. A replica that skipped a peer's `RegisterOrigin`
+/// would reject that peer's commands, including its alarm. The put through each replica waits for that registration.
 async fn settled_cluster() -> Cluster {
     let cluster = Cluster::start(3, default_options).await;
     for i in 0..3 {
@@ -55,7 +55,8 @@ async fn a_diverged_replica_stops_and_recovers_after_a_restart() {
     wait_for_same_state(&cluster).await;
     assert!(cluster.at(0).core().read().alarms().is_empty());
     cluster.stop().await;
-    // The replica's state has been verified, so its next start does not wait for the others.
+    // A replica that has diverged starts only once its hash matches the majority's. That has happened, so it can now start
+    // while the others are down.
     cluster.nodes[1].start().await;
     cluster.stop().await;
 }
@@ -85,6 +86,7 @@ async fn a_replica_that_still_diverges_after_a_restart_fails_to_start() {
             core.apply(EntryPosition { index: applied.index + 1, ..applied }, batch);
         }
     }
+    // Replicas 0 and 2 have used up the next log index, so only replica 1 applies the entry at that index.
     write(cluster.at(1), "k", "w").await;
     let diverged_id = wait_for(cluster.at(1), |status| status.failed.is_some()).await.member_id;
     cluster.nodes[1].stop().await;
@@ -130,6 +132,7 @@ async fn a_replica_stops_if_a_copy_of_its_directory_has_started() {
         write(cluster.at(original), "k", "v").await;
     }
 
+    // The copy has the original's name and advertised address, but listens on a port of its own.
     let options = cluster.nodes[original].options.clone();
     let copy = cluster.add_node("copy").await;
     copy.options = options;

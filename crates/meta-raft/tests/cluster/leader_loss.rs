@@ -109,6 +109,7 @@ async fn acknowledged_writes_are_applied_exactly_once_across_leader_failures() {
         journals.push(journal);
     }
     for i in 0..3 {
+        // A read barrier: the journals are compared with the replica's local state.
         cluster.at(i).read_index(TIMEOUT).await.unwrap();
         journals.iter().for_each(|journal| assert_matches_journal(cluster.at(i), journal));
     }
@@ -202,6 +203,8 @@ async fn leadership_is_transferred_on_request() {
     cluster.stop().await;
 }
 
+/// Followers normally vote for no other candidate during the leader's lease, which lasts `election_max`. They end the lease
+/// early if the leader's port refuses connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_stopped_leader_is_replaced_before_its_lease_expires() {
     let lease = Duration::from_secs(5);
@@ -242,6 +245,7 @@ async fn an_idle_leader_does_not_hand_over_to_a_dead_follower() {
     // Let the stopped follower miss a few heartbeats.
     tokio::time::sleep(4 * fast_timing().heartbeat).await;
     let leader = cluster.leader().await;
+    // The read makes the live follower respond. Of two followers with equal logs, `hand_over` picks the last to respond.
     cluster.at(leader).read_index(TIMEOUT).await.unwrap();
     assert!(cluster.at(leader).hand_over(TIMEOUT).await, "the live follower becomes the leader");
     cluster.stop().await;

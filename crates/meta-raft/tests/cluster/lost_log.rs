@@ -1,4 +1,5 @@
-//! Tests that a replica whose log has lost acknowledged entries does not vote until it has them again.
+//! Tests that a replica whose log has lost acknowledged entries does not vote until it has them again. Also tests losses
+//! that cannot be repaired: the replica must then stop or fail to start.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -53,7 +54,7 @@ async fn assert_writes_survive(damage: fn(&Path)) {
     cluster.nodes[2].start().await;
     // Replicas 1 and 2 both lack the last writes, so they must not elect a leader.
     assert!(try_write(cluster.at(2), "without a quorum", Duration::from_secs(3)).await.is_err());
-    assert_eq!(cluster.at(1).damage_report().unrepaired, 1);
+    assert_eq!(cluster.at(1).damage_report().unrepaired, 1); // The whole log counts as one damaged record.
     // Replica 0 returns and resends the entries. Afterwards replica 1 votes again.
     cluster.nodes[0].start().await;
     cluster.wait_until_serving().await;
@@ -101,8 +102,8 @@ async fn a_replica_stops_if_the_cluster_has_lost_committed_entries() {
     let backup = files.map(|path| (std::fs::read(&path).unwrap(), path));
     cluster.nodes[0].start().await;
     cluster.nodes[1].start().await;
-    // Commit writes on replicas 0 and 1 only. Replica 0 can detect their loss only if the new history has a later term
-    // at the index of one of them, so write many.
+    // Commit writes on replicas 0 and 1 only. Replica 0 can detect their loss only if the history that replaces them
+    // has a later term at the index of one of them, so write many.
     for _ in 0..50 {
         write(cluster.at(0), "lost", "v").await;
     }

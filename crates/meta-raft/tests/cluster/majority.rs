@@ -1,4 +1,7 @@
 //! Tests `form_by_majority`, which bootstraps a cluster as soon as a majority of its initial members is up.
+//!
+//! The members that are present at the bootstrap are the *founders*. Each absent member gets a *vacant slot* in the
+//! membership, which it claims when it starts.
 
 use std::io;
 use std::time::Duration;
@@ -35,7 +38,7 @@ fn vacant_slots(status: &RaftStatus) -> usize {
 async fn three_of_five_form_without_the_first_and_the_others_join_later() {
     let mut cluster = prepare(5).await;
     // List the first member under another spelling of its address (a leading zero in the port). Its slot then has the
-    // listed address, not the advertised one.
+    // listed address, and the member must be able to claim the slot although it advertises another one.
     let alias = cluster.nodes[0].options.peer_addr.replace(':', ":0");
     cluster.nodes.iter_mut().for_each(|node| node.options.initial[0].peer_addr = alias.clone());
     start(&mut cluster, &[1, 3, 4]).await;
@@ -137,6 +140,8 @@ async fn members_with_and_without_form_by_majority_form_one_cluster() {
     join_all(formed).await;
 }
 
+/// The feature level (the cluster's protocol version) rises only to what the members support. Each founder reports its
+/// level during the bootstrap, and the leader uses that report if the founder is down, even without `form_by_majority`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_founder_that_is_down_does_not_hold_back_the_feature_level() {
     let mut cluster = Cluster::prepare(3, default_options).await;
