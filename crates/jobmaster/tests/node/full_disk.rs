@@ -93,6 +93,7 @@ async fn a_job_does_not_start_without_space_for_its_exit_record() {
     file.set_len(file.metadata().unwrap().len() - 2 * 4096).unwrap();
     drop(file);
     let job = cluster.admit(spec(&program, fake_main::FILLS_DISK, &[&starts.to_string_lossy()])).await;
+    // A false start is an attempt that did not start main().
     cluster.until_job(&job, "a failed start", |job| job.false_starts() > 0).await;
     assert!(!starts.exists(), "main() must not start");
     let first = a.first_attempt(&job);
@@ -127,6 +128,7 @@ fn a_full_disk_drops_whole_lines_of_output() {
     }
     let head = logs::read(dir.path(), "stdout", 0, usize::MAX).unwrap().bytes;
     let tail = logs::read(dir.path(), "stdout", head.len() as i64, usize::MAX).unwrap().bytes;
+    // Unmount the tmpfs, so that the temporary directory can be deleted.
     assert!(Command::new("umount").arg("--lazy").arg(dir.path()).status().unwrap().success());
     // The lines that were written while the disk was full are missing between `head` and `tail`.
     assert!(all.starts_with(&head) && all.ends_with(&tail));
@@ -197,6 +199,7 @@ async fn files_of_a_job_that_filled_the_disk_are_evicted_before_its_exit_reaches
     }
     let cluster = Cluster::new().await;
     let (options, store) = (cluster.options("a"), Arc::new(Faulty::new((*cluster.kv).clone(), [])));
+    // The job writes 36 MiB, which leaves less than the fifth of the disk that the node keeps free.
     mount_tmpfs(&options.host.work_dir, "size=40m");
     let a = cluster.node_with_store(store.clone(), options).await;
     let program = deploy(&cluster, &a, "app").await;

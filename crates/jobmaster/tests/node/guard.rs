@@ -153,6 +153,7 @@ fn sigkill_of_the_guards_parent_kills_the_whole_tree() {
         std::os::unix::process::CommandExt::process_group(&mut parent, 0);
         let mut parent = parent.args(["-c", &script]).spawn().unwrap();
         wait_for_tree(&attempt);
+        // This kills the shell and its `sleep`. The guard survives, because it has started its own session.
         let group = Pid::from_raw(parent.id() as i32).unwrap();
         rustix::process::kill_process_group(group, Signal::KILL).unwrap();
         parent.wait().unwrap();
@@ -189,6 +190,7 @@ fn the_attempt_is_killed_at_the_deadline_which_a_keep_alive_extends() {
         guard.stdin.as_mut().unwrap().write_all(line.as_bytes()).unwrap();
         let exit = wait_for_exit(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.signal), (Cause::Deadline, Some(libc::SIGKILL)), "{isolation:?}");
+        // The guard kills the attempt 200 ms before the deadline, so that it has time to record the cause.
         let late = Duration::from_nanos(Boottime::now().as_ns().saturating_sub(extended.as_ns()));
         assert!(
             extended.left() <= Duration::from_millis(200),
@@ -199,6 +201,7 @@ fn the_attempt_is_killed_at_the_deadline_which_a_keep_alive_extends() {
     }
 }
 
+/// Both processes get SIGSTOP. Shortly before the deadline, a kernel timer resumes the guard with SIGCONT.
 #[test]
 fn a_stopped_guard_and_a_stopped_init_do_not_delay_the_deadline() {
     for isolation in isolations() {
@@ -274,6 +277,7 @@ fn an_idle_guard_never_wakes_up() {
     let attempt = attempt("exec sleep 1000", Isolation::Namespace);
     let mut guard = start(&attempt, TIMEOUT * 10);
     until("the program", || process_count(&attempt) > 0);
+    // The guard may still be starting in the first intervals, so only the quietest one counts.
     let mut fewest = u64::MAX;
     for _ in 0..5 {
         let before = sleeps_and_ticks(guard.id());
@@ -322,7 +326,7 @@ fn terminate_gives_the_children_time_to_clean_up_after_the_program_has_exited() 
 }
 
 #[test]
-fn endless_output_is_bounded_on_disk() {
+fn output_over_the_limit_keeps_its_first_and_last_lines() {
     let attempt =
         attempt("i=0; while [ $i -lt 2000 ]; do echo line $i; i=$((i+1)); done", Isolation::Namespace);
     assert!(wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt).is_success());
@@ -390,6 +394,7 @@ fn a_fork_bomb_stops_at_the_process_limit_and_is_killed_completely() {
     for (number, isolation) in isolations().into_iter().enumerate() {
         let bomb = attempt(FORK_BOMB, isolation);
         let spec = bomb.dir.read_spec().unwrap();
+        // The name of the attempt's cgroup contains the job's id, which must therefore be unique on this host.
         let job = format!("bomb-{number}-{}", std::process::id());
         let limits = Limits { processes: Some(20), ..Limits::default() };
         bomb.dir.prepare(&Spec { job: job.clone(), limits, ..spec }).unwrap();
@@ -444,8 +449,9 @@ fn without_namespaces_the_guard_falls_back_to_being_a_subreaper() {
 #[test]
 fn a_guard_whose_parent_is_already_dead_starts_nothing() {
     let attempt = attempt(TREE, Isolation::Subreaper);
+    // The control pipe's writing end is dropped at once, as if the node had died.
     let (closed, _) = std::io::pipe().unwrap();
-    // Wait for the end of the pipe, because a process that another test is starting may still hold its writing end.
+    // Wait for EOF, because a process that another test is starting may still hold the writing end.
     assert_eq!(std::io::read_to_string(&closed).unwrap(), "");
     let mut guard = Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"));
     guard.arg(attempt.dir.path()).arg(Boottime::NEVER.as_ns().to_string()).stdin(closed);
@@ -486,10 +492,12 @@ fn leftover_processes_of_an_earlier_attempt_are_killed_before_the_next_one_start
         KillOnDrop(command.spawn().unwrap())
     };
     for isolation in isolations() {
-        // `JOB_MARK` identifies the processes of all attempts of one job.
+        // `JOB_MARK` identifies the processes of all attempts of one job. It has the job's id and the id of the
+        // operation that created the job's package, which differs between clusters.
         let (mut leftover, mut unrelated) = (spawn_marked("job/op-1/"), spawn_marked("job/op-2/"));
         let attempt = attempt("true", isolation);
         let mut spec = attempt.dir.read_spec().unwrap();
+        // A guard searches for leftovers only from the second attempt on.
         spec.attempt = 2;
         spec.env.insert(JOB_MARK.into(), "job/op-1/".into());
         attempt.dir.prepare(&spec).unwrap();
@@ -517,7 +525,8 @@ fn the_next_attempt_waits_until_a_killed_leftover_has_released_its_locks() {
     command.args(["-c", "exec 9> lock; flock 9; exec tail"]).env(JOB_MARK, "job/large/");
     let mut leftover =
         KillOnDrop(command.current_dir(attempt.dir.current_dir()).stdin(Stdio::piped()).spawn().unwrap());
-    // `tail` buffers these 300 MiB, so the kernel needs some time to free the killed process's memory.
+    // The leftover holds the lock, and its `tail` buffers these 300 MiB. The kernel therefore needs some time to free
+    // the killed process's memory.
     let megabyte = vec![0; 1 << 20];
     (0..300).for_each(|_| leftover.0.stdin.as_mut().unwrap().write_all(&megabyte).unwrap());
     let exit = wait_for_exit(&mut start(&attempt, TIMEOUT), &attempt);

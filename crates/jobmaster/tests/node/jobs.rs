@@ -1,7 +1,8 @@
 //! Tests the life cycle of a job's process on a node: start, exit, cancellation and failover.
 //!
 //! A script stands in for `java`, and the entry class (a constant of `fake_main`) selects what it does. A job
-//! counts as *created* once its program has started successfully; an earlier failure is a failure of the submission.
+//! counts as *created* once its program has run for 1 s or exited with 0; an earlier failure is a failure of the
+//! submission.
 
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -90,7 +91,7 @@ async fn a_failed_job_reports_the_cause() {
     let exit = cluster.until_exit(&cluster.admit(without_class).await).await;
     assert_eq!(exit.class.as_deref(), Some("NO_ENTRY_CLASS"));
 
-    // The program exits with 4 after 1.3 s. By then the job counts as created, so its submission has succeeded.
+    // The program exits with 4 after 1.3 s. The job counts as created after 1 s, so its submission has succeeded.
     let job = cluster.admit(spec(&program, fake_main::EXITS_WITH_CODE, &["4", "1.3"])).await;
     let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Failed);
@@ -185,6 +186,7 @@ async fn a_cancelled_job_gets_sigterm_and_is_killed_if_it_ignores_it() {
         cluster.cancel(&job).await;
         let (state, exit, _) = cluster.until_ended(&job).await;
         assert_eq!(state, JobState::Canceled, "{class}");
+        // `Cluster::cancel` gives the reason "cancel".
         assert_eq!(exit.text, "cancel", "{class}: the exit must have the reason of the cancellation");
         let (_, output) = a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
         // Only the program that handles SIGTERM prints "terminated".
@@ -385,6 +387,7 @@ async fn a_restarted_node_reports_its_jobs_exit_and_reclaims_its_name_immediatel
 
     // Start the node while the earlier process's lease is still alive.
     let mut options = cluster.options("a");
+    // Also check that the node applies `job.retention` to a job whose exit it finds at startup.
     options.job_retention = std::time::Duration::ZERO;
     let a = cluster.node_with(options).await;
     let (state, _, record) = cluster.until_ended(&job).await;

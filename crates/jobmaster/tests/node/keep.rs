@@ -121,6 +121,7 @@ async fn a_kept_job_survives_two_outages_and_finishes_in_its_first_attempt() {
     let fixture = Fixture::start().await;
     let guard_pid = fixture.guard_pid(&fixture.kept_job);
     let before_outages = fixture.cluster.job(&fixture.kept_job).await;
+    // The ordinary job leaves node `a` in the first outage, so its failover is checked only then.
     for round in 0..2 {
         fixture.partition().await;
         if round == 0 {
@@ -191,8 +192,8 @@ async fn a_force_cancelled_kept_job_ends_immediately_and_is_killed_when_its_node
     fixture.a.stop().await;
 }
 
-/// The node stops during the outage, which ends the job. Only the node's next process, on the same work directory, can
-/// confirm that the job is dead.
+/// The node stops during the outage, which kills the job's process. Only the node's next process, on the same work
+/// directory, can confirm that the job is dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kept_job_whose_node_stops_in_an_outage_restarts_only_when_the_node_returns() {
     let fixture = Fixture::start().await;

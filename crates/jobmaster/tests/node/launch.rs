@@ -51,6 +51,7 @@ async fn options_and_variables_reach_the_program_and_secrets_stay_off_its_comman
     for line in ["option=-Da=b c\n", "JOB_NAME=x=y z\n"] {
         assert!(output.contains(line), "{output}");
     }
+    // An option with a secret goes into a file instead of the command line, so the fake `java` does not print it.
     assert!(!output.contains("hunter2"), "{output}");
 
     // The node rejects a variable that it sets itself, and a non-ASCII argument in the C locale. A dispatcher of an
@@ -62,6 +63,8 @@ async fn options_and_variables_reach_the_program_and_secrets_stay_off_its_comman
     node.stop().await;
 }
 
+/// A JVM falls back to ASCII if its locale is not installed, so the node must substitute an installed UTF-8 locale.
+/// `-XshowSettings:properties` makes the JVM print the properties that it has decoded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_ascii_text_survives_a_locale_that_is_not_installed() {
     if testkit::lacks_program("java") {

@@ -52,6 +52,7 @@ async fn unused_files_are_collected_without_a_restart() {
     let a = cluster.node("a").await;
     let kept = deploy(&cluster, &a, "kept").await;
     let b = cluster.node("b").await;
+    // Node `a` coordinates this package, but keeps no copy. The test removes it later to trigger a collection.
     let removed = deploy_to(&cluster, &a, "removed", "nodes=b").await;
     // Start an upload, and send only the first of its two files.
     let file = |path: &str, bytes: &[u8]| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes).to_string() });
@@ -76,7 +77,7 @@ async fn unused_files_are_collected_without_a_restart() {
     let foreign_file = a.work_dir.join("icp-store/blobs/README");
     std::fs::write(&foreign_file, "not a blob").unwrap();
 
-    // Removing a package that this node coordinated triggers a collection.
+    // Removing a package that node `a` coordinated triggers a collection there.
     cluster.remove(&removed.unit).await;
     cluster.until_absent(&removed.unit).await;
     until_gone(&[&staged, &trashed, &unreferenced_blob]).await;

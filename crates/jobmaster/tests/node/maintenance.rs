@@ -98,6 +98,7 @@ async fn a_flipped_bit_is_detected_and_repaired_from_another_node() {
     assert_eq!(found["repair"], json!({ "state": "BEGUN", "uses": 0 }));
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
     assert_eq!(verify(&b, &program, REPAIR).await["rows"], json!([]));
+    // `deploy` gave `app.jar` the content "not read".
     assert_eq!(std::fs::read(file(&b, "app.jar")).unwrap(), b"not read");
     assert_eq!(
         std::fs::metadata(file(&b, "lib/dep.jar")).unwrap().ino(),
@@ -142,7 +143,8 @@ async fn missing_and_extra_files_are_detected_and_repaired() {
     assert!(b.has(&program.unit, "lib/dep.jar") && a.has(&program.unit, "lib/dep.jar"));
 }
 
-/// The node must not repair the copy from its own corrupt blob, report it as PRESENT after a restart, or delete it.
+/// The package's only copy is corrupt. The node must not repair the copy from its own corrupt blob, report it as
+/// PRESENT after a restart, or delete it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_only_copy_is_reported_and_kept() {
     let cluster = Cluster::new().await;
@@ -181,9 +183,11 @@ async fn a_copy_whose_record_was_deleted_is_verified_before_it_becomes_present()
     b.stop().await;
     flip_bit(&b, "lib/dep.jar");
     let scope = Scope::package(&program.unit);
+    // Delete the record of the copy, as a dispatcher does for a dead node.
     commit(&*cluster.kv, &scope, |view| dead_copy(view, &program.unit, "b")).await.unwrap();
     let b = cluster.node("b").await;
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
+    // The file has its original content again.
     assert_eq!(std::fs::read(file(&b, "lib/dep.jar")).unwrap(), b"dep");
     assert_eq!(verify(&b, &program, REPORT_ONLY).await["rows"], json!([]));
 }
@@ -226,6 +230,7 @@ async fn twenty_concurrent_pulls_share_one_transfer() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let program = deploy_to(&cluster, &a, "app", "copies=1").await;
+    // Node `b` joins after the create, so it has no copy.
     let b = cluster.node("b").await;
     let pulls = join_all((0..20).map(|_| post(&b, "/packages/app/1.0.0/pull"))).await;
     for (status, body) in pulls {
@@ -306,6 +311,7 @@ async fn a_pull_fails_without_a_source_on_a_timeout_and_during_a_removal() {
     let (status, body) = post(&b, "/packages/app/1.0.0/pull?timeout_ms=200").await;
     assert_eq!((status, body["reason"].as_str()), (504, Some("TIMEOUT")), "{body}");
 
+    // The unresponsive node never deletes its copy, so the removal stays in progress.
     cluster.remove(&unit("app")).await;
     let (status, body) = post(&b, "/packages/app/1.0.0/pull").await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("UNIT_NOT_READY")), "{body}");

@@ -17,6 +17,7 @@ async fn a_job_that_succeeds_during_a_store_outage_is_recorded_as_finished() {
     let cluster = Cluster::new().await;
     let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let mut options = cluster.options("a");
+    // The lease must outlast the outage.
     options.lease = Duration::from_secs(30);
     let a = cluster.node_with_store(kv.clone(), options).await;
     let b = cluster.node("b").await;

@@ -107,6 +107,7 @@ fn campaign_output_is_bounded_recent_and_cut_between_lines() {
         let (dir, mut rng) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed));
         let limit = 4 + (rng.random_range(0..4000) >> rng.random_range(0..5));
         let all = random_lines(&mut rng, limit);
+        // The writer hard-links each segment into this directory, for log shippers.
         fs::create_dir(dir.path().join("shipped")).unwrap();
         let mut log = LogWriter::open(dir.path(), "stdout", limit as u64);
         let (mut written, mut at) = (0, 0);
@@ -175,7 +176,8 @@ async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
     let program = deploy(&cluster, &node, "app").await;
-    // The program prints its arguments, and exits with 4. The job counts as created by then, so it restarts.
+    // The program signals that its job is created and then exits with 4, so the job restarts. It also prints its
+    // arguments, whose 300 lines exceed the 4096 bytes of output that the store keeps.
     let mut failing =
         spec(&program, fake_main::SIGNALS_CREATED_AND_EXITS, &["4", &"a line of output\n".repeat(300)]);
     failing.configuration.insert("engine.process.created".into(), "signal".into());
@@ -205,7 +207,7 @@ async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
     assert!(status == 501 && text.contains("an earlier release started the attempt"), "{status} {text}");
     node.stop().await;
 
-    // An earlier release deletes only the attempt's own directory.
+    // Delete only the attempt's own directory, as an earlier release does. That orphans its directory for shippers.
     fs::remove_dir_all(own_dir(3)).unwrap();
     let restarted = cluster.node("a").await;
     // The node's first cleanup of output runs 30 s after its start.

@@ -133,6 +133,7 @@ async fn twenty_jobs_on_a_node_without_the_package_make_one_download() {
     let a = cluster.node("a").await;
     let program = deploy_to(&cluster, &a, "app", "copies=1").await;
     let mut options = cluster.options("b");
+    // Node `b` has no copy. The scheduler places all jobs there, because it has the most free slots.
     options.slots = 40;
     let b = cluster.node_with(options).await;
     let mut jobs = Vec::new();
@@ -239,8 +240,9 @@ async fn a_node_rolls_back_a_create_whose_reservation_got_no_response() {
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
 }
 
+/// Node `full` has no disk space, so the create fails. The store then rejects the writes of the rollback for a while.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollback_that_timed_out_completes_when_the_store_is_available_again() {
+async fn a_failed_rollback_completes_when_the_store_accepts_writes_again() {
     let cluster = Cluster::new().await;
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
@@ -276,6 +278,7 @@ async fn a_copy_on_a_dead_node_is_replicated_to_another_node() {
     let (holders, spare): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.has(&app, "d.jar"));
     assert_eq!(holders.len(), 2);
     assert_eq!(spare.len(), 1);
+    // Stop the holder that did not coordinate the create.
     let stopped = holders.iter().find(|node| node.name != "n1").unwrap();
     stopped.stop().await;
     cluster
@@ -289,6 +292,7 @@ async fn a_copy_on_a_dead_node_is_replicated_to_another_node() {
     records::commit(&*cluster.kv, &Scope::package(&app), |view| dead_copy(view, &app, &stopped.name))
         .await
         .unwrap();
+    // With true, nodes that have failed to fetch the package would retry at once.
     let has_new_source = false;
     let assign = |view: &records::View| records::packages::assign_copies(view, &app, has_new_source);
     records::commit(&*cluster.kv, &Scope::package(&app), assign).await.unwrap();

@@ -111,6 +111,7 @@ async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_remove
     let op = package_record(&cluster).await.unwrap().op;
     let program = PackageRef { unit: unit("app"), op };
     let mut options = cluster.options("late");
+    // The scheduler places the jobs on this node, because it has the most free slots.
     options.slots = 40;
     let late = cluster.node_with(options).await;
     let mut jobs = Vec::new();
@@ -149,7 +150,8 @@ async fn a_one_byte_difference_fails_the_register_and_the_error_names_the_node_a
         assert_untouched(&cluster, &untouched).await;
     }
 
-    // A register of only the two equal nodes succeeds. Neither it nor the removal touches the third node's files.
+    // A register of only the two equal nodes succeeds, even if `b` coordinates it. Neither the register nor the removal
+    // touches the files of `b`.
     let (status, body) = register(&nodes[1], "nodes=c,a").await;
     assert_eq!((status, rows(&body)), (200, vec![("a", "*", "OK"), ("c", "*", "OK")]), "{body}");
     let digest = body["digest"].as_str().unwrap().to_owned();
@@ -208,6 +210,7 @@ async fn missing_or_unusable_files_are_reported_by_node_and_file() {
         assert_eq!(status, 400, "{query}: {body}");
     }
     assert_eq!(package_record(&cluster).await, None);
+    // An inspection is a node's report on its files for one register. No register has the id `none`.
     assert_eq!(a.get_status("/packages/app/1.0.0/inspection?op=none").await, 404);
 }
 
@@ -231,7 +234,7 @@ async fn a_register_from_an_allowed_directory_copies_the_files_and_keeps_the_ori
         options
     };
     let (a, b) = (cluster.node_with(allowing_libs("a")).await, cluster.node_with(allowing_libs("b")).await);
-    // The register fails while that node is a target. It succeeds on `a` and `b`, even if that node coordinates it.
+    // The register fails while `restricted` is a target. It succeeds on `a` and `b`, even through `restricted`.
     let (status, body) = register(&a, &from).await;
     assert_eq!((status, rows(&body)), (409, vec![("restricted", "*", "NOT_ALLOWED")]), "{body}");
     cluster.until_absent(&unit("app")).await;
@@ -273,6 +276,7 @@ async fn stalled_register() -> StalledRegister {
     write_files(&root(&b), &FILES);
     let before = [snapshot_files(&root(&a)), snapshot_files(&root(&b))];
     *store_of_a.package_fault.lock() = PackageFault::FailReady;
+    // The long timeout keeps the coordinator from rolling the register back during the test.
     let url = a.url("/packages/app/1.0.0/register?timeout_ms=600000");
     tokio::spawn(async move { peer::client().post(url).send().await });
     let both_adopted = |view: &View| {
@@ -361,6 +365,7 @@ async fn a_late_target_adopts_its_files_only_if_they_are_equal() {
     let cluster = Cluster::new().await;
     let nodes = [cluster.node("a").await, cluster.node("b").await, cluster.node("c").await];
     nodes[..2].iter().for_each(|node| write_files(&root(node), &FILES));
+    // Node `c` lacks the second file.
     write_files(&root(&nodes[2]), &[FILES[0]]);
     let before = snapshot_files(&root(&nodes[2]));
     let (status, body) = register(&nodes[0], "nodes=a").await;
@@ -399,6 +404,7 @@ async fn a_node_releases_the_files_of_a_rolled_back_register_before_the_next_one
     let op = package_record(&cluster).await.unwrap().op;
     disconnect(&cluster, &store_of_a, "a").await;
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
+    // Roll the register back, as a dispatcher does after its grace period.
     commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
     commit(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
     cluster.until_absent(&app).await;

@@ -1,5 +1,5 @@
-//! Tests jobs on hosts that deny cgroups, or one of the steps that isolate a job. The library `deny-steps.c` is
-//! preloaded into the job guard to inject the faults.
+//! Tests jobs on hosts that deny cgroups or one of the steps that isolate a job, and a node's report of a full disk.
+//! The library `deny-steps.c` is preloaded into the job guard to inject the faults.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -49,7 +49,8 @@ async fn run(cluster: &Cluster, options: NodeOptions, class: &str) -> (JobState,
 async fn a_job_starts_whichever_step_of_the_isolation_fails() {
     let cluster = Cluster::new().await;
     let injector = compile_injector(&cluster);
-    // Find out whether this host allows user namespaces at all.
+    // Find out whether this host allows user namespaces at all. Mounting `/proc` is optional, so denying it as well
+    // must not prevent the start.
     let unprivileged = denying("root-clone,proc-mount", &injector, cluster.options("first"));
     let (state, exit, guard_json) = run(&cluster, unprivileged, fake_main::SUCCEEDS).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
@@ -85,6 +86,7 @@ async fn a_configured_isolation_is_used_and_never_weakened() {
     let (state, _, guard_json) = run(&cluster, options, fake_main::SUCCEEDS).await;
     assert_eq!((state, guard_json["isolation"].as_str()), (JobState::Finished, Some("subreaper")));
 
+    // The configured user namespace cannot be set up. The job must wait, and not fall back to a subreaper.
     let mut options = denying("setgroups", &compile_injector(&cluster), cluster.options("b"));
     options.host.isolation = "user-namespace".into();
     let node = cluster.node_with(options).await;
@@ -100,6 +102,7 @@ async fn a_configured_isolation_is_used_and_never_weakened() {
 async fn a_job_over_its_memory_limit_is_killed_and_the_failure_names_the_limit() {
     let cluster = Cluster::new().await;
     let injector = compile_injector(&cluster);
+    // Without a cgroup, the guard enforces the limit itself, by sampling the memory of the job's processes.
     let mut options = denying("job-group", &injector, cluster.options("a"));
     options.host.limit_memory = Some(ByteSize(24 << 20));
     let (state, exit, _) = run(&cluster, options, fake_main::HOLDS_32_MB).await;
@@ -126,6 +129,7 @@ async fn a_jvm_runs_under_a_memory_limit_without_a_control_group() {
 async fn a_node_reports_that_its_disk_is_full() {
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
+    // No disk has this much free space.
     options.host.min_free = ByteSize(1 << 60);
     let node = cluster.node_with(options).await;
     let problem = cluster

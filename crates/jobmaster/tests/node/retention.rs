@@ -7,6 +7,8 @@ use meta_client::Kv as _;
 
 use crate::common::{Cluster, deploy, fake_main, spec};
 
+/// The longest retention in the cluster applies. The store remembers the settings of a node that has stopped, so its
+/// value still counts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_uses_the_longer_retention_of_a_node_that_has_stopped() {
     let cluster = Cluster::new().await;

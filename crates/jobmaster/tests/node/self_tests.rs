@@ -26,7 +26,8 @@ impl Java {
     async fn start_node(cluster: &Cluster) -> (Self, TestNode) {
         let java = Self { home: cluster.dir.path().join("jdk") };
         fs::create_dir(&java.home).unwrap();
-        // Each self-test appends one byte to the file `tests`. The first line makes the script fail without `$JOB_ID`.
+        // Each self-test appends one byte to the file `tests`. The script fails without `$JOB_ID`, which checks that a
+        // self-test has the variables of a job: an operator's wrapper of `java` may read them.
         let script = format!(
             r#"#!/bin/sh
 : "${{JOB_ID:?}}"
@@ -90,12 +91,16 @@ async fn a_job_moves_off_a_node_with_broken_java_which_gets_no_jobs_until_it_is_
     assert_eq!(java.self_test_count(), 2, "a failing program must trigger a self-test");
 
     fs::write(java.home.join("broken"), "").unwrap();
+    // The attempt on `a` fails exactly like the self-test, so main() has not started. The job therefore moves, although
+    // its restart strategy is `None`.
     assert_eq!(run(fake_main::SUCCEEDS).await, (JobState::Finished, "a then b".into()));
     let fault = until_fault_reported(&cluster).await;
     assert!(fault.contains("java exits with code 4: Error: missing JVM"), "{fault}");
     assert_eq!(run(fake_main::SUCCEEDS).await, (JobState::Finished, "b".into()));
 
     fs::remove_file(java.home.join("broken")).unwrap();
+    // After the repair, `a` gets jobs again. The next program prints a line that the self-test does not print, which
+    // shows that its main() has started.
     until_fault_cleared(&cluster).await;
     assert_eq!(
         run(BREAKS_JAVA_WHILE_RUNNING).await,

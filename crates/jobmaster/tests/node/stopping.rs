@@ -196,6 +196,7 @@ async fn a_failed_main_restarts_according_to_its_restart_strategy() {
         spec
     };
     let mark = cluster.dir.path().join("was-here");
+    // A job counts as created once its program has run for 1 s, and only a created job is restarted.
     // The first job fails only once. The second always exits with 4 after 1.3 s, and the third does so immediately.
     let recovers = cluster.admit(with_one_restart(fake_main::FAILS_ONCE, &[&mark.to_string_lossy()])).await;
     let fails = cluster.admit(with_one_restart(fake_main::EXITS_WITH_CODE, &["4", "1.3"])).await;
@@ -220,6 +221,7 @@ async fn a_failed_main_restarts_according_to_its_restart_strategy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_whose_guard_cannot_start_moves_to_another_node_or_fails() {
     let cluster = Cluster::new().await;
+    // Node `a` has the most slots, so every job is placed there first.
     let guard = vec!["/no/such/guard".into()];
     let a = cluster.node_with(NodeOptions { slots: 8, guard, ..cluster.options("a") }).await;
     let program = deploy(&cluster, &a, "app").await;
@@ -263,6 +265,7 @@ async fn a_guard_that_exits_immediately_is_restarted_with_a_backoff() {
     assert_eq!(state, JobState::Failed);
     assert_eq!(exit.class.as_deref(), Some("OWNER_LOST"));
     assert_eq!(record.attempt, 1);
+    // Unlike the first job, this one has the default strategy, which restarts a job whose process is lost.
     let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let record = cluster.until_job(&job, "a third attempt", |job| job.attempt == 3).await;
     let (first, third) = (record.attempts[0].started_at_ms, record.attempts[2].started_at_ms);
@@ -374,6 +377,8 @@ async fn a_restarting_node_keeps_its_name_reserved_for_its_work_directory() {
     let cluster = Cluster::new().await;
     let mut node = cluster.node("a").await;
     let program = deploy(&cluster, &node, "app").await;
+    // The name is reserved in two ways. Without a job, the node revokes its lease and reserves the name under a new
+    // one. With a job, it keeps its lease, so that its next process can reattach to the job.
     for has_job in [false, true] {
         if has_job {
             cluster
@@ -385,6 +390,7 @@ async fn a_restarting_node_keeps_its_name_reserved_for_its_work_directory() {
         // Make the record of another process that has the same name, but another work directory.
         other_node.boot = "other".into();
         other_node.work_dir = Some("other".into());
+        // Stop the node as for a restart in place.
         node.shutdown.begin_restart();
         node.stop().await;
         // That process must wait for the name. `until_free` reports why it waits through the callback.

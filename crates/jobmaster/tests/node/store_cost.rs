@@ -96,6 +96,7 @@ async fn concurrent_creates_of_equal_content_write_their_manifest_once_each() {
     let node = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     // The first call starts the recording of requests.
     store.take_requests();
+    // Slow writes make the creates overlap. All packages have the same files, and so share one manifest.
     store.slow_writes(Duration::from_millis(30));
     let names = Vec::from_iter((0..16).map(|number| format!("app-{number}")));
     join_all(names.iter().map(|name| deploy(&cluster, &node, name))).await;

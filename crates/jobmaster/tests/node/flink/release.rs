@@ -19,12 +19,14 @@ async fn a_lease_is_not_released_during_a_submission() {
     let release = || release_lease(&*fixture.cluster.kv, "a", dead_work_dir.path(), job_retention);
     fs::write(dead_work_dir.path().join("boots"), "another-boot\n").unwrap();
     assert!(!release().await.unwrap(), "the lease of another directory's process must not be revoked");
+    // With the real `boots`, the directory looks like that of the process that holds the lease.
     fs::copy(node.work_dir.join("boots"), dead_work_dir.path().join("boots")).unwrap();
 
     let running = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&running).await;
     // This main() waits for a file that never appears, so its submission stays in flight.
     let submitting = fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &["/nonexistent"]).await;
+    // The first start of main() was that of `running`.
     fixture.until_main_starts(2).await;
     let outcome = release().await;
     assert!(matches!(&outcome, Err(ReleaseError::Submitting(job)) if *job == submitting), "{outcome:?}");

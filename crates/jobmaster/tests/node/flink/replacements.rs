@@ -1,4 +1,5 @@
-//! Tests standby JobManagers, and the processes that start before a drain moves an application.
+//! Tests standby JobManagers, and *replacements*: the processes that start on another node before a drain stops the old
+//! processes of an application.
 //!
 //! A standby, like each TaskManager, has its own job record. `orders` is the deployment under test.
 
@@ -98,10 +99,11 @@ async fn a_drain_moves_an_application_only_when_all_replacements_have_started() 
     // While `slow_start` is held, the replacement TaskManager cannot register.
     let (node_b, slow_start) = (orders.second_node().await, processes.later_task_managers.lock().await);
     orders.cluster.drain("a").await;
-    // The standby replaces the JobManager, and `taskmanager-3` replaces `taskmanager-1`.
+    // The standby replaces the JobManager, and `taskmanager-3` replaces `taskmanager-1`. Number 2 is the standby.
     let old_and_new = ["jobmanager", "standby", "taskmanager-1", "taskmanager-3"];
     until_processes(&processes, &job, &old_and_new).await;
-    // Wait for longer than a process would wait for a replacement that cannot be placed.
+    // A drain waits only 5 s (`PLACEMENT_TIMEOUT`) for a replacement to get a node. This replacement has a node, so the
+    // old processes must keep waiting after that time.
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert_eq!(processes.of(&job), old_and_new);
     drop(slow_start);

@@ -17,7 +17,8 @@ use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
 
 use crate::common::{Cluster, TestNode, deploy, spec};
 
-/// Set in a test's child process: the descriptor of the guard's binary, whose path the child may not be able to reach.
+/// The name of a variable that is set only in a test's child process. Its value is an open descriptor of the guard's
+/// binary, because the child's user may have no access to the binary's path.
 const GUARD: &str = "SANDBOX_TEST_GUARD";
 const UNPRIVILEGED_ID: u32 = 65533;
 

@@ -2,7 +2,7 @@
 //! processes that the test set up.
 //!
 //! `$TOP` is the test's directory, and `sesame` is the content of every secret. `$TOP/a` is the node's work directory,
-//! and jobs may write to `$TOP/shared`.
+//! and jobs may write to `$TOP/shared`. In a script, `await FILE` waits until `$TOP/shared/FILE` exists.
 //!
 //! `runs_in_child_as` reruns a test in child processes as other users. The parent process then returns early.
 
@@ -50,7 +50,7 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
         return;
     }
     let host = Host::new().await;
-    // All are readable by every user, so only the sandbox protects them.
+    // These files are readable by every user, so only the sandbox protects them.
     for file in ["etc/open", "etc/node/password", "etc/node/copy", "etc/other/tls.key", "replica/wal"] {
         host.write(file, "sesame", 0o666);
     }
@@ -130,6 +130,8 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     node.stop().await;
 }
 
+/// While a job runs, a hidden file and a hidden directory are replaced by renames, as in a key rotation. If the sandbox
+/// only covered them with mounts, the renames would expose them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secret_stays_hidden_when_it_is_renewed_while_a_job_runs() {
     if !allows_namespaces() {
@@ -163,6 +165,7 @@ async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
     host.write("replica/wal", "sesame", 0o644);
     let before = snapshot_files(&host.top.join("replica"));
     let mut options = host.options();
+    // In this mode the node checks `$JOB_CREATED_FILE`, which the job makes a dangling link.
     options.host.created = "signal".into();
     let (node, program) = host.start(options).await;
     // The job tries to replace the files that the node writes with links, and leaves an unreadable directory for the
@@ -202,6 +205,7 @@ async fn a_killed_guard_leaves_no_process_and_the_memory_limit_holds() {
 }
 
 /// The environment of a detached child. Without namespaces, a marker in the environment identifies a job's processes.
+/// With a PID namespace, a child must be killed even if it has cleared its environment.
 enum ChildEnvironment {
     Inherited,
     Cleared,

@@ -1,4 +1,4 @@
-//! Tests secured nodes on hosts that allow only part of the sandbox, or none of it.
+//! Tests secured nodes (`security.enable`) on hosts that allow only part of the sandbox, or none of it.
 //!
 //! Jobs are shell scripts. `$TOP` is the test's directory, `$TOP/a` is the node's work directory, and `$NODE` is the
 //! node's process id. `await FILE` waits until `$TOP/shared/FILE` exists.
@@ -44,6 +44,8 @@ async fn root_without_namespaces_runs_jobs_as_another_user_and_warns() {
     let neighbor = "echo x > mine; echo $$ > $TOP/shared/pid; : > $TOP/shared/started; await never";
     let neighbor = host.submit(&program, neighbor).await;
     host.until_shared("started").await;
+    // `$PPID` is the guard's init, and `../stdout.9` is a name that the node would read as a segment of the job's
+    // output.
     let denied = [
         "cat $TOP/tls.key",
         "cat /proc/$NODE/environ",
@@ -58,8 +60,8 @@ async fn root_without_namespaces_runs_jobs_as_another_user_and_warns() {
     ];
     let prelude = format!("{} NEIGHBOR={neighbor}", prelude());
     host.check(&node, &program, &prelude, &ALWAYS_ALLOWED, &[&denied[..], &ALWAYS_DENIED].concat()).await;
-    // This test's node adopts no orphans, so the detached process must keep the environment marker by which it is
-    // found.
+    // A node inside the test's process is not a subreaper, so it can find the detached process only by the marker in
+    // its environment.
     kill_guard_and_expect_no_overlap(&host, &node, &program, ChildEnvironment::Inherited).await;
     node.stop().await;
 }
@@ -75,6 +77,7 @@ async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
     }
     let (host, pki) = (Host::new().await, TestPki::new());
     let mut options = secured(&host, &pki, "confined");
+    // This isolation uses no namespaces, which leaves only Landlock.
     options.host.isolation = "subreaper".into();
     let key = options.host.security.key_file.display().to_string();
     let (node, program) = host.start(options).await;
@@ -130,6 +133,7 @@ async fn a_host_without_namespaces_and_landlock_gets_a_warning_or_an_error() {
     let error = started.err().unwrap().to_string();
     assert!(error.contains("job.sandbox.mode") && error.contains("isolation = subreaper"), "{error}");
 
+    // From here on, the kernel appears to have no Landlock.
     deny_call(libc::SYS_landlock_create_ruleset);
     let started = Node::start(host.cluster.kv.clone(), without_namespaces("confined"), Shutdown::new()).await;
     let error = started.err().unwrap().to_string();
@@ -155,6 +159,8 @@ async fn a_host_without_namespaces_and_landlock_gets_a_warning_or_an_error() {
     node.stop().await;
 }
 
+/// A Landlock rule applies to an inode, so it does not cover a file that a rename has put in its place. The job must
+/// still be able to read that file, but not to write it or to read its sibling.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_under_landlock_reads_a_file_that_the_host_has_replaced() {
     if !runs_in_child_as(&[NodeUser::Unprivileged]) {

@@ -40,6 +40,7 @@ fn with_flink(host: &Host) -> NodeOptions {
     let mut options = host.options();
     options.host.flink_home = host.top.join("flink");
     options.host.flink_state_dir = host.path("state");
+    // Start Flink through the scripts above, instead of starting its JVM directly.
     options.host.flink_direct_start = false;
     options.host.sandbox.hidden_paths = vec![host.path("keys")];
     options
@@ -57,7 +58,7 @@ enum Handle {
 }
 
 /// Writes a Flink `_metadata` file with these state handles into `directory`.
-fn snapshot(host: &Host, directory: &str, handles: &[Handle]) {
+fn write_snapshot(host: &Host, directory: &str, handles: &[Handle]) {
     // Pad the file, so that the first path spans two of the 256 KiB chunks that the node reads.
     let mut bytes = MAGIC.as_bytes().to_vec();
     bytes.resize((256 << 10) - 30, 0);
@@ -88,9 +89,9 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
     }
     let host = Host::new().await;
     let node = host.cluster.node_with(with_flink(&host)).await;
-    snapshot(&host, &format!("state/{SAVEPOINT}"), &[]);
+    write_snapshot(&host, &format!("state/{SAVEPOINT}"), &[]);
     fs::create_dir_all(host.path("state/deployments/empty/checkpoints")).unwrap();
-    // A directory is occupied only if it contains state.
+    // `/state/occupied` reports whether a directory contains state. Empty subdirectories do not count.
     let used = SAVEPOINT.split_once("/savepoints").unwrap().0;
     for (directory, expected) in
         [(used, "true"), ("deployments/empty", "false"), ("deployments/absent", "false")]
@@ -120,29 +121,30 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
         format!("old/{EARLIER_JOB_ID}/shared"),
     ];
     let mut files = Vec::from_iter(needed.iter().map(|directory| format!("{directory}/file")));
-    // These two are not reported: every job sees `shared/`, and the second path is not in Flink's layout.
+    // The directories of these two files are not reported: every job sees the top-level `shared/`, and the second path
+    // is not in Flink's layout.
     files.extend([format!("shared/{EARLIER_JOB_ID}/shared/file"), "data/shared/input".into()]);
     files.iter().for_each(|file| drop(host.write(file, "", 0o644)));
     let mut handles = Vec::from_iter(files.into_iter().map(Handle::File));
     handles.push(Handle::Inline(format!("deleted/{EARLIER_JOB_ID}/shared/inline")));
-    snapshot(&host, &format!("old/{JOB_ID}/chk-7"), &handles);
+    write_snapshot(&host, &format!("old/{JOB_ID}/chk-7"), &handles);
     let report = inspect(&node, &host.path(&format!("old/{JOB_ID}/chk-7"))).await;
     let references = needed.map(|directory| host.path(&directory));
     let directory = host.path(&format!("old/{JOB_ID}/chk-7"));
     assert_eq!(report, json!({ "directory": directory, "references": references, "problem": null }));
     // A copied savepoint does not need the original that its inline state is named after. Every job sees
     // `shared/`, so the report lists no directory.
-    snapshot(&host, "shared/s", &[Handle::Inline(format!("state/{SAVEPOINT}/inline"))]);
+    write_snapshot(&host, "shared/s", &[Handle::Inline(format!("state/{SAVEPOINT}/inline"))]);
     let report = inspect(&node, &host.path("shared/s")).await;
     assert_eq!(report, json!({ "directory": null, "references": [], "problem": null }));
 
     // Each unusable snapshot is reported with its cause.
     host.write("old/text/_metadata", "not Flink's", 0o644);
     for directory in ["keys/s", "state", "old/private"] {
-        snapshot(&host, directory, &[]);
+        write_snapshot(&host, directory, &[]);
     }
-    snapshot(&host, "old/moved", &[Handle::File(format!("deleted/{JOB_ID}/shared/file"))]);
-    snapshot(&host, "old/forged", &[Handle::File(format!("state/../keys/{JOB_ID}/shared/file"))]);
+    write_snapshot(&host, "old/moved", &[Handle::File(format!("deleted/{JOB_ID}/shared/file"))]);
+    write_snapshot(&host, "old/forged", &[Handle::File(format!("state/../keys/{JOB_ID}/shared/file"))]);
     symlink(host.path(&format!("old/{JOB_ID}")), host.path("state/deployments/old/savepoints/link")).unwrap();
     symlink(host.path(&format!("state/{SAVEPOINT}")), host.path("shared/link")).unwrap();
     // The node must not decode `%6f` to `o`.
@@ -160,6 +162,7 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
         ("state/deployments/old/savepoints/link/chk-7", "symbolic link"),
         ("shared/link", "symbolic link"),
     ];
+    // Only a root node runs its jobs as another user, who cannot read this file.
     if geteuid().is_root() {
         host.write("old/private/_metadata", MAGIC, 0o600);
         unusable.push(("old/private", "who may not read"));
@@ -198,6 +201,8 @@ async fn start_application(host: &Host, program: &PackageRef, readable: &[String
 
 /// Checks that a JobManager and a TaskManager can read their start state, but cannot modify it or read other files.
 async fn check_processes(host: &Host, options: NodeOptions) {
+    // `foreign` is a directory of checkpoint files outside the node's state directory. `linked` becomes a link to a
+    // directory that the application must not read.
     let (foreign, linked) = (format!("old/{JOB_ID}/shared"), "deployments/old/savepoints/link");
     for file in
         [format!("state/{SAVEPOINT}"), foreign.clone(), "state/deployments/old/ha".into(), "old".into()]
