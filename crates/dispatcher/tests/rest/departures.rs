@@ -9,8 +9,8 @@ async fn a_lost_node_gets_an_expiring_departure_record_and_a_stopped_dispatcher_
     let cluster = Cluster::with_dispatchers(1).await;
     let kv = cluster.kv.clone();
     let departed = || departed(&View::from(kv.snapshot())).unwrap();
-    // A dispatcher detects a loss promptly only if it has seen the node alive, so each node lives for one poll interval.
-    // Start and kill one node after another, until the departure of an earlier one has a lease.
+    // A dispatcher detects a loss promptly only if it has seen the node alive. It polls every second, so each node lives
+    // for 1.2 s. Start and kill one node after another, until the departure of an earlier one has a lease.
     let mut departure = None;
     for number in 0..10 {
         let node = cluster.add_fake_node(&format!("n{number}"), Slots(1)).await;
@@ -22,6 +22,7 @@ async fn a_lost_node_gets_an_expiring_departure_record_and_a_stopped_dispatcher_
         node.die();
     }
     let (_, seen) = departure.expect("a departure is attached to a lease");
+    // `stopped` marks a clean shutdown. A node that has departed without that mark is lost.
     assert!(seen.left_at_ms.is_some() && !seen.stopped, "{seen:?}");
     cluster.stop().await;
     let departed = departed();

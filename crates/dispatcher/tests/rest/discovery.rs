@@ -30,6 +30,7 @@ async fn target_names(cluster: &Cluster) -> Vec<String> {
 /// Fakes the record of a first attempt of an application's JobManager on node `d1`, which has no Flink to run one.
 async fn fake_first_attempt(cluster: &Cluster, job: &str) {
     let key = format!("/job/{job}");
+    // A job is `prepared` once the dispatcher has written its application's record, after which the job can be placed.
     cluster.until_true(|| async { cluster.record(&key).contains(r#""prepared":true"#) }).await;
     testkit::eventually_async(WAIT_TIMEOUT, "the attempt is recorded", || async {
         let mut record: Value = serde_json::from_str(&cluster.record(&key)).unwrap();
@@ -63,6 +64,7 @@ impl Fixture {
             );
         }
         let settings = json!({ "engine": "flink", "db.url": "${secret:long}", "db.pin": "${secret:short}" });
+        // The labels falsely claim that the run belongs to a deployment and a schedule. They must not become target labels.
         let run = json!({
             "triggerId": "t", "jobId": JOB, "jarId": cluster.upload().await, "mode": "application",
             "flinkConfiguration": settings, "labels": { "deployment": "theirs", "schedule": "theirs" },
@@ -75,6 +77,7 @@ impl Fixture {
             "a waiting run must not be a target"
         );
         fake_first_attempt(&cluster, JOB).await;
+        // Fake the attempt's directory. The marker `reports-metrics` says that the process has the metrics reporter.
         let attempt = dir.path().join("work/jobs").join(JOB).join("1");
         for name in ["launch", "tmp"] {
             fs::create_dir_all(attempt.join(name)).unwrap();
@@ -99,6 +102,7 @@ impl Fixture {
         response.text.lines().map(Into::into).collect()
     }
 
+    /// Asserts that a scrape fails with this status and cause, and that the error does not reveal the secret `long`.
     async fn assert_fails(&self, status: u16, cause: &str) {
         let response = self.scrape().await;
         assert!(response.status == status && response.error().contains(cause), "{response:?}");
@@ -151,6 +155,7 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_forge_target_l
         "__scheme__": "https", "__metrics_path__": format!("/a b/metrics/jobs/{JOB}"), "metastore_cluster": "c",
         "metastore_role": "flink", "instance": "t/jobmanager", "run": "t", "process": "jobmanager",
     });
+    // The JobManager is listed after the dispatcher and its node.
     assert_eq!(listed[2], json!({ "targets": ["proxy.test"], "labels": labels }));
     assert_eq!(listed[0]["labels"]["__metrics_path__"], "/metrics", "a dispatcher is scraped directly");
 
@@ -195,9 +200,11 @@ async fn a_report_is_converted_without_secrets_and_without_the_labels_of_targets
             "task_attempt_num": number, "host": "h", "task_name": "a \"b\"\n\\é", "subtask_index": "7",
         })
     };
+    // A label whose name is reserved or invalid gets the prefix `exported_`.
     let forged = json!({ "deployment": "theirs", "metastore_cluster": "c", "__name__": "up", "1 a": "b" });
     // Flink cuts the name of an operator at 80 characters, here in the middle of the secret.
     let cut = format!("{}open \"ses", "x".repeat(71));
+    // The secret `7` is masked as a `pin`, but not as the `subtask_index` above, where masking would merge subtasks.
     let secrets = json!({ "url": "db?p=open \"sesame\"!", "pin": "7", "operator_name": cut });
     let lines = fixture.convert(json!([
         group(&attempt("0"), "a.in", "1.0"),
@@ -248,10 +255,12 @@ async fn a_report_must_be_a_recent_regular_file() {
     let fixture = Fixture::start().await;
     fixture.assert_fails(503, "not reported any metrics yet").await;
     fixture.convert(json!([])).await;
+    // A report may be at most 30 s old.
     File::open(fixture.report()).unwrap().set_modified(SystemTime::now() - Duration::from_secs(60)).unwrap();
     fixture.assert_fails(503, "may be frozen").await;
     fs::write(fixture.report(), vec![b' '; (4 << 20) + 1]).unwrap();
     fixture.assert_fails(503, "exceeds 4194304 bytes").await;
+    // The parser's error would quote this part of a secret.
     fs::write(fixture.report(), r#"{"v":"sesame"}"#).unwrap();
     fixture.assert_fails(502, "malformed").await;
 

@@ -46,6 +46,7 @@ async fn a_waiting_run_reports_its_failing_reconciler_until_it_recovers() {
     let (cluster, store) = start_with_denied_writes("/job-application/").await;
     let fields = json!({ "mode": "application", "parallelism": 1, "flinkConfiguration": {} });
     assert_ok(&cluster.submit("alice", "t", &cluster.upload("alice").await, fields).await);
+    // The console's start page, `/ui/`, shows the health verdict.
     let routes = ["/run-async/t", "/ui/runs/t", "/ui/"];
     until_failure(Failure::Reported, &cluster, "applications", &routes).await;
     // Unlike a viewer, an admin sees the reconciler's error in the body.

@@ -26,6 +26,7 @@ async fn a_lost_admission_response_is_resolved_by_reading_the_run_back() {
     let node = cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
+    // The store applies the next transaction that writes a run, but its response is lost.
     store.fail_writes("/run/", Fault::AnswerLost, 1);
     let response = cluster.post(D1, "/run-async", &body).await;
     assert_eq!((response.status, response.text.as_str()), (200, r#"{"request-id":"T1"}"#));
@@ -63,6 +64,7 @@ async fn a_submission_to_a_leaderless_store_returns_503_and_creates_no_run() {
     let (cluster, store) = faulty_cluster().await;
     cluster.add_fake_node("n1", Slots(2)).await;
     let jar = cluster.upload().await;
+    // As without a leader, no write of a run is sent, so the dispatcher knows that the run was not accepted.
     store.fail_writes("/run/", Fault::NotSent, u32::MAX);
     let response =
         cluster.post(D1, "/run-async", &json!({ "triggerId": "T1", "jarId": jar }).to_string()).await;
@@ -113,6 +115,7 @@ async fn the_run_of_a_dead_dispatcher_is_adopted_and_completed() {
     let done = cluster.until_completed(D2, "T1").await;
     assert!(done.json["operation"]["jobid"].is_string(), "{}", done.text);
     assert_eq!(node.starts(), 0);
+    // A run has an owner key only until it completes.
     assert_eq!(cluster.count("/run-owner/"), 0);
     cluster.stop().await;
 }
@@ -158,6 +161,7 @@ async fn a_job_that_loses_the_only_node_reports_why_it_waits_and_resumes_on_a_ne
     let cluster = Cluster::with_dispatchers(2).await;
     let only = cluster.add_fake_node("n1", Slots(1)).await;
     let jar = cluster.upload().await;
+    // Every submission below uses this job id, so all but the first are duplicates.
     let job = format!("{:032x}", 0xc5);
     let body = |trigger: &str| {
         json!({ "triggerId": trigger, "jarId": jar, "jobId": job, "entryClass": RUNS_FOREVER }).to_string()
@@ -169,6 +173,7 @@ async fn a_job_that_loses_the_only_node_reports_why_it_waits_and_resumes_on_a_ne
         assert_eq!(cluster.post(dispatcher, "/run-async", &body("T2")).await.status, 409);
         assert_eq!(cluster.post(dispatcher, &format!("/jars/{jar}/run"), &body("T1")).await.status, 400);
     }
+    // The job must be able to restart even after its JAR was deleted.
     assert_eq!(cluster.delete(D2, &format!("/jars/{jar}")).await.status, 200);
     only.die();
     let wait_reason = || async {
@@ -195,7 +200,8 @@ async fn a_job_that_loses_the_only_node_reports_why_it_waits_and_resumes_on_a_ne
     cluster.stop().await;
 }
 
-/// The job has `on-lost-store: keep`, and the forced cancel arrives before the loss of its node is detected.
+/// A job with `on-lost-store: keep` may outlive its node's lease, so an ordinary cancel would wait for the node to return.
+/// A forced cancel must not wait, even if it arrived before the loss of the node was detected.
 #[tokio::test]
 async fn a_forced_cancel_completes_if_the_node_is_lost_afterwards() {
     let cluster = Cluster::with_dispatchers(1).await;
@@ -220,6 +226,7 @@ async fn a_forced_cancel_completes_if_the_node_is_lost_afterwards() {
 #[tokio::test]
 async fn an_unclaimed_job_is_placed_on_another_node() {
     let cluster = Cluster::with_dispatchers(1).await;
+    // The job is first placed on this node, the only one so far.
     let unresponsive = cluster.add_non_claiming_node("deaf", Slots(8)).await;
     let jar = cluster.upload().await;
     cluster.post(D1, "/run-async", &json!({ "triggerId": "T1", "jarId": jar }).to_string()).await;
@@ -243,6 +250,7 @@ async fn a_client_disconnect_does_not_cancel_its_job() {
     let jar = cluster.upload().await;
     let path = format!("/jars/{jar}/run");
     let blocking = run_body(BLOCKS_IN_MAIN);
+    // The response waits for main(), which blocks. The timeout drops the request, as a client's disconnect does.
     let request = cluster.post(D1, &path, &blocking);
     assert!(tokio::time::timeout(Duration::from_millis(200), request).await.is_err());
     cluster.until_true(|| async { node.starts() == 1 }).await;
@@ -259,6 +267,7 @@ async fn a_new_run_is_immediately_visible_on_another_dispatcher() {
     for i in 0..200 {
         let trigger = format!("T{i}");
         let body = json!({ "triggerId": trigger, "jarId": jar }).to_string();
+        // Submit to the two dispatchers in turn, and read from the other one.
         assert_eq!(cluster.post(i % 2, "/run-async", &body).await.status, 200);
         assert_eq!(cluster.get((i + 1) % 2, &format!("/run-async/{trigger}")).await.status, 200);
     }

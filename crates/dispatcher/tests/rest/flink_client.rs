@@ -63,10 +63,12 @@ async fn forwarded_requests_use_the_configured_credentials_and_the_dispatchers_p
     let (cluster, _) = start_with_flink_version("2.3.0").await;
     // The client's own credentials, `other:x`, must be replaced by the configured ones.
     let headers = [("authorization", "Basic b3RoZXI6eA=="), ("x-forwarded-prefix", "/m")];
+    // Flink redirects to `/flink/new`. The dispatcher replaces Flink's prefix with the client's, `/m`.
     let moved = cluster.send(D1, "GET", "/old", &headers, vec![]).await;
     assert_eq!((moved.status, moved.header("location")), (303, Some("/m/new?a=1")));
     let submitted = cluster.send(D1, "POST", "/jobs", &headers, vec![]).await;
     assert_eq!((submitted.status, submitted.json), (202, json!({ "jobUrl": format!("/m/jobs/{JOB}") })));
+    // `/down` imitates a reverse proxy in front of a JobManager that is down.
     let down = cluster.get(D1, "/down").await;
     assert!(down.status == 503 && down.error().contains("a proxy returned 502"), "{}", down.text);
     // The dispatcher adds a trigger id to a savepoint request, even after a byte order mark. The fake echoes the body.
@@ -132,9 +134,11 @@ async fn http_proxy_is_ignored() {
 async fn an_unsupported_operation_reports_the_specific_reason_when_flink_is_configured() {
     let (cluster, jars) = start_with_flink_version("1.20.5").await;
     let jar = cluster.upload().await;
+    // Flink 1.20 has no `run-application`, so the JAR must not be uploaded there.
     let old = cluster.post(D1, &format!("/jars/{jar}/run-application"), NO_BODY).await;
     assert!(old.status == 501 && old.error().contains("the cluster runs 1.20.5"), "{}", old.text);
     assert!(jars.lock().is_empty());
+    // A job that runs as a process cannot take a savepoint, even though a Flink cluster is configured.
     let settings = Part::text("flinkConfiguration", r#"{"engine": "process"}"#);
     let parts = [Part::text("triggerId", "T1"), Part::text("jarId", &jar), settings];
     assert_eq!(cluster.post_multipart(D1, "/run-async", &parts).await.status, 200);

@@ -133,6 +133,7 @@ async fn flink_routes_are_forwarded_and_each_job_is_listed_once() {
     assert_eq!(cluster.post(D1, "/run-async", &body.to_string()).await.status, 200);
     let run: Value = serde_json::from_str(&cluster.record("/run/T1")).unwrap();
     let dispatcher_job = run["job"].as_str().unwrap().to_owned();
+    // From now on, the fake Flink also lists the dispatcher's job, as FINISHED.
     *flink.dispatcher_job.lock() = dispatcher_job.clone();
     let jobs = cluster.get(D1, "/jobs").await.json;
     let wanted =
@@ -147,7 +148,7 @@ async fn flink_routes_are_forwarded_and_each_job_is_listed_once() {
         assert_eq!(response.json["path"], path.split('?').next().unwrap(), "{}", response.text);
         assert_eq!(flink.requests.lock().last().unwrap(), &format!("GET {path}"));
     }
-    // Flink no longer knows this job, so the dispatcher responds from its own record.
+    // The fake Flink returns 404 for this job's details, so the dispatcher responds from its own record.
     let details = cluster.get(D1, &format!("/jobs/{dispatcher_job}")).await;
     assert_eq!((details.status, &details.json["jid"]), (200, &json!(dispatcher_job)));
     let trigger = cluster.get(D1, &format!("/jobs/{dispatcher_job}/savepoints/{}", "d".repeat(32))).await;
@@ -158,8 +159,10 @@ async fn flink_routes_are_forwarded_and_each_job_is_listed_once() {
     cluster.stop().await;
 }
 
+/// A job's engine, Flink or a process, decides who counts the job and who serves its routes. The watch cache holds only
+/// live jobs, so the dispatcher must read the engine of an ended job from the store.
 #[tokio::test]
-async fn an_ended_job_keeps_its_engine_although_it_is_not_cached() {
+async fn an_ended_job_is_still_counted_and_routed_by_its_engine() {
     let (mut cluster, flink) = start_proxy().await;
     cluster.add_dispatcher(Arc::new(cluster.kv.clone())).await;
     cluster.add_fake_node("n1", Slots(2)).await;
@@ -176,8 +179,10 @@ async fn an_ended_job_keeps_its_engine_although_it_is_not_cached() {
     let cancelled =
         async |dispatcher| cluster.get(dispatcher, "/overview").await.json["jobs-cancelled"].clone();
     cluster.until_true(|| async { cancelled(D2).await == 2 }).await;
+    // d1 leaves the Flink job to Flink's own count, which is 0 in the fake. d2 proxies no Flink and counts both jobs.
     assert_eq!(cancelled(D1).await, 1, "the Flink cluster counts the other job");
 
+    // Cancel both jobs again. No cancel, and no request about the process job, may be forwarded to Flink.
     for job in [&on_flink, &in_process] {
         let path = format!("/jobs/{job}");
         let response = cluster.send(D1, "PATCH", &path, &[], Vec::new()).await;
@@ -198,6 +203,7 @@ async fn during_a_store_outage_flinks_jobs_are_served_and_other_jobs_return_503(
     let store = cluster.faulty_store();
     let address = flink.address.lock().clone();
     cluster.add_flink_proxy(store.clone(), address).await;
+    // Flink does not know this job, so only the store can tell whether it exists.
     let other = format!("/jobs/{}", "c".repeat(32));
     assert_eq!(cluster.get(D2, &other).await.status, 404);
     store.set_unreachable(true);
@@ -241,9 +247,11 @@ async fn a_disposal_keeps_its_trigger_id() {
     let (cluster, flink) = start_proxy().await;
     let begun = cluster.post(D1, "/savepoint-disposal", r#"{ "savepoint-path": "file:/s" }"#).await;
     let read = format!("/savepoint-disposal/{}", begun.json["request-id"].as_str().unwrap());
+    // The JobManager restarts before the result is read, so the first read triggers the disposal again.
     flink.triggers.lock().clear();
     assert_eq!(cluster.get(D1, &read).await.json["status"]["id"], "IN_PROGRESS");
     assert_eq!(cluster.get(D1, &read).await.json["status"]["id"], "COMPLETED");
+    // The JobManager restarts after the result was read.
     flink.triggers.lock().clear();
     assert_eq!(cluster.get(D1, &read).await.json["status"]["id"], "COMPLETED", "the result must be stored");
     assert_eq!(*flink.disposals.lock(), [r#""file:/s""#; 2]);
@@ -269,11 +277,13 @@ async fn a_plan_is_computed_by_flink_and_the_jar_is_deleted_there_afterwards() {
 #[tokio::test]
 async fn a_duplicate_job_graph_submission_also_returns_202() {
     let (cluster, flink) = start_proxy().await;
+    // The dispatcher parses the job id from the file name: it is the 32 digits after `flink-jobgraph-`.
     let request = format!("{{\"jobGraphFileName\":\"flink-jobgraph-{FLINK_JOB}123.bin\"}}");
     let parts = [
         support::http::Part::text("request", &request),
         support::http::Part::file("file_0", "g.bin", b"graph"),
     ];
+    // The fake Flink rejects the second submission with 500 and a `DuplicateJobSubmissionException`.
     for _ in 0..2 {
         let response = cluster.post_multipart(D1, "/v1/jobs", &parts).await;
         assert_eq!(

@@ -30,6 +30,7 @@ async fn a_hosting_dispatcher_is_also_a_server_node() {
     let jar = cluster.upload().await;
     let list = cluster.get(D1, "/jars").await;
     assert_eq!(list.json["files"][0]["entry"], json!([{ "name": "Hello", "description": null }]));
+    // The failure `NO_JAVA` shows that the dispatcher's own node tried to start the job.
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
     assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
     let done = cluster.until_completed(D1, "T1").await;
@@ -106,6 +107,7 @@ async fn a_package_is_created_inspected_and_removed_through_the_rest_api() {
     let not_ready = cluster.post(D1, "/run-async", &with("mylib:1.0.0")).await;
     assert_eq!(not_ready.status, 404, "{}", not_ready.text);
     assert_eq!(cluster.delete(D1, "/icp/mylib/1.0.0").await.status, 404);
+    // `x` is not a removal mode.
     assert_eq!(cluster.delete(D1, "/icp/My_Lib/1.0.0?mode=x").await.status, 400);
     cluster.stop().await;
 }
@@ -169,6 +171,7 @@ async fn an_unused_private_package_is_removed_automatically() {
         (rejected.status, rejected.error()),
         (400, "private: expected true or false, found \"perhaps\"")
     );
+    // No job uses the package, so it is removed after the test cluster's grace period of 3 s.
     let created = put("?private").await;
     assert_eq!(created.status, 200, "{}", created.text);
     cluster.until_true(|| async { cluster.count("/icp/") == 0 }).await;
@@ -216,10 +219,12 @@ async fn an_upload_started_on_one_dispatcher_continues_on_any_other() {
     // Send each file through a different dispatcher. Wrong content and a wrong offset are rejected first.
     for (dispatcher_index, (_, bytes)) in files.iter().enumerate() {
         let path = format!("/icp/app/1.0.0/files/{}?op={op}", digest(bytes));
-        // `other` is as long as `first`, so its digest is rejected at once. For `second`, it is a partial upload.
+        // The wrong content `other` is as long as `first`, so it completes that file and fails the digest check. It is one
+        // byte shorter than `second`, so there it is accepted as a partial upload.
         let has_same_length = bytes.len() == b"other".len();
         let wrong = cluster.send(dispatcher_index, "PUT", &path, &[], b"other".to_vec()).await;
         assert_eq!(wrong.status, if has_same_length { 422 } else { 200 }, "{}", wrong.text);
+        // The node now holds 0 or 5 bytes of the file, so offset 3 is wrong for both files.
         let wrong_offset =
             cluster.send(dispatcher_index, "PUT", &format!("{path}&offset=3"), &[], b"x".to_vec()).await;
         assert_eq!(

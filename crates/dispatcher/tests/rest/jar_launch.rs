@@ -1,4 +1,5 @@
-//! Tests that a job requires the `jar-launch` capability if only an upgraded node can launch its JAR correctly.
+//! Tests that a job requires the `jar-launch` capability if only an upgraded node can launch its JAR correctly. A node
+//! with that capability applies the manifest's launch attributes, and puts nested JARs on the class path.
 
 use std::io::{Cursor, Write};
 
@@ -18,7 +19,7 @@ fn jar(manifest: &str, entry: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn only_jars_that_need_it_require_the_capability() {
+async fn only_jars_that_need_launch_support_require_jar_launch() {
     let cluster = Cluster::with_dispatchers(1).await;
     cluster.add_fake_node("n1", Slots(16)).await;
     let required = json!(["jar-launch"]);
@@ -30,12 +31,13 @@ async fn only_jars_that_need_it_require_the_capability() {
         (jar("Main-Class: -version\n", "a.txt"), &required),
     ];
     for (number, (bytes, expected)) in cases.iter().enumerate() {
-        let (uploaded, attached) = (format!("a{number:031}"), format!("b{number:031}"));
-        let body = json!({ "jobId": uploaded, "jarId": cluster.upload_as("a.jar", bytes).await });
+        // Each JAR is submitted twice, by JAR id and as an attachment. These are the ids of the two jobs.
+        let (uploaded_job, attached_job) = (format!("a{number:031}"), format!("b{number:031}"));
+        let body = json!({ "jobId": uploaded_job, "jarId": cluster.upload_as("a.jar", bytes).await });
         assert_eq!(cluster.post(D1, "/run-async", &body.to_string()).await.status, 200);
-        let parts = [Part::text("jobId", &attached), Part::file("jarfile", "a.jar", bytes)];
+        let parts = [Part::text("jobId", &attached_job), Part::file("jarfile", "a.jar", bytes)];
         assert_eq!(cluster.post_multipart(D1, "/run-async", &parts).await.status, 200);
-        for job in [&uploaded, &attached] {
+        for job in [&uploaded_job, &attached_job] {
             let record: Value = serde_json::from_str(&cluster.record(&format!("/job/{job}"))).unwrap();
             assert_eq!(&record["requires"], *expected, "job {job}");
         }

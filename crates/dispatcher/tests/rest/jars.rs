@@ -36,11 +36,13 @@ async fn an_upload_fails_over_to_the_next_node() {
     let cluster = Cluster::with_dispatchers(1).await;
     let (one, two) =
         (cluster.add_fake_node("n1", Slots(1)).await, cluster.add_fake_node("n2", Slots(1)).await);
+    // If every node rejects the upload, the client gets the nodes' status.
     one.reject_next_put(507, "no space left");
     two.reject_next_put(507, "no space left");
     let jar = hello_jar();
     let parts = [Part::file("f", "x.jar", &jar)];
     assert_eq!(cluster.post_multipart(D1, "/jars/upload", &parts).await.status, 507);
+    // If only n1 rejects an upload, n2 stores it. Upload several times, because a given upload may not try n1 first.
     one.reject_next_put(507, "no space left");
     for _ in 0..4 {
         cluster.upload().await;
@@ -79,6 +81,7 @@ enum Nodes {
 async fn a_dispatcher_that_reaches_no_node_reports_a_fault_and_is_unready_only_if_another_exists() {
     let mut cluster = Cluster::without_dispatchers();
     let kv = cluster.kv.clone();
+    // The fault is reported only after no node has responded for longer than a lease, so the lease is short.
     cluster.add_dispatcher_with(Arc::new(kv.clone()), |options| options.lease = Duration::from_secs(2)).await;
     let record =
         || View::from(kv.snapshot()).get(&NodeKey { node: "d1".into() }).unwrap().map(|node| node.value);
@@ -132,6 +135,7 @@ async fn a_dispatcher_that_reaches_no_node_reports_a_fault_and_is_unready_only_i
 async fn a_jar_is_usable_from_every_dispatcher() {
     let cluster = Cluster::with_dispatchers(2).await;
     cluster.add_fake_node("n1", Slots(2)).await;
+    // The space and the literal `%20` must survive in the JAR's name and id.
     let jar = cluster.upload_as("my job%20x.jar", &hello_jar()).await;
     let list = cluster.get(D2, "/v1/jars/").await;
     let file = &list.json["files"][0];
@@ -145,7 +149,8 @@ async fn a_jar_is_usable_from_every_dispatcher() {
     cluster.stop().await;
 }
 
-/// A cleaner of temporary files deletes the spool directory while the server runs.
+/// A dispatcher writes an upload to its spool directory before a node stores it. A cleaner of temporary files may delete
+/// that directory while the dispatcher runs.
 #[tokio::test]
 async fn uploads_succeed_after_the_spool_directory_is_deleted() {
     let cluster = Cluster::with_dispatchers(1).await;
@@ -220,7 +225,7 @@ async fn an_upload_above_the_limit_is_413() {
 #[tokio::test]
 async fn head_returns_404_and_metrics_are_served() {
     let cluster = Cluster::with_dispatchers(1).await;
-    // Like Flink, the dispatcher does not route HEAD requests here.
+    // Like Flink, the dispatcher does not serve HEAD on a GET route of Flink's API.
     assert_eq!(cluster.send(D1, "HEAD", "/overview", &[], vec![]).await.status, 404);
     let metrics = cluster.get(D1, "/metrics").await;
     assert!(metrics.text.contains("metastore_dispatcher_run_requests"), "{}", metrics.text);

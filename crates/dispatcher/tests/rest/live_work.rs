@@ -45,6 +45,7 @@ async fn ended_jobs_are_counted_but_not_among_the_live_records() {
         of_kind("/job/").iter().map(|job| &job["value"]["trigger"]).collect::<Vec<_>>(),
         [RUNS_FOREVER]
     );
+    // All three runs are completed: a run completes when main() has created its job or has failed.
     assert!(of_kind("/run/").is_empty() && of_kind("/job-index").is_empty(), "{live}");
     cluster.stop().await;
 }

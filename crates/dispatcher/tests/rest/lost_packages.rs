@@ -14,6 +14,7 @@ use crate::support::{Cluster, D1, Slots};
 async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     let cluster = Cluster::with_dispatchers(1).await;
     let kv = &cluster.kv;
+    // This node never claims a job by itself. The test commits the node's transactions instead.
     let me = cluster.add_non_claiming_node("n1", Slots(1)).await.me();
     let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await, "entryClass": RUNS_FOREVER });
     assert_eq!(cluster.post(D1, "/run-async", &body.to_string()).await.status, 200);
@@ -26,10 +27,12 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     let lease = view.get(&NodeKey::new(&me.node)).unwrap().unwrap().lease;
     kv.lease_keep_alive(lease).await.unwrap();
     let (key, copy) = view.all::<CopyKey>().unwrap().remove(0);
+    // The upload created the only copy of the JAR's package. Reporting that copy as failed loses the package.
     let report = CopyReport { unit: key.unit, op: copy.op.clone(), me: me.clone(), for_job: None };
     let all = Scope::everything();
     let epoch = commit(kv, &all, |view| claim(view, &job, &me, lease)).await.unwrap().result;
     commit(kv, &all, |view| failed(view, &report, "no source")).await.unwrap();
+    // The job may be placed again after 1 ms, so only the lost package keeps it waiting.
     let (now_ms, pause_ms) = (0, Some(1));
     commit(kv, &all, |view| {
         release_job(view, Release::new(&job, epoch, "no source", now_ms).unstarted(pause_ms))

@@ -22,6 +22,7 @@ use crate::support::{Cluster, D1, D2, NO_BODY, Slots, WAIT_TIMEOUT, multipart};
 
 const NO_QUERY: &str = "";
 
+/// A real node in this process. It stores packages on disk, but has no Java.
 struct RealNode {
     node: Node,
     shutdown: Shutdown,
@@ -70,7 +71,7 @@ impl RealNode {
         let mut bytes = std::fs::read(&at).unwrap();
         bytes[0] ^= 1;
         std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o644)).unwrap();
-        // With its old modification time, only a full check finds the damage.
+        // Restore the modification time, so that only a check of the content finds the damage.
         let modified = at.metadata().unwrap().modified().unwrap();
         std::fs::write(&at, bytes).unwrap();
         std::fs::File::open(&at).unwrap().set_modified(modified).unwrap();
@@ -133,6 +134,7 @@ async fn a_check_reports_a_corrupt_file_and_a_repair_restores_it() {
     create(&cluster, "nodes=all").await;
     let clean = check(&cluster, D1, NO_QUERY).await;
     let ok_row = |node: &str| json!({ "node": node, "file": "*", "state": "OK" });
+    // A node whose copy is intact has a single row, with the file `*`.
     assert_eq!(clean["clean"], true);
     assert_eq!(clean["rows"], json!([ok_row("n1"), ok_row("n2")]));
     assert_eq!(clean["files"], 2);
@@ -164,6 +166,7 @@ async fn a_check_reports_a_corrupt_file_and_a_repair_restores_it() {
     register_fake_holder(&cluster, silent.local_addr().unwrap().to_string()).await;
     let found = check(&cluster, D1, "timeout_ms=3000").await;
     let states: Vec<_> = found["rows"].as_array().unwrap().iter().map(|row| &row["state"]).collect();
+    // The rows are for n1, n2 and the fake holder zz.
     assert_eq!(states, ["UNREACHABLE", "OK", "UNREACHABLE"], "{found}");
     assert_eq!(found["rows"][0]["detail"], "the node is not alive");
     assert!(found["rows"][2]["detail"].as_str().unwrap().contains("did not complete the request"), "{found}");
@@ -251,6 +254,7 @@ async fn a_create_and_an_upload_warn_if_only_one_node_has_a_copy() {
         assert_eq!(response.status, 200, "{}", response.text);
         response.headers.get("warning").map(|value| value.to_str().unwrap().to_owned())
     };
+    // 199 is HTTP's code for a miscellaneous warning. The second create is a retry.
     let alone = "199 metastore \"only node n1 holds lib:1.0.0: ";
     for _ in 0..2 {
         assert!(warning(&create("1.0.0").await).unwrap().starts_with(alone));
@@ -290,6 +294,7 @@ async fn a_nodes_inventory_compares_its_records_with_its_disk() {
     let (cluster, dir) = start_dispatchers(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     create(&cluster, NO_QUERY).await;
+    // This package directory has no record in the store.
     std::fs::create_dir_all(n1.work_dir.join("icp/by-hand/2")).unwrap();
     let found = cluster.get(D1, "/nodes/n1/icp").await.json;
     assert_eq!(found["node"], "n1");
@@ -347,8 +352,8 @@ async fn a_recorded_copy_that_is_not_on_disk_is_reported_as_drift() {
     let (cluster, dir) = start_dispatchers(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     create(&cluster, "nodes=n1").await;
-    // A real node would repair its lost copy. So record a copy for a fake node whose address is that of n2, which has
-    // none.
+    // A real node would repair its lost copy. So record a copy for the fake node zz, and give zz the address of n2,
+    // which has no copy on disk.
     let n2 = real_node(&cluster, dir.path(), "n2").await;
     register_fake_holder(&cluster, n2.node.address().to_string()).await;
     let found = cluster.get(D1, "/nodes/zz/icp").await.json;
@@ -386,6 +391,7 @@ async fn refs_and_a_dry_run_predict_the_result_of_a_removal() {
     assert_eq!(refs["nodes"], json!([{ "node": "n1", "status": "PRESENT", "alive": true }]));
     assert_eq!(refs["status"], "READY");
 
+    // An ordinary removal waits for the job that uses the package. A forced removal would end the job.
     let dry = cluster.delete(D1, "/icp/lib/1.0.0?dry-run=true").await.json;
     assert_eq!(dry["from"], "READY");
     assert_eq!(dry["to"], "REMOVING");

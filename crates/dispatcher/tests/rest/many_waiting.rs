@@ -39,13 +39,15 @@ async fn until_quiet(cluster: &Cluster) {
     panic!("the reconcilers still write after {:?}", 40 * QUIET);
 }
 
-/// The slot is often freed and taken again between two polls of a dispatcher, which must still notice the change.
+/// Each waiting job finishes at once, so the slot is often freed and taken again between two polls of a dispatcher. The
+/// dispatcher must still notice the change.
 #[tokio::test]
 async fn all_runs_that_wait_for_one_slot_complete_after_it_is_freed() {
     let cluster = Cluster::with_dispatchers(2).await;
     let _node = cluster.add_fake_node("n", Slots(1)).await;
     let jar = cluster.upload().await;
     post_run(&cluster, &jar, "hold", RUNS_FOREVER).await;
+    // The run completes once its job has started. The job keeps the only slot until it is cancelled.
     let held = cluster.until_completed(D1, "hold").await;
     for number in 0..30 {
         post_run(&cluster, &jar, &format!("w{number}"), "Hello").await;

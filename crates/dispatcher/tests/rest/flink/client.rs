@@ -42,6 +42,7 @@ fn calls() -> Vec<Call> {
     let mut name = String::new();
     let mut calls = Vec::new();
     for line in text.split('\n').filter(|line| !line.is_empty()) {
+        // A line `--- frc:NAME` names the calls that follow it.
         if let Some(next) = line.strip_prefix("--- frc:") {
             name = next.to_owned();
             continue;
@@ -63,7 +64,7 @@ struct Client {
 }
 
 impl Client {
-    /// Replaces a step `<uuid>_NAME` with the id of this session's JAR of that name, if there is one.
+    /// Replaces a path segment `<uuid>_NAME` with the id of this session's JAR of that name, if there is one.
     fn with_jar_id(&self, path: String) -> String {
         let Some(suffix) = path.split('/').find_map(|step| step.strip_prefix("<uuid>")) else { return path };
         match self.jars.iter().find(|id| !suffix.is_empty() && id.ends_with(suffix)) {
@@ -109,6 +110,7 @@ async fn each_recorded_client_call_gets_the_same_status_as_from_flink() {
         let wanted = wanted.map_or(call.status, |(_, status, _)| *status);
         assert_eq!(response.status, wanted, "{}: {}: {}", call.name, call.route(), response.text);
     }
+    // Every listed difference must still be a difference from a recorded call.
     for (route, status, why) in STATUS_DIFFERENCES {
         let call = calls.iter().find(|call| call.route() == *route).expect(route);
         assert!(call.status != *status && !why.is_empty(), "{route}: Flink returns {status} too");

@@ -25,6 +25,7 @@ struct Fields<'a> {
 }
 
 impl Fields<'_> {
+    /// `at` is the JSON path of the values. Of an array, only the first element is compared.
     fn compare(&self, at: &str, ours: &Value, theirs: &Value, other: &Value) -> Option<String> {
         match (ours, theirs) {
             (Value::Object(_), Value::Object(_)) => self.objects(at, ours, theirs, other),
@@ -91,7 +92,7 @@ fn mask(text: &str) -> String {
 fn mask_word(word: &str) -> String {
     let is_id = |text: &str| text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     // Strips the id from `<id>_NAME`.
-    let named = |text: &str| match text.split_once('_') {
+    let without_id = |text: &str| match text.split_once('_') {
         Some((id, name)) if id.len() >= 32 => name.to_owned(),
         _ => text.to_owned(),
     };
@@ -100,15 +101,15 @@ fn mask_word(word: &str) -> String {
     } else if word.trim_end_matches(['.', '\'']).ends_with("flink-web-upload") {
         "DIRECTORY".to_owned()
     } else if word.contains("flink-web-upload") {
-        named(word.rsplit('/').next().unwrap_or(word))
+        without_id(word.rsplit('/').next().unwrap_or(word))
     } else if word.starts_with('/') {
         let steps = word.split('/').map(|step| {
             let bare = step.trim_end_matches('.');
-            if is_id(bare) { step.replace(bare, "ID") } else { named(step) }
+            if is_id(bare) { step.replace(bare, "ID") } else { without_id(step) }
         });
         steps.collect::<Vec<_>>().join("/")
     } else {
-        named(word)
+        without_id(word)
     }
 }
 

@@ -58,6 +58,7 @@ const STATUS: &[(&str, u16, &str)] = &[
 /// The fields that are not compared: the case, the field names (at any depth), and the reason.
 const FIELDS: &[(&str, &[&str], &str)] = &[
     ("get_jars_empty", &["files"], "the JARs are uploaded before the replay"),
+    // `get_jars_` is the recording of `GET /jars/`.
     ("get_jars_", &["files"], "the JARs are uploaded before the replay"),
     ("get_jobmanager_environment", &["options", "classpath"], "there is no JVM"),
     ("get_jobmanager_logs", &["logs"], "the log is on standard error"),

@@ -59,6 +59,7 @@ fn is_no_route(response: &TestResponse, path: &str) -> bool {
     response.status == 404 && texts.iter().any(|text| response.error() == text)
 }
 
+/// A cluster without Flink that has one JAR and one running job.
 struct Fixture {
     cluster: Cluster,
     job: String,
@@ -145,6 +146,7 @@ async fn an_unsupported_method_is_an_unknown_route() {
     let fixture = Fixture::start().await;
     let known = endpoints();
     let mut seen = 0;
+    // `/:*` is Flink's catch-all route for the files of its web UI.
     for (_, path) in known.iter().filter(|(_, path)| path != "/:*") {
         for method in ["PUT", "PATCH", "DELETE", "POST"] {
             if known.contains(&(method.to_owned(), path.clone())) {

@@ -26,7 +26,9 @@ pub fn jar(main_class: Option<&str>) -> Vec<u8> {
 /// Replays one version's recordings in order, and maps the recorded JAR and job ids to the dispatcher's.
 struct Replay {
     cluster: Cluster,
+    /// The dispatcher's JAR ids, by file name.
     jars: BTreeMap<String, String>,
+    /// Pairs of a recorded job id and the dispatcher's job id.
     jobs: Vec<(String, String)>,
     failures: Vec<String>,
 }
@@ -173,6 +175,7 @@ impl Replay {
     }
 }
 
+/// Describes how the dispatcher's response differs from the recorded one, unless [`differences`] lists that difference.
 fn difference(case: &Case, twin: Option<&Case>, response: &TestResponse) -> Option<String> {
     let wanted = differences::status_of(case).unwrap_or(case.status);
     if response.status != wanted {

@@ -111,6 +111,7 @@ async fn a_restarted_job_reports_its_failures_and_restart_count() {
     );
     let metrics =
         fixture.get_json(&job, "/metrics?get=uptime,numRestarts,numberOfCompletedCheckpoints").await;
+    // The uptime of an ended job is -1. A process has no checkpoint metrics, so the third metric is omitted.
     assert_eq!(metrics, json!([{ "id": "uptime", "value": "-1" }, { "id": "numRestarts", "value": "2" }]));
     let config = fixture.get_json(&job, "/config").await;
     let strategy = &config["execution-config"]["restart-strategy"];
@@ -192,6 +193,7 @@ async fn a_get_of_yarn_cancel_cancels_the_job_as_in_flink() {
     fixture.until(&job, "CANCELED").await;
     let none = fixture.get_json(&job, "/exceptions").await;
     assert_eq!(none["root-exception"], Value::Null, "a cancellation is not a failure");
+    // Cancelling a cancelled job succeeds too.
     assert_eq!(fixture.get(&job, "/yarn-cancel").await.status, 202);
     fixture.cluster.stop().await;
 }
@@ -207,6 +209,7 @@ async fn the_job_manager_routes_describe_the_responding_dispatcher() {
         assert_eq!(values.len(), 1, "{key}");
         values[0].clone()
     };
+    // The test cluster sets the first two keys. The next three have their defaults.
     assert_eq!(value_of("node.name").as_str(), "d1", "the configured values");
     assert_eq!(value_of("icp.grace").as_str(), "3s", "the configured values");
     assert_eq!(value_of("parallelism.default").as_str(), "1");
@@ -225,7 +228,7 @@ async fn the_job_manager_routes_describe_the_responding_dispatcher() {
 }
 
 #[tokio::test]
-async fn a_server_node_shows_the_jobs_that_it_runs() {
+async fn a_node_is_shown_as_a_task_manager_with_its_jobs() {
     let fixture = Fixture::start().await;
     let job = fixture.run(&json!({ "entryClass": RUNS_FOREVER, "parallelism": 3 })).await;
     let listed = fixture.cluster.get(D1, "/taskmanagers").await.json["taskmanagers"][0].clone();
@@ -239,8 +242,10 @@ async fn a_server_node_shows_the_jobs_that_it_runs() {
     let slots = node.json["allocatedSlots"].as_array().unwrap();
     assert_eq!(slots.len(), 1, "{}", node.text);
     assert_eq!(slots[0]["jobId"], json!(job));
+    // The job takes three slots, and each slot is reported as one CPU core.
     assert_eq!(slots[0]["resource"]["cpuCores"], json!(3.0));
     assert_eq!(node.json["metrics"]["heapUsed"], 0);
+    // n2 does not exist, and d1 is a dispatcher that runs no node.
     for id in ["n2", "d1"] {
         let none = fixture.cluster.get(D1, &format!("/taskmanagers/{id}")).await;
         let text = format!("Could not find TaskExecutor {id}.");

@@ -10,9 +10,11 @@ use super::rig::{TestServer, form};
 struct Entry {
     name: &'static str,
     content: Vec<u8>,
+    /// The Unix file type and permissions.
     mode: u32,
+    /// The general-purpose flags. Bit 0 means that the entry is encrypted.
     flags: u16,
-    /// If set, this field and the next two put a false value into the headers.
+    /// If set, `crc`, `size` and `local_name` replace the true values in the headers.
     crc: Option<u32>,
     size: Option<u32>,
     local_name: Option<&'static str>,

@@ -32,6 +32,7 @@ fn chunk(body: &[u8]) -> Vec<u8> {
 /// response may be lost if the client has shut down its sending side.
 fn broken_requests() -> Vec<(&'static str, Vec<u8>, Then, &'static str)> {
     let good = form(&[(b"a.jar", b"content"), (b"b.jar", b"more")]);
+    // Cut the form before the end of its closing boundary.
     let cut = &good[..good.len() - 20];
     let large = b"x".repeat(100_000);
     let with_endless_tail = |before: &str| request("PUT", PATH, &[before.as_bytes(), &large].concat());
@@ -154,6 +155,7 @@ async fn unusual_but_valid_bodies_are_accepted() {
         good.len()
     );
     let file_part = good[..good.len() - format!("--{BOUNDARY}--\r\n").len()].to_vec();
+    // The limit of 65536 bytes applies to a part's headers, so a text field may be larger.
     let note = form_of_parts(vec![part(b"form-data; name=\"note\"", &b"x".repeat(200_000)), file_part]);
     for (case, bytes) in [
         ("one chunk", chunked(&chunk(&good))),
@@ -171,6 +173,7 @@ async fn unusual_but_valid_bodies_are_accepted() {
     }
     // With `Expect: 100-continue`, the client gets 100 for valid headers, and otherwise the error before it sends the
     // body.
+    // The second path is invalid, because a package cannot be created with the version `latest`.
     for (path, wanted) in [(PATH, "HTTP/1.1 100"), ("/icp/bad/latest", "HTTP/1.1 400")] {
         let mut socket = TcpStream::connect(server.cluster.dispatchers[0].rest_address).await.unwrap();
         let headers = format!("expect: 100-continue\r\ncontent-length: {}\r\n", good.len());
@@ -226,6 +229,7 @@ async fn a_client_that_is_still_sending_receives_the_error() {
 async fn a_slow_upload_fails_at_its_timeout() {
     let server = TestServer::start().await;
     let good = form(&[(b"a.jar", b"content")]);
+    // Each client declares 100,000 bytes, sends the first 80, and continues with one byte every 100 ms.
     let head =
         with_headers("PUT", "/icp/bad/1.0.0?timeout_ms=1000", "content-length: 100000\r\n", &good[..80]);
     let begun = Instant::now();

@@ -23,6 +23,7 @@ impl TestServer {
         let id = records::keys::encode_segment(listed["id"].as_str().unwrap());
         let packages = self.directory.path().join("work/icp");
         let trees: Vec<_> = std::fs::read_dir(packages).unwrap().flatten().collect();
+        // A JAR is stored as version 1 of a package of its own, as `job.jar` whatever the name of the upload.
         let jars = trees.iter().filter(|tree| tree.path().join("1/job.jar").is_file()).count();
         assert_eq!(jars, 1, "{case}: {trees:?}");
         assert_eq!(self.cluster.delete(D1, &format!("/jars/{id}")).await.status, 200, "{case}");
@@ -57,6 +58,7 @@ async fn only_the_base_name_of_an_uploaded_jar_is_kept() {
         let id = listed["id"].as_str().unwrap();
         assert!(!id.contains('/') && id.ends_with(&format!("_{kept}")), "{id}");
     }
+    // These names are rejected. A part whose file name cannot be parsed does not count as a file.
     for (name, text) in [
         (&b""[..], "Only Jar files are allowed."),
         (b".", "Only Jar files are allowed."),
@@ -110,13 +112,13 @@ async fn a_body_that_is_not_exactly_one_jar_is_rejected_as_in_flink() {
         ),
         ("a length that is too small", jar_with_headers("content-length: 80\r\n"), Then::Read, "received 0."),
         ("no last chunk", jar_with_headers("transfer-encoding: chunked\r\n"), Then::Read, ANY_TEXT),
+        // Flink's error for a body that is not a form names its class `EmptyRequestBody`.
         (
             "no boundary",
             jar_with_headers("content-type: multipart/form-data\r\ncontent-length: 5\r\n"),
             Then::Read,
             "EmptyRequestBody",
         ),
-        // Flink's error for a body that is not a form names its class `EmptyRequestBody`.
         (
             "no form",
             jar_with_headers("content-type: a/b\r\ncontent-length: 5\r\n"),
@@ -129,6 +131,7 @@ async fn a_body_that_is_not_exactly_one_jar_is_rejected_as_in_flink() {
         assert!(status == 400 || is_response_lost, "{case}: {status} {text}");
         assert!(is_response_lost || text.contains(why), "{case}: {text}");
         server.until_clean(case).await;
+        // Repeat the case with a client that disconnects before the last byte.
         server.send(&bytes[..bytes.len() - 1], Then::Disconnect).await;
         server.until_clean(&format!("{case}, with a disconnect")).await;
     }
@@ -143,6 +146,7 @@ async fn a_malicious_jar_is_stored_but_not_unpacked() {
         let reply = server.upload(&form(&[(b"a.jar", &bytes)])).await;
         assert_eq!(reply.status, 200, "{case}: {}", reply.text);
         let listed = server.delete_only_jar(case).await;
+        // `entry` lists the JAR's main classes. It has `Main` if the manifest is readable, and is otherwise empty.
         let entries = listed["entry"].as_array().unwrap();
         assert!(entries.iter().all(|entry| entry["name"] == "Main"), "{case}: {listed}");
         assert!(entries.len() <= 1, "{case}: {listed}");
@@ -154,6 +158,7 @@ async fn a_malicious_jar_is_stored_but_not_unpacked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_run_form_is_rejected_and_leaves_nothing() {
     let server = TestServer::start().await;
+    // Returns a file part: a form of one file without its closing boundary.
     let jar = || {
         form(&[(b"a.jar", b"x")])[..].strip_suffix(format!("--{BOUNDARY}--\r\n").as_bytes()).unwrap().to_vec()
     };

@@ -44,6 +44,7 @@ async fn an_invalid_file_list_is_rejected() {
     // Invalid paths, conflicting paths, and too many files.
     let names = bad_names(&server.outside_path());
     let text = |name: &[u8]| String::from_utf8(name.to_vec()).unwrap();
+    // Unlike a multipart header, JSON can carry these control characters.
     let more = [("a\0b", "the character"), ("a\u{1}b", "the character"), ("a\nb", "the character")];
     let names = names.iter().map(|(name, why)| (text(name), *why));
     for (name, why) in names.chain(more.map(|(name, why)| (name.to_owned(), why))) {
@@ -63,7 +64,7 @@ async fn an_invalid_file_list_is_rejected() {
     let list_of_one =
         |size: Value, hash: &str| json!({ "files": [{ "path": "a", "size": size, "blake3": hash }] });
     let good = digest(b"x");
-    let twice = json!({ "files": [
+    let one_hash_two_sizes = json!({ "files": [
         { "path": "a", "size": 1, "blake3": good }, { "path": "b", "size": 2, "blake3": good },
     ] });
     for (case, list, why) in [
@@ -82,7 +83,7 @@ async fn an_invalid_file_list_is_rejected() {
             ANY_TEXT,
         ),
         ("a size that contradicts the hash", list_of_one(json!(7), &digest(b"")), "cannot have 7 bytes"),
-        ("two sizes of one hash", twice, "cannot have 2 bytes"),
+        ("two sizes of one hash", one_hash_two_sizes, "cannot have 2 bytes"),
     ] {
         assert_rejected(case, list.to_string().as_bytes(), 400, why).await;
     }

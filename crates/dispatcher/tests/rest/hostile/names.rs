@@ -5,7 +5,7 @@ use serde_json::json;
 use super::rig::{ANY_TEXT, TestServer, form, request};
 use crate::support::{D1, NO_BODY};
 
-/// Returns invalid file names, each with text that its error must contain.
+/// Returns invalid file names, each with text that its error must contain. `outside` is an absolute path.
 pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     let mut names: Vec<(Vec<u8>, &str)> = [
         ("../../x", "`..`"),
@@ -31,6 +31,7 @@ pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     .map(|(name, why)| (name.as_bytes().to_vec(), why))
     .into();
     names.push((outside.into(), "absolute"));
+    // The limits are 255 bytes for a component, 64 directories of depth, and 1024 bytes for a path.
     names.push((vec![b'n'; 300], "longer than 255"));
     names.push((b"p/".repeat(70).into_iter().chain(*b"x").collect(), "deeper than"));
     names.push((
@@ -105,6 +106,7 @@ async fn file_names_are_not_decoded_or_expanded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_route_allows_path_traversal_in_its_url() {
     let server = TestServer::start().await;
+    // A name may have at most 128 bytes.
     let long = "n".repeat(129);
     let names = [
         "..%2F..%2Fetc",

@@ -24,6 +24,7 @@ const USER: Validator = |text| records::tokens::check_user_name(text).is_ok();
 fn assert_agrees(at: &str, schema: &Value, is_valid: Validator) {
     let pattern = schema["pattern"].as_str().unwrap_or_else(|| panic!("{at} has no pattern"));
     let pattern = Regex::new(pattern).unwrap();
+    // The longest valid name has 128 bytes. With one more character, `rest` is as long as a job id or a digest.
     let mut texts: Vec<_> = (0..=130).map(|length| "a".repeat(length)).collect();
     for rest in ["a".repeat(31), "a".repeat(63)] {
         texts.extend(('\0'..='ÿ').flat_map(|char| [format!("{char}{rest}"), format!("{rest}{char}")]));
@@ -120,10 +121,11 @@ fn references_have_no_keyword_that_breaks_generated_code() {
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         let (fields, _) = schema::members(&document, schema);
         for (field, schema) in fields {
-            // A `$ref` must have no `default` beside it, and in a `oneOf` no `description`.
+            // With a `default` beside a `$ref`, OpenAPI Generator's Java and Go code does not compile.
             assert!(schema["$ref"].is_null() || schema["default"].is_null(), "{name}.{field}");
         }
         for alternative in schema["oneOf"].as_array().into_iter().flatten() {
+            // With a `description` beside a `$ref` in a `oneOf`, its TypeScript code does not compile.
             assert!(alternative["$ref"].is_null() || alternative["description"].is_null(), "{name}");
         }
     }

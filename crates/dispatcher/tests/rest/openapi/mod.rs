@@ -168,6 +168,7 @@ fn every_route_except_flinks_is_described() {
     for path in literal {
         let root = path.match_indices('/').nth(1).map_or(path, |(at, _)| &path[..at]);
         assert!(
+            // The routes with `/attempts/` are below `/jobs`, but are the dispatcher's own.
             flink_roots.contains(&root) && !path.contains("/attempts/"),
             "{path} has no description: use routes!"
         );

@@ -30,6 +30,7 @@ fn parameters(operation: &Value) -> impl Iterator<Item = &Value> {
     operation["parameters"].as_array().into_iter().flatten().filter(|parameter| parameter["in"] == "query")
 }
 
+/// Returns whether the parameter has a syntax that the value `abc` violates.
 fn has_syntax(parameter: &Value) -> bool {
     let kind = parameter["schema"]["type"].to_string();
     kind.contains("integer")

@@ -23,6 +23,7 @@ struct Checker {
 }
 
 impl Checker {
+    /// Calls the operation with this `operationId`, using its documented method, and expects `status`.
     async fn call(&self, operation: &str, path: &str, status: u16) -> TestResponse {
         self.call_with(operation, path, status, &[], vec![]).await
     }
@@ -65,9 +66,9 @@ async fn responses_conform_to_the_document() {
     let mut cluster = Cluster::without_dispatchers();
     let directory = cluster.add_hosting_dispatcher_with_state("d1").await;
     let checker = Checker { cluster, directory, document: document(), succeeded: Mutex::default() };
-    packages(&checker).await;
+    packages_nodes_and_records(&checker).await;
     runs(&checker).await;
-    sharing(&checker).await;
+    quotas_and_secrets(&checker).await;
     deployments(&checker).await;
     schedules(&checker).await;
     errors(&checker).await;
@@ -89,7 +90,7 @@ async fn responses_conform_to_the_document() {
     checker.cluster.stop().await;
 }
 
-async fn packages(checker: &Checker) {
+async fn packages_nodes_and_records(checker: &Checker) {
     let (form, body) = multipart(&[Part::file("file", "lib/a.txt", b"one")]);
     checker.call_with("icp_create", "/icp/mylib/1.0.0", 200, &[("content-type", &form)], body).await;
     let content = b"listed first";
@@ -105,6 +106,7 @@ async fn packages(checker: &Checker) {
     let op = begun.json["op"].as_str().unwrap();
     checker.call("icp_upload", &format!("/icp/listed/1.0.0/upload?op={op}"), 200).await;
     let file = format!("/icp/listed/1.0.0/files/{digest}?op={op}");
+    // This body has the listed size, but the wrong digest.
     checker.call_with("icp_upload_file", &file, 422, &[], b"another one!".to_vec()).await;
     checker.call_with("icp_upload_file", &file, 200, &[], content.to_vec()).await;
     let ready = || async {
@@ -175,6 +177,7 @@ async fn packages(checker: &Checker) {
 async fn runs(checker: &Checker) {
     let jar = hello_jar();
     let (form, body) = multipart(&[Part::text("triggerId", "T1"), Part::file("jarfile", "hello.jar", &jar)]);
+    // A preview creates no run.
     checker.call_with("run_preview", "/run-preview", 200, &[("content-type", &form)], body.clone()).await;
     checker.call("run_status", "/run-async/T1", 404).await;
     checker.call_with("run_submit", "/run-async", 200, &[("content-type", &form)], body).await;
@@ -207,7 +210,7 @@ async fn runs(checker: &Checker) {
     checker.call("job_cancel", &format!("/jobs/{job}"), 202).await;
 }
 
-async fn sharing(checker: &Checker) {
+async fn quotas_and_secrets(checker: &Checker) {
     let quota = br#"{"memory":"8GiB","cpus":1.5,"waiting":10}"#.to_vec();
     checker
         .call_with("quota_set", "/quotas/alice", 200, &[("content-type", "application/json")], quota)
@@ -234,6 +237,7 @@ async fn deployments(checker: &Checker) {
     checker.call("deployment_describe", "/deployments/other", 404).await;
     checker.call("deployment_metrics", "/deployments/app/metrics", 200).await;
     checker.call("deployment_metrics", "/deployments/other/metrics", 404).await;
+    // Leave state behind for a job that does not exist, so that the listing has an entry to check.
     std::fs::create_dir_all(checker.directory.path().join("state/runs").join("a".repeat(32)).join("ha"))
         .unwrap();
     checker.call("state_list", "/state", 200).await;
@@ -269,7 +273,7 @@ async fn errors(checker: &Checker) {
     checker.call("job_output", &format!("/jobs/{}/attempts/1/stdout", "a".repeat(32)), 404).await;
 }
 
-/// Advances the store's clock by more than a day, so that a run's details expire.
+/// Advances the store's clock by more than `run.retention` (one day), so that a run's details expire.
 async fn expired_run(checker: &Checker) {
     let jar = hello_jar();
     let (form, body) = multipart(&[Part::text("triggerId", "T2"), Part::file("jarfile", "hello.jar", &jar)]);

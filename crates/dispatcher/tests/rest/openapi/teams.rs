@@ -41,7 +41,8 @@ async fn responses_are_as_described() {
     call("admin", "sso_rule_put", "/sso/rules/ci", Some(rule)).await;
     call("admin", "sso_show", "/sso", None).await;
 
-    // Log in as a command-line client does, and then as a pipeline.
+    // Log in as a command-line client does. The test skips the browser: it sets the ID token that the provider returns,
+    // and builds the query of the provider's redirect itself.
     let request = json!({ "redirect-uri": "http://127.0.0.1:1/callback" });
     let mut started = call(ANONYMOUS, "sso_start", "/sso/start", Some(request)).await;
     let url = reqwest::Url::parse(started["url"].as_str().unwrap()).unwrap();
@@ -49,10 +50,12 @@ async fn responses_are_as_described() {
     provider.published.lock().id_token = provider.token(&json!({ "nonce": query["nonce"] }));
     started["proof"]["response"] = json!(format!("code=c&state={}&iss={}", query["state"], provider.url));
     let finished = call(ANONYMOUS, "sso_finish", "/sso/finish", Some(started["proof"].take())).await;
+    // Log in as a CI pipeline does. The provider's tokens have the subject 42, which the rule above maps to `ci`.
     let exchange = json!({ "user": "ci", "token": provider.token(&json!({})) });
     call(ANONYMOUS, "sso_exchange", "/sso/exchange", Some(exchange)).await;
     call("admin", "sso_session_list", "/sso/sessions", None).await;
 
+    // The session's token takes the place of a user name here.
     call(finished["session"]["token"].as_str().unwrap(), "sso_logout", "/sso/logout", None).await;
     call("admin", "sso_person_link", "/sso/people/alice", None).await;
     call("admin", "sso_people_list", "/sso/people", None).await;
