@@ -1,4 +1,6 @@
 //! Tests adding, promoting and removing members while the cluster serves requests.
+//!
+//! Adding a member creates a vacant *member slot* with a peer address. The replica that starts at that address claims it.
 
 use meta_raft::{ChangeError, ChangeRejection, MemberChange, RaftHandle, StartError};
 
@@ -13,6 +15,7 @@ enum Role {
 
 /// Asks the replica `via` to add a member slot for `newcomer`, and returns the random member id.
 async fn add_member(via: &RaftHandle, newcomer: &Node, role: Role) -> u64 {
+    // Member ids have 63 bits.
     let id = seams().rng.next_u64() >> 1;
     let peer_addr = newcomer.options.peer_addr.clone();
     let change = MemberChange::Add { id, peer_addr, learner: role == Role::Learner };
@@ -94,6 +97,7 @@ async fn a_learner_becomes_a_voter_only_when_promoted() {
     cluster.add_node("r4").await;
     let id = add_member(cluster.at(1), &cluster.nodes[3], Role::Learner).await;
     let promote = MemberChange::Promote { id };
+    // The learner has not started, so it is not in sync with the leader.
     let early = cluster.at(0).change_members(promote.clone(), TIMEOUT).await;
     assert_eq!(early, Err(ChangeError::Refused(ChangeRejection::NotInSync)));
     cluster.nodes[3].start().await;
@@ -170,7 +174,7 @@ async fn a_lagging_peer_does_not_evict_a_new_member() {
     // Replace a member while `lagging` is down, so that `lagging` keeps the old membership.
     cluster.nodes[replaced].stop().await;
     cluster.nodes[lagging].stop().await;
-    write(cluster.at(0), "k", "v").await;
+    write(cluster.at(0), "k", "v").await; // Waits for an election, in case one of the two was the leader.
     cluster.at(0).change_members(MemberChange::Remove { id }, TIMEOUT).await.unwrap();
     // The new member takes over the name "r4". It needs its own directory, and must not list its predecessor as a peer.
     let options = &mut cluster.add_node("r4").await.options;

@@ -17,6 +17,7 @@ const LEARNER_ID: u64 = 7;
 fn long_lease(options: &mut RaftOptions) {
     options.timing.election_min = Duration::from_secs(1);
     options.timing.election_max = Duration::from_secs(2);
+    // One test adds a second learner, which the default limit would reject.
     options.max_learners = 2;
 }
 
@@ -39,6 +40,7 @@ async fn assert_undecided(leader: &RaftHandle, change: &MemberChange) {
 async fn retry_without_quorum(change: MemberChange) {
     let (mut cluster, nets) = start_with_cuttable_nets(long_lease).await;
     let leader = cluster.leader().await;
+    // Members can be added only once the cluster has recorded its feature level.
     wait_for_cluster_info(cluster.at(leader)).await;
     let peer_addr = cluster.add_node("r4").await.options.peer_addr.clone();
     cluster.at(leader).change_members(add_learner(LEARNER_ID, &peer_addr), TIMEOUT).await.unwrap();
@@ -73,13 +75,14 @@ async fn an_uncommitted_addition_is_not_reported_as_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_deposed_leader_does_not_deny_a_member_that_its_successor_added() {
+async fn a_deposed_leader_does_not_report_a_new_member_as_not_found() {
     let (mut cluster, nets) = start_with_cuttable_nets(default_options).await;
     let old = cluster.leader().await;
     join_all((0..3).map(|i| wait_for_cluster_info(cluster.at(i)))).await;
     nets[old].partition();
     let new = wait_for_new_leader(&cluster, old).await;
     cluster.at(new).change_members(add_learner(LEARNER_ID, &unused_addr()), TIMEOUT).await.unwrap();
+    // The old leader has not seen the addition. It must not reject the removal with "member not found".
     let remove = MemberChange::Remove { id: LEARNER_ID };
     assert_undecided(cluster.at(old), &remove).await;
     nets[old].reconnect();
@@ -110,6 +113,7 @@ async fn a_replica_does_not_join_on_an_uncommitted_claim() {
         joiner_net.partition();
         sleep(Duration::from_millis(50)).await;
         joiner_net.reconnect();
+        // Leave time for the repeated claim. The replica must not finish its start meanwhile.
         sleep(Duration::from_secs(2)).await;
     };
     tokio::select! {

@@ -43,6 +43,7 @@ async fn the_leader_sends_log_and_checkpoint_to_the_new_address() {
     let id = id_of(&cluster, moved);
     cluster.nodes[moved].stop().await;
     update_address(&cluster, leader, id, &address).await;
+    // Purge entries that the stopped member lacks, so that it needs a checkpoint.
     let last_log = cluster.at(leader).status().borrow().last_log;
     write_until_purged(&cluster, Via(leader), PastIndex(last_log)).await;
 
@@ -53,8 +54,8 @@ async fn the_leader_sends_log_and_checkpoint_to_the_new_address() {
     cluster.stop().await;
 }
 
-/// The order that etcd documents: update first, restart afterwards. With two voters the update needs the vote of the
-/// member that still listens on its old address.
+/// The order that etcd documents: update first, restart afterwards. With two voters the update needs an acknowledgement
+/// from the member that still listens on its old address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_running_member_does_not_revert_an_update_of_its_address() {
     let mut cluster = Cluster::start(2, long_election_timeouts).await;
@@ -89,7 +90,8 @@ async fn a_member_that_starts_during_an_update_does_not_revert_it() {
     let leader_handle = cluster.at(leader).clone();
     let listed_address = |status: &meta_raft::RaftStatus| status.member(id).unwrap().member.peer_addr.clone();
     cluster.nodes[moved].stop().await;
-    // The moved member must catch up before it serves, so it receives the update first.
+    // The moved member misses this write, so it must catch up before it serves. It thereby receives the update before it
+    // can publish its old address.
     write(&leader_handle, "missed", "v").await;
     cluster.nodes[other].stop().await;
     // The moved member must not win an election: the others could not forward writes to its new address.

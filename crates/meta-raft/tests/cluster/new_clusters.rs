@@ -13,6 +13,7 @@ async fn restoring_a_snapshot_on_one_replica_bootstraps_a_cluster_of_three() {
     for i in 0..300 {
         write(old.at(0), &format!("k{i}"), "v").await;
     }
+    // `frozen` is a point-in-time copy of the state, and stands in for a snapshot file.
     let (mut frozen, revision) = {
         let core = old.at(0).core();
         let core = core.read();
@@ -32,13 +33,15 @@ async fn restoring_a_snapshot_on_one_replica_bootstraps_a_cluster_of_three() {
         others: initial[1..].to_vec(),
         revision_bump: REVISION_BUMP,
     };
+    // Export the snapshot in chunks of an arbitrary size.
     let chunk_bytes = 9_999;
     let chunks = std::iter::repeat_with(|| frozen.step(chunk_bytes));
     let records = chunks.take_while(|chunk| !chunk.is_empty()).flatten();
     let first = Txn { success: vec![Op::put("first", "of the new cluster")], ..Txn::default() };
     let staging = || Staging::new(&restore.data_dir, Default::default());
     let rng = &*cluster.nodes[0].seams.rng;
-    // The closure returns the commands that the new cluster applies first. That put adds one revision after the bump.
+    // The closure returns the commands that the new cluster applies first. A restore skips `REVISION_BUMP`
+    // revisions, and the put adds one more.
     let restored = restore.run_in(staging(), rng, records, |_, _| vec![Command::Txn(first)]).unwrap();
     assert_eq!(restored.revision, revision + REVISION_BUMP + 1);
     let again = restore.run_in(staging(), rng, std::iter::empty(), |_, _| vec![]).unwrap_err();

@@ -82,6 +82,8 @@ async fn a_partitioned_leader_serves_no_stale_read() {
     cluster.stop().await;
 }
 
+/// A follower forwards writes and then catches up from a checkpoint, so it never applies the entries of those writes.
+/// Each write must still return, with a result or an unknown outcome, long before its deadline of 60 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline() {
     let (mut cluster, nets) = start_with_cuttable_nets(small_log).await;
@@ -89,6 +91,7 @@ async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline(
     let other = (partitioned + 1) % 3;
     let handle = cluster.at(partitioned).clone();
     let mut returned = 0;
+    // The partition races with the writes, so repeat the scenario.
     for round in 0..3 {
         let last = cluster.at(other).status().borrow().last_log;
         let proposals: Vec<_> = (0..50)
@@ -144,9 +147,11 @@ async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoin
             tokio::spawn(async move { try_write(&handle, &format!("k{i}"), Duration::from_secs(60)).await })
         })
         .collect();
+    // Wait until the old leader has appended an entry that it cannot commit.
     let pending = wait_for(&handle, |status| status.last_log > last).await.last_log;
     let new = wait_for_new_leader(&cluster, old).await;
-    // Hide the old leader from `write_until_purged`, because only the other two can purge.
+    // Hide the old leader from `write_until_purged`, because only the other two can purge. The purge must pass
+    // all 20 proposals, which the old leader may still be appending.
     let hidden = cluster.nodes[old].handle.take();
     write_until_purged(&cluster, Via(new), PastIndex(pending + 20)).await;
     cluster.nodes[old].handle = hidden;
@@ -167,6 +172,7 @@ async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoin
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn one_follower_that_cannot_connect_to_the_leader_does_not_depose_it() {
     let (mut cluster, nets) = start_with_cuttable_nets(|options| {
+        // Long election timeouts keep the brief partition below from causing an ordinary election.
         options.timing.election_min = Duration::from_secs(2);
         options.timing.election_max = Duration::from_secs(4);
     })

@@ -81,10 +81,11 @@ async fn wait_for_repaired_records(handle: &RaftHandle, records: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_short_and_missing_files_are_repaired_without_a_restart() {
+async fn corrupt_truncated_and_missing_files_are_repaired_without_a_restart() {
     let mut cluster = cluster_with_values(3, values_on_disk).await;
     let broken = cluster.leader().await;
     let tables = cluster.nodes[broken].path("tables");
+    // Corrupt the value of big3, truncate the file of big40 just before that value, and delete the file of big80.
     damage_beyond_correction(&tables, &big_value(3));
     for (file, at) in files_containing(&tables, &big_value(40)) {
         File::options().write(true).open(file).unwrap().set_len(at).unwrap();
@@ -142,6 +143,7 @@ async fn members_that_cannot_load_their_checkpoints_repair_each_other() {
 async fn damage_is_reported_until_a_member_with_a_copy_returns() {
     let mut cluster = cluster_with_values(3, values_on_disk).await;
     cluster.stop().await;
+    // Both running members have the same damage. The only intact copy is on the third member, which stays down.
     for node in &mut cluster.nodes[..2] {
         damage_beyond_correction(&node.path("tables"), &big_value(5));
         node.start().await;
@@ -166,6 +168,7 @@ async fn a_replica_installs_a_peers_checkpoint_if_replay_needs_a_value_that_no_m
     cluster.nodes[2].options.checkpoints.min_log_bytes = 1 << 20;
     cluster.nodes[2].start().await;
     cluster.wait_until_serving().await;
+    // A `Greater` comparison needs the bytes of the value.
     cluster.at(2).propose(&put_if("big5", CompareResult::Greater, "0"), TIMEOUT).await.unwrap();
     write(cluster.at(2), "later", "v").await;
     cluster.nodes[2].stop().await;

@@ -23,6 +23,7 @@ fn file_contents(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Salvages the replica's directory. Returns the losses, and the salvaged state after an export and an import.
+/// The `None` argument of `Salvaged::read` means that the WAL directory has not moved.
 fn salvage(node: &Node) -> (Vec<Loss>, Core) {
     let before = file_contents(node);
     let salvaged = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).unwrap();
@@ -73,6 +74,7 @@ async fn salvage_of_damaged_tables_loses_only_the_unreadable_records() {
     let mut cluster = sole_member_without_new_checkpoints().await;
     write(cluster.at(0), "big9", &big_value(9)).await; // Gives big9 a second copy, in the log.
     let node = &cluster.nodes[0];
+    // The salvage of a running replica is rejected.
     let error = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).err().unwrap();
     assert!(error.to_string().contains("needs a stopped replica"), "{error}");
     cluster.stop().await;
@@ -141,6 +143,7 @@ async fn salvage_of_a_damaged_log_record_loses_only_that_entry() {
     let mut cluster = sole_member_without_new_checkpoints().await;
     write(cluster.at(0), "kept", "before the damage").await;
     write(cluster.at(0), "damaged", "the damaged entry").await;
+    // Write 40 KB of intact entries after the one that will be damaged. They span several log segments of 16 KiB.
     let padded_to_1_kb = |n: usize| format!("{n:01000}");
     for n in 0..40 {
         write(cluster.at(0), "after", &padded_to_1_kb(n)).await;

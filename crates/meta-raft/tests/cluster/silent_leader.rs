@@ -75,6 +75,7 @@ impl BeaconCluster {
         cluster.nodes.insert(0, first.await.unwrap());
         let mut setup = Self { cluster, leaders_runtime: Some(leaders_runtime), term: 0 };
         setup.cluster.wait_until_serving().await;
+        // Followers subscribe to beacons only once they have applied the cluster's feature level.
         for i in 0..replicas {
             wait_for_cluster_info(setup.cluster.at(i)).await;
         }
@@ -153,6 +154,7 @@ async fn is_leader_replaced(replicas: usize) -> bool {
 async fn a_busy_leader_is_not_replaced() {
     let mut setup = BeaconCluster::start(3, BlockedLeader::LooksBusy).await;
     let busy = setup.block_leaders_runtime().await;
+    // The write times out: the leader is blocked, and no follower takes over although `FAILURE_TIMEOUT` passes.
     assert!(try_write(setup.cluster.at(1), "meanwhile", 3 * FAILURE_TIMEOUT).await.is_err());
     drop(busy);
     write(setup.cluster.at(1), "k", "v").await;

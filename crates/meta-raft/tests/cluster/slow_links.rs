@@ -148,6 +148,7 @@ async fn a_slow_push_completes_and_a_fetch_resumes() {
 
 async fn push_slowly_and_resume_a_fetch(checkpoints: Checkpoints) {
     let (mut cluster, _, follower) = with_follower_behind_the_log(checkpoints).await;
+    // At this rate the push takes about 1.3 s, which exceeds the install timeout of 500 ms.
     cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(250 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
     wait_for_same_state(&cluster).await;
@@ -162,6 +163,7 @@ async fn push_slowly_and_resume_a_fetch(checkpoints: Checkpoints) {
     cluster.stop().await;
 }
 
+/// Protocol 1 is the checkpoint transfer of older releases, which cannot resume.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn push_and_fetch_fall_back_to_protocol_1() {
     let (mut cluster, _, follower) = with_follower_behind_the_log(Checkpoints::Full).await;
@@ -185,6 +187,8 @@ async fn entries_that_take_longer_than_the_append_timeout_commit() {
         options.checkpoints.min_log_bytes = 1 << 30;
     };
     let (mut cluster, leader, follower) = with_stopped_follower(no_checkpoints).await;
+    // The entry needs 1 s on the follower's link. That exceeds `append_floor`, but not the 6 s that an append with entries
+    // may go without progress.
     write_entry_of_kb(&cluster, leader, 200).await;
     cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(200 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
@@ -193,6 +197,7 @@ async fn entries_that_take_longer_than_the_append_timeout_commit() {
     // From here on the quorum needs the slow follower's acknowledgements.
     let fast_follower = third_replica(leader, follower);
     cluster.nodes[fast_follower].stop().await;
+    // The size is part of the key names, so 201 writes new keys.
     write_entry_of_kb(&cluster, leader, 201).await;
     cluster.stop().await;
 }
@@ -203,6 +208,7 @@ async fn a_follower_slower_than_the_writes_does_not_block_the_purge() {
     let net = cluster.nodes[follower].use_net(SlowNet::new(Shape::default())).await;
     cluster.nodes[follower].start().await;
     write(cluster.at(follower), "k", "v").await;
+    // Nearly stall the follower while the leader writes four checkpoints.
     net.reshape(|shape| shape.rate = Some(2 * KB));
     let mut indexes = Vec::new();
     for size_kb in [60, 80, 200, 500] {
@@ -210,6 +216,8 @@ async fn a_follower_slower_than_the_writes_does_not_block_the_purge() {
         wait_for(cluster.at(leader), |status| status.checkpoint >= Some(index)).await;
         indexes.push(index);
     }
+    // Let the follower acknowledge an entry, so that the leader can end its log stream and purge. The rate is still too
+    // low for the follower to reach the purged index first.
     net.reshape(|shape| shape.rate = Some(60 * KB));
     let second_newest_checkpoint = indexes[2];
     wait_for(cluster.at(leader), |status| status.purged >= Some(second_newest_checkpoint)).await;

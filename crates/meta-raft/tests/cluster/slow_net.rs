@@ -22,7 +22,7 @@ pub struct Shape {
     pub cut_after: Option<usize>,
     /// After the first cut, resumable transfers cannot connect.
     pub stays_cut: bool,
-    /// Peers reject the resumable protocol, as replicas do that only know protocol 1.
+    /// Peers reject the resumable protocol, as older releases do. Transfers then use protocol 1, which cannot resume.
     pub legacy: bool,
     /// The number of connections broken so far.
     pub cuts: usize,

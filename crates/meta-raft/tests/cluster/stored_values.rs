@@ -94,6 +94,7 @@ async fn checkpoints_share_value_files_and_an_idle_store_frees_them() {
 
     // Begin a read, then delete most keys and compact. The space is freed without further writes.
     let reader = cluster.at(0).core().read().lookup(&RangeRequest::get("big1")).unwrap();
+    // In byte order, this range covers every large value except big0, big9 and big90 to big99.
     let delete = DeleteRangeRequest { range: KeyRange::between("big1", "big9"), prev_kv: false };
     let revision = cluster.at(0).propose(&Command::DeleteRange(delete), TIMEOUT).await.unwrap().revision;
     cluster.at(0).propose(&Command::Compact(revision), TIMEOUT).await.unwrap().result.unwrap();
@@ -118,8 +119,9 @@ async fn puts_with_ignore_value_trigger_checkpoints_although_the_log_barely_grow
     let handle = cluster.at(0);
     wait_for_cluster_info(handle).await;
     write(handle, "k", &"v".repeat(100_000)).await;
-    // The unsaved changes count as an increment once there is a checkpoint for them to continue.
+    // `is_increment` means that the next checkpoint would be incremental, so a first one exists.
     wait_until("a first checkpoint", || handle.core().read().unsaved().is_increment).await;
+    // Each of these puts is a tiny log entry, but creates a new version of the 100 KB value.
     let keep = Command::Put(PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() });
     for _ in 0..10 {
         let revision = handle.propose(&keep, TIMEOUT).await.unwrap().revision;
@@ -154,6 +156,7 @@ async fn a_lagging_member_receives_only_what_it_lacks() {
     let lagging = (leader + 1) % 3;
     cluster.nodes[lagging].stop().await;
     let last = cluster.at(leader).core().read().applied().unwrap().index;
+    // Purge an entry that the follower lacks, so that it needs a checkpoint transfer.
     write_until_purged(&cluster, Via(leader), PastIndex(last + 1)).await;
     // Each entry that the follower missed has a value of 1,000 bytes, plus overhead.
     let missed_entries = cluster.at(leader).core().read().applied().unwrap().index - last;

@@ -98,6 +98,7 @@ async fn an_unauthenticated_client_is_rejected_by_every_method() {
     assert!(response.canceled && response.cancel_reason.ends_with("user name is empty"), "{response:?}");
 }
 
+/// Logs in as `user` and returns the token.
 async fn token(channel: Channel, user: &str) -> String {
     let Login { user: name, password } = login(user);
     let response = AuthClient::new(channel).authenticate(pb::AuthenticateRequest { name, password }).await;
@@ -126,6 +127,7 @@ async fn each_method_requires_root_only_where_etcd_does() {
         let denied = result.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
         assert_eq!(denied, ROOT_ONLY.split(' ').any(|name| name == method), "{path}: {result:?}");
     }
+    // The empty Alarm request above only lists the alarms. Changing an alarm requires root.
     for action in [AlarmAction::Activate, AlarmAction::Deactivate] {
         let alarm = pb::AlarmType::Nospace.into();
         let change = pb::AlarmRequest { action: action.into(), member_id: 1, alarm };
@@ -229,9 +231,10 @@ async fn a_token_is_valid_on_every_replica_until_the_password_changes() {
     }
 }
 
+/// `try_timeout` limits one attempt of a call. The client doubles it after each login that times out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_that_takes_longer_than_the_try_timeout_succeeds() {
-    // A hash takes about 100 ms.
+    // A password hash takes about 100 ms at this cost, five times the `try_timeout`.
     let single = SingleReplica::start_with(|options| options.bcrypt_cost = 11).await;
     enable_auth(single.channel().await).await;
     let try_timeout = std::time::Duration::from_millis(20);
@@ -239,6 +242,7 @@ async fn a_login_that_takes_longer_than_the_try_timeout_succeeds() {
         EtcdOptions { login: Some(login("u")), call_timeout: TIMEOUT, try_timeout, ..EtcdOptions::default() };
     let kv = EtcdKv::connect([single.replica.client_addr().to_string()], options).unwrap();
     let read = || kv.range(RangeRequest::get("pa"));
+    // Concurrent calls wait for the same login.
     tokio::try_join!(read(), read(), read()).unwrap();
 }
 

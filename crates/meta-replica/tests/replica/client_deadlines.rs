@@ -27,14 +27,14 @@ fn put(key: &str, value: &str) -> PutRequest {
 #[tokio::test]
 #[allow(deprecated)] // For `is_safe_to_resend`.
 async fn calls_skip_dead_endpoints_and_are_safe_to_resend_without_a_leader() {
-    let kv = MemKv::new();
-    let (mut a, b) = (TestServer::start(kv.clone()), TestServer::start(kv.clone()));
+    let store = MemKv::new();
+    let (mut a, b) = (TestServer::start(store.clone()), TestServer::start(store.clone()));
     let client = client(&[&a, &b]);
     a.stop();
     for number in 0..4 {
         client.put(put("/a", &number.to_string())).await.unwrap();
     }
-    assert_eq!(kv.revision(), 5, "each of the four writes was applied once, after the initial revision 1");
+    assert_eq!(store.revision(), 5, "each of the four writes was applied once, after the initial revision 1");
     // Now one endpoint is dead and the other has no leader, so the write cannot have been applied.
     b.switches.no_leader.store(true, Ordering::SeqCst);
     let short_timeout = EtcdOptions { call_timeout: Duration::from_secs(2), ..options() };
@@ -74,9 +74,9 @@ async fn slow_relay(server: std::net::SocketAddr, stall_after_bytes: usize) -> S
 
 #[tokio::test]
 async fn a_large_range_may_exceed_the_deadline_while_it_makes_progress() {
-    let kv = MemKv::new();
-    kv.put(put("/large", &"x".repeat(1_200_000))).await.unwrap();
-    let server = TestServer::start(kv);
+    let store = MemKv::new();
+    store.put(put("/large", &"x".repeat(1_200_000))).await.unwrap();
+    let server = TestServer::start(store);
     let short_timeout = EtcdOptions { call_timeout: Duration::from_secs(1), ..options() };
     // The 1.2 MB response takes about 1.5 s through the relay, which is longer than the call timeout.
     let (never_stall, stall_after_bytes) = (usize::MAX, 100_000);

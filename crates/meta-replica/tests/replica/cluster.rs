@@ -141,6 +141,7 @@ async fn an_alarm_applies_to_every_replica_until_it_is_disarmed() {
     put(&mut kv, "k", "v").await;
     // NOSPACE rejects writes but not reads. Disarming it with the wrong member id fails and names the right one.
     maintenance.alarm(alarm(AlarmAction::Activate, member_id, pb::AlarmType::Nospace)).await.unwrap();
+    // Each linearizable `get` also makes the replica behind `kv` apply the alarm change before the next put.
     get(&mut kv, "k").await;
     let write = pb::PutRequest { key: "k".into(), ..Default::default() };
     assert_rejected(
@@ -237,6 +238,7 @@ async fn a_snapshot_is_a_point_in_time_copy_and_reports_its_remaining_bytes() {
         records.push(record);
     }
     let summary = reader.finish().unwrap();
+    // The initial revision 1 plus the 50 puts, without "later".
     assert_eq!(summary.revision, 51);
     assert_eq!(summary.keys, 50);
     assert_eq!(summary.cluster_name.as_str(), "metastore");

@@ -39,7 +39,8 @@ async fn delete_and_compact(kv: &mut KvClient<Channel>) {
     kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
 }
 
-/// Writes a small and a large secret, and a much larger value that is never deleted.
+/// Writes a small secret, which a table stores with its key, and a large one, which goes to a value file. Also writes
+/// a much larger value that is never deleted.
 async fn put_secrets(kv: &mut KvClient<Channel>, name: &str) {
     put(kv, &format!("s/small/{name}"), SECRET).await;
     put(kv, &format!("s/large/{name}"), &SECRET.repeat(200)).await;
@@ -50,6 +51,7 @@ async fn put_secrets(kv: &mut KvClient<Channel>, name: &str) {
 async fn defragment_removes_compacted_values_from_the_tables_and_the_log() {
     let mut single = SingleReplica::start().await;
     put_secrets(&mut single.kv, "in-tables").await;
+    // This defragmentation moves the secrets from the log to the tables.
     defragment(&single.replica).await;
     assert_eq!(
         files_with_secret(single.dir.path()).len(),
@@ -102,6 +104,7 @@ async fn each_member_defragments_under_writes_and_while_another_is_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_read_fails_only_if_it_needs_a_removed_value() {
     const KEYS: usize = 60;
+    // Disable the value cache, so that the stalled reads must load their values from disk.
     let mut single = SingleReplica::start_with(|options| options.values_cache = ByteSize(0)).await;
     for key in 0..KEYS {
         single.put(&format!("s{key}"), &SECRET.repeat(10_000)).await;

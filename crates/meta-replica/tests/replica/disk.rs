@@ -256,7 +256,8 @@ async fn the_nospace_alarm_clears_on_a_disk_with_barely_enough_space() {
     let (replica, mut kv) = start(&disk).await;
     set_capacity(&disk, disk.used_bytes());
     wait_until_nonzero(&replica, NOSPACE).await;
-    // Free one log segment plus 5%.
+    // Free one log segment plus 5%. The alarm clears at once only with a margin of 10%. With less, it clears when the
+    // space has been sufficient for 10 s.
     set_capacity(&disk, disk.used_bytes() + SEGMENT_BYTES + SEGMENT_BYTES / 20);
     put_until(&mut kv, Outcome::Accepted).await;
     replica.shutdown().await;
@@ -269,7 +270,8 @@ async fn a_stalled_reader_does_not_keep_the_disk_full() {
     let options = ReplicaOptions { values_cache: ByteSize(0), ..options(&TempDir::new().unwrap()) };
     let (replica, mut kv) = start_member(&disk, options, bind().await).await;
     fill(&[&replica], &mut kv).await;
-    // Moves all values to tables, and leaves no log that could be freed instead.
+    // Defragment, which moves all values to tables and purges the log. Afterwards only the deleted values can free space.
+    // The disk is then made full again.
     remove_capacity_limit(&disk);
     within("a defragmentation", replica.raft().defragment()).await.unwrap();
     put_until(&mut kv, Outcome::Accepted).await;
@@ -309,7 +311,8 @@ async fn a_member_without_space_for_a_checkpoint_reports_it_and_catches_up_later
         within("a purge", replica.raft().defragment()).await.unwrap();
     }
 
-    // The checkpoint does not fit on its disk. The member reports that, and backs off between attempts.
+    // The checkpoint holds ten segments' worth of values, and the member's disk has space for three. The member reports
+    // that, and the leader backs off between attempts.
     set_capacity(&disks[2], disks[2].used_bytes() + 3 * SEGMENT_BYTES);
     let lagging = launch(&disks[2], options_of(2), TcpNet.bind(&addresses[2]).await.unwrap()).await;
     wait_until_nonzero(&lagging, "metastore_catch_up_blocked").await;
@@ -318,7 +321,8 @@ async fn a_member_without_space_for_a_checkpoint_reports_it_and_catches_up_later
     let cluster_serves = true;
     let problem = meta_api::status::member_problem(&errors, cluster_serves).unwrap();
     assert!(problem.starts_with("cannot catch up") && problem.contains("/data/"), "{problem}");
-    // `refusals` counts the operations that the full disk has failed.
+    // `refusals` counts the operations that the full disk has failed. The backoff between transfers starts at 500 ms, so
+    // only a few can fail in 2 s.
     let before = disks[2].refusals();
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(disks[2].refusals() - before < 8, "{} attempts in 2 s", disks[2].refusals() - before);
@@ -421,9 +425,11 @@ async fn a_full_data_disk_with_a_separate_wal_disk_accepts_puts_again_after_dele
     // A reserve file on the data disk keeps space for the checkpoint that frees the deleted values.
     assert_eq!(disks.data.contents(Path::new("/data/reserve")).unwrap().len() as u64, SEGMENT_BYTES);
     set_capacity(&disks.data, disks.data.used_bytes());
-    let full_at = replica.raft().inspect().committed;
+    let committed_when_full = replica.raft().inspect().committed;
     delete_and_compact(&mut kv).await;
-    within("a checkpoint", replica.status().wait_for(|status| status.checkpoint > full_at)).await.unwrap();
+    within("a checkpoint", replica.status().wait_for(|status| status.checkpoint > committed_when_full))
+        .await
+        .unwrap();
     set_capacity(&disks.data, SMALL_DISK_BYTES);
     put_until(&mut kv, Outcome::Accepted).await;
     assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);

@@ -139,6 +139,7 @@ async fn a_checkpoint_is_reported_as_a_backend_commit() {
     assert_eq!(bounds[0], "0.001");
     assert_eq!(bounds[13..], ["8.192", "+Inf"]);
 
+    // This value makes the log reach `checkpoint_min_log`.
     single.put("large", &"v".repeat(VALUE_BYTES)).await;
     Scrape::until(&single.replica, "the checkpoint", |scrape| commits(scrape) == 1).await;
 }
@@ -153,6 +154,7 @@ async fn a_closed_watch_is_not_a_failure_and_latencies_have_a_bucket_at_the_aler
     let scrape =
         Scrape::until(&single.replica, "the watch to end", |scrape| scrape.value(&ended("Canceled")) == 1)
             .await;
+    // etcd's alert on failed requests counts Unavailable, but not Canceled.
     assert!(scrape.text.contains(&ended("Unavailable")) && scrape.value(&ended("Unavailable")) == 0);
     // etcd's alert on slow requests has a threshold of 0.15 s.
     assert!(scrape.bounds("grpc_server_handling_seconds", "\"Put\"").contains(&"0.15"));

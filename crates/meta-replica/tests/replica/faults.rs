@@ -68,6 +68,7 @@ async fn a_replica_that_waits_for_its_cluster_reports_it_and_can_be_stopped() {
     balancer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let endpoint = meta_client::etcd::endpoint(&port.to_string(), &Default::default()).unwrap();
     let mut kv = KvClient::new(endpoint.connect_lazy());
+    // The replica holds a call for 200 ms, in case it joins meanwhile.
     let sent_at = std::time::Instant::now();
     assert_rejected(kv.range(range("k", SINGLE_KEY)).await, Code::Unavailable, "etcdserver: no leader");
     assert!(

@@ -62,6 +62,7 @@ async fn kv_returns_keys_and_prefixes_as_json() {
     single.put("/node/a b", "text").await;
     let binary = pb::PutRequest { key: "/node/c".into(), value: vec![0xff, 0].into(), ..Default::default() };
     single.kv.put(binary).await.unwrap();
+    // The key is everything after `/kv/`, so a key that starts with a slash gives two slashes.
     let response = http(addr, "/kv//node/a%20b").await;
     let one: Value = serde_json::from_str(&response.body).unwrap();
     assert_eq!(response.status, 200);

@@ -63,6 +63,7 @@ async fn a_certificate_has_the_same_permissions_on_the_gateway_as_over_grpc() {
 async fn with_etcds_client_cert_auth_only_a_token_is_a_credential() {
     let store = Store::start(|options| options.client_cert_auth = true).await;
     let root = store.pki.issue("root", None);
+    // Store authentication is still disabled, so any request succeeds.
     assert_eq!(store.post(Some(&root), "kv/put", NO_HEADERS, PUT).await.status, 200);
     enable_auth(store.anonymous()).await;
     // As in etcd, once authentication is enabled the gateway rejects a certificate that has a common name.

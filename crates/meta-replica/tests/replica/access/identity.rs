@@ -23,6 +23,7 @@ async fn the_common_name_is_the_user_unless_there_is_a_token() {
     let [root, alice, unknown] =
         ["root", "alice", "bob"].map(|name| store.pki.issue(name, Some(Role::Admin)));
     enable_auth(store.channel(Some(&unknown))).await;
+    // This is alice's token. Sent with root's certificate, it must give only alice's permissions.
     let token = log_in(store.channel(Some(&root)), "alice", "alice").await.unwrap();
     let denied = Code::PermissionDenied;
     for (cert, headers, on_permitted_key, on_other_key) in [
@@ -59,6 +60,7 @@ async fn the_common_name_is_ignored_without_client_cert_auth() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restricted_certificate_never_gains_the_root_role_by_its_name() {
+    // Both settings make the replica treat a certificate's common name as a store user.
     for store in [Store::secured().await, Store::start(|options| options.client_cert_auth = true).await] {
         let admin = store.as_role(Role::Admin);
         add_user(admin.clone(), "operator", &[]).await;
@@ -83,6 +85,7 @@ async fn a_restricted_certificate_never_gains_the_root_role_by_its_name() {
 async fn a_certificate_does_not_authenticate_a_request_proxied_by_a_gateway() {
     let store = Store::secured().await;
     enable_auth(store.as_role(Role::Admin)).await;
+    // etcd's grpc-gateway adds this header to every request that it forwards.
     let gateway = [("grpcgateway-accept", "*/*")];
     for cert in [store.pki.issue("root", None), store.pki.issue("gateway", Some(Role::Admin))] {
         let channel = store.channel(Some(&cert));
@@ -121,11 +124,13 @@ async fn failed_logins_block_only_the_address_that_they_came_from() {
     let (right, wrong) = ("cm9vdDpyb290", "cm9vdDp3cm9uZw==");
     let replica = single.replica.client_addr();
     assert_eq!(get_from([127, 0, 0, 2], replica, wrong, "192.0.2.1").await, 401);
+    // The one permitted failure is used up. A different `X-Forwarded-For` does not lift the block.
     assert_eq!(get_from([127, 0, 0, 2], replica, right, "192.0.2.2").await, 429);
     // Another source address can log in. The key does not exist.
     assert_eq!(get_from([127, 0, 0, 3], replica, right, "192.0.2.1").await, 404);
 
-    // Of concurrent wrong logins, only those whose password is already being hashed can exceed the limit.
+    // Of concurrent wrong logins, only those whose password is already being hashed can exceed the limit. A replica
+    // runs one hash per two CPUs at a time, and at least two hashes.
     let channel = single.channel().await;
     let guesses =
         futures_util::future::join_all((0..20).map(|_| log_in(channel.clone(), "alice", "wrong"))).await;

@@ -150,6 +150,7 @@ async fn a_watch_beyond_the_permitted_keys_is_canceled() {
     let [node, _] = restricted_callers(&store).await;
     for channel in [node, store.as_user("one-key")] {
         let mut watch_stream = WatchStream::open(channel).await;
+        // Each range starts or ends outside the keys that the caller may read. The end "\0" means no upper bound.
         for (key, end) in [
             ("/job/a", "\0"),
             ("", SINGLE_KEY),
@@ -165,10 +166,13 @@ async fn a_watch_beyond_the_permitted_keys_is_canceled() {
                 "{response:?}"
             );
         }
+        // The same stream still accepts a permitted watch.
         watch_stream.watch("/job/a", SINGLE_KEY).await;
     }
 }
 
+/// A certificate role may watch a range that starts and ends in prefixes that it may read. The replica drops the events
+/// of the other keys in that range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_across_prefixes_hides_the_keys_between_them() {
     let store = Store::secured().await;
@@ -216,6 +220,7 @@ async fn a_role_keeps_writing_while_authentication_and_the_root_password_change(
             assert_eq!(write(&node, "/job/a", NO_HEADERS).await, Code::Ok);
         }
     };
+    // The writes are background load. The test ends when the changes are done.
     tokio::select! { () = changes => {}, () = writes => {} }
 }
 
@@ -230,6 +235,7 @@ async fn nested_operations_count_against_the_limits() {
     let mut kv = KvClient::new(store.anonymous());
     let reads = Txn { success: vec![Op::get("k"); 8], ..Txn::default() };
     kv.txn(txn_to_wire(reads.clone())).await.unwrap();
+    // The nested transaction itself counts as a ninth operation.
     let nested = kv.txn(txn_to_wire(on_success(Op::Txn(reads)))).await;
     assert_rejected(nested, Code::InvalidArgument, "etcdserver: too many operations in txn request");
     let large = |key| txn_to_wire(on_success(Op::Txn(on_success(Op::put(key, vec![0; 8_192])))));

@@ -71,7 +71,7 @@ impl Store {
         meta_client::etcd::channel(&self.url(), &client_options(), &self.pki.connector(cert)).unwrap()
     }
 
-    /// Connects with a certificate that is named after its role.
+    /// Connects with a certificate that has `role`, and the role's name as its common name.
     fn as_role(&self, role: Role) -> Channel {
         self.channel(Some(&self.pki.issue(role.name(), Some(role))))
     }

@@ -1,5 +1,6 @@
 //! Checks that with `security.node-identity` a node's certificate can change only that node's records, and can vote on
-//! the cluster time only under its own name.
+//! the cluster time only under its own name. A vote is a *ballot* that reports the voter's clock to the leader, which
+//! counts the ballots in a *tally*.
 
 use cluster_clock::{Ballot, Query, Role as VoterRole, Voter};
 use meta_client::inspect::Inspect as _;
@@ -28,7 +29,7 @@ async fn a_node_changes_only_its_own_records() {
     };
     let put = |key: &str| Op::put(key.to_owned(), "{}");
     let delete = |range| Op::DeleteRange(DeleteRangeRequest { range, prev_kv: false });
-    // Node a registers, and the dispatcher assigns job j to it.
+    // Node a registers. The dispatcher assigns job j to it, and stores the job's secrets and a secret for runs.
     let lease = node_a.lease_grant(ANY_LEASE_ID, std::time::Duration::from_secs(600)).await.unwrap().id;
     assert!(succeeds(&node_a, Op::put_leased("/node/a", "{}", lease)).await);
     for key in ["/job-assigned/a/j", "/job-secrets/sealed/j", "/run-secret/db"] {

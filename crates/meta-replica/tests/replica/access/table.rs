@@ -11,7 +11,8 @@ use super::{Store, enable_auth, log_in};
 use crate::protocol::{call, methods};
 use crate::rig::{SINGLE_KEY, range, watch_create};
 
-// Groups of callers. `anonymous` has no certificate, and `roleless` has a certificate without a role.
+// Groups of callers. `anonymous` has no certificate, and `roleless` has a certificate without a role. `alice`
+// is a store user. The other names are certificate roles.
 const EVERYONE: &str = "anonymous roleless viewer submitter replica node dispatcher alice admin";
 const ANY_ROLE: &str = "viewer submitter replica node dispatcher alice admin";
 const CLIENTS: &str = "node dispatcher alice admin";

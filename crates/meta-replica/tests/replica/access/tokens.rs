@@ -103,6 +103,7 @@ async fn clients_and_their_streams_outlive_a_jwt() {
         .lease_keep_alive(UnboundedReceiverStream::new(requests))
         .await;
     let waiter = tokio::spawn(async move { LockClient::new(logged_in_once).lock(lock(NO_LEASE)).await });
+    // This read makes `writer` log in now, so that its token has expired by the time of its put.
     writer.range(RangeRequest::get("/job/a")).await.unwrap();
 
     // Wait until the newest token expires. By then all earlier tokens have expired too.
@@ -150,6 +151,7 @@ async fn a_jwt_needs_the_configured_method_and_the_current_password() {
     // A token with the wrong algorithm, an unknown user or no valid expiry is rejected.
     let public_as_secret = EncodingKey::from_secret(&file("rsa.pub")).unwrap();
     for invalid in [
+        // Algorithm confusion: the RSA public key serves as an HMAC secret.
         sign(Algorithm::HS256, &public_as_secret, "username", json!("root")),
         sign(Algorithm::RS512, &rsa, "username", json!("root")),
         sign(Algorithm::RS256, &rsa, "username", json!("unknown")),

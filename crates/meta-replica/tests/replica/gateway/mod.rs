@@ -39,6 +39,7 @@ async fn await_metric(addr: SocketAddr, parts: &[&str]) {
 async fn unary_calls_have_etcds_json_and_count_as_grpc_calls() {
     let single = SingleReplica::start().await;
     let addr = single.replica.client_addr();
+    // `curl -d` sends this content type. The gateway must read the body as JSON anyway.
     let form = "content-type: application/x-www-form-urlencoded\r\n";
     assert_eq!(
         Exchange::post_with_headers(addr, "kv/put", form, PUT).await.json().await.body["header"]["revision"],
@@ -54,10 +55,12 @@ async fn unary_calls_have_etcds_json_and_count_as_grpc_calls() {
     let txn = post(addr, "kv/txn", txn).await.body;
     assert_eq!(txn["succeeded"], json!(true));
     assert_eq!(txn["responses"][0]["response_range"]["count"], json!("1"));
+    // etcd's older prefix `/v3beta` works too.
     let mut beta = Exchange::open(addr, "POST /v3beta/maintenance/status").await;
     beta.finish().await;
     let status = beta.json().await.body;
     assert_eq!(status["version"], json!("3.7.0"));
+    // The gRPC response has this field, but etcd's does not, so the gateway omits it.
     assert_eq!(status.get("featureLevel"), None);
     await_metric(addr, &["grpc_server_handled_total", "\"Txn\"", "\"OK\"", "} 1"]).await;
 }
@@ -93,7 +96,7 @@ async fn errors_have_etcds_status_and_body_and_name_the_cause() {
         ("kv/put", "key=aw", 400, Code::InvalidArgument, "must be a JSON object"),
         ("kv/txn", &nested, 400, Code::InvalidArgument, "recursion limit exceeded"),
         // Three limits apply: 1024 bytes for the request, 512 KiB more for the gRPC message, and twice the message
-        // limit for the JSON text.
+        // limit (1,050,624 bytes) for the JSON text.
         ("kv/put", &put_of(4096), 400, Code::InvalidArgument, "etcdserver: request is too large"),
         ("kv/put", &put_of(800_000), 429, Code::ResourceExhausted, "grpc: received message larger than max"),
         ("kv/put", &put_of(1_050_624), 429, Code::ResourceExhausted, "larger than 1050624 bytes"),
@@ -136,7 +139,7 @@ async fn numbers_base64_paths_and_deadlines_are_read_as_in_etcd() {
     assert_eq!(post(addr, "kv/put", r#"{"key":"Ly9r","value":"dnZ2\r\ndg==\n"}"#).await.status, 200);
     assert_eq!(post(addr, "kv/range", r#"{"key":"Ly9r"}"#).await.body["kvs"][0]["value"], "dnZ2dg==");
     assert_eq!(http(addr, "/kv///k").await.status, 200, "a key may have any slashes");
-    // Other paths are normalized by a redirect.
+    // Outside `/kv/`, a path with extra slashes or dot segments is redirected to its normal form.
     for path in ["//v3/kv/range?a", "/v3//kv/range?a", "/v3/lease/../kv/./range?a"] {
         let mut exchange = Exchange::open(addr, &format!("POST {path}")).await;
         assert!(
@@ -204,10 +207,10 @@ async fn a_browser_can_use_the_gateway_only_from_an_allowed_origin() {
         assert!(!exchange.head.contains("access-control-allow-origin"));
     }
     assert_eq!(get(&mut single.kv, "k").await.count, 0);
-    let mut listed =
+    let mut from_allowed_origin =
         Exchange::post_with_headers(addr, "kv/put", "origin: https://ops.example\r\n", PUT).await;
-    assert_eq!(listed.status().await, 200);
-    assert!(listed.head.contains("access-control-allow-origin: https://ops.example"));
+    assert_eq!(from_allowed_origin.status().await, 200);
+    assert!(from_allowed_origin.head.contains("access-control-allow-origin: https://ops.example"));
 }
 
 #[tokio::test]
@@ -223,6 +226,7 @@ async fn a_replica_that_has_not_joined_is_unavailable() {
     let ports = testkit::closed_ports(3);
     let (client_port, peer_port, absent_peer) = (ports[0], ports[1], ports[2]);
     let shutdown = Shutdown::new();
+    // The second member never starts, so the cluster cannot form.
     let initial = vec![format!("r1={peer_port}"), format!("r2={absent_peer}")];
     let options =
         ReplicaOptions { listen_client: client_port, listen_peer: peer_port, initial, ..options(&dir) };

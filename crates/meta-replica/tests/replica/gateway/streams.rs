@@ -56,6 +56,7 @@ async fn a_disconnect_ends_a_watch_whether_or_not_its_request_body_has_ended() {
 
 #[tokio::test]
 async fn an_unread_watch_is_disconnected_when_another_needs_the_response_budget() {
+    // Watch streams share a budget of half of `answer_bytes`, so one unread event of 1 MiB exhausts it.
     let mut single =
         SingleReplica::start_with(|options| options.answer_bytes = process_kit::ByteSize(1 << 20)).await;
     // Write more history than the socket buffers can hold.
