@@ -41,6 +41,7 @@ async fn two_packages_are_on_the_class_path_and_a_removal_of_one_waits_for_the_j
         "{class_path}"
     );
 
+    // Remove the package `other` while a second job has it on its class path.
     let job = cluster.admit(job_spec(fake_main::RUNS_UNTIL_SIGTERM)).await;
     cluster.until_running(&job).await;
     cluster.remove(&other.unit).await;

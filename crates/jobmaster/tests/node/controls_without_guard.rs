@@ -238,6 +238,7 @@ impl Fixture {
     async fn partition_until_failover(&self) {
         let lease = self.a.node.session().borrow().as_ref().unwrap().lease;
         self.kv.is_down.store(true, Ordering::SeqCst);
+        // The in-memory store expires no lease by itself, so wait for the lease's duration and then revoke it.
         let expiry = Boottime::now().plus(LEASE);
         tokio::time::sleep(expiry.left()).await;
         self.cluster.kv.revoke(lease);
@@ -375,6 +376,7 @@ fn attempts_do_not_overlap_when_the_guard_and_its_node_are_killed_together() {
         let start = |dir: &AttemptDir| {
             let command: Vec<String> =
                 guard.command().iter().map(|arg| format!("'{}'", arg.display())).collect();
+            // The guard kills its attempt at this deadline, which is far enough away to play no part in the test.
             let deadline = Boottime::now().plus(TIMEOUT * 10).as_ns();
             let script = format!("sleep 1000 | {} '{}' {deadline}", command.join(" "), dir.path().display());
             let mut process = Command::new("/bin/sh");
@@ -387,6 +389,7 @@ fn attempts_do_not_overlap_when_the_guard_and_its_node_are_killed_together() {
             all.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap());
             process.wait().unwrap();
         };
+        // The first attempt's processes may outlive their guard. They must be gone before the second attempt starts.
         let mut first = start(&prepare(&job_dir, &lock, 1));
         lock.expect_starts(1);
         kill(&mut first);

@@ -1,4 +1,4 @@
-//! Tests how a node handles corrupt records in the store, and a modified package file.
+//! Tests how a node handles corrupt records in the store, and a modified file in its *copy* (replica) of a package.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -39,8 +39,10 @@ async fn a_modified_package_file_is_repaired_before_a_job_starts() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let program = deploy(&cluster, &a, "app").await;
+    // Drain `b`, so that the job runs on `a`. Node `b` still has an intact copy, from which `a` can repair its own.
     cluster.drain("b").await;
     let file = a.work_dir.join("icp/app/1.0.0/lib/dep.jar");
+    // Package files are read-only. The new content has the same size as the original, "dep".
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
     std::fs::write(&file, "bad").unwrap();
     let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
@@ -56,6 +58,7 @@ async fn a_node_rebuilds_the_damaged_record_of_its_copy() {
     let program = deploy(&cluster, &node, "app").await;
     let key = CopyKey::new(&program.unit, &node.name);
     cluster.put(&key.encode(), "{".into()).await;
+    // Make the node read the package's records now, instead of at its next periodic read.
     cluster.notify(&program.unit).await;
     let is_present = |view: &View| view.readable(&key).unwrap().filter(|row| row.state == CopyState::Present);
     cluster.until("the rebuilt record", Scope::package(&program.unit), is_present).await;

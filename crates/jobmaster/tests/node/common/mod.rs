@@ -231,6 +231,7 @@ impl Cluster {
         requests::cancel(&*self.kv, id).await.unwrap();
     }
 
+    /// Marks a node as draining, so that no new job is placed on it.
     pub async fn drain(&self, node: &str) {
         let now_ms = 0;
         commit(&*self.kv, &Scope::nodes(), |view| drain(view, node, now_ms)).await.unwrap();
@@ -366,8 +367,8 @@ pub fn unit(name: &str) -> UnitId {
     UnitId::new(name, "1.0.0").unwrap()
 }
 
-/// Creates a package through `node`, with a copy on every live node. Its files are `app.jar`, which contains "not
-/// read", and `lib/dep.jar`, which contains "dep".
+/// Creates a package through `node`, with a copy on every live node. Its files are `app.jar` and `lib/dep.jar`, which
+/// contain the placeholders "not read" and "dep": the fake `java` opens no JAR.
 pub async fn deploy(cluster: &Cluster, node: &TestNode, name: &str) -> PackageRef {
     deploy_to(cluster, node, name, NO_QUERY).await
 }

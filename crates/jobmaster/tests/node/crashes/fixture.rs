@@ -106,12 +106,14 @@ impl Fixture {
             }
             RegisterUnequal => {
                 coordinator.disk().write_files(&app, &FILES);
+                // The target lacks the second file, so the register must fail.
                 target_node.disk().write_files(&app, &FILES[..1]);
             }
             Remove | RemovePinned | RemoveByForce => {
                 assert_eq!(client::create(app, coordinator.endpoint()).await, Some(200));
             }
             OnDemand => {
+                // Only the coordinator, node `a`, gets a copy.
                 assert_eq!(client::create_on(app, coordinator.endpoint(), "a").await, Some(200));
             }
         }

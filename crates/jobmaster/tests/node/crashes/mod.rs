@@ -46,6 +46,7 @@ async fn pause_and_kill(fixture: &mut Fixture, point: Point) -> Result<(), Strin
         Leader => {}
     }
     kv.resume();
+    // A `RemovePinned` removal can continue only after the job that pins the package is cancelled.
     fixture.unpin().await;
     Ok(())
 }
@@ -55,10 +56,11 @@ async fn crash(point: Point) -> Result<(), String> {
     let (operation, _, _, when, victim, outcome) = point;
     let mut fixture = Fixture::new(operation).await;
     pause_and_kill(&mut fixture, point).await?;
-    // If the package must become READY, the stand-in dispatcher does not roll back the create of a dead coordinator.
+    // The fixture stands in for a dispatcher, which rolls back a create whose coordinator is dead. That rollback is
+    // turned off if the package must become READY, so that it cannot overtake the node that completes the create.
     let roll_back = outcome != Everywhere;
     // At `After` points, the survivors complete or roll back the operation before the victim restarts. At `Before`
-    // points, the victim restarts immediately.
+    // points, the victim restarts immediately. An `OnDemand` fetch has nothing to wait for: its package stays READY.
     if when == After && operation != OnDemand {
         fixture.until(&format!("settled after {point:?}"), roll_back, || fixture.is_settled()).await?;
     }

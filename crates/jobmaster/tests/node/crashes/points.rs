@@ -21,7 +21,7 @@ pub enum Operation {
     Create,
     /// The client posts the list of files, and then uploads the files that no node has.
     CreateListed,
-    /// Makes a package of files that are already on the nodes' disks.
+    /// Creates a package from files that an operator has already put on the nodes' disks.
     Register,
     /// A register that must fail, because the nodes hold different files.
     RegisterUnequal,

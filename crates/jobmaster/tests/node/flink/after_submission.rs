@@ -1,7 +1,8 @@
 //! Tests what happens after Flink has accepted a job: a main() that keeps running or fails, and the job's status in
 //! Flink.
 //!
-//! A node runs main() with one of two *drivers*: Flink's CLI, or an upload of the JAR to the JobManager.
+//! A node runs main() with one of two *drivers*: Flink's CLI, or an upload of the JAR to the JobManager. A *run* is one
+//! request to execute main(), and covers all Flink jobs that main() submits.
 
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -20,8 +21,9 @@ enum Driver {
 }
 
 impl Fixture {
-    /// Starts a node that runs one main() at a time. Without a grace period, the node releases that *submission permit*
-    /// as soon as Flink lists the job. It also gives up after 1 ms on a job that Flink no longer has.
+    /// Starts a node that has one *submission permit*, so it runs one main() at a time. Its grace period for main() is
+    /// zero, so it releases the permit as soon as Flink lists the job. It also gives up after 1 ms on a job that Flink no
+    /// longer has.
     async fn without_grace(driver: Driver) -> (Self, TestNode, PackageRef) {
         let fixture = Self::new().await;
         let mut options = fixture.options("a");
@@ -75,6 +77,7 @@ async fn a_main_that_fails_after_submitting_its_job_is_reported_by_both_drivers(
             Some("RUNNING"),
             "the first job must keep running"
         );
+        // Although the Flink job finishes, the run fails, because its main() has failed.
         fixture.flink.set(&two_jobs, "FINISHED");
         let (state, exit, _) = fixture.cluster.until_ended(&two_jobs).await;
         assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("MAIN_FAILED")));
@@ -82,6 +85,7 @@ async fn a_main_that_fails_after_submitting_its_job_is_reported_by_both_drivers(
     }
 }
 
+/// In both cases the CLI exits with an error although the job has finished. The run must end as FINISHED.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_response_or_connection_is_not_a_failure_of_main() {
     let (fixture, node, program) = Fixture::with_a_node().await;
@@ -124,6 +128,7 @@ async fn a_main_that_awaits_its_job_releases_its_permit_and_can_still_fail() {
 async fn a_run_that_waits_for_a_submission_permit_reports_the_limit() {
     let (fixture, node, program) = Fixture::without_grace(Driver::Cli).await;
     let resume = fixture.file("resume");
+    // This main() holds the only permit until the file `resume` exists.
     fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &[&resume]).await;
     fixture.until_main_starts(1).await;
     let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
@@ -138,6 +143,7 @@ async fn a_restarting_job_shows_its_last_failure() {
     let (fixture, node, program) = Fixture::with_a_node().await;
     let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&job).await;
+    // The fake Flink reports `c.D: boom` as the root cause of every failure.
     fixture.flink.set(&job, "RESTARTING");
     assert_eq!(fixture.until_waiting(&job, "last failure: c.D: boom").await.state, JobState::Restarting);
     fixture.flink.set(&job, "RUNNING");
@@ -172,6 +178,7 @@ async fn a_cluster_has_time_to_recover_a_job_after_an_outage() {
     let (fixture, node, program) = Fixture::without_grace(Driver::Cli).await;
     let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;
     fixture.cluster.until_running(&job).await;
+    // Flink loses the job during an outage, and comes back without it.
     fixture.flink.has_no_leader.store(true, Ordering::SeqCst);
     fixture.until_waiting(&job, "state there is unknown").await;
     fixture.forget(&job);

@@ -29,10 +29,12 @@ async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
     let (home, state) = (cluster.dir.path().join("flink"), cluster.dir.path().join("state"));
     fs::create_dir(&state).unwrap();
     let processes = Processes::install(cluster.kv.clone(), &home).await;
+    // The fake Flink never opens the JAR, so its content is a placeholder.
     let orders = Orders::new(cluster, b"not read", |options| {
         options.slots = 8;
         options.host.flink_home = home;
         options.host.flink_state_dir = state.display().to_string();
+        // Start the processes through Flink's scripts, which the fake installation replaces.
         options.host.flink_direct_start = false;
         options.host.flink_unresponsive_after = limit;
         options.host.flink_start_timeout = limit;
@@ -66,7 +68,7 @@ async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers()
     let next =
         orders.until("the next job", |record| record.next_job().is_some()).await.next_job().unwrap().clone();
     until_processes(&processes, &next, &["jobmanager", "taskmanager-1", "taskmanager-2"]).await;
-    // The node checks four times a second whether the next job is ready.
+    // The node checks four times a second whether the next job is ready, so a premature stop would show within 2 s.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(flink.is_running(&first));
     drop(slow_start);
@@ -97,8 +99,10 @@ async fn a_failed_job_stops_counting_as_running_before_its_end_is_recorded() {
     let (orders, processes) = start().await;
     let job = orders.apply("v1").await;
     processes.flink(&job).await.set(&job, "FAILED");
+    // The node needs seconds to read the failure's cause. It first writes a wait reason, so that the deployment does not
+    // count those seconds towards the job's health.
     let (_, _, record) = orders.cluster.until_ended(&job).await;
-    // The record keeps this earlier wait reason, which the node wrote before the job's end.
+    // The record still contains that wait reason after the job has ended.
     let history = json!(record).to_string();
     assert!(history.contains("the job is FAILED on the Flink cluster"), "{history}");
     orders.end().await;
@@ -113,6 +117,7 @@ async fn a_job_manager_that_dies_is_replaced_and_recovers_the_same_job() {
         .until_job(&job, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
         .await;
     assert_eq!(record.last_failure.as_ref().unwrap().code, Some(137), "expected the exit code of SIGKILL");
+    // A completed savepoint proves that the job runs under the new JobManager.
     orders.request_savepoint(&job).await;
     orders.until_savepoint(&job).await;
     assert_eq!(orders.until_running().await, job);
@@ -128,6 +133,7 @@ async fn a_job_manager_that_hangs_is_replaced_and_its_task_managers_are_not() {
         .until_job(&job, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
         .await;
     assert_eq!(record.last_failure.unwrap().class.as_deref(), Some("UNRESPONSIVE"));
+    // Each TaskManager has a job record of its own. TaskManager 1 is still in its first attempt.
     assert_eq!(orders.cluster.job(&TaskManager::job_id(&job, 1)).await.attempt, 1);
     orders.end().await;
 }
@@ -156,18 +162,21 @@ async fn a_rescale_adds_task_managers_and_releases_only_the_empty_ones() {
     let (mut orders, processes) = start().await;
     let job = orders.apply("v1").await;
     let flink = processes.flink(&job).await;
+    // Rescale twice: to 3 by applying the same version with another parallelism, and to 4 by a rescale request.
     orders.run.spec.parallelism = 3;
     assert_eq!(orders.apply("v1").await, job, "the job must be rescaled in place");
     assert_eq!(flink.memory().executions[&job].placement.len(), 3);
     orders.request_rescale(&job, 4).await;
     orders.until_rescaled(&job).await;
     assert_eq!(flink.memory().executions[&job].placement.len(), 4);
-    // The fake Flink places tasks on the newest TaskManager first.
+    // The fake Flink places tasks on the newest TaskManager first, so only `taskmanager-4` stays in use.
     orders.request_rescale(&job, 1).await;
     until_processes(&processes, &job, &["jobmanager", "taskmanager-4"]).await;
     orders.end().await;
 }
 
+/// The job starts on four TaskManagers with two slots each. The fake Flink spreads its tasks, so a scale-down leaves no
+/// TaskManager empty. Stopping one then fails the job's tasks, and Flink restarts the job.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scale_down_stops_busy_task_managers_only_if_restarts_are_unlimited_and_reports_no_loop() {
     let (mut orders, processes) = start().await;
@@ -184,7 +193,8 @@ async fn a_scale_down_stops_busy_task_managers_only_if_restarts_are_unlimited_an
     wait_for_samples().await;
     assert_eq!(flink.memory().task_managers.len(), 4);
 
-    // With the default strategy, each scale-down stops one TaskManager. The resulting failures are not a restart loop.
+    // Flink's default strategy does not limit restarts, so each scale-down stops one TaskManager. The three resulting
+    // failures must not be reported as a restart loop.
     flink.memory().restart_strategy = None;
     for (parallelism, failures) in [(6, 1), (4, 2), (2, 3)] {
         orders.request_rescale(&job, parallelism).await;
@@ -215,7 +225,8 @@ async fn a_drain_moves_an_application_after_a_checkpoint() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incompatible_state_fails_the_upgrade_and_the_old_job_keeps_running() {
-    // At parallelism 5 of 8 slots, the next job does not fit beside the old one, so only a state check runs.
+    // At parallelism 1, the next job starts beside the old one. At 5, the node's 8 slots do not fit both, so a *state
+    // check* runs instead: a JobManager without TaskManagers, which runs main(), reports on the job graph and ends.
     for parallelism in [1, 5] {
         let (mut orders, processes) = start().await;
         orders.run.spec.parallelism = parallelism;
@@ -242,8 +253,9 @@ async fn incompatible_state_fails_the_upgrade_and_the_old_job_keeps_running() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_gets_the_slots_of_its_graph_or_leaves_its_predecessor_running() {
+async fn a_job_gets_the_slots_that_its_graph_needs_and_the_old_job_keeps_running_if_they_cannot_fit() {
     let (mut orders, processes) = start().await;
+    // Use Flink's default scheduler, which needs all slots of the graph. The adaptive scheduler can run with fewer.
     orders.run.spec.configuration.remove("jobmanager.scheduler");
     // Each JobManager reports how many slots its job graph needs. The node has 8.
     *processes.graph.lock() = json!({"slots": 3});
@@ -274,6 +286,8 @@ async fn every_process_has_the_files_of_the_run_and_pins_them() {
     let files: [(&str, &[u8]); 1] = [("conf/app.yaml", b"topic")];
     let package = create_package(&orders.cluster, &orders.node, "settings", NO_QUERY, &files).await;
     let unit = package.unit.clone();
+    // The option `files` puts a package's files into each process's working directory. A spec lists such packages in
+    // `class_path` too, which *pins* them: their removal waits for the job.
     orders.run.options.files = vec![unit.to_string()];
     orders.run.spec.class_path = vec![package];
     let job = orders.apply("v1").await;

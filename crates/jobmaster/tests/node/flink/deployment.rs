@@ -199,6 +199,7 @@ impl Orders {
         self.until_status(Status::Running).await.job().unwrap().clone()
     }
 
+    /// Waits until another job has replaced `job` and is running. Returns the new job.
     pub async fn until_replaced(&self, job: &JobId) -> JobId {
         self.until("another job", |record| record.job() != Some(job)).await;
         self.until_running().await
@@ -208,6 +209,7 @@ impl Orders {
         until_is(what, async || self.cluster.job(job).await.value, is_wanted).await
     }
 
+    /// Waits until the node's latest metrics sample satisfies `is_wanted`. The node takes a sample every 2 s.
     pub async fn until_sample(&self, what: &str, is_wanted: impl Fn(&Sample) -> bool) -> Sample {
         let read = async || {
             let mut all: JobSamples =
@@ -242,7 +244,7 @@ impl Orders {
         .await
     }
 
-    /// Checks that `next` was started from the newest checkpoint that `ended` has left on the disk.
+    /// Checks that the job `next` was started from the newest checkpoint that the job `ended` has left on the disk.
     pub async fn assert_continues(&self, ended: &JobId, next: &JobId) {
         let left =
             self.path(&format!("checkpoints/{ended}")).read_dir().unwrap().map(|entry| entry.unwrap().path());

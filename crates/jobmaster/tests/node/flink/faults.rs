@@ -17,6 +17,7 @@ async fn start() -> (Orders, Arc<FakeFlink>) {
     let slots = 4;
     flink.memory().task_managers.insert("worker".into(), slots);
     let cluster = Cluster::without_placement().await;
+    // The fake Flink never opens the JAR, so its content is a placeholder.
     let orders = Orders::new(cluster, b"not read", |options| options.host.flink_rest = vec![address]).await;
     (orders, flink)
 }
@@ -40,11 +41,12 @@ async fn a_lost_job_is_replaced_from_its_last_checkpoint_and_cancelled_if_it_rea
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_job_is_submitted_beside_a_predecessor_that_flinks_job_list_omits() {
+async fn an_unlisted_old_job_is_cancelled_before_resubmission() {
     let (orders, flink) = start().await;
     let lost = orders.apply("v1").await;
     flink.lose(&lost);
     orders.until_replaced(&lost).await;
+    // Suspend the deployment, so that the test can choose the moment of the next submission.
     orders.request(Change::Suspend).await;
     orders.until_status(Status::Suspended).await;
     // The lost job runs again, but `GET /jobs` does not list it. The node must cancel it before it submits the next job.
@@ -56,6 +58,7 @@ async fn no_job_is_submitted_beside_a_predecessor_that_flinks_job_list_omits() {
     orders.end().await;
 }
 
+/// A job's *owner* is the node that monitors it. The first owner stops while Flink reports the savepoint as in progress.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_owner_waits_for_the_savepoint_in_progress_instead_of_taking_another() {
     let (mut orders, flink) = start().await;
@@ -75,6 +78,7 @@ async fn a_new_owner_waits_for_the_savepoint_in_progress_instead_of_taking_anoth
 async fn after_flink_loses_an_operation_a_savepoint_is_retried_and_a_completed_stop_is_found() {
     let (orders, flink) = start().await;
     let job = orders.apply("v1").await;
+    // Waits for an operation, and then makes Flink forget it, so that its trigger id becomes unknown.
     let lose_operation = async || {
         until_triggered(&flink).await;
         let mut memory = flink.memory();
@@ -92,6 +96,7 @@ async fn after_flink_loses_an_operation_a_savepoint_is_retried_and_a_completed_s
     flink.memory().withholds_results = true;
     let (next, ()) = tokio::join!(orders.apply("v2"), lose_operation());
     let stop = flink.memory().executions[&job].history.last().unwrap().clone();
+    // This is Flink's checkpoint type for the savepoint of a stop.
     assert_eq!(stop.kind, "SYNC_SAVEPOINT");
     assert_eq!(stop.path, orders.cluster.job(&next).await.value.spec.savepoint_path);
     orders.end().await;
@@ -101,13 +106,15 @@ async fn after_flink_loses_an_operation_a_savepoint_is_retried_and_a_completed_s
 async fn a_restart_without_checkpoints_is_detected_after_flinks_clock_has_stepped_back() {
     let (mut orders, flink) = start().await;
     orders.run.spec.configuration.remove("execution.checkpointing.interval");
+    // Without checkpoints, a job counts as healthy once it has run for this long. The default is 10 s.
     orders.policy.healthy_after = "1s".parse().unwrap();
     // The fake Flink reports a time that is an hour in the past.
     orders.inject_fault("step-clock-back");
     let job = orders.apply("v1").await;
     flink.memory().executions.get_mut(&job).unwrap().fail();
     orders.request_savepoint(&job).await;
-    // The job has restarted without a checkpoint, so it has lost its state. The node must reject the job.
+    // The job has restarted without a checkpoint, so it has lost its state. The node must *reject* the job: cancel it,
+    // and record none of its later savepoints.
     let rejected = orders.until_job(&job, "its rejection", |job| job.tracking().rejection.is_some()).await;
     assert_eq!(rejected.snapshots().savepoints, [], "a savepoint of the empty state must not count");
     orders.end().await;
@@ -117,6 +124,7 @@ async fn a_restart_without_checkpoints_is_detected_after_flinks_clock_has_steppe
 async fn a_job_whose_stop_fails_keeps_running() {
     let (mut orders, flink) = start().await;
     let job = orders.apply("v1").await;
+    // Flink has no file system for this scheme, so the upgrade's stop-with-savepoint fails.
     orders.policy.savepoint_dir = Some("nowhere://x".into());
     assert_eq!(orders.apply("v2").await, job);
     let failure = orders.record().await.failure.unwrap();
@@ -129,6 +137,7 @@ async fn a_job_whose_stop_fails_keeps_running() {
 async fn a_job_that_has_not_restored_its_savepoint_is_cancelled() {
     let (orders, flink) = start().await;
     let first = orders.apply("v1").await;
+    // The next job starts with empty state, as if its program had overridden the savepoint path.
     flink.memory().ignores_savepoints = true;
     orders.request(orders.change_to("v2")).await;
     let record = orders.until("the next job", |record| record.job().is_some_and(|job| *job != first)).await;
@@ -158,6 +167,7 @@ async fn a_rescale_waits_while_flink_omits_a_field_and_then_uses_the_free_slots(
         assert_eq!(flink.memory().executions[&job].upper_bound, 4, "{field}");
         orders.end().await;
     };
+    // A rescale needs both fields: the free slots of the cluster, and the maximum parallelism of each vertex.
     tokio::join!(Box::pin(rescale_without("slots-available")), Box::pin(rescale_without("maxParallelism")));
 }
 

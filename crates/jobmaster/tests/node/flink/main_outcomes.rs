@@ -36,7 +36,7 @@ async fn a_main_that_ends_its_job_manager_is_not_started_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_finished_job_waits_for_its_main_and_fails_with_it() {
+async fn a_job_that_has_finished_in_flink_waits_for_main_and_fails_if_main_fails() {
     let (orders, processes) = start().await;
     let id = orders.apply("v1").await;
     processes.report_main(&id, "running");
@@ -58,6 +58,7 @@ async fn a_main_that_fails_on_a_missing_class_does_not_block_the_next_upgrade() 
     orders.request(orders.change_to("v1")).await;
     let record = orders.until("the first job", |record| record.job().is_some()).await;
     let job = orders.until_job(record.job().unwrap(), "its end", |job| job.state.is_terminal()).await;
+    // main() has not created a Flink job, so the next upgrade has no state to carry over.
     assert!(!job.is_created());
     *processes.lacks_class.lock() = false;
     orders.apply("v2").await;

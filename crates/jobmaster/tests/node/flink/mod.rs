@@ -4,6 +4,9 @@
 //! A node with a Flink installation runs main() in Flink's CLI (`tests/fake-flink/bin/flink`). A node without one
 //! uploads the JAR, and main() runs in the JobManager. In both cases the entry class selects what main() does.
 //! [`flink_main`] names those classes. The fakes' exceptions have placeholder classes, such as `a.B`.
+//!
+//! A *run* is one request to execute main(). `is_created()` on a run's job record means that main() has created the job
+//! in Flink.
 
 mod after_submission;
 mod applications;
@@ -180,7 +183,7 @@ async fn a_runs_secrets_are_on_no_command_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jvm_options_and_variables_wait_for_a_node_with_flinks_client_and_reach_it() {
+async fn a_job_with_jvm_options_and_variables_waits_for_a_node_with_the_cli_which_receives_them() {
     let (fixture, without_cli, program) = Fixture::with_a_node_without_cli().await;
     let pairs =
         [("env.java.opts.client", "-Xss2m -Da='b c'"), ("containerized.master.env.GREETING", "hello")];
@@ -191,6 +194,7 @@ async fn jvm_options_and_variables_wait_for_a_node_with_flinks_client_and_reach_
             &pairs,
         ))
         .await;
+    // Only the CLI can apply these settings. The wait reason names the setting that gives a node a CLI.
     let names_the_key = |why: &String| why.contains("engine.flink.home");
     fixture
         .cluster
@@ -201,6 +205,7 @@ async fn jvm_options_and_variables_wait_for_a_node_with_flinks_client_and_reach_
     // The fake CLI fails with its command line, then "Caused by: ", `$GREETING`, `$JVM_ARGS` and the file `jvm-options`.
     let (line, environment) = exit.text.split_once("Caused by: ").unwrap();
     assert!(!line.contains("GREETING"), "{line}");
+    // An option that contains a space is passed in the argument file `jvm-options`, and the other one in `$JVM_ARGS`.
     assert_eq!(environment, r#"hello -Xss2m @../jvm-options "-Da=b c""#);
     with_cli.stop().await;
     without_cli.stop().await;
@@ -338,7 +343,7 @@ async fn a_cancelled_job_is_cancelled_in_flink_even_if_it_arrives_there_late() {
     assert_eq!(fixture.cluster.until_final_state(&job).await, JobState::Canceled);
     assert_eq!(fixture.flink.state(&job).as_deref(), Some("CANCELED"));
 
-    // Cancel a job while its main() is blocked. Its submission then reaches Flink anyway.
+    // Cancel a second job while its main() is blocked, on a file that is never created.
     let never = fixture.flink.path().join("never");
     let job = fixture.admit(&program, flink_main::SUBMITS_WHEN_FILE_EXISTS, &[never.to_str().unwrap()]).await;
     fixture.until_main_starts(2).await;
@@ -346,6 +351,7 @@ async fn a_cancelled_job_is_cancelled_in_flink_even_if_it_arrives_there_late() {
     let (state, _, record) = fixture.cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Canceled);
     assert!(!record.is_created());
+    // Simulate a submission that was in flight, and reaches Flink after the cancellation.
     fixture.flink.set(&job, "RUNNING");
     fixture.until_state(&job, "CANCELED").await;
     a.stop().await;
@@ -392,6 +398,7 @@ async fn a_node_can_stop_while_flink_is_unavailable() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_waits_and_names_the_missing_setting_until_a_node_has_a_flink_cluster() {
     let fixture = Fixture::new().await;
+    // `cluster.node` starts a node without Flink settings, and `fixture.node` starts one with them.
     let a = fixture.cluster.node("a").await;
     let program = deploy(&fixture.cluster, &a, "app").await;
     let job = fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await;

@@ -1,4 +1,4 @@
-//! Tests what a node does for a deployment: checkpoints, savepoints, stops, samples and rescales.
+//! Tests what a node does for a deployment: checkpoints, savepoints, stops, metrics samples and rescales.
 //!
 //! `orders` is the deployment under test. Applying a new version, such as `v2`, upgrades it.
 
@@ -47,10 +47,12 @@ async fn an_upgrade_continues_from_the_savepoint_of_a_stop_that_does_not_drain()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_successor_of_a_cancelled_job_starts_from_its_latest_checkpoint() {
     let (mut orders, flink) = start().await;
+    // In this mode, an upgrade cancels the job instead of stopping it with a savepoint.
     orders.policy.upgrade_mode = UpgradeMode::LastState;
     let first = orders.apply("v1").await;
     let second = orders.apply("v2").await;
     orders.assert_continues(&first, &second).await;
+    // The same must hold if the job is cancelled directly in Flink.
     flink.cancel(second.as_str()).await.unwrap();
     orders.assert_continues(&second, &orders.until_replaced(&second).await).await;
     orders.end().await;
@@ -61,9 +63,11 @@ async fn a_checkpoint_follows_each_savepoint_so_that_a_restart_cannot_restore_ol
     let (mut orders, _) = start().await;
     // No periodic checkpoint happens, so the only checkpoint is the one that follows the savepoint.
     orders.run.spec.configuration.insert("execution.checkpointing.interval".into(), "365d".into());
+    // `apply` would block, because the deployment counts as running only after its first checkpoint or savepoint.
     orders.request(orders.change_to("v1")).await;
     let job = orders.until("a job", |record| record.job().is_some()).await.job().unwrap().clone();
     orders.until_sample("running tasks", |sample| sample.totals.slots == Some(2)).await;
+    // A savepoint can be requested only after the node has recorded the job's checkpoint settings.
     orders.until_job(&job, "its settings", |job| job.snapshots().interval_ms.is_some()).await;
     orders.request_savepoint(&job).await;
     let path = orders.until_savepoint(&job).await;
@@ -80,6 +84,7 @@ async fn a_checkpoint_follows_each_savepoint_so_that_a_restart_cannot_restore_ol
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_savepoints_are_deleted_unless_they_are_needed_or_manual() {
     let (mut orders, flink) = start().await;
+    // The upgrade to v2 takes the savepoint `needed`, from which the running job has started. A user requests `manual`.
     orders.apply("v1").await;
     let job = orders.apply("v2").await;
     orders.request_savepoint(&job).await;
@@ -89,7 +94,8 @@ async fn old_savepoints_are_deleted_unless_they_are_needed_or_manual() {
     orders.apply("v2").await;
     let listed =
         orders.until("two periodic savepoints", |record| record.savepoints.len() >= 4).await.savepoints;
-    // The first two savepoints are `needed` and `manual`. Of the periodic ones, one is deleted behind the node's back.
+    // The first two savepoints are `needed` and `manual`. Of the periodic ones, the test deletes `gone` from the disk
+    // itself. Both `gone` and `surplus` must then leave the deployment's list.
     let (gone, surplus) = (&listed[2].path, &listed[3].path);
     fs::remove_dir_all(local(gone)).unwrap();
     orders.policy.savepoint_keep = Some(1);
@@ -108,6 +114,7 @@ async fn old_savepoints_are_deleted_unless_they_are_needed_or_manual() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_savepoint_that_fails_is_reported_with_its_cause() {
     let (mut orders, _) = start().await;
+    // Flink has no file system for this scheme, so every periodic savepoint fails.
     orders.policy.savepoint_dir = Some("nowhere://x".into());
     orders.policy.savepoint_interval = "2s".parse().ok();
     let job = orders.apply("v1").await;
@@ -139,7 +146,8 @@ async fn a_deployment_whose_savepoint_is_gone_is_blocked_until_a_user_names_one(
 async fn samples_have_the_rates_the_lag_and_the_watermark() {
     let (orders, _) = start().await;
     orders.apply("v1").await;
-    // The expected figures are those of the job in `Contract.java`. A measurement may deviate by 30%.
+    // The job in `Contract.java` reads 100 records a second and writes half of them. Its source has a lag of 7 records,
+    // and its watermark is a minute behind. A measurement may deviate by 30%.
     let is_near =
         |rate: Option<f64>, expected: f64| rate.is_some_and(|rate| (rate / expected - 1.0).abs() < 0.3);
     let sample = orders.until_sample("the job's rates", |sample| {
@@ -171,7 +179,8 @@ async fn a_task_that_hangs_stalls_the_checkpoints_until_it_continues() {
             .is_some_and(|cause| cause.contains("is waiting for enrich"))
     };
     let record = orders.until("the stall", cause_names_task).await;
-    // The last event reports the stall, so this is the time that its detection took.
+    // The last event reports the stall, so this is the time that its detection took. Without the policy's 3 s, it would
+    // take at least 30 s.
     let lasted_ms = record.events.last().unwrap().at - record.problems()[0].since;
     assert!(lasted_ms < 30_000, "the policy's stall timeout was ignored: {lasted_ms} ms");
     orders.clear_fault();
@@ -215,10 +224,12 @@ async fn a_rescale_changes_only_the_operators_that_the_program_has_not_fixed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_replaces_a_job_that_has_only_just_hung() {
+async fn an_upgrade_replaces_a_hung_job_whose_stall_is_not_yet_reported() {
     let (mut orders, _) = start().await;
-    // An upgrade tries three times to stop the job. This timeout is longer than one pause between those tries, and
-    // shorter than two.
+    // An upgrade tries three times to stop the job with a savepoint. Each try fails after 8 s, the checkpoint timeout.
+    // After a failed try, the upgrade cancels the job if the job is reported as stalled. The stall timeout is longer than
+    // one try and shorter than two, so the stall is reported before the upgrade gives up. Tolerating 1000 failed
+    // checkpoints keeps Flink from restarting the job.
     orders.policy.stall_timeout = "12s".parse().ok();
     for (key, value) in [("timeout", "8s"), ("tolerable-failed-checkpoints", "1000")] {
         orders.run.spec.configuration.insert(format!("execution.checkpointing.{key}"), value.into());

@@ -28,6 +28,7 @@ impl Target {
                 let (fake, address) = FakeFlink::start().await;
                 let slots = 8;
                 fake.memory().task_managers.insert("worker".into(), slots);
+                // The fake Flink never opens the JAR, so its content is a placeholder.
                 (address, b"not read".into(), false)
             }
         };

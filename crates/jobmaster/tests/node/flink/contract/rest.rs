@@ -66,6 +66,7 @@ impl Recorder {
         self.flink.run_jar(&self.dir.join("app.jar"), &request).await
     }
 
+    /// Submits a second job, whose savepoint does not exist, and records its failure.
     async fn fail_to_restore(&mut self) {
         self.job = random_id();
         // The submission itself fails only if the job fails before Flink responds, so its result is ignored.
@@ -131,8 +132,8 @@ impl Recorder {
         }
     }
 
-    /// Takes a savepoint in `dir`, and records the result under `name`. It repeats a successful request, as a job's
-    /// next owner may.
+    /// Takes a savepoint in `dir`, and records the result under `name`. It repeats a successful request with the same
+    /// trigger id, as a node that takes over the job may do.
     async fn savepoint(
         &mut self,
         name: &'static str,
@@ -186,6 +187,7 @@ impl Recorder {
         self.record("checkpoints", "checkpoints").await;
         let status = async || self.flink.job_status(&self.job).await.unwrap();
         until_is("the end", status, |status| *status == Some(JobStatus::Finished)).await;
+        // A checkpoint of a finished job fails, and so does the second disposal of a savepoint.
         self.checkpoint("failed-checkpoint").await.unwrap_err();
         self.dispose("disposal", &savepoint).await.unwrap();
         let cause = self.dispose("failed-disposal", &savepoint).await.unwrap_err();

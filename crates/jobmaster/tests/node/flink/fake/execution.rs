@@ -212,6 +212,7 @@ impl Execution {
             return Err(format!("a.UnsupportedFileSystemSchemeException: no file system for {parent}"));
         }
         let directory = format!("savepoint-{}-{:012x}", &self.id.as_str()[..6], rand::random::<u32>());
+        // The other names, "Suspend Savepoint" and "Terminate Savepoint", belong to a stop.
         let kind = if name == "Savepoint" { "SAVEPOINT" } else { "SYNC_SAVEPOINT" };
         Ok(self.write(&local(parent).join(directory), kind, name))
     }

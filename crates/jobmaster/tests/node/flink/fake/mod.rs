@@ -37,7 +37,7 @@ pub struct Memory {
     pub executions: BTreeMap<JobId, Execution>,
     /// The slots of each registered TaskManager.
     pub task_managers: BTreeMap<String, u32>,
-    /// The result of each operation by its trigger id.
+    /// The result of each asynchronous operation, such as a savepoint, by its trigger id.
     pub operations: BTreeMap<String, Value>,
     /// Operations on a hanging job are reported as in progress until this time.
     hangs_until_ms: u64,

@@ -1,8 +1,8 @@
 //! Fakes the JobManager and TaskManager processes of applications, including metastore's plugin in them.
 //!
 //! The node starts a script, which connects to the test and lives as long as that connection. The test serves one
-//! [`FakeFlink`] for each application. It outlives the application's JobManagers, as Flink's high-availability data
-//! does.
+//! [`FakeFlink`] for each application. That `FakeFlink` outlives the application's JobManagers, as Flink's
+//! high-availability data does.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -124,11 +124,12 @@ impl Processes {
         self.live.lock()[&(application.clone(), name.to_owned())].cancel();
     }
 
+    /// Writes the plugin's report on the state of main(), such as `running` or `returned`, for the node to read.
     pub fn report_main(&self, application: &JobId, report: &str) {
         fs::write(&self.main_reports.lock()[application].file, report).unwrap();
     }
 
-    /// Ends the JobManager after a last report on its main().
+    /// Writes a last report on main(), and makes the JobManager exit with `code`.
     pub fn exit(&self, application: &JobId, report: &str, code: &'static str) {
         self.report_main(application, report);
         self.main_reports.lock().get_mut(application).unwrap().exit_code = Some(code);
@@ -216,6 +217,7 @@ impl Processes {
         flink.memory().is_hung = false;
         let report_file = submission.settings["high-availability.metastore.main.report-file"].clone();
         self.main_reports.lock().insert(id.clone(), MainReport { file: report_file, exit_code: None });
+        // By default, main() has returned after submitting its job. A test can overwrite this report.
         self.report_main(id, "returned");
         // A job that an earlier JobManager has started is recovered, not submitted again.
         let is_recovered = match flink.memory().executions.get_mut(id) {
