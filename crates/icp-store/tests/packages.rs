@@ -68,6 +68,7 @@ fn nested_directories_are_kept_and_the_tree_is_read_only() {
     for sub in ["", "a", "a/b"] {
         assert_eq!(fs::metadata(root.join(sub)).unwrap().permissions().mode() & 0o777, 0o555, "{sub}");
     }
+    // The class path is sorted by path, and is returned only for the operation that published the package.
     let class_path = store.class_path("u", "1.0.0", "op1").unwrap();
     assert_eq!(class_path, [root.join("a/b/c.jar"), root.join("d.jar")]);
     assert!(matches!(store.class_path("u", "1.0.0", "op2"), Err(StoreError::OtherOp { .. })));
@@ -159,6 +160,7 @@ fn identical_files_share_a_blob_that_is_deleted_with_its_last_package() {
 fn the_blobs_of_an_unfinished_operation_are_not_collected() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
+    // The first attempt stages one file, and is dropped without publishing.
     let entry = {
         let mut staging = store.stage("op1").unwrap();
         let mut writer = staging.create_file("big.jar").unwrap();
@@ -288,6 +290,8 @@ fn fetcher(dir: &Path) -> (PackageStore, Fetcher) {
 #[tokio::test]
 async fn a_broken_transfer_is_resumed_at_the_next_source() {
     let source = source();
+    // Each peer sends at most 60,000 of the big file's 100,000 bytes, so the second must continue where the first
+    // stopped.
     let truncating_peer = FakePeer { truncates_to: Some(60_000), ..source.peer.clone() };
     let dir = tempfile::tempdir().unwrap();
     let (store, fetcher) = fetcher(dir.path());

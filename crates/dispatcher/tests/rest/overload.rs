@@ -1,5 +1,5 @@
 //! Tests that one caller's submissions, uploads or lists cannot starve other requests, and that identical concurrent list
-//! requests share one read of the store.
+//! requests share one read of the store. Also tests what a client is told when the store is overloaded.
 //!
 //! A caller such as `"alice/pay"` is the user alice, acting on behalf of the team `pay`.
 
@@ -51,6 +51,8 @@ async fn one_users_slow_requests_block_no_other_user_and_are_reported_as_overloa
         })
         .await;
     let mut stalled = JoinSet::new();
+    // alice exceeds the limits of 256 uploads and 8 submissions. The submissions come in three rounds, because a
+    // dispatcher reports overload only after it has rejected requests in three different seconds.
     start_stalled_requests(&cluster, &mut stalled, "POST /jars/upload", 257);
     for _ in 0..3 {
         start_stalled_requests(&cluster, &mut stalled, "POST /run-async", 9);
@@ -98,6 +100,7 @@ async fn identical_lists_share_a_fresh_read_and_still_hide_private_teams() {
             .filter(|op| matches!(op, Op::Range(read) if read.range.key == "/run/" && read.limit == 1000))
             .count()
     };
+    // Warm up the new dispatcher with one list for each user. These scans are not counted.
     join_all(["alice", "bob"].map(list)).await;
     store.delay_read_responses(SECOND / 4);
     take_scans();
@@ -130,8 +133,9 @@ async fn a_status_request_is_served_while_lists_are_rejected() {
     let get = async |path: String| {
         service.respond(http::Request::get(path).body(Body::empty()).unwrap()).await.status().as_u16()
     };
+    // A list waits at most 8 s for one of the 16 permits, so no permit becomes free in time.
     store.delay_read_responses(9 * SECOND);
-    // Each list has another limit, so that they cannot share a read.
+    // Each list has a different `limit`, so that they cannot share a read.
     let lists = (1..=17).map(|limit| get(format!("/run-async?limit={limit}")));
     let status = async {
         sleep(SECOND / 2).await;
@@ -149,6 +153,7 @@ async fn a_submission_that_an_overloaded_store_rejects_is_not_retried_and_return
     let store = cluster.faulty_store();
     cluster.add_dispatcher_with(store.clone(), enable_node).await;
     let jar = cluster.upload("bob").await;
+    // The store rejects only the first write of a run for overload, so a retry would succeed.
     store.report_overload();
     store.fail_writes("/run/", Fault::NotSent, 1);
     let rejection = cluster.submit("bob", "t", &jar, json!({})).await;
@@ -167,6 +172,7 @@ async fn a_rejection_after_a_lost_response_and_a_conflict_is_an_unknown_outcome(
     // overload. The client cannot know whether the first was applied.
     let store = Faulty::new(kv, [Fault::RequestLost, Fault::None, Fault::NotSent]);
     store.report_overload();
+    // A guess replaces the initial read. This one assumes that no team exists.
     let wrong_guess = View::guess(&scope, &[]);
     let result =
         commit_from_guess(&store, Some(&wrong_guess), &scope, |view| teams::put(view, "pay", private)).await;

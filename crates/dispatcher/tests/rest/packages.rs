@@ -1,5 +1,5 @@
 //! Tests runs and their packages: a package must be READY, and stays pinned while its job lives. Also tests the
-//! validation of package requests, duplicate job ids, and paging.
+//! validation and forwarding of package requests, duplicate job ids, slashes in trigger ids, and paging.
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -8,7 +8,7 @@ use crate::support::fake_node::{FINISHES, RUNS_FOREVER};
 use crate::support::http::Part;
 use crate::support::{Cluster, D1, D2, NO_BODY, Slots, multipart};
 
-async fn create(cluster: &Cluster, path: &str) {
+async fn create_package(cluster: &Cluster, path: &str) {
     let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
     let response = cluster.send(D1, "PUT", path, &[("content-type", &content_type)], body).await;
     assert_eq!(response.status, 200, "{}", response.text);
@@ -18,7 +18,7 @@ async fn create(cluster: &Cluster, path: &str) {
 async fn a_package_being_removed_is_kept_for_its_job_and_rejected_for_new_runs() {
     let cluster = Cluster::with_dispatchers(2).await;
     cluster.add_fake_node("n1", Slots(4)).await;
-    create(&cluster, "/icp/lib/1.0.0").await;
+    create_package(&cluster, "/icp/lib/1.0.0").await;
     let jar = cluster.upload().await;
     let body = |trigger: &str| {
         json!({ "triggerId": trigger, "jarId": jar, "entryClass": RUNS_FOREVER, "packages": ["lib:1.0.0"] })
@@ -74,6 +74,7 @@ async fn creating_a_package_requires_a_form_and_known_parameters() {
     cluster.stop().await;
 }
 
+/// A registration creates a package from files that are already on the nodes, without an upload.
 #[tokio::test]
 async fn a_registration_is_forwarded_to_a_node_and_returns_its_report() {
     let mut cluster = Cluster::with_dispatchers(1).await;
@@ -99,6 +100,7 @@ async fn a_registration_is_forwarded_to_a_node_and_returns_its_report() {
     assert_eq!(bad_timeout.status, 400, "{}", bad_timeout.text);
     assert!(bad_timeout.error().contains("milliseconds"), "{}", bad_timeout.text);
     assert_eq!(cluster.post(D1, "/icp/con/1.0.0/register", NO_BODY).await.status, 400);
+    // The second dispatcher has submissions disabled.
     let kv = std::sync::Arc::new(cluster.kv.clone());
     cluster.add_dispatcher_with(kv, |options| options.web_submit = false).await;
     assert_eq!(register(&cluster, D2, no_query).await.status, 403, "a registration counts as a submission");

@@ -13,6 +13,7 @@ async fn a_promise_carries_the_dispatchers_witness_id_and_bad_input_is_rejected(
     // The dispatcher is the only registered process, so its own lease stands in for a node's.
     let (_, dispatcher) = &live[0];
     let request = json!({ "leases": [dispatcher.lease] }).to_string();
+    // The witness id identifies the dispatcher that gives the promise.
     let expected = json!({ "witness": dispatcher.witness_id().unwrap(), "leases": [dispatcher.lease] });
     assert_eq!(cluster.post(D1, "/promises", &request).await.json, expected);
     for (body, cause) in [

@@ -1,4 +1,7 @@
 //! Tests listing and pruning a state directory on disk, through a real node.
+//!
+//! The state directory holds Flink's checkpoints and savepoints. An *entry* is the unit of deletion, such as all
+//! checkpoints of one job. An *orphan* is an entry that no record accounts for. It is deleted only on request.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -103,9 +106,11 @@ fn row<'a>(report: &'a Value, path: &str) -> &'a Value {
 #[tokio::test]
 async fn a_prune_deletes_the_entries_listed_as_unused() {
     let fixture = Fixture::start().await;
+    // No prune may delete a complete savepoint, even of a deleted deployment, or a file that the cluster did not write.
     let savepoint = "deployments/gone/savepoints/savepoint-ffffff-0123456789ab/_metadata";
     let kept = [savepoint, "backups/store.snap", "deployments/app/notes.txt"];
     kept.iter().for_each(|path| fixture.write(path, b"x"));
+    // An orphan.
     fixture.write(&format!("runs/{UNKNOWN_JOB}/checkpoints/{UNKNOWN_JOB}/chk-1/_metadata"), b"x");
     fixture.call("POST", "/state/prune?orphans").await;
     let listed = fixture.call("GET", "/state?older-than=0s").await;
@@ -116,6 +121,7 @@ async fn a_prune_deletes_the_entries_listed_as_unused() {
     assert_eq!(first["files"], 2);
     assert_eq!(first["checkpoint"], format!("{}/chk-7", job_dir(1)));
 
+    // The deployment's prune deletes jobs 1 and 2. Only the prune with `orphans` deletes the orphan.
     let pruned = fixture.call("POST", "/deployments/app/prune-state?older-than=0s").await;
     assert_eq!(row(&pruned, &job_dir(2))["status"], "deleted");
     assert_eq!(fixture.jobs_on_disk(), vec![3]);
@@ -154,6 +160,7 @@ async fn a_symbolic_link_is_not_followed() {
     let file = outside.join(format!("checkpoints/{UNKNOWN_JOB}/file"));
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     fs::write(&file, "x").unwrap();
+    // One link stands for a deployment's directory, and the other is inside job 1's directory.
     symlink(&outside, fixture.path("deployments/moved")).unwrap();
     symlink(&outside, fixture.path(&format!("{}/link", job_dir(1)))).unwrap();
     let pruned = fixture.call("POST", PRUNE_ALL).await;
@@ -163,7 +170,8 @@ async fn a_symbolic_link_is_not_followed() {
         "{pruned}"
     );
 
-    // The node checks each path again, because the storage can change after the listing.
+    // The node checks each path again, because the storage can change after the listing. Call it directly with paths that
+    // it must reject: one behind a link, one that contains a link, one with a new savepoint, and two that are not entries.
     fixture.write(&format!("{}/savepoint-ffffff-0123456789ab/_metadata", job_dir(2)), b"x");
     let linked = format!("deployments/moved/checkpoints/{UNKNOWN_JOB}");
     let paths = [linked, job_dir(1), job_dir(2), "deployments/app".into(), format!("{}/../..", job_dir(3))];
@@ -189,6 +197,7 @@ async fn a_deployment_prunes_its_old_state_automatically() {
     let fixture = Fixture::start().await;
     let orphan = format!("deployments/app/checkpoints/{UNKNOWN_JOB}");
     fixture.write(&format!("{orphan}/shared/sst"), b"x");
+    // Only job 1 may be pruned: job 2 is too recent, job 3 is needed, and an automatic prune deletes no orphans.
     [job_dir(1), job_dir(3), orphan.clone()].iter().for_each(|path| backdate(&fixture.path(path)));
     store_deployment(&fixture.cluster.kv, ResumesFromJob(3), Some("1h"));
     fixture.cluster.until_true(|| async { fixture.jobs_on_disk() == [2, 3] }).await;
@@ -196,6 +205,8 @@ async fn a_deployment_prunes_its_old_state_automatically() {
     fixture.cluster.stop().await;
 }
 
+/// A prune deletes the `_metadata` files first, reads the records again, and then deletes the entries that are still
+/// unused. Here job 1 becomes needed between the two deletions.
 #[tokio::test]
 async fn an_entry_that_becomes_needed_during_a_prune_keeps_its_files() {
     let cluster = Cluster::with_dispatchers(1).await;
@@ -219,6 +230,7 @@ async fn an_entry_that_becomes_needed_during_a_prune_keeps_its_files() {
     let routes =
         Router::new().route("/state/list", post(|| async { listing })).route("/state/delete", post(delete));
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
+    // Register the fake node with a modified copy of the dispatcher's registration.
     let mut node =
         View::load(&cluster.kv, Scope::nodes()).await.unwrap().all::<NodeKey>().unwrap().remove(0).1.value;
     node.roles = vec![Role::Jobmaster];

@@ -1,5 +1,5 @@
 //! Tests restart strategies. A run's strategy comes from its request or else from the dispatcher's defaults, and is
-//! resolved once, at admission.
+//! resolved once, at admission. Also tests the validation of other job settings, and a run that needs a Flink cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -81,6 +81,7 @@ async fn a_retry_through_a_dispatcher_with_other_defaults_is_the_same_run() {
     );
     assert_eq!(node.starts(), 1);
     assert_eq!(cluster.count("/job/"), 1);
+    // A new run through d2 does get d2's default.
     let other = json!({ "triggerId": "T2", "jarId": jar, "entryClass": RUNS_FOREVER }).to_string();
     assert_eq!(cluster.post(D2, "/run-async", &other).await.status, 200);
     let job = job_of(&cluster, "T2").await;
@@ -109,6 +110,7 @@ async fn an_invalid_strategy_or_setting_is_rejected_before_anything_is_stored() 
         assert_eq!(response.status, 400, "{}", response.text);
         assert!(response.error().contains(message), "{}", response.text);
     }
+    // A rejected request with an attached JAR must not leave a package behind.
     let configuration = json!({
         "restart-strategy.type": "fixed-delay", "restart-strategy.fixed-delay.delay": "soon"
     });
@@ -155,6 +157,7 @@ async fn a_flink_run_waits_for_a_node_with_a_configured_flink_cluster() {
 async fn invalid_restart_defaults_are_rejected_at_startup() {
     let mut options = dispatcher::DispatcherOptions {
         listen_rest: testkit::own_port(),
+        // The maximum is below the default initial backoff of 1 s.
         restart: dispatcher::JobDefaults { max_backoff: "1 ms".into(), ..Default::default() },
         ..Default::default()
     };

@@ -67,6 +67,8 @@ async fn forwarded_headers_apply_unless_a_public_url_is_set() {
     cluster.stop().await;
 }
 
+/// `/reconcilers` calls every other dispatcher. A load balancer could route the call for d2 to d1, so d1 must report d2
+/// as unreachable, with advice on the configuration.
 #[tokio::test]
 async fn dispatchers_that_share_an_address_are_not_mistaken_for_each_other() {
     let shared = |options: &mut DispatcherOptions| options.advertise_rest = "127.0.0.1:1/lb".into();

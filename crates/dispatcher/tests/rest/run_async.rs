@@ -1,4 +1,7 @@
 //! Tests `/run-async`: idempotent submission through any dispatcher, validation, failures, and deletion.
+//!
+//! A *run* is one submission, identified by its trigger id. It is *completed* once main() has created its job or has
+//! failed, so the job of a completed run may still be running.
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -114,6 +117,7 @@ async fn a_different_request_with_the_same_trigger_id_is_409_and_names_the_field
     let response = cluster.post(D2, "/run-async", &other).await;
     assert_eq!(response.status, 409);
     assert_eq!(response.headers["x-error-code"], "DIFFERENT");
+    // Other routes set `x-error-code` too.
     assert_eq!(cluster.delete(D2, "/jars/gone.jar").await.headers["x-error-code"], "NO_SUCH_JAR");
     assert!(
         response.error().contains("parallelism") && response.error().contains("entryClass"),
@@ -143,7 +147,7 @@ async fn invalid_requests_are_rejected_and_store_nothing() {
     cluster.add_fake_node("n1", Slots(1)).await;
     let id = cluster.upload().await;
     let jar = hello_jar();
-    // Invalid trigger ids, in the body and in the header.
+    // Invalid trigger ids, in the body and in the header. The maximum length is 64.
     let long = "t".repeat(65);
     for trigger in [long.as_str(), "", "\u{f6}", "../x", "a b", ".."] {
         let response =
@@ -188,6 +192,7 @@ async fn invalid_requests_are_rejected_and_store_nothing() {
             "programArgs, programArgsList: argument 1 contains a NUL",
         ),
         (
+            // One byte more than Linux allows for an argument.
             json!({ "jarId": id, "programArgsList": ["x".repeat(131_072)] }),
             400,
             "argument 1 has 131072 bytes",
@@ -212,9 +217,11 @@ async fn invalid_requests_are_rejected_and_store_nothing() {
         let is_named = response.error().contains(name) && !response.text.contains("org.apache");
         assert!(response.status == 400 && is_named, "{query}: {}", response.text);
     }
+    // A valid JAR whose file name does not end in `.jar`.
     let wrong_name = [Part::file("f", "x.txt", &jar)];
     let response = cluster.post_multipart(D1, "/run-async", &wrong_name).await;
     assert_eq!((response.status, response.error()), (400, "Only Jar files are allowed."));
+    // The error for an invalid job id does not imitate Flink's exceptions either.
     let response = cluster.get(D1, "/jobs/nothex/attempts/1/stdout").await;
     assert!(response.status == 400 && !response.text.contains("org.apache"), "{}", response.text);
     // Two different trigger ids in one request.
@@ -365,6 +372,7 @@ async fn a_delete_that_races_with_completion_leaves_the_job_finished_or_canceled
         let trigger = format!("T{i}");
         let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": FINISHES }).to_string();
         cluster.post(D1, "/run-async", &body).await;
+        // Vary the delay, so that the DELETE arrives at different stages of the run.
         tokio::time::sleep(std::time::Duration::from_millis(i * 5)).await;
         let path = format!("/run-async/{trigger}");
         assert_eq!(cluster.delete(i as usize % 2, &path).await.status, 200);
@@ -401,6 +409,7 @@ async fn deleting_a_completed_run_keeps_its_job() {
 #[tokio::test]
 async fn without_a_free_slot_the_run_waits_and_says_why() {
     let cluster = Cluster::with_dispatchers(2).await;
+    // The run `hold` occupies the only slot.
     let jar = {
         let node = cluster.add_fake_node("small", Slots(1)).await;
         let jar = cluster.upload().await;

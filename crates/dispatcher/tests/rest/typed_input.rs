@@ -1,4 +1,5 @@
 //! Tests that hand-written requests are normalized: byte order marks, UTF-16, stray whitespace, and numbers for strings.
+//! Also tests the responses to likely mistakes: a misspelt config key and an empty savepoint path.
 
 use serde_json::{Value, json};
 
@@ -21,6 +22,8 @@ async fn cluster_with_jar() -> (Cluster, String) {
 #[tokio::test]
 async fn every_encoding_of_a_request_normalizes_to_the_same_run() {
     let (cluster, jar) = cluster_with_jar().await;
+    // The trigger id, `1.10` and `1e3` would change if they were parsed as numbers. The space in an argument must be
+    // kept.
     let clean = json!({
         "triggerId": "100000000000000000001", "jarId": jar, "entryClass": "a.B", "parallelism": 2,
         "programArgsList": ["1.10", "\u{e9} "], "restoreMode": "CLAIM", "flinkConfiguration": { "v": "1e3" },
@@ -88,6 +91,8 @@ async fn a_retry_gets_the_same_warning_from_any_dispatcher() {
     cluster.stop().await;
 }
 
+/// An empty path usually comes from an unset variable, and the job would start without its state. Flink ignores an empty
+/// path, so Flink's route does too.
 #[tokio::test]
 async fn an_empty_savepoint_is_rejected_except_on_flinks_route() {
     let cluster = Cluster::with_dispatchers(1).await;

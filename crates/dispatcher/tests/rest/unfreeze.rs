@@ -37,7 +37,7 @@ async fn a_dispatcher_takes_no_lease_while_frozen_and_registers_right_after_the_
     let kv = frozen().await;
     let shutdown = Shutdown::new();
     let dir = tempfile::tempdir().unwrap();
-    let before = kv.grant(WAIT_TIMEOUT).id;
+    let lease_before = kv.grant(WAIT_TIMEOUT).id;
     let mut dispatchers = Vec::new();
     for (name, runs_node) in [("d1", false), ("d2", true)] {
         let mut options = DispatcherOptions {
@@ -64,7 +64,7 @@ async fn a_dispatcher_takes_no_lease_while_frozen_and_registers_right_after_the_
         "a dispatcher registered while frozen"
     );
     // The in-memory store numbers its leases consecutively, so a gap would reveal a grant.
-    assert_eq!(kv.grant(WAIT_TIMEOUT).id, before + 1, "a lease was granted while frozen");
+    assert_eq!(kv.grant(WAIT_TIMEOUT).id, lease_before + 1, "a lease was granted while frozen");
     commit(&*kv, &Scope::registration(), unfreeze).await.unwrap();
     for session in &mut sessions {
         let registered = tokio::time::timeout(REGISTRATION_TIMEOUT, session.wait_for(Option::is_some)).await;
@@ -81,6 +81,7 @@ async fn a_frozen_cluster_is_polled_rarely_and_the_unfreeze_is_seen_immediately(
     let kv = frozen().await;
     let polls = AtomicU32::new(0);
     let node = node();
+    // `until_free` waits until the node may register, and calls the closure with the reason for each rejection.
     let waiting = until_free(&*kv, "n", &node, |why| {
         assert!(why.contains("metactl cluster unfreeze"), "{why}");
         polls.fetch_add(1, Ordering::Relaxed);

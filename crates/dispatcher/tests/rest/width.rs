@@ -43,6 +43,7 @@ async fn a_request_reads_neither_all_nodes_nor_all_waiting_runs() {
     for number in 1..NODES {
         nodes.push(cluster.add_non_claiming_node(&format!("n{number}"), Slots(0)).await);
     }
+    // One run takes the only slot, and the others wait.
     for number in 0..=WAITING {
         let body = json!({ "triggerId": format!("r{number}"), "jarId": jar, "entryClass": RUNS_FOREVER });
         assert_eq!(cluster.post(D1, "/run-async", &body.to_string()).await.status, 200);
@@ -50,7 +51,8 @@ async fn a_request_reads_neither_all_nodes_nor_all_waiting_runs() {
     for path in
         ["/run-async/r0", "/run-async?order=newest&limit=5", "/jobs?order=newest&limit=5", "/nodes/n1/icp"]
     {
-        // The reconcilers read too, until they have caught up with the submissions.
+        // The reconcilers' reads are recorded too, so retry until they have caught up with the submissions. The bounds
+        // only need to be far below the numbers of nodes and of waiting runs.
         let is_small = || async {
             let keys = records_read_by(&cluster, &store, path).await;
             let registrations = keys.iter().filter(|key| key.starts_with(NodeKey::PREFIX)).count();
@@ -94,7 +96,8 @@ async fn a_failed_fetch_is_reassigned_when_a_source_returns_and_a_dead_nodes_not
             (copy.state == CopyState::Fetching && copy.incarnation == ASSIGNED).then_some(())
         })
     };
-    // n2 is assigned a copy. Both copies fail; when n1's is back, n2 is assigned again.
+    // A dispatcher assigns n2 a copy. The test reports, in the nodes' place, that both copies have failed and then that
+    // n1's copy is present again. With a source available, n2 must be assigned again.
     until_n2_is_assigned().await;
     for me in [n1.me(), n2.me()] {
         commit(kv, &all, |view| failed(view, &report(me.clone()), "no source")).await.unwrap();

@@ -1,5 +1,5 @@
 //! Tests that a node, as a subreaper, adopts the orphans of a killed job guard. It must kill and reap them, and no
-//! other process.
+//! other process. A job guard is the process that supervises one attempt of a job.
 //!
 //! The test runs in its own process, because being a subreaper affects the whole process.
 
@@ -58,6 +58,7 @@ async fn only_the_orphans_of_a_killed_guard_are_killed_and_reaped() {
     if !testkit::in_own_process(test, &[]) {
         return;
     }
+    // The node must leave two bystanders alone: this child of its own process, and `other_job` below.
     let mut unrelated_child = Command::new("/bin/sleep");
     let unrelated_child = unrelated_child.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
     let mut unrelated_child = KillOnDrop(unrelated_child.spawn().unwrap());
@@ -68,6 +69,7 @@ async fn only_the_orphans_of_a_killed_guard_are_killed_and_reaped() {
     let program = deploy(&cluster, &a, "app").await;
     let (finish_file, pid_file) = (cluster.dir.path().join("go"), cluster.dir.path().join("left"));
     let mut other_job = spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[&finish_file.to_string_lossy()]);
+    // Without restarts, the job would fail if the node killed it by mistake.
     other_job.restart = RestartStrategy::None;
     let other_job = cluster.admit(other_job).await;
     // The program starts a detached child with an empty environment, whose process id appears in `pid_file`.
@@ -77,6 +79,7 @@ async fn only_the_orphans_of_a_killed_guard_are_killed_and_reaped() {
         cluster.until_running(job).await;
     }
 
+    // The guard holds the lock of the attempt's directory.
     let dir = a.first_attempt(&job);
     let guard = Pid::from_raw(dir.holder().unwrap()).unwrap();
     let detached = pid_in(&pid_file).await;

@@ -1,5 +1,8 @@
 //! Tests package distribution under faults that users of similar systems have reported: concurrent fetches, nested
 //! directories, corrupt copies, and a missing `java`.
+//!
+//! `deploy` and `deploy_to` create a package whose `app.jar` contains the text "not read", because the fake `java` never
+//! reads it. The tests corrupt it with "n0t read", which has the same length.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -29,6 +32,7 @@ async fn drain(cluster: &Cluster, node: &str) {
 async fn twenty_concurrent_jobs_share_one_package_transfer() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
+    // Only `a` has the package, and it is drained, so every job runs on `b`.
     let program = deploy_to(&cluster, &a, "app", "copies=1").await;
     drain(&cluster, "a").await;
     let b = cluster.node_with(NodeOptions { slots: 20, ..cluster.options("b") }).await;
@@ -115,6 +119,7 @@ async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).unwrap();
         std::fs::write(file, b"n0t read").unwrap();
     }
+    // Each node finds its damage, but has no intact copy to repair it from.
     for node in [&a, &b] {
         let verify = format!("/packages/corrupt/1.0.0/verify?op={}&repair=true", corrupt.op);
         assert_eq!(peer::client().post(node.url(&verify)).send().await.unwrap().status(), 200);
@@ -158,6 +163,7 @@ async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
 async fn a_corrupt_jar_fails_the_job_but_not_the_node() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
+    // Both nodes have the package. `a` is drained, so the jobs run on `b`, whose copy is damaged below.
     let program = deploy(&cluster, &a, "app").await;
     drain(&cluster, "a").await;
     let registration = b.node.session().borrow().as_ref().unwrap().me.clone();

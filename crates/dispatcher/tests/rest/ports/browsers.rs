@@ -22,6 +22,7 @@ async fn foreign_origins_sites_and_hosts_are_rejected_for_every_method() {
             for method in
                 [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS]
             {
+                // Flink's `yarn-cancel` cancels a job with a GET, so even a GET from another site is unsafe.
                 for path in ["/reconcilers", "/metrics", "/jobs/0/yarn-cancel"] {
                     let request = client.request(method.clone(), format!("http://{port}{path}"));
                     assert_response(send(request.header(header, value)).await, 403, config_key);

@@ -48,7 +48,7 @@ async fn a_package_replicates_between_secured_nodes() {
     cluster.node("n1", cluster.secured("n1", Role::Node)).await;
     cluster.dispatcher("d2", cluster.secured("d2", Role::Dispatcher)).await;
     deploy(&cluster, &client, &base, &["n1", "d2"]).await;
-    // The same content again makes the coordinator verify the other node's copy.
+    // When the same content is deployed again, the node that coordinates the upload verifies the other node's copy.
     deploy(&cluster, &client, &base, &["n1", "d2"]).await;
     let file = format!("{base}/icp/lib/1.0.0/files/{}", blake3::hash(CONTENT.as_bytes()));
     assert_response(send(client.get(file)).await, 200, CONTENT);
@@ -62,6 +62,7 @@ async fn a_package_replicates_between_secured_nodes() {
     cluster.stop().await;
 }
 
+/// A rolling change to TLS goes through `allow`, `prefer` and `require`, so two consecutive modes run at the same time.
 #[tokio::test]
 async fn processes_in_adjacent_tls_modes_work_together() {
     let without_tls = None;

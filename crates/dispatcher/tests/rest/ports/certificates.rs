@@ -92,7 +92,7 @@ async fn the_rest_port_authorizes_by_the_certificate_of_the_connection() {
 }
 
 #[tokio::test]
-async fn tls_alone_serves_clients_without_a_certificate() {
+async fn tls_without_security_enable_serves_clients_without_a_certificate() {
     let cluster = TlsCluster::new();
     for port in ports(&cluster.dispatcher("d1", cluster.encrypted(cluster.pki.issue("d1", None))).await) {
         assert_status(send(cluster.pki.http_client(None).get(format!("https://{port}{PATH}"))).await, 200);
@@ -148,6 +148,7 @@ async fn half_open_handshakes_are_closed_and_block_no_other_client() {
         }
         assert_response(send(client.get(format!("https://{port}{PATH}"))).await, 200, "reconcilers");
     }
+    // Skip ahead to the handshake timeout, at which the server must close every stalled connection.
     tokio::time::pause();
     tokio::time::advance(connection_limits::HANDSHAKE_TIMEOUT).await;
     tokio::time::resume();

@@ -31,12 +31,13 @@ fn host(url: &str, flink_tls: FlinkTlsOptions) -> HostConfig {
 }
 
 #[tokio::test]
-async fn the_proxy_presents_only_the_certificate_for_flink() {
+async fn the_proxy_presents_the_flink_client_certificate_and_never_the_dispatchers_own() {
     // Flink has the cluster's CA here, so it would accept the dispatcher's own certificate.
     let cluster = TlsCluster::new();
     let pki = &cluster.pki;
     let client = cluster.client(Role::Admin);
     let url = cluster.mock(pki.options(Some(&pki.issue("flink", None))), ClientAuth::Optional, echo()).await;
+    // d1 has a client certificate for Flink, d2 has only Flink's CA, and d3 has neither.
     for (name, flink_tls, status, expected) in [
         ("d1", tls_options(pki, Some(pki.issue("flink-client", None))), 200, "flink-client"),
         ("d2", tls_options(pki, None), 200, "anonymous"),
@@ -46,6 +47,7 @@ async fn the_proxy_presents_only_the_certificate_for_flink() {
         disable_node(&mut options);
         let host = HostConfig { security: secured_host.security, ..host(&url, flink_tls) };
         let address = cluster.start((options, host)).await.rest_address;
+        // The dispatcher proxies this route to Flink.
         let request = || client.get(format!("https://{address}/jobs/metrics"));
         assert_response(send(request()).await, status, expected);
         // The proxy removes Flink's CORS headers.
@@ -84,6 +86,7 @@ fn invalid_flink_tls_settings_are_rejected() {
         let error = host(url, flink_tls).flink_cluster().unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+    // The key for Flink must not be the process's own key.
     let mut shared = host("https://flink", tls_options(&pki, Some(pki.issue("own", None))));
     shared.security.key_file = shared.flink_tls.key_file.clone();
     assert!(shared.flink_cluster().unwrap_err().to_string().contains("is also tls.key-file"));

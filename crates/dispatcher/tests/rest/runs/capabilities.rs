@@ -1,4 +1,5 @@
-//! Tests runs with JVM options and environment variables on a cluster whose node has no capabilities.
+//! Tests runs with JVM options and environment variables on a cluster whose node supports neither. A *capability* is a
+//! feature that a node advertises in its registration. A job is placed only on a node with the capabilities that it needs.
 
 use serde_json::{Value, json};
 
@@ -29,6 +30,7 @@ async fn a_run_that_waits_for_a_capability_reports_it_and_does_not_block_later_r
     let cluster = Cluster::with_dispatchers(1).await;
     let node = cluster.add_fake_node("n1", Slots(1)).await;
     let jar = cluster.upload().await;
+    // `first` occupies the only slot.
     submit(&cluster, "first", &jar, BLOCKS_IN_MAIN, json!({})).await;
     cluster.until_true(|| async { node.starts() == 1 }).await;
     // An environment variable needs the capability `environment`, which the fake node lacks.

@@ -21,7 +21,7 @@ async fn run(cluster: &Cluster, jar: &str, (trigger, class, state): (&str, &str,
 }
 
 /// Returns the records of a finished run and of its job, whose long name makes a list large.
-fn finished(id: &str) -> (Value, Value) {
+fn finished_records(id: &str) -> (Value, Value) {
     let package = json!({ "unit": { "name": "app", "version": "1" }, "op": "o" });
     let spec = json!({ "name": "n".repeat(500), "program": package, "jar_file": "a.jar", "parallelism": 1 });
     let job = json!({ "v": 1, "spec": spec, "trigger": "t", "state": "FINISHED", "admitted_at_ms": 1 });
@@ -44,6 +44,7 @@ async fn runs_and_jobs_are_filtered_and_paged_newest_first() {
     // Wait until the job indexes are ready.
     cluster.until_true(|| async { cluster.count("/job-index-status/") == 1 }).await;
     let mut admitted_at = Vec::new();
+    // A list is sorted by trigger id by default. Admit the runs in another order, so that `order=newest` differs.
     for wanted in [
         ("b", THROWS_IN_MAIN, "FAILED"),
         ("d", FINISHES, "FINISHED"),
@@ -110,11 +111,12 @@ async fn label_filters_with_special_characters_survive_in_the_link_header() {
     let cluster = Cluster::with_dispatchers(2).await;
     for (trigger, tier) in [("a", "1"), ("b", "2"), ("c", "1")] {
         let id = trigger.repeat(32);
-        let (run, mut job) = finished(&id);
+        let (run, mut job) = finished_records(&id);
         job["labels"] = json!({ "team/é": "x&y=>z +", "tier": tier });
         put(&cluster, format!("/job/{id}"), &job).await;
         put(&cluster, format!("/run/{trigger}"), &run).await;
     }
+    // Both labels, percent-encoded. If the link to the second page lost the filter, that page would show `b`.
     let path = "/run-async?label=team/%C3%A9=x%26y=%3Ez+%2B&label=tier=1&limit=1";
     assert_eq!(all_pages(&cluster, path).await, [["a"], ["c"]]);
     cluster.stop().await;
@@ -128,6 +130,7 @@ async fn an_invalid_filter_is_rejected_with_its_cause() {
         ("/run-async?state=DONE", "state: expected one of INITIALIZING, "),
         ("/run-async?label=team", "label: expected KEY=VALUE, found \"team\""),
         ("/run-async?order=oldest", "order: expected newest, id or any"),
+        // A cursor that starts with `i-` belongs to a list with `order=id`.
         ("/run-async?order=newest&cursor=i-61", "cursor: expected the cursor of a list with order=newest"),
         ("/run-async?order=newest&after=a", "after and revision cannot be combined with"),
         ("/run-async?since=2&until=1", "until: expected a time that is not before since"),
@@ -145,8 +148,9 @@ async fn an_invalid_filter_is_rejected_with_its_cause() {
 #[tokio::test]
 async fn lists_without_parameters_are_complete_at_any_length() {
     let cluster = Cluster::with_dispatchers(1).await;
-    let (run, job) = finished(&"0".repeat(32));
-    // Write the jobs in an order that differs from that of their ids. The list must show the last written first.
+    let (run, job) = finished_records(&"0".repeat(32));
+    // The list of 510 jobs exceeds the 256 KiB that the dispatcher buffers. Write the jobs in an order that differs from
+    // that of their ids. The list must show the last written first.
     let mut jobs: Vec<String> = (0..510).map(|number| format!("{:032x}", number * 7 % 510)).collect();
     for id in &jobs {
         put(&cluster, format!("/job/{id}"), &job).await;
@@ -157,12 +161,13 @@ async fn lists_without_parameters_are_complete_at_any_length() {
         overview["jobs"].as_array().unwrap().iter().map(|job| job["jid"].as_str().unwrap()).collect();
     assert_eq!(listed, jobs);
 
+    // The dispatcher reads 1000 runs at a time, so this list takes three reads.
     let triggers: Vec<String> = (0..2100).map(|number| format!("t{number:04}")).collect();
     for trigger in &triggers {
         put(&cluster, format!("/run/{trigger}"), &run).await;
     }
     assert_eq!(ids(&cluster.get(D1, "/run-async").await), triggers);
-    // A later page still has the runs that were deleted after the first.
+    // A later page still has the runs that were deleted after the first page was read.
     let first = cluster.get(D1, "/run-async?limit=10").await;
     let range = KeyRange::between("/run/t0500", "/run/t0900");
     cluster.kv.delete_range(meta_types::DeleteRangeRequest { range, ..Default::default() }).await.unwrap();

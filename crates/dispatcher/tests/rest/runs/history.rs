@@ -16,6 +16,7 @@ fn kinds(timeline: &Value) -> Vec<&str> {
     timeline["events"].as_array().unwrap().iter().map(|event| event["kind"].as_str().unwrap()).collect()
 }
 
+/// Waits until the job of the run `a/b` is in `state`, and returns its timeline.
 async fn until_state(cluster: &Cluster, state: &str) -> Value {
     let read = || async {
         let timeline = cluster.get(D1, "/run-async/a%2Fb/history").await.json;
@@ -41,9 +42,10 @@ async fn the_timeline_is_served_until_the_job_expires() {
     assert_eq!(timeline["failure"]["text"], "boom: main threw");
     let of_job = format!("/jobs/{}/history", timeline["jobid"].as_str().unwrap());
     assert_eq!(cluster.get(D2, &of_job).await.json, timeline);
+    // A reverse proxy may decode `%2F`, so the id is also accepted with a plain slash.
     assert_eq!(cluster.get(D2, "/run-async/a/b/history").await.json, timeline, "a proxy decoded the id");
 
-    // Recording is best effort, so retry if an overloaded machine missed its deadline.
+    // A retry of the request adds a `repeated` event. Recording it is best effort, so send retries until one appears.
     let repeated = || async {
         assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
         let events = cluster.get(D2, &of_job).await.json["events"].take();
@@ -51,12 +53,14 @@ async fn the_timeline_is_served_until_the_job_expires() {
     };
     assert_eq!(cluster.until(repeated).await["node"], "d1");
 
-    // The history outlives the run's details, and expires with the job's record.
+    // The history outlives the run's details, which expire after 24 hours.
     cluster.until_completed(D1, "a%2Fb").await;
     assert_eq!(cluster.get(D1, "/run-async/other/history").await.status, 404);
     cluster.kv.advance(Duration::from_secs(25 * 3600));
     assert_eq!(cluster.get(D1, "/run-async/a%2Fb").await.status, 410);
     assert_eq!(cluster.get(D1, "/run-async/a%2Fb/history").await.status, 200);
+    // The history ends with the job's record. The fake node attaches no lease to that record, so delete it to simulate
+    // expiry.
     let delete = meta_types::Op::delete(format!("/job/{}", timeline["jobid"].as_str().unwrap()));
     cluster.kv.apply_txn(&meta_types::Txn { success: vec![delete], ..Default::default() }).unwrap();
     assert_eq!(cluster.get(D1, "/run-async/a%2Fb/history").await.status, 410);
@@ -85,6 +89,7 @@ async fn a_retry_succeeds_when_the_store_is_out_of_space() {
 async fn the_stored_tail_is_served_when_the_node_is_gone() {
     let cluster = Cluster::with_dispatchers(1).await;
     let node = cluster.add_fake_node("n1", Slots(1)).await;
+    // The fake node never ends an attempt of this class, so the test can end it.
     let body = json!({ "triggerId": "a/b", "jarId": cluster.upload().await, "entryClass": IGNORES_CANCEL });
     cluster.post(D1, "/run-async", &body.to_string()).await;
     let started = || async {
@@ -92,7 +97,8 @@ async fn the_stored_tail_is_served_when_the_node_is_gone() {
         Some((timeline["jobid"].as_str()?.parse::<JobId>().ok()?, timeline["attempts"][0]["epoch"].as_i64()?))
     };
     let (id, epoch) = cluster.until(started).await;
-    // End the attempt as a node would, with the last 10 of 110 bytes of standard error.
+    // End the attempt as a node would, with the last 10 of 110 bytes of standard error. A retention of 0, here
+    // and in the last argument of `with_output`, means that the records get no lease.
     let ending =
         Ending { state: JobState::Failed, exit: Exit::default(), created: false, retention: 0, now_ms: 9 };
     let output = OutputTail::new(epoch, StreamTail::new(b"", 0), StreamTail::new(b"0123456789", 110));

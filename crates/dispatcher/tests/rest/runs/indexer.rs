@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::support::fake_node::FINISHES;
 use crate::support::{Cluster, D1, D2, Slots};
 
-/// This key exists while the indexes are trusted.
+/// This key exists while the indexes are trusted to be complete. An earlier release writes jobs without index entries.
 const STATUS: &str = "/job-index-status/v1";
 
 async fn until_indexes_trusted(cluster: &Cluster) {
@@ -53,6 +53,8 @@ async fn the_indexes_are_trusted_only_while_no_process_of_an_earlier_release_is_
 async fn a_run_expired_by_the_history_limit_is_410_but_a_retry_is_still_replayed() {
     let mut cluster = Cluster::without_dispatchers();
     let kv = Arc::new(cluster.kv.clone());
+    // A single ended job exceeds this limit, so the job and its run are deleted. The run's token stays, to detect
+    // retries.
     cluster.add_dispatcher_with(kv, |options| options.history_max_bytes = ByteSize(100)).await;
     cluster.add_fake_node("n1", Slots(2)).await;
     let body =

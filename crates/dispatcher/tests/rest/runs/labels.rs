@@ -31,11 +31,13 @@ async fn every_form_of_labels_is_the_same_request() {
         assert_eq!(again.header("idempotency-replayed"), Some("true"), "{}", again.text);
     }
 
+    // Flink's synchronous route accepts labels too.
     let synchronous = cluster.post(D1, &format!("/jars/{jar}/run?label=team=web"), NO_BODY).await;
     let history = format!("/jobs/{}/history", synchronous.json["jobid"].as_str().unwrap());
     assert_eq!(cluster.get(D1, &history).await.json["labels"], json!({ "team": "web" }));
 
-    // A request with missing labels differs. That also holds after a day, when only the run's token is left.
+    // A retry that omits labels is a different request. That also holds after 24 hours, when the run's record has expired
+    // and only its token, the record that detects retries, is left.
     for hours in [0, 25] {
         cluster.kv.advance(Duration::from_secs(hours * 3600));
         for query in ["", "&label=team=ads"] {

@@ -81,6 +81,7 @@ async fn concurrent_submissions_do_not_exceed_the_queue_limit() {
     statuses.sort_unstable();
     assert_eq!(statuses, [vec![200; 3], vec![429; 9]].concat());
     assert_eq!(cluster.count("/run/"), 3);
+    // Each run in progress has one owner key.
     assert_eq!(cluster.count("/run-owner/"), 3);
     // The JARs of the rejected submissions are removed.
     cluster
@@ -139,6 +140,7 @@ async fn submissions_beyond_a_dispatchers_concurrency_limit_are_503() {
     let waiting = cluster.post(D1, &path, &blocking);
     tokio::select! {
         response = waiting => panic!("{}", response.text),
+        // T1, T2 and the synchronous run.
         () = cluster.until_true(|| async { node.starts() == 3 }) => {}
     }
     let third = json!({ "triggerId": "T3", "jarId": jar }).to_string();
@@ -177,7 +179,7 @@ async fn a_run_of_the_largest_size_completes_and_one_byte_more_is_413() {
         json!({ "triggerId": trigger, "jarId": jar, "entryClass": FINISHES, "programArgsList": arguments })
             .to_string()
     };
-    // The indexer writes its status once, soon after the start.
+    // The indexer writes its status once, soon after the start. Wait for that write, so that the revision stays constant.
     cluster.until_true(|| async { cluster.count("/job-index-status/") == 1 }).await;
     let before = cluster.kv.snapshot().revision();
     let rejected = cluster.post(D1, "/run-async", &body("T1", &longer)).await;
@@ -214,6 +216,7 @@ fn the_largest_transaction_of_a_run_fits_into_the_store() {
         PackageRef { unit: UnitId::new(&"p".repeat(128), &"1".repeat(64)).unwrap(), op: "o".repeat(64) };
     let variable_fields = json_len(&json!(attempt)) * Job::MAX_ATTEMPTS_KEPT
         + json_len(&json!(attempt.owner)) * Job::MAX_UNFIT_KEPT
+        // Each package is named in the run, in the job, in a precondition and in its pin.
         + json_len(&json!(package)) * MAX_PACKAGES * 4
         // The output's tail is stored in the exit, the last failure and the result. JSON escaping can double its size.
         + 3 * 2 * CAUSE_BYTES;

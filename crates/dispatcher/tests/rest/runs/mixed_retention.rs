@@ -1,4 +1,7 @@
-//! Tests that a dispatcher with shorter retentions and a smaller budget than its peer deletes nothing early.
+//! Tests that a dispatcher with shorter retentions and a smaller history limit than its peer deletes nothing early.
+//!
+//! Each dispatcher publishes these settings in its `/node-seen/` record, which outlives its registration. Every dispatcher
+//! uses the most cautious of the published values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,13 +63,15 @@ async fn a_stopped_dispatchers_longer_retention_applies_until_its_record_is_dele
     let body = json!({ "triggerId": "t", "jarId": cluster.upload().await, "entryClass": THROWS_IN_MAIN });
     cluster.post(D1, "/run-async", &body.to_string()).await;
     cluster.until_completed(D1, "t").await;
+    // Go well past the short retention of 1 s. Nothing may expire.
     cluster.kv.advance(Duration::from_secs(5));
     let prefixes = ["/run/", "/job/", "/run-token/", ORPHAN];
     for prefix in prefixes {
         assert_eq!(cluster.count(prefix), 1, "{prefix}");
     }
 
-    // Once its record is deleted, the short settings apply. Only the run's token is left.
+    // Once the stopped dispatcher's record is deleted, the short settings apply. Only the run's token is left, because the
+    // history limit does not delete tokens.
     cluster.kv.txn(Txn { success: vec![Op::delete("/node-seen/cautious")], ..Txn::default() }).await.unwrap();
     let is_pruned = |prefix: &str| cluster.count(prefix) == if prefix == "/run-token/" { 1 } else { 0 };
     cluster.until_true(|| async { prefixes.into_iter().all(is_pruned) }).await;

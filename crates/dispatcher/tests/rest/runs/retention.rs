@@ -57,6 +57,7 @@ async fn assert_replayed(cluster: &Cluster, body: &str) {
 async fn the_retention_starts_when_the_job_ends() {
     let cluster = start_with_short_retention().await;
     let (body, job) = live_run(&cluster).await;
+    // Without the running job, the details would be gone after at most 4 s, and the token after at most 8 s.
     cluster.kv.advance(Duration::from_secs(9));
     assert_eq!(cluster.get(D2, "/run-async/t").await.status, 200);
     assert_replayed(&cluster, &body).await;
@@ -81,6 +82,7 @@ async fn a_run_completed_by_an_earlier_release_is_kept_while_its_job_runs() {
     let success = vec![as_earlier_release("/run/t"), as_earlier_release("/run-token/t")];
     cluster.kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
     until_held_count(&cluster, 2).await;
+    // Revoking the lease simulates its expiry, which must not delete the run.
     cluster.kv.revoke(lease);
     assert_eq!(cluster.get(D2, "/run-async/t").await.status, 200);
     assert_replayed(&cluster, &body).await;
@@ -117,6 +119,7 @@ async fn after_the_details_expire_the_outcome_and_its_time_are_still_returned() 
     let (finished, thrown) =
         (cluster.until_completed(D1, "Finish").await, cluster.until_completed(D2, "Throw").await);
     until_held_count(&cluster, 0).await;
+    // The details live for at most 4 s.
     cluster.kv.advance(Duration::from_secs(5));
     assert_eq!(cluster.count("/run/"), 0, "the details are gone");
 
@@ -188,7 +191,8 @@ async fn polling_a_run_while_its_details_expire_never_returns_404() {
                 statuses.push(response.status);
                 assert!([200, 410].contains(&response.status), "{}", response.text);
                 if statuses.len() == 5 {
-                    // Each poller advances the clock a little, so the leases expire while the others are polling.
+                    // Each of the 20 pollers advances the clock once, by 5 s in total. So the details expire while the
+                    // others are polling.
                     cluster.kv.advance(Duration::from_millis(250));
                 }
                 tokio::task::yield_now().await;

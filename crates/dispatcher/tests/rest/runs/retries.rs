@@ -68,6 +68,8 @@ async fn an_empty_field_equals_an_absent_field() {
     for (name, value) in empty {
         let with = |trigger: &str| json!({ "triggerId": trigger, "jarId": jar, name: value }).to_string();
         let without = |trigger: &str| json!({ "triggerId": trigger, "jarId": jar }).to_string();
+        // Test both orders, each with its own trigger id: the empty field only in the retry, and only in the first
+        // request.
         let (one, other) = (format!("{name}-1"), format!("{name}-2"));
         for (first, again) in [(without(&one), with(&one)), (with(&other), without(&other))] {
             assert_eq!(cluster.post(D1, "/run-async", &first).await.status, 200, "{first}");
@@ -120,6 +122,7 @@ async fn a_retry_is_replayed_after_its_jar_is_deleted_and_under_other_defaults()
     );
     let again = cluster.post(D2, "/run-async", &body("T1")).await;
     assert_eq!(again.headers["idempotency-replayed"], "true", "{}", again.text);
+    // An attached JAR with the same content has the digest of the deleted one.
     let bytes = hello_jar();
     let attached = [
         Part::text("triggerId", "T1"),

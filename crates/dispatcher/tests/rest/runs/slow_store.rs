@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{Cluster, D1, Slots};
 
+/// Longer than the one second after which a retry responds without its record, and after which a second dispatcher plans
+/// the same placements.
 const WRITE_TIME: Duration = Duration::from_millis(2300);
 
 struct Setup {
@@ -17,7 +19,7 @@ struct Setup {
     runs: usize,
 }
 
-/// Admits `runs` runs that wait for a slot, pauses the clock, and slows the store. Also returns the last request.
+/// Admits `runs` runs that wait for a slot, pauses the clock, and slows the store. Also returns the last run's request.
 async fn with_waiting_runs(Setup { dispatchers, runs }: Setup) -> (Cluster, Arc<Faulty>, String) {
     let mut cluster = Cluster::without_dispatchers();
     let store = cluster.faulty_store();
@@ -44,6 +46,7 @@ async fn a_retry_is_recorded_without_delaying_its_response() {
     let sent_at = Instant::now();
     assert_eq!(cluster.post(D1, "/run-async", &body).await.status, 200);
     assert!(sent_at.elapsed() < WRITE_TIME);
+    // Recording the retry continues in the background. It takes a lease grant and a put.
     sleep(WRITE_TIME * 2).await;
     assert_eq!(cluster.count("/job-repeat/"), 1);
     cluster.stop().await;
@@ -54,6 +57,7 @@ async fn a_batch_that_another_dispatcher_has_placed_is_not_retried_job_by_job() 
     let (cluster, store, _) = with_waiting_runs(Setup { dispatchers: 2, runs: 10 }).await;
     store.take_requests();
     cluster.add_non_claiming_node("n", Slots(10)).await;
+    // Long enough for a batch and then one write for each of the ten jobs.
     sleep(WRITE_TIME * 12).await;
     let writes_a_job =
         |txn: &&Txn| txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(b"/job/")));

@@ -59,6 +59,7 @@ async fn begin_request(cluster: &Cluster, head: &str, half: &str) -> TcpStream {
 
 /// Waits until the first dispatcher is reading a submission, which shows when it rejects another one with 503.
 async fn until_submission_in_flight(cluster: &Cluster) {
+    // The probe has an invalid body, so it never creates a run.
     let full = || async { cluster.post(D1, "/run-async", "nonsense").await.status == 503 };
     cluster.until_true(full).await;
 }
@@ -128,7 +129,7 @@ async fn stop_and_complete_request(
     });
     until_connections_refused(cluster).await;
     let session = cluster.dispatchers[0].session.borrow().clone().expect("still registered");
-    // The dispatcher keeps its lease while the request is in flight.
+    // The dispatcher keeps its lease while the request is in flight. `keep_alive` returns false once a lease is gone.
     let lease_revoked = cluster.until_true(|| async { !cluster.kv.keep_alive(session.lease) });
     assert!(timeout(Duration::from_millis(300), lease_revoked).await.is_err());
     stream.write_all(rest.as_bytes()).await.unwrap();
@@ -152,6 +153,7 @@ async fn a_request_that_outlasts_the_shutdown_gets_503() {
     let (cluster, first) = start_two().await;
     let (mut stream, rest) = add_node_and_send_half(&cluster).await;
     let session = cluster.dispatchers[0].session.borrow().clone().expect("registered");
+    // Start the shutdown, and hold back the rest of the body until the lease is revoked.
     first.begin();
     cluster.until_true(|| async { !cluster.kv.keep_alive(session.lease) }).await;
     stream.write_all(rest.as_bytes()).await.unwrap();

@@ -43,7 +43,8 @@ async fn an_unreadable_run_does_not_block_other_runs() {
         let run = cluster.get(D1, &format!("/run-async/{trigger}")).await;
         run.json["run"]["jobid"].as_str().unwrap().to_owned()
     };
-    // Corrupt some records while these two runs still wait for a slot.
+    // While these two runs still wait for a slot, write four unreadable records: the first run's job, a cancel request
+    // (not JSON) for the second run's job, a run that sorts before all others, and a drain request for n1.
     let (newer, cancelled) = (submit("A-newer").await, submit("B-cancelled").await);
     put(&cluster.kv, &format!("/job/{newer}"), NEWER).await;
     put(&cluster.kv, &format!("/job-cancel/{cancelled}"), "by hand").await;

@@ -182,6 +182,7 @@ impl FakeNode {
         }
     }
 
+    /// Simulates one attempt of a claimed job. `epoch` is the fencing token of the claim.
     async fn run(&self, id: JobId, epoch: i64) {
         let kv = &self.0.kv;
         let view = records::View::load(kv, Scope::default().and_job(&id)).await.unwrap();
@@ -195,7 +196,7 @@ impl FakeNode {
             return;
         }
         *self.0.starts.lock().entry(id.clone()).or_default() += 1;
-        // The classes without a constant occur in the requests that were recorded from Flink.
+        // The class names that are literals here occur in the requests that were recorded from Flink.
         match job.spec.entry_class.as_deref() {
             Some(THROWS_IN_MAIN | "ThrowJob") => {
                 self.end(&id, epoch, JobState::Failed, Stage::InMain, "boom: main threw").await;
@@ -225,6 +226,7 @@ impl FakeNode {
         }
     }
 
+    /// Records that the job uses each of its packages on this node, as a real node does before it starts main().
     async fn begin_uses(&self, id: &JobId, job: &Job, epoch: i64) {
         for package in job.packages() {
             let request = BeginUse {

@@ -41,7 +41,8 @@ pub struct Cluster {
     pub dispatchers: Vec<Dispatcher>,
     pub shutdown: Shutdown,
     spool: tempfile::TempDir,
-    /// `None` if the dispatchers may access every key.
+    /// Limits the dispatchers to the permissions of their role, and fails the test if the store denied one of their
+    /// requests. `None` if the dispatchers may access every key.
     pub roles: Option<Roles>,
 }
 
@@ -279,7 +280,8 @@ impl Cluster {
         found.map_or_else(String::new, |kv| String::from_utf8_lossy(&kv.value).into_owned())
     }
 
-    /// Counts the keys with a prefix. Skips a node's last package notice, which exists for as long as the node does.
+    /// Counts the keys with a prefix. Skips notices, the keys that tell a node of a changed package, because a node's
+    /// notice exists for as long as the node does.
     pub fn count(&self, prefix: &str) -> usize {
         let all = self.kv.snapshot();
         all.scan(prefix.as_bytes()).filter(|kv| records::packages::noticed_package(kv).is_none()).count()
