@@ -1,4 +1,4 @@
-//! Admission and long polls use the watch cache, and stay correct while it lags.
+//! Tests that admission and long polls, which use the watch cache, stay correct while it lags.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,11 @@ async fn a_stalled_cache_neither_admits_a_deleted_jar_nor_rejects_a_new_one() {
     let mut cluster = Cluster::with_dispatchers(1).await;
     let stalled = cluster.faulty_store();
     cluster.add_dispatcher(stalled.clone()).await;
+    // The node stores the JARs, but has no slots, so an admitted run stays in progress.
     let _node = cluster.add_fake_node("n", Slots(0)).await;
     let request = |trigger: &str, jar: &str| json!({ "triggerId": trigger, "jarId": jar }).to_string();
     let old = cluster.upload().await;
+    // From here on, the cache of d2 misses both the new JAR and the deletion of the old one.
     stalled.hold_watches(true);
     let new = cluster.upload().await;
     assert_eq!(cluster.delete(D1, &format!("/jars/{old}")).await.status, 200);

@@ -10,6 +10,7 @@ use crate::support::fake_node::RUNS_FOREVER;
 use crate::support::http::{Part, TestResponse};
 use crate::support::{Cluster, D1, D2, Slots, multipart};
 
+/// Uploads a package with one file. `package` is `NAME/VERSION`.
 async fn create(cluster: &Cluster, package: &str) -> TestResponse {
     let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
     let (path, headers) = (format!("/icp/{package}"), [("content-type", content_type.as_str())]);
@@ -102,6 +103,7 @@ async fn a_run_with_one_missing_package_is_rejected_and_pins_nothing() {
 async fn every_route_rejects_invalid_names() {
     let cluster = Cluster::with_dispatchers(1).await;
     cluster.add_fake_node("n1", Slots(4)).await;
+    // A name has at most 128 characters, and must not be a device name of Windows such as `con`.
     let long = "x".repeat(300);
     let just_too_long = "x".repeat(129);
     for name in
@@ -152,7 +154,7 @@ async fn an_upload_stored_on_only_one_node_succeeds_with_a_warning() {
     cluster.stop().await;
 }
 
-/// Writes a manifest that names the package `holder` as its user.
+/// Writes a manifest, which is the file list of a package, and records that the package `holder` refers to it.
 async fn put_manifest(cluster: &Cluster, digest: &str, holder: &str) {
     let file = ManifestFile { path: "a".into(), size: 1, hash: "h".into(), executable: false };
     let record = Manifest { files: vec![file], holders: vec![holder.into()], extra: Default::default() };
@@ -168,6 +170,7 @@ async fn a_manifest_that_no_package_refers_to_is_collected() {
     let cluster = Cluster::with_dispatchers(1).await;
     cluster.add_fake_node("n1", Slots(1)).await;
     create(&cluster, "lib/1.0.0").await;
+    // Make the package and the manifest `held` refer to each other.
     put_manifest(&cluster, "held", "lib:1.0.0").await;
     let key = UnitKey::new(&UnitId::new("lib", "1.0.0").unwrap());
     let scope = Scope::default().and_key(&key);
@@ -179,6 +182,7 @@ async fn a_manifest_that_no_package_refers_to_is_collected() {
     })
     .await
     .unwrap();
+    // The package `gone:1` does not exist.
     put_manifest(&cluster, "orphan", "gone:1").await;
     cluster.until_true(|| async { cluster.count("/icp/manifest/orphan") == 0 }).await;
     let counted = || async {

@@ -51,6 +51,7 @@ async fn every_dispatcher_reports_waiting_runs_slots_and_a_lost_node_with_its_pa
     let cluster = Cluster::with_dispatchers(2).await;
     let node = cluster.add_fake_node("n1", Slots(3)).await;
     let jar = cluster.upload().await;
+    // The first job takes two of the three slots, so the second waits. A run is completed once its job has been created.
     submit(&cluster, &jar, "runs", RUNS_FOREVER, Slots(2)).await;
     cluster.until_completed(D1, "runs").await;
     submit(&cluster, &jar, "waits", RUNS_FOREVER, Slots(2)).await;
@@ -90,7 +91,8 @@ async fn every_dispatcher_counts_each_ended_job_once_and_no_repaired_index_entry
     let cluster = Cluster::with_dispatchers(2).await;
     cluster.add_fake_node("n1", Slots(4)).await;
     let jar = cluster.upload().await;
-    // An index entry of a cancelled job that does not exist. Its repair must not count as the end of a job.
+    // An index entry (`<state>/<time>/<job>`) of a cancelled job that does not exist. Its repair must not count as the
+    // end of a job.
     put(&cluster, format!("{}000000000000/{:032}", Facet::state(JobState::Canceled).prefix(), 1), "{}").await;
     for class in [FINISHES, THROWS_IN_MAIN, FAILS_IN_TASK] {
         submit(&cluster, &jar, class, class, Slots(1)).await;
@@ -117,6 +119,7 @@ async fn a_dispatcher_without_the_store_exports_no_stale_gauges() {
     let is_counter = |line: &String| line.starts_with("jobs_ended_total");
     cluster.until_true(|| async { samples(&cluster, D1).await.iter().all(is_counter) }).await;
 
+    // During the outage, mark the cluster as frozen, as a restore does. The gauge must show that once the store is back.
     let marker = r#"{"v":1,"since_ms":0,"snapshot_revision":1}"#;
     put(&cluster, FrozenKey::new(&"1f".to_owned()).encode(), marker).await;
     store.set_unreachable(false);

@@ -38,6 +38,7 @@ async fn the_console_and_a_proxied_flink_link_to_each_other() {
     let flink = Router::new().route("/", get(async || Html("<body>Flink</body>")));
     tokio::spawn(async move { axum::serve(listener, flink).await });
 
+    // Only a browser gets a link to the console inserted into Flink's page.
     assert!(open(&cluster, "/", &BROWSER).await.text.starts_with("<body>Flink<a href=\"ui/\""));
     assert_eq!(cluster.get(D1, "/").await.text, "<body>Flink</body>");
     assert!(cluster.get(D1, "/ui/runs").await.text.contains("<a href=\"/\">Flink</a>"));
@@ -50,6 +51,7 @@ async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
     cluster.roles = None;
     cluster.add_dispatcher(std::sync::Arc::new(cluster.kv.clone())).await;
     let _node = cluster.add_fake_node("n1", Slots(1)).await;
+    // The node has one slot, so the run keeps waiting.
     let request = json!({
         "triggerId": MARKUP, "jarId": cluster.upload().await, "parallelism": 9, "programArgsList": [MARKUP],
         "labels": { "a": MARKUP }, "flinkConfiguration": { MARKUP: MARKUP }, "jobId": "1".repeat(32),
@@ -61,6 +63,7 @@ async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
         .await
         .unwrap();
 
+    // `MARKUP`, percent-encoded.
     let encoded = "%3Cimg%2Fsrc%3Dx%3E";
     let job = "1".repeat(32);
     for (page, status) in [
@@ -94,6 +97,7 @@ async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
 async fn every_script_that_a_page_needs_is_embedded() {
     let cluster = Cluster::with_dispatchers(1).await;
     let page = cluster.get(D1, "/ui/").await.text;
+    // The URL of `main.js` shows under which path the dispatcher serves the assets.
     let directory = page.split('"').find_map(|url| url.strip_suffix("main.js")).unwrap();
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console/assets")).unwrap() {
         let file = file.unwrap();
@@ -137,6 +141,7 @@ async fn a_drain_is_started_and_cancelled() {
     let service = &cluster.dispatchers[0].service;
     for (method, node, status, drain_records) in [
         ("PUT", "n1", 200, 1),
+        // A repeated drain is idempotent.
         ("PUT", "n1", 200, 1),
         ("PUT", "n2", 404, 1),
         // d1 is only a dispatcher, so it has no jobs to drain.

@@ -1,4 +1,4 @@
-//! Counts what repeated submissions and downloads cost the store.
+//! Tests how many records and reads repeated submissions and downloads cost the store.
 
 use meta_client::TypedKey as _;
 use meta_types::{KeyRange, Op};
@@ -19,11 +19,12 @@ async fn waiting_runs_with_the_same_attached_jar_share_a_package_until_the_last_
         let request = json!({ "triggerId": trigger, "require": { "gpu": "yes" } }).to_string();
         let parts = [Part::text("request", &request), Part::file("jarfile", "hello.jar", &jar)];
         assert_eq!(cluster.post_multipart(D1, "/run-async", &parts).await.status, 200);
-        // This waits for the watch cache.
+        // A read barrier: `GET /nodes` waits until the watch cache has this run's package, so the next run can share it.
         assert_eq!(cluster.get(D1, "/nodes").await.status, 200);
     }
     assert_eq!(cluster.count(UnitKey::PREFIX), 1, "one package");
     assert_eq!(cluster.count(PinKey::PREFIX), 3, "one pin for each run");
+    // A pin keeps a package for one job. Cancel the jobs one by one: the package stays READY until the last has ended.
     for (PinKey { unit, job }, _) in View::from(cluster.kv.snapshot()).all::<PinKey>().unwrap() {
         assert_eq!(cluster.get(D1, &format!("/icp/{}/1", unit.name)).await.json["status"], "READY");
         assert_eq!(cluster.send(D1, "PATCH", &format!("/jobs/{job}"), &[], Vec::new()).await.status, 202);

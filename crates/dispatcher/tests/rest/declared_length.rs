@@ -39,12 +39,14 @@ async fn no_route_sends_100_continue_for_an_oversized_body() {
     let flink = std::net::TcpListener::bind(testkit::own_port()).unwrap();
     cluster.add_dispatcher_with_flink(flink.local_addr().unwrap().to_string()).await;
     let jar = cluster.upload().await;
+    // Begin a package upload with one file of 3 bytes, so that the routes that receive a file have an operation id.
     let digest = blake3::hash(b"abc").to_hex();
     let list = json!({ "files": [{ "path": "a", "size": 3, "blake3": digest.as_str() }] });
     // The byte order mark shows that file lists are decoded like other JSON.
     let list = format!("\u{feff}{list}").into_bytes();
     let begun = cluster.send(D1, "PUT", "/icp/a/1.0.0", &[("content-type", JSON)], list).await;
     let op = begun.json["op"].as_str().unwrap_or_else(|| panic!("{}", begun.text));
+    // REST requests go to the dispatcher with Flink, and node requests to the dispatcher that runs a node.
     let rest = cluster.dispatchers[1].rest_address;
     let node = cluster.dispatchers[0].node.as_ref().unwrap().address();
     let job = "a".repeat(32);
@@ -70,6 +72,7 @@ async fn no_route_sends_100_continue_for_an_oversized_body() {
     // A client that sends no `Expect` header gets the response while it is still sending.
     let put_file = format!("PUT /icp/a/1.0.0/files/{digest}?op={op}");
     for (route, wanted) in [("POST /jars/upload", 413), (&put_file, 400)] {
+        // The response must arrive before the client has sent 512 MiB, far more than the socket buffers hold.
         let (from, mut to) = send_headers(rest, route, FORM, "").await.into_split();
         let chunk = vec![0; 64 << 10];
         let mut sent = 0;

@@ -1,5 +1,5 @@
-//! Tests the submission of SQL and Python scripts, and the proxy to a Flink application's web UI. A *ticket* is a signed
-//! URL prefix that gives a browser access to one application's UI.
+//! Tests the submission of SQL and Python scripts, the console's filters for deployments, and the proxy to a Flink
+//! application's web UI. A *ticket* is a signed URL prefix that gives a browser access to one application's UI.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,7 @@ async fn a_script_is_the_same_run_in_any_encoding() {
     };
     let utf_16: Vec<u8> = "\u{feff}-- é\r\nx;".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_response(&submit("a.sql", b" \n").await, 400, "a.sql is empty");
+    // A ZIP archive with the name of a script is rejected.
     assert_response(&submit("a.py", b"PK\x03\x04\0\0").await, 400, "a.py");
     assert_response(&submit("a.sql", &vec![b'x'; (1 << 20) + 1]).await, 413, "limit of 1048576 bytes");
     // The first encoding creates the run, and the others are idempotent retries. A different script conflicts.
@@ -100,6 +101,7 @@ async fn with_hostile_job_manager() -> SecuredCluster {
     });
     assert_ok(&cluster.submit("alice", "t", &cluster.upload("alice").await, fields).await);
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
+    // The dispatcher finds an application's JobManager through its leader record, so point that record at the fake.
     let leader = include_str!("../../../../records/testdata/flink-leader.json")
         .replace("flink-1:8081", &listener.local_addr().unwrap().to_string());
     let echo = async |request: Request| {
@@ -152,7 +154,7 @@ async fn an_application_neither_receives_credentials_nor_sets_cookies() {
                 .starts_with("sandbox allow-scripts")
         );
     }
-    // A ticket gives read-only access, and only to the allowed paths.
+    // A ticket does not reach `yarn-cancel` (a GET that cancels the job), a route for admins, or an encoded path trick.
     for path in [
         format!("jobs/{JOB}/yarn-%63ancel"),
         "jobmanager/environment".into(),
@@ -199,6 +201,7 @@ async fn until_ended(cluster: &SecuredCluster, line: &str) {
 #[tokio::test]
 async fn a_ticket_expires_with_the_credential_that_opened_it() {
     let cluster = with_hostile_job_manager().await;
+    // This token expires in 5 s, so `open_ui` can still use it. The test waits for the expiry at the end.
     let expiring = cluster.create_token("eve", UserRole::Viewer, Some(cluster_member::now_ms() + 5000)).await;
     let expired = open_ui(&cluster, &expiring, Peer::default()).await;
     let revoked = open_ui(&cluster, "viewer", Peer::default()).await;
@@ -235,7 +238,9 @@ async fn a_ticket_and_a_stream_end_when_their_user_may_no_longer_read_the_job() 
     let cluster = with_hostile_job_manager().await;
     cluster.create_public_team("pay", &["bob=viewer", "carol=viewer", "dave=viewer"]).await;
     assert_ok(&cluster.call("admin", "POST /teams/pay/transfer?from=alice").await);
+    // Dave stays in the team, so his ticket must survive every withdrawal below.
     let kept = open_ui(&cluster, ANONYMOUS, cluster.peer_with("dave", Some(Role::Viewer))).await;
+    // Each withdrawal ends the access of one user. `viewer` is in no team, and can read only while the team is public.
     for (user, peer, withdrawal) in [
         ("viewer", Peer::default(), "PUT /teams/pay?private=true"),
         ("bob", Peer::default(), "DELETE /teams/pay/members/bob"),

@@ -27,9 +27,11 @@ async fn each_change_and_each_denial_is_one_line_without_a_token() {
     // Send allowed and denied requests, some with the token in the wrong place, and one that the client abandons.
     let jar = cluster.upload("alice").await;
     cluster.submit("alice", "t", &jar, json!({})).await;
+    // An allowed read gets no audit line.
     cluster.call("viewer", "GET /run-async/t").await;
     cluster.call("bob", "DELETE /run-async/t").await;
     cluster.submit("bob", "t", &jar, json!({})).await;
+    // The audit line must have the connection's address, not `X-Forwarded-For`, and no token from the path or the query.
     let mut peer = Peer::default();
     peer.address = Some("127.0.0.2:7".parse().unwrap());
     let misplaced = cluster.request(ANONYMOUS, &format!("GET /jobs/{token}?access_token={token}&mode=x"));
@@ -37,6 +39,7 @@ async fn each_change_and_each_denial_is_one_line_without_a_token() {
         cluster.send(misplaced.header("x-forwarded-for", "127.0.0.9").extension(peer), ()).await.text;
     let invalid_token = format!("{token}0");
     shown += &cluster.call(&invalid_token, "GET /jobs").await.text;
+    // Drop a request as soon as the handler starts to read its body, which never arrives.
     let (started, has_started) = oneshot::channel();
     let stalled = stream::once(async move {
         started.send(()).unwrap();

@@ -33,6 +33,7 @@ async fn a_login_sets_the_cookie_and_redirects_only_to_console_pages() {
     let cookie = format!("metastore-token={token}; Path=/; Max-Age=43200; HttpOnly; Secure; SameSite=Lax");
     assert_eq!(response.header("set-cookie"), Some(cookie.as_str()));
 
+    // A `next` that leads outside `/ui/`, in any encoding, or that has a control character is replaced by the start page.
     for next in [
         "//other.example",
         "https://other.example",
@@ -68,9 +69,11 @@ async fn the_cookie_authorizes_a_write_only_from_the_same_origin() {
         }
         assert_response(&browse(&cluster, "bob", &line, "same-origin").await, 403, "belongs to user alice");
     }
+    // `none` means that the user typed the URL, which allows a read. The rejected writes left the run in progress.
     assert_response(&browse(&cluster, "alice", "GET /run-async/t", "none").await, 200, "IN_PROGRESS");
     assert_ok(&browse(&cluster, "alice", "DELETE /run-async/t", "same-origin").await);
 
+    // The dispatcher forwards the files of Flink's web UI to the Flink mock.
     assert_eq!(browse(&cluster, "alice", "GET /assets/a.js", "same-origin").await.status, 200);
     // The mock would have appended " AUTHORIZED" if the request had contained the token.
     assert!(

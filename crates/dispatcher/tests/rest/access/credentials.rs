@@ -33,10 +33,11 @@ async fn only_a_stored_token_that_has_not_expired_is_accepted() {
     cluster.kv.apply_txn(&meta_types::Txn { success: vec![put], ..Default::default() }).unwrap();
     assert_eq!(cluster.call(unknown.expose(), "GET /jars").await.status, 401);
 
+    // A token with a future expiry works. The scheme is case-insensitive, and extra spaces before the token are ignored.
     let new = cluster.create_token("new", UserRole::Viewer, Some(u64::MAX)).await;
-    let as_flink_sends_it =
+    let loosely_formatted =
         cluster.request(ANONYMOUS, "GET /jars").header("Authorization", format!("bearer  {new}"));
-    assert_eq!(cluster.send(as_flink_sends_it, ()).await.status, 200);
+    assert_eq!(cluster.send(loosely_formatted, ()).await.status, 200);
     cluster.stop().await;
 }
 
@@ -63,6 +64,7 @@ async fn a_client_certificate_authenticates_unless_a_token_is_sent() {
     assert_eq!(status(Some(&viewer), None).await, Some(403));
     assert_eq!(status(Some(&admin), Some(cluster.token("viewer"))).await, Some(403));
     assert_eq!(status(Some(&admin), Some("nonsense")).await, Some(401));
+    // Either the handshake or the request may fail.
     for certificate in [&foreign, &expired] {
         assert!(matches!(status(Some(certificate), None).await, None | Some(401)));
     }

@@ -39,8 +39,13 @@ async fn an_invalid_deployment_gets_400_and_stores_nothing() {
     }
     let valid = json!({ "run": { "jarId": jar } });
     assert_ok(&cluster.send_json("alice", "PUT /deployments/a?dry-run", &valid).await);
-    let foreign = format!("PUT /deployments/a?adopt={}", "2".repeat(32));
-    assert_response(&cluster.send_json("alice", &foreign, &valid).await, 403, "requires the role admin");
+    // Only an admin may adopt a job that has no recorded owner.
+    let adopt_unknown_job = format!("PUT /deployments/a?adopt={}", "2".repeat(32));
+    assert_response(
+        &cluster.send_json("alice", &adopt_unknown_job, &valid).await,
+        403,
+        "requires the role admin",
+    );
     assert_eq!(cluster.call("viewer", "GET /deployments").await.json["deployments"], json!([]));
     cluster.stop().await;
 }

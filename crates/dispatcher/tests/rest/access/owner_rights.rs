@@ -1,5 +1,6 @@
 //! Tests that deployments and schedules run with their owner's rights, including the migration of records from 0.3.0.
-//! Also tests who owns a job's JAR and local files, and when a digest may replace an upload.
+//! Also tests who owns a job's JAR and local files, and when a digest may replace an upload. A *local file* is a file
+//! that `metactl` uploads with a run, as a package named `cp-FILE` whose version is a hash of the content.
 //!
 //! A caller such as `"alice/pay"` is the user alice, acting on behalf of the team `pay`.
 
@@ -33,7 +34,7 @@ fn schedule(mut run: Value) -> Value {
     json!({ "cron": "@yearly", "overlap": "allow", "run": run })
 }
 
-/// Creates or updates a schedule with an attached JAR.
+/// Creates or updates the schedule `name` with an attached JAR.
 async fn apply_with_jar(
     cluster: &SecuredCluster,
     user: &str,
@@ -56,7 +57,8 @@ fn hash(bytes: &[u8]) -> String {
     icp_store::Digest::of(bytes).to_string()
 }
 
-/// Uploads a job's local file as a private package with this name. Returns the first response and `NAME:VERSION`.
+/// Uploads a job's local file as a private package with this name. The content, and so the version, is always the same.
+/// Returns the response to the file list, and `NAME:VERSION`.
 async fn upload(cluster: &SecuredCluster, user: &str, name: &str) -> (TestResponse, String) {
     let version = content_version("conf", &hash(b"1"));
     let path = format!("/icp/{name}/{version}");
@@ -89,8 +91,10 @@ async fn access_that_an_admin_applied_under_0_3_0_migrates_to_a_revocable_right(
     assert_ok(&cluster.call("admin", "POST /schedules/s/trigger").await);
     // Rewrite the record as 0.3.0 would have stored it: bob's schedule, to which an admin added a secret and a package.
     let mut old = record(&cluster, SCHEDULE).await;
+    // The grant record of the triggered job says with whose rights the job reads secrets.
     let grant = format!("/job-secrets/grant/{}", old["history"][0]["job"].as_str().unwrap());
     old["created_by"] = "bob".into();
+    // The field `kept_packages` marks a record as migrated, so removing it starts the migration.
     assert_eq!(old.as_object_mut().unwrap().remove("kept_packages"), Some(json!([])));
     cluster.put(SCHEDULE, &old).await;
 
@@ -134,6 +138,7 @@ async fn changing_a_secrets_allow_list_warns_about_the_jobs_that_lose_access() {
     assert!(put("").await.is_empty());
 
     let warnings = put("?allow=").await;
+    // Alice owns the secret, so her schedule is unaffected. She is not in the private team, so `hidden` is not named.
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(
         warnings[0].contains("user bob may not use secret db, so schedule nightly, run once cannot"),
@@ -152,6 +157,7 @@ async fn a_retry_with_the_same_files_under_other_package_names_is_the_same_reque
     // The same content under the package name that is reserved for alice.
     let renamed = format!("{}:{version}", owned_names("cp-conf", "alice")[0]);
     for field in ["packages", "files"] {
+        // The name of the field doubles as the trigger id, so each field gets its own run.
         let submit =
             async |package: &str| cluster.submit("alice", field, &jar, json!({ field: [package] })).await;
         assert_ok(&submit(&shared).await);
@@ -170,7 +176,8 @@ async fn a_stub_may_replace_its_jar_only_in_a_dry_run_without_a_plan() {
     let jar = hello_jar();
     let send =
         async |query: &str| apply_with_jar(&cluster, "alice", &format!("s?{query}"), json!({}), &jar).await;
-    // A stub has only a manifest. `stub-of` gives the digests of the bytes and of the entries of the real JAR.
+    // A stub is a JAR with only a manifest, which a client sends in place of the real JAR; any small JAR serves here.
+    // `stub-of` gives the digests of the bytes and of the entries of the real JAR.
     assert_response(&send(&format!("dry-run&stub-of={real},{real}")).await, 200, &real[..32]);
     assert_response(&send("dry-run&stub-of=abc").await, 400, "64 hex digits");
     for query in ["", "dry-run&plan&"] {
@@ -193,15 +200,18 @@ async fn uploading_a_local_file_again_restarts_its_grace_period() {
     // Simulate a job that uses `cp-once` by writing its pin. A real run's JAR might not survive this short grace period.
     let pin = format!("/icp/pin/{}/{ALICES_JOB}", used_once.replace(':', "/"));
     cluster.put(&pin, &json!({ "v": 1, "op": "", "trigger": "t" })).await;
+    // Give the package reconciler time to see the pin. Deleting the pin then simulates the end of the job.
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.kv.apply_txn(&Txn { success: vec![Op::delete(pin)], ..Txn::default() }).unwrap();
     let once_path = format!("GET /icp/{}", used_once.replace(':', "/"));
     let path = package.replace(':', "/");
     let key = format!("/icp/unit/{}", package.replace(':', "/"));
+    // A package that was removed and uploaded again would have another operation id.
     let op = record(&cluster, &key).await["op"].take();
-    // A local file's grace period is 6 s. Uploading it every second keeps the same package for longer than that.
+    // A local file's grace period is 60 times `icp_grace`, here 6 s. Uploading it every second keeps it for longer.
     for second in 1..=8 {
         tokio::time::sleep(Duration::from_secs(1)).await;
+        // A file that was uploaded once and then used gets only `icp_grace`, so its removal starts before the 6 s are over.
         if second == 5 {
             assert_ne!(
                 cluster.call("alice", &once_path).await.json["status"],
@@ -225,6 +235,7 @@ async fn a_jobs_files_belong_to_its_owner_and_are_transferred_unless_another_job
     let cluster = SecuredCluster::start().await;
     cluster.create_private_team("pay", &[]).await;
     let (_, shared) = upload(&cluster, "alice", "cp-conf").await;
+    // Alice and bob each have a schedule, named after its owner, that uses the same local file.
     for user in ["alice", "bob"] {
         assert_ok(&apply_with_jar(&cluster, user, user, json!({ "packages": [shared] }), &hello_jar()).await);
     }
@@ -256,6 +267,7 @@ async fn an_upload_is_deduplicated_only_against_versions_of_the_same_package() {
     let cluster = SecuredCluster::start().await;
     cluster.send_file("alice", "PUT /icp/models/1.0.0", "weights", b"sesame").await;
     let list = json!({ "files": [{ "path": "copy", "size": 6, "blake3": hash(b"sesame") }] });
+    // Both uploads list content that `models:1.0.0` already has. `missing` lists the files that the client must still send.
     for (user, package, missing_files) in [("bob", "copy/1.0.0", 1), ("alice", "models/2.0.0", 0)] {
         let response = cluster.send_json(user, &format!("PUT /icp/{package}?request={user}"), &list).await;
         assert_eq!(
@@ -313,6 +325,8 @@ async fn a_transfer_never_costs_a_job_its_access_to_a_secret_or_package() {
     cluster.send_file("admin/pay", "PUT /icp/models/1.0.0", "weights", b"1").await;
     assert_ok(&cluster.send(cluster.request("bob", "PUT /secrets/db"), "x").await);
     let run = json!({ "secretEnv": { "DB": "db" }, "packages": ["models"] });
+    // The admin's own schedule uses bob's secret and a package of the private team `pay`. The team `ads` could not use
+    // that package, so only a transfer to `pay` succeeds. It also puts `pay` on the secret's allow list.
     assert_ok(&apply_with_jar(&cluster, "admin", "s", run, &hello_jar()).await);
     assert_response(
         &cluster.call("admin", "POST /teams/ads/transfer?from=admin").await,

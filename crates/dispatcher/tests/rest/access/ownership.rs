@@ -54,8 +54,9 @@ async fn a_run_and_its_job_belong_to_the_name_that_submitted_them() {
 #[tokio::test]
 async fn a_flink_job_belongs_to_its_submitter_and_no_run_takes_it_over() {
     let cluster = SecuredCluster::start().await;
+    // Flink's client puts the job id and a random number into this file name, and the dispatcher parses the id from it.
     let graph = format!("flink-jobgraph-{SUBMITTED_JOB}1.bin");
-    // The client disconnects once the request is on its way to Flink.
+    // Poll the request once and drop it, like a client that disconnects while the request is on its way to Flink.
     let _ = tokio::task::unconstrained(cluster.send_file("alice", "POST /jobs", &graph, b"x")).now_or_never();
     testkit::eventually_async(WAIT_TIMEOUT, "the owner is recorded", || async {
         let key = format!("/flink-job/{SUBMITTED_JOB}");
@@ -74,6 +75,7 @@ async fn a_flink_job_belongs_to_its_submitter_and_no_run_takes_it_over() {
         200,
         BY_ALICE,
     );
+    // A submitter's run cannot take the id of a job that exists on Flink, with or without a recorded owner.
     let jar = cluster.upload("bob").await;
     for job in [SUBMITTED_JOB, FOREIGN_JOB] {
         assert_response(&cluster.submit("bob", "t", &jar, json!({ "jobId": job })).await, 403, "role admin");
@@ -91,7 +93,8 @@ async fn the_owner_record_of_a_flink_job_expires_only_after_flink_forgets_the_jo
     let stale = cluster.kv.grant(std::time::Duration::from_secs(60)).id;
     let no_lease = 0;
     let record = r#"{"v":1,"submitted_at_ms":1,"created_by":"alice"}"#;
-    // The Flink mock lists only FOREIGN_JOB. Both records start out wrong: only that job's record has a lease.
+    // A record with a lease expires. The Flink mock lists only FOREIGN_JOB, so both records start out wrong: the listed
+    // job's record has a lease, and the forgotten job's record has none.
     let puts = [(FOREIGN_JOB, stale), (SUBMITTED_JOB, no_lease)]
         .map(|(job, lease)| meta_types::Op::put_leased(key(job), record, lease));
     cluster.kv.apply_txn(&meta_types::Txn { success: puts.into(), ..Default::default() }).unwrap();
@@ -141,6 +144,7 @@ async fn a_package_and_its_name_belong_to_their_creator() {
     );
 
     // Once another user's job uses the package, only an admin can force its removal.
+    // No node has 99 slots, so bob's job keeps waiting. Its attached JAR becomes a package that bob has created.
     let request =
         "POST /run-async?parallelism=99&packages=lib&flinkConfiguration=%7B%22engine%22:%22process%22%7D";
     assert_response(&cluster.send_file("bob", request, "hello.jar", &hello_jar()).await, 200, "request-id");

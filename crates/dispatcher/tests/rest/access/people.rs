@@ -11,7 +11,8 @@ use super::provider::{CLIENT, Provider};
 use super::secured::{ANONYMOUS, SecuredCluster, assert_ok, assert_response, assert_status};
 use super::sso::{assert_rejected, exchange, session_of, sign_in, start};
 
-/// Configures the identity provider with default settings, overridden by `changes`.
+/// Configures the identity provider so that the claim `upn` is the user name and every person is a submitter. `changes`
+/// overrides these settings.
 async fn configure_provider(cluster: &SecuredCluster, provider: &Provider, changes: Value) {
     let mut settings = json!({
         "issuer": provider.url, "client-id": CLIENT, "user-claim": "upn", "roles": { "*": "submitter" },
@@ -24,7 +25,7 @@ async fn configure_provider(cluster: &SecuredCluster, provider: &Provider, chang
 async fn a_login_gets_the_name_of_another_credential_only_after_an_admin_links_it() {
     let (cluster, provider) = start().await;
     configure_provider(&cluster, &provider, json!({})).await;
-    // Use several names: two pipelines, of which one is deleted again, and a token that is revoked.
+    // A name stays reserved after its credential is gone, so also cover a deleted pipeline rule and a revoked token.
     let rule = json!({
         "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "7" },
     });
@@ -41,7 +42,7 @@ async fn a_login_gets_the_name_of_another_credential_only_after_an_admin_links_i
     assert_response(&cluster.call(&robot_session, "DELETE /secrets/own").await, 401, "another credential");
 
     // A name that a certificate, token or pipeline has used is available only while it is linked to the account.
-    // The provider's default account has the subject 42.
+    // The provider's default account has the subject 42. `admin` is always reserved for the cluster's first certificate.
     for (name, holder) in [
         ("admin", "certificate"),
         ("robot", "certificate"),
@@ -68,7 +69,7 @@ async fn a_login_gets_the_name_of_another_credential_only_after_an_admin_links_i
         );
     }
 
-    // Linking a name to an account does not make it available to other credentials.
+    // Linking a name that no other credential has used does not let a later pipeline or token take it.
     assert_ok(&cluster.call("admin", "PUT /sso/people/deployer?subject=42").await);
     session_of(&sign_in(&cluster, &provider, json!({ "upn": "deployer" })).await);
     assert_response(
@@ -87,10 +88,12 @@ async fn a_login_gets_the_name_of_another_credential_only_after_an_admin_links_i
 async fn an_email_address_is_lowercased_unless_its_user_owns_objects_under_another_spelling() {
     let (cluster, provider) = start().await;
     configure_provider(&cluster, &provider, json!({})).await;
+    // This user already owns an object under a mixed-case name, so every login keeps that spelling.
     let secret = json!({
         "v": 1, "value": { "key_id": "", "ciphertext": "" }, "updated_at_ms": 0, "created_by": "Old@Example.com",
     });
     cluster.put("/run-secret/old", &secret).await;
+    // The form of a guest's user name in Entra ID.
     let guest = "First.Last_subsidiary.example.com#EXT#@contoso-tenant.onmicrosoft.example";
     assert_ok(&cluster.call("admin", "PUT /sso/people/Tied@Example.com?subject=42").await);
     for (sent, name) in [
@@ -131,6 +134,7 @@ async fn a_session_ends_when_the_settings_that_authenticated_it_change() {
         configure_provider(&cluster, &provider, json!({})).await;
         assert_status(&cluster.call(&session, "GET /whoami").await, 401);
     }
+    // The same subject at another issuer is another account, so it does not get carol's name.
     configure_provider(&cluster, &provider, json!({ "issuer": other.url })).await;
     assert_rejected(&sign_in(&cluster, &other, json!({ "upn": "carol" })).await, "another account");
 
@@ -167,6 +171,7 @@ async fn an_object_has_the_rights_of_its_owners_groups_but_not_of_the_role_admin
         session_of(&sign_in(&cluster, &provider, json!({ "upn": "carol", "groups": groups })).await)
     };
     // Carol has the role admin and is in the group `pay`. Her jobs may use its package, but not the secret of alice.
+    // The groups claim here is an object whose values say whether she is a member.
     let session = log_in(json!({ "pay": true })).await;
     let run =
         json!({ "jarId": cluster.upload("admin").await, "mode": "application", "packages": ["models"] });
@@ -201,6 +206,7 @@ async fn an_object_has_the_rights_of_its_owners_groups_but_not_of_the_role_admin
 async fn a_rejected_login_ends_the_sessions_of_an_earlier_release() {
     let (cluster, provider) = start().await;
     configure_provider(&cluster, &provider, json!({ "roles": { "ops": "admin" } })).await;
+    // A session as 0.2.0 stored it: it has a fixed role, and lacks the claims from which rights are now derived.
     let session = json!({ "v": 1, "name": "carol", "role": "admin", "hash": "00", "is_session": true,
         "created_at_ms": cluster_member::now_ms(), "created_by": provider.url });
     cluster.put("/login/session/0123456789abcdef", &session).await;

@@ -140,6 +140,7 @@ impl Provider {
         claims
     }
 
+    /// Returns a signed ID token with the claims of [`Self::claims`].
     pub fn token(&self, changes: &Value) -> String {
         sign(&self.key, &self.claims(changes))
     }

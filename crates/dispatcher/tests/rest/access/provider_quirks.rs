@@ -13,6 +13,7 @@ use crate::support::TestResponse;
 #[tokio::test]
 async fn an_unverified_email_is_rejected_whether_the_id_token_or_userinfo_reports_it() {
     let (cluster, provider) = start().await;
+    // Providers send this claim in various JSON types. None of these values counts as verified.
     for mark in [json!(false), json!("False"), json!(0), json!(""), json!([true, false])] {
         provider.published.lock().userinfo = json!({ "sub": "42" });
         assert_rejected(
@@ -22,6 +23,7 @@ async fn an_unverified_email_is_rejected_whether_the_id_token_or_userinfo_report
         provider.published.lock().userinfo["email_verified"] = mark;
         assert_rejected(&sign_in(&cluster, &provider, json!({})).await, "not verified");
     }
+    // A signed userinfo response need not have an expiry, so remove `exp`.
     let verified = json!({ "email_verified": "True", "exp": null });
     // The userinfo response is an object of claims, a signed JWT, or an HTTP status. A successful login redirects (303).
     for (userinfo, status, cause) in [
@@ -107,6 +109,7 @@ async fn a_rule_works_for_kubernetes_with_and_without_discovery() {
     let mut rule = json!({
         "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" },
     });
+    // A Kubernetes issuer has no login page, and may publish this URN in place of a URL.
     provider.published.lock().metadata["authorization_endpoint"] =
         json!("urn:kubernetes:programmatic_authorization");
     assert_ok(&cluster.send_json("admin", "PUT /sso/rules/ci", &rule).await);
@@ -116,6 +119,7 @@ async fn a_rule_works_for_kubernetes_with_and_without_discovery() {
     let published = json!(provider.published.lock().keys);
     for (keys, status, cause) in [
         (json!([]), 400, "expected a JSON Web Key Set"),
+        // A symmetric key is a secret, so a rule must not hold one.
         (json!([{ "kty": "oct", "k": "AA" }]), 400, "private key"),
         (published, 200, ""),
     ] {

@@ -21,6 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(15);
 #[tokio::test]
 async fn a_revocation_takes_effect_within_a_second_even_without_the_store() {
     let mut cluster = SecuredCluster::without_dispatchers().await;
+    // Only d2 uses the store client that the test disconnects.
     let store = cluster.faulty_store();
     cluster.add_dispatcher(Arc::new(cluster.kv.clone())).await;
     cluster.add_dispatcher(store.clone()).await;

@@ -70,8 +70,8 @@ fn every_route_has_an_entry() {
     assert!(differing.is_empty(), "update routes.txt and src/access/policy.rs: {differing:#?}");
 }
 
-/// Creates alice's objects. Returns each route, with the objects' ids in its path, and its required level. Bob is the
-/// admin of another team.
+/// Creates alice's objects, which are named `lib`. Returns each route, with the objects' ids in its path, and its required
+/// level. `job` is the id for `{jobid}`. Bob is the admin of another team.
 async fn filled_routes(cluster: &SecuredCluster, job: &str) -> Vec<(String, usize)> {
     cluster.create_public_team("lib", &["alice=admin"]).await;
     cluster.create_private_team("other", &["bob=admin"]).await;
@@ -98,6 +98,8 @@ async fn filled_routes(cluster: &SecuredCluster, job: &str) -> Vec<(String, usiz
         _ if segment.starts_with('{') => FOREIGN_JOB.to_owned(),
         _ => segment.to_owned(),
     };
+    // A viewer may read only log files and HTML profiles. A `{team}` at the end of a path does not become `lib`, so
+    // `DELETE /teams/{team}` leaves alice's team in place.
     let filled = |(route, needed): (String, usize)| {
         (
             route
@@ -117,6 +119,7 @@ async fn filled_routes(cluster: &SecuredCluster, job: &str) -> Vec<(String, usiz
 async fn each_route_admits_exactly_its_roles() {
     let cluster = SecuredCluster::start().await;
     let routes = filled_routes(&cluster, SUBMITTED_JOB).await;
+    // Certificates of cluster processes, and one without a role. Their name `alice` must not give them her rights.
     let processes = [Some(Role::Node), Some(Role::Replica), Some(Role::Dispatcher), None];
     let processes = processes.map(|role| (role, cluster.peer_with("alice", role)));
     let before = cluster.forwarded.lock().len();
@@ -171,6 +174,7 @@ async fn each_route_admits_exactly_its_roles() {
 #[tokio::test]
 async fn a_viewer_reads_no_secret_of_a_run() {
     let cluster = SecuredCluster::start().await;
+    // This is the job id of the run that `filled_routes` submits.
     let routes = filled_routes(&cluster, &"1".repeat(32)).await;
     let records = "GET /records?select=/run/,/job/".to_owned();
     assert_response(&cluster.call("viewer", &records).await, 200, r#""created_by":"alice""#);
@@ -232,6 +236,7 @@ async fn no_route_admits_a_member_of_another_team_to_a_private_object() {
     let names_object = |route: &str| {
         ["{jobid}", "{jarid}", "{name}", "run-async/{", "runs/{"].iter().any(|part| route.contains(part))
     };
+    // `GET /icp/{name}` is a list of versions, which is filtered and not denied. The next test covers it.
     routes.retain(|(route, _)| names_object(route) && route != "GET /icp/{name}");
     // Send the DELETE requests last, because the member's requests really delete the objects.
     routes.sort_by_key(|(route, _)| route.starts_with("DELETE"));
@@ -252,6 +257,7 @@ async fn no_route_admits_a_member_of_another_team_to_a_private_object() {
             assert_response(&cluster.call(user, &line(route)).await, 403, reason);
         }
     }
+    // Other spellings of the same ids are denied too: upper case, and `%63` for `c`.
     let spelled = format!("GET /v1/jobs/{}/exceptions/", CANARY_JOB.to_uppercase());
     assert_eq!(cluster.call("bob", &spelled).await.status, 403);
     assert_eq!(cluster.call("bob", "GET /deployments/%63anary").await.status, 403);
@@ -270,6 +276,7 @@ async fn no_list_shows_a_private_team_to_a_member_of_another() {
     let jar = fill_private_team(&cluster).await;
     let manifest = super::teams::record(&cluster, "/icp/unit/canary/1.0.0").await;
     let manifest = format!("/records?select=/icp/manifest/{}", manifest["manifest"].as_str().unwrap());
+    // Each of these paths shows one of the team's objects to a member.
     let revealing = [
         "/deployments",
         "/icp",
@@ -347,7 +354,7 @@ async fn no_list_shows_a_private_team_to_a_member_of_another() {
     let run = json!({ "run": { "jarId": jar, "flinkConfiguration": { "engine": "process" } } });
     assert_response(&cluster.send_json("bob", "PUT /deployments/d", &run).await, 404, "there is no JAR");
 
-    // A viewer's metrics include the team's objects, but the objects themselves stay private.
+    // `prometheus` is the default of `web.auth.metrics-users`. It gets every team's metrics, but no private object.
     let monitor = cluster.create_token("prometheus", UserRole::Viewer, None).await;
     assert_response(
         &cluster.call(&monitor, "GET /metrics").await,
@@ -404,10 +411,12 @@ async fn no_spelling_of_a_path_reaches_another_flink_route() {
     assert!(
         !cluster.forwarded.lock().iter().any(|line| line.contains("arn-cancel") || line.contains("/logs"))
     );
+    // A method or route that the policy does not open to a lower role requires an admin.
     for line in ["HEAD /jobs", "PUT /jobs", "OPTIONS /jobs", "DELETE /cluster", "POST /livez"] {
         assert_eq!(cluster.call(ANONYMOUS, line).await.status, 401, "{line}");
         assert_eq!(cluster.call("bob", line).await.status, 403, "{line}");
     }
+    // Every viewer may read the files of Flink's web UI.
     for line in ["GET /", "GET /main.1f.js", "GET /assets/images/flink.svg"] {
         assert_eq!(cluster.call(ANONYMOUS, line).await.status, 401, "{line}");
         assert_eq!(cluster.call("viewer", line).await.status, 200, "{line}");

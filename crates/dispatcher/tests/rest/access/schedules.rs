@@ -12,6 +12,7 @@ async fn an_invalid_schedule_gets_400_and_stores_nothing() {
     let cluster = SecuredCluster::start().await;
     let jar = cluster.upload("alice").await;
     let daily = || json!({ "cron": "@daily" });
+    // The schedule sets this environment variable itself.
     let variable = json!({ "flinkConfiguration": { "containerized.master.env.JOB_SCHEDULE": "x" } });
     for (mut body, run, cause) in [
         (json!({}), json!({}), "cron: expected five fields"),

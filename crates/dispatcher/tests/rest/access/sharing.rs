@@ -35,8 +35,10 @@ async fn invalid_resources_and_references_get_400() {
         (json!({ "standby": 1 }), "only to mode application"),
         (application("standby", json!(17)), "0 to 16"),
         (json!({ "flinkVersion": "1.20" }), "only to mode application"),
+        // As a JSON number, 1.20 is the same as 1.2.
         (application("flinkVersion", json!(1.20)), "found a number"),
         (application("flinkVersion", json!("1.20.5")), "two numbers"),
+        // An application has at most 200 TaskManagers, with one slot each by default.
         (application("parallelism", json!(201)), "numberOfTaskSlots to at least 2"),
         (application("restoreMode", json!("CLAIM")), "NO_CLAIM"),
         (application("flinkConfiguration", json!({ "on-lost-store": "keep" })), "node.outage-timeout"),

@@ -1,4 +1,5 @@
-//! Tests single sign-on: logins with invalid tokens, the token exchange for CI pipelines, and how sessions end.
+//! Tests single sign-on: logins with invalid tokens, the token exchange for CI pipelines, how sessions end, and the
+//! validation of settings. A *rule* says which ID tokens a pipeline may exchange for a session.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -101,6 +102,7 @@ async fn a_session_has_the_roles_of_its_groups_and_survives_a_provider_outage() 
     assert_eq!(caller["role"], "viewer");
     assert_eq!(caller["credential"], "session");
     assert_eq!(caller["teams"], json!({ "pay": "submitter" }));
+    // The group `ops` has the role admin. A single group may be a string, and an address may contain `'` and `+`.
     let admin = session_of(
         &sign_in(&cluster, &provider, json!({ "email": "o'dan+x@example.com", "groups": "ops" })).await,
     );
@@ -122,7 +124,7 @@ async fn a_session_has_the_roles_of_its_groups_and_survives_a_provider_outage() 
     assert_response(&cluster.call(&admin, "GET /sso/sessions").await, 200, "carol@example.com");
     assert_ok(&cluster.call(&admin, "DELETE /sso/sessions/carol@example.com").await);
     cluster.revoke("o'dan+x@example.com").await;
-    // Give the revocations time to take effect.
+    // A dispatcher caches a valid session for 500 ms.
     tokio::time::sleep(Duration::from_millis(600)).await;
     for ended in [session, admin] {
         assert_eq!(cluster.call(&ended, "GET /whoami").await.status, 401);
@@ -149,7 +151,7 @@ async fn a_token_with_a_wrong_claim_or_signature_is_rejected() {
         assert_rejected(&sign_in(&cluster, &provider, changes).await, cause);
     }
     let claims = |nonce: &str| provider.claims(&json!({ "nonce": nonce }));
-    // Algorithm confusion: sign with HMAC, with the provider's public key as the secret.
+    // Algorithm confusion: sign with HMAC, with the provider's public key as the secret. `keys[0]` is a key of unknown type.
     let public_key = provider.published.lock().keys[1].to_string();
     let with_hmac = |nonce: &str| {
         let header = Header { kid: Some("first".into()), ..Header::new(Algorithm::HS256) };
@@ -206,6 +208,7 @@ async fn only_the_browser_that_started_a_login_can_finish_it_and_no_redirect_lea
             "{next}"
         );
     }
+    // A command-line client may ask only for a redirect to a loopback address.
     for url in
         ["https://other.example/callback", "http://127.0.0.1@other.example/", "http://localhost.example/"]
     {
@@ -234,6 +237,7 @@ async fn rotated_keys_apply_at_once_and_unknown_ones_cause_few_downloads() {
     session_of(&sign_in(&cluster, &provider, json!({})).await);
     assert_response(&exchange(&cluster, "ci", &provider.token(&json!({}))).await, 200, "mst_");
 
+    // `old` is signed with a key that is no longer published. Such tokens cause at most one download a second.
     let before = provider.published.lock().key_downloads;
     for response in futures_util::future::join_all((0..20).map(|_| exchange(&cluster, "ci", &old))).await {
         assert_response(&response, 403, "no key of");
@@ -317,6 +321,7 @@ async fn a_pipeline_gets_a_short_session_by_the_claims_of_its_token() {
     let session =
         exchange(&cluster, "ci", &token(json!({}))).await.json["token"].as_str().unwrap().to_owned();
     assert_ok(&cluster.send(cluster.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await);
+    // The pipeline is a submitter only in the team. Its session then expires after the `session-ttl` of 2 s.
     assert_eq!(cluster.send(cluster.request(&session, "PUT /secrets/own"), "x").await.status, 403);
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_response(&cluster.call(&session, "GET /whoami").await, 401, "expired");
@@ -356,6 +361,7 @@ async fn the_providers_client_secret_cannot_be_transferred_or_deleted() {
         0
     );
     assert_response(&cluster.call("admin", "DELETE /secrets/client").await, 409, "every login needs");
+    // Independently of the secret: logins lowercase an email address, so a member with upper case could never match.
     let added = cluster.call("admin", "PUT /teams/pay/members/Carol@example.com?role=admin").await;
     assert_response(&added, 400, "lower case");
     cluster.stop().await;
@@ -364,6 +370,7 @@ async fn the_providers_client_secret_cannot_be_transferred_or_deleted() {
 #[tokio::test]
 async fn a_likely_mistaken_setting_is_rejected_but_only_warned_about_if_already_stored() {
     let (cluster, provider) = start().await;
+    // This rule names no repository, so it would match the branch `main` of any repository.
     let rule = json!({
         "issuer": provider.url, "audience": CLIENT, "claims": { "ref": "main" },
     });
@@ -378,6 +385,7 @@ async fn a_likely_mistaken_setting_is_rejected_but_only_warned_about_if_already_
     ] {
         assert_response(&cluster.send_json("admin", line, body).await, 400, remedy);
     }
+    // `ops` is a known group, but could also be a user who has not signed in yet, so it only gets a warning.
     let added = cluster.call("admin", "PUT /teams/pay/members/ops?role=viewer").await;
     assert!(added.header("warning").unwrap().contains("write group:ops"));
 

@@ -21,6 +21,7 @@ use super::secured::{SecuredCluster, assert_ok, assert_response};
 use super::teams::record;
 use crate::support::{TestResponse, WAIT_TIMEOUT};
 
+/// The digits `aaaaaa` are the start of the id of the job that wrote the savepoint, [`ALICES_JOB`].
 pub const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
 /// A job that has no record any more, but has left state.
 pub const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
@@ -44,6 +45,7 @@ async fn occupied(Json(query): Json<Value>) -> Json<bool> {
     Json(query["directory"] == "deployments/old" || query["directory"] == format!("runs/{EXPIRED_JOB}"))
 }
 
+/// Mocks the listing of the state directory, which has one savepoint of the deleted deployment `old`.
 async fn list() -> Json<Value> {
     let mut entry = records::pruning::StateEntry::default();
     entry.path = format!("deployments/old/{SAVEPOINT}");
@@ -67,6 +69,7 @@ impl SecuredCluster {
         let tls = Tls::load(pki.options(Some(&pki.issue("n", Some(tls_kit::Role::Node))))).unwrap();
         let acceptor = tls.acceptor(AcceptPolicy::new("mock", ClientAuth::Required)).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // Start from a copy of the dispatcher's registration, and give it enough capacity for every test.
         let mut node =
             View::load(kv, Scope::nodes()).await.unwrap().all::<NodeKey>().unwrap().remove(0).1.value;
         node.roles = vec![Role::Jobmaster];
@@ -77,9 +80,9 @@ impl SecuredCluster {
         offer.memory_bytes = 1 << 40;
         offer.cpu_millis = 1_000_000;
         node.set_offer(&offer);
-        let mut line = records::record::Capabilities::default();
-        line.insert_flink("2.3");
-        node.advertise(line);
+        let mut flink = records::record::Capabilities::default();
+        flink.insert_flink("2.3");
+        node.advertise(flink);
         node.set_flink_line(Some("2.3"));
         node.advertise(Capability::FLINK_APPLICATIONS);
         change(&mut node);
@@ -171,7 +174,8 @@ async fn a_run_starts_only_from_state_that_its_owner_may_read() {
             "{user}"
         );
     }
-    // To the mock node, `A+B` is a savepoint `A` that references files in `B`.
+    // To the mock node, `A+B` is a savepoint `A` that references files in `B`. `/old` is outside the state directory, so
+    // only an admin may choose it.
     assert_eq!(
         fixture.readable("admin/ads", from_savepoint("/old/chk-1+/old/shared")).await,
         json!(["/old/chk-1", "/old/shared"])
@@ -207,6 +211,7 @@ async fn a_run_starts_only_from_state_that_its_owner_may_read() {
             assert_response(&fixture.submit(user, fields).await, status, cause);
         }
     }
+    // The paths that a job may read are not exported to viewers.
     let exported = fixture.secured.call("viewer", "GET /records?select=/job/").await;
     assert!(exported.text.contains(ALICES_JOB) && !exported.text.contains(SAVEPOINT), "{}", exported.text);
     fixture.secured.stop().await;
@@ -233,8 +238,10 @@ async fn a_request_with_unreadable_state_leaves_the_deployment_unchanged() {
             "does not exist",
         );
     }
+    // The rejected requests created no generation.
     assert_eq!(record(secured, "/run-deployment/ads").await["desired"], 1);
 
+    // A deployment of the team that owns the savepoint is accepted, and records which directory it may read.
     assert_ok(&fixture.apply("alice/pay", "renamed", from_savepoint(&path)).await);
     assert_eq!(
         record(secured, "/run-deployment/renamed").await["state_grants"],
@@ -264,6 +271,7 @@ async fn the_state_of_a_deleted_deployment_stays_with_its_team_when_the_name_is_
     fixture.secured.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     let path = format!("/state/deployments/old/{SAVEPOINT}");
     assert_ok(&fixture.submit("alice/pay", from_savepoint(&path)).await);
+    // Another team reuses the name.
     assert_ok(&fixture.apply("bob/ads", "old", json!({})).await);
     assert_ok(&fixture.submit("alice/pay", from_savepoint(&path)).await);
     assert_response(&fixture.submit("bob/ads", from_savepoint(&path)).await, 403, "belongs to another team");
@@ -291,6 +299,7 @@ async fn a_schedules_runs_inherit_its_right_to_read_state() {
         "belongs to another team",
     );
     assert_response(&apply("alice/pay", dated_path_in("/old")).await, 400, "a path with a placeholder");
+    // A path that every job can read may have a placeholder, and need not exist yet. The last update stays in effect.
     for fields in [
         dated_path_in("/shared"),
         from_savepoint("/shared/gone"),
@@ -312,6 +321,7 @@ async fn a_schedules_runs_inherit_its_right_to_read_state() {
 
 #[tokio::test]
 async fn a_new_deployment_cannot_access_the_state_of_a_deleted_one_with_the_same_name() {
+    // Reusing the name must give bob no access to the state that `old` has left, whichever engine his deployment uses.
     for fields in [json!({ "mode": "application" }), json!({ "flinkConfiguration": { "engine": "process" } })]
     {
         let fixture = StateFixture::start().await;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::secured::{ANONYMOUS, FOREIGN_JOB, SecuredCluster, assert_ok, assert_response, assert_status};
 use crate::support::{WAIT_TIMEOUT, http::Part, multipart};
 
-/// Returns the body of a deployment that uses the secrets `own`, `lent` and `late`.
+/// Returns the body of a deployment that uses the secrets `own`, `lent` and `late`. It can be applied before they exist.
 fn deployment(jar: &str) -> Value {
     let run = json!({
         "jarId": jar, "flinkConfiguration": { "engine": "process" },
@@ -35,6 +35,7 @@ async fn put_undecryptable(cluster: &SecuredCluster, secrets: &[&str], allowed: 
     }
 }
 
+/// Stores secrets that belong to the admin and have an empty allow list.
 async fn put_as_admin(cluster: &SecuredCluster, secrets: &[&str]) {
     for name in secrets {
         assert_ok(&cluster.send(cluster.request("admin", &format!("PUT /secrets/{name}")), "x").await);
@@ -100,6 +101,7 @@ async fn members_share_a_deployment_by_their_roles_in_the_team() {
         "team:pay"
     );
 
+    // Only the team may use these secrets, so they would block alice's personal deployment below.
     for name in ["own", "lent", "late"] {
         assert_ok(&cluster.call("admin", &format!("DELETE /secrets/{name}")).await);
     }
@@ -171,6 +173,7 @@ async fn a_team_has_its_own_secrets_quota_and_package_names() {
 async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
     let cluster = SecuredCluster::start().await;
     cluster.create_private_team("pay", &["alice=submitter", "viewer=submitter"]).await;
+    // Alice owns `own`. Bob lets her use `lent`, which her deployment refers to, and `unused`, which it does not.
     for (user, target) in [("alice", "own"), ("bob", "lent?allow=alice"), ("bob", "unused?allow=alice")] {
         assert_ok(&cluster.send(cluster.request(user, &format!("PUT /secrets/{target}")), "sesame").await);
     }
@@ -179,6 +182,7 @@ async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
     let mut schedule = deployment(&jar);
     schedule["cron"] = json!("@yearly");
     assert_ok(&cluster.send_json("alice", "PUT /schedules/s", &schedule).await);
+    // The deployment creates its job once its last secret exists. That secret is needed for nothing else.
     put_undecryptable(&cluster, &["late"], "alice").await;
     let job = current_job(&cluster).await;
     assert_ok(&cluster.call("admin", "DELETE /secrets/late").await);
@@ -191,7 +195,7 @@ async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
             "requires the role",
         );
     }
-    // Alice transfers her objects to the team, and then leaves.
+    // Alice transfers her objects to the team, and then leaves. A repeated transfer finds nothing to move.
     let moved = json!({ "deployments": 1, "jars": 1, "jobs": 1, "packages": 1, "runs": 1, "schedules": 1, "secrets": 1 });
     assert_eq!(cluster.call("alice", "POST /teams/pay/transfer?from=alice").await.json["moved"], moved);
     assert_eq!(cluster.call("admin", "POST /teams/pay/transfer?from=alice").await.json["moved"], json!({}));
@@ -249,6 +253,7 @@ async fn an_admins_request_does_not_implicitly_grant_a_secret_to_the_owner() {
 async fn an_unknown_team_or_a_wildcard_member_is_rejected() {
     let cluster = SecuredCluster::start().await;
     cluster.create_public_team("pay", &[]).await;
+    // `pya` is a typo for `pay`.
     for line in [
         "PUT /quotas/team:pya",
         "PUT /secrets/db?allow=bob,team:pya",
@@ -269,16 +274,19 @@ async fn a_corrupt_team_record_counts_as_private_and_a_certificate_cannot_pose_a
     let cluster = SecuredCluster::start().await;
     cluster.create_public_team("pay", &["alice=submitter", "group:ops=admin"]).await;
     let jar = cluster.upload("alice/pay").await;
+    // A certificate whose name is that of the team, or of a member group, gets none of their rights.
     for name in ["team:pay", "group:ops"] {
         let peer = cluster.peer_with(name, Some(tls_kit::Role::Submitter));
         let request = cluster.request(ANONYMOUS, &format!("DELETE /jars/{jar}")).extension(peer);
         assert_eq!(cluster.send(request, ()).await.status, 403, "{name}");
     }
+    // Corrupt the record of the public team.
     cluster
         .kv
         .put(PutRequest { key: "/run-team/pay".into(), value: "{".into(), ..PutRequest::default() })
         .await
         .unwrap();
+    // A barrier: a change of a team responds only once the watch cache has it, and so also has the corrupt record.
     cluster.create_public_team("later", &[]).await;
     let guest = cluster.create_token("guest", UserRole::Viewer, None).await;
     assert!(!cluster.call(&guest, "GET /jars").await.text.contains(&jar));
@@ -315,6 +323,7 @@ async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() 
     ];
 
     let file = json!({ "run": { "jarId": cluster.upload("admin").await, "mode": "application" } });
+    // A private team cannot adopt a job that runs on the shared session cluster.
     let on_session_cluster = format!("PUT /deployments/d?adopt={FOREIGN_JOB}");
     assert_response(
         &cluster.send_json("admin/pay", &on_session_cluster, &file).await,
@@ -330,7 +339,8 @@ async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() 
             assert_status(&cluster.call("bob", line).await, status_for_bob);
         }
     }
-    // The job uses the secret with the rights of the secret's owner.
+    // The job uses the secret with the rights of the secret's owner. The first transfer moves the job but not alice's
+    // secret, and the second moves the secret.
     for (from, secret_owner) in [("team:pay", "alice"), ("alice", "team:next")] {
         assert_ok(&cluster.call("alice", &format!("POST /teams/next/transfer?from={from}")).await);
         assert_eq!(

@@ -44,7 +44,9 @@ struct World {
     /// For each owner, a caller who has only that owner's rights.
     callers: BTreeMap<String, String>,
     model: Model,
+    /// How many versions of the package have been published.
     versions: u32,
+    /// The store's revision at the last `check`. Jobs and sealed secrets with a later revision are new.
     checked_at: Revision,
     /// Each kind of resource that a job has received, and whether the model allowed it.
     received: BTreeSet<(&'static str, bool)>,
@@ -74,6 +76,7 @@ impl World {
     async fn start(seed: u64) -> Self {
         let fixture = StateFixture::start().await;
         let mut callers = BTreeMap::from(USERS.map(|user| (user.to_owned(), user.to_owned())));
+        // A viewer of the cluster who is a submitter in one team has exactly that team's rights.
         for team in TEAMS {
             let token =
                 fixture.secured.create_token(&format!("of-{team}"), "viewer".parse().unwrap(), None).await;
@@ -131,7 +134,7 @@ impl World {
             }
             27..30 => _ = self.send(caller, &format!("POST /{schedule}/trigger"), &json!({})).await,
             30..35 => self.make_due(&format!("/run-schedule/of-{user}")).await,
-            35..38 => self.fail_job(&deployment).await,
+            35..38 => self.cancel_job(&deployment).await,
             38..42 => {
                 let allowed = self.pick(&["", "alice", "bob", "alice,bob,team:ads"]);
                 self.change_rights("admin/pay", &format!("PUT /secrets/{SECRET}?allow={allowed}")).await;
@@ -196,7 +199,7 @@ impl World {
     }
 
     /// Cancels the deployment's job, so that the deployment starts another one without any user's request.
-    async fn fail_job(&self, deployment: &str) {
+    async fn cancel_job(&self, deployment: &str) {
         let found = self.fixture.secured.call("admin", &format!("GET /{deployment}")).await;
         if let Some(job) = found.json["job"].as_str() {
             self.fixture.secured.call("admin", &format!("PATCH /jobs/{job}?mode=cancel")).await;
@@ -232,6 +235,7 @@ impl World {
     }
 
     async fn change_rights(&mut self, caller: &str, line: &str) {
+        // The body is the value for `PUT /secrets`. The routes for members do not need one.
         self.send(caller, line, &json!("sesame")).await;
         self.refresh_rights().await;
     }

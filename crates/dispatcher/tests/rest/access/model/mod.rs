@@ -43,6 +43,7 @@ const MAX_OBJECTS: usize = 8;
 #[derive(Clone)]
 struct Caller {
     name: &'static str,
+    /// A token, or a user's name that the fixture resolves to one. Empty for a caller with a certificate in `peer`.
     token: String,
     peer: Peer,
     proof: Proof,
@@ -189,6 +190,7 @@ impl World {
     async fn log_in(&mut self) -> Option<&'static str> {
         // A login needs a configured provider.
         self.model.roles.as_ref()?;
+        // The subject is the account's id at the provider. A name is bound to the subject of its first successful login.
         let (name, subject) = (self.pick(PEOPLE)?, self.pick(["own", "own", "own", "other"])?);
         let groups = self.pick([&GROUPS[..0], &GROUPS[..1], &GROUPS[1..], &GROUPS])?.to_vec();
         let claims = json!({
@@ -225,6 +227,7 @@ impl World {
         Some("change of the rule")
     }
 
+    /// Exchanges an ID token of the pipeline `ci` for a session. That succeeds only if the rule trusts its repository.
     async fn exchange(&mut self) -> Option<&'static str> {
         let repository = self.pick(REPOSITORIES)?;
         let response =
@@ -264,6 +267,7 @@ impl World {
         Some("change of a team")
     }
 
+    /// Removes a random member from a team, or adds the member if absent.
     async fn change_member(&mut self) -> Option<&'static str> {
         let (team, member, role) = (self.pick_team()?, self.pick(MEMBERS)?, self.pick(ROLES)?);
         let members = &mut self.model.teams.get_mut(team)?.members;
@@ -315,6 +319,7 @@ impl World {
         json!({ "jarId": self.jar, "mode": "application" })
     }
 
+    /// Creates a deployment of a random team that takes over the job of an existing run.
     async fn adopt(&mut self) -> Option<&'static str> {
         let (job, run) =
             self.pick(self.model.objects.clone().into_iter().filter(|(_, object)| object.kind == Kind::Run))?;
@@ -364,6 +369,7 @@ impl World {
         Some("deletion of a team")
     }
 
+    /// Takes a backup if there is none, and otherwise restores it. Only the restore counts as a step.
     async fn save_or_restore(&mut self) -> Option<&'static str> {
         let Some((snapshot, model)) = self.backup.take() else {
             self.backup = Some((self.cluster.kv.snapshot(), self.model.clone()));
@@ -403,6 +409,7 @@ impl World {
             assert_eq!(teams, json!(access.teams), "{who:?}: {}", found.text);
             self.compare_objects(caller, &access).await;
         }
+        // A team's run may use a secret only if the team owns it or is on its allow list, even if an admin submits the run.
         for (name, secret) in self.model.objects.iter().filter(|(_, object)| object.kind == Kind::Secret) {
             for team in self.model.teams.keys() {
                 let mut run = self.run();

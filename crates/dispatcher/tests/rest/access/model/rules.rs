@@ -44,12 +44,10 @@ pub struct Object {
 pub enum Proof {
     /// A token or a certificate.
     Fixed(UserRole),
-    Person {
-        subject: &'static str,
-    },
-    Pipeline {
-        repository: &'static str,
-    },
+    /// A session from a login at the identity provider. `subject` is the id of the account there.
+    Person { subject: &'static str },
+    /// A session that a CI pipeline got in exchange for its ID token.
+    Pipeline { repository: &'static str },
     /// A session that has ended.
     Ended,
 }
