@@ -255,6 +255,8 @@ async fn a_client_disconnect_does_not_cancel_its_job() {
     assert!(tokio::time::timeout(Duration::from_millis(200), request).await.is_err());
     cluster.until_true(|| async { node.starts() == 1 }).await;
     assert_eq!(cluster.count("/job/"), 1);
+    assert_eq!(cluster.count("/job-cancel/"), 0);
+    assert_eq!(cluster.count("/job-owner/"), 1, "the job has ended");
     cluster.stop().await;
 }
 

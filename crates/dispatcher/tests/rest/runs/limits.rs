@@ -137,14 +137,16 @@ async fn submissions_beyond_a_dispatchers_concurrency_limit_are_503() {
     }
     let path = format!("/jars/{jar}/run");
     let blocking = run_body(BLOCKS_IN_MAIN);
-    let waiting = cluster.post(D1, &path, &blocking);
+    // The request must stay open while T3 is submitted. Dropping it would release any permit that it holds.
+    let mut waiting = Box::pin(cluster.post(D1, &path, &blocking));
     tokio::select! {
-        response = waiting => panic!("{}", response.text),
+        response = &mut waiting => panic!("{}", response.text),
         // T1, T2 and the synchronous run.
         () = cluster.until_true(|| async { node.starts() == 3 }) => {}
     }
     let third = json!({ "triggerId": "T3", "jarId": jar }).to_string();
     assert_eq!(cluster.post(D1, "/run-async", &third).await.status, 200);
+    drop(waiting);
     cluster.stop().await;
 }
 

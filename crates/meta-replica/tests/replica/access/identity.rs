@@ -136,5 +136,6 @@ async fn failed_logins_block_only_the_address_that_they_came_from() {
         futures_util::future::join_all((0..20).map(|_| log_in(channel.clone(), "alice", "wrong"))).await;
     let checked =
         guesses.into_iter().map(super::code).filter(|code| *code != Code::ResourceExhausted).count();
-    assert!((1..=2).contains(&checked), "{checked}");
+    let concurrent_hashes = (std::thread::available_parallelism().unwrap().get() / 2).max(2);
+    assert!((1..=concurrent_hashes).contains(&checked), "{checked}");
 }
