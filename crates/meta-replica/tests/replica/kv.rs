@@ -231,6 +231,7 @@ async fn range_supports_limits_filters_and_sorting() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn range_stream_returns_the_same_keys_as_range() {
     let mut single = SingleReplica::start().await;
+    // The 4,000 values total 1.6 MB, which is more than one chunk of the stream holds (512 KiB).
     for chunk in 0..40 {
         let puts = (0..100).map(|i| {
             let value = vec![b'v'; 400].into();
@@ -260,6 +261,7 @@ async fn range_stream_returns_the_same_keys_as_range() {
     assert_eq!(final_chunk.count, 4000);
     assert!(!final_chunk.more);
     assert_eq!(kvs, whole.kvs);
+    // Unlike Range, RangeStream does not support a descending order.
     let sorted = pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..range("k", "l") };
     assert_eq!(single.kv.range_stream(sorted).await.unwrap_err().code(), Code::Unimplemented);
 }
@@ -271,7 +273,8 @@ async fn a_restart_keeps_acknowledged_writes_and_the_revision() {
         single.put(&format!("k{i}"), "v").await;
     }
     single.kv.delete_range(delete("k49", SINGLE_KEY)).await.unwrap();
-    // An empty store is at revision 1, so 50 puts and a delete lead to revision 52.
+    // An empty store is at revision 1, so 50 puts and a delete lead to revision 52. The delete is the last
+    // write, so no live key has that revision, and the restart must recover it from a compacted store.
     single.kv.compact(pb::CompactionRequest { revision: 52, physical: true }).await.unwrap();
     let mut single = single.restart().await;
     let all = single.kv.range(range("k", "l")).await.unwrap().into_inner();
@@ -341,6 +344,7 @@ async fn over_the_quota_puts_are_rejected_until_keys_are_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_over_its_size_limit_is_compacted_automatically() {
     let mut single = SingleReplica::start_with(|options| options.history_max_bytes = ByteSize(100_000)).await;
+    // The 100 versions total 400 KB, four times the limit.
     let value = "x".repeat(4_000);
     let mut last = 0;
     for _ in 0..100 {

@@ -1,5 +1,5 @@
-//! Tests responses above 1 MiB: every route delivers them intact and charges them to the response budget, which limits
-//! the memory held by unsent responses.
+//! Tests responses above 1 MiB: they arrive intact over gRPC and HTTP, and they count against the response budget, which
+//! limits the memory held by unsent responses.
 
 use std::time::Duration;
 
@@ -62,6 +62,7 @@ async fn large_responses_arrive_intact_whether_the_request_is_one_frame_or_many(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_streamed_range_sends_a_large_value_in_its_own_chunk() {
     let (mut single, mut kv) = start_with_large_values(1).await;
+    // This key sorts before `v/0`, so the large value must start a second chunk.
     single.put("v/", "small").await;
     let mut chunks = kv.range_stream(range("v/", "v0")).await.unwrap().into_inner();
     let mut keys_per_chunk = Vec::new();
@@ -106,10 +107,12 @@ async fn an_unread_http_page_or_delete_response_holds_the_budget() {
     let small_window = KvClient::new(small_window.connect().await.unwrap());
     let mut small_window = small_window.max_decoding_message_size(64 << 20);
     let unread = tokio::spawn(async move { small_window.delete_range(delete("v/", "v0")).await.map(drop) });
+    // The client never gets the response, so only this metric shows that the replica has handled the delete.
     let handled = "metastore_rpc_seconds_count{method=\"DeleteRange\"} 1";
     testkit::eventually_true(TIMEOUT, "the delete", || single.replica.metrics().text().contains(handled))
         .await;
     assert_budget_is_held(&mut kv).await;
+    // Canceling the call releases the budget, so the large read succeeds.
     unread.abort();
     assert_eq!(get(&mut kv, "held").await.count, 1);
 }

@@ -92,6 +92,7 @@ async fn the_renewals_of_one_stream_share_log_entries() {
     let mut single = SingleReplica::start().await;
     let applied = single.replica.raft().applied();
     let before = applied.borrow().unwrap();
+    // None of these leases exists. A renewal goes through the Raft log all the same.
     let requests = tokio_stream::iter((1..=RENEWALS).map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut responses = single.lease.lease_keep_alive(requests).await.unwrap().into_inner();
     for id in 1..=RENEWALS {
@@ -109,6 +110,7 @@ async fn a_client_that_does_not_read_its_keep_alive_responses_does_not_block_oth
     let renewals = |count| tokio_stream::iter(vec![pb::LeaseKeepAliveRequest { id: 1 }; count]);
     let endpoint = Endpoint::from_shared(format!("http://{}", single.replica.client_addr())).unwrap();
     // This client has a 64-byte flow-control window, opens 16 streams of 7,000 renewals each, and reads no response.
+    // Together the streams send far more renewals than the queue that all streams share can hold (16,384).
     let stalled = LeaseClient::new(endpoint.initial_stream_window_size(64).connect().await.unwrap());
     let opened = (0..16).map(|_| {
         let mut client = stalled.clone();
@@ -168,6 +170,7 @@ async fn a_put_with_another_lease_moves_the_key_to_that_lease() {
     assert_eq!(get(&mut single.kv, "lk").await.count, 0);
 }
 
+/// Lease time advances only with log entries. Without client writes, the leader must propose such entries itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_expires_on_an_idle_cluster() {
     let mut single = SingleReplica::start().await;
@@ -203,6 +206,7 @@ async fn a_lease_expires_unless_it_is_renewed() {
     let expiry = watch_stream.next().await;
     let took = start.elapsed();
     assert_eq!(expiry.events[0].kv.as_ref().unwrap().key, "dies");
+    // The bound is the TTL of 2 s, minus a margin for the setup since the grant.
     assert!(took.as_secs_f64() > 1.5, "expired after only {took:?}");
     let all = single.kv.range(range(FIRST_KEY, NO_UPPER_BOUND)).await.unwrap().into_inner();
     assert_eq!(all.count, 1);
@@ -243,6 +247,7 @@ async fn leases_are_renewed_and_expire_under_a_new_leader() {
     };
     assert_eq!(expiry.events[0].kv.as_ref().unwrap().key, "dies");
     let took = start.elapsed().as_secs_f64();
+    // The change of leader must not expire the lease early. The bound is half of the TTL.
     assert!(took > 1.5, "lease time must pause without a leader; expired after {took} s");
     assert_eq!(get(&mut kv, "lives").await.count, 1);
 }

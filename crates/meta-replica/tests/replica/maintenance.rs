@@ -78,6 +78,7 @@ async fn a_disarmed_quota_alarm_still_rejects_writes_and_is_raised_again() {
     })
     .await;
     let large = "x".repeat(2000);
+    // The quota is checked before a write, so this put succeeds and leaves the store over its quota.
     single.put("large", &large).await;
     let own_id = alarm(&single, Get, ANY_MEMBER).await.unwrap()[0];
     let unknown_id = 7;
@@ -95,6 +96,7 @@ async fn a_disarmed_quota_alarm_still_rejects_writes_and_is_raised_again() {
     let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:0".into()], is_learner: true };
     let added = ClusterClient::new(single.channel().await).member_add(add).await.unwrap();
     let other = added.into_inner().member.unwrap().id;
+    // Retry, because the id is rejected until the new member appears in the replica's status.
     let disarmed = async {
         while alarm(&single, Deactivate, other).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;

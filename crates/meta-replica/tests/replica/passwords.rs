@@ -1,5 +1,5 @@
-//! Checks how `UserAdd` and `UserChangePassword` treat `password`, `hashedPassword` and `no_password`, and that a
-//! storm of logins is rejected.
+//! Checks how `UserAdd` and `UserChangePassword` treat `password`, `hashedPassword` and `no_password`, and that
+//! logins are rejected when they arrive faster than the replica can hash their passwords.
 
 use std::time::Duration;
 
@@ -149,6 +149,7 @@ async fn a_malformed_hash_is_rejected_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_storm_is_rejected_as_overload_and_shows_in_the_status() {
+    // At cost 10 a hash takes about 50 ms of CPU, so 500 concurrent logins cannot all finish within their 500 ms timeout.
     let single = SingleReplica::start_with(|options| options.bcrypt_cost = 10).await;
     let channel = single.channel().await;
     let mut users = Users { auth: AuthClient::new(channel.clone()), _single: single };
@@ -183,5 +184,6 @@ async fn a_login_storm_is_rejected_as_overload_and_shows_in_the_status() {
     assert_eq!(overloaded_work, "logins");
     assert!(errors.is_empty(), "overload must not be listed as an error: {errors:?}");
     assert!(rejections > 0);
+    // After the storm, a login succeeds again.
     log_in(Duration::from_secs(60)).await.unwrap();
 }

@@ -74,7 +74,8 @@ async fn a_client_fails_over_from_the_only_replica_whose_quota_is_exceeded() {
         options.quota = ByteSize(if index == 0 { 1 } else { QUOTA })
     })
     .await;
-    // Each client starts at a random endpoint.
+    // Each write uses a new client, which starts at a random endpoint. Some of the 30 small writes therefore reach replica 0
+    // first, and must fail over.
     let write = async |key: &'static str, bytes: usize| {
         let endpoints = (0..3).map(|index| three.replica(index).client_addr().to_string());
         let request =
@@ -84,6 +85,7 @@ async fn a_client_fails_over_from_the_only_replica_whose_quota_is_exceeded() {
     for _ in 0..30 {
         write("small", 10).await.unwrap();
     }
+    // The quota is checked before a write, so this put succeeds although it is larger than the quota.
     write("large", 2 * QUOTA as usize).await.unwrap();
     // Once every replica has applied the large value, all three quotas are exceeded. A linearizable read waits for that.
     for index in 0..3 {

@@ -60,6 +60,7 @@ async fn a_transaction_that_reads_a_compacted_revision_writes_on_no_replica() {
 async fn a_restarted_replica_serves_its_acknowledged_writes_or_is_unavailable() {
     let dir = TempDir::new().unwrap();
     let mut replica_options = options(&dir);
+    // The address is fixed in advance, so that the client can connect while the replica is still starting.
     replica_options.listen_client = testkit::closed_port();
     let endpoint = Channel::from_shared(format!("http://{}", replica_options.listen_client)).unwrap();
     // Each round writes `x` once and kills the replica, so the version of `x` must equal the number of earlier rounds.
@@ -107,7 +108,7 @@ async fn a_lease_that_expires_without_a_quorum_is_revoked_when_the_quorum_return
     for i in [1, 2] {
         three.kill(i).await;
     }
-    // The quorum stays away for longer than the lease's TTL.
+    // The outage lasts longer than the lease's TTL. Lease time pauses without a quorum, so the lease may expire only later.
     tokio::time::sleep(Duration::from_secs(3)).await;
     three.reopen(&[1, 2]).await;
     let mut kv = three.kv(1).await;
@@ -153,6 +154,7 @@ async fn unread_responses_exhaust_the_response_budget_and_large_reads_are_reject
         }
     });
     assert_rejected(result.await, Code::ResourceExhausted, "etcdserver: too many requests");
+    // The key `short` does not exist, so its response is small.
     assert_eq!(get(&mut single.kv, "short").await.count, 0, "small responses bypass the budget");
     // A transaction that was applied must not fail with ResourceExhausted, which tells the client that a retry is safe.
     let write = pb::PutRequest { key: "written".into(), ..Default::default() };

@@ -80,6 +80,7 @@ async fn a_physical_compaction_returns_after_the_history_is_freed() {
     within("the compaction", single.kv.compact(pb::CompactionRequest { revision, physical: true }))
         .await
         .unwrap();
+    // The old versions must already be freed when the call returns, so the test does not poll.
     assert!(single.replica.raft().core().read().history_bytes() < 1024);
 }
 

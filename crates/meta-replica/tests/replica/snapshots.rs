@@ -8,7 +8,8 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::rig::{SingleReplica, within};
 
-/// Requests a snapshot. With no `headers`, the request is the same as the one that the released metactl sends.
+/// Requests a snapshot. With no `headers`, the request is that of an old metactl, which predates the format header. The
+/// replica recognizes such a client by tonic's default user agent.
 async fn snapshot(
     single: &SingleReplica,
     headers: &[(&'static str, &str)],
@@ -20,7 +21,7 @@ async fn snapshot(
     Ok(MaintenanceClient::new(single.channel().await).snapshot(request).await?.into_inner())
 }
 
-/// The format header has the highest priority. Without it, the released metactl gets the native format, and every other
+/// The format header has the highest priority. Without it, an old metactl gets the native format, and every other
 /// client gets the configured default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_format_depends_on_the_header_the_client_and_the_config() {
@@ -30,10 +31,10 @@ async fn the_format_depends_on_the_header_the_client_and_the_config() {
         let other_client = ("user-agent", "grpc-go/1.80.0");
         for (headers, expected) in [
             (&[][..], Native),
-            // The released metactl behind a proxy.
+            // An old metactl behind a proxy.
             (&[("x-forwarded-for", "10.0.0.1")], Native),
             (&[other_client], default),
-            // The released metactl does not send this header with a snapshot request.
+            // An old metactl never sends this header with a snapshot request, but etcd's Rust clients may.
             (&[("hasleader", "true")], default),
             (&[(FORMAT_HEADER, "etcd")], Etcd),
             (&[(FORMAT_HEADER, "native"), other_client], Native),
@@ -87,7 +88,7 @@ async fn an_etcd_snapshot_holds_one_revision_while_writes_and_compactions_contin
         });
     }
     // The six puts have the revisions 2 to 7. The compaction at 6 removed only `k0` at revision 2, and the later put
-    // of `k3` is not included.
+    // of `k3` is not included. The lease's remaining time of 0 means that it restarts with its full TTL.
     assert_eq!(found.join(", "), r#"lease -7 600 0, b"k1"@3, b"k2"@4, b"k3"@5, b"k0"@6, b"k1"@7"#);
     let header = reader.finish().unwrap();
     assert_eq!(header.revision, 7);

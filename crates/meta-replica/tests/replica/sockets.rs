@@ -23,6 +23,7 @@ fn url(path: &Path) -> String {
     format!("unix://{}", path.display())
 }
 
+/// Returns client options whose connection and ping timeouts are long enough for a busy machine.
 fn client_options() -> EtcdOptions {
     EtcdOptions { connect_timeout: TIMEOUT, probe_interval: TIMEOUT, ..EtcdOptions::default() }
 }
@@ -56,6 +57,7 @@ async fn sockets_are_served_alongside_tcp_and_shutdown_removes_only_its_own_sock
     put(&mut KvClient::new(channel.unwrap()), "k", "v").await;
     assert_eq!(get(&mut single.kv, "k").await.count, 1);
     assert_eq!(status_of(&client, "/kv/k").await, "200");
+    // On a socket any host name is accepted, but the `Origin` check still applies.
     assert_eq!(status_with_headers(&client, "/kv/k", "origin: http://other.example\r\n").await, "403");
     assert_eq!(status_of(&metrics, "/metrics").await, "200");
     assert_eq!(status_of(&metrics, "/kv/k").await, "404");
@@ -88,7 +90,7 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
         let channel = meta_client::etcd::channel(&url(&socket), &client_options(), &Connector::system());
         let mut kv = KvClient::new(channel.unwrap());
         let start_second = async {
-            // Delay the cluster's formation for longer than a call over TCP would wait for it.
+            // Delay the cluster's formation for longer than this client's call would wait over TCP (200 ms).
             tokio::time::sleep(Duration::from_millis(300)).await;
             Replica::start(second, &shutdown).await
         };
@@ -101,6 +103,7 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
     second.unwrap().abandon().await;
 }
 
+/// gRPC's C library sends the socket's percent-encoded path as the `:authority`, which the `h2` crate would reject.
 #[tokio::test]
 async fn a_percent_encoded_path_is_accepted_as_the_authority() {
     let dir = TempDir::new().unwrap();

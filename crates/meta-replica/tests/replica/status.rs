@@ -11,8 +11,8 @@ use crate::rig::{SingleReplica, put};
 /// The limit on the whole workload, which normally takes a few seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A handler that borrows a `watch` value twice deadlocks if a sender starts to wait between the two borrows. Such a
-/// deadlock blocks the runtime's threads, so the workload runs on its own thread and the timeout is enforced from
+/// A handler that borrows a `tokio::sync::watch` value twice deadlocks if a sender starts to wait between the two borrows.
+/// Such a deadlock blocks the runtime's threads, so the workload runs on its own thread and the timeout is enforced from
 /// outside.
 #[test]
 fn status_calls_do_not_deadlock_with_concurrent_writes() {

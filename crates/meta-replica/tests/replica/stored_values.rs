@@ -30,6 +30,7 @@ fn value(key: usize) -> String {
 /// Starts a replica without a value cache, and waits until the values of `k00` to `k19` are all in table files.
 async fn with_values_on_disk() -> SingleReplica {
     let mut single = SingleReplica::start_with(|options| {
+        // Large values move to disk with a store checkpoint. With this threshold, one put makes a checkpoint due.
         options.checkpoint_min_log = ByteSize(VALUE_BYTES as u64);
         options.values_cache = ByteSize(0);
     })
@@ -120,7 +121,7 @@ async fn reads_writes_and_watches_return_values_from_disk() {
 async fn a_read_that_hangs_delays_no_other_request() {
     let mut single = with_values_on_disk().await;
     let first = value_files(&single).min().unwrap();
-    // Replace a table file with a FIFO. Opening a FIFO blocks until its other end is opened.
+    // Replace the oldest table file, which holds `k00`, with a FIFO. Opening a FIFO blocks until its other end is opened.
     std::fs::remove_file(&first).unwrap();
     assert!(std::process::Command::new("mkfifo").arg(&first).status().unwrap().success());
 
@@ -131,6 +132,7 @@ async fn a_read_that_hangs_delays_no_other_request() {
     let replace =
         pb::PutRequest { key: "k00".into(), value: "new".into(), prev_kv: true, ..Default::default() };
     let hanging = tokio::spawn(async move { kv.put(replace).await });
+    // The event shows that the put has been applied.
     assert_eq!(watch_stream.next().await.events.len(), 1);
     put(&mut single.kv, "other", "v").await;
     assert_eq!(get(&mut single.kv, "k00").await.kvs[0].value, "new");

@@ -59,6 +59,7 @@ async fn every_method_limits_the_decompressed_size() {
         let text = "grpc: received message after decompression larger than max 2097152";
         assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, text), "{path}");
     }
+    // The limit also applies to an uncompressed message in a request stream. Encoding adds 5 bytes to the value.
     for path in ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
         let result = call(plain.clone(), path, large.clone(), NO_HEADERS).await;
         assert_rejected(
@@ -124,7 +125,7 @@ async fn hasleader_ends_open_streams_and_rejects_every_method_without_a_leader()
     assert_rejected(read_to_end("Observe", leaders.into_inner()).await, Code::Unavailable, NO_LEADER);
     assert_rejected(read_to_end("Health.Watch", statuses).await, Code::Unavailable, NO_LEADER);
     for (method, path) in methods() {
-        // These reject an empty message first.
+        // These methods reject the empty request as invalid before they check for a leader.
         if ["RangeStream", "Proclaim", "Resign", "RoleGrantPermission"].contains(&method) {
             continue;
         }

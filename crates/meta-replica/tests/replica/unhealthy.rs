@@ -81,6 +81,7 @@ async fn a_quorum_outage_does_not_count_against_a_lease_ttl() {
     let followers = kill_followers(&mut three, leader).await;
     sleep(OUTAGE).await;
     three.reopen(&followers).await;
+    // This write waits until the cluster commits again.
     put(&mut three.kv(leader).await, "k", "v").await;
 
     let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
@@ -143,6 +144,7 @@ async fn a_follower_whose_disk_hangs_is_not_healthy() {
     let (follower, disk_lock) = restart_on_hanging_disk(&mut three, (leader + 1) % 3).await;
 
     let hang = disk_lock.write().await;
+    // The other two replicas commit this write, while the follower hangs in syncing it.
     put(&mut three.kv(leader).await, "k", "v").await;
     wait_for_status(&follower, |status| status.errors.iter().any(|error| error.contains("disk is stalled")))
         .await;
@@ -175,6 +177,7 @@ async fn a_leader_that_cannot_commit_reports_no_quorum() {
     let mut kv = three.kv(index).await;
 
     let hang = disk_lock.write().await;
+    // The follower still responds to heartbeats, so only a write that cannot commit reveals the missing quorum.
     kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
     wait_for_status(leader, |status| status.leader == NO_LEADER).await;
     assert_eq!(http(leader.client_addr(), "/readyz").await.status, 503);
@@ -208,6 +211,7 @@ async fn a_leader_with_a_hanging_disk_transfers_leadership_only_to_a_faster_repl
     let leader_hangs = leader_disk.write().await;
     let mut kv = KvClient::new(channel(follower.client_addr()).await);
     let write = tokio::spawn(async move { put(&mut kv, "k", "w").await });
+    // This is well above the margin after which a stalled leader transfers leadership (`raft.election.max`, 0.8 s).
     sleep(Duration::from_secs(3)).await;
     assert_eq!(leader.raft().status().borrow().leadership(), (old_leader, old_term));
 

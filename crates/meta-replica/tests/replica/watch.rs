@@ -79,7 +79,7 @@ async fn a_delete_at_the_compacted_revision_is_delivered_also_after_a_restart() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_are_fragmented_only_if_the_watch_requests_it() {
     let mut single = SingleReplica::start().await;
-    // A fragment has room for two of these values, but not for three.
+    // A fragment is limited to 2 MiB, so it holds two of these values, but not three.
     let large = "y".repeat(900 * 1024);
     for key in ["fr0", "fr1", "fr2"] {
         single.put(key, &large).await;

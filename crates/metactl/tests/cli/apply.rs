@@ -95,7 +95,8 @@ fn a_directory_is_applied_compared_and_never_pruned() {
     write(&cluster, "conf/app.yaml", "not: a deployment");
     write(&cluster, ".github/ci.yml", "on: push");
     write(&cluster, "more/b.yaml", &deployment_yaml("b"));
-    // Only the two deployments and the schedule are applied. The other two files are not job definitions.
+    // Only the two deployments and the schedule are applied. `conf/app.yaml` is skipped because a job uploads
+    // it, and `.github` because it is hidden.
     expect_apply(&cluster, "--dry-run --exit-code", exit::DIFFERS, "would be deployed");
     expect_apply(&cluster, "--wait", exit::OK, "deployment b is running");
     apply_succeeds(&cluster, "--dry-run --exit-code");
@@ -105,6 +106,7 @@ fn a_directory_is_applied_compared_and_never_pruned() {
     write(&cluster, "more/b.yaml", &deployment_yaml_with("b", "class: Absent"));
     expect_apply(&cluster, "--wait", exit::JOB_FAILED, "deployment b: generation 2 failed");
     expect_apply(&cluster, "--dry-run", exit::JOB_FAILED, "generation 2 has failed");
+    // Deployment a uploads this file, so the change must give it a second generation despite the failure of b.
     write(&cluster, "conf/app.yaml", "changed: true");
     expect_apply(&cluster, "--wait", exit::JOB_FAILED, "deployment b: generation 2 has failed; pass --retry");
     assert_eq!(
@@ -123,12 +125,14 @@ fn a_directory_is_applied_compared_and_never_pruned() {
 #[test]
 fn jar_timestamps_and_python_caches_do_not_count_as_changes() {
     let cluster = ProcessCluster::start();
+    // As in a Compose file, `apply` ignores a key that starts with `x-`. It only holds a YAML anchor.
     let run = "{jar: job.jar, files: [rules], classpath: [./lib]}";
     write(&cluster, "a.yaml", &format!("x-run: &run {run}\nname: a\ncron: '@yearly'\nrun: *run"));
     write(&cluster, "rules/prices.py", "");
     write(&cluster, "lib/a.properties", "");
     let mut jar = fs::read(JAR).unwrap();
     fs::write(cluster.path("jobs/job.jar"), &jar).unwrap();
+    // The directory `lib` is uploaded as a package with the name `cp-lib`.
     expect_apply(&cluster, NO_FLAGS, exit::OK, "cp-lib");
 
     // Byte 10 of a ZIP file is part of its first entry's modification time.
@@ -147,6 +151,7 @@ fn jar_timestamps_and_python_caches_do_not_count_as_changes() {
 fn symlink_loops_and_named_pipes_do_not_hang_the_directory_scan() {
     let cluster = ProcessCluster::start();
     write(&cluster, "a.yaml", &deployment_yaml("a"));
+    // With three links to the directory itself, the number of paths triples at each level.
     for name in ["jobs/x", "jobs/y", "jobs/z"] {
         std::os::unix::fs::symlink(".", cluster.path(name)).unwrap();
     }

@@ -23,7 +23,7 @@ pub fn testdata(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
 }
 
-/// Returns a user with the stored encrypted backup in `backup`, and its identity in `key`.
+/// Returns a user with the stored encrypted backup in `backup`, and its private key (an age *identity*) in `key`.
 fn with_backup() -> User {
     let user = User::new();
     assert!(
@@ -61,6 +61,7 @@ fn write_backup(user: &User, line: &str) -> PathBuf {
 fn a_stored_encrypted_backup_decrypts_to_its_original() {
     let user = with_backup();
     let plain = write_backup(&user, "backup copy backup plain --identity key");
+    // The comparison excludes the index `backup.json` and its checksum file.
     let diff =
         Command::new("diff").args(["-r", "-x", "backup.json*"]).args([plain, testdata("backup-v1")]).status();
     assert!(diff.unwrap().success());
@@ -77,6 +78,7 @@ fn a_stored_encrypted_backup_decrypts_to_its_original() {
 fn a_restore_names_a_changed_truncated_or_swapped_file() {
     let user = with_backup();
     let names = age_files(&user.path("backup"));
+    // The snapshot, the package list, one manifest and two package files.
     assert_eq!(names.len(), 5, "{names:?}");
     for (index, name) in names.iter().enumerate() {
         let other = &names[(index + 1) % names.len()];

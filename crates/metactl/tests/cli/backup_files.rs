@@ -70,6 +70,7 @@ fn a_stored_backup_is_restored_with_its_file_modes() {
     user.expect(&restore_all, exit::FAILED, "not empty");
 
     // Restoring only the packages again replaces a damaged copy, and also a copy that has another operation id.
+    // That id names the operation that published the package, and a node accepts a copy only under the id in the store.
     crate::test_cluster::corrupt_file(&package.join("a.jar"));
     assert_eq!(user.run(&restore_packages).code, 0);
     assert_eq!(fs::read(package.join("a.jar")).unwrap(), b"one");
@@ -161,6 +162,7 @@ fn an_invalid_index_and_path_traversal_are_rejected() {
     for (field, value, cause) in [
         ("/format", json!("other"), "not a Metastore backup"),
         ("/version", json!(3), "format version 3 is not supported"),
+        // The index then disagrees with the revision in the snapshot.
         ("/store/revision", json!(1), "belongs to another backup"),
         ("/packages/0/name", json!(".."), "invalid package"),
         ("/packages/0/version", json!("/tmp"), "invalid package"),

@@ -98,7 +98,7 @@ async fn record_from_etcd(from: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_out_of_range_is_answered_as_etcd_does() {
+async fn out_of_range_requests_get_the_same_responses_as_from_etcd() {
     if let Ok(from) = std::env::var(RECORD_FROM) {
         return record_from_etcd(from.parse().unwrap()).await;
     }

@@ -58,6 +58,7 @@ async fn leases(transcript: &mut Transcript) {
         ("id min", 60, i64::MIN),
         ("id -1", 60, -1),
         ("id max", 60, i64::MAX),
+        // The case "id max" has already granted this id.
         ("id taken", 60, i64::MAX),
         ("id taken, TTL max", i64::MAX, i64::MAX),
     ] {
@@ -117,6 +118,7 @@ async fn members(transcript: &mut Transcript) {
 async fn maintenance(transcript: &mut Transcript) {
     let mut maintenance = MaintenanceClient::new(transcript.channel.clone());
     for (case, action, alarm) in [
+        // The valid alarm types are 0 to 2. The member id in the request is arbitrary.
         ("alarm -1", GET, -1),
         ("alarm 3", GET, 3),
         ("raise none", ACTIVATE, NONE),

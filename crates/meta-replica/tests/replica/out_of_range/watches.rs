@@ -70,7 +70,7 @@ async fn first_response(
 ) -> Result<Response<pb::WatchResponse>, Status> {
     let requests = [request, Some(create(|w| w.watch_id = 7))];
     let requests = requests.map(|request_union| pb::WatchRequest { request_union });
-    // Keep the request stream open, because closing it would end the response stream.
+    // Keep the request stream open, as a real client does.
     let requests = futures_util::StreamExt::chain(tokio_stream::iter(requests), tokio_stream::pending());
     let mut watch = WatchClient::new(channel);
     let mut stream = watch.watch(requests).await?.into_inner();

@@ -37,6 +37,7 @@ async fn the_config_check_and_the_start_fail_with_the_same_error() {
             },
             "not replica",
         ),
+        // The certificate is valid only for `localhost`, 127.0.0.1 and ::1.
         (&|options| options.advertise_client = "localhost,store.example".into(), "not for \"store.example\""),
         (&|options| options.advertise_peer = "127.0.0.9".into(), "not for \"127.0.0.9\""),
         (&|options| options.tls.peer_plaintext = vec![options.listen_peer], "security.enable forbids"),
@@ -57,7 +58,8 @@ async fn the_config_check_and_the_start_fail_with_the_same_error() {
         let started = within("the start to fail", Replica::start(options, &Shutdown::new())).await;
         assert_eq!(started.err().map(|error| error.to_string()), Some(error));
     }
-    // Two similar configurations pass the check.
+    // Two configurations pass the check: a secured port on all interfaces, and, without `security.enable`, an advertised
+    // host that the certificate lacks.
     valid.advertise_client = "localhost".into();
     valid.listen_client = "0.0.0.0:0".parse().unwrap();
     valid.check().expect("a secured port needs no security.insecure");

@@ -44,6 +44,7 @@ impl ClusterSetup {
 
     fn issue(&self, name: &str, role: Role) -> TestCert {
         let mut request = TestPki::request(name, Some(role));
+        // All peer addresses share one loopback IP address, which `TestPki::request` does not include.
         request.hosts.push(self.peers[0].ip().to_string());
         self.pki.issue_request(&request)
     }
@@ -67,6 +68,7 @@ fn id(replica: &Replica) -> u64 {
     replica.status().borrow().member_id
 }
 
+/// Commits a value of 100 KB. That exceeds `checkpoint_min_log`, so repeated calls cause checkpoints and log purges.
 async fn put(replica: &Replica) {
     let put =
         Command::Put(PutRequest { key: "k".into(), value: vec![0; 100_000].into(), ..PutRequest::default() });
@@ -99,6 +101,7 @@ async fn a_certificate_must_name_the_member_that_the_caller_claims_to_be() {
     .await;
     let member = id(&replica);
     let (not_started, unknown) = (ADDED_ID, 8);
+    // An added member has no name until it starts, so no certificate matches `not_started`.
     // `r0` is the name of `member`. A trusted name may claim an unknown id, but not the id of another member.
     for (name, claimed_id, is_accepted) in [
         ("r0", member, true),
@@ -153,6 +156,7 @@ async fn a_lagging_follower_accepts_a_new_leader_and_a_removed_member_is_cut_off
     })
     .await;
     let lagging = start(&options[2]).await;
+    // This write goes through the new leader, which is missing from the restarted follower's stored member list.
     put(&lagging).await;
 
     // Removing a member closes its open connection, and its new connections are rejected.
@@ -169,11 +173,13 @@ async fn a_replica_connects_only_to_a_replica_certificate_for_the_peers_host() {
     let setup = ClusterSetup::new();
     let mut options = setup.options(0, 0..2);
     let shutdown = Shutdown::new();
+    // The replica gets a separate certificate for its outgoing peer connections. Any long validity will do.
     let client_cert = setup.pki.issue_request(&Request::new("r0", Some(Role::Replica), 100 * TIMEOUT));
     // Copy the client certificate, because issuing the next certificate for "r0" overwrites its files.
     for (from, to) in [(&client_cert.cert, "calls.crt"), (&client_cert.key, "calls.key")] {
         std::fs::copy(from, setup.dir.path().join(to)).unwrap();
     }
+    // Restore the replica's server certificate, whose files the client certificate has overwritten.
     setup.issue("r0", Role::Replica);
     options.tls.peer_client_cert_file = setup.dir.path().join("calls.crt");
     options.tls.peer_client_key_file = setup.dir.path().join("calls.key");
@@ -211,6 +217,7 @@ async fn a_replica_connects_only_to_a_replica_certificate_for_the_peers_host() {
     }
 }
 
+/// A rolling migration to TLS goes through the modes in order, so each mode must form a cluster with the next one.
 #[tokio::test]
 async fn replicas_in_adjacent_tls_modes_work_together() {
     // `None` is a replica without TLS.

@@ -71,7 +71,8 @@ async fn serves_http(addr: SocketAddr, connector: Option<&Connector>) -> bool {
     http(addr, connector, "GET /livez", "host: localhost").await.starts_with("HTTP/1.1 200")
 }
 
-/// Sends a peer hello as member `from`. Returns the connection if the replica accepts it.
+/// Sends a hello, the first message of a peer connection, as member `from`.
+/// Returns the connection if the replica accepts it.
 async fn hello(replica: &Replica, connector: Option<&Connector>, purpose: u32, from: u64) -> Option<Stream> {
     let RaftStatus { cluster_id, member_id, .. } = replica.status().borrow().clone();
     let (magic, protocol_version, cluster_name) = (0x4d53_5052, 1, b"metastore");

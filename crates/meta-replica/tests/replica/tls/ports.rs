@@ -112,7 +112,9 @@ async fn a_secured_peer_port_accepts_only_replicas_and_probes_need_no_certificat
             "{role:?}"
         );
     }
+    // A caller without a certificate, such as a liveness probe, can still get `/livez`.
     assert_eq!(server.serves(Some(&server.pki.connector(None))).await, CLIENT_AND_METRICS);
+    // The Status response reports the security settings in a header.
     let admin = server.pki.connector(Some(&server.pki.issue("admin", Some(Role::Admin))));
     let url = format!("https://{}", server.replica.client_addr());
     let options = EtcdOptions { connect_timeout: TIMEOUT, ..EtcdOptions::default() };
@@ -137,6 +139,7 @@ async fn a_separate_peer_ca_keeps_clients_and_peers_apart() {
         options.tls.peer_crl_file = peers.crl_file();
     })
     .await;
+    // The ports have server certificates from different CAs, so the caller skips their verification.
     let presenting = |cert: &TestCert| peers.connector(Some(cert)).without_verification();
     assert_eq!(server.serves(Some(&presenting(&own))).await, ONLY_PEER);
     assert_eq!(server.serves(Some(&presenting(&revoked))).await, NO_PORT);

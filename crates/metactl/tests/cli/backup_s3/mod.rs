@@ -106,7 +106,8 @@ fn destroy_disks(cluster: &Cluster, names: &[&str]) {
     for name in names {
         cluster.kill(name);
         let disk = cluster.path().join(name);
-        // Move the directory instead of deleting it, because the job guards of a killed node still write to it.
+        // Move the directory instead of deleting it, because the supervisor processes of a killed node's jobs still write
+        // to it.
         let lost = disk.with_extension("lost");
         fs::rename(disk, &lost).unwrap();
         let _ = Command::new("chmod").args(["-R", "u+w"]).arg(lost).status();
@@ -126,10 +127,12 @@ fn a_cluster_that_lost_every_disk_is_restored_from_an_encrypted_backup() {
     let admin = admin_variables(&cluster);
     let ctl = |line: &str, text: &str| operator.expect(&format!("{admin} {line}"), exit::OK, text);
 
-    // Create a package, two jobs and a key. The package is large enough for a multipart upload with two parts.
+    // Create a package, two jobs and a key. The package is large enough for a multipart upload with two parts
+    // (a part is at most 8 MiB). `icp` is the command for packages, and `-C` puts a package on a job's class path.
     user.write("lib.jar", [&b"content of lib\n"[..], &vec![b'\n'; 9 << 20]].concat());
     ctl("icp create lib:1 lib.jar", "READY");
-    // A job's argument is its trigger id, so only the job `forever` keeps running.
+    // A trigger id is the idempotency key of a run. Each job gets its trigger id as its argument, so only the job `forever`
+    // keeps running.
     let submit_and_wait = |id: &str| {
         operator.succeeds(&format!("{admin} run submit --trigger-id {id} -C lib:1 --wait hello.jar {id}"))
     };
@@ -182,6 +185,7 @@ fn a_cluster_that_lost_every_disk_is_restored_from_an_encrypted_backup() {
 
     // The key, the job ids and the package have survived.
     ctl("get password", "sesame-in-the-store");
+    // Submitting a known trigger id again must return the old job rather than start a new one.
     submit_and_wait("ended");
     assert_eq!(["ended", "forever"].map(job), jobs);
     submit_and_wait("new");
@@ -271,6 +275,8 @@ fn retention_deletes_only_unreferenced_objects_and_waits_for_writers() {
     operator.expect("backup list gs://bucket", exit::USAGE, "gs:// is not supported");
 }
 
+/// A bucket with S3 Object Lock rejects an upload without a checksum, and some other servers reject an upload with one. A
+/// plain TCP listener stands in for the server, and the test reads the head of the first request.
 #[test]
 fn uploads_have_the_checksum_that_object_lock_requires() {
     let user = User::new();
