@@ -149,9 +149,11 @@ fn the_error_for_a_bad_value_names_its_source_key_and_expected_type() {
 #[test]
 fn kubernetes_service_variables_are_ignored_and_a_misspelled_variable_warns() {
     let env = [
+        // Kubernetes sets these three for a service named `metastored`.
         ("METASTORED_PORT", "tcp://10.0.0.1:2379"),
         ("METASTORED_SERVICE_HOST", "10.0.0.1"),
         ("METASTORED_PORT_2379_TCP", "tcp://10.0.0.1:2379"),
+        // Names the config file, and is not a key.
         ("METASTORED_CONFIG", "x.toml"),
         ("METASTORED_NODE_NAEM", "x"),
         ("HOME", "/nowhere"),
@@ -275,7 +277,7 @@ fn a_loosely_written_value_equals_its_canonical_form_in_every_source() {
 #[test]
 fn byte_order_marks_line_endings_and_utf16_do_not_change_the_config() {
     let expected = settings(&from_file(&file("a.text = 'é'")));
-    // U+FEFF is the byte order mark, and U+00A0 a no-break space.
+    // U+FEFF is the byte order mark, and U+00A0 a no-break space. The empty `dir` equals its default.
     let text = "\u{FEFF}# comment\r\n[a]\r\n\u{A0}text = 'é '\u{A0}\r\ndir = ''\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let only_carriage_returns = text.replace('\n', "");
@@ -284,6 +286,7 @@ fn byte_order_marks_line_endings_and_utf16_do_not_change_the_config() {
         std::fs::write(&saved, bytes).unwrap();
         assert_eq!(settings(&from_file(&saved)), expected);
     }
+    // A table whose keys are all commented out is not an unknown key.
     assert_eq!(settings(&from_file(&file("[a]\n#text = 'x'"))), TypedConfig::default().settings());
     let error = load::<TypedConfig>(&from_file(&file("a.text = “x”"))).unwrap_err().to_string();
     assert!(error.contains("U+201C, replace it with an ASCII quote"), "{error}");

@@ -40,6 +40,7 @@ fn marking_ready_without_a_precondition_revives_a_removed_package() {
         let intent = reserve("p:1", "p", &node);
         world.must(|view| packages::reserve_package(view, &intent));
         world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &node), PACKAGE_BYTES));
+        // Plan the step to READY, but commit it only after the package has been removed.
         let ready = packages::ready(&world.view(), &intent.unit, &intent.op, FIRST_EPOCH)
             .expect("enough nodes have a copy");
         let removal = Remove { unit: intent.unit.clone(), op: None, reason: "by force".into() };
@@ -69,6 +70,7 @@ fn checking_the_trigger_outside_the_transaction_creates_two_jobs() {
         let (node, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
         let program = world.package("p:1", &node, "p");
         let view = world.view();
+        // Two submissions with the same trigger id are planned on the same view, and then both are committed.
         let submissions = [1, 2].map(|number| admit_request("t", job(number), &program, &dispatcher));
         let plans = submissions
             .map(|intent| runs::admit_run(&view, &intent).expect("the trigger is unused in this view"));

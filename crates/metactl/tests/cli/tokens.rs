@@ -12,9 +12,11 @@ async fn tokens_are_created_listed_rotated_and_revoked() {
     let cluster = TestCluster::start().await;
     let printed = cluster.ok("token create alice --role submitter --ttl 1h").await;
     let first = Secret::parse(printed.strip_suffix('\n').unwrap()).expect("stdout has only the token");
+    // A second token for the same user, as in a rotation, needs `--add`.
     cluster.exits("token create alice --role viewer", exit::CONFLICT, "--add").await;
     let second = cluster.json("token create alice --role viewer --add").await;
 
+    // A user's tokens are listed oldest first.
     let listed = cluster.json("token list").await;
     assert_eq!(listed[0]["id"], serde_json::Value::from(first.key().id));
     assert_eq!(listed[0]["role"], "submitter");
@@ -23,6 +25,7 @@ async fn tokens_are_created_listed_rotated_and_revoked() {
     let shown = cluster.ok("token list").await + &cluster.ok("get /token/ --prefix").await;
     assert!(shown.contains("VALID") && !shown.contains(&first.expose()["mst_".len()..]), "{shown}");
     assert!(cluster.ok("whoami").await.starts_with("user: admin"));
+    // The token records break no invariant.
     assert!(cluster.ok("doctor").await.contains("0 violations"));
 
     cluster.ok(&format!("token revoke alice --id {}", first.key().id)).await;

@@ -68,6 +68,7 @@ const TRANSCRIPT: &[(&str, &str, i32, &str)] = &[
     ("compact 8", NO_INPUT, exit::OK, "compacted revision 8\n"),
     // That revision is already compacted.
     ("compact 8", NO_INPUT, exit::FAILED, NO_OUTPUT),
+    // This put has revision 10. Without an argument, `compact` uses the current revision.
     ("put /last v", NO_INPUT, exit::OK, "OK\n"),
     ("compact", NO_INPUT, exit::OK, "compacted revision 10\n"),
     ("del /last", NO_INPUT, exit::OK, "1\n"),
@@ -77,6 +78,7 @@ const TRANSCRIPT: &[(&str, &str, i32, &str)] = &[
     // r1 is the only member, and is already a voter.
     ("member remove r1", NO_INPUT, exit::CONFLICT, NO_OUTPUT),
     ("member promote r1", NO_INPUT, exit::CONFLICT, NO_OUTPUT),
+    // The name r1 is taken, and `nowhere` has no port.
     ("member add r1 --peer 127.0.0.1:1", NO_INPUT, exit::USAGE, NO_OUTPUT),
     ("member add r2 --peer nowhere", NO_INPUT, exit::FAILED, NO_OUTPUT),
     ("snapshot status nosuch", NO_INPUT, exit::FAILED, NO_OUTPUT),

@@ -46,8 +46,10 @@ async fn endpoints_timeouts_and_transactions_are_parsed_leniently() {
     let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
     replica.ready().await;
     let endpoint = format!("{host}:2379");
+    // The empty first line ends the comparisons of a transaction. Lines may end with CRLF or with CR alone.
     ok(&endpoint, &["txn"], &utf16("\r\nput k é\r\n"));
     assert!(ok(&endpoint, &["txn"], b"\rget k\r").ends_with("k\né\n"));
+    // A host without a port; spaces and a trailing comma; a quoted list with an upper-case scheme and a trailing slash.
     for endpoints in
         [host.to_string(), format!(" {endpoint}, \r"), format!("\"HTTP://{endpoint}/,{endpoint}\"")]
     {
@@ -57,6 +59,7 @@ async fn endpoints_timeouts_and_transactions_are_parsed_leniently() {
     let forever = &format!("{}s", u64::MAX);
     ok(&endpoint, &["endpoint", "health", "--wait", forever, "--command-timeout", forever], NO_INPUT);
 
+    // A mistake that cannot be tolerated gets an error that names the cause.
     let https = format!("https://{endpoint}");
     for (endpoints, args, cause) in [
         (&https, &["get", "k"][..], "does not speak TLS"),
@@ -69,14 +72,15 @@ async fn endpoints_timeouts_and_transactions_are_parsed_leniently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_ignores_a_byte_order_mark_and_line_ending_but_not_a_space() {
+async fn a_new_password_loses_its_byte_order_mark_and_line_ending_but_keeps_a_space() {
     let (_dir, replica) = lone::replica().await;
     let endpoint = replica.client_addr().to_string();
     ok(&endpoint, &["user", "add", "root"], &utf16("sésame\r\n"));
     ok(&endpoint, &["user", "grant-role", "root", "root"], NO_INPUT);
     // The input starts with a byte order mark. Its trailing space stays in the password, and causes a warning.
     assert!(ok(&endpoint, &["user", "add", "spaced"], b"\xEF\xBB\xBFpw \r\n").contains("whitespace"));
-    // The first release stored the byte order mark of a file as part of the password.
+    // The first release stored the byte order mark of a file as part of the password. `metactl` strips the mark, so
+    // create such a user through the API.
     let request = meta_api::pb::etcdserverpb::AuthUserAddRequest {
         name: "marked".into(),
         password: "\u{FEFF}pw".into(),
@@ -87,7 +91,8 @@ async fn a_password_ignores_a_byte_order_mark_and_line_ending_but_not_a_space() 
     auth.unwrap().user_add(request).await.unwrap();
     ok(&endpoint, &["auth", "enable"], NO_INPUT);
 
-    // A password is accepted if it matches either as typed or after cleaning. A missing space is never added.
+    // A login succeeds if the password matches as typed, or without the byte order mark, line ending or whitespace around
+    // it. A missing space is never added.
     for (login, accepted) in [
         ("root:sésame", true),
         ("root:\u{FEFF}sésame \r", true),

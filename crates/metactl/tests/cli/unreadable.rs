@@ -25,7 +25,7 @@ async fn admit(cluster: &TestCluster, trigger: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_reports_a_damaged_record_of_every_kind() {
     let cluster = TestCluster::start().await;
-    // Stop the dispatcher, which would delete the index entries because they have no run or job.
+    // Some of the keys below are index entries without a run or job. Stop the dispatcher, which would delete them.
     cluster.shutdown.clone().finish(TIMEOUT).await;
     // Each kind of record gets a well-formed key from at least one of these suffixes. The other combinations are
     // malformed keys.
@@ -106,7 +106,7 @@ async fn damaged_records_are_listed_and_removed_and_newer_ones_are_kept() {
     cluster.exits("run delete e", exit::FAILED, "use a newer binary").await;
     assert_eq!(cluster.ok(&format!("get /job/{newer} --print-value-only")).await.trim(), NEWER);
 
-    // That job still pins the package, so the package's files are kept even though its record is damaged.
+    // The job of run e still pins the package, so the package's files are kept even though its record is damaged.
     cluster.ok(&format!("put /icp/unit/lib/1.0 {DAMAGED}")).await;
     cluster.exits("icp list", exit::OK, "cannot read /icp/unit/lib/1.0").await;
     // The removal names the job that it waits for.

@@ -50,6 +50,7 @@ async fn a_lost_node_degrades_the_cluster_until_it_is_forgotten() {
     let cluster = TestCluster::start().await;
     let nodes = vec![cluster.start_node("n1").await];
     let report = cluster.ok("cluster status --check").await;
+    // The table with the column RECONCILER is printed only with `--verbose`.
     assert!(report.starts_with("verdict: healthy\n\n") && !report.contains("RECONCILER"), "{report}");
     join_and_leave(&cluster, "n2", Departure::CleanStop).await;
     join_and_leave(&cluster, "n3", Departure::Crash).await;
@@ -62,13 +63,14 @@ async fn a_lost_node_degrades_the_cluster_until_it_is_forgotten() {
     assert_eq!(report["health"], "healthy", "`health` covers only the replicas");
     assert_eq!(column(&report["reasons"], "kind"), "node-lost");
 
+    // The dispatcher d1 is listed as a node too. Only `--all` adds n2 and n3, which have left.
     assert_eq!(column(&cluster.json("node list").await, "node"), "d1 n1");
     assert_eq!(column(&cluster.json("node list --all").await, "state"), "alive alive stopped lost");
     assert_eq!(column(&cluster.json("node list --all --role jobmaster --limit 2").await, "node"), "n1 n2");
     cluster.exits("node list --limit 1", exit::OK, "1 more not shown").await;
     cluster.exits("node list --limit 0", exit::USAGE, "--limit").await;
-    let rest = format!("--dispatcher {} node list --state lost", cluster.url());
-    assert_eq!(column(&cluster.json(&rest).await, "node"), "n3");
+    let through_dispatcher = format!("--dispatcher {} node list --state lost", cluster.url());
+    assert_eq!(column(&cluster.json(&through_dispatcher).await, "node"), "n3");
 
     cluster.exits("node forget n1", exit::CONFLICT, "is registered").await;
     assert_eq!(cluster.ok("node forget n3").await, "node n3 forgotten\n");
@@ -108,6 +110,7 @@ async fn status_reports_an_unreachable_flink_cluster() {
     }
     eventually_async(TIMEOUT, "only the unreachable Flink cluster is reported", || async {
         let report = cluster.json("cluster status").await;
+        // Each node reports on its Flink cluster in a `flink-probe` row. Wait for both, so that n1 has reported too.
         let probes =
             report["reconcilers"].as_array().unwrap().iter().filter(|row| row["name"] == "flink-probe");
         let is_expected = probes.count() == 2

@@ -32,7 +32,7 @@ async fn commands_print_the_same_through_a_dispatcher_as_through_the_store() {
     user.expect(&through_dispatcher("icp export tool:1+b tool.tar"), exit::OK, "1 files");
     user.expect(&through_dispatcher("icp remove tool:1+b --wait"), exit::OK, "tool:1+b");
     user.expect(&through_dispatcher("icp import tool.tar"), exit::OK, "tool:1+b READY");
-    // No node has the slots, so the job's state does not change between two reads.
+    // No node has the 9 slots that `-p 9` needs, so the job's state does not change between two reads.
     let submit = format!("run submit --trigger-id a/b,c -p 9 -C lib:1.0 --env PASSWORD=sesame {JAR} sesame");
     user.expect(&through_dispatcher(&submit), exit::OK, "a/b,c");
     user.expect(
@@ -50,6 +50,7 @@ async fn commands_print_the_same_through_a_dispatcher_as_through_the_store() {
     }
     user.expect(&through_dispatcher(&format!("job cancel {job}")), exit::OK, "being cancelled");
     user.expect(&through_dispatcher("run wait a/b,c"), exit::JOB_CANCELLED, "CANCELED");
+    // Store an unreadable run record, for `run status damaged` below.
     let damaged = PutRequest { key: "/run/damaged".into(), value: "{}".into(), ..PutRequest::default() };
     cluster.kv.put(damaged).await.unwrap();
 
@@ -81,7 +82,8 @@ async fn commands_print_the_same_through_a_dispatcher_as_through_the_store() {
     }
     user.expect(&through_dispatcher("icp list"), exit::OK, "lib:1.0");
 
-    // A dispatcher of an earlier release is skipped. If there is no other, the command uses the store's endpoints.
+    // A dispatcher of an earlier release has no `/records` route, and is skipped. If there is no other, the command uses
+    // the store's endpoints.
     let older =
         Mock::start("404 Not Found", r#"{"errors":["Unable to load requested file /records."]}"#).url();
     user.expect(&format!("{admin} --dispatcher {older},{url} job list"), exit::OK, &job);

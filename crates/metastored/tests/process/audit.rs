@@ -49,6 +49,7 @@ fn put_with_token(key: &'static str, token: &str) -> Request<pb::PutRequest> {
 
 /// Makes the calls that must be audited. Returns a valid token and the text of all errors.
 async fn make_calls([admin, node, anonymous]: [Channel; 3]) -> (String, String) {
+    // A client without a certificate or token is denied.
     let mut errors = vec![KvClient::new(anonymous.clone()).put(put("k")).await.unwrap_err()];
     // An allowed write is audited only if its key is sensitive, such as one under `/token/`.
     KvClient::new(admin.clone()).put(put("ordinary")).await.unwrap();
@@ -74,6 +75,7 @@ async fn make_calls([admin, node, anonymous]: [Channel; 3]) -> (String, String) 
     kv.put(put_with_token("/token/u", &token)).await.unwrap();
     let invalid_token = format!("00{token}");
     errors.push(kv.put(put_with_token("k", &invalid_token)).await.unwrap_err());
+    // There is no such member, so the call fails. It is authorized, however, and so is audited as allowed.
     ClusterClient::new(admin.clone()).member_remove(pb::MemberRemoveRequest { id: 0xab }).await.unwrap_err();
     MaintenanceClient::new(admin).snapshot(pb::SnapshotRequest {}).await.unwrap();
     (token, format!("{errors:?}"))

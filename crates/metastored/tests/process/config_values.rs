@@ -80,6 +80,7 @@ fn errors_name_the_key_and_the_cause() {
         ("jobmaster", "store.endpoints=unix:///run/", "file name is missing"),
         ("jobmaster", "store.endpoints=ftp://localhost:1", "scheme is not supported"),
         ("jobmaster", "store.endpoints=localhost:1 localhost:2", "commas"),
+        // The error shows the endpoint without its user and password.
         (
             "jobmaster",
             "store.endpoints=http://jobs:secret@localhost:1",
@@ -103,6 +104,7 @@ fn errors_name_the_key_and_the_cause() {
 fn a_dispatcher_warns_if_it_logs_in_to_the_store_but_its_rest_api_is_unauthenticated() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("password"), "sesame").unwrap();
+    // The store never responds. The dispatcher starts its REST API and logs the warning without it.
     let silent_store = std::net::TcpListener::bind(testkit::own_port()).unwrap();
     let endpoints = format!("store.endpoints={}", silent_store.local_addr().unwrap());
     let mut command = metastored(&["dispatcher", "--set", &endpoints, "--set", "listen.rest=localhost:0"]);

@@ -105,7 +105,8 @@ async fn all_listeners_of_a_process_share_one_descriptor_budget() {
         assert!(matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset)), "{listener}: {read:?}");
     }
     let log = std::fs::read_to_string(log).unwrap();
-    // The warning is logged when a limit is reached, not for each connection.
+    // The warning is logged when a limit is reached, not for each connection. There are two limits: one for the peer
+    // port, and one that the other ports share.
     assert!((2..=4).contains(&log.matches("reached the connection limit").count()), "{log}");
     assert!(!log.contains("Too many open files"), "{log}");
 }

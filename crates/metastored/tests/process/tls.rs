@@ -44,6 +44,8 @@ fn check_config_reports_unusable_tls_settings_in_one_line() {
     for (process, role) in
         [("dispatcher", Role::Dispatcher), ("jobmaster", Role::Node), ("standalone", Role::Node)]
     {
+        // With security enabled, the certificate must cover the advertised host, and this one does not. `standalone`
+        // rejects `security.enable` altogether.
         let secured_error = match process {
             "standalone" => "security.enable: standalone has one certificate",
             _ => "not for \"n1.example\"",

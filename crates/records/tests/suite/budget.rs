@@ -1,4 +1,6 @@
 //! Tests the size budget of the job history: which records expire, in which order, and which never expire.
+//!
+//! A run's *token* is the record that keeps its trigger id reserved, and holds its result, after the run has expired.
 
 use meta_types::Op;
 use records::budget::{Budget, Enforced, TOKEN_TEXT_BYTES};
@@ -29,6 +31,7 @@ fn stored_bytes(cluster: &Indexed) -> u64 {
 #[tokio::test]
 async fn the_runs_that_ended_first_expire_first_and_their_trigger_ids_stay_reserved() {
     let cluster = Indexed::new();
+    // Marks the indexes as trusted, which `assert_consistent` requires.
     cluster.check(&mut Indexer::default()).await;
     // Job 100 starts first and ends last. The others end in the order 40, 39, ..., 1.
     let end_long_job = cluster.start(100);
@@ -38,12 +41,14 @@ async fn the_runs_that_ended_first_expire_first_and_their_trigger_ids_stay_reser
     assert_eq!(enforce(&cluster, size).await.expired.bytes, 0);
 
     let round = enforce(&cluster, size / 2).await;
-    // Expiry leaves some headroom below the budget.
+    // Expiry continues down to 90% of the budget, which is 45% of the original size.
     assert!((size * 4 / 10..=size * 45 / 100).contains(&round.estimate), "{round:?} of {size}");
     assert_eq!(before - stored_bytes(&cluster), round.expired.bytes);
     let kept = (1..=u128::from(40 - round.expired.jobs)).chain([100]);
     assert_eq!(cluster.keys("/job/"), kept.map(|number| format!("/job/{}", job(number))).collect::<Vec<_>>());
     assert_eq!(cluster.keys("/run-token/").len(), 41, "no token expires");
+    // Run t40 expired first, but a retry of its request still finds its job id. "d" is the jar digest of every run
+    // here.
     let retry = crate::world::lookup(&cluster.world.view(), &trigger("t40"), &stated("d")).unwrap();
     assert_eq!(retry.map(|earlier| earlier.job), Some(job(40)));
     cluster.assert_consistent();
@@ -52,10 +57,11 @@ async fn the_runs_that_ended_first_expire_first_and_their_trigger_ids_stay_reser
 #[tokio::test]
 async fn live_work_never_expires() {
     let cluster = Indexed::new();
+    // Marks the indexes as trusted, which `assert_consistent` requires.
     cluster.check(&mut Indexer::default()).await;
     cluster.admit(1);
     let _running = cluster.start(2);
-    // The run has yet to read the result of this job.
+    // Job 3 has ended, but its run has yet to read the result. Only job 4 and its run are finished and may expire.
     cluster.admit(3);
     cluster.cancel(3);
     cluster.finish(4);
@@ -106,6 +112,7 @@ async fn a_token_loses_its_long_failure_text_but_keeps_its_lease() {
 async fn records_without_index_entries_expire_unless_the_cluster_is_frozen() {
     let cluster = Indexed { as_older_release: true, ..Indexed::new() };
     cluster.finish(1);
+    // A restore from a snapshot writes this marker. It freezes the cluster until an operator has reviewed the records.
     cluster.apply(Op::put_leased("/cluster-frozen/1", "{}", NO_LEASE));
     assert_eq!(enforce(&cluster, ONE_BYTE).await.expired.jobs, 0);
     cluster.apply(Op::delete("/cluster-frozen/1"));
@@ -116,6 +123,7 @@ async fn records_without_index_entries_expire_unless_the_cluster_is_frozen() {
 async fn a_sample_estimates_a_long_history_across_pages() {
     let cluster = Indexed::new();
     let before = stored_bytes(&cluster);
+    // The keys span three pages of 2,048. The large values come last, so a sample of the first page would be far off.
     for number in 0..5000 {
         let value = "x".repeat(if number < 4000 { 10 } else { 1000 });
         cluster.apply(Op::put_leased(format!("/job-output/{}/0", job(number)), value, NO_LEASE));

@@ -43,6 +43,7 @@ fn canceled_ending() -> Ending {
 fn cancelling_an_unclaimed_job_ends_it_at_once() {
     let (world, a, _) = admitted_job();
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
+    // The job is now placed on the node. The node plans its claim before the cancellation, and commits it afterwards.
     let late_claim = jobs::claim(&world.view(), &job(1), &a.me, a.lease).unwrap();
     assert_eq!(
         world.must(|view| jobs::request_cancel(view, &cancel_request(&job(1)))),
@@ -53,6 +54,7 @@ fn cancelling_an_unclaimed_job_ends_it_at_once() {
         world.rejection_of(|view| jobs::claim(view, &job(1), &a.me, a.lease)).class,
         Class::WrongState
     );
+    // The run's next step completes it with the cancellation as its failure cause.
     let run_epoch = runs::run(&world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
     let step =
         Advance { trigger: trigger("t"), epoch: run_epoch, run_retention: 0, token_retention: 0, now_ms: 0 };
@@ -75,10 +77,12 @@ fn cancelling_a_claimed_job_waits_until_its_owner_confirms_or_is_lost() {
         world.must(|view| jobs::request_cancel(view, &cancel_request(&job(1)))),
         CancelResponse::Asked
     );
+    // While the cancel request is pending, the owner cannot report that main() has created the job.
     assert_eq!(
         world.rejection_of(|view| jobs::created(view, &job(1), epoch, NOW_MS)).class,
         Class::WrongState
     );
+    // The owner starts to stop the job, but dies before it confirms the end. The scheduler then ends the job.
     world.must(|view| jobs::cancelling(view, &job(1), epoch));
     world.kill(&a);
     let driven = world.must(|view| jobs::drive(view, &drive_request(&job(1))));
@@ -87,6 +91,8 @@ fn cancelling_a_claimed_job_waits_until_its_owner_confirms_or_is_lost() {
     assert_eq!(response, CancelResponse::Canceled, "cancelling is idempotent");
 }
 
+/// A node watches its entries under `/job-assigned/`, so a change to one of its jobs must rewrite the entry to wake the
+/// node. A salvage replaces the damaged records of a job that is to be cancelled.
 #[test]
 fn a_cancel_request_and_a_salvage_rewrite_the_entry_that_the_owner_watches() {
     let (world, a, _) = admitted_job();
@@ -118,6 +124,7 @@ fn a_damaged_owner_key_is_not_discarded_while_its_node_may_be_restarting() {
 }
 
 /// Deleting a run races with the node's `created` report. Whichever commits first makes the other's transaction fail.
+/// A delete is *settled* once its caller has nothing left to wait for.
 #[test]
 fn delete_and_created_exclude_each_other() {
     // Delete first.
@@ -128,10 +135,13 @@ fn delete_and_created_exclude_each_other() {
     assert!(!deleted.settled, "the owner has yet to kill the job");
     assert!(world.commit(late_created).is_none(), "the job has a cancel request");
     assert!(!runs::is_settled(&world.view(), &job(1)).unwrap());
+    // The process finished before the owner could kill it. The job still counts as cancelled, because the delete came
+    // first.
     let created_after_all = Ending { state: JobState::Finished, created: true, ..canceled_ending() };
     assert_eq!(world.must(|view| jobs::ended(view, &job(1), epoch, &created_after_all)), JobState::Canceled);
     assert!(runs::is_settled(&world.view(), &job(1)).unwrap());
     assert!(world.must(|view| runs::delete(view, &delete_request())).settled, "deleting is idempotent");
+    // The trigger id of a deleted run cannot be used again.
     let package = jobs::job(&world.view(), &job(1)).unwrap().unwrap().job.spec.program.clone();
     let d2 = world.dispatcher("d2");
     let retry = world.rejection_of(|view| runs::admit_run(view, &admit_request("t", job(9), &package, &d2)));
@@ -169,6 +179,7 @@ fn deleting_a_completed_run_leaves_its_job_running() {
     let run_epoch = runs::run(&world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
     let step =
         Advance { trigger: trigger("t"), epoch: run_epoch, run_retention: 0, token_retention: 0, now_ms: 0 };
+    // The run completes as soon as main() has created its job, although the job is still running.
     world.must(|view| runs::advance(view, &step));
     assert!(world.must(|view| runs::delete(view, &delete_request())).settled);
     assert!(

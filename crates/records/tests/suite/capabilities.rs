@@ -1,4 +1,5 @@
-//! Tests that a job goes only to a node with the capabilities it requires, whichever release places it.
+//! Tests that a job goes only to a node with the capabilities it requires, whichever release places it. Also tests
+//! how capabilities, requirements and a dispatcher's URL scheme are stored.
 
 use meta_client::TypedKey;
 use meta_client::record::from_bytes;
@@ -69,6 +70,7 @@ fn a_job_waits_for_a_capable_node_and_stays_held_from_older_dispatchers() {
     let epoch = world.must(|view| jobs::claim(view, &job(1), &new.me, new.lease));
     assert_held(&world, "the owner can be lost at any time");
 
+    // The owner releases the job with a real restart delay of 2 s. The record must keep both that delay and the hold.
     world.must(|view| {
         jobs::release_job(
             view,
@@ -107,11 +109,14 @@ fn a_job_inherits_the_requirements_of_its_packages_and_its_jar() {
 #[test]
 fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
     let (world, old, mut request) = before_the_upgrade();
+    // Setting an environment variable requires the capability `environment`.
     request.spec.configuration.insert("containerized.master.env.A".into(), String::new());
+    // More than the one slot of the capable node below, so that the job keeps waiting.
     request.spec.parallelism = 2;
     world.admit(&request);
     let key = JobKey::new(&job(1));
     let stored = world.view().get(&key).unwrap().unwrap();
+    // Place the job on the node without the capability, as a dispatcher that ignores capabilities would.
     let placed = Some(Placed { node: "old".into(), incarnation: old.me.incarnation, at_ms: 0 });
     let misplaced = Job { placed, ..stored.value.clone() };
     world.commit(TxnBuilder::new().if_unchanged(&key, &stored).put(&key, &misplaced).returning(())).unwrap();
@@ -128,12 +133,14 @@ fn stored_capabilities_and_requirements_are_parsed() {
     let node: Node = from_bytes(include_bytes!("../../testdata/node-with-capabilities.json")).unwrap();
     assert_eq!(node.capabilities().to_string(), "environment,jvm-options,of-a-later-release");
     let mut job: Job = from_bytes(include_bytes!("../../testdata/job-with-requirements.json")).unwrap();
+    // In the file, `pause_ms` is the huge delay that holds the job, and `real_pause_ms` is 2000.
     assert_eq!(job.pause_ms, Some(2000));
     assert_eq!(job.requirements().to_string(), "file-modes,jvm-options");
 
     // On Flink, the same settings require a Flink client instead.
     job.spec.engine = Engine::Flink;
     assert_eq!(job.requirements().to_string(), "file-modes,flink-client");
+    // Marks the job as created on Flink.
     job.created_at_ms = Some(1);
     assert_eq!(job.requirements(), Capabilities::default(), "any node can monitor a job that Flink has");
 }

@@ -69,6 +69,7 @@ impl From<Output> for CommandResult {
 impl TestCluster {
     pub async fn start() -> Self {
         let (pki, log) = (TestPki::new(), Log::start());
+        // Permits the log line about the disabled sandbox. The string only documents the reason.
         log.faults.runs_without_sandbox("this binary cannot act as a job guard");
         let (dir, replica) = lone::replica_with(|options| {
             options.listen_client = ANY_PORT;
@@ -92,6 +93,7 @@ impl TestCluster {
             web_tmpdir: dir.path().join("spool"),
             // No node runs inside the dispatcher.
             single_enable: true,
+            // Long enough that the dispatcher cleans up no package, copy or upload during a test.
             icp_grace: Duration::from_secs(600),
             ..DispatcherOptions::default()
         };

@@ -103,6 +103,7 @@ fn three_members_form_a_cluster_and_the_last_one_recovers_with_force_new_cluster
     let (client, mut member) = members.pop_first().unwrap();
     assert!(member.stop().success());
     let spec = specs.iter().find(|spec| spec.client == client).unwrap();
+    // This process is dropped, and so killed, as soon as it is ready.
     spec.start_new_with_flags(dir.path(), &cluster, &["--force-new-cluster"]).ready();
     let mut member = spec.start_new(dir.path(), &cluster);
     member.ready();
@@ -187,6 +188,7 @@ fn two_of_three_form_a_cluster_and_the_third_joins_later() {
     let mut members = [1, 2].map(|index| specs[index].start_new(dir.path(), &cluster));
     members.iter_mut().for_each(|member| drop(member.ready()));
     put("before", specs[1].client);
+    // infra0 has not started yet, but is already a member.
     assert_eq!(peer_urls(specs[1].client).len(), 3);
     let mut late = specs[0].start_new(dir.path(), &cluster);
     let client = late.ready();
@@ -202,6 +204,7 @@ fn bootstrap_flags_are_ignored_by_a_member_that_has_data() {
     member.ready();
     put("kept", spec.client);
     assert!(member.stop().success());
+    // Each set of flags contradicts the stored membership, or would be invalid on a first start.
     for stale in [
         "--name=infra0 --initial-cluster=other=http://127.0.0.1:1 --initial-cluster-token=other",
         "--name=infra0 --initial-cluster=infra0=http://127.0.0.1:1 --initial-advertise-peer-urls=http://127.0.0.1:2",

@@ -20,7 +20,7 @@ fn a_member_logs_and_notifies_that_it_is_ready_and_exits_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let notified = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     notified.set_read_timeout(Some(crate::support::TIMEOUT)).unwrap();
-    // As in etcd, a flag may have a single dash.
+    // As in etcd, a flag may have a single dash. `-max-wals` is accepted but has no effect, which causes a warning.
     let mut member =
         Member::start_with(&[FREE_PORT_FLAGS, &["--name", "infra0", "-max-wals", "7"]].concat(), |command| {
             command

@@ -104,7 +104,8 @@ fn start(dir: &Path, n: u8, more: &str) -> Member {
     })
 }
 
-/// Waits until the member logs a failed discovery attempt with this cause.
+/// Waits until the member logs a failed discovery attempt with this cause. Attempts from before the last change of the
+/// zone have other causes, so it reads up to 20.
 fn wait_for_failure(member: &mut Member, cause: &str) {
     let mut causes = (0..20).map(|_| member.wait_for("failed to discover")["cause"].to_string());
     assert!(causes.any(|logged| logged.contains(cause)), "{cause} was not logged");
@@ -159,6 +160,7 @@ fn the_srv_service_name_decides_between_http_and_https() {
     let (dir, zone) = (dir.path(), serve(dir.path()));
     let services = vec![("_etcd-server-ssl._tcp.cluster.test", 1)];
     *zone.lock().unwrap() = Zone { services, hosts: vec![1], refuses: false };
+    // The member has an http peer URL, but its record is under the TLS service `_etcd-server-ssl`.
     let mut plain = start(dir, 1, "--discovery-srv=cluster.test.");
     wait_for_failure(&mut plain, "its record must be in _etcd-server._tcp");
     assert!(plain.stop().success(), "SIGTERM ends the wait");

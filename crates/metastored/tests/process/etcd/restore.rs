@@ -125,6 +125,7 @@ fn assert_one_cluster(members: &mut [Member]) -> String {
 fn a_snapshot_restored_on_every_member_forms_one_cluster_with_history_and_users() {
     let cluster = Cluster::new();
     (0..3).for_each(|index| cluster.restore(index, "v3.7.db"));
+    // Only one restored member may found the cluster: the one whose name sorts first. So c and b wait for a.
     let mut members = vec![cluster.start(2), cluster.start(1)];
     for member in &mut members {
         member.wait_for("waiting for the members whose names sort before");
@@ -157,7 +158,8 @@ fn a_snapshot_restored_on_every_member_forms_one_cluster_with_history_and_users(
 #[test]
 fn a_snapshot_restored_only_on_the_last_member_is_replicated_to_the_empty_ones() {
     let cluster = Cluster::new();
-    // `assert_one_cluster` checks that every member has the snapshot's revision and users.
+    // Member c founds the cluster once it has seen that a and b are empty. `assert_one_cluster` checks that every member
+    // has the snapshot's revision and users.
     cluster.restore(2, "v3.4.db");
     let mut restored = cluster.start(2);
     restored.wait_for("waiting for the members whose names sort before");
@@ -167,6 +169,7 @@ fn a_snapshot_restored_only_on_the_last_member_is_replicated_to_the_empty_ones()
 #[test]
 fn a_member_restored_from_other_data_fails_and_keeps_its_directory() {
     let cluster = Cluster::new();
+    // Members a and b are restored from different data. Member a forms a cluster with the empty c before b starts.
     cluster.restore(0, "stopped");
     cluster.restore(1, "bumped.db");
     let mut first = cluster.start(0);
@@ -191,6 +194,7 @@ fn the_command_suggested_in_the_error_converts_an_etcd_data_directory() {
     let old = dir.path().join("etcd's data");
     assert!(Command::new("cp").arg("-r").arg(testdata("stopped")).arg(&old).status().unwrap().success());
     let flags = [FREE_PORT_FLAGS[0], &format!("--listen-peer-urls=http://{}", closed_port()), "--name=a"];
+    // A start on etcd's data fails. The error has a command in backticks, which restores the data to `DIR.metastore`.
     let output = run(&[&["etcd", &format!("--data-dir={}/", old.display())], &flags[..]].concat());
     let error = String::from_utf8(output.stderr).unwrap();
     let command =
@@ -209,6 +213,7 @@ fn the_command_suggested_in_the_error_converts_an_etcd_data_directory() {
 fn the_revision_bump_depends_on_the_data_and_flags_and_exceeded_limits_cause_warnings() {
     // Each case: the source, the flags, and two pieces of text that the output must contain. The second may be empty.
     // A source with keys under Metastore's prefixes is bumped by 1,000,000,000 and frozen, unless `--plain-keys` is given.
+    // In a frozen cluster, no dispatcher or node can register until an operator unfreezes it.
     let cases: [(&str, &[&str], &str, &str); 8] = [
         ("bumped", &[], "begins at revision 1003\n", "after it stopped"),
         ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 3\n", "is not bumped"),
@@ -356,6 +361,7 @@ fn a_snapshot_from_an_etcd_with_a_large_request_limit_is_restored_up_to_our_limi
 
     // An oversized value that is only in the history is dropped by compacting past it.
     write_snapshot(&[1, 20 << 20, 2, LARGEST]);
+    // The four puts have the revisions 2 to 5. Only member a is restored, so b gets the data by replication.
     cluster.restore(0, file.to_str().unwrap());
     let mut members = [0, 1].map(|index| {
         let flags = cluster.flags(index);

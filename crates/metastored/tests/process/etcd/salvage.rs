@@ -64,7 +64,8 @@ fn a_member_with_a_damaged_log_serves_again_after_a_salvage_and_a_restore() {
     fs::write(&segment, &log[..end]).unwrap();
     let Report { losses, summary } = salvage(&[&data]);
     assert!(losses.contains("any writes after revision 3"), "{losses}{summary}");
-    // It reports a damaged entry, leaves the log unchanged, and does not overwrite an existing output file.
+    // Write the whole log back, with the second put damaged. Salvage reports the damaged entry, leaves the log
+    // unchanged, and does not overwrite an existing output file.
     let at = offset_of(&log, "value of damaged");
     log[at..at + 8].fill(b'!');
     fs::write(&segment, &log).unwrap();

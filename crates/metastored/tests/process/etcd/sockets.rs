@@ -11,8 +11,10 @@ use crate::support::TIMEOUT;
 fn a_relative_socket_is_reused_after_a_kill_logs_client_pids_and_is_removed_at_exit() {
     let dir = tempfile::tempdir().unwrap();
     let flags = [
+        // As in etcd, this names a socket file `localhost:2379` in the working directory.
         "--listen-client-urls=unix://localhost:2379",
         "--listen-peer-urls=http://127.0.0.1:0",
+        // Gives the test a way to have a request denied.
         "--host-whitelist=store",
     ];
     let start = || {

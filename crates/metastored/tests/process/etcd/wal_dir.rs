@@ -77,6 +77,7 @@ impl Host {
 fn a_member_does_not_start_without_its_own_log() {
     let host = Host::new();
     let running = host.create("data", "wal");
+    // A second member cannot share a running member's WAL directory.
     host.assert_fails("second", "wal", "it is in use");
     let other = host.create("other", "other-wal");
     // Kill both members.
@@ -95,14 +96,18 @@ fn a_member_does_not_start_without_its_own_log() {
     host.assert_fails("data", "other-wal", "belongs to another data directory");
     host.assert_fails("data", "other", "is a replica's data directory");
     host.assert_fails("data", "data", "the data directory uses this path");
+    // `wiped` does not exist: the log is there, but its data directory is lost.
     host.assert_fails("wiped", "wal", "is empty. Mount or correct data-dir");
     // etcd names its first WAL file like this.
     fs::write(host.path("empty/0000000000000000-0000000000000000.wal"), "").unwrap();
     host.assert_fails("new", "empty", "contains etcd's WAL");
+    // Move the log away. `--wal-dir` must name the parent of a directory `log`, and not the directory with the log
+    // files.
     host.rename("wal/log", "aside");
     host.assert_fails("data", "wal", "does not contain the Raft log");
     host.assert_fails("data", "aside", "belong in its subdirectory log");
     host.rename("aside", "wal/log");
+    // With its log back in place, the member starts with its data, also with `--force-new-cluster`.
     host.assert_has_key_with_flags("data", "wal", &["--force-new-cluster"]);
 }
 
@@ -124,7 +129,7 @@ fn a_log_can_be_moved_to_a_wal_dir_then_to_another_and_back() {
     host.assert_has_key("data", "copy");
     host.assert_fails("data", "wal", "an outdated copy");
 
-    // Move it back to the data directory.
+    // Move it back to the data directory, where a placeholder file has taken its name.
     fs::remove_file(host.path("data/log")).unwrap();
     host.rename("copy/log", "data/log");
     host.assert_has_key("data", NO_WAL_DIR);

@@ -85,6 +85,7 @@ impl Cluster {
         send(self.http.get(self.replicas[0].at(path))).await
     }
 
+    /// Waits until the first replica has exactly `count` watches.
     async fn wait_for_watch_count(&self, count: usize) {
         let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
         eventually_async(TIMEOUT, &line, || async {
@@ -118,7 +119,8 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
     // The replicas keep serving without a dispatcher.
     drop(dispatcher);
     assert_eq!(cluster.get("/run-async/a%2Fbad").await.body["run"]["job-state"], "FAILED");
-    // The dispatcher had the only copy of the package. Its supervisor releases its lease, so the package becomes LOST.
+    // The dispatcher had the only copy of the package. Its supervisor process survives the kill and releases the
+    // dispatcher's lease, so the package becomes LOST without a wait for the 90 s lease to expire.
     eventually_async(TIMEOUT, "the package is LOST", || async {
         let package = cluster.get("/icp/lib/1.0.0").await.body;
         if package["status"] == "LOST" { Ok(()) } else { Err(package.to_string()) }
@@ -128,8 +130,8 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
 
     // Without a quorum, only stale reads succeed.
     cluster.replicas.truncate(1);
-    // Each of these requests waits for a quorum, so the last ones get no permit in time. The replica must not report
-    // that as overload, but as an unavailable store.
+    // A replica admits 32 status requests at a time, and each waits for a quorum, so the last of these 120 time out in
+    // the queue. The replica must not report that as overload, but as an unavailable store.
     let responses = join_all((0..120).map(|_| cluster.get("/icp/lib/1.0.0"))).await;
     let (queued, admitted): (Vec<_>, Vec<_>) = responses
         .into_iter()
@@ -251,6 +253,7 @@ async fn other_requests_name_a_dispatcher(cluster: &Cluster, dispatcher: &Server
         let response = send(cluster.http.request(method, cluster.replicas[0].at(&path)).body("{}")).await;
         assert_error(response, status, &format!("to a dispatcher: {}", dispatcher.url));
     }
+    // The rejected requests have not deleted or cancelled the run.
     assert_eq!(cluster.get("/run-async/big").await.body["status"]["id"], "IN_PROGRESS");
     assert_eq!(
         cluster.get("/unknown").await,
