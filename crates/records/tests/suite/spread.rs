@@ -1,5 +1,6 @@
 //! Tests how many copies of a submitted package are made, and how they are spread over hosts and zones, on random
-//! clusters.
+//! clusters. A *target* is a node that was chosen to fetch the package, and a *holder* is a node that has a copy.
+//! A *substitute* is a further node that fetches a READY package which has too few copies.
 
 use std::collections::BTreeSet;
 
@@ -42,13 +43,15 @@ struct Cluster {
 
 impl Cluster {
     /// Starts the nodes and reserves the package, with the first node as its coordinator. Each member is a host index
-    /// and an outcome. `voters` is the size of the store, which determines the number of copies.
+    /// and an outcome. `voters` is the size of the store, which determines the number of copies. `seed`
+    /// determines the package's content and operation id. The coordinator always stores the package.
     fn new(zones: &[Option<usize>], members: &[(usize, Outcome)], voters: usize, seed: u32) -> Self {
         let world = World { full_checks: FullChecks::EveryNthRevision(64), ..World::default() };
         let start = |(number, &(host, outcome)): (usize, &(usize, Outcome))| {
             let (name, host) = (format!("n{number}"), host % zones.len());
             let process = world.server(&name);
             let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("{name}-{}", process.lease));
+            // Nodes share a host if their addresses differ only in the port.
             record.node_address = Some(format!("[fd00::{host}]:{}", 8000 + number));
             record
                 .set_labels(&zones[host].iter().map(|zone| ("zone".to_owned(), zone.to_string())).collect());
@@ -71,6 +74,7 @@ impl Cluster {
         Self { world, members, zones: zones.to_vec(), request }
     }
 
+    /// Makes the node `name` fetch the package, with the node's `Outcome`.
     fn fetch(&mut self, name: &str) {
         let member = self.members.iter_mut().find(|member| member.process.me.node == name).unwrap();
         let report = report(&self.request.unit, &self.request.op, &member.process);
@@ -104,6 +108,7 @@ impl Cluster {
                     self.fetch(&on[order % on.len()]);
                     order /= 2;
                 }
+                // A target has failed or died. `stand_in` adds another node as a target.
                 _ => assert!(
                     self.world.must(|view| packages::stand_in(view, &unit, &op, FIRST_EPOCH)),
                     "{progress:?}"
@@ -129,6 +134,7 @@ impl Cluster {
         panic!("the replication does not settle");
     }
 
+    /// Kills the nodes of each host whose index `is_lost` selects. Their copy records remain.
     fn lose(&mut self, is_lost: impl Fn(usize) -> bool) {
         for member in self.members.iter_mut().filter(|member| member.is_alive && is_lost(member.host)) {
             self.world.kill(&member.process);
@@ -136,6 +142,7 @@ impl Cluster {
         }
     }
 
+    /// Deletes the copy records of the dead nodes, as the cluster does after their grace period.
     fn forget_lost_copies(&self) {
         for member in self.members.iter().filter(|member| !member.is_alive) {
             self.world.must(|view| packages::dead_copy(view, &self.request.unit, &member.process.me.node));
@@ -177,6 +184,7 @@ fn outcomes() -> impl Strategy<Value = Outcome> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
+    /// A package has enough copies to survive `tolerated` failures, which is as many as a store of `voters` survives.
     #[test]
     fn an_acknowledged_package_survives_what_the_store_survives(
         zones in vec(prop::option::weighted(0.8, 0..3_usize), 1..9),
@@ -185,7 +193,8 @@ proptest! {
         (seed, order, lost_zone) in (any::<u32>(), any::<usize>(), 0..3_usize),
     ) {
         let mut cluster = Cluster::new(&zones, &members, voters, seed);
-        // One copy more than the failures that the store tolerates, and at least two. At rest there are at least four.
+        // One copy more than the failures that the store tolerates, and at least two. Once replication has
+        // settled, there are at least four.
         let needed = 2.max(tolerated + 1);
         cluster.create(order);
         cluster.assert_spread(needed, "at the acknowledgement");
@@ -197,6 +206,7 @@ proptest! {
         let before = cluster.status().holders();
         cluster.settle();
         prop_assert_eq!(cluster.status().holders(), before.clone(), "a restart has moved a copy");
+        // If the zone had every copy, there is no source to replicate from.
         if !before.is_empty() {
             cluster.forget_lost_copies();
             cluster.settle();
@@ -232,6 +242,8 @@ fn a_large_cluster_gets_four_copies_but_the_create_waits_only_for_the_required_o
     }
 }
 
+/// The only other node fails to fetch the package from the coordinator. Unlike a full disk, that error may be the
+/// coordinator's fault, so the coordinator's copy does not suffice. No third node can become a target.
 #[test]
 fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
     let mut cluster = plain_cluster(Size { nodes: 2, store_voters: 3 });
@@ -245,6 +257,7 @@ fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
     assert!(!world.must(|view| packages::stand_in(view, unit, op, FIRST_EPOCH)));
 }
 
+/// The package was created with a goal of two copies. A later submission of the same file needs three.
 #[test]
 fn reusing_a_package_requires_enough_live_holders_for_the_new_submission() {
     let mut cluster = plain_cluster(Size { nodes: 8, store_voters: 1 });
@@ -270,6 +283,7 @@ fn reusing_a_package_requires_enough_live_holders_for_the_new_submission() {
     assert_eq!(cluster.status().status, "DEGRADED");
 }
 
+/// A package is *reused* if it is a job's local file that more than one submission has sent.
 #[test]
 fn the_stored_form_of_a_reused_file_is_read() {
     let unit: Unit =
@@ -287,6 +301,7 @@ fn a_lost_package_gets_no_further_substitutes() {
     cluster.lose(|host| holders.contains(&format!("n{host}")));
     cluster.forget_lost_copies();
     let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
+    // Another node begins a fetch. Its copy record is no source, so no further node is asked to fetch.
     let fetcher = cluster.members.iter().find(|member| member.is_alive).unwrap();
     world.must(|view| packages::fetching(view, &report(unit, op, &fetcher.process), NO_BYTES_YET));
     let found = world.view().get(&UnitKey::new(unit)).unwrap().unwrap();

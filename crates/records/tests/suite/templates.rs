@@ -1,4 +1,7 @@
 //! Tests the comparison of run templates, and when a deployment or a schedule resolves its packages.
+//!
+//! A template has the client's request (`stated`), and the `spec` in which defaults and package versions are resolved.
+//! A *pin* is a record that lets a deployment or a schedule keep using a package, unless that is removed by force.
 
 use records::deployments::{Change, Difference, run_fields};
 use records::keys::PinKey;
@@ -41,6 +44,7 @@ fn run_fields_are_named_as_in_a_spec_file() {
     run.stated.savepoint_path = Some("/s".into());
     run.stated.restore_mode = Some(RestoreMode::Claim);
     run.spec.allow_non_restored_state = true;
+    // `aB_c` shows that a config key keeps its spelling, whereas field names are converted to kebab case.
     let config = [("engine", "process"), ("aB_c", ""), (&format!("{ENV_PREFIX}TZ"), "UTC")];
     run.stated.flink_configuration = Some(config.map(|(key, value)| (key.into(), value.into())).into());
     run.options.time_limit = Some("1m".parse().unwrap());
@@ -52,10 +56,12 @@ fn run_fields_are_named_as_in_a_spec_file() {
         r#"run.args=["x"]"#,
         "run.class=A",
         r#"run.classpath=["p:latest"]"#,
+        // The version that `p:latest` was resolved to.
         "run.classpath.p=1",
         "run.config.aB_c=",
         "run.engine=process",
         "run.env.TZ=UTC",
+        // The digest is cut to 32 digits.
         &format!("run.jar={}", "d".repeat(32)),
         "run.parallelism=2",
         "run.restore-mode=CLAIM",
@@ -89,14 +95,15 @@ fn a_schedule_stores_a_new_template_only_if_apply_reports_a_difference() {
     assert_eq!(model.record().run, model.run.clone());
     assert_eq!(pinned_libs(&model.world), ["2.0.0"]);
 
-    // Neither another copy of the same JAR nor another default parallelism of the dispatcher is a difference.
+    // Neither another copy of the same JAR nor another default parallelism of the dispatcher is a difference. A JAR is
+    // compared by the digest in the request, which is still `d`.
     model.run.spec.program = model.world.package("copy:1", &model.node, "c");
     model.run.spec.parallelism = 2;
     let revision = model.world.view().revision();
     assert!(model.apply().unwrap().differences.is_empty());
     assert_eq!(model.world.view().revision(), revision);
 
-    // The other copy does count once the stored package has lost its pin.
+    // The other copy does count once the stored JAR's package `p:1` has lost its pin, as after a forced removal.
     let pins = model.world.view().keys::<PinKey>().unwrap();
     let pin = pins.iter().find(|pin| pin.unit == model.program.unit).unwrap();
     model
@@ -120,12 +127,15 @@ fn a_restart_resolves_packages_again_and_a_rollback_does_not() {
     let restarted = model.request(Change::Restart).unwrap();
     assert_eq!(listed(&restarted.differences), ["run.classpath.lib: 1.0.0 -> 2.0.0"]);
     assert_eq!(pinned_libs(&model.world), ["1.0.0", "2.0.0"]);
+    // The restart has already moved to 2.0.0, so applying that version creates no new generation.
     assert!(!apply(&mut model, "lib", &second).is_new);
 
+    // Generation 1 is the first apply, which used 1.0.0.
     let rolled_back = model.request(Change::Rollback(Some(1))).unwrap();
     assert_eq!(listed(&rolled_back.differences), ["run.classpath.lib: 2.0.0 -> 1.0.0"]);
     assert!(apply(&mut model, "lib", &second).is_new);
 
+    // A restart keeps a version that the request names explicitly.
     apply(&mut model, "lib:1.0.0", &first);
     assert!(model.request(Change::Restart).unwrap().differences.is_empty());
 }

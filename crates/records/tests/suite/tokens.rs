@@ -43,6 +43,7 @@ fn the_stored_form_holds_only_a_hash() {
 #[test]
 fn a_name_gets_a_second_token_only_on_request() {
     let world = World::default().as_admin();
+    // Plan a concurrent request while alice has no token. It must not commit once she has one.
     let racing = tokens::create(&world.view(), &request(2, "alice")).unwrap();
     // A retry with the same secret succeeds.
     for _ in 0..2 {
@@ -50,6 +51,7 @@ fn a_name_gets_a_second_token_only_on_request() {
     }
     assert_eq!(world.commit(racing), None);
     assert_eq!(world.rejection_of(|view| tokens::create(view, &request(2, "alice"))).class, Class::Exists);
+    // With `is_additional`, she gets further tokens up to the limit.
     for seed in 2..=MAX_TOKENS_PER_USER as u8 {
         world.must(|view| tokens::create(view, &additional(seed)));
     }
@@ -59,6 +61,7 @@ fn a_name_gets_a_second_token_only_on_request() {
     let old = request(1, "alice").secret.key().id;
     assert!(world.must(|view| tokens::revoke(view, "bob", Some(&old))).is_empty());
     assert_eq!(world.must(|view| tokens::revoke(view, "alice", Some(&old))), [old]);
+    // A token is created between the planning and the commit of a revocation of all tokens.
     let incomplete = tokens::revoke(&world.view(), "alice", None).unwrap();
     world.must(|view| tokens::create(view, &additional(0)));
     assert_eq!(world.commit(incomplete), None, "the stale revocation would miss the new token");
@@ -74,6 +77,7 @@ fn a_new_token_replaces_an_expired_one() {
     assert_eq!(tokens::list(&world.view()).unwrap().len(), 1);
 }
 
+/// The error must not repeat the name, because a user may have passed a token in its place.
 #[test]
 fn a_bad_name_is_rejected_without_being_quoted() {
     let token = Secret::from_random([1; 32]);
@@ -83,8 +87,10 @@ fn a_bad_name_is_rejected_without_being_quoted() {
     assert!(check_user_name("").is_err() && check_user_name("a.b_c-1@example.org").is_ok());
 }
 
+/// Both keys have an invalid value. Only a key that ends in a hexadecimal token id is a token's: other applications may
+/// use the same prefix.
 #[test]
-fn only_a_damaged_token_is_reported_under_the_prefix() {
+fn a_damaged_token_is_reported_but_a_foreign_key_under_its_prefix_is_not() {
     let world = World::default();
     let success = ["/token/0123456789abcdef", "/token/of-another-application"]
         .map(|key| Op::put_leased(key, "?", NO_LEASE));
@@ -145,6 +151,7 @@ fn teams_and_logins_keep_their_stored_form() {
     assert!(
         read::<records::record::LoginUser>(USER).linked && read::<Token>(NEW_SESSION).attested().is_some()
     );
+    // The provider maps no group to the old session's role, so the session has only its groups and no cluster role.
     assert_eq!(rights(&old), Ok((None, vec!["payments".to_owned()])));
     // The old session is from release 0.2.0. It does not record what its role was derived from, so any rewrite of the
     // provider invalidates it.
@@ -175,6 +182,7 @@ fn a_login_over_the_limit_ends_the_oldest_session_of_its_user() {
     let times = |world: &World| -> Vec<u64> {
         logins::sessions(&world.view()).unwrap().iter().map(|(_, session)| session.created_at_ms).collect()
     };
+    // Sessions are sorted by user, so Bob's is last. Alice's first session has ended.
     assert_eq!(times(&world), Vec::from_iter((2..=65).chain([0])));
     assert_eq!(world.must(|view| tokens::revoke(view, "alice", None)).len(), 64);
     assert_eq!(times(&world), [0]);

@@ -1,5 +1,8 @@
 //! The shared test fixture: an in-memory store, processes that register under leases, and a commit function that checks
 //! the invariants after every transaction.
+//!
+//! A *planner* is a function of `records` that reads a `View` of the store and returns a `Plan`: a transaction and its
+//! result. A *unit* is a package, and a *trigger* is the idempotency key of a run.
 
 use std::time::Duration;
 
@@ -127,6 +130,7 @@ pub fn stated(digest: &str) -> StatedRequest {
 
 impl World {
     pub fn view(&self) -> View {
+        // Cache decoded records, because the checks read the same ones after every transaction.
         meta_client::testing::memo::enable();
         self.kv.snapshot().into()
     }
@@ -351,7 +355,7 @@ pub fn drive_request(id: &JobId) -> jobs::Drive {
     jobs::Drive { job: id.clone(), waited_ms: 0, give_up_on: None, retention: 0, now_ms: 0 }
 }
 
-/// Looks up an anonymous request without options.
+/// Returns the run that was already admitted for `trigger`, if any. The request is anonymous and has no options.
 pub fn lookup(
     view: &View,
     trigger: &TriggerId,

@@ -74,13 +74,15 @@ fn a_paused_coordinator_is_replaced_and_fenced() {
         ["cluster", "cert", "issue", "shop", "--role", "store-user", "--dir", directory.to_str().unwrap()];
     cluster.ctl().ok(&issue);
 
-    // The first coordinator is elected and then paused, so the second takes over with a higher epoch.
+    // The first coordinator is elected and then paused, so the second takes over with a higher epoch. The store's
+    // Raft leader is killed in between, so the takeover must also survive a failover of the store.
     let first = Coordinator::start(&cluster, "a");
     let epoch = first.epoch_of("elected");
     first.signal("STOP");
     cluster.kill_leader();
     let second = Coordinator::start(&cluster, "b");
     assert!(second.epoch_of("elected") > epoch);
+    // An elected coordinator writes "by NAME" to this key every second.
     let plan = || ctl("--command-timeout 30s get shop/plan --print-value-only");
     eventually(TIMEOUT, "the successor's write", || if plan() == "by b" { Ok(()) } else { Err(plan()) });
 

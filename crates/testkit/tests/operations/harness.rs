@@ -1,4 +1,7 @@
 //! Checks that the test helpers cannot skip a test silently, and that they notice the faults of a cluster's own processes.
+//!
+//! A *fault* is a log line that shows a denied request or a failed reconciler round. It fails the test, unless the test has
+//! declared it with `injects` or `injects_outage`. Those methods only permit the line, and cause nothing.
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -37,6 +40,7 @@ fn dropping_a_cluster_fails_the_test_if_its_logs_have_an_undeclared_fault() {
     );
     let logs = || logs_in(cluster.path());
     assert_eq!(cluster.faults().check(&logs()), Ok(()));
+    // The check reports a node without a sandbox. Confirm that it passed because this node has one, where that is possible.
     let is_sandboxed = logs()["jobmaster-1.log"].contains("jobs run in a sandbox");
     assert!(is_sandboxed || testkit::sandbox::is_unavailable());
 

@@ -1,6 +1,6 @@
 //! Runs the `sh` blocks of the README and the first guides in one shell, as a user pastes them.
 //!
-//! Two things differ from a user's shell: `target/debug` links to the binaries under test, as if the demo had built them,
+//! Two things differ from a user's shell: `target/debug` links to the binaries under test, as after a build,
 //! and servers get free addresses. Each line of a `text` block must appear in the output; `...` matches anything.
 //! The pages describe the default setup on loopback, so the clusters are not secured.
 //!
@@ -18,7 +18,8 @@ use testkit::loopback::PortBlock;
 /// The ports of the README's cluster.
 const README_PORTS: Range<u16> = 12_000..12_012;
 
-/// Shell code that runs before the pasted blocks. It replaces `cargo`, and stops all servers on exit.
+/// Shell code that runs before the pasted blocks. It replaces `cargo` with a function that accepts only
+/// `cargo test` and does nothing, and it stops all servers on exit.
 const PRELUDE: &str = r#"
 set -e
 exec 2>&1

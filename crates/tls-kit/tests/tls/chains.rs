@@ -107,6 +107,7 @@ async fn campaign_each_chain_is_accepted_or_rejected_with_its_cause() {
 async fn a_client_without_the_private_key_of_its_certificate_is_rejected() {
     let Some(files) = Openssl::or_skip_test() else { return };
     let pki = TestPki::new();
+    // A version 1 leaf, an ordinary leaf, and a self-signed leaf that is its own anchor.
     for chain in ["ca > v1", "ca >", "basicConstraints=CA:FALSE"] {
         files.write_chain(chain);
         let other_key = PrivateKeyDer::from_pem_file(pki.issue("other", None).key).unwrap();
@@ -154,6 +155,7 @@ async fn a_reloaded_anchor_is_checked_and_a_v1_certificate_can_be_revoked() {
         tls.reload();
         assert_eq!(connect(&acceptor, &client).await.is_ok(), is_accepted);
     }
+    // The original anchor is trusted again. Revoke the v1 client certificate with it.
     let ca = Ca::load(original_anchor.as_bytes(), files.read("0.key").as_bytes()).unwrap();
     let serial = inspect(files.read("tls.crt").as_bytes()).unwrap().remove(0).serial;
     fs::write(pki.crl_file(), ca.revocation_list(&[serial]).unwrap()).unwrap();
@@ -175,6 +177,7 @@ impl rustls::time_provider::TimeProvider for FixedTime {
 async fn the_dates_of_an_anchor_are_checked_at_each_handshake() {
     let Some(files) = Openssl::or_skip_test() else { return };
     let pki = TestPki::new();
+    // In two days, the anchor has expired but the leaf has not.
     files.write_chain("ca days=1 > days=3");
     let assert_rejected_at = async |now, cause| {
         let acceptor =

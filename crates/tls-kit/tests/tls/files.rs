@@ -55,6 +55,7 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
         fs::write(&path, content).unwrap();
         path
     };
+    // The label is that of an encrypted key, and the content is no readable key.
     let encrypted = file("encrypted", &read(&good.cert).replace("CERTIFICATE", "ENCRYPTED PRIVATE KEY"));
     // Most expected texts start with the end of the quoted file path.
     for (cert, key, expected) in [
@@ -74,6 +75,7 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
             expected,
         );
     }
+    // Files that load can still be wrong for their use: for another host, or from another CA.
     let tls = load(&pki, &good);
     tls.check_host("127.0.0.1").unwrap();
     tls.check_mutual().unwrap();
@@ -121,6 +123,7 @@ fn a_key_is_recognized_by_its_content_not_its_pem_label() {
             for text in relabelled.into_iter().chain(surrounded) {
                 files.write("tls.key", &text);
                 let tls = files.load().unwrap_or_else(|error| panic!("{error}\n{text}"));
+                // The key store needs PKCS #8, so this also checks that each format can be converted.
                 assert!(tls.java_key_store().is_some());
             }
         }
@@ -137,6 +140,7 @@ fn the_error_for_an_encrypted_key_says_that_it_is_encrypted() {
     }
 }
 
+/// Go, and therefore etcd, reads such a key. AWS-LC does not, so the loader must convert it.
 #[test]
 fn an_rsa_key_may_lack_the_null_parameter() {
     let Some(files) = Openssl::or_skip_test() else { return };

@@ -38,6 +38,7 @@ async fn a_listener_accepts_only_valid_certificates_of_its_ca() {
     }
 }
 
+/// The client has no CRL, so it can learn of its own revocation only from a server's TLS alert.
 #[tokio::test]
 async fn a_client_trusts_a_revocation_alert_only_from_a_replica() {
     let pki = TestPki::new();
@@ -115,6 +116,7 @@ async fn versions_and_cipher_suites_restrict_the_handshake() {
     assert_fails(endpoint(tls12, tls13, &[legacy]), "none of the cipher suites");
 }
 
+/// A listener that requires TLS tells a plain HTTP client to use https. With `allow_plain`, it passes the bytes on.
 #[tokio::test]
 async fn plain_text_gets_a_hint_unless_it_is_allowed() {
     let pki = TestPki::new();

@@ -16,6 +16,7 @@ async fn a_new_ca_and_certificate_take_effect_and_keep_connections_open() {
     let acceptor = mutual_acceptor(&tls);
     let (mut client, mut server) = connect(&acceptor, &old_client).await.unwrap();
     assert!(connect(&acceptor, &new_client).await.is_err());
+    // Overwrite the server's files with those of the new CA.
     for (from, to) in [(new.ca_file(), old.ca_file()), (next.cert, cert.cert), (next.key, cert.key)] {
         fs::copy(from, to).unwrap();
     }
@@ -42,6 +43,7 @@ async fn a_bad_file_keeps_the_previous_one_in_service() {
     let tls = load(&pki, &cert);
     let acceptor = mutual_acceptor(&tls);
     let before = (tls.identity(), tls.expiries());
+    // The certificate of r2 with the key of r1.
     let other_key = TestCert { key: cert.key.clone(), ..pki.issue("r2", role) };
     // A mismatched key, an expired certificate, and a certificate with another role.
     for bad in [other_key, pki.issue_expired("r3", role), pki.issue("n1", Some(Role::Node))] {

@@ -48,7 +48,8 @@ security.insecure = true
     cluster.retry_until_ok(&format!("metactl node list | grep {name}"));
 }
 
-/// Follows the procedure, with the steps that it gives only in prose. The node's work directory is lost too.
+/// Saves a backup and follows the procedure for a manual restore, with the steps that it gives only in prose. The
+/// dispatcher's work directory is moved away, so its packages must come from the backup too.
 fn restore_by_hand(cluster: &SystemdCluster) {
     let assert_output = |shown: &str, printed: String| assert!(output_matches(shown, &printed), "{printed}");
     assert_output(
@@ -86,9 +87,11 @@ fn jobs_run_after_a_manual_restore_and_with_store_authentication() {
         "the restore left files that the service user does not own"
     );
 
-    // A process has no token while authentication is disabled, and logs in after its first denial.
+    // A process has no token while authentication is disabled, and logs in after its first denial. Permit that
+    // denial in the logs.
     cluster.faults().injects("user name is empty");
     cluster.follow("operate/archive.md#store-authentication-without-tls");
+    // The procedure has set this password.
     let root = "export METACTL_USER='root:correct horse';";
     cluster.retry_until_ok(&format!("{root} metactl job list | grep RUNNING"));
     cluster.ok(&format!("{root} metactl run submit --trigger-id after {JAR}"));

@@ -15,6 +15,7 @@ fn checklist_item(cluster: &SystemdCluster, item: &str) -> String {
 fn a_cluster_recovers_from_quorum_loss_with_its_data_configs_and_jobs() {
     let Some(cluster) = SystemdCluster::install_or_skip() else { return };
     start_a_job(&cluster);
+    // `doctor` reports a config that was edited only on its host, until a push has saved it.
     cluster.ok_on("10.0.0.2", ADD_LABEL);
     assert!(checklist_item(&cluster, "configs").contains("only the host has the config of jobmaster-2:"));
     cluster.ok("metactl cluster push; metactl put k v");
@@ -48,11 +49,13 @@ fn a_cluster_recovers_from_quorum_loss_with_its_data_configs_and_jobs() {
 fn replaced_hosts_that_return_serve_nothing() {
     let Some(cluster) = SystemdCluster::install_or_skip() else { return };
     start_a_job(&cluster);
+    // This schedule is due every second, so an old host that still served would soon start a job.
     cluster.ok(&format!(
         "printf 'name: tick\\ncron: \"@every 1s\"\\nrun:\\n  jar: {JAR}\\n  args: [finish]\\n' > tick.yaml"
     ));
-    // The read waits until replica-1, which will survive, has the schedule.
+    // `get k` is only a read barrier: it waits until replica-1, which will survive, has the schedule.
     cluster.ok("metactl schedule apply -f tick.yaml; metactl --endpoints 10.0.0.1:2379 get k");
+    // Keep the administrator's credentials from before the recovery, for a client of the old replicas.
     cluster.ok(&format!("cp -r {CLUSTER_DIRECTORY}/users/admin old"));
     let old_hosts = ["10.0.0.2", "10.0.0.3"];
     for (old, new) in old_hosts.into_iter().zip(["10.0.0.4", "10.0.0.5"]) {
@@ -66,7 +69,7 @@ fn replaced_hosts_that_return_serve_nothing() {
     cluster.ok("metactl cluster unfreeze --resume");
 
     // The first command on an old host boots it. The cluster must report the host, and its replica must learn that it
-    // was replaced.
+    // was replaced. The recovery has revoked the old hosts' certificates, so permit those errors in the logs.
     cluster.faults().injects("certificate is revoked");
     // Each start of a job creates an output file.
     let output_files =
@@ -152,6 +155,7 @@ fn the_commands_that_a_restore_suggests_work_while_the_cluster_is_frozen() {
     }
     // An administrator without the cluster directory finds the dispatchers too.
     cluster.ok(&format!("METASTORE_SECURE_DIR=/absent metactl --context {CLUSTER_DIRECTORY}/users/admin/context.toml team list"));
+    // `unfreeze` lists the remaining rights. The commands above have withdrawn all of lee's.
     assert!(!cluster.ok("metactl cluster unfreeze --resume").contains("lee"), "lee still has a right");
     cluster.retry_until_ok("metactl node list | grep 'jobmaster-2.*rack=b'");
 }

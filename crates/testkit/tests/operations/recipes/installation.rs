@@ -38,6 +38,7 @@ fn the_store_is_installed_first_and_nodes_are_added_later() {
     cluster.follow("operate/secure-cluster.md#replace-a-lost-cluster-directory");
     // Re-encrypting the secret succeeds only if the procedure has recovered the old key.
     cluster.ok("metactl secret key add; metactl cluster push; metactl secret reencrypt");
+    // The arguments make the job run one step of 10 ms.
     cluster.ok(&format!("metactl run submit --wait --trigger-id after {JAR} -- 1 10"));
     // A push renames a key file to `*.kept-*` if it would otherwise destroy the key. That must not have been necessary.
     assert_eq!(cluster.ok_on("10.0.0.1", "find /etc/metastore -name '*.kept-*'"), "");
@@ -61,6 +62,7 @@ fn a_cluster_is_installed_and_changed_by_copying_files() {
 
     // Replace the second host, which has lost power, with a fourth.
     cluster.cut_power("10.0.0.2");
+    // The lost replica may have been the leader. Wait until the store accepts writes again.
     cluster.retry_until_ok("metactl put elected yes");
     cluster.follow("operate/archive.md#change-members-by-copying-files");
     [1, 3, 4].into_iter().for_each(|number| copy_files(&cluster, number));

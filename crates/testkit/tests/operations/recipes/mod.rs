@@ -23,6 +23,7 @@ use systemd_cluster::{CLUSTER_DIRECTORY, HOSTS, JAR, SystemdCluster};
 fn a_replica_with_a_full_disk_serves_reads_and_deletes_and_recovers() {
     let Some(cluster) = SystemdCluster::install_or_skip() else { return };
     cluster.ok_on("10.0.0.2", SMALL_DISK);
+    // The procedure at the end deletes the ten keys below `old/` and the file `copy.tar`, by those names.
     cluster.ok("for i in $(seq 10 19); do metactl put old/$i v; done; metactl put new v; metactl put gone v");
     cluster.ok_on(
         "10.0.0.2",
@@ -56,6 +57,7 @@ const SMALL_DISK: &str = "
 fn users_are_added_and_revoked_and_store_authentication_is_enabled() {
     let Some(mut cluster) = SystemdCluster::install_or_skip() else { return };
     start_a_job(&cluster);
+    // The first procedure issues a certificate for alice, and the second revokes it.
     cluster.follow("operate/secure-cluster.md#users");
     let as_alice =
         format!("metactl --context {CLUSTER_DIRECTORY}/users/alice/context.toml --command-timeout 2s whoami");
@@ -84,11 +86,12 @@ fn data_moves_from_etcd_by_mirror_or_snapshot_and_back() {
     cluster.follow("operate/from-etcd.md#move-with-a-mirror");
     assert_eq!(cluster.ok("metactl get app/17 --print-value-only"), "v17");
     cluster.ok("metactl job list | grep RUNNING");
+    // Delete the mirrored keys, so that only the snapshot can bring them back.
     cluster.ok("metactl del --prefix app/");
 
     cluster.follow("operate/from-etcd.md#move-with-a-snapshot");
     assert_eq!(cluster.ok("metactl get app/17 --print-value-only"), "v17");
-    // The snapshot keeps the history: at revision 9, only eight keys had been put.
+    // The snapshot keeps the history: an empty store is at revision 1, so revision 9 has the first eight keys.
     assert_eq!(cluster.ok("metactl get app/ --prefix --rev 9 --count-only"), "8");
     cluster.ok(&format!("metactl run submit --wait --trigger-id moved {JAR} -- finish"));
 
@@ -164,12 +167,13 @@ fn a_schedule_is_created_and_backfilled() {
     cluster.ok(&format!("cp {JAR} report.jar"));
     cluster.follow("jobs/schedules.md#create-a-schedule");
     cluster.follow("jobs/schedules.md#run-past-due-times");
-    // The triggered job never ends, and the backfill waits for it. Its trigger id ends in `-m1`.
+    // The first procedure has triggered a run by hand, whose id ends in `-m1`. That run never ends, and the backfill waits
+    // for it. Once it is cancelled, the backfill starts its first due time: 02:30 in Berlin on 2026-01-01.
     cluster.ok("metactl run cancel $(metactl run list | grep -o '^nightly-[^ ]*-m1')");
     cluster.retry_until_ok("metactl schedule describe nightly | grep nightly-20260101T013000Z");
 }
 
-/// Submits a job that never ends, and waits until its run has recorded the start.
+/// Submits a job that never ends, and waits until its run has recorded the start. Its trigger id is `nightly`.
 fn start_a_job(cluster: &SystemdCluster) {
     cluster.ok(&format!("metactl run submit --trigger-id nightly {JAR}"));
     cluster.retry_until_ok("metactl job list | grep RUNNING");
@@ -182,12 +186,14 @@ fn a_restore_resumes_or_fails_an_unfinished_job() {
     let Some(cluster) = SystemdCluster::install_or_skip() else { return };
     start_a_job(&cluster);
     cluster.follow("operate/backup.md#save-backups");
+    // The restore must lose this key, which is written after the backup.
     cluster.ok("metactl put later v");
     cluster.follow("operate/restore.md#restore-a-backup");
     assert_eq!(cluster.ok("metactl get later --count-only"), "0");
     cluster.retry_until_ok("metactl run status nightly | grep 'attempt: 2'");
     cluster.retry_until_ok("metactl job list | grep RUNNING");
 
+    // The alternative step unfreezes the cluster with `--fail-unfinished` instead of `--resume`.
     cluster.follow_alternative("operate/restore.md#restore-a-backup");
     cluster.retry_until_ok("metactl job list | grep FAILED");
     // The failed job's record has a lease of 30 days, which the procedure sets with `--job-retention`.
@@ -208,6 +214,7 @@ fn every_procedure_has_a_test() {
         include_str!("tls.rs")
     );
     let procedures = page::procedures();
+    // A known procedure must be found, or the loop below could pass without checking anything.
     assert!(procedures.iter().any(|link| link.starts_with("operate/disks.md#")), "{procedures:?}");
     for link in procedures {
         assert!(tests.contains(&format!("follow(\"{link}\")")), "no test follows {link}");

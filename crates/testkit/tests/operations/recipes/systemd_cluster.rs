@@ -30,6 +30,7 @@ pub const JAR: &str = "/usr/share/metastore/examples/hello.jar";
 /// Starts the line with which a command names the default context's cluster. The manual omits that line.
 const CLUSTER_NOTICE: &str = "using the cluster at ";
 
+/// The scripts that prepare a new machine, as installing the package or unpacking the archive would.
 const SET_UP_PACKAGE: &str = "cp /srv/systemd/metastore-* /usr/lib/systemd/system
     sed -i s,/opt/metastore/bin,/usr/bin, /usr/lib/systemd/system/metastore-*
     sh /srv/systemd/prepare-host.sh";
@@ -125,7 +126,7 @@ impl SystemdCluster {
         Some(cluster)
     }
 
-    /// Returns the list in which the test declares the faults that it injects.
+    /// Returns the list of errors that the test permits in the hosts' logs. Declaring one does not cause it.
     pub fn faults(&self) -> &OwnFaults {
         &self.hosts.faults
     }

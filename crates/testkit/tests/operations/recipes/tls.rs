@@ -38,6 +38,7 @@ fn a_cluster_moves_to_tls_without_a_failed_write() {
     for action in ["Range", "Status"] {
         cluster.faults().injects(&format!(r#"user="" role="" action="{action}""#));
     }
+    // The key does not matter: only a rejection makes a `get` fail.
     for without_credential in ["METACTL_CONTEXT= metactl", "METACTL_CONTEXT= metactl --cacert secure/ca.crt"]
     {
         assert!(
@@ -50,6 +51,7 @@ fn a_cluster_moves_to_tls_without_a_failed_write() {
 #[test]
 fn the_ca_is_replaced_without_a_failed_write() {
     let Some(cluster) = SystemdCluster::install_or_skip() else { return };
+    // Keep a copy of the administrator's certificate from the old CA, and check that it works before the replacement.
     cluster.ok(&format!("cp -a {CLUSTER_DIRECTORY}/users/admin old"));
     cluster.ok("metactl --context old/context.toml put secured yes");
     under_writes(&cluster, "ca", || cluster.follow("operate/tls.md#replace-the-ca"));

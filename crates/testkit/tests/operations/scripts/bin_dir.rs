@@ -19,6 +19,7 @@ fn bin_dir(profile: &str, prebuilt: &str) -> Output {
 fn a_checkout_builds_the_shipped_packages() {
     let [manifest, config] = ["Cargo.toml", ".cargo/config.toml"].map(|name| binaries::root().join(name));
     assert!(config.exists());
+    // There are no examples: `--examples` resolves the features as `cargo test` does, so that both share one build.
     for (profile, flags) in [
         ("debug", "--bin metastored --bin metactl --examples"),
         ("release", "--release -p metastored -p metactl"),

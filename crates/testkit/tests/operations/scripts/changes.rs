@@ -45,19 +45,22 @@ fn the_only_replica_can_be_restarted_and_replaced_but_not_removed() {
         EXIT_USAGE,
         "is not a release",
     );
+    // `a` is already a host of the cluster, so growing onto it changes nothing.
     assert_eq!(home.ok(&format!("metactl cluster grow --hosts {a} --dry-run")), ["nothing to do"]);
 
-    // A config that the process would reject stops nothing, and leaves the command unfinished.
+    // With an invalid config, a restart fails before it stops the process. The restart stays recorded as unfinished.
     let config = std::fs::read(home.path("conf/replica.toml")).unwrap();
     std::fs::write(home.path("conf/replica.toml"), "mistyped = 1\n").unwrap();
     fails("restart --allow-downtime", EXIT_FAILED, "unknown key mistyped");
-    // Abandoning the unfinished command cancels any drain that it may have started.
+    // Abandoning the unfinished command cancels any drain that it may have started. Start a drain by hand, and pass
+    // `--abandon` to a `grow` that changes nothing else.
     home.ok("metactl node drain dispatcher-1");
     assert_eq!(
         home.ok(&format!("metactl cluster grow --hosts {a} --abandon")),
         ["no process needed a change"]
     );
     assert_eq!(Ctl::new(&format!("{a}:2379")).json(&["node", "list"])[0]["draining"], false);
+    // Leave another restart unfinished, and then repair the config.
     fails("restart replica-1 --allow-downtime", EXIT_FAILED, "unknown key mistyped");
     assert_eq!(home.running_pid("replica-1"), first_pid);
     std::fs::write(home.path("conf/replica.toml"), config).unwrap();

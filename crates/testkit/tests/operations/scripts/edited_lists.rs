@@ -126,6 +126,7 @@ fn commenting_out_the_first_lines_keeps_the_store_and_the_names() {
     assert!(!pids.iter().any(|pid| is_metastored(*pid)));
     let started = run("start-cluster.sh");
     let [_, b, c] = addresses;
+    // Each process keeps its name. jobmaster-2 also keeps the port of a host's second node, although it is now the first.
     for (name, address) in [
         ("replica-2", format!("{b}:2379")),
         ("replica-3", format!("{c}:2379")),
@@ -138,7 +139,7 @@ fn commenting_out_the_first_lines_keeps_the_store_and_the_names() {
     assert_eq!(run(&format!("jobmaster.sh stop {}", hosts[1])), "stopped jobmaster-2\n");
 }
 
-/// The directories of the first release have no record of their addresses.
+/// The first release wrote no `addresses` file into a data directory, so only the directory's name identifies a process.
 #[test]
 fn directories_without_addresses_keep_their_names() {
     let home = four_hosts();
@@ -154,6 +155,7 @@ fn directories_without_addresses_keep_their_names() {
         "replica-4=D:2379 replica-3=C:2379 replica-1=A:2379 replica-2=B:2379",
     );
 
+    // Without its directory, the fake ssh cannot reach B.
     fs::remove_dir_all(home.path(&expand_hosts("disks/B"))).unwrap();
     let output = assert_plan(&home, "REPLICAS", "B C", "failed replica-3=C:2379");
     assert!(output.contains("cannot list the data directories of B: ssh: "), "{output}");
@@ -167,7 +169,7 @@ fn directories_without_addresses_keep_their_names() {
 #[test]
 fn processes_of_one_host_keep_their_ports() {
     let home = four_hosts();
-    // A dispatcher's ports are recorded in its data directory. For these nodes, only their logs have them.
+    // A dispatcher's ports are recorded in its data directory. The ports of these two nodes are only in their logs.
     write_files(
         &home,
         &[
@@ -179,6 +181,7 @@ fn processes_of_one_host_keep_their_ports() {
             "log/jobmaster-2.log=ready jobmaster node=127.0.0.1:9002\nstopping",
         ],
     );
+    // A line without a port matches a process on any default port. 8091 is such a port, and 9000 is not.
     assert_plan(&home, "DISPATCHERS", "A", "dispatcher-2=A:8091,node=8103");
     assert_plan(
         &home,
@@ -198,12 +201,13 @@ fn an_ambiguous_disk_is_reported_and_not_started() {
     );
     let output = assert_plan(&home, "REPLICAS", "A", "failed");
     assert!(output.contains("A has the data directories replica-2 replica-3"), "{output}");
+    // On the second line, A's default name is replica-2, which selects one of its directories. B's has the same name.
     let output = assert_plan(&home, "REPLICAS", "D A B", "replica-1=D:2379 replica-2=A:2379 failed");
     assert!(output.contains("both B and A have a data directory replica-2"), "{output}");
 }
 
 #[test]
-fn lists_from_other_editors_name_the_same_hosts() {
+fn a_host_list_is_read_in_utf8_or_utf16_and_with_crlf_or_cr() {
     let home = with_disks([]);
     // The list has a byte order mark, upper case, a no-break space, CRLF and a URL.
     let text = "\u{FEFF}LocalHost\u{A0}\r\n# 上 é\r\nhttp://127.0.0.2:2500/ \r\n[::1]:2600";

@@ -75,6 +75,7 @@ fn starting_and_stopping_a_cluster_on_three_hosts_is_idempotent() {
         assert!(home.serves(host, port), "{name} must serve at {host}:{port} when the script exits");
         assert!(!home.log(name).is_empty());
     }
+    // 2389 is the client port of replica-2.
     let ctl = home.admin(&format!("{a}:2389"));
     let nodes = ctl.json(&["node", "list"]);
     let registered: Vec<_> =
@@ -199,6 +200,7 @@ fn jobmasters_are_started_and_stopped_by_hand() {
         "started",
     );
     assert!(serves(b, NODE_PORT) && serves(b, NODE_PORT + PORT_STEP) && !serves(c, NODE_PORT));
+    // HOST:PORT selects one process. 8102 is `NODE_PORT + PORT_STEP`, the port of the second node on `b`.
     assert_each_reports(
         &home.ok(&format!("jobmaster.sh start {b}:8102")),
         &["jobmaster-2"],
@@ -289,6 +291,7 @@ fn invalid_host_lists_and_arguments_are_rejected_with_the_cause() {
         let result = home.run(&format!("jobmaster.sh start {host}"));
         assert_eq!(result.code, EXIT_USAGE, "{host}: {result:?}");
     }
+    // Without HOST, the script acts on this machine, but the list has only h1.
     let result = home.run("jobmaster.sh start");
     assert!(
         result.code == EXIT_USAGE && result.stderr.contains("lists no process of this machine"),

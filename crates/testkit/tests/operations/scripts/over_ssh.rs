@@ -199,6 +199,7 @@ fn foreground_ends_with_its_connection(home: &Home, ssh: &Ssh, host: Ipv4Addr, n
     let wait = || if serves(host, NODE_PORT) { Ok(()) } else { Err("the process is not ready".to_owned()) };
     eventually(TIMEOUT, "the process in the foreground", wait);
     let pid = home.running_pid("jobmaster-2");
+    // The server is a process on the remote host, not the local client.
     assert_ne!(pid, client.id());
     client.kill().unwrap();
     client.wait().unwrap();

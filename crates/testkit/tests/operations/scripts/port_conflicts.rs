@@ -134,6 +134,7 @@ fn each_process_of_a_host_has_a_port_of_its_own() {
         ("jobmaster-2", NODE_PORT + PORT_STEP),
     ];
     assert_eq!(home.run("start-cluster.sh").code, 0);
+    // The second round restarts the nodes.
     for _ in 0..2 {
         assert_each_reports(&home.ok(&format!("jobmaster.sh start {a}")), &jobmasters, "started");
         assert_each_reports(&home.ok(&format!("jobmaster.sh start {a}")), &jobmasters, "is already running");

@@ -1,4 +1,7 @@
-//! Destroys every disk of a secured cluster, and restores it from a backup with `start-cluster.sh --restore`.
+//! Destroys every disk of a secured cluster, and restores it from a backup with `start-cluster.sh --restore`. Also
+//! restores a snapshot of etcd that way.
+//!
+//! The scripts treat `[::ffff:ADDRESS]` as a remote host. The fake ssh gives that host the installation in `remote/`.
 
 use std::{
     fs::{self, Permissions},
@@ -12,7 +15,8 @@ use super::TIMEOUT;
 use super::home::{Home, HostLists, JobMasters, ScriptResult};
 use super::secured::{SSH, StopRemoteOnDrop};
 
-/// Replaces Java. It appends the job's argument and the text of its packages to `starts`; `forever` keeps running.
+/// Replaces Java. It appends the job's last argument, and the `content ...` lines of the files on its class path, to
+/// `shared/starts`. The job keeps running if that argument is `forever`.
 const JAVA: &str = r#"#!/bin/bash
 [ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
 while [ "$1" != -cp ]; do shift; done
@@ -89,7 +93,8 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     // The fourth line of that file is a login session of ben@example.com.
     let session = include_str!("../../../../records/testdata/teams-and-logins.json").lines().nth(3).unwrap();
     ctl(&["put", "/login/session/0123456789abcdef", session]);
-    // No node has 99 slots, so this job is still queued when the backup is saved.
+    // No node has 99 slots, so this job is still queued when the backup is saved. With restart strategy `none`, it may
+    // run at most once.
     ctl(&[
         "run",
         "submit",
@@ -107,7 +112,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     // A restore is rejected while a replica runs or has data. Stop the cluster, and delete every disk.
     assert!(restore().stderr.contains("replica-1 is running"));
     assert_eq!(home.run("stop-cluster.sh").code, 0);
-    // While the nodes stop, the job may have moved to the one that stopped last.
+    // While the nodes stop, the job may have moved to the one that stopped last, so forget the recorded starts.
     fs::write(home.path("shared/starts"), "").unwrap();
     starts.clear();
     assert!(restore().stderr.contains("replica-1 has data"));
@@ -116,7 +121,8 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
         assert!(Command::new(program).args(flags).args(disks.as_flattened()).status().unwrap().success());
     }
 
-    // The restored cluster is frozen until the operator has reviewed it.
+    // The restored cluster is frozen until the operator has reviewed it. "was secured" would be the warning about a
+    // restore without security, which the end of this test provokes.
     let result = restore();
     assert!(
         result.stderr.contains("to decide: tokens that were revoked")
@@ -125,6 +131,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     );
     assert!(result.code == 0 && result.stdout.contains("jobmaster-1: restored 4 packages"), "{result:?}");
     assert!(result.stderr.trim_end().ends_with("run: metactl cluster unfreeze"), "{result:?}");
+    // The only entry must be the directory of jobmaster-1.
     assert_eq!(
         fs::read_dir(home.path("remote/data")).unwrap().count(),
         1,

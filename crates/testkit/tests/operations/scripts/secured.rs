@@ -1,4 +1,7 @@
 //! Tests `start-cluster.sh` and `local-cluster.sh` on secured clusters.
+//!
+//! `secure/` is the *cluster directory*: it has the CA, and the certificates and keys of every process. A *push* copies each
+//! process's files from there to `secrets/` on its host.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -119,7 +122,7 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     );
     assert_eq!(pid, home.running_pid("dispatcher-1"));
 
-    // A revoked dispatcher gets no new encryption key.
+    // A revoked dispatcher gets no new encryption key. The saved `cluster.json` undoes this revocation afterwards.
     let keys = || std::fs::read(home.path("secure/processes/dispatcher-1/secrets.key")).unwrap();
     let before = keys();
     let cluster_json = std::fs::read(home.path("secure/cluster.json")).unwrap();
@@ -198,7 +201,7 @@ fn no_command_deletes_the_last_copy_of_a_secret_encryption_key() {
     assert!(read("secure/secrets.key").contains(&current));
     home.ok("metactl cluster push --no-wait");
 
-    // The start script pushes the files without that check, so the host sets its old key aside.
+    // The start script pushes the files without asking for `--force`, so the host sets its old key aside.
     let second = lose_directory();
     assert!(home.run("start-cluster.sh").stderr.contains("keeps it in"));
     assert!(kept().contains(&second));
@@ -211,6 +214,7 @@ fn a_replica_does_not_start_empty_if_its_host_has_data_under_another_name() {
         JobMasters::InDispatchers,
         HostLists { replicas: &format!("{host}\n"), dispatchers: "", jobmasters: "" },
     );
+    // The variable names a cluster directory that does not exist yet, so the first start fails.
     home.env.insert("METASTORE_SECURE_DIR".into(), home.path("elsewhere").display().to_string());
     let result = home.run("start-cluster.sh");
     assert!(result.code == EXIT_FAILED && result.stderr.contains("run 'metactl cluster init'"), "{result:?}");
