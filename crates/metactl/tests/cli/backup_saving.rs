@@ -32,6 +32,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 /// Returns the path of `a.jar` in a backup that `-o json` described. A backup names a file by the hash of its content.
+/// The content of `a.jar` is "one" (see [`start_with_package`]).
 fn a_jar_path(saved: &Value) -> PathBuf {
     format!("{}/files/{}", saved["backup"].as_str().unwrap(), blake3::hash(b"one")).into()
 }
@@ -59,6 +60,7 @@ async fn next_request(dispatcher: &TcpListener) -> TcpStream {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_are_private_share_intact_files_and_report_lost_packages() {
     let (cluster, nodes) = start_with_package().await;
+    // Add a second package, which stays CREATING.
     cluster.add_stuck_package().await;
     let home = cluster.dir.path().display();
     let save = format!("backup save {home}/backups");
@@ -70,12 +72,12 @@ async fn backups_are_private_share_intact_files_and_report_lost_packages() {
     assert_eq!(inode(&first), inode(&second));
     let exposed = Command::new("find").arg(format!("{home}/backups")).args(["-perm", "/077"]).output().await;
     assert_eq!(String::from_utf8(exposed.unwrap().stdout).unwrap(), "");
-    // A restore does not write to the directory of a running node.
+    // A restore does not write to the work directory of a running node, here n1.
     cluster
         .exits(&format!("backup restore {home}/backups --work-dir {home}/n1"), exit::CONFLICT, "is in use")
         .await;
 
-    // A damaged file is downloaded again.
+    // If a file of an earlier backup is damaged, the next save downloads it again instead of linking to it.
     corrupt_keeping_mtime(&a_jar_path(&first));
     assert_ne!(inode(&cluster.json(&save).await), inode(&first));
     cluster.ok(&format!("backup verify {home}/backups")).await;
@@ -140,7 +142,8 @@ async fn an_interrupted_save_leaves_no_backup_and_a_package_removal_restarts_the
     stop_all(cluster, nodes).await;
 }
 
-/// Starts a schedule, and returns its process and the URL of its metrics, which ends its first line on stderr.
+/// Starts a schedule, and returns its process and the URL of its metrics. The URL is the last word of its first line on
+/// stderr.
 async fn schedule(cluster: &TestCluster, arguments: &str) -> (Child, String) {
     let mut child =
         spawn(cluster, &format!("backup schedule {arguments} --listen-metrics {}", testkit::own_port()));

@@ -33,6 +33,7 @@ async fn a_run_records_the_resolved_versions_of_its_packages() {
     cluster
         .exits(&submit("T2", "-C lib:1.0 -C other:9.0.0"), exit::NOT_FOUND, "there is no package other:9.0.0")
         .await;
+    // `con` is a device name on Windows, so it is not a valid package name.
     cluster.exits(&submit("T2", "-C lib:1.0 -C con:1"), exit::USAGE, "device name").await;
     cluster.exits("run status T2", exit::NOT_FOUND, "there is no run T2").await;
     stop_all(cluster, nodes).await;
@@ -62,6 +63,7 @@ async fn invalid_names_are_usage_errors() {
             assert_eq!(result.code, exit::USAGE, "{line}: {result:?}");
         }
     }
+    // The cluster has the package `lib`, so `LIB` differs from it only in case.
     let other_case = create(&cluster, "LIB:2.0").await;
     assert_eq!(other_case.code, exit::CONFLICT, "{other_case:?}");
     assert!(other_case.stderr.contains("only in letter case"), "{other_case:?}");

@@ -89,6 +89,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (u32, String)> {
     found
 }
 
+/// `--store-names` adds host names and addresses to the certificates of all replicas.
 #[test]
 fn store_names_stay_in_replica_certificates_until_a_renewal_overrides_them() {
     let home = Home::new();
@@ -132,6 +133,7 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     }
     // A P-256 key has about 240 characters in PEM, so a much longer key is RSA.
     assert!(home.read("processes/dispatcher-1/tls.key").len() > 1600, "Flink's client needs RSA");
+    // A replica's peer port is its client port plus one, so r3 has 3001.
     let config = home.read("processes/r3/config.toml");
     assert!(config.contains(r#"["replica-1=a.example:2380","replica-2=[fd00::2]:2380","r3=10.0.0.3:3001"]"#));
     assert!(config.contains("security.enable = true") && !config.contains("insecure"), "{config}");
@@ -179,7 +181,9 @@ fn init_separates_dispatchers_from_replicas_and_reports_the_fault_tolerance() {
 fn an_added_host_gets_every_role_and_the_layout_is_reported_again() {
     let home = Home::new();
     let layout = |line| serde_json::from_str::<serde_json::Value>(&home.ok(line)).unwrap()["layout"].take();
-    // `survivesReplicaHosts` says whether the jobs on other hosts survive the loss of any of the replicas' hosts.
+    // `survivesReplicaHosts` says whether the jobs on other hosts survive the loss of any of the replicas' hosts. Without a
+    // quorum, jobs keep running only while the dispatchers respond. So it becomes false once c has both a replica and a
+    // dispatcher.
     assert_eq!(
         layout("init --replicas a --dispatchers b --jobmasters b -o json")["survivesReplicaHosts"],
         true
@@ -251,7 +255,7 @@ fn invalid_input_writes_nothing() {
 }
 
 #[test]
-fn hosts_come_from_the_lists_and_are_added_and_removed() {
+fn init_reads_the_host_lists_in_conf_and_hosts_are_added_and_removed() {
     let home = Home::new();
     let conf = home.0.path().join("conf");
     std::fs::create_dir(&conf).unwrap();
@@ -267,6 +271,7 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
     }
     home.ok("init");
     let read = |file: &str| home.read(&format!("{REPLICA_1}/{file}"));
+    // Removing a replica revokes its certificate. Neither the removal nor the addition replaces the key of replica-1.
     let key = read("tls.key");
     home.ok("remove-host replica-2");
     assert!(!home.accepts(REPLICA_1, REPLICA_2));
@@ -281,9 +286,11 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
     ];
     assert_eq!(home.read("PROCESSES").lines().skip(1).collect::<Vec<_>>(), expected);
     home.ok("remove-host b");
+    // `localhost` is 127.0.0.1, the host of the last replica.
     home.fails("remove-host localhost", exit::CONFLICT, "no replica");
 }
 
+/// There is no `dispatcher.toml` to enable separate JobMasters, so the file JOB_MASTERS alone enables them.
 #[test]
 fn init_needs_only_the_host_lists() {
     let home = Home::new();
@@ -303,12 +310,14 @@ fn renewal_keeps_the_old_certificate_valid_until_it_is_revoked() {
     home.ok("cert renew");
     assert_ne!(home.read("old/tls.key"), home.read(&format!("{REPLICA_1}/tls.key")));
     assert!(home.accepts(REPLICA_2, "old") && home.accepts(REPLICA_2, REPLICA_1));
+    // `--superseded` revokes only the older certificate. Without the flag, the current certificate is revoked too.
     home.ok("cert revoke replica-1 --superseded");
     assert!(!home.accepts(REPLICA_2, "old") && home.accepts(REPLICA_2, REPLICA_1));
     home.ok("cert revoke replica-1");
     home.ok("cert renew");
     assert!(!home.accepts(REPLICA_2, REPLICA_1), "renewing all must not undo a revocation");
     home.fails("cert renew replica-1 nobody", exit::NOT_FOUND, "nobody");
+    // A renewal that names the revoked process does give it a valid certificate.
     home.ok("cert renew replica-1");
     assert!(home.accepts(REPLICA_2, REPLICA_1));
     assert_eq!(home.ok("cert list").matches("revoked").count(), 2, "the first two certificates of replica-1");
@@ -318,6 +327,7 @@ fn renewal_keeps_the_old_certificate_valid_until_it_is_revoked() {
 fn each_step_of_a_ca_rotation_is_compatible_with_the_previous_step() {
     let home = Home::new();
     home.ok("init --replicas a,b,c");
+    // This revocation must stay in effect through every step.
     home.ok("cert revoke replica-3");
     for (step, out_of_order_step) in [("start", "reissue"), ("reissue", "finish"), ("finish", "start")] {
         // The error names the step that is due.
@@ -338,6 +348,7 @@ fn a_flink_cluster_gets_a_certificate_for_its_id_and_lines_for_its_config() {
     home.ok("init --hosts 10.0.0.1");
     home.fails("cert issue a/b --role flink", exit::USAGE, "the cluster id \"a/b\" is invalid");
     home.fails("cert issue root --role flink", exit::USAGE, "superuser");
+    // The leading slash is not part of the name in the certificate, or of its folder.
     assert!(home.ok("cert issue /prices --role flink").ends_with("users/prices/flink.yaml\n"));
     let holder = pki::inspect(home.read("users/prices/tls.crt").as_bytes()).unwrap().remove(0);
     assert_eq!((holder.common_name.as_str(), holder.role), ("prices", Some(Role::Flink)));

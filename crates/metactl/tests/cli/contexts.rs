@@ -21,8 +21,10 @@ fn flags_override_environment_variables_which_override_the_context() {
     user.write(DEFAULT_CONTEXT, context(&dispatcher, "default"));
     user.write("xdg/metastore/context.toml", context(&dispatcher, "xdg"));
     user.write("a.toml", context(&dispatcher, "a"));
+    // This context has its token in `team/t`, relative to the context file. The token has a byte order mark and CRLF.
     user.write("team/b.toml", format!("dispatchers = \"{}\"\ntoken-file = \"t\"", dispatcher.url()));
     user.write("team/t", "\u{FEFF}b\r\n");
+    // This token file holds the token `file`: the prefix `Bearer` is stripped.
     user.write("t", "Bearer file\n");
     std::os::unix::fs::symlink(user.path("team"), user.path("linked")).unwrap();
     let xdg = format!("XDG_CONFIG_HOME={} ", user.path("xdg").display());
@@ -52,6 +54,7 @@ fn the_default_context_is_used_only_for_its_own_addresses() {
     let (user, own) = (User::new(), Mock::dispatcher());
     let other = Mock::start("401 Unauthorized", r#"{"errors":["authentication required"]}"#);
     user.write(DEFAULT_CONTEXT, context(&own, "sesame"));
+    // The address matches that of the context despite the trailing slash.
     user.succeeds(&format!("--dispatcher {}/ job list", own.url()));
     assert_eq!(own.tokens(), ["sesame"]);
     // No token is sent if the context is disabled, or if any address is not in it.
@@ -112,9 +115,10 @@ fn a_token_is_sent_neither_in_plain_text_to_another_host_nor_after_a_redirect() 
     // 0.0.0.0 stands in for a remote host: it is not a loopback address, but Linux connects it to 127.0.0.1.
     let line = format!("METACTL_TOKEN=sesame --dispatcher http://0.0.0.0:{} job list", ports.first);
     user.expect(&line, exit::USAGE, "refusing to send a token over plain HTTP");
-    let proxy = Mock::start(&format!("307 Temporary Redirect\r\nlocation: {}/records", target.url()), "");
+    let redirecting =
+        Mock::start(&format!("307 Temporary Redirect\r\nlocation: {}/records", target.url()), "");
     user.expect(
-        &format!("METACTL_TOKEN=sesame --dispatcher {} job list", proxy.url()),
+        &format!("METACTL_TOKEN=sesame --dispatcher {} job list", redirecting.url()),
         exit::FAILED,
         "not redirected",
     );
@@ -124,6 +128,7 @@ fn a_token_is_sent_neither_in_plain_text_to_another_host_nor_after_a_redirect() 
 #[test]
 fn an_invalid_context_is_a_usage_error_that_prints_no_secret() {
     let (user, dispatcher) = (User::new(), Mock::dispatcher());
+    // "sesame" stands for a secret. Each `content` starts on line 2 of the file.
     for (content, cause) in [
         ("ca_file = \"ca.crt\"", "c.toml:2: unknown key ca_file; did you mean ca-file?"),
         ("password = \"sesame\"", "did you mean password-file?"),
@@ -145,8 +150,10 @@ fn an_invalid_context_is_a_usage_error_that_prints_no_secret() {
     user.write("c.toml", "# nothing");
     user.expect("--context c.toml job list", exit::USAGE, "the context is empty");
     user.expect("--context none.toml job list", exit::USAGE, "cannot read the context file none.toml");
+    // A command that needs no cluster ignores the missing context.
     user.expect("--context none.toml completion bash", exit::OK, "metactl");
     user.expect(&format!("--dispatcher {} member list", dispatcher.url()), exit::USAGE, "needs the store");
+    // An invalid default context causes only a warning if a flag gives the address.
     user.write(DEFAULT_CONTEXT, "broken");
     user.expect(
         &format!("--dispatcher {} job list", dispatcher.url()),
@@ -197,6 +204,8 @@ async fn a_password_can_come_from_a_file_a_variable_or_the_context() {
     user.write("c.toml", context);
 
     user.expect(&format!("{store} get k"), exit::FAILED, "requires authentication");
+    // `get k` only shows whether the login succeeds; the key does not exist. A flag overrides a variable, and a variable
+    // overrides the context. The context's password applies only to the context's user.
     user.succeeds(&format!("METACTL_USER=root:wrong {store} --password-file pw get k"));
     user.succeeds(&format!("METACTL_PASSWORD=sesame {store} --user root get k"));
     user.expect("--context c.toml --user other get k", exit::USAGE, "has no password");

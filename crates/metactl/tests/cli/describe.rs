@@ -93,7 +93,7 @@ fn a_job_whose_node_is_killed_twice_shows_three_attempts_with_their_causes() {
         json!(["lost", "lost", "failed"])
     );
     assert_eq!(described["lastFailure"]["stdout"], "attempt 3\n");
-    // With the node down, `run logs` shows the end of the output that is kept in the store.
+    // With the node down, `run logs` shows the end of the output that is kept in the store: the 10 bytes of "attempt 3\n".
     cluster.expect("run logs moved", exit::OK, "showing only the stored tail (10 of 10 bytes)");
     assert_eq!(cluster.ctl.ok(&["run", "logs", "moved"]), "attempt 3");
 }

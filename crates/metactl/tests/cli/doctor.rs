@@ -1,5 +1,5 @@
-//! Tests `metactl doctor`: its report on the cluster's layout, and that its paged check of the history finds the same
-//! violations as a check of all records at once.
+//! Tests `metactl doctor`: its report on the cluster's layout (which host failures the jobs survive), and that its paged
+//! check of the run history finds the same violations as a check of all records at once.
 
 use std::collections::BTreeSet;
 
@@ -19,10 +19,11 @@ use crate::{
     test_cluster::{TIMEOUT, TestCluster},
 };
 
-/// Enough runs for their index entries to fill two pages.
+/// Enough runs for their index entries to exceed one page of `doctor`, which has 2,000 keys.
 const RUNS: u64 = 700;
 
 /// Returns the consistent records of a run that has ended or, for every tenth, is running on the node `n1`.
+/// `node_revision` is the revision at which `n1` registered, which identifies its incarnation.
 fn records_of(number: u64, node_revision: i64) -> Vec<(String, Value)> {
     let trigger = format!("t{number}");
     let id = format!("{number:032x}");
@@ -96,6 +97,7 @@ async fn the_layout_is_derived_from_the_node_records_and_does_not_fail_the_check
     let cluster = TestCluster::start().await;
     // Stop the real dispatcher, so that only the node records below determine the layout.
     cluster.shutdown.finish(TIMEOUT).await;
+    // Writes a node record. `witness_id` marks a dispatcher that keeps jobs running while the store has no quorum.
     let register = async |name: &str, role: &str, address: String| {
         let field = if role == "dispatcher" { "rest_address" } else { "node_address" };
         let node = json!({ "v": 1, "roles": [role], "boot": "b", field: address, "witness_id": name });
@@ -105,6 +107,7 @@ async fn the_layout_is_derived_from_the_node_records_and_does_not_fail_the_check
             .await
             .unwrap();
     };
+    // This loopback address differs from the replica's 127.0.0.1, so it counts as another host.
     let elsewhere = testkit::closed_port();
     // Without nodes, there is no layout to report.
     assert_eq!(cluster.json("doctor").await["layout"], Value::Null);

@@ -67,6 +67,7 @@ fn invalid_arguments_exit_with_code_2_and_print_only_to_stderr() {
         vec!["job", "logs", "", "-f"],
         vec!["run", "submit", "--label", "team", "job.jar"],
         vec!["jar", "upload", "no/such.jar"],
+        // This file exists, but is not a JAR.
         vec!["jar", "upload", "Cargo.toml"],
         vec!["icp", "list", "--status", "nosuch"],
         vec!["run", "wait", "t", "--timeout", "soon"],
@@ -177,6 +178,7 @@ fn global_options_parse_and_complete_at_every_position() {
         assert!(result.code == exit::UNAVAILABLE && result.stderr.contains(&endpoint), "{line}: {result:?}");
     }
     let bash = user.run("completion bash").stdout;
+    // Find the flags that are completed for `node drain`, by its flag `--cancel`.
     let drain = bash.lines().find(|line| line.contains("opts=") && line.contains("--cancel"));
     assert!(drain.is_some_and(|flags| flags.contains("--endpoints")), "{drain:?}");
 }

@@ -30,6 +30,7 @@ fn write_tools(root: &Path) {
 fn assert_modes(cluster: &TestCluster, node: &str, version: &str) {
     let root = cluster.dir.path().join(node).join("icp/tools").join(version);
     let mode = |path| root.join(path).metadata().unwrap().mode() & 0o777;
+    // A node's copy is read-only, so the write bits are gone.
     assert_eq!([mode("run"), mode("run.txt")], [0o555, 0o444], "{node} {version}");
     assert!(root.join("var/log").is_dir(), "{node} {version}");
 }
@@ -43,6 +44,7 @@ async fn modes_survive_create_export_import_register_pull_and_repair() {
     cluster.exits_with(&format!("icp create tools:1 {dir}/tools"), exit::OK).await;
     cluster.ok(&format!("icp export tools:1 {dir}/tools.tar")).await;
     cluster.exits_with(&format!("icp import {dir}/tools.tar --as tools:2"), exit::OK).await;
+    // `icp register` adopts files that are already in a node's package directory.
     write_tools(&root.join("n1/icp/tools/3"));
     cluster.ok("icp register tools:3 --nodes n1").await;
     cluster.ok("icp pull tools:3 --node n2").await;
@@ -56,13 +58,14 @@ async fn modes_survive_create_export_import_register_pull_and_repair() {
         assert_modes(&cluster, "n2", version);
         assert_eq!(cluster.json(&format!("icp status tools:{version}")).await["digest"], digest);
     }
+    // The same files with other executable bits are different content, so a repeated create conflicts.
     chmod(&root.join("tools/run.txt"), 0o755);
     cluster.exits(&format!("icp create tools:1 {dir}/tools"), exit::CONFLICT, "other executable bits").await;
     stop_all(cluster, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn older_packages_keep_their_digests_and_older_nodes_get_no_modes() {
+async fn a_package_without_modes_keeps_its_digest_and_older_nodes_get_no_package_with_modes() {
     let (cluster, nodes) = start_with_package().await;
     let (root, dir) = (cluster.dir.path(), cluster.dir.path().display());
     write_tools(&root.join("tools"));
@@ -90,6 +93,7 @@ async fn older_packages_keep_their_digests_and_older_nodes_get_no_modes() {
             "node n2 does not support",
         )
         .await;
+    // Without `--nodes`, the create skips n2 with a warning.
     cluster.exits(&format!("icp create tools:2 {dir}/tools"), exit::OK, "node n2 does not support").await;
     cluster.exits("icp pull tools:2 --node n2", exit::CONFLICT, "node n2 does not support").await;
     assert_modes(&cluster, "n1", "2");

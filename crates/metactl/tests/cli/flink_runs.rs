@@ -1,5 +1,5 @@
 //! Tests how `metactl` and the REST API show a completed run whose Flink job is waiting, or whose `main()` fails after
-//! it has submitted the job.
+//! it has submitted the job. A run is the submission of a job: it completes when the job is created, not when it ends.
 
 use meta_client::Stored;
 use records::keys::{JobKey, JobOwnerKey};

@@ -55,6 +55,7 @@ async fn a_dispatcher_prunes_the_oldest_jobs_of_a_store_that_an_older_release_fi
     }
     assert!(jobs.len() < 100, "the jobs must have filled the store");
 
+    // The dispatcher limits the history to half of the quota, which is room for about 30 of these jobs.
     let shutdown = Shutdown::new();
     let _dispatcher = start_dispatcher(kv.clone(), dir.path(), &shutdown).await;
     let kept = testkit::eventually_async(TIMEOUT, "the history is within its limit and indexed", || async {
@@ -77,7 +78,7 @@ async fn a_dispatcher_prunes_the_oldest_jobs_of_a_store_that_an_older_release_fi
 async fn a_nearly_full_store_rejects_new_runs_but_accepts_other_writes() {
     let (dir, replica) = lone::replica_with(|options| options.quota = ByteSize(QUOTA_BYTES)).await;
     let kv = Arc::new(EtcdKv::connect([replica.client_addr().to_string()], Default::default()).unwrap());
-    // Fill 475 of the 512 KiB.
+    // Fill 475 of the 512 KiB, which is above the 90% at which dispatchers reject new runs.
     commit(&*kv, vec![Op::put("other", "x".repeat(475 << 10))]).await.unwrap();
     let shutdown = Shutdown::new();
     let dispatcher = start_dispatcher(kv.clone(), dir.path(), &shutdown).await;
@@ -85,6 +86,7 @@ async fn a_nearly_full_store_rejects_new_runs_but_accepts_other_writes() {
     let submit = async || icp_store::peer::client().post(&url).send().await.unwrap();
     let rejected = submit().await;
     assert_eq!(rejected.status(), 507, "Insufficient Storage");
+    // The error names a setting that the operator can lower.
     assert!(rejected.text().await.unwrap().contains("run.token-retention"));
     // Overwriting the large value is accepted, and frees the space.
     commit(&*kv, vec![Op::put("other", "")]).await.unwrap();
@@ -99,6 +101,7 @@ async fn a_nearly_full_store_rejects_new_runs_but_accepts_other_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_reads_every_page_of_the_indexes() {
+    // Several of `doctor`'s pages of 2,000 keys, and a multiple of `MAX_TXN_OPS`.
     const ENTRIES: usize = 10_112;
     let cluster = TestCluster::start().await;
     // Stop the dispatcher, which would delete the index entries below because they have no run.

@@ -19,7 +19,7 @@ async fn a_dry_run_stores_nothing_and_reports_the_same_differences_as_apply() {
     let (cluster, nodes) = start_with_package().await;
     let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
     for (kind, settings) in KINDS {
-        // Each kind gets different content, so that the file is not stored yet. No node has 99 slots, so no job starts.
+        // `dep.jar` differs for each kind, so that no package holds it yet. No node has 99 slots, so no job starts.
         write(&cluster, "dep.jar", kind);
         let apply_line = |packages: &str| {
             let text =

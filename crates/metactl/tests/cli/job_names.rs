@@ -40,7 +40,8 @@ async fn a_job_is_identified_by_its_trigger_id_or_a_unique_id_prefix() {
             ("job logs ffff", exit::NOT_FOUND, "there is no job ffff".to_owned()),
             ("run describe abcd22", exit::OK, "Trigger id:     second\n".to_owned()),
             ("run status abcd2222", exit::OK, "trigger: second\n".to_owned()),
-            // A short prefix of the third job's id does not identify its run.
+            // `run status` and `run delete` need a prefix of 8 digits, so that an unknown trigger id such as a build number
+            // does not select an unrelated job.
             ("run status 1234", exit::NOT_FOUND, "there is no run 1234".to_owned()),
             ("run delete 1234", exit::NOT_FOUND, "there is no run 1234".to_owned()),
         ] {
@@ -79,6 +80,7 @@ async fn a_run_is_described_from_the_records_that_are_left() {
         testkit::eventually_async(crate::test_cluster::TIMEOUT, "the verdict has the reason", shows_reason)
             .await;
     assert!(status.starts_with("INITIALIZING: ") && status.contains("\nlabels: team=a=b\n"), "{status}");
+    // A dispatcher does not serve the run's arguments and configuration, so not even the variable's name appears.
     let through_dispatcher = format!("{} run describe t", cluster.via_dispatcher());
     assert!(
         !user.expect(&through_dispatcher, exit::OK, "not served through a dispatcher").contains("PASSWORD")
@@ -86,6 +88,7 @@ async fn a_run_is_described_from_the_records_that_are_left() {
 
     cluster.exits_with("run cancel t", exit::OK).await;
     cluster.exits_with("--command-timeout 30s run wait t", exit::JOB_CANCELLED).await;
+    // Keep the job's record, to put it back at the end.
     let stored = cluster.ok(&format!("get /job/{job} --print-value-only")).await;
     let describe = async |name: &str| {
         let text = cluster.ok(&format!("run describe {name}")).await;
@@ -96,8 +99,9 @@ async fn a_run_is_described_from_the_records_that_are_left() {
         }
         text
     };
-    // Delete the records one by one, as retention would. `/run-token/t` is the idempotency record of the trigger id.
+    // The timeline has the replayed submission from above.
     assert!(describe("t").await.contains("answered a repeated request"));
+    // Delete the records one by one, as retention would. `/run-token/t` is the idempotency record of the trigger id.
     cluster.ok("del /run/t").await;
     assert!(describe("t").await.contains("\nTimeline\n"), "the idempotency record leads to the job");
     cluster.ok(&format!("del /job/{job}")).await;

@@ -11,7 +11,7 @@ use crate::{
     user::User,
 };
 
-/// More runs than fit into one page.
+/// More runs than fit into one page of 1,000 rows.
 const RUNS: u64 = 1010;
 
 fn put(key: String, record: &Value) -> Op {
@@ -63,6 +63,7 @@ fn check_filters(source: &str) {
         triggers("job list --node n1 --submitter alice --since 1970-01-01T00:00:02Z --until 4000"),
         [3, 2]
     );
+    // All runs are from 1970.
     assert_eq!(triggers("run list --since 1h --limit 1"), Vec::<u64>::new());
 }
 

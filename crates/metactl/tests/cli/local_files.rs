@@ -1,4 +1,5 @@
-//! Tests where the local files of a submission are stored, and how often its JAR is sent.
+//! Tests where the local files of a submission are stored, and how often its JAR is sent. A local file is a file on the
+//! user's machine, such as that of `--file`. `metactl` deploys it as a package before it sends the request.
 
 use std::fs;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ impl Proxy {
     }
 }
 
-/// Writes `job.jar` and `app.conf`, and returns their directory.
+/// Writes `job.jar`, which is padded to more than [`JAR_BYTES`], and `app.conf`. Returns their directory.
 fn write_job(cluster: &TestCluster) -> String {
     let dir = cluster.dir.path();
     fs::write(dir.join("padding"), vec![7; JAR_BYTES]).unwrap();
@@ -87,6 +88,7 @@ fn holders(package: &Value) -> Vec<String> {
     intact.map(|copy| copy["node"].as_str().unwrap().to_owned()).collect()
 }
 
+/// Before it deploys local files, `metactl` has the dispatcher check the request. That check sends a stub of the JAR.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_jar_is_sent_once_although_its_request_is_checked_first() {
     let (cluster, nodes) = start_with_package().await;
@@ -108,6 +110,7 @@ async fn a_jar_is_sent_once_although_its_request_is_checked_first() {
 async fn a_file_that_is_removed_during_the_upload_of_the_jar_is_deployed_again() {
     let (cluster, nodes) = start_with_package().await;
     let (proxy, dir) = (Proxy::start(&cluster).await, write_job(&cluster));
+    // Stall the upload of the JAR halfway. By then `app.conf` is deployed, and the test can remove its package.
     proxy.is_open.send_replace(false);
     let command = format!("--dispatcher {} run submit --file {dir}/app.conf {dir}/job.jar", proxy.url);
     let remove = async {
@@ -149,7 +152,8 @@ async fn a_local_file_gets_four_copies_and_is_replicated_again_when_it_is_reused
     })
     .await;
 
-    // Stop three of the four holders. The next submission must create a second copy before it returns.
+    // Stop three of the four holders. A submission needs two copies before it is acknowledged, so the next one must create
+    // a second copy before it returns.
     let to_stop = &first_holders[1..];
     for (_name, (_, shutdown)) in nodes.extract_if(.., |(name, _)| to_stop.contains(name)) {
         shutdown.finish(TIMEOUT).await;

@@ -79,11 +79,12 @@ fn output_is_selected_by_time_and_a_slow_follower_is_notified_of_dropped_bytes()
     assert_eq!(stdout(&cluster, "run logs t --since 1h"), "attempt 1\nold\nbegun and ended\nnew\n");
     cluster.expect("run logs t --since yesterday", exit::USAGE, "expected an age such as 2h");
 
-    // The follower's pipe fills up, so it falls behind by more than the limit.
+    // The test does not read from the follower now, so its pipe fills up and it falls behind by more than the limit.
     let flood = lines(0..100_000);
     job_stdout.write_all(flood.as_bytes()).unwrap();
     wait_for_output(&cluster, &lines(99_999..100_000));
     cluster.expect(&format!("run logs t --since {time}"), exit::OK, "bytes of output were dropped here");
+    // These 1,700 lines of 29 bytes are about 48 KiB of the 64 KiB limit.
     assert!(
         stdout(&cluster, "run logs t").ends_with(&lines(98_300..100_000)),
         "three quarters of the limit hold the newest output"
@@ -192,7 +193,8 @@ fn syslog_ng_ships_each_line_once_with_its_labels() {
         format!("{}\n", event["line"].as_str().unwrap())
     };
     assert_eq!(next_line(), "attempt 1\n");
-    // Each batch fills several segment files, but stays below the limit. Together the batches are ten times the limit.
+    // The node stores output in segment files. Each batch of 31 KiB fills several of them, but stays below the limit of
+    // 64 KiB. Together the batches are ten times the limit.
     for batch in 0..20 {
         let text = lines(batch * 1100..(batch + 1) * 1100);
         // The writes end in the middle of lines.

@@ -10,7 +10,7 @@ use crate::{
     test_cluster::{TIMEOUT, TestCluster, corrupt_file, start_with_package, stop_all},
 };
 
-/// Deletes the packages and the package store of both running nodes.
+/// Deletes all package files from the disks of both running nodes. The records in the store stay.
 fn wipe(cluster: &TestCluster) {
     for dir in ["n1/icp", "n1/icp-store", "n2/icp", "n2/icp-store"].map(|dir| cluster.dir.path().join(dir)) {
         assert!(Command::new("chmod").args(["-R", "u+w"]).arg(&dir).status().unwrap().success());

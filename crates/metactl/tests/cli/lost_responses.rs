@@ -138,7 +138,9 @@ async fn run_all(fault: Fault) {
         }
         // Retries must not have created an extra run or generation.
         match line {
+            // One run for each of the two `run submit` commands.
             "run cancel first" => assert_eq!(cluster.json("run list").await.as_array().unwrap().len(), 2),
+            // The apply created generation 1.
             "deployment restart service" => {
                 assert_eq!(cluster.json("deployment describe service").await["generation"], 2);
             }

@@ -56,7 +56,8 @@ async fn the_mirror_copies_keys_and_leases_and_follows_concurrent_writes() {
     };
     let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
     let target = EtcdKv::connect([&stores.to], Default::default()).unwrap();
-    // Write more keys than fit into one page or one transaction.
+    // Write more keys than fit into one page (1,000) or one transaction (128). The value of `big` alone exceeds the
+    // 256 KiB that the mirror writes in one batch.
     for i in 0..1_100 {
         put(&source, &format!("app/{i:04}"), &format!("value {i}")).await;
     }
@@ -157,6 +158,7 @@ async fn a_write_that_the_target_rejects_is_reported_as_the_targets_error() {
             break line;
         }
     };
+    // Wait for the initial copy of the empty source. Then make the target reject puts, as if it were full.
     line_with("copied 0 keys").await;
     raise_alarm(&target_replica, AlarmType::Nospace).await;
     put(&source, "k", "v").await;
@@ -176,7 +178,7 @@ async fn the_records_of_a_running_cluster_are_not_overwritten() {
         to: target_replica.client_addr().to_string(),
     };
     put(&EtcdKv::connect([&stores.to], Default::default()).unwrap(), "/node/n1", "{}").await;
-    // The target has a node record, so a prefix that covers the cluster's records is rejected.
+    // The target has a node record and the source has none, so a mirror whose prefix covers `/node/` would delete it.
     for (prefix, expected) in [("", exit::CONFLICT), ("/", exit::CONFLICT), ("/app/", exit::OK)] {
         let (code, printed) = stores.run(&["--once", "--overwrite", "--prefix", prefix]).await;
         assert_eq!(code, expected, "{printed}");

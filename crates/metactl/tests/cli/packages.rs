@@ -29,7 +29,7 @@ async fn a_damaged_copy_is_found_and_repaired() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_package_is_pulled_and_waited_for() {
     let (cluster, mut nodes) = start_with_package().await;
-    // Create the package again, this time only for n1 and n2.
+    // The package was created for all nodes. Create it again, only for n1 and n2.
     assert_eq!(cluster.ctl("icp remove lib:1.0 --wait").await.code, 0);
     let create = format!("icp create lib:1.0 --nodes n1,n2 {}", cluster.dir.path().join("tree").display());
     assert_eq!(cluster.ctl(&create).await.code, 0);
@@ -48,10 +48,11 @@ async fn a_package_is_pulled_and_waited_for() {
         .exits("icp wait lib:1.0 --nodes n1,n9", exit::NOT_FOUND, "no node n9; live nodes: n1, n2, n3")
         .await;
     cluster.exits("icp pull lib:1.0 --node n9", exit::NOT_FOUND, "live nodes: n1, n2, n3").await;
+    // `d1` is the dispatcher.
     cluster.exits("icp pull lib:1.0 --node d1", exit::USAGE, "not a node").await;
     cluster.exits("icp pull lib:9.0 --node n3", exit::NOT_FOUND, "there is no package lib:9.0").await;
 
-    // A package that stays CREATING cannot be pulled, and waiting for it times out.
+    // The package `slow:1` stays CREATING. It cannot be pulled, and waiting for it times out.
     cluster.add_stuck_package().await;
     let output = cluster
         .exits("icp wait slow:1 --timeout 300ms", exit::UNAVAILABLE, "slow:1 is CREATING, on 0 of 1 nodes")
@@ -140,7 +141,7 @@ async fn remove_supports_a_dry_run_and_explains_a_rejection() {
     assert_eq!(forced["refs"], before);
     assert_eq!(cluster.json("icp refs lib:1.0").await, before, "a dry run changes nothing");
 
-    // A rejected removal prints the package's references and the reason.
+    // A rejected removal prints the package's references and the reason. `slow:1` stays CREATING, and has no references.
     cluster.add_stuck_package().await;
     for line in ["icp remove slow:1", "icp remove slow:1 --dry-run"] {
         assert_eq!(

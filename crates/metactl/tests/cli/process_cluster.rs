@@ -121,8 +121,10 @@ impl ProcessCluster {
         let mut options = ClusterOptions::new(replicas, dispatchers, nodes)
             .java(JAVA)
             .share(dir.path())
+            // A job counts as created only once it creates `JOB_CREATED_FILE`.
             .set("engine.process.created", "signal")
             .set("node.slots", "4")
+            // A short lease, so that the jobs of a killed node soon move.
             .set("node.lease", "4s")
             .set("node.keep-alive", "500ms")
             .set("node.lease.margin", "1s");

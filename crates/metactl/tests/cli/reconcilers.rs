@@ -67,7 +67,8 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
     assert!(initial["took-ms"].is_number() && initial["rounds"].as_u64().unwrap() > 0, "{initial}");
     let action_count = |row: &Value, kind: &str| row["did"][kind].as_u64().unwrap_or_default();
     let (n1, n2) = ("n1", "n2");
-    // Wait only for a round, and not for an action: if n1 coordinated the create, its agent had nothing to do.
+    // `package-agent` manages a node's copies. Wait only for a round, and not for an action: if n1 coordinated the create
+    // of `lib:1.0`, its agent had nothing to do.
     wait_for_row(&cluster, n1, "package-agent", |row| row["last-run"].is_u64()).await;
 
     let table = cluster.ok("cluster status --verbose").await;
@@ -125,7 +126,7 @@ async fn an_unresponsive_node_causes_a_warning_and_hides_no_other_reconciler() {
         "the dispatcher's reconcilers are still listed: {status}"
     );
 
-    // If no node of several responds, one warning about the dispatcher replaces the warnings about the nodes.
+    // If there are several nodes and none responds, one warning about the dispatcher replaces those about the nodes.
     let _second = silent_node(&cluster, "second").await;
     let warnings = cluster.json("cluster status").await["warnings"].to_string();
     assert!(

@@ -99,6 +99,7 @@ async fn output_shows_rest_states_escapes_control_characters_and_handles_a_close
     let (_dir, replica) = lone::replica().await;
     let ctl = Ctl(replica.client_addr().to_string());
     let checks = move || {
+        // The job's name has the escape sequence that clears the screen, and a NUL.
         let name = "Evil\u{1b}[2J\0Main";
         write_records(&ctl, name);
         a_job_with_a_cancel_request_is_cancelling(&ctl);

@@ -43,6 +43,7 @@ fn wait_fails_if_the_job_record_has_expired(cluster: &ProcessCluster) {
     let job = cluster.wait_for_job_state("expired", "FINISHED");
     cluster.ctl.ok(&["del", &format!("/job/{job}")]);
     cluster.expect("run wait expired --timeout 10s", exit::NOT_FOUND, "no longer retained");
+    // The run's record is still there, so a repeated submission is a replay, and has no job to wait for.
     for flag in ["--wait", "--follow"] {
         cluster.expect_submit(&submission(flag), exit::NOT_FOUND, "no longer retained");
     }
@@ -65,6 +66,7 @@ fn wait_exits_with_the_jobs_result(cluster: &ProcessCluster) {
         ("fail", FakeJob::Fails, exit::JOB_FAILED, "jobState: FAILED"),
         ("throw", FakeJob::FailsBeforeCreation, exit::JOB_FAILED, "boom"),
     ] {
+        // The job of `finish` prints this argument, which `run logs` shows below.
         let submission = Submission::new(trigger, job).flags(&["--wait"]).program_arg("a b");
         cluster.expect_submit(&submission, code, expected);
         // Repeating the submission does not run the job again. It reports the same result, and so does `run wait`.
@@ -73,6 +75,7 @@ fn wait_exits_with_the_jobs_result(cluster: &ProcessCluster) {
     }
     assert_eq!(cluster.ctl.ok(&["run", "logs", "finish"]), "a b");
     cluster.expect("run logs fail --stderr", exit::OK, "it broke");
+    // The job of `fail` wrote nothing to stdout, and the 9 bytes of "it broke\n" to stderr.
     for flags in ["", " -f"] {
         cluster.expect(
             &format!("run logs fail{flags}"),
@@ -138,7 +141,8 @@ fn a_deleted_run_stays_deleted(cluster: &ProcessCluster) {
     cluster.expect_submit(&submission, exit::CONFLICT, "deleted");
     cluster.expect("run delete nosuch", exit::NOT_FOUND, "nosuch");
 
-    // Deleting a completed run leaves its job running, and a waiting client keeps waiting for the job.
+    // A run completes when its job is created. Deleting a completed run leaves its job running, and a waiting client keeps
+    // waiting for the job.
     let never = cluster.path("never");
     cluster.expect_submit(&Submission::new("made", FakeJob::WaitsFor(&never)), exit::OK, "made");
     let job = cluster.wait_for_job_state("made", "RUNNING");
@@ -150,6 +154,7 @@ fn a_deleted_run_stays_deleted(cluster: &ProcessCluster) {
     assert_exit("wait", &waiting.wait_with_output().unwrap(), exit::JOB_CANCELLED, "CANCELED");
 }
 
+/// The nodes have the variable with an empty value. A job that inherited it would print an empty line instead of "unset".
 fn a_job_does_not_inherit_the_flink_urls(cluster: &ProcessCluster) {
     let submission = Submission::new("variable", FakeJob::PrintsVariable(FLINK_URLS)).flags(&["--wait"]);
     cluster.expect_submit(&submission, exit::OK, "FINISHED");

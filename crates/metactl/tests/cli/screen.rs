@@ -37,12 +37,14 @@ fn add_node(store: &str, name: &str, version: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_fits_a_terminal_and_is_complete_in_a_pipe() {
     with_replica(|store| {
+        // Each character of this version is two columns wide.
         add_node(store, "n1", "日本語の版");
         add_node(store, "n2", "0.1.0");
         let list = |variables: &str, columns| {
             Session::on_terminal(&format!("{variables} {store} node list"), Size { columns, rows: 24 })
                 .until_line_with("n2")
         };
+        // An empty `NO_COLOR` leaves colour on. `NO_COLOR=1` and `TERM=dumb` turn it off.
         let coloured = list("NO_COLOR=", 80);
         let green_alive = "\x1b[32malive\x1b[0m";
         assert!(coloured.contains(green_alive), "{coloured:?}");
@@ -129,6 +131,7 @@ async fn package_progress_is_one_line_on_a_terminal_and_events_in_a_pipe() {
         let (progress, after) = printed.rsplit_once(ERASE_LINE).expect(&printed);
         assert!(progress.contains("lib:1: ") && !printed.contains("\"event\""), "{printed:?}");
         assert!(!after.contains("lib:1: n1"), "the progress line is cleared: {printed:?}");
+        // `UploadNewICPDone` is the event for a node that has finished its copy.
         let printed = Session::on_pipe(&create("2")).until_line_with("lib:2 READY");
         assert!(printed.contains("UploadNewICPDone") && !printed.contains(['\x1b', '\r']), "{printed:?}");
     });

@@ -25,7 +25,8 @@ use crate::{
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 
-/// A replica, a dispatcher and a node. The user's home has `ca.crt` and `admin.toml`, which lists only the replica.
+/// A replica, a dispatcher and a node. The user's home has `ca.crt` and the context file `admin.toml`, whose only address
+/// is that of the replica.
 struct Secured {
     user: User,
     pki: TestPki,
@@ -69,7 +70,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
             listen_node: Some(any_port),
             java: "/no/such/java".into(),
             min_free: ByteSize(0),
-            // This binary cannot act as a job guard.
+            // A sandbox needs a job guard (the supervisor of a job), and the test binary cannot act as one.
             sandbox: SandboxConfig { mode: "off".into(), ..SandboxConfig::default() },
             ..HostConfig::default()
         };
@@ -88,6 +89,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
     let (kv, host) = client_and_host("n1", Role::Node);
     let options = NodeOptions { name: "n1".into(), slots: 1, host, ..NodeOptions::default() };
     let node = Node::start(kv, options, shutdown.clone()).await.unwrap();
+    // A process has a session once it has registered in the store.
     for mut session in [dispatcher.session.clone(), node.session()] {
         tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
     }
@@ -102,6 +104,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
     // A client without TLS gets an error that lets it fail over, and not a final rejection.
     let options = EtcdOptions { call_timeout: Duration::from_secs(1), ..EtcdOptions::default() };
     let plain_client = EtcdKv::connect([&cluster.store], options).unwrap();
+    // Any request would do.
     let error = plain_client.lease_time_to_live(1).await.unwrap_err();
     assert!(!matches!(error, KvError::Rejected { .. }), "a client must try its other endpoints: {error}");
 
@@ -136,6 +139,7 @@ impl Secured {
         self.admin(line, "")
     }
 
+    /// These commands look up the addresses of members or dispatchers in the store. Later scenarios use `k` and `base:1`.
     fn addresses_from_the_store_use_tls(&self) {
         self.admin("put k v", "OK");
         self.admin("endpoint health --cluster", &format!("https://{}", self.store));
@@ -154,6 +158,7 @@ impl Secured {
         for line in ["FAILED  layout", "FAILED  capacity", "ok      versions", "ok      ports"] {
             assert!(report.contains(line), "{report}");
         }
+        // The home directory has no backup yet. The command keeps failing after the save, because of the other items.
         check("--backups .", "has no complete backup of this cluster");
         self.admin("backup save saved", "saved");
         check("--backups saved", "ok      backups");
@@ -195,6 +200,7 @@ impl Secured {
 
     fn a_token_grants_only_its_role(&self) {
         let user = &self.user;
+        // Each token belongs to a user who is named after the role.
         for role in ["viewer", "submitter"] {
             let token = user.run(&format!("--context admin.toml token create {role} --role {role}")).stdout;
             let context =
@@ -236,6 +242,7 @@ impl Secured {
 
     fn a_team_owns_what_its_member_creates(&self) {
         self.admin("team create pay --private", "team pay is private");
+        // The first `submitter` is the user from `a_token_grants_only_its_role`, and the second is the role in the team.
         self.admin("team add pay submitter --role submitter", "has the role");
         self.user.expect("--context admin.toml team remove pay ..", exit::USAGE, "is not a valid name");
         let member = |line: &str, code, text| {
@@ -244,12 +251,14 @@ impl Secured {
         member("team list", exit::OK, "submitter=submitter");
         member(&format!("--team pay run submit --trigger-id paid -p 9 {JAR}"), exit::OK, "paid");
         member("run status paid", exit::OK, "team: pay");
+        // The team is private, so a former member no longer sees its run.
         self.admin("team remove pay submitter", "removed");
         member("run status paid", exit::NOT_FOUND, "paid");
         self.user.expect("--context admin.toml team delete pay", exit::CONFLICT, "still owns");
         self.admin_ok("run delete paid");
     }
 
+    /// Each request names the missing package `absent:1`, so its local file `rates.jar` must not become a package.
     fn a_rejected_request_uploads_nothing(&self) {
         self.user.write("rates.jar", "rates");
         let run = format!("run: {{jar: {JAR}, classpath: [./rates.jar, absent:1]}}");
@@ -333,7 +342,7 @@ impl Secured {
     }
 
     fn a_revoked_server_is_rejected(&self) {
-        // Only the client gets this CRL. With it, the servers would reject each other.
+        // This CRL revokes the replica and the dispatcher. Only the client gets it, or the servers would reject each other.
         let served = ["r1.crt", "d1.crt"].map(|name| self.pki.ca_file().with_file_name(name));
         let user = &self.user;
         std::fs::create_dir(user.path("team")).unwrap();
@@ -369,6 +378,7 @@ impl Secured {
     }
 
     fn each_side_of_a_mirror_has_its_own_tls_settings(&self, plain: &str) {
+        // The prefix matches only the key `k`, which an earlier scenario wrote. `plain` is a replica without TLS.
         let (store, once) = (&self.store, "mirror --once --overwrite --prefix k");
         self.user.expect(
             &format!("--endpoints {plain} {once} --from-context admin.toml"),
@@ -393,6 +403,7 @@ impl Secured {
                 && !status.contains("reconciler status"),
             "{status}"
         );
+        // Overwrite each process's certificate with one that expires soon. The processes reload their files.
         let processes = [("r1", Role::Replica), ("d1", Role::Dispatcher), ("n1", Role::Node)];
         for (name, role) in processes {
             let mut request = TestPki::request(name, Some(role));

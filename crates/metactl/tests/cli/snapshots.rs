@@ -11,6 +11,7 @@ fn metactl(args: &[&str]) -> CommandResult {
     Command::new(env!("CARGO_BIN_EXE_metactl")).args(args).output().unwrap().into()
 }
 
+/// A frozen cluster runs no job until `metactl cluster unfreeze`, because jobs may have ended since the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
     let (dir, replica) = lone::replica().await;
@@ -23,6 +24,7 @@ async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
 
     let commands = tokio::task::spawn_blocking(move || {
         assert_eq!(metactl(&["--endpoints", &endpoint, "put", "k", "v"]).code, 0);
+        // A run's record makes the restore freeze the cluster.
         assert_eq!(metactl(&["--endpoints", &endpoint, "put", "/run/t1", "{}"]).code, 0);
         let CommandResult { code, stdout: saved, stderr } =
             metactl(&["--endpoints", &endpoint, "snapshot", "save", &file]);
@@ -46,7 +48,8 @@ async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
                 "{stderr}"
             );
         }
-        // The restore adds a billion to the revision, and never overwrites a data directory.
+        // The restore adds a billion to the snapshot's revision 3, and one more for the record that freezes the cluster.
+        // A second restore does not overwrite the data directory.
         let restore = ["snapshot", "restore", &file, "--set", &data_dir, "--set", initial];
         let CommandResult { code, stdout, stderr } = metactl(&restore);
         assert!(code == 0 && stdout.contains("begins at revision 1000000004"), "{stdout}{stderr}");
@@ -98,6 +101,7 @@ fn etcd_snapshots_and_database_files_are_verified_and_restored() {
         code == exit::FAILED && stderr.contains("offset 32768: the snapshot ends without a checksum"),
         "{stderr}"
     );
+    // The restore does not bump the revision of etcd data that has no node, package, run or job records.
     let CommandResult { code, stdout, stderr } =
         metactl(&["snapshot", "restore", &db, "--skip-hash-check", "--set", &data_dir]);
     assert!(code == 0 && stdout.ends_with("begins at revision 3\n"), "{stdout}{stderr}");

@@ -1,5 +1,5 @@
 //! Tests that each flag of `metactl run submit` reaches the job's spec, both with a local JAR and with the id of an
-//! uploaded JAR.
+//! uploaded JAR. Also tests repeated submissions, invalid input, and the cancellation of a job that is still waiting.
 
 use std::time::Duration;
 
@@ -58,6 +58,7 @@ async fn each_flag_reaches_the_job_spec() {
             )
             .await;
     }
+    // `./nosuch.jar` is a local path. The other two are JAR ids, with and without Flink's upload directory.
     cluster.exits("run submit ./nosuch.jar", exit::USAGE, "there is no file ./nosuch.jar").await;
     cluster
         .exits("run submit /flink-web-upload/nosuch.jar", exit::NOT_FOUND, "there is no JAR \"nosuch.jar\"")

@@ -140,7 +140,8 @@ async fn wait_for_exit(child: Child) -> CommandResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_create_resumes_on_another_node_without_uploading_everything_again() {
-    // If the dispatcher ran on the lost host, the client's connection stays open but silent. Test both cases.
+    // The client's stalled connection is either closed, or stays open but silent. The second case stands for a dispatcher
+    // that ran on the lost host.
     for is_silent in [false, true] {
         let mut killable = KillableCluster::start(&["n1", "n2"]).await;
         let (child, proxy, original) = killable.stalled_create().await;
@@ -202,6 +203,7 @@ async fn a_register_continues_on_another_node() {
     let mut killable = KillableCluster::start(&["n1", "n2", "n3"]).await;
     let (child, original) = killable.stalled_register().await;
     let lost = &original.coordinator.node;
+    // Kill the coordinator. Then revoke the lease of n3, so that the new coordinator does not wait for it.
     killable.kill(lost).await;
     killable.kill("n3").await;
     let result = wait_for_exit(child).await;
@@ -219,7 +221,7 @@ async fn a_register_continues_on_another_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_jar_upload_continues_on_another_node() {
     let mut killable = KillableCluster::start(&["n1", "n2", "n3"]).await;
-    // With two crashed nodes, n1 coordinates and waits for its second target.
+    // An upload needs two copies. n2 and n3 crash but stay registered, so n1 coordinates and waits for the second copy.
     for node in ["n2", "n3"] {
         killable.nodes.get_mut(node).unwrap().crash().await;
     }
