@@ -17,6 +17,7 @@ struct Load {
 /// Returns a vertex whose two subtasks have run for `seconds`, at 100 records a second.
 fn vertex(id: &str, inputs: &[&str], seconds: f64, Load { busy, backpressured }: Load) -> VertexReading {
     let records = Some(seconds * 100.0);
+    // Flink sums the times of the subtasks, so each second adds 2000 ms.
     let ms = |share: f64| Some(seconds * 2000.0 * share);
     VertexReading {
         id: id.into(),
@@ -55,6 +56,7 @@ const IDLE: [Load; 3] = [Load { busy: 0.1, backpressured: 0.0 }; 3];
 #[test]
 fn rates_are_exact_although_flink_reports_stale_counters() {
     let mut meter = Meter::default();
+    // One reading gives no rate. The last argument of `measure` is only the sample's timestamp.
     assert_eq!(
         meter.measure(&pipeline(At { now_s: 100, run_s: 5.0 }, IDLE), 0).totals.records_in_per_second,
         None
@@ -77,6 +79,8 @@ fn a_restart_or_a_missing_task_manager_gives_no_rate_instead_of_a_wrong_one() {
     let mut incomplete = pipeline(At { now_s: 110, run_s: 60.0 }, IDLE);
     incomplete.vertices[0].records_read = None;
     let restarted = Reading { restarts: Some(1), ..pipeline(At { now_s: 110, run_s: 51.0 }, IDLE) };
+    // After a reading with 50 s of running: the counters have gone back, a counter is missing, or Flink reports a
+    // restart.
     for next in [pipeline(At { now_s: 110, run_s: 2.0 }, IDLE), incomplete, restarted] {
         let mut meter = Meter::default();
         meter.measure(&pipeline(At { now_s: 100, run_s: 50.0 }, IDLE), 0);
@@ -159,7 +163,7 @@ fn checkpoints_that_wait_for_the_store_are_not_stalled() {
     };
     let reading = Reading { is_running: true, checkpoints, ..Reading::default() };
     let mut judge = Judge::default();
-    // The store is down for 600 s. The stall timeout of 60 s starts only afterwards.
+    // No new checkpoint ever completes. The store is down for 600 s, and the stall timeout of 60 s starts only afterwards.
     let first_stalled = (0..1200).step_by(10).find(|second| {
         if *second <= 600 {
             judge.excuse_outage(second * 1000);
@@ -171,7 +175,8 @@ fn checkpoints_that_wait_for_the_store_are_not_stalled() {
 
 #[test]
 fn checkpoints_are_stalled_after_three_missed_checkpoint_cycles() {
-    // No checkpoint completes from second 100 to 460. A stall lasts three cycles, but at least 30 s.
+    // No checkpoint completes from second 100 to 460. That is a stall after three cycles, but at the earliest after 30 s.
+    // A cycle is the interval, or the longest checkpoint plus the minimum pause if that is longer.
     let outage = |change: fn(&mut CheckpointReading)| {
         problem_period(StalledCheckpoints, |second, reading, _| {
             if (100..460).contains(&second) {
@@ -190,7 +195,9 @@ fn checkpoints_are_stalled_after_three_missed_checkpoint_cycles() {
         None
     );
     assert_eq!(outage(|checkpoints| checkpoints.is_taking_savepoint = true), None);
+    // An interval of 0 means that checkpointing is disabled.
     assert_eq!(outage(|checkpoints| checkpoints.interval_ms = 0), None);
+    // If Flink may pause checkpoints during a backlog, only a checkpoint that hangs or fails is a stall.
     assert_eq!(outage(|checkpoints| checkpoints.pauses_in_backlog = true), None);
     let hanging = outage(|checkpoints| {
         checkpoints.pauses_in_backlog = true;
@@ -216,6 +223,7 @@ fn a_restore_and_the_first_checkpoint_may_take_long() {
             }
         })
     };
+    // The first checkpoint gets Flink's whole timeout of 600 s. After a failure, the usual 30 s apply.
     let [while_in_progress, after_a_failure] = [false, true].map(stall_period);
     assert_eq!(while_in_progress, None);
     assert_eq!(after_a_failure, Some(1040..=1490));
@@ -229,6 +237,8 @@ fn three_failures_in_close_succession_are_a_restart_loop() {
             reading.new_failures = (second % every == 0 && second <= until).into()
         })
     };
+    // A loop is three failures within 15 minutes. It ends after a quiet time as long as the span of the last three
+    // failures, but at least 60 s.
     assert_eq!(failures(10, 10), None);
     assert_eq!(failures(10, 300), Some(20..=350));
     assert_eq!(failures(300, 1500), Some(600..=2090));
@@ -261,6 +271,7 @@ fn a_job_that_reads_nothing_is_stuck_unless_it_is_idle() {
             }
         })
     };
+    // The job is reported after three minutes, and only if it is busy or backpressured meanwhile.
     assert_eq!(silent(Load { busy: 0.0, backpressured: 0.0 }), None);
     assert_eq!(silent(Load { busy: 0.0, backpressured: 1.0 }), Some(280..=990));
     assert_eq!(silent(Load { busy: 1.0, backpressured: 0.0 }), Some(280..=990));

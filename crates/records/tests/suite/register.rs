@@ -1,5 +1,8 @@
 //! Tests *register*, which creates a package from files that a user has already put on the nodes. The package becomes
 //! READY only if every live target has the same files, and nodes may delete the user's files only if it was READY.
+//!
+//! Each target node *inspects* its files and reports their digest. The coordinator then *announces* the manifest, and
+//! each target *adopts* its files as its copy of the package.
 
 use records::packages::{self, Progress, Remove, Reserve, Targets, was_ready};
 use records::record::{CopyState, Unit, UnitOrigin, UnitState};
@@ -29,6 +32,7 @@ fn stored(world: &World, unit: &UnitId) -> Unit {
     world.view().get(&records::keys::UnitKey::new(unit)).unwrap().unwrap().value
 }
 
+/// Announces the manifest whose digest is `digest-x`, and returns that digest.
 fn announce(world: &World, unit: &UnitId, op: &str) -> String {
     let (digest, manifest) = content("x");
     world.must(|view| packages::announce(view, unit, op, FIRST_EPOCH, &digest, &manifest));
@@ -125,6 +129,7 @@ fn only_a_target_of_a_register_in_progress_may_report_an_inspection() {
         .rejection_of(|view| packages::inspected(view, &report(&unit, &op, &a), "digest-x", PACKAGE_BYTES));
     assert_eq!(late.class, Class::UnitNotReady);
     assert_eq!(packages::inspections(&world.view(), &unit, &op).unwrap_err().class, Class::Fenced);
+    // The aborted register can be cleaned up once b has dropped the copy record that its inspection wrote.
     world.must(|view| packages::dropped(view, &report(&unit, &op, &b)));
     world.must(|view| packages::finish(view, &unit, &op));
 }
@@ -137,7 +142,7 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
     let a = world.server("a");
     let (id, op) = begin_register(&world, &a);
     assert!(!was_ready(&stored(&world, &id)), "CREATING");
-    // Force-removed while CREATING.
+    // Force-removed while CREATING. The clone shares the store, so `finish` frees `p:1` for the next register.
     let forced = World::clone(&world);
     forced.must(|view| packages::force_remove_as(view, &removal(&id), &records::ownership::Actor::ANONYMOUS));
     assert_eq!(stored(&forced, &id).state, UnitState::Purging);

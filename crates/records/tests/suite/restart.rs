@@ -1,5 +1,7 @@
 //! Tests restart strategies: a failed main() restarts after a delay, as often as its strategy allows. The loss of a
 //! node does not count as a failure.
+//!
+//! A job is *created* once its node has reported it as RUNNING. A failure before that is final.
 
 use records::jobs::{self, AfterFailure, Driven, Ending, MainFailed};
 use records::record::{Backoff, Exit, Job, JobState, RestartStrategy, RunResult};
@@ -19,7 +21,7 @@ fn failure(created: Created) -> MainFailed {
     let created = created == Created::Yes;
     let exit = Exit { code: Some(4), class: Some("MAIN_FAILED".into()), ..Exit::default() };
     let ending = Ending { state: JobState::Failed, exit, created, retention: 0, now_ms: 5 };
-    // `dice` is the random value for the jitter.
+    // `dice` is the random value for the jitter of the restart delay.
     MainFailed { ending, ran_ms: 10, dice: u32::MAX / 2 }
 }
 
@@ -58,6 +60,7 @@ fn a_failed_main_restarts_after_its_delay_until_no_attempt_is_left() {
     cluster.created(epoch);
     let repeated = jobs::created(&cluster.world.view(), &job(1), epoch, LATER_MS).unwrap();
     assert!(repeated.is_empty(), "a repeated report writes nothing");
+    // Plan an end of the job now, and commit it only after the failure.
     let late_end = jobs::ended(&cluster.world.view(), &job(1), epoch, &failure(Created::Yes).ending).unwrap();
     assert_eq!(cluster.fail(epoch, &failure(Created::Yes)), AfterFailure::Restarts { pause_ms: 1000 });
     assert_eq!(cluster.state(), JobState::Restarting);
@@ -67,7 +70,7 @@ fn a_failed_main_restarts_after_its_delay_until_no_attempt_is_left() {
     assert_eq!(record.last_failure.as_ref().and_then(|exit| exit.code), Some(4));
     let waiting = record.waiting.clone().unwrap();
     assert_eq!(waiting, "main() ended with exit code 4: restart 1 of 1, after a delay of 1000 ms");
-    // The owner key and the use are deleted. The pin keeps the package for the next start.
+    // The owner key and the node's use of the package are deleted. The job's pin keeps the package for the next start.
     let count = |prefix| cluster.world.view().count(prefix).unwrap();
     assert_eq!(count("/job-owner/"), 0);
     assert_eq!(count("/icp/use/"), 0);
@@ -90,6 +93,7 @@ fn a_failed_main_restarts_after_its_delay_until_no_attempt_is_left() {
     assert_eq!(record.attempt, 2);
     assert_eq!(record.failures, 1);
     assert_eq!(record.exit.and_then(|exit| exit.code), Some(4));
+    // The run (the client's submission) still succeeds, although its job has failed.
     let run_epoch = runs::run(&cluster.world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
     let result = cluster.world.must(|view| runs::advance(view, &advance_request(run_epoch)));
     assert_eq!(result, Advanced::Completed(RunResult::Jobid(job(1))), "the first attempt created the job");
@@ -105,7 +109,8 @@ fn a_failure_before_the_job_was_created_is_not_restarted() {
     let (_, epoch) = cluster.run();
     assert!(matches!(cluster.fail(epoch, &failure(Created::Yes)), AfterFailure::Restarts { .. }));
     assert!(cluster.record().is_created());
-    // After that, an attempt that fails before it creates the job counts as an ordinary failure.
+    // After that, an attempt that fails before it creates the job counts as an ordinary failure. Here it is
+    // final, because the only restart is used up.
     let (_, epoch) = cluster.run();
     assert_eq!(cluster.fail(epoch, &failure(Created::No)), AfterFailure::Over(JobState::Failed));
     assert_eq!(cluster.record().attempt, 2);
@@ -186,6 +191,7 @@ fn the_backoff_resets_after_a_long_attempt() {
     let restarts = |pause_ms| AfterFailure::Restarts { pause_ms };
     assert_eq!([fail_after_ms(0), fail_after_ms(0)], [restarts(100), restarts(300)]);
     assert!(cluster.record().waiting.unwrap().contains("restart 2 of 2 in a row"));
+    // An attempt that runs for `reset_ms` resets the delay and the count of restarts. One that is 1 ms shorter does not.
     assert_eq!([fail_after_ms(60_000), fail_after_ms(59_999)], [restarts(100), restarts(300)]);
     assert_eq!(fail_after_ms(59_999), AfterFailure::Over(JobState::Failed));
 }
@@ -202,9 +208,10 @@ fn an_attempt_that_is_released_unstarted_does_not_count_as_a_start_of_main() {
     assert_eq!(record.main_starts(), 0);
     assert_eq!(record.false_starts(), 1);
     assert!(record.ended_cleanly());
-    // The job avoids the node where it could not start, unless that is the only one.
+    // The job avoids the node where it could not start.
     let (other, epoch) = cluster.run();
     assert_ne!(node.me, other.me);
+    // Kill the first node. The job then returns to `other`, although it could not start there either.
     cluster.world.kill(if other.me == cluster.a.me { &cluster.b } else { &cluster.a });
     cluster.world.must(|view| {
         jobs::release_job(view, jobs::Release::new(&job(1), epoch, "no guard", NOW_MS).unstarted(None))
@@ -251,6 +258,7 @@ fn nodes_that_released_a_job_unstarted_are_tried_last_and_in_rotation() {
         "every node is tried once before any is tried again: {tried:?}"
     );
     assert_eq!(tried[..2], tried[3..], "the second round has the same order");
+    // `run` expects the job to be placed on a or b.
     cluster.world.kill(&c);
     cluster.run();
     assert_eq!(cluster.record().unfit, [], "a successful start clears the list of unfit nodes");

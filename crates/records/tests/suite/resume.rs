@@ -1,4 +1,4 @@
-//! Tests resuming a package operation whose coordinator is lost.
+//! Tests resuming a package operation whose coordinator is lost. The node that resumes it becomes the new coordinator.
 
 use records::Class;
 use records::keys::{CopyKey, UnitKey};
@@ -16,6 +16,7 @@ fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
     world.must(|view| packages::reserve_package(view, &request));
     world.must(|view| packages::present(view, &report(unit, "op-x", &a), PACKAGE_BYTES));
     world.must(|view| packages::failed(view, &report(unit, "op-x", &c), "no source"));
+    // The create cannot be resumed while its coordinator, node a, is alive.
     assert_eq!(
         world.rejection_of(|view| packages::resume(view, unit, "op-x", &b.me)).class,
         Class::WrongState
@@ -29,6 +30,7 @@ fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
         assert_eq!(world.must(|view| packages::resume(view, unit, "op-x", &b.me)), new_epoch);
     }
     assert!(world.commit(rival).is_none());
+    // Resuming has deleted the record of c's failed fetch.
     assert!(world.view().get(&CopyKey::new(unit, &c.me.node)).unwrap().is_none());
     assert!(matches!(packages::progress(&world.view(), unit, "op-x"), Ok(Progress::Waiting { .. })));
     assert_eq!(
@@ -45,6 +47,7 @@ fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
         Class::NotYet
     );
 
+    // The new coordinator receives the files, and is lost too after c has fetched them.
     let (digest, manifest) = content("x");
     world.must(|view| packages::announce(view, unit, "op-x", new_epoch, &digest, &manifest));
     world.must(|view| packages::present(view, &report(unit, "op-x", &c), PACKAGE_BYTES));

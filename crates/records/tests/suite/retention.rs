@@ -52,6 +52,7 @@ impl AdmittedRun {
             now_ms: 2,
         };
         self.world.must(|view| jobs::ended(view, &job(1), epoch, &ending));
+        // The completed run's record is attached to this lease, so revoking the lease expires the record.
         let run_lease = self.world.kv.grant(std::time::Duration::from_secs(60)).id;
         let run_epoch = runs::run(&self.world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
         let request = Advance {
@@ -71,6 +72,7 @@ impl AdmittedRun {
     }
 }
 
+/// Returns the same request with another parallelism.
 fn conflicting(stated: &StatedRequest) -> StatedRequest {
     StatedRequest { parallelism: Some(7), ..stated.clone() }
 }

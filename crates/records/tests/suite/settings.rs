@@ -56,6 +56,7 @@ fn the_minority_is_named_even_if_its_value_is_in_effect() {
     start(&world, "a", &[DAY]);
     assert_eq!(reported(&world, &observed), Vec::<String>::new());
     start(&world, "b", &[WEEK]);
+    // In a tie, the value with the higher `caution_rank` counts as the common one, so node a is named.
     let tie = "a: node a has job.retention = 1d, but b has 7d, and 7d decides what is deleted";
     assert_eq!(reported(&world, &observed), [tie]);
     start(&world, "c", &[DAY]);
@@ -84,8 +85,9 @@ fn a_process_that_has_left_is_named_only_while_its_value_is_in_effect() {
     assert_eq!(reported(&world, &observed), Vec::<String>::new());
 }
 
+/// Older releases publish no settings, except a replica's store quota and a dispatcher's `single_enable`.
 #[test]
-fn earlier_releases_are_compared_by_their_quota_and_their_mode() {
+fn older_releases_are_compared_by_store_quota_and_single_enable() {
     let (world, mut observed) = (World::default(), Observed::default());
     // A quota of 0 means that the replica has not reported one.
     let is_voter = true;
@@ -115,5 +117,6 @@ fn a_process_with_many_differing_settings_does_not_hide_another() {
     }
     let reasons = reported(&world, &Observed::default());
     assert_eq!(reasons.len(), MAX_REASONS_PER_KIND + 1, "the last reason summarizes the rest");
+    // The list is truncated, so it names every process once before it names any process twice.
     assert!(reasons[1].starts_with("c: "), "{reasons:?}");
 }

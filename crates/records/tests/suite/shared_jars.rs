@@ -10,16 +10,18 @@ use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, World, admit_request, job, report
 fn only_a_pinned_and_replicated_package_of_the_same_owner_is_shared() {
     let world = World::default();
     let (a, dispatcher) = (world.server("a"), world.dispatcher("d"));
+    // Only private packages whose name starts with `jar-` are shared.
     let request = Reserve { origin: UnitOrigin::Private, ..reserve("jar-x:1", "x", &a) };
     let package = PackageRef { unit: request.unit.clone(), op: request.op.clone() };
     world.must(|view| packages::reserve_package(view, &request));
     world.must(|view| packages::present(view, &report(&package.unit, &package.op, &a), PACKAGE_BYTES));
     world.must(|view| packages::ready(view, &package.unit, &package.op, FIRST_EPOCH));
-    // A cluster with fewer nodes needs fewer copies.
+    // The number of copies is capped by the number of nodes, so one copy is enough until node b joins.
     let needed_copies = 2;
     let shared = |actor: &Actor| shared_jar(&world.view(), "digest-x", actor, needed_copies).unwrap();
     assert_eq!(shared(&Actor::ANONYMOUS), None, "no run has pinned it");
 
+    // Admitting a run pins its package.
     world.admit(&admit_request("t", job(1), &package, &dispatcher));
     assert_eq!(shared(&Actor::ANONYMOUS).as_ref(), Some(&package));
     assert_eq!(shared(&Actor::restricted("bob")), None, "it has another owner");

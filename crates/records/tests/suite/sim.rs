@@ -8,6 +8,9 @@
 //! - a job runs twice at the same time;
 //! - a package becomes READY with too few copies;
 //! - a READY package disappears without a removal.
+//!
+//! A *planner* is a function that turns a view of the records into a transaction. A *trigger* is the idempotency key of
+//! a run. A *kept* job has `OnLostStore::Keep`: its main() keeps running while its node is partitioned from the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -117,6 +120,7 @@ impl Sim {
         let node = self.procs["n1"].clone().expect("n1 has just started");
         let package = self.world.package(id, &node, files);
         self.publish("n1", &package.unit, &package.op, files);
+        // Start to track the package. "begin" stands in for the name of a planner.
         self.check_ready_packages("begin");
     }
 
@@ -366,10 +370,11 @@ impl Sim {
     /// interruption since the reservation count.
     fn needed_copies(&self, found: &Stored<Unit>) -> usize {
         let view = self.world.view();
-        let lived = |node: &&String| {
+        // An incarnation is the revision at which the node registered.
+        let is_registered_since_reservation = |node: &&String| {
             nodes::current(&view, node).unwrap().is_some_and(|now| now.incarnation < found.create_revision)
         };
-        let live = found.targets.iter().filter(lived).count();
+        let live = found.targets.iter().filter(is_registered_since_reservation).count();
         match found.policy {
             Policy::All => live.max(1),
             Policy::Majority => live / 2 + 1,

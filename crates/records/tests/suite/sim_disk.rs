@@ -43,11 +43,13 @@ impl Sim {
         self.dir(node, unit).is_some_and(|dir| dir.op.as_deref() == Some(op) && !dir.damaged)
     }
 
+    /// Puts the operation's files into the package's directory on the node.
     pub fn publish(&mut self, node: &str, unit: &UnitId, op: &str, content: &str) {
         let dir = PackageDir { op: Some(op.into()), ..PackageDir::of_user(content) };
         self.disk.insert((node.to_owned(), unit.clone()), dir);
     }
 
+    /// Marks a user's files on the node as the copy of this register operation.
     pub fn adopt(&mut self, node: &str, unit: &UnitId, op: &str) {
         if let Some(dir) = self.disk.get_mut(&(node.to_owned(), unit.clone())) {
             *dir = PackageDir { op: Some(op.into()), adopted: true, ..dir.clone() };
@@ -61,6 +63,7 @@ impl Sim {
         }
     }
 
+    /// Returns true if a main() that uses this package is running on the node.
     pub fn runs_on(&self, node: &Proc, unit: &UnitId, op: &str) -> bool {
         self.mains.values().any(|main| {
             main.node == node.me
@@ -138,8 +141,8 @@ impl Sim {
         }
         if own_state != Some(CopyState::Fetching) {
             self.send("fetching", node, packages::fetching(&now, &report, NO_BYTES_YET), Effect::None);
-            let now = self.world.view().get(&CopyKey::new(unit, &node.me.node)).unwrap();
-            let is_recorded = now.is_some_and(|copy| {
+            let copy = self.world.view().get(&CopyKey::new(unit, &node.me.node)).unwrap();
+            let is_recorded = copy.is_some_and(|copy| {
                 copy.state == CopyState::Fetching && copy.incarnation == node.me.incarnation
             });
             // Half of the time, the download is left to a later step.
@@ -199,13 +202,15 @@ impl Sim {
         let view = self.world.view();
         for (key, copy) in view.all::<CopyKey>().unwrap() {
             let unit = view.get(&UnitKey::new(&key.unit)).unwrap();
-            let now = nodes::current(&view, &key.node).unwrap();
+            let live = nodes::current(&view, &key.node).unwrap();
             let Some(unit) = unit.filter(|unit| {
                 unit.op == copy.op && matches!(unit.state, UnitState::Creating | UnitState::Ready)
             }) else {
                 continue;
             };
-            if copy.state != CopyState::Present || now.is_none_or(|now| now.incarnation != copy.incarnation) {
+            if copy.state != CopyState::Present
+                || live.is_none_or(|live| live.incarnation != copy.incarnation)
+            {
                 continue;
             }
             let dir = self.dir(&key.node, &key.unit);

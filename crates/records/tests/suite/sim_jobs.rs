@@ -111,8 +111,8 @@ impl Sim {
         let owned =
             view.all::<JobOwnerKey>().unwrap().into_iter().map(|(key, _)| key.job).collect::<Vec<_>>();
         let all = view.all::<JobKey>().unwrap().into_iter().map(|(key, _)| key.job).collect::<Vec<_>>();
-        let any = self.one_in(4);
-        let Some(job) = self.pick(if any { &all } else { &owned }) else { return };
+        let from_all = self.one_in(4);
+        let Some(job) = self.pick(if from_all { &all } else { &owned }) else { return };
         let request = Cancel { job, reason: "cancel".into(), retention: 0, now_ms: 0 };
         self.send("cancel", &dispatcher, jobs::request_cancel(&view, &request), Effect::None);
     }
@@ -141,6 +141,7 @@ impl Sim {
         let (Some(by), Some((_, node))) = (self.alive(&DISPATCHERS), self.some_running()) else { return };
         let name = &node.me.node;
         self.send_now("drain", &by, nodes::drain(&self.world.view(), name, NOW_MS));
+        // Give the node a few steps to stop main() and release the job.
         for _ in 0..3 {
             self.work_of(&node);
         }
@@ -304,6 +305,7 @@ impl Sim {
                 me: node.me.clone(),
                 for_job: Some(job.clone()),
             };
+            // This plan is never sent. It only tests whether the package may still be fetched.
             if packages::fetching(view, &report, NO_BYTES_YET).is_err() {
                 self.given_up.insert((job.clone(), epoch));
                 let plan = jobs::ended(view, job, epoch, &ending_before_creation(JobState::Failed));
@@ -350,6 +352,7 @@ impl Sim {
         } else {
             packages::begin_use(view, &BeginUse { epoch: Some(epoch), ..begin(&program, job, node) })
         };
+        // The use was rejected, or the start fails at random.
         if begun.is_err() || self.one_in(12) {
             self.given_up.insert((job.clone(), epoch));
             let plan = jobs::release_job(
@@ -362,8 +365,8 @@ impl Sim {
             self.remove_in_between(node, &program);
         }
         self.send("begin_use", node, begun, Effect::None);
-        let fresh = self.view();
-        let plan = jobs::start_attempt(&fresh, job, epoch, NOW_MS);
+        let next_view = self.view();
+        let plan = jobs::start_attempt(&next_view, job, epoch, NOW_MS);
         self.send("start_attempt", node, plan, Effect::Start(job.clone(), epoch));
     }
 

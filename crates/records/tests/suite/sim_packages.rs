@@ -20,13 +20,14 @@ impl Sim {
         self.next += 1;
         let id = self.units[self.random_below(self.units.len())];
         let mut intent = reserve(id, &format!("{}", self.next), &node);
+        // There are only two contents, so that packages share manifests.
         let files = format!("c{}", self.random_below(2));
         intent.manifest = if self.one_in(2) { Some(content(&files)) } else { None };
         intent.uploading = intent.manifest.is_some() && self.one_in(2);
         let targets = [Targets::Live, Targets::Some(2), Targets::Named(vec!["n1".into()])];
         intent.targets = targets[self.random_below(targets.len())].clone();
         intent.policy = [Policy::All, Policy::Majority, Policy::Copies(2)][self.random_below(3)];
-        // The full simulation creates more private packages, so that some of them are garbage-collected.
+        // The full simulation (`Sim::new`) creates more private packages, so that some of them are garbage-collected.
         let is_full_simulation = self.units.len() > 2;
         let odds = if is_full_simulation { 2 } else { 4 };
         intent.origin = if self.one_in(odds) { UnitOrigin::Private } else { UnitOrigin::Icp };
@@ -68,6 +69,8 @@ impl Sim {
             return;
         }
         let Some((_, files)) = self.creates.get(&op).cloned() else {
+            // The record names this node as the coordinator, but the node is not running the create, for example because
+            // the response to its reservation was lost. It aborts the create.
             let stranded = packages::is_stranded(found, &node.me, |op| self.creates.contains_key(op));
             assert!(stranded, "{found:?}");
             return self.send(
@@ -137,6 +140,7 @@ impl Sim {
                     Effect::None,
                 );
             }
+            // Replace the failed target with another node, or abort if that is impossible.
             Ok(Progress::Failed { reason, .. }) => match packages::stand_in(view, unit, op, epoch) {
                 Ok(plan) if !plan.is_empty() => {
                     self.send("stand in", node, Ok(plan.map(drop)), Effect::None);
@@ -181,6 +185,7 @@ impl Sim {
                 _ => {}
             },
             UnitState::Ready => {
+                // A substitute is a node that is chosen to replace a lost copy.
                 let substitute = || packages::substitutes(view, unit, found).unwrap().contains(&node.me.node);
                 if copy.is_some() || dir_on_disk.is_some() || is_target || substitute() {
                     self.ensure_copy(node, unit, op, None);

@@ -47,6 +47,7 @@ impl Sim {
         intent.policy = Policy::All;
         intent.targets =
             if self.one_in(3) { Targets::Named(vec!["n1".into(), "n2".into()]) } else { Targets::Live };
+        // The content is empty, because a register uploads no files.
         let effect = Effect::RunCreate(intent.op.clone(), String::new());
         self.send("register", &node, packages::reserve_package(&view, &intent), effect);
     }

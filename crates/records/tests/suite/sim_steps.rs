@@ -179,11 +179,12 @@ impl Sim {
         }
     }
 
-    /// Restarts all processes and stops losing messages. Panics unless all work in progress completes and leaves
-    /// nothing behind.
+    /// Starts the processes that are down, and stops losing messages. The first rounds still partition and drain nodes.
+    /// Panics unless all work in progress completes and leaves nothing behind.
     pub fn settle(&mut self) {
         self.faults_disabled = true;
         self.end_drains();
+        // A node that has begun a graceful shutdown stays registered until it crashes.
         for name in SERVERS {
             let me = self.procs[name].clone().map(|proc| proc.me);
             if me.is_some_and(|me| records::nodes::is_leaving(&self.world.view(), &me).unwrap()) {
@@ -242,7 +243,7 @@ impl Sim {
             self.work_of(&node);
             self.reap();
         }
-        // The run of a job may be deleted already.
+        // Take one random step for each run or job. There may be more jobs than runs, because runs can be deleted.
         let (runs, jobs) = (self.world.view().all::<RunKey>(), self.world.view().all::<JobKey>());
         for _ in 0..runs.unwrap().len().max(jobs.unwrap().len()) {
             self.drive_run();

@@ -44,7 +44,8 @@ fn next_node(cluster: &mut Cluster, id: &JobId) -> String {
 fn a_job_that_fails_quickly_rotates_through_the_nodes_until_an_attempt_runs_long_enough() {
     let mut cluster = with_slots(&[9, 8, 1]);
     let id = cluster.submit("u", Slots(1), json!({}));
-    // An attempt of 30 s is long enough: the job then returns to node 0, which has the most free slots.
+    // Each pair is the expected node and the run time of the attempt there. An attempt of 30 s is long enough: the job
+    // then returns to node 0, which has the most free slots.
     for (node, ran_ms) in [("0", 5), ("1", 5), ("2", 5), ("0", 5), ("1", 29_999), ("2", 30_000), ("0", 5)] {
         assert_eq!(next_node(&mut cluster, &id), node);
         cluster.fail_after_ms(&id, ran_ms);
@@ -69,7 +70,8 @@ fn a_task_manager_leaves_its_node_only_if_it_has_never_registered() {
     cluster.tick();
     let task_manager = &task_managers(&cluster, &id)[0];
     let first = cluster.owner(task_manager).unwrap();
-    // A TaskManager reports a run time of 0 if it has never registered with its JobManager.
+    // A TaskManager reports a run time of 0 if it has never registered with its JobManager. So it has registered before
+    // the first failure below, but not before the second.
     cluster.fail_after_ms(task_manager, 2_000);
     assert_eq!(next_node(&mut cluster, task_manager), first);
     cluster.fail_after_ms(task_manager, 0);
@@ -80,6 +82,7 @@ fn a_task_manager_leaves_its_node_only_if_it_has_never_registered() {
 fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     let mut cluster = with_flink_nodes(&["2.3"]);
     set_java(&cluster, "n0", Some("/bin/java"));
+    // The `old_plugin` fault is never cleared, because it excludes no job.
     set_fault(&cluster, "n0", &Fault::old_plugin("2.3"), Some("has an old plugin"));
     set_fault(&cluster, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
     let application = submit_application(&mut cluster, Slots(1));
@@ -93,6 +96,7 @@ fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     assert!(cluster.tick().contains(&application));
     let process_job = cluster.submit("u", Slots(1), json!({}));
     cluster.assert_waits(&process_job, "node n0 cannot start Java");
+    // `closed` means that the node takes no new process jobs.
     assert!(jobs::free_slots(&cluster.world.view(), None).unwrap()[&cluster.nodes["n0"].me].closed);
     set_fault(&cluster, "n0", &Fault::JAVA, None);
     assert_eq!(cluster.tick(), [process_job]);
@@ -123,6 +127,7 @@ fn an_application_with_its_own_java_uses_a_faulty_node_only_as_a_last_resort() {
 fn a_broken_node_claims_no_job_that_is_placed_on_it() {
     let mut cluster = with_slots(&[1]);
     let id = cluster.submit("u", Slots(1), json!({}));
+    // Run only the first half of a `tick`: the job is placed, but the node has not claimed it yet.
     cluster.now_ms += 1000;
     for dispatcher in 0..2 {
         cluster.run_scheduler(dispatcher, &cluster.world.view());
@@ -149,6 +154,7 @@ fn missing_java_is_reported_only_if_another_node_has_java() {
     let id = cluster.submit("u", Slots(1), json!({}));
     assert_eq!(next_node(&mut cluster, &id), "1");
 
+    // Now no node has Java.
     set_java(&cluster, "1", None);
     assert_eq!(reported(&cluster), []);
     let id = cluster.submit("u", Slots(1), json!({}));

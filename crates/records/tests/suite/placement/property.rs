@@ -31,6 +31,7 @@ struct TestJob {
     /// An index in `USERS`.
     user: usize,
     is_urgent: bool,
+    /// True if the job states a time limit.
     has_limit: bool,
     arrives: u64,
     lasts: u64,
@@ -55,7 +56,7 @@ struct Case {
     has_faulty_node: bool,
 }
 
-/// Generates 1 to 4 slots, with `least` to 4 GiB and CPUs.
+/// Generates 1 to 4 slots, with `least` to 4 GiB and CPUs. In a job's demand, 0 means that the job states no amount.
 fn resources(least: u64) -> impl Strategy<Value = Resources> {
     (1..=4_u64, least..=4, least..=4)
         .prop_map(|(slots, gib, cpus)| Resources::new(slots, gib * GIB, cpus * 1000))
@@ -142,6 +143,7 @@ fn run(case: &Case) {
     if case.has_faulty_node {
         cluster.start_in_zone(FAULTY_NODE, Capacity { slots: 8, gib: 4, cpus: 4 }, ZONES[0]);
     }
+    // Every submitted job, by id.
     let mut all = BTreeMap::new();
     // The tick at which each running job ends.
     let mut running = BTreeMap::<JobId, u64>::new();
@@ -184,6 +186,7 @@ fn run(case: &Case) {
         running.iter().filter(|(_, ends)| **ends <= tick).for_each(|(id, _)| cluster.finish(id));
         running.retain(|_, ends| *ends > tick);
         if tick == case.restart_at {
+            // Starting node 0 again kills its previous incarnation, whose jobs lose their owner.
             start(&mut cluster, 0);
             running.retain(|id, _| cluster.owner(id).is_some());
         }

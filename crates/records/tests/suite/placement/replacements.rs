@@ -31,6 +31,7 @@ pub fn upgrade(cluster: &Cluster) {
     }
 }
 
+/// Returns the epoch (fencing token) of the job's current owner.
 pub fn epoch(cluster: &Cluster, id: &JobId) -> i64 {
     cluster.world.view().created_at(&JobOwnerKey::new(id)).unwrap().unwrap()
 }
@@ -53,6 +54,9 @@ fn settle(cluster: &mut Cluster) {
 struct Standbys(u32);
 
 /// Starts an application with 1 GiB TaskManagers. Its JobManager takes 1600 MiB.
+///
+/// With `Standbys(0)` it uses 2.6 GiB of the quota. With `Standbys(1)` it uses 3.6 GiB, and 5.1 GiB once its standby
+/// JobManager runs.
 fn start_application(cluster: &mut Cluster, Standbys(standby): Standbys) -> JobId {
     let id =
         cluster.submit("u", Slots(1), json!({ "mode": "application", "memory": "1GiB", "standby": standby }));
@@ -69,6 +73,7 @@ fn drain_task_manager(cluster: &mut Cluster, id: &JobId) -> JobId {
     old
 }
 
+/// Releases a job, as its drained node does after it has stopped the process.
 fn release(cluster: &mut Cluster, id: &JobId) {
     let epoch = epoch(cluster, id);
     cluster.world.must(|view| jobs::release_job(view, Release::new(id, epoch, "drained", cluster.now_ms)));
@@ -86,6 +91,7 @@ fn a_job_manager_moves_to_its_standby_even_if_the_quota_is_used_up() {
     let id = start_application(&mut cluster, Standbys(1));
     let node = cluster.owner(&cluster.record(&id).standby_job(&id).unwrap()).unwrap();
     assert_ne!(cluster.owner(&id).unwrap(), node);
+    // The new quota is too small for two JobManagers.
     cluster.set_quota("u", json!({ "memory": "4GiB" }));
     kill_process(&cluster, &id);
     settle(&mut cluster);
@@ -117,6 +123,7 @@ fn a_standby_prefers_another_zone_than_that_of_its_job_manager() {
 
 #[test]
 fn a_standby_without_capacity_or_quota_holds_back_no_other_job() {
+    // One node has no capacity for the standby JobManager. Three nodes have, but then the quota is too small.
     for (nodes, quota, reason) in [(1, "100GiB", "the nodes are busy"), (3, "4GiB", "quota")] {
         let mut cluster = with_upgraded_nodes(nodes);
         cluster.set_quota("u", json!({ "memory": quota }));
@@ -137,6 +144,7 @@ fn a_standby_yields_its_quota_to_another_job_and_returns_after_it() {
     cluster.set_quota("u", json!({ "memory": "6GiB" }));
     let id = start_application(&mut cluster, Standbys(1));
     let standby = cluster.record(&id).standby_job(&id).unwrap();
+    // This job fits into the quota only without the standby JobManager.
     let other = cluster.submit("u", Slots(1), json!({ "memory": "2GiB" }));
     settle(&mut cluster);
     assert!(cluster.owner(&other).is_some() && is_cancelled(&cluster, &standby));
@@ -168,6 +176,7 @@ fn a_standby_keeps_its_capacity_while_its_job_manager_is_being_drained() {
     let id = start_application(&mut cluster, Standbys(1));
     let standby = cluster.record(&id).standby_job(&id).unwrap();
     let [old, new] = [&id, &standby].map(|job| cluster.owner(job).unwrap());
+    // With this job, the node that is not drained is too small for the standby and all other processes.
     cluster.submit("u", Slots(1), json!({ "memory": "1GiB" }));
     cluster.world.must(|view| nodes::drain(view, &old, NOW_MS));
     settle(&mut cluster);
@@ -177,14 +186,16 @@ fn a_standby_keeps_its_capacity_while_its_job_manager_is_being_drained() {
 }
 
 #[test]
-fn no_standby_is_added_that_an_earlier_dispatcher_would_remove() {
+fn no_standby_is_added_while_an_older_dispatcher_would_remove_it_again() {
     let mut cluster = with_upgraded_nodes(3);
     let id = start_application(&mut cluster, Standbys(1));
-    // This dispatcher supports replacements, but not standbys that yield their capacity.
+    // This dispatcher supports replacements, but not standbys that yield their capacity. Such a dispatcher removes the
+    // standby JobManager whenever a TaskManager is waiting.
     let earlier = cluster.world.dispatcher("earlier").me;
     let mut node = cluster.world.view().get(&NodeKey::new(&earlier.node)).unwrap().unwrap().value;
     node.advertise(Capability::REPLACEMENTS);
     cluster.world.must(|view| nodes::update(view, &earlier, &node));
+    // Make a TaskManager wait for the quota, and end the standby so that a new one is due.
     cluster.set_quota("u", json!({ "memory": "3GiB" }));
     kill_process(&cluster, &task_managers(&cluster, &id)[0]);
     cluster.finish(&cluster.record(&id).standby_job(&id).unwrap());
@@ -200,6 +211,7 @@ fn a_stale_dispatcher_does_not_cancel_the_standby_of_a_dead_job_manager() {
     let mut cluster = with_upgraded_nodes(3);
     let id = start_application(&mut cluster, Standbys(1));
     let standby = cluster.record(&id).standby_job(&id).unwrap();
+    // The standby exceeds the new quota, so a scheduler that still sees the JobManager alive plans to cancel it.
     cluster.set_quota("u", json!({ "memory": "4GiB" }));
     let stale = cluster.world.view();
     kill_process(&cluster, &id);
@@ -212,6 +224,8 @@ fn a_growing_application_counts_the_quota_of_its_standby_as_free() {
     let mut cluster = with_upgraded_nodes(3);
     cluster.set_quota("u", json!({ "memory": "6GiB" }));
     let id = start_application(&mut cluster, Standbys(1));
+    // The job graph needs 3 slots. The two additional TaskManagers fit into the quota only without the standby
+    // JobManager.
     let epoch = epoch(&cluster, &id);
     cluster
         .world
@@ -243,6 +257,7 @@ fn a_standby_never_shares_the_node_of_its_job_manager() {
 #[test]
 fn no_standby_or_replacement_starts_while_a_process_of_an_older_release_is_registered() {
     let mut cluster = with_upgraded_nodes(4);
+    // This dispatcher advertises no capabilities, like one of an older release.
     cluster.world.dispatcher("earlier");
     let id = start_application(&mut cluster, Standbys(1));
     drain_task_manager(&mut cluster, &id);
@@ -255,16 +270,17 @@ fn no_standby_or_replacement_starts_while_a_process_of_an_older_release_is_regis
 }
 
 #[test]
-fn a_replacement_succeeds_a_drained_task_manager() {
+fn a_replacement_takes_over_from_a_drained_task_manager() {
     let mut cluster = with_upgraded_nodes(3);
     let id = start_application(&mut cluster, Standbys(0));
     let old = drain_task_manager(&mut cluster, &id);
+    // TaskManager 1 is the drained one, and TaskManager 2 is its replacement.
     assert_eq!(readiness(&cluster, &id, "taskmanager-1"), Readiness::Starting);
     assert_eq!(readiness(&cluster, &id, "taskmanager-2"), Readiness::Ready);
     release(&mut cluster, &old);
     assert_eq!(cluster.record(&id).application().unwrap().task_managers, [2]);
     assert!(cluster.record(&old).state.is_terminal());
-    // TaskManager 2 continues the series of TaskManager 1, which it has replaced.
+    // The metrics of TaskManager 2 keep the number of TaskManager 1 in their labels, so that the series continue.
     assert_eq!(cluster.record(&task_managers(&cluster, &id)[0]).task_manager().unwrap().series_number(), 1);
 }
 
@@ -275,6 +291,7 @@ fn a_leaving_task_manager_that_crashes_is_reported() {
     let old = drain_task_manager(&mut cluster, &id);
     kill_process(&cluster, &old);
     settle(&mut cluster);
+    // Each dead TaskManager is reported by a key under this prefix.
     assert_eq!(cluster.world.view().snapshot().scan(format!("/flink-ha/{id}/dead/").as_bytes()).count(), 1);
 }
 
@@ -294,6 +311,7 @@ fn a_task_manager_without_quota_for_a_replacement_keeps_its_queue_position() {
     let mut cluster = with_upgraded_nodes(3);
     cluster.set_quota("u", json!({ "memory": "3GiB" }));
     let id = start_application(&mut cluster, Standbys(0));
+    // This job waits for the quota, and must not get the share that the TaskManager frees when it is released.
     let later = cluster.submit("u", Slots(1), json!({ "memory": "1GiB" }));
     let old = drain_task_manager(&mut cluster, &id);
     assert_eq!(readiness(&cluster, &id, "taskmanager-1"), Readiness::Unplaced);
@@ -304,7 +322,7 @@ fn a_task_manager_without_quota_for_a_replacement_keeps_its_queue_position() {
 }
 
 #[test]
-fn a_setting_chooses_a_standby_job_manager() {
+fn the_standby_option_and_the_flink_configuration_decide_on_a_standby_job_manager() {
     // A standby JobManager is not started if the JVM options name a fixed port.
     let port = ("env.java.opts.all", "-Dcom.sun.management.jmxremote.port=9999");
     // Each case has the option `standby`, a setting, and whether there is a standby JobManager. `None` is a rejection.
@@ -335,6 +353,7 @@ fn stored_standby_and_replacement_records_round_trip() {
     let JobRole::Standby(id) = standby.role() else { panic!("{standby:?}") };
     assert!(job.standby_job(&id).is_some());
     let application = job.application().unwrap();
+    // In the stored application, TaskManager 3 is replacing TaskManager 1 on a drained node.
     assert_eq!(application.needed_task_managers(), 1);
     assert_eq!(application.task_managers_for(1), 2);
     assert_eq!(json!(application)["keeps_standby_job_manager"], true);

@@ -24,15 +24,18 @@ use crate::world::{FullChecks, NOW_MS};
 const NODES: usize = 3;
 const PROCESSES_PER_NODE: u64 = 2;
 const APPLICATIONS: usize = 2;
-/// A job that its node cannot claim is placed again after two ticks.
+/// The cluster has settled after this many ticks without a write. Two are too few, because a job that its node cannot
+/// claim is placed again after two ticks.
 const QUIET_TICKS: usize = 3;
 
 /// A change or a fault. Its number is the index of an application or of a node.
 #[derive(Debug, Clone, Copy)]
 enum Event {
+    /// Cancels the application and submits it again.
     Upgrade(usize),
     CrashJobManager(usize),
     CrashTaskManager(usize),
+    /// Raises the application's parallelism by one, if the quota and the nodes have capacity for that.
     Grow(usize),
     Drain(usize),
     Cordon(usize),
@@ -77,6 +80,7 @@ impl Scenario {
         cluster.configuration.insert("jobmanager.memory.process.size".into(), "1g".into());
         cluster.set_quota("u", json!({ "memory": format!("{quota}GiB") }));
         let mut scenario = Self { cluster, applications: Vec::new(), quota };
+        // `Repair` starts every missing node, which here is all of them.
         scenario.apply(Event::Repair);
         for _ in 0..APPLICATIONS {
             let id = scenario.submit(1);
@@ -160,6 +164,7 @@ impl Scenario {
                     }
                     world.must(|view| nodes::cancel_drain(view, &node));
                 }
+                // The new nodes must advertise that they support standbys. This is unrelated to `Event::Upgrade`.
                 upgrade(&self.cluster);
             }
         }
@@ -198,6 +203,7 @@ impl Scenario {
         panic!("the cluster does not settle");
     }
 
+    /// Reports each running application's wanted parallelism as the slots of its graph, and grants them if possible.
     fn request_growth(&self) {
         let world = &self.cluster.world;
         for Application { id, parallelism } in
@@ -281,6 +287,7 @@ fn campaign_standbys_never_displace_a_needed_process() {
         max_shrink_iters: 64,
         ..Config::default()
     };
+    // The quota is 5 to 7 processes. The applications start with 4, or with 6 if both standbys run.
     let result = TestRunner::new(config).run(&(5..=7_u32, vec(events(), 4..9)), |(quota, history)| {
         let mut with_standbys = Scenario::new(quota, "true");
         let mut without_standbys = Scenario::new(quota, "false");

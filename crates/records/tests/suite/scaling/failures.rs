@@ -20,6 +20,7 @@ fn an_oscillating_load_does_not_cause_repeated_rescales() {
 fn a_busy_job_does_not_shrink_while_a_task_manager_is_unreachable() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 8, records_per_second: 100.0 });
     stream.run_secs(600);
+    // The counters of the unreachable TaskManager are missing for two hours.
     stream.run_secs_with(7200, |reading| {
         reading.vertices[ENRICH].records_read = None;
         reading.vertices[ENRICH].busy_ms = None;
@@ -43,7 +44,7 @@ fn a_busy_job_does_not_shrink_while_a_task_manager_is_unreachable() {
 fn nothing_is_decided_until_all_tasks_have_run_for_a_window() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 1, records_per_second: 100.0 });
     stream.run_secs_with(600, |reading| reading.is_running = false);
-    // The job is overloaded, but each restart comes before a whole window has been measured.
+    // The job is overloaded, but each restart comes before a whole window of 60 s has been measured.
     for _ in 0..10 {
         stream.run_secs(50);
         stream.restart();
@@ -58,6 +59,7 @@ fn nothing_is_decided_until_all_tasks_have_run_for_a_window() {
 fn a_job_with_few_or_no_records_shrinks_and_never_grows() {
     for rate in [0.0, 0.001] {
         let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 16, records_per_second: rate });
+        // An extreme ratio of output to input, as in the upstream bug.
         stream.operators[ENRICH].selectivity = 1e5;
         stream.run_secs(7200);
         assert_eq!(stream.slots_after_each_rescale(), [8, 4, 2, 1]);
@@ -74,6 +76,7 @@ fn a_source_without_a_lag_metric_scales_by_busy_time_and_a_late_lag_metric_is_no
     });
     assert!(stream.lag < 1.0 && stream.operators[SOURCE].parallelism == 1, "{:?}", stream.rescales);
 
+    // This job keeps up. Its lag metric appears after two minutes, with a constant value.
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 6, records_per_second: 100.0 });
     stream.run_secs_with(120, |reading| reading.vertices[SOURCE].lag_records = None);
     stream.run_secs_with(600, |reading| reading.vertices[SOURCE].lag_records = Some(5000));
@@ -84,6 +87,7 @@ fn a_source_without_a_lag_metric_scales_by_busy_time_and_a_late_lag_metric_is_no
 #[test]
 fn a_job_under_gc_pressure_reports_a_lack_of_memory_and_does_not_grow() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 4, records_per_second: 50.0 });
+    // Garbage collection takes half of the time, which overloads the job.
     stream.operators[ENRICH].capacity /= 2.0;
     stream.run_secs_with(3600, |reading| reading.garbage_collection = Some(0.5));
     assert_eq!(stream.rescales, []);
@@ -97,6 +101,7 @@ fn a_job_under_gc_pressure_reports_a_lack_of_memory_and_does_not_grow() {
 fn a_capacity_that_is_overestimated_at_low_load_causes_no_oscillation() {
     for rate in [60.0, 100.0, 150.0] {
         let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 24, records_per_second: rate });
+        // A subtask is four times as fast when it is nearly idle as at full load.
         stream.operators[ENRICH].contention = 4.0;
         stream.run_secs(20 * 3600);
         assert!(stream.rescales.len() <= 4 && stream.lag < 1.0, "{:?}", stream.rescales);
@@ -107,6 +112,7 @@ fn a_capacity_that_is_overestimated_at_low_load_causes_no_oscillation() {
 #[test]
 fn a_parallelism_fits_the_key_groups_and_the_free_slots() {
     // A subtask processes 20 records a second. The expected parallelism always divides the 12 key groups evenly.
+    // 99 available slots are no limit.
     for (rate, available_slots, expected) in
         [(66.0, 99, 6), (50.0, 99, 4), (150.0, 99, 12), (150.0, 11, 6), (150.0, 5, 4)]
     {

@@ -1,4 +1,9 @@
 //! Tests the autoscaler against a model of a job whose records flow at known rates.
+//!
+//! Unless a test changes them, these values apply. The autoscaler gets a *reading* of the job's metrics every 10 s, and
+//! judges the load over a window of 1 minute. It aims at 70% busy time and at most 24 subtasks. It shrinks a job after 30
+//! minutes of low load, by at most half at a time. A subtask of `enrich` processes 20 records a second.
+//! `lag < 1.0` means that the job has caught up.
 
 mod failures;
 mod model;
@@ -11,7 +16,7 @@ use self::model::{ENRICH, Operator, Pipeline, SINK, Stream};
 
 #[test]
 fn a_fivefold_load_increase_takes_at_most_two_rescales_and_its_lag_clears_in_ten_minutes() {
-    // The increase comes at each reading of a minute in turn.
+    // Try the increase at each of the six readings of a window.
     for offset in 0..6 {
         let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 2, records_per_second: 24.0 });
         stream.run_secs(120 + 10 * offset);
@@ -29,7 +34,7 @@ fn a_fivefold_load_increase_takes_at_most_two_rescales_and_its_lag_clears_in_ten
 }
 
 #[test]
-fn a_reason_names_the_lag_the_operator_and_the_change() {
+fn the_reason_for_a_rescale_names_the_lag_the_operator_and_the_change() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 4, records_per_second: 120.0 });
     stream.lag = 30_000.0;
     stream.run_secs(70);
@@ -43,6 +48,7 @@ fn campaign_growth_stops_at_a_hot_key_and_resumes_when_it_is_gone() {
         let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 2, records_per_second: rate });
         stream.operators[ENRICH].hot_share = hot_share;
         stream.policy.max_parallelism = 100;
+        // Run for more than a day, after which the autoscaler may retry a growth that has not helped.
         stream.run_secs(26 * 3600);
         assert!(stream.rescales.len() <= 2, "{:?}", stream.rescales);
         assert!(stream.reported_limit().contains("skewed"), "{}", stream.reported_limit());
@@ -109,12 +115,15 @@ fn a_job_does_not_shrink_while_it_works_off_a_lag() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 4, records_per_second: 5.0 });
     stream.lag = 15_000.0;
     stream.policy.scale_down_after = "30s".parse().unwrap();
+    // The job works off 75 records a second, so the lag lasts for 200 s.
     stream.run_secs(190);
     assert!(stream.lag > 0.0 && stream.rescales.is_empty(), "{:?}", stream.rescales);
 }
 
+/// The fixed sink is too slow for the input. But `enrich` gets no slots to grow, and passes on only 20 records a second,
+/// so the sink is 25% busy.
 #[test]
-fn an_operator_that_is_not_yet_busy_is_not_reported_as_a_limit() {
+fn an_operator_that_would_limit_the_job_only_after_a_rescale_is_not_reported() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 1, records_per_second: 100.0 });
     stream.operators[SINK].capacity = 80.0;
     stream.available_slots = 1;
@@ -145,6 +154,7 @@ fn a_paused_task_manager_is_no_reason_to_grow() {
     assert_eq!(stream.rescales, []);
 }
 
+/// A change of the policy's minimum or maximum does not wait for `scale_down_after`.
 #[test]
 fn new_limits_apply_without_a_delay() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 8, records_per_second: 100.0 });
@@ -159,6 +169,7 @@ fn new_limits_apply_without_a_delay() {
 #[test]
 fn a_job_shrinks_only_if_that_empties_a_task_manager() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 4, records_per_second: 10.0 });
+    // One subtask would be enough, but all four slots belong to one TaskManager.
     stream.slots_per_step = 4;
     stream.run_secs(7200);
     assert_eq!(stream.rescales, []);

@@ -12,6 +12,7 @@ use super::model::{Operator, Stream, Work};
 
 const RATE: f64 = 100.0;
 const READINGS_PER_HOUR: u32 = 360;
+/// The kinds of work that a generated source, or another operator, is drawn from.
 const SOURCES: [Work; 4] = [Work::InTask, Work::Fetches, Work::Ended, Work::OneSplit];
 const OTHERS: [Work; 6] =
     [Work::InTask, Work::Requests, Work::Requests, Work::Timers, Work::Windows(10), Work::Windows(25)];
@@ -19,6 +20,7 @@ const OTHERS: [Work; 6] =
 /// Generates graphs that keep up with `RATE`. The first operator is a source that reports its lag.
 fn graphs() -> impl Strategy<Value = Vec<Operator>> {
     let partitions_or_key_groups = select(vec![None, Some(12), Some(128)]);
+    // The loop below names the parts of this tuple.
     let operator = (
         vec(any::<Index>(), 0..3),
         any::<Index>(),
@@ -70,7 +72,7 @@ fn graphs() -> impl Strategy<Value = Vec<Operator>> {
     })
 }
 
-/// Runs `test` on each graph, with one of its operators that gets records and has not ended.
+/// Runs `test` on each graph. Its second argument is the index of a random operator that gets records and has not ended.
 fn check(test: impl Fn(Stream, usize)) {
     let cases = testkit::campaign_size(10, 300);
     let config = Config {
@@ -114,6 +116,7 @@ fn campaign_a_job_that_kept_up_recovers_from_a_bad_rescale_within_two_decisions(
                 stream.rescales
             );
         }
+        // Afterwards there is no further rescale, and the lag is less than 30 s of input.
         let count = stream.rescales.len();
         stream.run_secs(1800);
         assert!(
@@ -147,6 +150,7 @@ fn campaign_a_scale_up_that_did_not_help_is_not_repeated() {
 fn campaign_a_job_keeps_its_size_while_an_operator_is_down() {
     check(|mut stream, down| {
         stream.policy.scale_down_after = "10m".parse().unwrap();
+        // The outage starts before a scale-down can be due, and lasts beyond that time.
         stream.run_secs(480);
         let count = stream.rescales.len();
         stream.operators[down].shared_limit = 0.0;
@@ -176,6 +180,7 @@ fn campaign_a_healthy_job_reports_no_problem() {
         for _ in 0..READINGS_PER_HOUR {
             let rescales = stream.rescales.clone();
             stream.run_secs_with(10, |reading| {
+                // Every rescale restarts the job, but the model does not count restarts.
                 reading.restarts = Some(rescales.len() as u64);
                 let totals = meter.measure(reading, 0).totals;
                 assert_eq!(judge.observe(reading, &totals, None, reading.now_ms), [], "{rescales:#?}");

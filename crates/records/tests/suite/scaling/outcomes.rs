@@ -19,6 +19,7 @@ fn fetching(FetchingSource { parallelism, records_per_second: rate }: FetchingSo
 #[test]
 fn a_shrink_after_which_the_lag_grows_is_undone_and_not_repeated() {
     let mut stream = fetching(FetchingSource { parallelism: 2, records_per_second: 20.0 });
+    // Stay below a day, after which the autoscaler forgets the outcome of a rescale.
     stream.run_secs(20 * 3600);
     assert_eq!(stream.slots_after_each_rescale(), [1, 2]);
     assert!(stream.lag < 1.0 && stream.rescales[1].reason.ends_with("source waits for its fetches; 1 to 2"));
@@ -58,6 +59,7 @@ fn a_baseline_from_the_future_expires_within_a_day() {
 #[test]
 fn a_job_does_not_shrink_while_its_lag_grows() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 16, records_per_second: 100.0 });
+    // The source reads only a fifth of its input, so `enrich` looks nearly idle.
     stream.throttle = 20.0;
     stream.run_secs(7200);
     assert_eq!(stream.parallelism(), [1, 16, 1]);
@@ -79,8 +81,10 @@ fn a_job_with_a_blocked_sink_keeps_its_size_and_catches_up_afterwards() {
     assert!(stream.lag < 1.0, "{} {:?}", stream.lag, stream.rescales);
 }
 
+/// The first Flink window after a restart also holds the records that arrived during the pause, so it fires for longer.
+/// `policy.window` is unrelated: it is the time over which the autoscaler measures the load.
 #[test]
-fn the_long_window_after_a_restart_is_no_reason_to_grow() {
+fn a_large_first_flink_window_after_a_restart_is_no_reason_to_grow() {
     let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 4, records_per_second: 52.0 });
     stream.operators[ENRICH].work = Work::Windows(10);
     stream.policy.window = "30s".parse().unwrap();
@@ -93,6 +97,7 @@ fn the_long_window_after_a_restart_is_no_reason_to_grow() {
 
 #[test]
 fn a_job_grows_as_far_as_a_slow_database_needs_and_shrinks_when_that_has_recovered() {
+    // For `seconds`, a slow database reduces each subtask of `enrich` from 200 to `slow_capacity` records a second.
     for (slow_capacity, seconds) in [(2.0, 150), (2.0, 1500), (5.0, 1500), (0.5, 1500)] {
         let mut stream = Stream::pipeline(Pipeline { enrich_parallelism: 1, records_per_second: 20.0 });
         stream.policy.max_parallelism = 120;
@@ -115,7 +120,7 @@ fn a_job_grows_as_far_as_a_slow_database_needs_and_shrinks_when_that_has_recover
 #[test]
 fn a_busy_pipeline_does_not_hide_the_slow_fetches_of_another() {
     let mut stream = fetching(FetchingSource { parallelism: 1, records_per_second: 20.0 });
-    // A second source, which is always busy and may not be scaled.
+    // A second source, which may not be scaled. It reads in step with the first, 12 records a second, so it is 99% busy.
     stream.operators.push(Operator::new("other", &[], 12.1));
     stream.fixed.insert("other".into());
     stream.run_secs(90);

@@ -10,7 +10,8 @@ use records::scaling::{Autoscaler, Conditions, Outcome, slots};
 
 use super::model::{Operator, Stream, Work};
 
-/// The names of the recordings in `testdata/readings`. `model` describes the job of each.
+/// The names of the recordings in `testdata/readings`. A name says what limits the job: a broker's quota, asynchronous
+/// lookups, timers, windows or the sink's database. `bounded` also has inputs that end. `model` describes each job.
 const KINDS: [&str; 6] = ["quota", "lookups", "timers", "windows", "sink", "bounded"];
 
 /// Returns the readings of a recorded job, each with the name of its phase.
@@ -83,6 +84,8 @@ fn the_model_reports_what_flink_does() {
         let mut stream = model(kind);
         for lines in recording(kind).chunk_by(|(one, _), (other, _)| one == other) {
             let (phase, _) = &lines[0];
+            // Set the input rate of the phase. Only `sink` has the phases `limited` and `down`, in which its database
+            // limits operator 1.
             (stream.rate, stream.operators[1].shared_limit) = match phase.as_str() {
                 "healthy" => (20.0, f64::INFINITY),
                 "overloaded" => (60.0, f64::INFINITY),
@@ -102,13 +105,14 @@ fn the_model_reports_what_flink_does() {
                     .all(|(real, modelled)| (real - modelled).abs() < 0.15);
                 assert!(is_close, "{id} of {kind}, {phase}: Flink has {real:.2?}, the model {modelled:.2?}");
             }
-            let used = |reading: &Reading| {
+            // The model must also need as many slots as the real job.
+            let slots_of = |reading: &Reading| {
                 slots(
                     &reading.vertices,
                     &Vec::from_iter(reading.vertices.iter().map(|vertex| vertex.parallelism)),
                 )
             };
-            assert_eq!(used(&real[0]), used(&modelled[0]), "{kind}");
+            assert_eq!(slots_of(&real[0]), slots_of(&modelled[0]), "{kind}");
         }
     }
 }

@@ -12,6 +12,7 @@ use records::scaling::{Autoscaler, Conditions, Outcome};
 use self::operator::Step;
 pub use self::operator::{Operator, Work};
 
+/// The time between two readings of the job's metrics.
 const STEP_SECONDS: u32 = 10;
 /// How long a restart stops the job.
 const PAUSE_SECONDS: f64 = 20.0;
@@ -47,12 +48,14 @@ pub struct Stream {
     pub fixed: BTreeSet<String>,
     /// The slots that are released together, which are those of one TaskManager.
     pub slots_per_step: u32,
+    /// The most slots that a rescale can get.
     pub available_slots: u32,
     pub rescales: Vec<Rescale>,
     /// What the autoscaler made of the last reading. `None` if it could not judge the job.
     pub outcome: Option<Outcome>,
     /// The lag that a source reports, which is the lag at its last fetch.
     fetched_lag: f64,
+    /// The throughput of each operator before its last growth, by which the autoscaler judges whether the growth helped.
     pub baselines: BTreeMap<String, Baseline>,
     autoscaler: Autoscaler,
     reading: Reading,
@@ -218,6 +221,7 @@ impl Stream {
     fn tick(&mut self, volumes: &[f64], steps: &mut [Step]) {
         self.reading.now_ms += 1000;
         let second = self.reading.now_ms / 1000;
+        // Find how many records each source reads in this second, and which operator limits that, if any.
         let (mut read, mut slowest) = (self.throttle.min(self.rate + self.lag), None);
         for (index, operator) in self.operators.iter().enumerate().filter(|(index, _)| volumes[*index] > 0.0)
         {

@@ -27,7 +27,7 @@ pub enum Work {
     Windows(u64),
     /// A source that has read all of its input. It looks busy until the next checkpoint.
     Ended,
-    /// A source without a lag, of which every subtask but the first has ended.
+    /// A source with one split and no lag metric. Every subtask but the first has ended.
     OneSplit,
 }
 
@@ -52,6 +52,7 @@ pub struct Operator {
     /// How many times slower a subtask is when it is always busy than when it is idle.
     pub contention: f64,
     pub work: Work,
+    /// Its slot sharing group.
     pub sharing_group: u8,
     /// The records in its network buffers.
     pub buffered: f64,
@@ -127,6 +128,7 @@ impl Operator {
     /// Takes the records of one second, and returns the busy time of its busiest subtask.
     pub(super) fn process(&mut self, records: f64, second: u64, step: &mut Step) -> f64 {
         self.is_saturated = records >= 0.999 * self.intake(second);
+        // `read` records are taken from the input, and `done` are processed. They differ only for windows.
         let (mut read, mut done) = (records, records);
         if let Work::Windows(period) = self.work {
             done = self.firing.min(self.throughput());
@@ -185,6 +187,7 @@ impl Operator {
         }
     }
 
+    /// Returns the operator's vertex as Flink reports it after a start, before anything is counted.
     pub(super) fn vertex(&self, all: &[Self]) -> VertexReading {
         let inputs: Vec<_> = self.inputs.iter().map(|at| all[*at].id.clone()).collect();
         VertexReading {
