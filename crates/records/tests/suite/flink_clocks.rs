@@ -1,5 +1,7 @@
 //! Tests that skewed JobManager clocks do not change how a job's record judges its checkpoints and restarts. A wrong
-//! clock must neither cancel a healthy job nor hide a restart from the wrong state.
+//! clock must not get a healthy job cancelled. Nor may it conceal that Flink has restored a job from outdated state.
+//!
+//! A *start* is each time that Flink starts the job's tasks, from a snapshot or from empty state.
 
 use records::JobId;
 use records::jobs::{Checkpointing, Continuation, Observed, Report, Restart, Restored, continuation};
@@ -38,8 +40,8 @@ impl Tracked {
         self.record.observe(&JobId::from_random(1), &seen);
     }
 
-    /// Observes a report twice, as successive polls do. Returns the reason to cancel the job, if it runs on the wrong
-    /// state.
+    /// Observes a report twice, as successive polls do. Returns the reason to cancel the job if it runs on the wrong
+    /// state, and `None` if the job is healthy.
     fn poll(&mut self, report: Report) -> Option<String> {
         self.observe(Observed::Running(report.clone()));
         self.observe(Observed::Running(report));
@@ -91,6 +93,8 @@ fn a_savepoint_that_is_dated_before_its_start_cancels_no_job() {
 
 #[test]
 fn a_restore_of_older_state_is_detected_although_the_job_managers_clock_is_behind() {
+    // The job completes checkpoint 10. A JobManager whose clock is an hour behind then restarts it: from empty state, from
+    // the original savepoint, or from that savepoint with a new checkpoint already taken.
     let wrong = restored(ORIGIN_ID, NOON - HOUR);
     for report in [empty_since(NOON - HOUR), wrong.clone(), with_checkpoint(wrong, 11, NOON - HOUR + 1)] {
         let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
@@ -105,11 +109,14 @@ fn a_restart_without_checkpoints_is_detected_although_the_clock_jumps_back() {
     job.poll(empty_since(NOON));
     assert!(job.poll(empty_since(NOON - HOUR)).is_some());
 
+    // This job takes savepoint 6, and Flink then restores the older savepoint again.
     let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_OFF);
     job.poll(with_savepoint(restored(ORIGIN_ID, NOON), 6, NOON + 1));
     assert!(job.poll(with_savepoint(restored(ORIGIN_ID, NOON - HOUR), 6, NOON + 1)).is_some());
 }
 
+/// A job without a checkpoint would continue from its latest savepoint. Once Flink has restarted the job from its
+/// origin, that savepoint is obsolete. The order in which the two were observed decides this, not their dates.
 #[test]
 fn a_savepoint_stands_in_for_a_checkpoint_until_the_next_start() {
     for (savepoint_ms, restart_ms) in [(NOON - HOUR, NOON + HOUR), (NOON + HOUR, NOON - HOUR)] {
@@ -123,8 +130,10 @@ fn a_savepoint_stands_in_for_a_checkpoint_until_the_next_start() {
     }
 }
 
+/// Flink restarts the job correctly, from checkpoint 10. A stale report from before that restart then arrives, and must
+/// not be taken for a restore of the original savepoint.
 #[test]
-fn a_cached_report_of_the_previous_start_is_no_restart() {
+fn a_stale_report_from_before_a_restart_is_not_state_loss() {
     let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
     let first = with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1);
     job.poll(first.clone());
@@ -133,10 +142,11 @@ fn a_cached_report_of_the_previous_start_is_no_restart() {
 }
 
 #[test]
-fn a_start_that_only_an_earlier_release_has_seen_is_no_restart() {
+fn a_restore_recorded_by_an_older_node_is_not_state_loss() {
     let mut job = Tracked::new(Some(ORIGIN), CHECKPOINTS_ON);
     job.poll(with_checkpoint(restored(ORIGIN_ID, NOON), 10, NOON + 1));
-    // That release records the checkpoints of the next start, and preserves the fields that it does not know.
+    // Flink restarts the job from checkpoint 10 while a node of an earlier release owns it. That node records checkpoint
+    // 12, but leaves the field that orders starts and snapshots unchanged. The restore must not seem to follow 12.
     let mut record = serde_json::to_value(&job.record).unwrap();
     record["snapshots"]["checkpoint"] = json!(StateSnapshot::new(12, Some(checkpoint_path(12)), NOON + 3));
     job.record = serde_json::from_value(record).unwrap();

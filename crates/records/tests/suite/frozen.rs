@@ -14,6 +14,7 @@ use records::{Class, runs};
 
 use crate::world::*;
 
+/// Writes the marker that a restore from a snapshot leaves in the store.
 fn freeze(world: &World) {
     let record = Frozen { since_ms: 1, snapshot_revision: 7, extra: Default::default() };
     let key = FrozenKey::new(&"1f".into()).encode();
@@ -67,6 +68,8 @@ fn giving_up_a_restored_job_fails_it_and_its_run() {
     assert!(jobs::ownerless(&world.view()).unwrap().is_empty());
 }
 
+/// The job was queued when the snapshot was taken, and may have run since. With the restart strategy `none`, resuming
+/// it could run main() a second time.
 #[test]
 fn a_queued_job_fails_on_resume_only_if_it_must_start_at_most_once() {
     use records::record::RestartStrategy;

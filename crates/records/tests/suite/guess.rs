@@ -13,6 +13,7 @@ use crate::world::{FullChecks, NOW_MS, Proc, World, admit_request, drive_request
 /// Sets up a claimed job with `extra` more packages on its class path. Returns the world, the node, the packages and
 /// the epoch.
 fn claimed_with_extra_packages(extra: usize) -> (World, Proc, Vec<PackageRef>, i64) {
+    // Skip the slow invariant checks while the packages are created.
     let mut world = World { full_checks: FullChecks::EveryNthRevision(1001), ..World::default() };
     let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
     let packages: Vec<_> =
@@ -50,6 +51,7 @@ fn one_transaction_begins_the_uses_and_the_attempt() {
 
 #[test]
 fn a_job_with_too_many_packages_for_one_transaction_needs_separate_steps() {
+    // The preconditions for 32 packages reach the store's limit of 128 for one transaction.
     let (world, node, _, epoch) = claimed_with_extra_packages(31);
     assert_eq!(
         world.rejection_of(|view| jobs::start_with_uses(view, &job(1), epoch, node.lease, NOW_MS)).class,
@@ -62,6 +64,7 @@ async fn a_wrong_guess_neither_commits_nor_rejects_a_request() {
     let (world, node, packages, epoch) = claimed_with_extra_packages(0);
     let scope = Scope::start_with_uses(&job(1), &packages, "n");
     let start = |view: &View| jobs::start_with_uses(view, &job(1), epoch, node.lease, NOW_MS);
+    // The cancel request below makes this guess outdated.
     let outdated = View::guess(&scope, &[&world.view()]);
     let cancel = Cancel { job: job(1), reason: "test".into(), retention: 0, now_ms: 0 };
     let revision = world.view().revision();

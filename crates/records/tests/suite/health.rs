@@ -1,4 +1,5 @@
-//! Tests how departed nodes are remembered, and the verdict on a cluster's health.
+//! Tests how departed nodes are remembered, and the verdict on a cluster's health. A departed node has either *stopped*
+//! cleanly or is *lost*: its lease expired without notice.
 
 use meta_client::record::from_bytes;
 use records::health::{
@@ -68,7 +69,8 @@ fn a_departed_node_is_remembered_until_it_expires_returns_or_is_forgotten() {
     world.must(|view| nodes::mark_stopped(view, &a.me, 6));
     assert_eq!(departed(&world)[..2], [lost("a", None), stopped_at("b", 5)]);
 
-    // `settle_departures` records when the lost nodes left. A node that has returned is no longer listed.
+    // `settle_departures` records its last argument as the time at which the lost nodes left. A node that has returned is
+    // no longer listed.
     let late = nodes::settle_departures(&world.view(), keeper.lease, 7).unwrap();
     world.server("c");
     assert!(world.commit(late).is_none(), "c has returned since the plan was made");
@@ -103,6 +105,7 @@ fn a_process_of_an_earlier_release_is_not_mistaken_for_its_predecessor() {
         )
         .unwrap();
     world.must(|view| nodes::settle_departures(view, keeper.lease, 1));
+    // The new process shares the lease of `keeper`, so both leave now. A stale record would list `a` as lost again.
     world.kill(&keeper);
     assert_eq!(departed(&world), [lost("keeper", None)]);
 }
@@ -195,6 +198,7 @@ fn lost_nodes_and_packages_degrade_a_cluster_and_a_clean_stop_does_not() {
     assert_eq!(degraded.reasons[2].subject.as_deref(), Some("lib:1"));
     assert!(degraded.reasons[2].text.ends_with("such as a"), "the reason must name node a: {degraded:?}");
 
+    // In a frozen cluster (one that was restored from a snapshot), the freeze replaces these reasons.
     let (key, marker) =
         (FrozenKey::new(&"1".into()), from_bytes(br#"{"v":1,"since_ms":1,"snapshot_revision":1}"#).unwrap());
     world.as_admin().commit(TxnBuilder::new().if_absent(&key).put(&key, &marker).returning(())).unwrap();
@@ -223,6 +227,7 @@ fn only_a_current_failure_of_the_flink_probe_is_a_reason() {
     assert_eq!(texts, ["the Flink cluster at flink:8081 is unreachable from node a and 1 more: refused"]);
 }
 
+/// Replica r2 was replaced, but its old host is still running and has contacted a member.
 #[test]
 fn a_replaced_host_that_connects_degrades_the_cluster() {
     let mut observed = with_replicas_up(3);

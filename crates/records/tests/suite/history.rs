@@ -1,4 +1,4 @@
-//! Tests a job's timeline, its repeated requests and its stored output.
+//! Tests a job's timeline, its stored output, and its *repeats*: retries of the request that submitted the job.
 
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::world::{
 
 const ALWAYS: RestartStrategy = RestartStrategy::FixedDelay { attempts: 1000, delay_ms: 5 };
 
+/// Returns a cluster whose job restarts 5 ms after each failure.
 fn restarting() -> OneJobCluster {
     let mut cluster = cluster_with_edited_job(|request| request.spec.restart = ALWAYS);
     cluster.world.full_checks = FullChecks::EveryNthRevision(21);
@@ -39,6 +40,7 @@ fn record(cluster: &OneJobCluster) -> Job {
     cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value
 }
 
+/// Runs the scheduler's next step for job 1, as if any restart delay had passed.
 fn drive_at(cluster: &OneJobCluster, now_ms: u64) -> Driven {
     cluster
         .world
@@ -86,6 +88,7 @@ fn rewrite_as_older_release(cluster: &OneJobCluster) {
         .unwrap();
 }
 
+/// The timeline of such a job is derived entirely from the other fields of its record.
 #[test]
 fn a_job_that_starts_once_stores_no_event() {
     let cluster = cluster_with_edited_job(|request| request.now_ms = 5);
@@ -166,6 +169,7 @@ fn the_next_write_records_the_events_that_an_older_release_omitted() {
 
 #[test]
 fn a_wait_is_one_event_while_only_its_numbers_change() {
+    // The largest node has 4 slots at first, then 5, and finally the 8 that the job needs.
     let cluster = cluster_with_edited_job(|request| request.spec.parallelism = 8);
     drive_at(&cluster, 10);
     cluster.world.server_with_slots("c", 5);
@@ -182,6 +186,7 @@ fn a_wait_is_one_event_while_only_its_numbers_change() {
 fn stored_wait_reasons_are_reworded_for_display() {
     let cluster = cluster_with_edited_job(|request| request.spec.parallelism = 3);
     let program = record(&cluster).spec.program;
+    // Two other jobs take three of the four slots on each node.
     for number in [2, 3] {
         let mut other = admit_request(&format!("t{number}"), job(number), &program, &cluster.d);
         other.spec = spec(&program, 3, RestartStrategy::None);
@@ -212,6 +217,8 @@ fn a_long_history_keeps_its_first_and_last_events() {
     let kept = shown.events.iter().filter(|event| event.kind != EventKind::Dropped).count() as u64;
     // Accepted and created, and five events for each attempt.
     assert_eq!(kept + shown.dropped, 2 + 25 * 5);
+    // The log keeps its first 16 and last 48 entries. 16 of them are starts, which show as two events each, and
+    // `accepted` needs no entry.
     assert_eq!(kept, 81, "the first events and the last ones");
     assert_eq!(shown.events.len(), 82, "one more event marks the gap");
     assert_eq!(lines(&shown)[1], "10 placed");
@@ -237,6 +244,7 @@ fn repeated_requests_are_bounded_and_do_not_write_the_job_record() {
         cluster.world.must(|view| history::record_repeat(view, &request));
     };
     let ending = Ending { retention: job_lease, ..failure(20).ending };
+    // The owner plans the job's end before the repeats are recorded, and commits it afterwards.
     let end = jobs::ended(&cluster.world.view(), &job(1), epoch, &ending).unwrap();
     // The same repeat, at time 15, is recorded only once.
     repeat(0, 15);

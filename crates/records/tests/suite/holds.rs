@@ -14,7 +14,7 @@ use crate::world::*;
 /// The time in `run-token-rebuilt.json`.
 const REBUILT_AT_MS: u64 = 5;
 
-/// Completes the run `t` of a running job, with leases of 2 s. Returns the job's epoch.
+/// Completes the run `t`, whose job keeps running, with a retention of 2 s. Returns the job's epoch.
 fn completed(world: &World) -> i64 {
     let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
     world.admit(&admit_request("t", job(1), &world.package("p:1", &server, "p"), &dispatcher));
@@ -29,7 +29,7 @@ fn completed(world: &World) -> i64 {
     job_epoch
 }
 
-/// Returns true if a retry of this request finds the trigger `t`.
+/// Returns true if a retry of this request finds the trigger `t`. The original request is `stated("d")`.
 fn is_used(world: &World, request: &StatedRequest) -> bool {
     crate::world::lookup(&world.view(), &trigger("t"), request).unwrap().is_some()
 }
@@ -61,6 +61,7 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
     let world = World::default();
     completed(&world);
     let (run, token) = (RunKey::new(&trigger("t")), RunTokenKey::new(&trigger("t")));
+    // An earlier release does not hold runs. Delete what would have expired under it while the job is still active.
     let expire = TxnBuilder::new()
         .if_unchanged_since(&world.view(), &run)
         .delete(&run)
@@ -94,6 +95,7 @@ fn a_rebuilt_token_has_the_options_of_its_job() {
         world.rejection_of(|view| records::runs::admit_run(view, &other)).text.ends_with("differ: labels")
     );
 
+    // Delete the run, so that `hold` has only the job to rebuild the token from.
     let expire = TxnBuilder::new().delete(&run).delete(&owner).returning(());
     world.kv.apply_txn(expire.txn()).unwrap();
     world.kv.apply_txn(hold(&world.view(), &job(1), REBUILT_AT_MS).unwrap().txn()).unwrap();

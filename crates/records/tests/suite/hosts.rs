@@ -1,5 +1,5 @@
-//! Gives each host of a model its own wall clock, and runs the real vote on the cluster's time (`cluster_clock::Tally`)
-//! over them.
+//! A fixture for model tests with skewed clocks. Each simulated host has its own wall clock, and the real majority vote
+//! (`cluster_clock::Tally`) derives the cluster's time from those clocks.
 
 use cluster_clock::{Ballot, Query, Role, Tally, Voter};
 use proptest::prelude::Strategy;
@@ -29,6 +29,7 @@ impl Hosts {
     /// Returns the date that a dispatcher of `host` passes to its planners at the real time `real_ms`.
     pub fn date_on(&mut self, host: usize, real_ms: u64) -> u64 {
         self.leader_ms += 1000;
+        // A query without a ballot returns the id of the tally, which each ballot must name.
         let mut verdict = self.tally.respond(Query::default(), TERM, self.leader_ms, STEADY_MS);
         // Every host votes, and `host` votes last, so that its response reflects all ballots.
         for voting in (0..HOSTS).map(|later| (host + 1 + later) % HOSTS) {

@@ -24,6 +24,7 @@ async fn trusted() -> (Indexed, Indexer) {
     let checked = cluster.check(&mut indexer).await;
     assert!(checked.is_trusted);
     assert_eq!(checked.repaired, 0);
+    // Two runs and their jobs.
     assert_eq!(checked.records, 4);
     cluster.assert_consistent();
     (cluster, indexer)
@@ -32,14 +33,17 @@ async fn trusted() -> (Indexed, Indexer) {
 #[tokio::test]
 async fn old_records_are_indexed_and_trusted_once_the_last_process_of_an_older_release_has_left() {
     let (mut cluster, mut indexer) = (Indexed::new(), Indexer::default());
+    // A process from `World` does not advertise the capability `INDEXES`, so it counts as one of an older release.
     let old_process = cluster.world.dispatcher("old");
     cluster.as_older_release = true;
+    // The indexer examines 64 keys at a time, so this takes more than one batch.
     (1..=70).for_each(|number| cluster.finish(number));
     cluster.admit(71);
     assert_eq!(cluster.check(&mut indexer).await.repaired, 2 * 71, "each run and each job");
     assert!(!cluster.check(&mut indexer).await.is_trusted);
     assert!(cluster.keys(STATUS).is_empty());
 
+    // The older release writes once more before it leaves, so the next check has an entry to repair.
     cluster.place(71);
     cluster.world.kill(&old_process);
     assert!(
@@ -59,6 +63,7 @@ async fn old_records_are_indexed_and_trusted_once_the_last_process_of_an_older_r
 #[tokio::test]
 async fn a_process_of_an_older_release_makes_the_indexes_untrusted() {
     let (cluster, mut indexer) = trusted().await;
+    // A plan to mark the indexes as trusted fails if a process of an older release registers first.
     let verified_revision = 1;
     let planned = index::publish(&cluster.world.view(), verified_revision).unwrap();
     let old_process = cluster.world.server("old");
@@ -95,6 +100,7 @@ async fn a_new_indexer_repairs_the_writes_of_an_unregistered_process_since_the_w
 async fn many_missing_entries_make_the_indexes_untrusted_until_they_are_repaired() {
     let (mut cluster, mut indexer) = trusted().await;
     cluster.as_older_release = true;
+    // 60 runs and their jobs need 120 repairs. More than 100 in one check withdraw the trust.
     (10..70).for_each(|number| cluster.admit(number));
     assert!(!cluster.check(&mut indexer).await.is_trusted);
     assert!(!cluster.is_trusted());
@@ -147,6 +153,7 @@ async fn a_steady_cluster_costs_no_writes_and_only_new_records_are_read() {
 #[tokio::test]
 async fn an_unreadable_record_is_examined_once_and_does_not_prevent_trust() {
     let (cluster, mut indexer) = trusted().await;
+    // Job 9 has no index entry. Job 2 has a live entry, which must stay.
     cluster.apply(Op::put_leased(format!("/job/{}", job(9)), "damaged", NO_LEASE));
     cluster.apply(Op::put_leased(format!("/job/{}", job(2)), "damaged", NO_LEASE));
     assert!(cluster.check(&mut indexer).await.is_trusted);

@@ -46,6 +46,7 @@ fn use_again(cluster: &OneJobCluster, returned: &Proc, epoch: i64) {
 #[test]
 fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
     let (cluster, first, second, epoch) = kept_job_on_lost_node();
+    // However often the scheduler runs, it does not move the job.
     for _ in 0..3 {
         assert_eq!(cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1)))), Driven::Settled);
     }
@@ -76,6 +77,7 @@ fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
     let returned = cluster.world.server(&first.me.node);
     let free = jobs::free_slots(&cluster.world.view(), None).unwrap()[&returned.me].free;
     assert_eq!(free, 3, "of four slots");
+    // The node's use of the package expired with its old lease, and resuming needs a new one.
     assert_eq!(
         cluster.world.rejection_of(|view| jobs::resume(view, &job(1), epoch, &returned.me)).class,
         Class::UnitNotReady
@@ -105,6 +107,7 @@ fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
 #[test]
 fn a_kept_job_whose_process_is_gone_moves_without_counting_a_failure() {
     let (cluster, first, _, epoch) = kept_job_on_lost_node();
+    // The node releases the job, as it does when it returns and finds none of the job's processes.
     cluster
         .world
         .must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "nothing is left", NOW_MS)));

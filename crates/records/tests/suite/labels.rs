@@ -1,4 +1,5 @@
-//! Tests the limits of labels, and how a retry's labels are compared once only the run's token is left.
+//! Tests the limits of labels, and how a retry's labels are compared once only the run's token (the idempotency record
+//! of its trigger id) is left.
 
 use meta_client::record::from_bytes;
 use records::keys::RunTokenKey;
@@ -15,6 +16,7 @@ fn labels(items: &[&str]) -> Result<Labels, String> {
 
 #[test]
 fn invalid_labels_are_rejected_with_their_cause() {
+    // 32 characters of two bytes each: the limit of 63 counts bytes.
     let long = format!("a={}", "\u{e9}".repeat(32));
     for (items, cause) in [
         (vec!["team"], "expected KEY=VALUE"),
@@ -48,6 +50,7 @@ fn a_token_from_an_older_release_matches_any_labels() {
             runs::find_admitted(&world.view(), runs::Lookup::new(&id, &request, &options, &Actor::ANONYMOUS));
         found.map(|earlier| earlier.is_some()).map_err(|rejection| rejection.class)
     };
+    // This token has the label `team=ads`.
     let mut token: RunToken =
         from_bytes(include_bytes!("../../testdata/run-token-with-labels.json")).unwrap();
     assert_eq!(retry(&token, &["team=ads"]), Ok(true));

@@ -74,6 +74,7 @@ fn reapplying_a_schedule_keeps_the_fields_of_a_newer_release() {
     assert!(model.apply().unwrap().differences.is_empty());
     assert_eq!(model.record(), later);
 
+    // The unknown fields also survive the writes of a manual run and of a policy change.
     model.request(ScheduleChange::Trigger(None)).unwrap();
     model.run_at_minute(1);
     model.policy.overlap = Overlap::Queue;
@@ -93,6 +94,7 @@ fn reapplying_a_deployment_keeps_the_fields_of_a_newer_release() {
     assert!(model.apply("v1").differences.is_empty());
     assert_eq!(model.record(), later);
 
+    // The new generation inherits the unknown fields of the run template.
     model.request(Change::Restart).unwrap();
     assert_eq!(model.record().generations[1].run, later.generations[0].run);
 }

@@ -8,11 +8,13 @@ use crate::world::{World, reserve};
 fn latest_is_the_newest_release_that_is_ready() {
     let world = World::default();
     let node = world.server("a");
+    // The letter only gives each package its own content.
     for (version, name) in
         [("1.9.0", "w"), ("1.10.0", "x"), ("1.2.0", "v"), ("2.0.0-rc.1", "y"), ("nightly", "z")]
     {
         world.package(&format!("lib:{version}"), &node, name);
     }
+    // Another package, whose name starts with `lib`.
     world.package("library:9.0.0", &node, "u");
     // A newer version that is not READY yet.
     world.must(|view| packages::reserve_package(view, &reserve("lib:3.0.0", "t", &node)));

@@ -67,6 +67,8 @@ fn every_key_applies_or_gets_a_warning() {
         ("containerized.taskmanager.env.T", "t"),
         ("pipeline.name", "other"),
     ];
+    // `env.java.home` has no effect under either engine. Under Flink, the two TaskManager keys have none either.
+    // `pipeline.name` is not a launch setting, and is ignored.
     let process = read(Engine::Process, &pairs).unwrap();
     assert_eq!(process.jvm_options, ["-Da", "-Dc", "-Dt"]);
     assert_eq!(process.environment.len(), 2);

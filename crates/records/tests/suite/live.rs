@@ -21,7 +21,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Returns a cluster whose indexes are untrusted, because its processes do not advertise the capability.
+    /// Returns a cluster whose indexes are untrusted, because its processes do not advertise the capability `INDEXES`.
     fn new() -> Self {
         let world = World::default();
         let (node, dispatcher) = (world.server("a"), world.dispatcher("d"));
@@ -34,7 +34,7 @@ impl Cluster {
         self.world.kv.apply_txn(&Txn { success: vec![op], ..Txn::default() }).unwrap();
     }
 
-    /// Removes the processes that lack the capability, and marks the indexes as verified.
+    /// Removes the processes that lack the capability `INDEXES`, and marks the indexes as verified.
     fn trust_index(&self) {
         self.world.kill(&self.dispatcher);
         self.write(Op::delete("/node/a"));
@@ -180,6 +180,7 @@ async fn an_ended_job_stays_cached_until_its_run_completes() {
     let RunResult::FailureCause(cause) = cluster.complete(&view, 1) else { panic!("the job was cancelled") };
     assert_eq!(cause.class, "CANCELED");
 
+    // Run 2 is admitted and completed between two updates of the cache. Neither run may leave a record in it.
     cluster.finish(2);
     let view = cache.view(&cluster).await;
     assert_eq!(view.snapshot().iter().count(), at_start);
@@ -238,6 +239,8 @@ async fn an_active_job_without_an_index_entry_is_found_despite_a_stale_index_sta
     cluster.finish(1);
     cluster.admit(2);
     cluster.trust_index();
+    // Delete the index entry of job 2, and also its run, which would lead the cache to the job. The store now has more
+    // jobs than index entries, so the load falls back to a scan.
     let entry = format!("/job-live/{}", job(2));
     for key in [entry.as_str(), "/run/t2", "/run-live/t2"] {
         cluster.write(Op::delete(key.to_owned()));
@@ -257,6 +260,7 @@ async fn a_scan_is_paged_and_includes_concurrent_changes() {
     let cluster = Cluster::new();
     cluster.finish(1);
     cluster.admit(2);
+    // Job 3 is a copy of the active job 2. The ended jobs make the scan take three pages.
     let active = cluster.world.kv.snapshot().get(key(2).as_bytes()).unwrap().value.clone();
     cluster.write(Op::put_leased(key(3), active.clone(), NO_LEASE));
     cluster.copy_ended_job(10..1100);

@@ -1,5 +1,5 @@
 //! Tests the garbage collection of manifests that no package references, and its race with a create of the same
-//! content.
+//! content. Packages with the same files share one manifest, which lists them as its *holders*.
 
 use records::keys::{ManifestKey, UnitKey};
 use records::packages::{self, collect_manifest, manifest_scope, unreferenced_manifests};
@@ -51,6 +51,7 @@ fn an_unreferenced_manifest_is_found_and_collected_once() {
     );
 }
 
+/// Plans the create of the package `id` with the files of `content(name)`.
 fn plan_create(world: &World, node: &Proc, id: &str, name: &str) -> Plan<packages::Reserved> {
     packages::reserve_package(&world.view(), &reserve(id, name, node)).unwrap()
 }

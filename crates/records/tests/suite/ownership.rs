@@ -14,6 +14,7 @@ fn users() -> (Actor, Actor) {
     (Actor::restricted("alice"), Actor::restricted("bob"))
 }
 
+/// Creates a READY package that belongs to `actor`.
 fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef {
     let request = reserve(id, "x", node);
     world.must(|view| reserve_package(view, Reservation::from(&request).by(actor)));
@@ -33,6 +34,7 @@ fn the_creator_of_a_run_survives_its_completion_and_deletion() {
         request.actor = actor.clone();
         runs::admit_run(view, &request)
     };
+    // Both users submit the same trigger id. Bob plans first, but Alice commits first.
     let racing = admit_as(&world.view(), &bob).unwrap();
     world.must(|view| admit_as(view, &alice));
     assert_eq!(world.commit(racing), None);
@@ -59,6 +61,7 @@ fn a_record_without_a_creator_needs_an_admin() {
     let world = World::default();
     let (alice, _) = users();
     let node = world.server("n");
+    // `World::package` records no creator. Alice may neither change that package nor add a version to its name.
     let key = UnitKey::new(&world.package("p:1", &node, "x").unit);
     assert!(alice.check(&world.view(), &key).unwrap_err().text.contains("no recorded owner"));
     world.rejection_of(|view| {
@@ -103,6 +106,7 @@ fn an_owners_forced_removal_fails_if_a_run_is_admitted_first() {
     let (alice, _) = users();
     let package = package_of(&world, &alice, "p:1", &world.server("n"));
     let remove = Remove { unit: package.unit.clone(), op: None, reason: String::new() };
+    // A user who is not an admin may force a removal only while no job has pinned the package.
     let racing = force_remove_as(&world.view(), &remove, &alice).unwrap();
     world.admit(&admit_request("t", job(1), &package, &world.dispatcher("d")));
     assert!(world.commit(racing).is_none());

@@ -23,6 +23,7 @@ const CAUGHT_WITHIN: u64 = 200;
 fn schedule(seed: u64, naive: NaiveSteps) -> Sim {
     let mut sim = Sim::empty(seed);
     sim.naive = naive;
+    // The transactions of the naive protocol (see `sim_literal`) have no preconditions, so they can be applied twice.
     sim.world.allows_replay = naive != NaiveSteps::default();
     // Half of the schedules start with a package that jobs can run on.
     if sim.one_in(2) {

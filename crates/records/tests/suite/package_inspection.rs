@@ -164,6 +164,7 @@ fn each_mismatch_of_record_and_disk_is_reported_as_drift_with_its_reason() {
     assert_drift(&[on_disk("p:1", "other", "digest-x")], "operation op-x, but the disk has other");
     assert_drift(&[on_disk("p:1", &package.op, "digest-y")], "manifest digest-x, but the disk has digest-y");
     assert_drift(&[user_directory("p", "1")], "did not publish");
+    // A copy that is recorded as CORRUPT may be on disk. One that is recorded as FAILED may not.
     let copy = report(&package.unit, &package.op, &a);
     world.must(|view| packages::corrupt(view, &copy, "app.jar CORRUPT"));
     let damaged = only_entry(&world, "a", Some(&[on_disk("p:1", &package.op, "digest-x")]));
@@ -281,6 +282,7 @@ fn waiting_ends_when_the_package_is_removed_or_its_create_fails() {
     let unknown = |id: &str, names: &str| unknown_nodes(&view, &unit(id), &names.parse().unwrap()).unwrap();
     assert_eq!(unknown("q:1", "a,b"), ["b"]);
     assert_eq!(unknown("q:1", "all"), Vec::<String>::new());
+    // The records of p:1 still exist, because node a has not yet deleted its copy.
     assert!(view.get(&CopyKey::new(&package.unit, &"a".into())).unwrap().is_some());
     assert!(view.get(&UnitKey::new(&package.unit)).unwrap().is_some());
     assert_eq!(nodes::servers_line(&view).unwrap(), "live nodes: a");

@@ -109,11 +109,13 @@ fn promise_after_an_eviction(offset: u64, bug: Option<Bug>) -> Result<Sim, Strin
     sim.run_ms(TTL_MS).map(|()| sim)
 }
 
+/// Returns a simulation with one dispatcher that has run for one lease TTL without faults.
 fn with_one_witness(bug: Option<Bug>) -> Result<Sim, String> {
     let mut sim = Sim::new(Config { seed: 1, dispatchers: 1, outage_ms: 4 * TTL_MS, bug });
     sim.run_ms(TTL_MS).map(|()| sim)
 }
 
+/// The number of timings with which each race runs. They are 100 ms apart, and so span one interval of lease renewals.
 const OFFSETS: u64 = 30;
 
 #[test]
@@ -193,6 +195,7 @@ fn a_job_outlives_a_partition_from_the_whole_store_in_which_all_leases_expire() 
 #[test]
 fn a_job_outlives_restarts_of_its_node() {
     let mut sim = settled();
+    // The node is down for up to 4.75 s each time, which is well within its lease.
     for pause_ms in (0..20).map(|round| round * 250) {
         sim.kill(NODE);
         sim.run_ms(pause_ms).unwrap();
@@ -207,9 +210,12 @@ fn an_outage_ends_a_job_after_the_outage_timeout() {
     let mut sim = settled();
     sim.has_quorum = false;
     sim.run_ms(HALF_AN_HOUR_MS).unwrap();
+    // The job guard kills the job slightly before the timeout, to allow for clock drift.
     assert!(sim.killed_ms.is_some_and(|at_ms| at_ms > HALF_AN_HOUR_MS * 95 / 100), "{:?}", sim.killed_ms);
 }
 
+/// A witness that the node still reaches keeps promising until it sees that the lease has ended. Its last promise then
+/// holds for another TTL.
 #[test]
 fn a_partitioned_nodes_job_moves_within_one_lease_or_two_if_the_node_still_reaches_the_dispatchers() {
     for (reaches_dispatchers, leases) in [(false, 1), (true, 2)] {
@@ -228,6 +234,7 @@ fn a_partitioned_nodes_job_moves_within_one_lease_or_two_if_the_node_still_reach
 fn dispatchers_that_the_node_never_knew_move_its_job_after_the_outage_timeout() {
     let mut sim = settled();
     sim.kill(NODE);
+    // Replace every witness. A dispatcher that is no witness cannot know what the witnesses have promised.
     DISPATCHERS.into_iter().for_each(|dispatcher| sim.start_new_dispatcher(dispatcher));
     sim.run_ms(HALF_AN_HOUR_MS * 98 / 100).unwrap();
     assert_eq!(sim.evicted_ms, None);

@@ -44,6 +44,8 @@ fn register(cluster: &OneJobCluster, name: &str, boot: &str) -> Proc {
     Proc { me: cluster.world.must(|view| nodes::register(view, &request)), lease }
 }
 
+/// The owner key of a fenced job outlives its node's lease, as that of a *kept* job (`OnLostStore::Keep`) does. But the
+/// fenced job is not reported as kept, and a dispatcher may evict it.
 #[test]
 fn a_fenced_job_waits_for_its_eviction_and_is_not_kept() {
     let (cluster, first, _) = running();
@@ -59,6 +61,8 @@ fn a_fenced_job_waits_for_its_eviction_and_is_not_kept() {
     assert_ne!(cluster.place_job().me, first.me);
 }
 
+/// A job is *stranded* if its node is lost and no witness is left to evict it. It then moves only after the outage
+/// timeout, or once an operator declares the node dead.
 #[test]
 fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
     let (cluster, first, epoch) = running();
@@ -122,15 +126,17 @@ fn only_a_process_on_the_same_work_directory_takes_an_attempt_over() {
     let (name, before) =
         (first.me.node.as_str(), cluster.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap());
     cluster.world.must(|view| nodes::end_registration(view, &first.me));
+    // A process with the same node name but another work directory is fenced.
     let stranger = register(&cluster, name, "elsewhere-1");
-    let take = |view: &records::View, by: &Proc| set_fence(view, &job(1), epoch, &by.me, &fence(by));
-    assert_eq!(cluster.world.rejection_of(|view| take(view, &stranger)).class, Class::Fenced);
+    let take_over = |view: &records::View, by: &Proc| set_fence(view, &job(1), epoch, &by.me, &fence(by));
+    assert_eq!(cluster.world.rejection_of(|view| take_over(view, &stranger)).class, Class::Fenced);
     cluster.world.kill(&stranger);
+    // A process on the same work directory may take over, but must first record its own use of the package.
     let next = register(&cluster, name, &format!("{name}-next"));
-    assert_eq!(cluster.world.rejection_of(|view| take(view, &next)).class, Class::UnitNotReady);
+    assert_eq!(cluster.world.rejection_of(|view| take_over(view, &next)).class, Class::UnitNotReady);
     let program = cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().spec.program.clone();
     cluster.world.must(|view| packages::begin_use(view, &begin(&program, &job(1), &next)));
-    cluster.world.must(|view| take(view, &next));
+    cluster.world.must(|view| take_over(view, &next));
     cluster.world.kill(&first);
     assert!(
         !cluster.world.must(|view| evict(view, &job(1), &before)),
@@ -159,6 +165,7 @@ fn another_work_directory_gets_a_reserved_name_only_after_the_reserving_lease_ha
 #[test]
 fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
     let cluster = cluster_with_job();
+    // `false` means that one transaction was enough.
     assert!(!cluster.world.must(|view| nodes::end_registration(view, &cluster.d.me)));
     let view = cluster.world.view();
     assert_eq!(view.created_at(&RunOwnerKey::new(&trigger("t"))), Ok(None));
@@ -168,11 +175,13 @@ fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
 
 #[test]
 fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
+    // A dispatcher of an earlier release has no witness id. While one is registered, a fence gets no witnesses at all.
     let (older, mut newer) = (node(&[Role::Dispatcher], 0, "older"), node(&[Role::Dispatcher], 0, "newer"));
     newer.set_witness_id(Some("d/1"));
     newer.set_rest_url("d");
     assert_eq!(witnesses([&newer].into_iter()).map(|all| all.len()), Some(1));
     assert_eq!(witnesses([&newer, &older].into_iter()), Some(Vec::new()));
+    // A fence without witnesses attaches the owner key to the node's lease, so the key expires with that lease.
     let (cluster, first, epoch) = running();
     cluster.world.must(|view| {
         set_fence(view, &job(1), epoch, &first.me, &Fence::leased(first.lease, TTL_MS, MARGIN_MS))
@@ -198,6 +207,7 @@ fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() 
         [&batch, &on_flink]
             .map(|job| nodes::leaves_at(&cluster.world.view(), "c", job).unwrap().map(|at| at.date_ms))
     };
+    // The numbers 1, 2 and 3 are the times of the requests, in milliseconds.
     cluster.world.must(|view| nodes::cordon(view, "c", 1));
     assert_eq!(leave(), [None, None]);
     assert_eq!(nodes::is_draining(&cluster.world.view(), "c"), Ok(true));

@@ -31,12 +31,16 @@ pub enum Bug {
     PromiseCountsFromItsReceipt,
     NoOutageTimeout,
     ObeysOnlyTheOldFenceDuringAChange,
+    /// The node writes a new fence before that fence allows the deadline that the guard already has.
     ChangesFenceWithoutWaiting,
     EvictsWhileTheLeaseLives,
     EvictsDespiteItsPromise,
     ForgetsPromisesAtStart,
+    /// A dispatcher that is no witness evicts without waiting for the outage timeout.
     JoinerEvictsAtOnce,
+    /// An eviction commits although the owner key has changed since it was read.
     EvictsAChangedKey,
+    /// The guard accepts a new deadline after the previous one has passed.
     GuardAcceptsLateDeadline,
 }
 
@@ -149,6 +153,8 @@ impl Sim {
         world.admit(&admit_request("t", job(1), &program, &admitting));
         world.must(|view| records::jobs::drive(view, &drive_request(&job(1))));
         let epoch = world.launch(&job(1), &owner);
+        // Only the simulated dispatchers may stay registered. This one has no witness id, which would disable all
+        // witnesses.
         world.kv.revoke(admitting.lease);
         let mut sim = Self {
             world,
@@ -338,6 +344,7 @@ impl Sim {
                 self.expiries.insert(lease, expiry);
                 let request = Register { name, node: *record, lease };
                 let session = Proc { me: self.world.must(|view| register(view, &request)), lease };
+                // A new process of the node can take the attempt over only once it uses the job's package.
                 if from == NODE {
                     self.world
                         .must(|view| packages::begin_use(view, &begin(&self.program, &job(1), &session)));
@@ -503,6 +510,7 @@ impl Sim {
         let (fence, number) = self.processes[NODE].change.get_or_insert((wanted, self.sequence)).clone();
         let obeyed = self.as_obeyed(&fence);
         let may_write = match self.bug {
+            // Proposing to a clone leaves the real permit unaware of the new fence.
             Some(Bug::ObeysOnlyTheOldFenceDuringAChange) => self.permit.clone().propose(&obeyed, renewed_ms),
             bug => self.permit.propose(&obeyed, renewed_ms) || bug == Some(Bug::ChangesFenceWithoutWaiting),
         };
@@ -511,6 +519,8 @@ impl Sim {
         }
     }
 
+    /// Runs on a dispatcher: if the node is not registered under the fence's lease, probes that lease, and evicts the
+    /// job once the promises allow it.
     fn evict(&mut self, at: usize, view: &View) {
         let Some(owner) = view.get(&JobOwnerKey::new(&job(1))).unwrap() else { return };
         let registered = view.get(&NodeKey { node: "n".into() }).unwrap().map(|node| node.lease);

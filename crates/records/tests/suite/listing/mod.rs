@@ -27,7 +27,8 @@ fn ids_of(page: &Page) -> Vec<String> {
     page.rows.iter().map(id_of).collect()
 }
 
-/// Reads all pages. Each query passes through its URL form, and each page through its exported form.
+/// Reads all pages, and returns the ids of their rows. Each follow-up query is encoded as a URL query string and parsed
+/// again. The first page of an ordered list must also survive a round trip through `export`.
 async fn list(reader: &impl Reader<Error = Failure>, first: &Query) -> Vec<String> {
     let (mut query, mut ids) = (first.clone(), Vec::new());
     for _ in 0..500 {

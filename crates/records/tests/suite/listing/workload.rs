@@ -89,6 +89,7 @@ impl Workload {
         self.now_ms += self.random_below(2) as u64;
         let number = self.admitted.len();
         let trigger = format!("{}{number}", ["a", "~", "a/", "%"][self.random_below(4)]);
+        // The random part shuffles the order of the job ids, and `number` keeps them unique.
         let job_number = (self.random_below(1000) * 1000 + number) as u128;
         // One run in five is admitted by a dispatcher whose clock is 3 ms behind.
         let clock_lag_ms = if self.random_below(5) == 0 { 3 } else { 0 };

@@ -73,6 +73,7 @@ async fn campaign_an_application_has_up_to_200_task_managers() {
     let count = testkit::campaign_size(20, 200);
     let id = submit_application(&mut cluster, Slots(count));
     let mut started = cluster.tick().len();
+    // One transaction creates at most 30 TaskManagers, so a large application needs further steps.
     while !reconcile(&cluster).is_empty() {}
     started += cluster.tick().len();
     let (job, all) = (cluster.record(&id), task_managers(&cluster, &id));
@@ -92,7 +93,8 @@ fn only_empty_task_managers_leave_an_application_that_has_shrunk() {
     cluster.tick();
     let epoch = cluster.world.view().created_at(&JobOwnerKey::new(&id)).unwrap().unwrap();
     let needed_slots = 2;
-    // Each case has the numbers of the empty TaskManagers, and of those that remain afterwards.
+    // Each case has the numbers of the empty TaskManagers, and of those that remain afterwards. The cases build on each
+    // other: in the last one only one TaskManager is surplus, and the one with the higher number leaves.
     for (empty, left) in [(&[][..], &[1, 2, 3, 4][..]), (&[2], &[1, 3, 4]), (&[1, 3], &[1, 4])] {
         cluster.world.must(|view| records::scaling::release(view, &id, epoch, needed_slots, empty));
         let expected_steps = if empty.is_empty() { 0 } else { 1 };
@@ -106,6 +108,8 @@ fn no_process_starts_until_all_fit_and_later_jobs_do_not_overtake() {
     let mut cluster = with_flink_nodes(&["2.3"; 2]);
     let other = cluster.submit("u", Slots(1), json!({ "memory": "3GiB" }));
     cluster.tick();
+    // The application needs almost all of the 8 GiB, so it must wait for `other`. The job after it would fit on the
+    // empty node.
     let id = submit_application(&mut cluster, Slots(3));
     cluster.submit("u", Slots(1), json!({ "memory": "3GiB" }));
     cluster.assert_waits(&id, "the nodes are busy: the application needs a JobManager with");
@@ -117,6 +121,7 @@ fn no_process_starts_until_all_fit_and_later_jobs_do_not_overtake() {
 #[test]
 fn an_application_that_can_never_fit_reports_why_and_blocks_no_other_job() {
     let mut cluster = with_flink_nodes(&["2.3"; 2]);
+    // The four TaskManagers alone would fill both nodes, which leaves no memory for the JobManager.
     let id = submit_application(&mut cluster, Slots(4));
     cluster.assert_waits(&id, "the nodes are too small");
     let other = cluster.submit("u", Slots(1), json!({ "memory": "4GiB" }));
@@ -136,6 +141,7 @@ fn all_processes_get_the_same_flink_version() {
 #[test]
 fn a_quota_counts_all_processes() {
     let mut cluster = with_flink_nodes(&["2.3"; 3]);
+    // The two TaskManagers (4 GiB) would fit into the quota, but not together with the JobManager (1600 MiB).
     cluster.set_quota("u", json!({ "memory": "5GiB" }));
     let id = submit_application(&mut cluster, Slots(2));
     cluster.assert_waits(&id, "quota");
@@ -147,6 +153,7 @@ fn an_ended_task_manager_is_replaced_and_nothing_outlives_the_application() {
     let id = submit_application(&mut cluster, Slots(1));
     cluster.tick();
     cluster.finish(&task_managers(&cluster, &id)[0]);
+    // The 1 is the number of the TaskManager that the application had so far.
     assert_eq!(reconcile(&cluster), [Due::Resize(vec![1])]);
     assert_eq!(cluster.tick(), task_managers(&cluster, &id));
     cluster.finish(&id);
@@ -179,6 +186,7 @@ fn report_signal_9(cluster: &Cluster, id: &JobId, class: &str, created: Created)
 #[test]
 fn a_standby_is_on_another_node_and_counts_against_the_quota() {
     let mut cluster = with_flink_nodes(&["2.3"; 3]);
+    // The JobManager (1600 MiB) and one TaskManager (2 GiB) fit into the quota. A standby TaskManager exceeds it.
     cluster.set_quota("u", json!({ "memory": "5GiB" }));
     let id = cluster.submit("u", Slots(1), json!({ "mode": "application", "memory": "2GiB", "standby": 1 }));
     reconcile(&cluster);
@@ -196,22 +204,23 @@ fn a_dead_task_manager_is_reported_and_returns_to_its_node_until_it_keeps_failin
     let mut cluster = with_flink_nodes(&["2.3"; 6]);
     let id = submit_application(&mut cluster, Slots(2));
     cluster.tick();
-    let [own, sibling] = &task_managers(&cluster, &id)[..] else { panic!() };
+    let [failing, sibling] = &task_managers(&cluster, &id)[..] else { panic!() };
+    // Counts the keys that tell the JobManager that a TaskManager's process has ended.
     let reports = |cluster: &Cluster| {
         cluster.world.view().snapshot().scan(format!("/flink-ha/{id}/dead/").as_bytes()).count()
     };
-    let first = cluster.owner(own);
+    let first = cluster.owner(failing);
     assert_eq!(reports(&cluster), 0);
     for failures in 1..=4 {
-        kill_process(&cluster, own);
-        assert!(cluster.starts_within_a_minute(own));
+        kill_process(&cluster, failing);
+        assert!(cluster.starts_within_a_minute(failing));
         assert_eq!(
-            cluster.owner(own) == first,
+            cluster.owner(failing) == first,
             failures <= 3,
             "it returns to its first node three times; failure {failures}"
         );
         assert_eq!(reports(&cluster), 1, "after {failures} failures");
-        assert_ne!(cluster.owner(own), cluster.owner(sibling));
+        assert_ne!(cluster.owner(failing), cluster.owner(sibling));
     }
 }
 

@@ -47,6 +47,8 @@ fn asking_for_free_capacity_parses_no_waiting_job() {
         let id = submit_application(&mut cluster, Slots(1));
         cluster.tick();
         let epoch = cluster.world.view().created_at(&JobOwnerKey::new(&id)).unwrap().unwrap();
+        // The job graph needs two slots, and the application has one. Granting the second slot has to check the free
+        // capacity.
         cluster.world.must(|view| report(view, &id, epoch, |application| application.graph_slots = 2));
         if has_queue {
             fill_queue(&mut cluster);

@@ -41,6 +41,8 @@ fn jobs_start_by_priority_and_then_by_age() {
     }
 }
 
+/// The job `wide` is blocked until `running` ends, which its time limit guarantees within 60 s. A later job may use the
+/// two free slots only if it ends before then, or if it leaves three slots for `wide`.
 #[test]
 fn a_later_job_is_backfilled_only_if_it_does_not_delay_a_blocked_one() {
     let mut cluster = with_slots(4);
@@ -150,6 +152,7 @@ fn the_claim_timeout_doubles_with_each_new_placement() {
 #[test]
 fn a_user_at_the_cap_does_not_block_another() {
     let mut cluster = with_slots(4);
+    // A job that states no CPUs counts as one CPU for each slot, so each user may run two of these jobs.
     cluster.set_quota(records::quotas::DEFAULT, json!({ "cpus": 2 }));
     let flood: Vec<_> = (0..20).map(|_| cluster.submit("greedy", Slots(1), json!({}))).collect();
     let single = cluster.submit("modest", Slots(1), json!({}));
@@ -210,6 +213,7 @@ fn a_time_limit_from_an_older_release_keeps_its_deadline_unless_it_is_implausibl
         job.start_time_limit(cluster.now_ms.saturating_add_signed(node_skew_ms));
         cluster.now_ms += 5 * 60_000;
         job.start_time_limit(cluster.now());
+        // From now on the limit follows steady time, so a jump of the wall clock changes nothing.
         cluster.skew_ms = 86_400_000;
         assert_eq!(job.time_limit(cluster.now()).unwrap().left_ms(cluster.now()), left_minutes * 60_000);
     }
@@ -218,6 +222,7 @@ fn a_time_limit_from_an_older_release_keeps_its_deadline_unless_it_is_implausibl
 #[test]
 fn a_node_of_an_earlier_release_gets_no_job_with_a_requirement() {
     let mut cluster = Cluster::with_dispatchers(1);
+    // This node does not advertise the capability `RESOURCES`.
     cluster.world.server("old");
     for options in [json!({ "timeLimit": "1h" }), json!({ "cpus": 1 }), json!({ "require": { "a": "b" } })] {
         let id = cluster.submit("u", Slots(1), options);
@@ -252,6 +257,7 @@ fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
     put(&cluster, KNOWN_KEY, "three", &["u"]);
     assert_eq!(cluster.tick().len(), 1);
     assert_eq!(sealed(&cluster), Some("three for a".into()));
+    // The secret changes and the node restarts, so the job is placed again.
     put(&cluster, KNOWN_KEY, "four", &["u"]);
     cluster.start_in_zone("a", Capacity { slots: 1, gib: 1, cpus: 1 }, "x");
     assert_eq!(sealed(&cluster), None, "the sealed secret expires with the node's lease");
@@ -305,6 +311,7 @@ fn an_old_secret_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     assert_eq!(hidden, expected.map(|value| ("url".to_owned(), value)).collect::<Vec<_>>());
     cluster.finish(&id);
     assert_eq!(sweep(&cluster), 0);
+    // The old values are gone, so they can no longer be hidden. That must be an error, not an empty list.
     assert!(secrets::hidden_values(&cluster.world.view(), &id, &job, job_created_at, &FakeCipher).is_err());
 }
 
@@ -352,6 +359,8 @@ fn stored_scheduling_records_round_trip() {
     assert_eq!(read::<SealedSecrets>(&stored["sealed"]).values.len(), 1);
 }
 
+/// A burst is 256 or more similar jobs of one user within a second. Until it ends, the scheduler writes the wait reasons
+/// of only the first 32 of them.
 #[test]
 fn a_burst_of_submissions_delays_only_its_own_wait_reasons_and_only_temporarily() {
     let mut cluster = Cluster::with_dispatchers(1);
@@ -360,6 +369,7 @@ fn a_burst_of_submissions_delays_only_its_own_wait_reasons_and_only_temporarily(
     let burst: Vec<_> = (0..300).map(|_| cluster.submit("alice", Slots(1), nowhere())).collect();
     let other = cluster.submit("bob", Slots(1), nowhere());
     cluster.tick();
+    // A first wait reason is written after 250 ms. At 500 ms it is due, and the burst has not yet ended.
     cluster.now_ms += 500;
     cluster.run_scheduler(0, &cluster.world.view());
     let has_wait_reason = |id| cluster.record(id).waiting.is_some();
