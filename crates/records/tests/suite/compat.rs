@@ -1,4 +1,4 @@
-//! Tests that the deprecated adapters plan what their replacements plan.
+//! Tests that each deprecated planner function builds the same transaction as the function that replaces it.
 
 #![allow(deprecated)]
 
@@ -24,7 +24,7 @@ fn deprecated_job_functions_plan_the_same_transactions() {
     let epoch = cluster.world.launch(id, &cluster.place_job().clone());
     let view = &cluster.world.view();
     let (reason, at_ms, delay_ms) = ("r", 7, Some(5));
-    // An adapter that takes no time passes 0.
+    // A deprecated function without a time parameter passes the time 0.
     let release_at = |now_ms| Release::new(id, epoch, reason, now_ms);
     assert_same_txn(jobs::release(view, id, epoch, reason), jobs::release_job(view, release_at(0)));
     assert_same_txn(
@@ -53,6 +53,7 @@ fn deprecated_package_functions_plan_the_same_transactions() {
     let with_modes = Reservation::from(request).recording_modes(true);
     assert_same_txn(packages::reserve(view, request), packages::reserve_package(view, request));
     assert_same_txn(packages::reserve_with_modes(view, request), packages::reserve_package(view, with_modes));
+    // Create the package, so that the two forced removals have something to remove.
     let records_modes = false;
     cluster.world.must(|view| packages::reserve_as(view, request, records_modes, &Actor::ANONYMOUS));
     let (view, remove) =

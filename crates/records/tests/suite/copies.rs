@@ -1,5 +1,5 @@
-//! Tests the copies of a package: no node fetches one before the upload is complete, and other nodes replace lost
-//! copies.
+//! Tests the copies of a package: no node fetches one before the upload is complete, other nodes (*substitutes*) replace
+//! lost copies, and nodes are notified of changes. A *notice* is a key that wakes a node when one of its packages changes.
 
 use records::Class;
 use records::keys::UnitKey;
@@ -44,6 +44,7 @@ fn a_package_cannot_be_fetched_during_its_upload() {
         Class::WrongState
     );
 
+    // The coordinator announces that the upload is complete.
     let (digest, manifest) = content("x");
     let announce = |view: &_| packages::announce(view, &intent.unit, "op-x", FIRST_EPOCH, &digest, &manifest);
     let (other_digest, other_manifest) = content("y");
@@ -166,11 +167,12 @@ fn ready_does_not_commit_if_a_counted_node_has_died() {
     let decided = packages::ready(&world.view(), &intent.unit, &intent.op, FIRST_EPOCH).unwrap();
     world.kill(&b);
     assert!(world.commit(decided).is_none(), "the plan counted a node that has since died");
+    // A new plan succeeds, because the majority is taken over the live targets only.
     world.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
 }
 
 #[test]
-fn a_removal_reaches_a_node_that_starts_a_fetch_while_it_is_planned() {
+fn a_removal_notifies_a_node_that_got_a_copy_after_the_removal_was_planned() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let intent = Reserve { targets: Targets::Named(vec!["a".into()]), ..reserve("p:1", "x", &a) };
@@ -180,6 +182,7 @@ fn a_removal_reaches_a_node_that_starts_a_fetch_while_it_is_planned() {
     assert!(world.view().get(&packages::notice_key("b")).unwrap().is_none());
 
     let removal = packages::Remove { unit: intent.unit.clone(), op: None, reason: "test".into() };
+    // This plan has no notice for b, so it must fail once b has a copy.
     let early = packages::remove(&world.view(), &removal).unwrap();
     report_present(&world, &intent, &b);
     assert!(world.commit(early).is_none());
@@ -187,7 +190,7 @@ fn a_removal_reaches_a_node_that_starts_a_fetch_while_it_is_planned() {
     assert_eq!(world.view().get(&packages::notice_key("b")).unwrap().unwrap().unit, intent.unit);
 }
 
-/// A notice is a key that wakes a node when one of its packages changes.
+/// For more than 32 nodes, a transaction writes one shared notice instead of one for each node.
 #[test]
 fn a_package_on_many_nodes_has_one_notice_for_all() {
     let world = World::default();
@@ -200,6 +203,8 @@ fn a_package_on_many_nodes_has_one_notice_for_all() {
     assert!(matches!(&notices[..], [(key, _)] if *key == packages::shared_notice_key()));
 }
 
+/// A notice outlives its package. Without the package's record its team is unknown, so the notice is hidden from a user
+/// who is outside any one private team (here `vault`).
 #[test]
 fn a_notice_stays_hidden_from_a_limited_audience_after_its_package_is_deleted() {
     let world = World::default();

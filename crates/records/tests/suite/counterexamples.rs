@@ -1,8 +1,11 @@
 //! Replays the shortest races that break a naive check-then-write protocol (see `sim_literal`): races in creating and
 //! removing a package, and two dispatchers that admit the same trigger id.
 //!
-//! Each test plans a transaction, lets a conflicting one commit first, and checks that a precondition rejects the stale
-//! one.
+//! Most tests plan a transaction, let a conflicting one commit first, and check that a precondition rejects the stale
+//! one. The others cover related rules for packages, such as their names and their derived status.
+//!
+//! A *pin* lets an admitted job start on a package even while the package is being removed. A *use* records that a job
+//! runs on one node's copy. `reserve(id, "x", ..)` begins a create with the content `x` and the operation id `op-x`.
 
 use records::packages::{self, Remove, Reserved};
 use records::record::{CopyState, UnitState};
@@ -123,6 +126,7 @@ fn a_stale_abort_does_not_remove_a_package_that_became_ready() {
     };
     let plan_b = packages::coordinator_lost(&view_without_a, &intent.unit, "op-x").unwrap();
     world.must(|view| packages::ready(view, &intent.unit, "op-x", FIRST_EPOCH));
+    // Now A really is dead, so only the change of the package's record can fail B's plan.
     world.kill(&a);
     assert!(world.commit(plan_b).is_none(), "the package has become READY since B planned");
     assert!(packages::ready_package(&world.view(), &intent.unit).is_ok());
@@ -228,7 +232,7 @@ fn an_admitted_job_runs_and_fails_over_while_its_package_is_being_removed() {
     world.must(|view| packages::draining(view, &report(&package.unit, &package.op, &a), NO_USES));
 
     // The job starts on the node where it is placed. That node dies, and the other one fetches the package to run the
-    // job.
+    // job. `give_up_on` steers the first placement away from b, which has no copy yet.
     let avoiding_b = jobs::Drive { give_up_on: Some(b.me.clone()), ..drive_request(&job(1)) };
     world.must(|view| jobs::drive(view, &avoiding_b));
     let placed = world.must(|view| jobs::drive(view, &drive_request(&job(1))));

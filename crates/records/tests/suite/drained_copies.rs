@@ -1,4 +1,5 @@
-//! Tests that packages gain copies when nodes are drained or join, and what a drain waits for.
+//! Tests that packages gain copies when nodes are drained or join, and what a drain waits for. A *cordon* only
+//! closes a node to new jobs. A *drain* also moves its jobs and its copies of packages to other nodes.
 
 use records::keys::{NodeDrainKey, NodeKey, UnitKey};
 use records::packages::{self, NeededCopies, Remove, Reserve, Targets, needed_copies_by_node, substitutes};
@@ -67,6 +68,7 @@ fn a_drain_waits_until_another_node_has_the_copy_and_a_cordon_moves_none() {
     let (a, b, _c) = (world.server("a"), world.server("b"), world.server("c"));
     let request = only_on(&a);
     create(&world, &request, &[&a]);
+    // A cordon is rejected for a node that does not advertise support for it.
     let mut record = world.view().get(&NodeKey::new(&a.me.node)).unwrap().unwrap().value;
     record.advertise(Capability::CORDON);
     world.must(|view| nodes::update(view, &a.me, &record));
@@ -85,6 +87,7 @@ fn a_drain_waits_until_another_node_has_the_copy_and_a_cordon_moves_none() {
     report_present(&world, &request, &b);
     assert_eq!(needed(&world, "a"), NeededCopies::default());
 
+    // Now every node is drained, so the copy has nowhere to go, and the drain does not wait for it.
     drain(&world, "b");
     assert_eq!(assigned(&world, &request.unit), NO_NODES);
     let last = needed(&world, "b");
@@ -109,6 +112,8 @@ fn a_full_disk_on_another_node_blocks_a_drain_only_for_the_last_copy() {
     }
 }
 
+/// A private package was sent with one run. No new job can start on it, or on a package that is being removed, so only an
+/// admitted job that pins the package still needs a copy.
 #[test]
 fn a_drain_waits_for_a_private_or_removed_package_only_while_it_is_pinned() {
     for (origin, is_removed) in [(UnitOrigin::Private, false), (UnitOrigin::Icp, true)] {
@@ -147,6 +152,7 @@ fn a_last_copy_is_awaited_while_the_other_nodes_are_only_down() {
     world.kill(&b);
     drain(&world, "a");
     assert_eq!(needed(&world, "a").awaited, [unit("p:1")]);
+    // Until now, b might have returned and taken a copy.
     world.must(|view| nodes::forget(view, "b"));
     assert_eq!(needed(&world, "a").stranded, [unit("p:1")]);
 }

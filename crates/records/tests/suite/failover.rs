@@ -1,5 +1,9 @@
 //! Tests job failover between nodes: the owner's epoch fences a previous owner, attempts are counted, and the restart
-//! strategy `none` starts main() at most once. Other test modules share its `OneJobCluster`.
+//! strategy `none` starts main() at most once. Also tests jobs that cannot be placed or claimed. Other test modules share
+//! its `OneJobCluster`.
+//!
+//! A *run* is a client's request to start a job. It succeeds once main() has *created* the job, and has an owner and an
+//! epoch of its own, on a dispatcher.
 
 use meta_client::TypedKey as _;
 use meta_types::{Op, Txn};
@@ -14,6 +18,7 @@ use crate::world::{
     report, trigger,
 };
 
+/// Returns a request to bring the run `t` up to date with its job. `epoch` is that of the run's owner.
 pub fn advance_request(epoch: i64) -> Advance {
     Advance { trigger: trigger("t"), epoch, run_retention: 0, token_retention: 0, now_ms: 1 }
 }
@@ -93,7 +98,7 @@ fn a_run_tracks_its_job_through_a_failover_and_the_old_owner_is_fenced() {
     cluster.world.must(|view| jobs::created(view, &job(1), epoch, LATER_MS));
     assert_eq!(cluster.state(), JobState::Running);
     assert_eq!(advance_run(&cluster), Advanced::Completed(RunResult::Jobid(job(1))));
-    // The end of the job deletes its pin and its use of the package.
+    // The end of the job deletes both of its references to the package: its pin and its use.
     cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &ending(JobState::Finished, Created::Yes)));
     let view = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap();
     assert_eq!(view.job.attempt, 2);
@@ -191,6 +196,7 @@ fn a_job_without_enough_free_slots_waits_with_a_reason() {
     let waiting = cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     assert_eq!(waiting, Driven::Waiting("needs 8 slots, largest node has 4".into()));
     let package = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap().job.spec.program.clone();
+    // Each of the two nodes has 4 slots, so only two of these three jobs fit.
     for number in 2..=4 {
         let mut request = admit_request(&format!("t{number}"), job(number), &package, &cluster.d);
         request.spec.parallelism = 3;

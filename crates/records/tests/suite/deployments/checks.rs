@@ -12,7 +12,8 @@ use records::record::{Caps, Deployment, GenerationVerdict, Job, JobRole, JobStat
 use super::model::{Config, Model};
 use super::versions::{FITS_NO_NODE, MAIN_HANGS, MAIN_THROWS, NEEDS_NINE_SLOTS, NEEDS_SAVEPOINT};
 
-/// Returns a running deployment whose quota leaves capacity for only one more JobManager.
+/// Returns a running deployment whose quota leaves capacity for only one more JobManager. The model starts no
+/// TaskManagers, so the job uses 1600 MiB. A check adds 1600 MiB, and an early start would add 3328 MiB.
 fn on_a_full_cluster() -> Model {
     let mut model = Model::running_with(Config::starting_early());
     let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "4GiB" })).unwrap();
@@ -38,6 +39,7 @@ fn a_check_fails_a_generation_before_the_job_stops() {
         model.apply(version);
         let check = until_check(&mut model);
         assert!(check.role() == JobRole::Check);
+        // The check compares the program with a snapshot of the job that is still running.
         assert!(check.state_check().is_some_and(|state| state.path.is_some() && !state.is_final));
         model.until_status(Status::Running);
         let failure = model.record().failure.unwrap();
@@ -50,7 +52,8 @@ fn a_check_fails_a_generation_before_the_job_stops() {
 fn an_early_start_that_loses_its_capacity_is_followed_by_a_check() {
     let mut model = Model::running_with(Config::starting_early());
     model.apply(MAIN_THROWS);
-    // Only the deployment takes steps, so the early start is never placed, as on a full cluster.
+    // Only the deployment takes steps, so the early start is never placed, as on a full cluster. The first step admits
+    // it, and the second cancels it, because it was not placed within 10 s.
     for _ in 0..2 {
         model.world.commit(model.plan()).unwrap();
         model.flink.now_ms += 11_000;
@@ -69,6 +72,7 @@ fn reapplying_the_running_spec_cancels_a_pending_upgrade() {
         let changed = model.apply("v1");
         assert_eq!(changed.generation, 1);
         assert!(!changed.is_new);
+        // Twice the `health-timeout`, so an upgrade that was still pending would have failed.
         model.run_secs(60);
         assert_eq!(model.record().status(), Status::Running);
         assert_eq!(model.record().next_job(), None);
@@ -96,6 +100,7 @@ fn a_check_never_becomes_the_job() {
     model.apply(MAIN_HANGS);
     until_check(&mut model);
     let (first, _) = model.job().unwrap();
+    // The running job fails while the check still hangs in main(), so the deployment needs a new job.
     model.flink.end(&first, JobState::Failed);
     model.until(|model| model.job().is_some_and(|(id, _)| id != first));
     assert!(model.job_record().role() != JobRole::Check);
@@ -107,6 +112,7 @@ fn a_failed_spec_is_retried_only_on_request() {
     model.retries = Some(false);
     model.apply(MAIN_THROWS);
     model.until_status(Status::Running);
+    // A restart adds a generation, so the failed one (2) is no longer the newest.
     model.request(Change::Restart).unwrap();
     model.until_status(Status::Running);
     let before = model.record();
@@ -160,6 +166,7 @@ fn the_stored_forms_of_a_check_are_pinned() {
     assert!(job.role() == JobRole::Check && job.state_check().unwrap().writer_dir.is_some());
 }
 
+/// Up to release 0.3.0 a deployment had the rights of the user who applied it. A *migrated* one has its owner's rights.
 #[test]
 fn the_stored_form_of_a_migrated_deployment_is_pinned() {
     let stored = include_bytes!("../../../testdata/deployment-with-owner-rights.json");

@@ -26,6 +26,7 @@ fn events(model: &Model) -> Vec<String> {
 
 #[test]
 fn a_dispatcher_with_a_skewed_clock_does_not_kill_a_job_during_its_savepoint() {
+    // A stop is overdue after 12 minutes, and the job is then killed. Without checkpoints, that would lose its state.
     for offsets_ms in [[0, 0, 15 * MINUTE], [-15 * MINUTE, 0, 0]] {
         let mut model = running(Config { has_checkpoints: false, ..Config::application() });
         model.clocks.dispatchers_ms = offsets_ms.to_vec();
@@ -49,8 +50,10 @@ fn a_job_is_healthy_only_after_it_has_really_run_for_healthy_after() {
         model.until(|model| model.flink.starts.len() == 2);
         model.step_secs(5);
         model.clocks.dispatchers_ms = offsets_ms.to_vec();
+        // The job has run for about 5 s. After 20 s more it is still short of 30 s, so generation 1 remains the stable
+        // one.
         for _ in 0..20 {
-            // A timeout survives any number of restarts.
+            // A restart of the dispatcher must not reset the timer.
             model.kill_dispatcher();
             model.step();
             assert_eq!(model.record().stable, Some(1), "{offsets_ms:?}");
@@ -69,6 +72,7 @@ fn a_future_dated_backoff_from_an_older_release_has_its_normal_length() {
     model.until(|model| model.record().job().is_none());
     model.clocks.dispatchers_ms = vec![0];
     model.upgrade_dispatchers();
+    // The backoff after a first failure is 1 s.
     model.step_secs(3);
     assert!(model.record().job().is_some(), "{:#?}", events(&model));
 }
@@ -92,6 +96,8 @@ fn periodic_savepoints_continue_after_a_future_dated_one_from_an_older_release()
 fn upgrading_from_a_release_without_timers_keeps_the_savepoint_interval_and_reports_no_restart_loop() {
     let mut model = running(Config::application());
     model.clocks.has_steady_time = false;
+    // Three restarts within 15 minutes are a restart loop. These are a day apart, and must not look recent after the
+    // upgrade.
     for _ in 0..3 {
         let (id, _) = model.job().unwrap();
         model.flink.end(&id, JobState::Failed);
@@ -102,6 +108,7 @@ fn upgrading_from_a_release_without_timers_keeps_the_savepoint_interval_and_repo
     model.policy.savepoint_interval = "1d".parse().ok();
     model.apply("v1");
     model.until(|model| model.record().savepoints.len() == 1);
+    // Upgrade a minute before the next savepoint is due. The interval must not begin again.
     model.flink.now_ms += (DAY - MINUTE) as u64;
     model.upgrade_dispatchers();
     model.step_secs(70);
@@ -109,6 +116,7 @@ fn upgrading_from_a_release_without_timers_keeps_the_savepoint_interval_and_repo
     assert!(!events(&model).iter().any(|event| event.contains(ProblemKind::Restarts.summary())));
 }
 
+/// After a restore of the store, a job counts as still running once its new owner has had 10 s to report otherwise.
 #[test]
 fn a_job_is_confirmed_after_a_restore_despite_clock_skew_on_its_node() {
     for node_ms in [-DAY, DAY] {

@@ -38,6 +38,7 @@ fn a_job_without_checkpoints_continues_from_its_savepoint_or_is_blocked() {
         until_replaced(&mut model);
         assert_eq!(model.last_start(), ("v1", state));
 
+        // The same fault, but without a savepoint.
         let mut model = without_checkpoints(config);
         fault(&mut model);
         assert_blocked(&mut model, "has left no known checkpoint or savepoint");
@@ -48,6 +49,8 @@ fn a_job_without_checkpoints_continues_from_its_savepoint_or_is_blocked() {
 fn the_savepoint_of_a_job_that_has_just_restarted_empty_is_not_used() {
     let mut model = without_checkpoints(Config::default());
     model.apply("v2");
+    // The stop is requested, but Flink has not taken the savepoint yet. The lost TaskManager then restarts the job from
+    // empty state, so that is what the savepoint contains.
     model.until(|model| model.job_record().has_unsettled_stop());
     model.flink.kill_task_manager();
     assert_blocked(&mut model, "was restarted by Flink from empty state");
@@ -85,10 +88,11 @@ fn a_job_that_flink_has_started_from_other_state_is_rolled_back() {
 }
 
 #[test]
-fn a_generation_becomes_healthy_by_a_checkpoint_that_only_the_next_job_manager_reports() {
+fn a_checkpoint_just_before_a_job_manager_crash_makes_the_generation_healthy() {
     let mut model = Model::running_with(Config::application());
     model.apply("v2");
     model.until(|model| model.flink.starts.len() == 2);
+    // The JobManager dies before the owner has polled this checkpoint, so only the next JobManager can report it.
     model.flink.checkpoint();
     model.kill_job_manager();
     // From now on the job completes no checkpoint, so only the one above can make it healthy.
@@ -101,7 +105,8 @@ fn a_generation_becomes_healthy_by_a_checkpoint_that_only_the_next_job_manager_r
 #[test]
 fn a_lost_job_continues_only_from_a_checkpoint_that_is_known_to_be_its_newest() {
     // A node can list local files, so it finds the checkpoints that it has not seen. In object storage it cannot, so it
-    // knows only the last checkpoint that it saw.
+    // knows only the last checkpoint that it saw. If Flink keeps one checkpoint, trying it is safe, because a newer one
+    // would have deleted it. If Flink keeps several, an outdated one would restore without an error.
     for (has_local_files, checkpoints_kept, unseen_checkpoints, blocked_by) in [
         (true, 3, 2, None),
         (false, 1, 0, None),
@@ -119,8 +124,9 @@ fn a_lost_job_continues_only_from_a_checkpoint_that_is_known_to_be_its_newest() 
     }
 }
 
+/// Such a savepoint commits no output, so the committed output corresponds to the checkpoint.
 #[test]
-fn a_savepoint_that_did_not_stop_the_job_does_not_win_over_its_checkpoint() {
+fn the_next_job_prefers_a_checkpoint_to_a_newer_savepoint_that_did_not_stop_the_job() {
     let model = Model::running();
     let (id, mut job) = model.job().unwrap();
     let mut report = model.flink.fresh_report(&id);
@@ -136,6 +142,8 @@ fn a_savepoint_that_did_not_stop_the_job_does_not_win_over_its_checkpoint() {
     assert_eq!(next, records::jobs::Continuation::Snapshot(checkpoint));
 }
 
+/// The job is stopped directly on Flink. That may have been `flink stop --drain`, which fires all event-time timers and
+/// so makes the savepoint unfit to continue from.
 #[test]
 fn a_stop_outside_the_deployment_blocks_it_because_the_job_may_be_drained() {
     let mut model = Model::running();
@@ -144,6 +152,8 @@ fn a_stop_outside_the_deployment_blocks_it_because_the_job_may_be_drained() {
     assert_blocked(&mut model, "if that drained it");
 }
 
+/// The backup predates the upgrade, so the newest state is known only from the plugin's index in the state directory.
+/// That index names no state if the job takes no checkpoints or was stopped, and the deployment then blocks.
 #[test]
 fn after_a_restore_an_application_continues_from_its_newest_checkpoint() {
     for (has_checkpoints, is_suspended) in [(true, false), (true, true), (false, false)] {
@@ -171,6 +181,7 @@ fn after_a_restore_a_session_deployment_is_blocked_unless_its_job_still_runs() {
     for was_upgraded in [false, true] {
         let mut model = Model::running();
         let backup = model.world.view();
+        // An upgrade after the backup ends the job that the backup knows.
         if was_upgraded {
             model.apply("v2");
             model.until_status(Status::Running);

@@ -22,6 +22,7 @@ enum Crash {
     JobManager,
 }
 
+/// True if exactly the deployment's job runs, on the right state, or if the deployment waits for a user.
 fn is_settled(model: &Model) -> bool {
     let runs_correctly = |id: &JobId| model.flink.live() == [id.clone()] && !model.flink.jobs[id].is_wrong;
     match model.record().status() {
@@ -50,6 +51,7 @@ fn campaign_a_crash_at_any_step_of_an_upgrade_loses_no_state() {
             let mut model = Model::running_with(Config { mode, ..base });
             model.apply(version);
             model.step_secs(step);
+            // This transaction is in flight during the crash, and reaches the store one step late. It may commit or fail.
             let stale_plan = model.plan();
             match crash {
                 Crash::Dispatcher => model.kill_dispatcher(),
@@ -75,6 +77,7 @@ fn campaign_a_crash_at_any_step_of_an_upgrade_loses_no_state() {
             }
         }
     }
+    // The full run has 90 cases that kill a session cluster's JobManager. Only a minority of them may block.
     assert!((min_blocked..20).contains(&blocked), "{blocked}");
 }
 
@@ -105,6 +108,7 @@ fn unblock(model: &mut Model) {
     }
     let valid = model.flink.files.iter().filter(|(path, _)| !model.flink.tainted.contains(*path));
     let newest = valid.max_by_key(|(_, state)| **state).map(|(path, state)| (path.clone(), *state));
+    // The operator accepts the loss of any newer state, so the Flink model must not report it.
     model.flink.min_start_state = newest.as_ref().map_or(0, |(_, state)| *state);
     model.flink.committed = 0;
     let start = newest.map_or(StartFrom::Empty, |(path, _)| StartFrom::Savepoint(path));

@@ -1,5 +1,6 @@
 //! Tests the *early start* of an upgrade: the next application's processes start while the current one still runs, and
-//! only its Flink job waits for the current job to stop.
+//! only its Flink job waits for the current job to stop. Without capacity for that, the deployment runs a *check*: only a
+//! JobManager, which runs main() and exits.
 
 use records::deployments::{Change, Status};
 use records::keys::{FlinkApplicationKey, JobKey};
@@ -25,8 +26,10 @@ fn the_old_job_stops_once_the_new_one_is_ready_and_the_new_one_starts_after_it_e
         let (old, _) = model.job().unwrap();
         model.apply("v2");
         model.until(|model| next_job(model).is_some_and(|job| job.hold() == Some(Hold::Ready)));
+        // The new job is ready, and the old one has not been asked to stop yet.
         assert!(model.job_record().snapshots().requests.is_empty() && model.flink.starts.len() == 1);
         model.until(|model| model.job().is_some_and(|(id, job)| id != old && !job.role().holds_job_back()));
+        // This key exists for as long as a process of the old application may run.
         assert!(model.world.view().get(&FlinkApplicationKey::new(&old)).unwrap().is_none());
         assert_eq!(model.job_record().spec.savepoint_path.is_none(), mode == UpgradeMode::Stateless);
         model.until_status(Status::Running);
@@ -56,6 +59,7 @@ fn the_old_job_stops_first_if_early_start_is_disabled_or_lacks_capacity() {
     for lacks_capacity in [true, false] {
         let mut model = Model::running_with(Config::starting_early());
         if lacks_capacity {
+            // Enough for a second JobManager, but not for its TaskManager as well.
             let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "4GiB" })).unwrap();
             model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
         } else {
@@ -74,15 +78,16 @@ fn the_old_job_stops_first_if_early_start_is_disabled_or_lacks_capacity() {
 }
 
 #[test]
-fn a_corrected_upgrade_waits_for_the_first_try_to_free_its_capacity() {
+fn a_second_upgrade_waits_for_the_cancelled_early_start_to_free_its_capacity() {
     let mut model = Model::running_with(Config::starting_early());
     // The quota allows the current application and one early start.
     let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "5GiB" })).unwrap();
     model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
     model.apply(MAIN_HANGS);
     model.until(|model| next_job(model).is_some_and(|job| job.attempt == 1));
+    // This version fails too. If the deployment stopped the old job instead of waiting, Flink would see a second start.
     model.apply(MAIN_THROWS);
-    // Two steps of the deployment pass before the node has ended the first try.
+    // Two steps of the deployment pass before the node has ended the first early start.
     for _ in 0..2 {
         model.world.commit(model.plan());
     }

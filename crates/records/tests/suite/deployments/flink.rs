@@ -32,7 +32,7 @@ pub struct FlinkJob {
     pub is_down: bool,
     /// True if its JobManager started after the job ended, and so knows only the job's result.
     pub is_result_only: bool,
-    /// True if Flink has started it from the wrong state, which only a session cluster can.
+    /// True if Flink has started it from older state than it must continue from, which only a session cluster can.
     pub is_wrong: bool,
     /// True once its owner has polled it. Until then, a job on a session cluster completes no checkpoint.
     pub is_seen: bool,
@@ -65,7 +65,7 @@ pub struct Flink {
     pub jobs: BTreeMap<JobId, FlinkJob>,
     /// The state in each checkpoint and savepoint.
     pub files: BTreeMap<String, u64>,
-    /// The files that descend from the wrong state.
+    /// The snapshots that a job wrote while it ran on the wrong state, and `OLD_SAVEPOINT`.
     pub tainted: BTreeSet<String>,
     /// The state of the last savepoint that a job stopped with, or that was reported to a user. No job may continue
     /// from less.
@@ -77,10 +77,13 @@ pub struct Flink {
     /// The number of restarts of a session cluster's JobManager.
     pub restarts: u32,
     pub savepoints_fail: bool,
+    /// Every deletion of a savepoint fails.
     pub disposals_fail: bool,
     /// A stop completes its savepoint, and then fails the job.
     pub stops_fail: bool,
+    /// A requested cancellation does not complete while this is set.
     pub cancels_slowly: bool,
+    /// A job that fails or is cancelled deletes its checkpoints.
     pub discards_checkpoints: bool,
     /// The checkpoint id of each file.
     ids: BTreeMap<String, u64>,
@@ -154,7 +157,7 @@ impl Flink {
         StateSnapshot::new(number, Some(path), self.now_ms)
     }
 
-    /// Writes the plugin's key.
+    /// Writes the job's `NewestStateKey` to the store, as the plugin does in an application.
     fn record(&mut self, id: &JobId, state: NewestState) {
         if self.config.is_application {
             let put = Op::put(NewestStateKey(id.clone()).encode(), meta_client::record::to_bytes(&state));

@@ -27,6 +27,7 @@ fn reconcile_after_secs(model: &mut Model, seconds: u64) {
     model.world.commit(model.plan()).unwrap();
 }
 
+/// Takes the scheduler's next step for a job, with any restart delay counted as over.
 fn schedule(model: &Model, id: &JobId) {
     let request = jobs::Drive { waited_ms: u64::MAX, now_ms: model.flink.now_ms, ..drive_request(id) };
     model.world.must(|view| jobs::drive(view, &request));
@@ -37,7 +38,8 @@ fn a_lost_node_is_reported_once_with_its_host_and_its_processes() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     let own_epoch = epoch(&model, &id);
-    // Start a TaskManager on the same node. It gets the next number, which is 2.
+    // Start a TaskManager on the same node. `resize` adds one only if `last_number` is above 0, which marks the application
+    // as placed. The TaskManager gets the next number, which is 2.
     model
         .world
         .must(|view| applications::report(view, &id, own_epoch, |application| application.last_number = 1));
@@ -56,6 +58,7 @@ fn a_lost_node_is_reported_once_with_its_host_and_its_processes() {
     model.world.must(|view| nodes::update(view, &model.node.me, &node));
     schedule(&model, &id);
     schedule(&model, &task_manager);
+    // Several steps, to show that the event is not repeated.
     (0..3).for_each(|_| reconcile_after_secs(&mut model, 1));
     assert_eq!(
         events_containing(&model, "and with it"),
@@ -83,6 +86,7 @@ fn restarts_for_a_drain_do_not_count_as_a_restart_loop() {
     for (reason, is_loop) in [("node n is being drained", false), ("node n is stopping", true)] {
         let mut model = Model::running_with(Config::application());
         let (id, _) = model.job().unwrap();
+        // Three restarts within 15 minutes are a restart loop.
         for restarts in 1..=3 {
             let release = || Release::new(&id, epoch(&model, &id), reason, model.flink.now_ms);
             model.world.must(|view| jobs::release_job(view, release()));
@@ -103,7 +107,7 @@ fn losing_the_owner_of_a_session_job_reports_no_interruption() {
 }
 
 #[test]
-fn a_lost_node_is_not_blamed_on_an_earlier_failure() {
+fn a_restart_after_a_node_loss_names_the_node_and_not_an_earlier_failure() {
     let mut model = Model::running_with(Config::application());
     let restart = |model: &mut Model, fault: fn(&mut Model)| {
         let restarts = model.record().restarts();
@@ -111,6 +115,7 @@ fn a_lost_node_is_not_blamed_on_an_earlier_failure() {
         model.until(|model| model.record().restarts() > restarts);
         model.until_status(Status::Running);
     };
+    // The first restart records a failure of the JobManager. The third makes a restart loop, whose cause is checked.
     restart(&mut model, Model::kill_job_manager);
     restart(&mut model, Model::kill_node);
     restart(&mut model, Model::kill_node);
@@ -124,6 +129,7 @@ fn the_cause_of_an_outage_is_updated_once_a_node_is_available() {
     let (id, _) = model.job().unwrap();
     model.world.kill(&model.node);
     schedule(&model, &id);
+    // The first step notices the outage, which becomes a problem after 60 s.
     reconcile_after_secs(&mut model, 1);
     reconcile_after_secs(&mut model, 60);
     assert!(cause(&model, ProblemKind::NotRunning).starts_with("no node is registered"));
@@ -140,12 +146,14 @@ fn the_cause_of_an_outage_is_updated_once_a_node_is_available() {
     );
 }
 
+/// Releases word the same cause differently, so their dispatchers would keep overwriting each other's text.
 #[test]
 fn a_cause_is_not_rewritten_while_dispatchers_run_different_versions() {
     let mut model = Model::running_with(Config::application());
     let (id, _) = model.job().unwrap();
     model.world.kill(&model.node);
     schedule(&model, &id);
+    // The first step notices the outage, which becomes a problem after 60 s.
     reconcile_after_secs(&mut model, 1);
     reconcile_after_secs(&mut model, 60);
     for version in ["0.2.0", "0.3.0"] {

@@ -1,5 +1,8 @@
 //! Tests deployments against a model of Flink. A deployment keeps one long-lived job running, and each applied change
 //! of its run is a new *generation*. `model` has the fixture, and `versions` lists the programs that misbehave.
+//!
+//! A job runs either on a shared session cluster, which is the model's default, or as an *application*, with a JobManager
+//! of its own. A job's *owner* is the node that submits it to Flink and polls it.
 
 mod checks;
 mod clocks;
@@ -59,6 +62,7 @@ fn a_generation_that_fails_or_keeps_crashing_is_rolled_back() {
     assert_eq!(verdicts(&model), ["healthy", "failed", "failed"]);
 }
 
+/// The model has only one node, so this checks the job's `failed_on` list, whose nodes the placement avoids if it can.
 #[test]
 fn a_rollback_avoids_the_node_of_the_failed_generation() {
     let mut model = Model::running();
@@ -78,6 +82,7 @@ fn a_rollback_avoids_the_node_of_the_failed_generation() {
 fn a_job_whose_savepoint_fails_keeps_running() {
     let mut model = Model::running();
     model.flink.savepoints_fail = true;
+    // Each of these requests must first stop the job with a savepoint, so each one is abandoned.
     for change in [Change::Restart, Change::Suspend, Change::Delete] {
         model.request(change).unwrap();
         model.until_status(Status::Running);
@@ -94,6 +99,7 @@ fn a_job_whose_savepoint_fails_keeps_running() {
 fn the_old_job_runs_until_the_new_one_can_start() {
     let mut model = Model::running();
     let mut run = model.template("v2");
+    // The secret `db` was never created, so the new job cannot start.
     run.options.secret_env.insert("DB".into(), "db".into());
     model.request(Change::Apply(model.policy.clone(), Box::new(run))).unwrap();
     model.until_status(Status::Running);
@@ -111,7 +117,7 @@ fn a_rollback_keeps_its_package_despite_a_removal_and_many_failed_generations() 
         model.apply(CANNOT_RESTORE);
         model.until_status(Status::Running);
     }
-    // A deployment keeps only ten generations.
+    // A deployment keeps only ten generations, but the one that it rolls back to must remain among them.
     assert_eq!(model.record().generations.len(), 10);
     assert_eq!(model.last_started_version(), "v1");
 }
@@ -120,6 +126,7 @@ fn a_rollback_keeps_its_package_despite_a_removal_and_many_failed_generations() 
 fn a_stateless_upgrade_starts_empty_and_a_finished_job_is_not_restarted() {
     let mut model = Model::running();
     model.policy.upgrade_mode = UpgradeMode::Stateless;
+    // Otherwise the Flink model would report a start from empty state as lost state.
     model.flink.config.mode = UpgradeMode::Stateless;
     model.apply("v2");
     model.until_status(Status::Running);

@@ -29,7 +29,7 @@ pub struct Config {
     pub checkpoints_kept: u64,
     pub is_application: bool,
     pub is_adaptive: bool,
-    /// True if the plugin can hold a job back for an early start. The plugin of an earlier release cannot.
+    /// True if our Flink plugin can hold a job back for an early start. The plugin of an earlier release cannot.
     pub holds_jobs: bool,
     pub mode: UpgradeMode,
     /// True if the state is on a file system. Otherwise it is in object storage, which no node can read.
@@ -69,7 +69,7 @@ impl Config {
 }
 
 /// The offsets of the processes' wall clocks from the real time, which is Flink's `now_ms`. In a real cluster the
-/// shared calendar corrects them, but no timeout may depend on that.
+/// hosts vote on the date, which corrects such offsets, but no timeout may depend on that.
 pub struct Clocks {
     /// One offset for each dispatcher. The dispatchers take their steps in turn, and the first one also handles
     /// requests.
@@ -245,6 +245,7 @@ impl Model {
         self.single = Some(id.clone());
     }
 
+    /// Applies this version together with `self.policy`. Tests apply the running version again to change only the policy.
     pub fn apply(&mut self, version: &str) -> Changed {
         self.request(Change::Apply(self.policy.clone(), Box::new(self.template(version)))).unwrap()
     }
@@ -304,6 +305,7 @@ impl Model {
     fn plan_on(&self, dispatcher: usize) -> Plan<Stepped> {
         let all = self.world.view();
         let Some(record) = all.get(&key()).unwrap() else { return Plan::already(Stepped::default()) };
+        // `View::guess` copies only the records of the scope, so a planner that reads any other record fails.
         let view = View::guess(&deployments::reconcile_scope(&key(), &record).unwrap(), &[&all]);
         let tick = Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, self.time_of(dispatcher));
         let plan = deployments::step(&view, &key(), &tick, Some(&all)).unwrap();
@@ -346,6 +348,7 @@ impl Model {
 
     /// Replaces the records with those of `backup`, and does what `cluster unfreeze --resume` does.
     pub fn restore(&mut self, backup: &View) {
+        // `kill_node` ends the JobManager but starts a new node, whose lease must end too.
         self.kill_node();
         self.world.kill(&self.node);
         self.world.kill(&self.dispatcher);
@@ -359,6 +362,7 @@ impl Model {
         self.flink.now_ms += 1000;
         let now_ms = self.flink.now_ms;
         self.world.as_admin().must(|view| mark_restored(view, &key(), now_ms));
+        // An application would recover from the backup's outdated checkpoint, so its job is ended and replaced.
         if let Some((job, _)) = self.job().filter(|(_, job)| frozen::is_replaced(job)) {
             let request = jobs::Cancel { job, reason: "restored".into(), retention: 0, now_ms };
             self.world.must(|view| frozen::give_up(view, &request));
@@ -429,7 +433,8 @@ impl Model {
         panic!("no progress: {:#?}\n{:#?}", self.record(), self.job());
     }
 
-    /// Takes steps until the deployment has this status.
+    /// Takes steps until the deployment has this status. After a change, `Running` means that the change has either
+    /// succeeded or been undone, so the caller must check which.
     #[track_caller]
     pub fn until_status(&mut self, status: Status) {
         self.until(|model| model.record().status() == status);

@@ -28,7 +28,7 @@ impl Model {
         self.world.on(&self.node)
     }
 
-    /// Takes a step for each job that is held back for an early start or a check.
+    /// Takes a step for each job that is held back for an early start (see `early_start`) or a check (see `checks`).
     pub fn held_steps(&mut self) {
         for (JobKey { job: id }, job) in self.world.view().all::<JobKey>().unwrap() {
             if job.state.is_terminal() {
@@ -157,6 +157,7 @@ impl Model {
                 self.flink.end(other, JobState::Canceled);
             }
         } else if self.submitted == *epoch || is_forgotten {
+            // The job may have run: this owner has already submitted it, or the JobManager has restarted since the attempt.
             self.end(owned, JobState::Failed, failure(Some("OUTCOME_UNKNOWN"), ""));
         } else if has_attempt {
             self.run_main(owned);
@@ -257,6 +258,7 @@ impl Model {
         self.flink.jobs.get_mut(id).unwrap().operations.insert(request.flink_trigger(), result);
     }
 
+    /// Applies a changed parallelism in place, and moves the job off its node if that node is being drained.
     fn move_or_rescale(&mut self, owned: &Owned, live: &FlinkJob) {
         let (id, epoch, job) = (&owned.id, owned.epoch, self.job_record());
         if live.parallelism != job.spec.parallelism {

@@ -65,9 +65,11 @@ fn a_stalled_job_restarts_from_its_checkpoint_and_stays_unhealthy_until_it_compl
         let mut model = Model::running_with(config);
         model.policy.restart_after_stall = "2m".parse().ok();
         model.apply("v1");
+        // Let checkpoints complete, and then let the owner record the last one.
         model.run_secs(20);
         model.step_secs(3);
         let since = stall(&mut model);
+        // At 110 s the limit of two minutes has not passed. At 150 s it has.
         model.step_secs(110);
         assert_eq!(model.flink.starts.len(), 1);
         let checkpoint = model.job_record().snapshots().checkpoint.unwrap().path.unwrap();
@@ -105,7 +107,7 @@ fn a_failed_stop_cancels_only_a_job_that_is_reported_as_stalled() {
     for (is_stalled, starts) in [(true, 2), (false, 1)] {
         let mut model = Model::running_with(Config::default());
         model.flink.savepoints_fail = true;
-        // Ten minutes is within the job's `stall-timeout`, so only a report can mark the job as stalled.
+        // No checkpoint completes for ten minutes. That alone must not count: only the owner's report marks a stall.
         model.step_secs(600);
         if is_stalled {
             stall(&mut model);
@@ -119,6 +121,7 @@ fn a_failed_stop_cancels_only_a_job_that_is_reported_as_stalled() {
 #[test]
 fn repeated_job_failures_are_a_problem_until_a_job_keeps_running() {
     let mut model = Model::running();
+    // Three restarts within 15 minutes are a restart loop.
     for number in 1..=3 {
         assert_eq!(kinds(&model), []);
         model.flink.end(&model.job_id(), JobState::Failed);
@@ -127,6 +130,7 @@ fn repeated_job_failures_are_a_problem_until_a_job_keeps_running() {
     }
     assert_eq!(kinds(&model), [ProblemKind::Restarts]);
     assert!(model.record().problems()[0].cause.ends_with("it ended"));
+    // A loop of quick restarts counts as over after a minute without one.
     model.run_secs(120);
     assert_eq!(model.record().health(), DeploymentHealth::Healthy);
 }
@@ -136,6 +140,7 @@ fn a_crash_looping_job_manager_is_a_problem_until_the_deployment_is_suspended() 
     let mut model = Model::running_with(Config::application());
     model.crashing = model.job().map(|(id, _)| id);
     model.kill_job_manager();
+    // An outage becomes a problem after 60 s.
     model.run_secs(90);
     assert_eq!(kinds(&model), [ProblemKind::Restarts, ProblemKind::NotRunning]);
     assert_eq!(model.record().problems()[0].cause, "the JobManager has exited");
@@ -170,6 +175,7 @@ fn failing_savepoints_are_a_problem_until_one_succeeds() {
     }
 }
 
+/// A restart after a stall continues from the last checkpoint. That is not allowed if a periodic savepoint is newer.
 #[test]
 fn a_stalled_job_is_not_restarted_from_before_its_last_savepoint() {
     let mut model = Model::running();

@@ -1,4 +1,7 @@
 //! Tests which entries of the state directory a prune deletes. `crashes` also prunes between its random events.
+//!
+//! An entry is `Needed` if something uses it, `Kept` if it is a savepoint, recent or in doubt, and `Orphaned` if no record
+//! accounts for it. A prune deletes the `Unused` ones.
 
 use std::time::Duration;
 
@@ -79,7 +82,8 @@ impl Model {
     }
 }
 
-/// Returns a deployment that has run four jobs, each of which has left a checkpoint.
+/// Returns a deployment that has run four jobs, each of which has left a checkpoint. The last two checkpoints are needed:
+/// the fourth job is live, and has started from the third job's checkpoint.
 fn with_four_jobs() -> Model {
     let mut model = Model::running_with(Config { mode: UpgradeMode::LastState, ..Config::application() });
     for version in ["v2", "v3", "v4"] {
@@ -91,6 +95,7 @@ fn with_four_jobs() -> Model {
 
 #[test]
 fn a_path_belongs_to_the_entry_of_its_job_or_savepoint() {
+    // `is_known` is true for a path that Flink or its plugin writes. A prune deletes no other.
     for (path, expected, is_known) in [
         ("deployments/a/checkpoints/JOB/shared/x", Some("deployments/a/checkpoints/JOB"), true),
         ("runs/JOB/checkpoints/JOB/chk-1/_metadata", Some("runs/JOB/checkpoints"), true),
@@ -118,6 +123,7 @@ fn a_path_belongs_to_the_entry_of_its_job_or_savepoint() {
 fn the_live_job_and_its_origin_are_needed_through_a_rollback_and_a_suspension() {
     let mut model = with_four_jobs();
     assert_eq!(model.statuses(&model.entries(), &all_but_orphans()), [Unused, Unused, Needed, Needed]);
+    // The fifth job fails, and the rollback starts a sixth. Neither prune may delete the state that the next job needs.
     model.apply(KEEPS_RESTARTING);
     model.until(|model| model.flink.starts.len() == 5);
     model.prune();
@@ -169,6 +175,7 @@ fn files_that_a_remaining_checkpoint_shares_are_needed() {
     entries[4].references.insert(id(1));
     assert_eq!(model.statuses(&entries, &all_but_orphans()), [Needed, Needed, Needed, Needed, Orphaned]);
     assert_eq!(model.statuses(&entries, &all_with_orphans()), [Unused, Unused, Needed, Needed, Unused]);
+    // This selection omits the orphan, which is below `runs/`, so the result has only four rows.
     let mut one_deployment = Selection::default();
     one_deployment.orphans = true;
     one_deployment.deployments.insert(key().name, Duration::ZERO.into());
@@ -266,6 +273,7 @@ fn a_deployment_with_many_jobs_prunes_none_early_and_the_old_ones_in_time() {
 fn a_blocked_deployment_keeps_everything() {
     let mut model = with_four_jobs();
     model.flink.end(&model.job_id(), JobState::Failed);
+    // Without its checkpoint, the failed job has no state to continue from.
     model.flink.files.clear();
     model.until_status(Status::Blocked);
     assert!(!model.statuses(&model.entries(), &all_with_orphans()).contains(&Unused));
@@ -274,6 +282,7 @@ fn a_blocked_deployment_keeps_everything() {
 #[test]
 fn a_store_that_is_older_than_the_storage_prunes_nothing() {
     let mut model = with_four_jobs();
+    // The backup knows four jobs, and the storage has the directories of six.
     let backup = model.world.view();
     for version in ["v5", "v6"] {
         model.apply(version);
@@ -284,6 +293,7 @@ fn a_store_that_is_older_than_the_storage_prunes_nothing() {
         [Kept, Kept, Needed, Needed, Kept, Kept]
     );
     model.restore(&backup);
+    // Nothing may be pruned while the restored deployment does not know which state it uses.
     for _ in 0..30 {
         assert!(!model.statuses(&model.entries(), &all_with_orphans()).contains(&Unused));
         model.step();
@@ -293,6 +303,7 @@ fn a_store_that_is_older_than_the_storage_prunes_nothing() {
     model.until_status(Status::Running);
     assert_eq!(
         model.statuses(&model.entries(), &all_but_orphans()),
+        // The six jobs from before the restore are orphans. The last two jobs have started since.
         [Orphaned, Orphaned, Orphaned, Orphaned, Orphaned, Orphaned, Needed, Needed]
     );
 }
@@ -309,6 +320,7 @@ fn unreadable_entries_and_records_keep_their_directory_and_a_frozen_store_reject
     // The deployment's record is from a newer release, and mentions the orphan.
     model.overwrite(&key().encode(), format!(r#"{{"v":99,"state":"/runs/{FOREIGN}/x"}}"#));
     assert_eq!(model.statuses(&entries, &all_with_orphans()), [Kept, Kept, Needed, Needed, Needed]);
+    // This key marks the store as frozen.
     model.overwrite("/cluster-frozen/1", "{}".into());
     let views: [View; 1] = [model.world.view()];
     assert_eq!(decide(&views, &entries, &all_with_orphans()).unwrap_err().class, Class::Frozen);

@@ -29,6 +29,8 @@ fn a_run_that_fits_no_node_does_not_stop_the_old_job() {
 #[test]
 fn the_old_job_releases_its_share_of_the_quota_to_the_next() {
     let mut model = Model::running_with(Config::application());
+    // The quota fits a JobManager with one TaskManager (3328 MiB), but not beside the old job. It never fits two
+    // TaskManagers, which a parallelism of 2 needs.
     let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "4GiB" })).unwrap();
     model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
     model.parallelism = 2;
@@ -45,8 +47,10 @@ fn the_timeout_of_a_start_that_cannot_proceed_excludes_the_time_spent_suspended(
     let mut model = Model::running_with(Config::application());
     model.request(Change::Suspend).unwrap();
     model.apply("v2");
+    // Twice the default `health-timeout`.
     model.run_secs(600);
-    // For 30 s after the resume, the node offers no Flink version, so the job cannot start.
+    // For 30 s after the resume, the node offers no Flink version, so the job cannot start. `kill_node` restarts
+    // the node with the current `flink_versions`.
     let flink_versions = std::mem::take(&mut model.flink_versions);
     model.kill_node();
     model.request(Change::Resume).unwrap();
@@ -85,8 +89,9 @@ fn a_job_whose_task_hangs_or_whose_cancellation_hangs_is_replaced() {
 }
 
 #[test]
-fn a_restore_counts_against_its_own_timeout() {
-    // The restore takes ten minutes. With a timeout of two, the deployment rolls back to `v1`.
+fn restoring_state_is_limited_by_restore_timeout_and_not_by_health_timeout() {
+    // Restoring takes ten minutes: more than the default `health-timeout` (5m), and less than the default
+    // `restore-timeout` (1h). With a `restore-timeout` of two minutes, the deployment rolls back to `v1`.
     for (timeout, expected) in [(None, RESTORES_SLOWLY), (Some("2m"), "v1")] {
         let mut model = Model::running();
         model.policy.restore_timeout = timeout.map(|text| text.parse().unwrap());
@@ -112,6 +117,7 @@ fn a_generation_keeps_the_flink_version_that_it_was_created_with() {
     assert_eq!(record.generations[1].flink(), Some("2.3"));
     assert_eq!(record.savepoints.len(), 1);
     assert_eq!(version(&model).as_str(), "1.20");
+    // A restart creates a generation, which gets the new default. A rollback to generation 1 keeps that one's version.
     for (change, expected) in [(Change::Restart, "2.3"), (Change::Rollback(Some(1)), "1.20")] {
         model.request(change).unwrap();
         model.until_status(Status::Running);
@@ -129,6 +135,7 @@ fn a_failed_savepoint_hides_neither_a_failed_upgrade_nor_a_crash_loop() {
     model.flink.savepoints_fail = true;
     model.run_secs(20);
     assert!(model.record().last_failure().unwrap().contains("no node can fit"));
+    // Now the running job begins to crash, while its savepoints still fail.
     model.flink.jobs.values_mut().for_each(|job| job.version = KEEPS_RESTARTING.into());
     model.until_status(Status::Restarting);
     let (record, job) = (model.record(), model.job_record());

@@ -1,5 +1,8 @@
 //! Tests that each sandboxed application of a deployment may read the state that it starts from, and only while it
 //! needs it.
+//!
+//! A sandbox shows the deployment's own directory, and the further directories in the job's `readable_state`. To *check*
+//! state means here that a dispatcher authorizes the user to read it. `holds_jobs` enables the early start of upgrades.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +35,7 @@ fn build_request(model: &Model, change: Change, start: Option<StartFrom>) -> Cha
     request
 }
 
-fn apply(model: &Model, version: &str) -> Change {
+fn change_to(model: &Model, version: &str) -> Change {
     Change::Apply(model.policy.clone(), Box::new(model.template(version)))
 }
 
@@ -41,6 +44,7 @@ fn to_check(view: &View, request: &ChangeRequest) -> Option<NextState> {
     deployments::state_to_check(view, request).unwrap().map(|(_, state)| state)
 }
 
+/// Returns the directories that the current job may read besides its own.
 fn readable(model: &Model) -> Vec<String> {
     Vec::from_iter(model.job_record().readable_state())
 }
@@ -50,7 +54,7 @@ fn with_adopted_application(mode: UpgradeMode, holds_jobs: bool) -> (Model, JobI
     let (mut model, id) = (sandboxed(mode, holds_jobs), JobId::from_random(u128::MAX));
     model.submit_single("v1", &id);
     model.until(|model| model.job().is_some_and(|(_, job)| job.snapshots().checkpoint.is_some()));
-    model.request_from(apply(&model, "v1"), StartFrom::Adopt(id.clone())).unwrap();
+    model.request_from(change_to(&model, "v1"), StartFrom::Adopt(id.clone())).unwrap();
     model.until_status(Status::Running);
     (model, id)
 }
@@ -90,7 +94,7 @@ fn every_successor_of_a_failed_adopted_application_reads_its_checkpoint() {
     let (mut model, adopted) = with_adopted_application(UpgradeMode::Savepoint, holds_jobs);
     for starts in 2..=3 {
         model.flink.end(&model.job_id(), JobState::Failed);
-        // No checkpoint completes in between.
+        // Unlike `until`, `step` completes no checkpoint, so each successor needs the adopted job's.
         for _ in 0..200 {
             if model.flink.starts.len() < starts {
                 model.step();
@@ -113,12 +117,14 @@ fn a_named_savepoint_is_checked_once_and_stays_readable_until_the_deployment_has
         let mut named = build_request(&model, Change::Restart, Some(StartFrom::Savepoint(path.clone())));
         named.id = Some("once".into());
         assert_eq!(to_check(&model.world.view(), &named), Some(NextState::Named(path.clone())));
+        // The dispatcher has authorized the path, and grants its directory.
         named.grant = Some((path, BTreeSet::from([FOREIGN.to_owned()])));
         model.world.must(|view| deployments::change(view, &named));
         assert_eq!(to_check(&model.world.view(), &named), None, "a retry needs no second check");
         model.until_status(Status::Running);
         assert_eq!(model.last_initial_state(), saved_state);
         assert_eq!(readable(&model), [FOREIGN.to_owned()]);
+        // After two restarts, the deployment needs only savepoints of its own.
         for _ in 0..2 {
             assert_eq!(to_check(&model.world.view(), &build_request(&model, Change::Restart, None)), None);
             model.request(Change::Restart).unwrap();
@@ -140,7 +146,8 @@ fn a_move_from_the_session_cluster_is_checked_before_the_job_stops() {
         )
     };
     assert!(matches!(as_application(&model), Some(NextState::OfSessionJob(path)) if path.contains("/chk-")));
-    assert_eq!(to_check(&model.world.view(), &build_request(&model, apply(&model, "v2"), None)), None);
+    // An upgrade that stays on the session cluster has no sandbox, and so needs no check.
+    assert_eq!(to_check(&model.world.view(), &build_request(&model, change_to(&model, "v2"), None)), None);
     model.request(Change::Suspend).unwrap();
     model.until_status(Status::Suspended);
     assert_eq!(as_application(&model), Some(NextState::Recorded(model.record().savepoints[0].path.clone())));

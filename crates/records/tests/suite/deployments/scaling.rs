@@ -26,13 +26,15 @@ fn autoscaled(config: Config) -> Model {
     model
 }
 
+/// Commits a planner's step with the id of the current job and the epoch of its owner.
 fn as_owner(model: &Model, step: impl Fn(&View, &JobId, i64) -> Result<Plan<()>, Rejection>) {
     let (id, _) = model.job().unwrap();
     let epoch = model.world.view().created_at(&JobOwnerKey::new(&id)).unwrap().unwrap();
     model.world.must(|view| step(view, &id, epoch));
 }
 
-/// Takes the owner's decision to scale the operator `a` from 1 to this parallelism, and lets the deployment see it.
+/// Submits the owner's decision to scale the operator `a` from 1 to this parallelism, and lets the deployment see it.
+/// The decision has no effect if the job may not be rescaled.
 fn scale_to(model: &mut Model, parallelism: u32) {
     let (id, name) = ("a".to_owned(), "enrich".to_owned());
     let vertex = VertexReading { id, name, parallelism: 1, max_parallelism: 128, ..VertexReading::default() };
@@ -79,6 +81,7 @@ fn scaled_parallelism_survives_a_reapply_an_upgrade_a_rollback_and_a_failover() 
     let changed = model.apply("v1");
     assert!(!changed.is_new && changed.differences.is_empty());
 
+    // The run's parallelism does not override the autoscaler's, so the apply only warns.
     model.parallelism = 2;
     assert!(model.apply("v2").warnings.iter().any(|warning| warning.contains("min-parallelism")));
     assert_eq!(next_start(&mut model), Inherited { parallelism: Some(3), slots: 3 });
@@ -95,6 +98,7 @@ fn scaled_parallelism_survives_a_reapply_an_upgrade_a_rollback_and_a_failover() 
     assert_eq!(model.record().scaling().parallelism["a"], 3);
     assert_eq!(model.record().scaling().rescales, 1);
 
+    // Only a lower limit reduces the inherited parallelism.
     model.policy.autoscale.as_mut().unwrap().max_parallelism = 2;
     model.apply("v3");
     assert_eq!(next_start(&mut model), Inherited { parallelism: Some(2), slots: 2 });
@@ -162,6 +166,7 @@ fn switching_to_recommend_mode_neither_restarts_nor_rescales_the_job() {
     }
 }
 
+/// With a parallelism of 1, Flink may chain the whole job to an operator that cannot be scaled.
 #[test]
 fn the_first_autoscaled_application_with_a_parallelism_of_one_gets_a_warning() {
     let mut model = Model::with_config(Config { is_application: true, ..Config::default() });
@@ -185,6 +190,7 @@ fn a_job_that_would_lose_state_is_not_rescaled() {
 #[test]
 fn a_job_that_is_being_replaced_is_not_rescaled() {
     let mut model = autoscaled(Config::starting_early());
+    // The next job never becomes ready, so the upgrade stays in progress.
     model.apply(MAIN_HANGS);
     model.run_secs(10);
     scale_to(&mut model, 3);
@@ -201,7 +207,8 @@ fn task_managers_are_granted_within_the_quota_and_the_free_capacity() {
     set_quota(&model, "5GiB");
     let wanted_slots = 8;
     as_owner(&model, |view, id, epoch| scaling::request_slots(view, id, epoch, wanted_slots));
-    // First the quota limits the grant. Once the quota is raised, the node's memory does.
+    // First the quota limits the grant. Once the quota is raised, the node's 8 GiB do. The JobManager takes
+    // 1600 MiB, and each TaskManager takes 1728 MiB for one slot.
     for (slots, shortage) in [(2, "quota"), (3, "the nodes are busy")] {
         model.world.commit(model.plan()).unwrap();
         let (_, job) = model.job().unwrap();

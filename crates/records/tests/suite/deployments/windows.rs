@@ -65,6 +65,7 @@ fn w04_no_new_job_starts_while_a_cancellation_is_pending() {
     model.apply("v2");
     model.step_secs(10);
     model.kill_node();
+    // Longer than the 90 s after which an application would be killed. A job on a session cluster cannot be killed.
     model.step_secs(400);
     assert_eq!(model.job_id(), old);
     model.flink.cancels_slowly = false;
@@ -80,6 +81,7 @@ fn w05_a_lost_job_that_flink_recovers_late_is_cancelled_and_blocks_the_deploymen
     let recovered = std::mem::take(&mut model.flink.jobs);
     model.until(|model| model.job().is_some_and(|(id, _)| id != old));
     model.flink.jobs = recovered;
+    // The recovered job's new checkpoints delete the one from which the next job was to start.
     (0..3).for_each(|_| model.flink.checkpoint());
     assert_blocked(&mut model, "Flink cannot find");
     assert_eq!(model.flink.live(), []);
@@ -123,7 +125,7 @@ fn w08_no_job_id_is_used_twice() {
 }
 
 #[test]
-fn w09_the_result_of_an_old_job_blocks_no_new_one() {
+fn w09_a_recreated_deployment_reuses_no_job_id_of_the_deleted_one() {
     let mut model = Model::running();
     model.request(Change::Delete).unwrap();
     model.until(|model| model.world.view().get(&super::model::key()).unwrap().is_none());
@@ -145,12 +147,13 @@ fn w10_the_initial_savepoint_survives_a_failed_first_generation() {
     let mut run = model.template(CANNOT_RESTORE);
     run.stated.savepoint_path = Some("s3://first".into());
     model.request(Change::Apply(model.policy.clone(), Box::new(run.clone()))).unwrap();
+    // There is no generation to roll back to, so the deployment keeps retrying. Let it fail several times.
     model.until(|model| model.record().failures == 3);
     run.spec.args = vec!["v1".into()];
     run.stated.program_args = None;
     model.request(Change::Apply(model.policy.clone(), Box::new(run.clone()))).unwrap();
     assert_runs_from_last_savepoint(&mut model, "v1");
-    // The savepoint path is still in the spec, but later upgrades ignore it.
+    // The savepoint path is still in the spec, but later upgrades ignore it. The parallelism only causes an upgrade.
     run.stated.parallelism = Some(2);
     model.request(Change::Apply(model.policy.clone(), Box::new(run))).unwrap();
     assert_runs_from_last_savepoint(&mut model, "v1");
@@ -204,6 +207,7 @@ fn w12_retention_keeps_the_savepoint_of_the_upgrade() {
 fn w13_a_savepoint_whose_deletion_fails_is_not_forgotten() {
     let mut model = with_retention();
     model.flink.disposals_fail = true;
+    // Normally the record lists three savepoints: two periodic ones and the upgrade's. Now the list must keep growing.
     model.until(|model| model.record().savepoints.len() == 7);
     model.flink.disposals_fail = false;
     model.until(|model| model.record().savepoints.len() == 3);
@@ -213,8 +217,10 @@ fn w13_a_savepoint_whose_deletion_fails_is_not_forgotten() {
 #[test]
 fn w14_a_missing_job_or_an_unretained_checkpoint_blocks_the_deployment() {
     let mut model = upgrade_until_old_job_ends(Model::running());
+    // The session cluster forgets the stopped job before its owner has recorded the savepoint.
     model.kill_job_manager();
     assert_blocked(&mut model, "while it was stopping");
+    // The user resumes from that savepoint. The new job deletes its checkpoints when it fails, which blocks again.
     model.flink.discards_checkpoints = true;
     model.request_from(Change::Resume, StartFrom::Savepoint(savepoints(&model).remove(0))).unwrap();
     assert_runs_from_last_savepoint(&mut model, "another");

@@ -1,5 +1,8 @@
 //! Tests schedules with one dispatcher on each of three hosts, whose wall clocks are skewed and jump. Due times
 //! must follow the majority of the hosts.
+//!
+//! Only the campaigns vote on the time. The other tests set the dispatcher's clock directly, and check that a schedule
+//! *rewinds*: it returns to the present if a clock that was ahead has advanced it.
 
 use proptest::collection::vec;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -84,9 +87,11 @@ fn a_schedule_that_an_older_release_dated_in_the_future_runs_again() {
         advanced.run_at_minute(minutes_ahead);
         let mut applied = Model::new(Overlap::Allow);
         applied.now_ms += minutes_ahead * MINUTE;
+        // The same due times in another spelling, so that the apply counts as a change.
         applied.policy.cron = "*/1 * * * *".into();
         applied.apply().unwrap();
         for mut model in [advanced, applied] {
+            // The clock is correct again.
             (1..=2).for_each(|minute| model.run_at_minute(minute));
             assert!(model.history().ends_with(", 2 active"), "{}", model.history());
             assert_eq!(model.record().problem("s", model.now_ms), None);
@@ -98,9 +103,11 @@ fn a_schedule_that_an_older_release_dated_in_the_future_runs_again() {
 fn correcting_slow_clocks_starts_no_catch_up_and_cancels_no_run() {
     for (overlap, minutes_behind) in [(Overlap::Allow, [50, 20]), (Overlap::Replace, [4320, 9000])] {
         let mut model = Model::new(overlap);
+        // Start late enough that the clock can fall 9,000 minutes behind without passing `START`.
         model.now_ms += 10_000 * MINUTE;
         model.policy.cron = "0 * * * *".into();
         model.apply().unwrap();
+        // Start a manual run, which `Overlap::Replace` would cancel if a due time wrongly came up.
         model.request(ScheduleChange::Trigger(None)).unwrap();
         model.run_at_minute(10_000);
         let before = (model.live(), model.record().next_due());
@@ -113,7 +120,7 @@ fn correcting_slow_clocks_starts_no_catch_up_and_cancels_no_run() {
 }
 
 #[test]
-fn a_due_time_that_has_run_already_replaces_no_run() {
+fn a_repeated_due_time_does_not_cancel_the_active_run() {
     let mut model = Model::new(Overlap::Replace);
     model.run_at_minute(1);
     model.end(JobState::Finished);
@@ -127,6 +134,7 @@ fn a_due_time_that_has_run_already_replaces_no_run() {
 #[test]
 fn a_schedule_is_not_rewound_while_an_older_dispatcher_would_advance_it_again() {
     let mut model = Model::new(Overlap::Allow);
+    // A clock that is ahead advances the schedule to minute 50. The real time is minute 1.
     model.run_at_minute(50);
     model.may_rewind = false;
     let before = model.record();
@@ -138,6 +146,7 @@ fn a_schedule_is_not_rewound_while_an_older_dispatcher_would_advance_it_again() 
 #[test]
 fn a_paused_schedule_that_is_ahead_resumes_in_the_present() {
     let mut model = Model::new(Overlap::Allow);
+    // A clock that is ahead advances the schedule to minute 50. The real time is minute 1.
     model.run_at_minute(50);
     model.request(ScheduleChange::Pause).unwrap();
     model.now_ms = START + MINUTE;

@@ -34,9 +34,10 @@ fn a_run_has_its_due_time_in_its_id_arguments_and_environment() {
     model.policy.time_zone = "America/New_York".into();
     model.run.spec.args = vec!["${date}".into(), "t=${time},${timestamp}".into()];
     assert_eq!(model.apply().unwrap().next_due, Some(START + 60 * MINUTE));
+    // Applying the same schedule again writes nothing.
     let revision = model.world.view().revision();
     assert!(model.apply().unwrap().differences.is_empty() && model.world.view().revision() == revision);
-    // A dispatcher that takes over uses the schedule's zone too.
+    // The dispatcher's steps use the schedule's time zone too.
     model.run_at_minute(59);
     assert!(model.live().is_empty());
     model.run_at_minute(60);
@@ -47,6 +48,8 @@ fn a_run_has_its_due_time_in_its_id_arguments_and_environment() {
     assert_eq!(job.spec.configuration[&format!("{ENV_PREFIX}JOB_SCHEDULED_TIME")], "2027-01-01T01:00:00Z");
 }
 
+/// Environment variables normally restrict a Flink job to nodes that have Flink's command-line client. The variables that
+/// a schedule sets, such as `JOB_SCHEDULED_TIME`, must not.
 #[test]
 fn a_run_on_flink_needs_no_client_for_its_variables() {
     let mut model = Model::new(Overlap::Skip);
@@ -74,7 +77,7 @@ fn each_overlap_rule_holds() {
 }
 
 #[test]
-fn a_run_blocks_the_next_also_after_its_node_and_its_dispatcher_died() {
+fn a_run_still_counts_as_an_overlap_after_its_node_and_its_dispatcher_died() {
     let mut model = Model::new(Overlap::Skip);
     model.run_at_minute(1);
     let (id, _) = model.live().remove(0);
@@ -103,6 +106,8 @@ fn the_start_of_daylight_saving_time_still_gives_one_run_a_day() {
 
 #[test]
 fn catch_up_is_bounded_by_its_runs_and_its_window() {
+    // No dispatcher takes a step until minute 100. `Allow` and `Queue` then catch up on at most the last three due times,
+    // and `Skip` on the last one.
     for (overlap, window, expected) in [
         (Overlap::Allow, "1h", "1-97 missed, 98 active, 99 active, 100 active"),
         (Overlap::Allow, "90s", "1-98 missed, 99 active, 100 active"),
@@ -121,7 +126,7 @@ fn catch_up_is_bounded_by_its_runs_and_its_window() {
     model.policy.cron = "@hourly".into();
     model.policy.catch_up_window = "10m".parse().unwrap();
     model.apply().unwrap();
-    // 2000 due times are too many to count, and the last one is a minute outside the window.
+    // At most 1,000 skipped due times are counted. Here there are 2,000, and the last one is a minute outside the window.
     model.run_at_minute(2000 * 60 + 11);
     assert_eq!(model.history().as_str(), "60-120000 missed");
     assert_eq!(model.record().history[0].count, None);
@@ -130,6 +135,7 @@ fn catch_up_is_bounded_by_its_runs_and_its_window() {
 #[test]
 fn a_schedule_has_at_most_fifty_active_runs() {
     let mut model = Model::new(Overlap::Allow);
+    // Only for speed: a full check of the invariants parses every job.
     model.world.full_checks = FullChecks::EveryNthRevision(51);
     (1..=52).for_each(|minute| model.run_at_minute(minute));
     assert_eq!(model.live().len(), 50);
@@ -163,6 +169,7 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
             .contains("s-20270101T000100Z is active")
     );
     model.end(JobState::Failed);
+    // Send the same request id twice, as after a lost response. It reruns the due time that has just failed.
     for _ in 0..2 {
         let changed = model
             .request_with_id("again", ScheduleChange::Trigger(Some("2027-01-01T00:01:00Z".into())))
@@ -197,6 +204,7 @@ fn a_backfill_runs_only_the_gaps_and_skips_no_regular_due_time() {
     assert!(
         model.request(backfill("2027-02-01", "2027-02-02")).unwrap_err().text.contains("no past due time")
     );
+    // The range covers minutes 1 to 3. Minute 1 has already run, and the pause has skipped the other two.
     assert_eq!(model.request(backfill("2027-01-01T00:01Z", "2027-01-01")).unwrap().due_times, Some(3));
     assert!(
         model.request(backfill("2027-01-01", "2027-01-01")).unwrap_err().text.contains("still backfilling")
@@ -214,10 +222,12 @@ fn a_backfill_runs_only_the_gaps_and_skips_no_regular_due_time() {
 fn a_schedule_holds_its_package_until_it_is_deleted_even_if_damaged() {
     for is_damaged in [false, true] {
         let mut model = Model::new(Overlap::Skip);
+        // The schedule's pin lets its runs start although the package is being removed.
         let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
         model.world.must(|view| packages::remove(view, &removal));
         model.run_at_minute(1);
         model.end(JobState::Finished);
+        // Invalid JSON makes the schedule's record unreadable.
         if is_damaged {
             model
                 .world
@@ -231,6 +241,7 @@ fn a_schedule_holds_its_package_until_it_is_deleted_even_if_damaged() {
     }
 }
 
+/// The store is restored from a backup at minute 2. The backup does not show whether minutes 1 and 2 have run.
 #[tokio::test]
 async fn a_restore_skips_what_may_have_run_unless_the_schedule_catches_up() {
     for (catches_up, expected) in [(false, "1-2 restored"), (true, "1 active, 2 active")] {
@@ -286,7 +297,8 @@ fn campaign_each_due_time_is_run_or_skipped_exactly_once_despite_crashes() {
             let (mut model, mut handled, mut runs) = (Model::new(overlap), Vec::new(), 0);
             let mut stale_plan = model.plan(START);
             for (event, seconds) in events {
-                // Each step is taken by a dispatcher whose clock is off by up to 2 s.
+                // Each step is taken by a dispatcher whose clock is off by up to 2 s. The random `seconds`, from 0 to 200,
+                // also serves to choose that error.
                 let clock_ms = model.now_ms + seconds * 20 - 2_000;
                 let event = EVENTS[usize::from(event)];
                 let plan = match event {
@@ -336,6 +348,8 @@ fn the_stored_form_is_pinned() {
     assert_eq!(to_bytes(&record), stored);
 }
 
+/// A planner's *scope* is the set of records that are loaded for it, and is chosen from the schedule's record. If that
+/// record has changed since, the planner may need a record outside the scope. Otherwise such a read is a bug.
 #[test]
 fn a_read_outside_the_scope_is_a_lost_race_only_if_the_record_has_changed() {
     let mut model = Model::new(Overlap::Skip);
@@ -349,6 +363,7 @@ fn a_read_outside_the_scope_is_a_lost_race_only_if_the_record_has_changed() {
             .map_err(|error| error.class)
     };
     assert_eq!(plan(&model, Class::Internal), Err(Class::Internal));
+    // This changes the record, so `known` is stale.
     model.run_at_minute(1);
     assert_eq!(plan(&model, Class::Internal), Ok(None));
     assert_eq!(plan(&model, Class::Unreadable), Err(Class::Unreadable));

@@ -74,6 +74,7 @@ impl Model {
     ) -> Result<ScheduleChanged, Rejection> {
         let request = ScheduleRequest::new(key().name, change, id.into(), Actor::ANONYMOUS, self.now_ms);
         let scope = schedules::change_scope(&request, self.world.view().readable(&key())?.as_deref());
+        // `View::guess` copies only the records of the scope, so a planner that reads any other record fails.
         let plan = schedules::change(&View::guess(&scope, &[&self.world.view()]), &request)?;
         Ok(self.world.commit(plan).unwrap())
     }
