@@ -257,3 +257,42 @@ async fn an_upload_started_on_one_dispatcher_continues_on_any_other() {
     assert_eq!(put(D2, "request=r1", &list).await.json["status"], "READY");
     cluster.stop().await;
 }
+
+/// Sends the file list of `app:1.0.0`, which has one file with this content, under the request id `r1`.
+async fn send_list(cluster: &Cluster, content: &[u8]) -> crate::support::http::TestResponse {
+    let file =
+        json!({ "path": "a.jar", "size": content.len(), "blake3": blake3::hash(content).to_hex().as_str() });
+    let list = json!({ "files": [file] }).to_string().into_bytes();
+    cluster.send(D1, "PUT", "/icp/app/1.0.0?request=r1", &[("content-type", "application/json")], list).await
+}
+
+/// Only the coordinator knows which files are missing, and a dispatcher otherwise chooses a random node.
+#[tokio::test]
+async fn a_repeated_file_list_gets_the_missing_files_from_the_coordinator() {
+    let (mut cluster, _first_directory) = start_hosting().await;
+    let _second_directory = cluster.add_hosting_dispatcher("d2").await;
+    let first = send_list(&cluster, b"one").await;
+    assert_eq!(first.json["missing"].as_array().unwrap().len(), 1, "{}", first.text);
+    for _ in 0..20 {
+        assert_eq!(send_list(&cluster, b"one").await.json, first.json);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_id_that_is_reused_for_other_files_is_rejected() {
+    let (cluster, _directory) = start_hosting().await;
+    let begun = send_list(&cluster, b"one").await;
+    let during_upload = send_list(&cluster, b"two").await;
+    assert_eq!(during_upload.status, 409, "{}", during_upload.text);
+
+    let (digest, op) = (blake3::hash(b"one").to_hex(), begun.json["op"].as_str().unwrap());
+    let path = format!("/icp/app/1.0.0/files/{digest}?op={op}");
+    assert_eq!(cluster.send(D1, "PUT", &path, &[], b"one".to_vec()).await.status, 200);
+    cluster.until_true(|| async { cluster.get(D1, "/icp/app/1.0.0").await.json["status"] == "READY" }).await;
+    let when_ready = send_list(&cluster, b"two").await;
+    assert_eq!(when_ready.status, 409, "{}", when_ready.text);
+    assert!(when_ready.error().contains("already exists with other content"), "{}", when_ready.text);
+    assert_eq!(send_list(&cluster, b"one").await.status, 200);
+    cluster.stop().await;
+}

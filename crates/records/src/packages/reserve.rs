@@ -130,8 +130,8 @@ pub fn reserve_package<'a>(
     {
         return Ok(Plan::already(Reserved::Started { targets: found.targets.clone() }));
     }
-    if let Some(outcome) = earlier_outcome(view, request)? {
-        return outcome.map(Plan::already);
+    if let Some(outcome) = earlier_outcome(view, request, found.as_ref())? {
+        return Ok(Plan::already(outcome));
     }
     if let Some(found) = &found {
         return occupied(view, request, found).map(Plan::already);
@@ -218,22 +218,40 @@ fn new_unit(request: &Reserve) -> Unit {
     }
 }
 
-/// Returns the outcome of an earlier attempt of the same request, if there was one.
-#[allow(clippy::type_complexity)]
-fn earlier_outcome(view: &View, request: &Reserve) -> Result<Option<Result<Reserved, Rejection>>, Rejection> {
+/// Returns the outcome of an earlier attempt of the same request, if there was one. `found` is the package's record. Fails if
+/// that attempt failed, or was for another package or other content.
+fn earlier_outcome(
+    view: &View,
+    request: &Reserve,
+    found: Option<&Stored<Unit>>,
+) -> Result<Option<Reserved>, Rejection> {
     let Some((id, _)) = &request.request else { return Ok(None) };
-    let Some(req) = view.get(&ReqKey { request: id.clone() })? else { return Ok(None) };
-    if req.unit != request.unit {
-        let text = format!("request id {id} was already used for {}: use another request id", req.unit);
-        return Ok(Some(Err(Rejection::new(Class::Different, text))));
+    let Some(earlier) = view.get(&ReqKey { request: id.clone() })? else { return Ok(None) };
+    let already_used = |purpose: &str| {
+        let text = format!("request id {id} was already used for {purpose}: use another request id");
+        Rejection::new(Class::Different, text)
+    };
+    if earlier.unit != request.unit {
+        return Err(already_used(&earlier.unit.to_string()));
     }
-    Ok(Some(match &req.outcome {
-        ReqOutcome::Running => Ok(Reserved::Joined { op: req.op.clone() }),
-        ReqOutcome::Ok => {
-            Ok(Reserved::Ready { op: req.op.clone(), digest: request.manifest.as_ref().map(|m| m.0.clone()) })
+    let offered_digest = request.manifest.as_ref().map(|(digest, _)| digest);
+    match &earlier.outcome {
+        ReqOutcome::Running => {
+            // A request that has its files in the body has no digest until they are received.
+            if let Some(stored_digest) = found.and_then(|found| found.manifest.as_ref())
+                && offered_digest.is_some_and(|offered| offered != stored_digest)
+            {
+                return Err(already_used(&format!("{} with other content", request.unit)));
+            }
+            Ok(Some(Reserved::Joined { op: earlier.op.clone() }))
         }
+        ReqOutcome::Ok => match found {
+            // The request's record has no digest, and the package may have been removed and created again since.
+            Some(found) if found.state == UnitState::Ready => occupied(view, request, found).map(Some),
+            _ => Ok(Some(Reserved::Ready { op: earlier.op.clone(), digest: offered_digest.cloned() })),
+        },
         ReqOutcome::Failed(reason) => Err(Rejection::wrong_state(reason.clone())),
-    }))
+    }
 }
 
 /// Returns the result for a name and version that already exist, which depends on that package's state.

@@ -6,9 +6,10 @@ use axum::response::Response;
 use cluster_member::node_api::{MAX_FILE_LIST_BYTES, NodeError, NodeResponse};
 use flink_rest::{RestError, respond};
 use http::StatusCode;
-use records::keys::encode_segment;
+use records::keys::{UnitKey, encode_segment};
 use records::packages::{PackageStatus, is_content_named, stalled, standby};
-use records::{Scope, UnitId};
+use records::record::UnitState;
+use records::{Rejection, Scope, UnitId, View};
 use rest_model::ErrorCode;
 use serde::Deserialize as _;
 
@@ -68,10 +69,8 @@ pub async fn begin(
     request: Request,
 ) -> Result<Response, ApiError> {
     let list: Bytes = text_body(request, MAX_FILE_LIST_BYTES, "the list of files").await?.into();
-    // If the create has lost its coordinator, the standby has its files. The node reports an unreadable record.
-    let view = app.fresh(Scope::operation(unit)).await?;
-    let preferred =
-        stalled(&view, unit).ok().flatten().and_then(|found| standby(&view, &found).ok().flatten());
+    // The chosen node reports an unreadable record.
+    let preferred = node_with_upload(&app.fresh(Scope::operation(unit)).await?, unit).ok().flatten();
     let path = format!("{}?{passed}", path_of(unit));
     let (mut without_space, mut last) = (None, error::no_server_node());
     for address in candidates(app, preferred).await? {
@@ -88,6 +87,17 @@ pub async fn begin(
         without_space = Some(created(unit, &reply));
     }
     without_space.ok_or_else(|| last.into())
+}
+
+/// Returns the node that should get a repeated file list, because it knows which files have arrived: the create's coordinator,
+/// or its standby if the coordinator is lost.
+fn node_with_upload(view: &View, unit: &UnitId) -> Result<Option<String>, Rejection> {
+    if let Some(found) = stalled(view, unit)? {
+        return standby(view, &found);
+    }
+    let uploading =
+        view.get(&UnitKey::new(unit))?.filter(|found| found.state == UnitState::Creating && found.uploading);
+    Ok(uploading.map(|found| found.value.coordinator.node))
 }
 
 /// Returns the 502 for a change that a node did not respond to, whose outcome is unknown.
