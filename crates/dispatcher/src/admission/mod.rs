@@ -77,19 +77,25 @@ pub(crate) async fn admit_detached(
 /// Admits a run, or returns the equal one that was admitted before.
 pub(crate) async fn admit(app: &AppState, request: AdmissionRequest) -> Result<Accepted, ApiError> {
     let (candidate, preflight) = Candidate::read(app, request).await?;
+    let count_if_throttled = |error: &ApiError| {
+        if is_limit_reached(error) {
+            app.metrics.run("limited");
+        }
+    };
 
     // 1. A retry gets the earlier run. Another request with the same trigger id fails here.
     let admitted = if let Some(earlier) = candidate.find_earlier(&preflight.view)? {
         earlier
     } else {
         // 2. Check the request before anything is stored.
-        let validated = validate(app, &candidate, &preflight).await?;
+        let validated = validate(app, &candidate, &preflight).await.inspect_err(count_if_throttled)?;
 
         // 3. Store an attached JAR, and commit the run.
         let admitted = match store_and_commit(app, &candidate, &preflight, &validated).await {
             // A concurrent retry of this request may have taken the last capacity. Then the run is admitted after all.
             Err(error) if is_limit_reached(&error) => {
-                candidate.find_earlier(&app.fresh(Scope::run(&candidate.trigger)).await?)?.ok_or(error)?
+                let view = app.fresh(Scope::run(&candidate.trigger)).await?;
+                candidate.find_earlier(&view)?.ok_or(error).inspect_err(count_if_throttled)?
             }
             admitted => admitted?,
         };

@@ -81,7 +81,6 @@ impl<'a> Submitter<'a> {
     /// Fails with 429 if the submitter has as many waiting runs as the quota allows.
     pub async fn check_waiting(&self, app: &AppState) -> Result<(), ApiError> {
         let Some((cap, waiting)) = self.excess_waiting(app).await? else { return Ok(()) };
-        app.metrics.run("limited");
         let text = format!(
             "{} allows {cap} waiting runs, and {waiting} are waiting; try again when some have started",
             quotas::describe(user_of(self.actor))

@@ -298,9 +298,8 @@ impl AppState {
         Err(self.queue_is_full(&format!("{in_progress} runs are in progress")))
     }
 
-    /// Counts a throttled submission and returns its 429.
+    /// Returns the 429 for a submission that `run.queue.max` rejects.
     pub fn queue_is_full(&self, reason: &str) -> RestError {
-        self.metrics.run("limited");
         let text =
             format!("{reason}, and the limit run.queue.max is reached; try again when some have completed");
         error::retry_later(RestError::new(http::StatusCode::TOO_MANY_REQUESTS, text))

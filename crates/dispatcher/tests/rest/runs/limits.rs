@@ -97,6 +97,9 @@ async fn concurrent_submissions_do_not_exceed_the_queue_limit() {
     // The queue has capacity for one run, and these five requests are all the same run.
     let same = join_all((0..5).map(|_| post("same".to_owned()))).await;
     assert_eq!(same, [200; 5]);
+    // Only the nine responses with 429 count as throttled.
+    let metrics = cluster.get(D1, "/metrics").await.text;
+    assert!(metrics.contains("run_requests_total{outcome=\"limited\"} 9\n"), "{metrics}");
     assert_eq!(cluster.count("/run-owner/"), 3);
     cluster.stop().await;
 }
