@@ -16,8 +16,8 @@ pub struct NodeSlots {
     pub slots: u32,
     /// The free slots. Negative if the node has fewer slots than its jobs take.
     pub free: i64,
-    /// True if the node takes no new jobs: it is draining or stopping, its Java does not start, or it lacks Java or disk
-    /// space while another node has that.
+    /// True if the node takes no new jobs: it is draining or stopping, its Java does not start, its disk is full or
+    /// faulty, or it lacks Java while another node has it.
     pub closed: bool,
     /// True if it can submit jobs to a Flink cluster.
     pub has_flink: bool,
