@@ -110,6 +110,7 @@ async fn the_run_of_a_dead_dispatcher_is_adopted_and_completed() {
     // Revoke the dispatcher's lease, as if it had died. It is still running, so it registers again as a new incarnation.
     let session = cluster.dispatchers[0].session.borrow().clone().unwrap();
     assert!(cluster.kv.revoke(session.lease));
+    // The revocation has deleted the owner key. Either dispatcher may adopt the run.
     cluster.until_true(|| async { owner().await.is_some() }).await;
     cluster.add_fake_node("n2", Slots(1)).await;
     let done = cluster.until_completed(D2, "T1").await;
@@ -256,7 +257,7 @@ async fn a_client_disconnect_does_not_cancel_its_job() {
     cluster.until_true(|| async { node.starts() == 1 }).await;
     assert_eq!(cluster.count("/job/"), 1);
     assert_eq!(cluster.count("/job-cancel/"), 0);
-    assert_eq!(cluster.count("/job-owner/"), 1, "the job has ended");
+    assert_eq!(cluster.count("/job-owner/"), 1, "the job must still have an owner");
     cluster.stop().await;
 }
 

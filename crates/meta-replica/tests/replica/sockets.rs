@@ -70,6 +70,7 @@ async fn sockets_are_served_alongside_tcp_and_shutdown_removes_only_its_own_sock
     assert!(metrics.exists());
 }
 
+/// The order is: start r0, send a write to its socket, and only then start r1, which the cluster needs to form.
 #[tokio::test]
 async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
     let dirs = [(); 2].map(|()| TempDir::new().unwrap());
@@ -90,7 +91,7 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
         let channel = meta_client::etcd::channel(&url(&socket), &client_options(), &Connector::system());
         let mut kv = KvClient::new(channel.unwrap());
         let start_second = async {
-            // Delay the cluster's formation for longer than this client's call would wait over TCP (200 ms).
+            // Over TCP, a replica that is still joining holds a call for only 200 ms. On a socket it must wait longer.
             tokio::time::sleep(Duration::from_millis(300)).await;
             Replica::start(second, &shutdown).await
         };

@@ -49,6 +49,7 @@ fn only_on(node: &Proc) -> Reserve {
 #[test]
 fn a_package_for_all_nodes_grows_to_four_copies_and_one_for_chosen_nodes_does_not() {
     let named = Targets::Named(vec!["a".into()]);
+    // The package begins with one copy, so three are added.
     for (targets, policy, added) in
         [(Targets::Live, Policy::All, 3), (Targets::Live, Policy::Majority, 3), (named, Policy::All, 0)]
     {

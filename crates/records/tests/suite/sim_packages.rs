@@ -2,6 +2,10 @@
 //!
 //! A node decides on a view that may be stale. Like a real node, it reads the current records before it changes its
 //! disk.
+//!
+//! *Unit* is the records' word for a package, and `op` is the id of the create that made it. `Sim::send` queues a plan, and
+//! the given `Effect` happens if that plan commits. `self.naive` selects the deliberately faulty protocol of `sim_literal`,
+//! whose bugs the simulation must find.
 
 use meta_client::{Stored, TypedKey};
 use records::keys::{CopyKey, PinKey, UnitKey, below};
@@ -41,7 +45,7 @@ impl Sim {
         self.send("reserve", &node, plan, Effect::RunCreate(intent.op, files));
     }
 
-    fn some_unit(&mut self) -> Option<(View, UnitId, Stored<Unit>)> {
+    fn random_package(&mut self) -> Option<(View, UnitId, Stored<Unit>)> {
         let view = self.view();
         let (key, found) = self.pick(&view.all::<UnitKey>().unwrap())?;
         Some((view, key.unit, found))
@@ -49,7 +53,7 @@ impl Sim {
 
     pub fn coordinate(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
-        let Some((view, unit, found)) = self.some_unit() else { return };
+        let Some((view, unit, found)) = self.random_package() else { return };
         self.coordinate_one(&view, &node, &unit, &found);
     }
 
@@ -158,7 +162,7 @@ impl Sim {
         if self.one_in(8) {
             return self.discard_orphans(&node);
         }
-        let Some((view, unit, found)) = self.some_unit() else { return };
+        let Some((view, unit, found)) = self.random_package() else { return };
         self.sync_copy_of(&view, &node, &unit, &found);
     }
 
@@ -180,6 +184,7 @@ impl Sim {
                 }
             }
             UnitState::Ready if own_state == Some(CopyState::Present) => match dir_on_disk {
+                // A user's registered files belong to the package once it is READY.
                 Some(dir) if dir.adopted && !dir.confirmed => self.confirm(&node.me.node, unit, op),
                 Some(dir) if dir.damaged => self.ensure_copy(node, unit, op, None),
                 _ => {}
@@ -195,7 +200,7 @@ impl Sim {
                 let forced = found.state == UnitState::Purging;
                 let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit)).unwrap();
                 if forced {
-                    self.kill_mains(node, unit, op);
+                    self.kill_jobs(node, unit, op);
                 }
                 // The naive protocol counts running jobs and ignores pins.
                 let pin = if forced || self.naive.remove { None } else { pins.first() };
@@ -268,7 +273,7 @@ impl Sim {
     }
 
     /// Kills the node's jobs that use a force-removed package.
-    fn kill_mains(&mut self, node: &Proc, unit: &UnitId, op: &str) {
+    fn kill_jobs(&mut self, node: &Proc, unit: &UnitId, op: &str) {
         for main in self.mains.values_mut().filter(|main| main.node == node.me) {
             if main.packages.iter().any(|package| package.unit == *unit && package.op == op) {
                 main.exit_state = main.exit_state.or(Some(records::record::JobState::Failed));
@@ -309,7 +314,7 @@ impl Sim {
 
     pub fn reconcile(&mut self) {
         let Some(proc) = self.alive(&["n1", "n2", "n3", "d1", "d2"]) else { return };
-        let Some((view, unit, found)) = self.some_unit() else { return };
+        let Some((view, unit, found)) = self.random_package() else { return };
         self.reconcile_one(&view, &proc, &unit, &found);
     }
 

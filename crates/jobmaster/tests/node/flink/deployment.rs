@@ -284,6 +284,7 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
     let kv = &*kv;
     let all = &all_namespaces();
     let key = DeploymentKey { name: NAME.into() };
+    // Some features are used only if every dispatcher supports them, so this one advertises them.
     let advertise = |view: &View| {
         let mut record = view.get(&NodeKey::new(&me.node))?.unwrap().value;
         record.advertise(Capability::STANDBY);
@@ -310,16 +311,19 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
         for planned in scheduler.plan(&view, round).unwrap().steps {
             kv.apply_txn(planned.step.writes.returning(()).txn()).unwrap();
         }
-        // Reconcile the applications.
+        // Reconcile the applications, which are the Flink clusters of single jobs. First add the slots that a job's graph needs.
         for id in tracker.lacking_slots() {
             let _ = commit(kv, all, |read| applications::grant_graph_slots(read, id, &view, now_ms())).await;
         }
+        // Replace the TaskManagers of drained nodes.
         for (id, due) in tracker.replacements(&view).unwrap() {
             let _ = commit(kv, all, |view| applications::replace(view, &id, &due, now_ms())).await;
         }
+        // Release the applications that were started early and held back.
         for id in tracker.releasable(&view).unwrap() {
             let _ = commit(kv, all, |view| applications::release(view, &id)).await;
         }
+        // Prepare, resize or clean up the others.
         for (id, due) in tracker.due(&view).unwrap() {
             let inputs = Preparation::new(rand::random(), None, now_ms());
             match due {

@@ -91,7 +91,7 @@ impl TestCluster {
             node_name: "d1".into(),
             listen_rest: ANY_PORT,
             web_tmpdir: dir.path().join("spool"),
-            // No node runs inside the dispatcher.
+            // In this mode, nodes are separate processes, so none runs inside the dispatcher.
             single_enable: true,
             // Long enough that the dispatcher cleans up no package, copy or upload during a test.
             icp_grace: Duration::from_secs(600),

@@ -165,7 +165,8 @@ fn the_srv_service_name_decides_between_http_and_https() {
     wait_for_failure(&mut plain, "its record must be in _etcd-server._tcp");
     assert!(plain.stop().success(), "SIGTERM ends the wait");
 
-    // The lookup of the plaintext service fails now, but the record of the TLS service is enough.
+    // The lookup of the plaintext service fails now. The member retries it a few times, and then uses the record of the
+    // TLS service alone.
     zone.lock().unwrap().refuses = true;
     let mut tls = start(
         dir,

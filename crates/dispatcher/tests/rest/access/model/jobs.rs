@@ -1,9 +1,9 @@
-//! A model-based test of the rights of jobs. It applies random updates, restarts, rollbacks, scheduled runs, transfers,
-//! withdrawals, expiries and reused job ids. After every step, no new job may have a secret, package or savepoint that
-//! its owner could not request directly.
+//! A model-based test of what jobs may access. It randomly updates, restarts and rolls back deployments, starts scheduled
+//! runs, transfers ownership, revokes permissions, expires job records and reuses job ids. After every step, no new job may
+//! have a secret, package or savepoint that its owner could not request directly.
 //!
-//! The parent module verifies what a user may request, so this test queries a dispatcher for that. It tracks the owners
-//! itself.
+//! The oracle for what an owner may request is `POST /run-preview`, which the parent module verifies. This test tracks the
+//! owners itself.
 //!
 //! A caller such as `"alice/pay"` is the user alice, acting on behalf of the team `pay`.
 
