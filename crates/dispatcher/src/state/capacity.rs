@@ -128,7 +128,12 @@ impl AppState {
         flow: Flow,
         served: impl Future<Output = ()>,
     ) -> Result<Option<Permit>, RestError> {
-        let permit = pool.gate.acquire_unless(flow, pool.wait, served).await;
+        let permit = tokio::select! {
+            biased;
+            permit = pool.gate.acquire_unless(flow, pool.wait, served) => permit,
+            // A rejection must tell overload from an outage. The routes for an outage read no store.
+            never = self.contact.probe_while_waiting(&self.kv), if self.online.is_none() => match never {},
+        };
         permit.map_err(|_| self.reject(pool.work, caller, &format!("already serving {}", pool.limit)))
     }
 

@@ -147,6 +147,31 @@ async fn a_status_request_is_served_while_lists_are_rejected() {
     assert_eq!(status, 404);
 }
 
+/// Unlike a dispatcher, a replica's status service does not probe the store in the background.
+#[tokio::test(start_paused = true)]
+async fn a_replica_with_a_quorum_reports_a_full_pool_as_overload_after_being_idle() {
+    let store = Arc::new(Faulty::new(MemKv::new(), []));
+    let shutdown = Shutdown::new();
+    let is_secured = false;
+    let service = StatusService::new(store.clone(), is_secured, &shutdown).unwrap();
+    sleep(60 * SECOND).await;
+    // The service admits 32 requests at a time, and a request waits at most 5 s. So it cannot serve all 300.
+    store.delay_read_responses(SECOND * 9 / 10);
+    let get = async |_| {
+        let response =
+            service.respond(http::Request::get("/run-async/absent").body(Body::empty()).unwrap()).await;
+        let status = response.status().as_u16();
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        (status, String::from_utf8(body.to_vec()).unwrap())
+    };
+    let mut rejected = join_all((0..300).map(get)).await;
+    rejected.retain(|(status, _)| *status == 503);
+    assert!(!rejected.is_empty());
+    for (_, body) in rejected {
+        assert!(body.contains("already serving 32 status requests"), "{body}");
+    }
+}
+
 #[tokio::test]
 async fn a_submission_that_an_overloaded_store_rejects_is_not_retried_and_returns_overloaded() {
     let mut cluster = SecuredCluster::without_dispatchers().await;

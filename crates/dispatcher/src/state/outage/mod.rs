@@ -41,6 +41,8 @@ pub(crate) struct StoreContact {
     runs: Mutex<HashMap<JobId, Vec<Arc<KeyValue>>>>,
     /// The addresses of the nodes that have asked for promises. A dispatcher that starts during an outage knows no others.
     nodes: Mutex<BTreeMap<String, String>>,
+    /// Limits the probes of waiting requests to one at a time, and one in [`PROBE_EVERY`].
+    waiter_probe: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Copy)]
@@ -56,7 +58,12 @@ struct Known {
 impl Default for StoreContact {
     fn default() -> Self {
         let known = Known { read_at: Instant::now(), revision: None, has_replica: false };
-        Self { known: Mutex::new(known), runs: Mutex::default(), nodes: Mutex::default() }
+        Self {
+            known: Mutex::new(known),
+            runs: Mutex::default(),
+            nodes: Mutex::default(),
+            waiter_probe: Arc::default(),
+        }
     }
 }
 
@@ -99,12 +106,36 @@ impl StoreContact {
         tokio::join!(self.probe_quorum(kv, views), self.probe_replicas(replicas)).0
     }
 
+    /// Keeps [`Self::outage_ms`] current while a request waits for a permit. A replica needs this, because its status routes use
+    /// the store only during a request, and so do not run [`Self::watch`].
+    pub async fn probe_while_waiting(self: &Arc<Self>, kv: &Arc<dyn Kv>) -> Infallible {
+        loop {
+            if self.known().read_at.elapsed() >= OUTAGE_AFTER / 2
+                && let Ok(lock) = self.waiter_probe.clone().try_lock_owned()
+            {
+                // The probe must outlive the wait, which may be shorter than one read.
+                let (contact, kv) = (self.clone(), kv.clone());
+                tokio::spawn(async move {
+                    tokio::join!(contact.probe(&*kv), sleep(PROBE_EVERY));
+                    drop(lock);
+                });
+            }
+            sleep(PROBE_EVERY / 2).await;
+        }
+    }
+
+    /// Makes a linearizable read, and returns true if it succeeded.
+    async fn probe(&self, kv: &dyn Kv) -> bool {
+        let read = timeout(PROBE_TIMEOUT, kv.range(RangeRequest::get(NodeKey::PREFIX))).await;
+        let Ok(Ok(reply)) = read else { return false };
+        *self.known.lock() =
+            Known { read_at: Instant::now(), revision: Some(reply.revision), has_replica: false };
+        true
+    }
+
     async fn probe_quorum(&self, kv: &dyn Kv, mut views: watch::Receiver<View>) -> Infallible {
         loop {
-            if let Ok(Ok(reply)) = timeout(PROBE_TIMEOUT, kv.range(RangeRequest::get(NodeKey::PREFIX))).await
-            {
-                *self.known.lock() =
-                    Known { read_at: Instant::now(), revision: Some(reply.revision), has_replica: false };
+            if self.probe(kv).await {
                 self.nodes.lock().clear();
                 if views.has_changed().unwrap_or(false) {
                     let view = views.borrow_and_update().clone();
