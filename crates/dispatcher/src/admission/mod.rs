@@ -1,4 +1,4 @@
-//! Admits the runs submitted through `/run-async` and `/jars/:jarid/run`. [`admit`] has the steps.
+//! Admits the runs submitted through `/run-async` and `/jars/:jarid/run`. The function `admit` has the steps.
 //!
 //! A run's trigger id is its idempotency key. One transaction creates the run and its job, if no run has that id (see
 //! [`records::runs::admit_run`]). That compare alone guarantees one job for each id, until `run.token-retention` after the job's
