@@ -91,7 +91,7 @@ async fn crash(point: Point) -> Result<(), String> {
 
 /// The number of store calls that fail after the leader has died.
 const FAILED_CALLS_PER_ELECTION: u32 = 3;
-/// The points mostly wait, so many of them can run concurrently.
+/// Several points can run concurrently, because each spends most of its time waiting.
 const CONCURRENT_POINTS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
