@@ -1,6 +1,7 @@
 //! Tests what the repository ships: generated files, the example JAR, the systemd units and the binaries' features.
-//! Also tests the time limits of tests and of CI.
+//! Also tests the time limits of tests and of CI, and the result of CI.
 
+mod ci_result;
 mod features;
 mod generated;
 mod hello;
