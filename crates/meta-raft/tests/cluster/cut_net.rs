@@ -17,6 +17,7 @@ const UNKNOWN_ADDR: &str = "";
 #[derive(Clone)]
 pub struct CuttableNet {
     cut: watch::Sender<bool>,
+    reads_stalled: watch::Sender<bool>,
     /// An address that refuses this replica's connections, and the number of refused attempts.
     refused: watch::Sender<(String, usize)>,
     /// The address from which the last beacon came. A beacon is a leader's one-byte liveness signal to its followers.
@@ -28,6 +29,7 @@ impl CuttableNet {
     pub fn new() -> Self {
         Self {
             cut: watch::Sender::new(false),
+            reads_stalled: watch::Sender::new(false),
             refused: watch::Sender::default(),
             last_beacon_from: watch::Sender::default(),
         }
@@ -66,6 +68,11 @@ impl CuttableNet {
         })
     }
 
+    /// Until the next partition, the replica can send but receives nothing.
+    pub fn stall_reads(&self) {
+        self.reads_stalled.send_replace(true);
+    }
+
     /// Cuts the replica off from all others.
     pub fn partition(&self) {
         self.cut.send_replace(true);
@@ -73,6 +80,7 @@ impl CuttableNet {
 
     /// Ends the partition.
     pub fn reconnect(&self) {
+        self.reads_stalled.send_replace(false);
         self.cut.send_replace(false);
     }
 
@@ -89,6 +97,7 @@ impl CuttableNet {
             inner,
             next_cut,
             is_broken: false,
+            reads_stalled: self.reads_stalled.subscribe(),
             addr: addr.to_owned(),
             last_beacon_from: self.last_beacon_from.clone(),
         }))
@@ -139,6 +148,7 @@ struct CuttableConnection {
     inner: Box<dyn Connection>,
     next_cut: Pin<Box<dyn Future<Output = ()> + Send>>,
     is_broken: bool,
+    reads_stalled: watch::Receiver<bool>,
     /// The remote address, or `UNKNOWN_ADDR`.
     addr: String,
     last_beacon_from: watch::Sender<String>,
@@ -158,6 +168,10 @@ impl AsyncRead for CuttableConnection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.fail_if_cut(cx)?;
+        if *self.reads_stalled.borrow() {
+            // The next cut wakes the reader.
+            return Poll::Pending;
+        }
         let read = Pin::new(&mut self.inner).poll_read(cx, buf);
         // A beacon is a single zero byte. Every other message is a frame of several bytes.
         if buf.filled() == [0] {

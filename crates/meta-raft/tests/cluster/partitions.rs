@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use meta_raft::{ProposeError, RaftOptions};
+use meta_raft::{ProposeError, RaftHandle, RaftOptions};
+use tokio::task::JoinHandle;
 
 use crate::common::*;
 use crate::cut_net::CuttableNet;
@@ -90,45 +91,54 @@ async fn a_write_covered_by_an_installed_checkpoint_returns_before_its_deadline(
     let partitioned = (cluster.leader().await + 1) % 3;
     let other = (partitioned + 1) % 3;
     let handle = cluster.at(partitioned).clone();
-    let mut returned = 0;
-    // The partition races with the writes, so repeat the scenario.
-    for round in 0..3 {
-        let last = cluster.at(other).status().borrow().last_log;
-        let proposals: Vec<_> = (0..50)
-            .map(|i| {
-                let (handle, key) = (handle.clone(), format!("r{round}k{i}"));
-                tokio::spawn(async move { (try_write(&handle, &key, Duration::from_secs(60)).await, key) })
-            })
-            .collect();
-        // Partition the proposer while writes are in flight. The leader commits them, but the proposer does not learn
-        // that.
-        wait_for(cluster.at(other), |status| status.last_log > last).await;
-        nets[partitioned].partition();
-        let last = cluster.at(other).status().borrow().last_log;
-        // Hide the partitioned replica from `write_until_purged`, because only the other two can purge.
-        let hidden = cluster.at(partitioned).clone();
-        cluster.nodes[partitioned].handle = None;
-        write_until_purged(&cluster, Via(other), PastIndex(last + 5)).await;
-        cluster.nodes[partitioned].handle = Some(hidden);
-        nets[partitioned].reconnect();
-        for proposal in proposals {
-            let (outcome, key) = tokio::time::timeout(Duration::from_secs(20), proposal)
-                .await
-                .expect("the proposal returns before its deadline")
-                .unwrap();
-            match outcome {
-                Ok(outcome) => assert!(outcome.result.is_ok()),
-                Err(error) => assert_eq!(error, ProposeError::Unknown, "{key}"),
-            }
-            returned += 1;
-        }
-        wait_for_same_state(&cluster).await;
-        for i in 0..50 {
-            assert!(version(&handle, &format!("r{round}k{i}")) <= 1, "a put was applied twice");
+    // This write opens the connection on which the follower forwards.
+    write(&handle, "before", "v").await;
+    wait_for_same_state(&cluster).await;
+    let last = cluster.at(other).status().borrow().last_log;
+    // The leader receives and commits the next writes, but the follower does not learn that.
+    nets[partitioned].stall_reads();
+    let proposals = spawn_writes(&handle, 50);
+    wait_for(cluster.at(other), |status| status.last_log > last).await;
+    nets[partitioned].partition();
+    // Hide the partitioned replica from `write_until_purged`, because only the other two can purge. The purge must pass
+    // all 50 proposals.
+    let hidden = cluster.nodes[partitioned].handle.take();
+    write_until_purged(&cluster, Via(other), PastIndex(last + 50)).await;
+    cluster.nodes[partitioned].handle = hidden;
+    nets[partitioned].reconnect();
+    assert!(count_unknown(proposals).await > 0, "the checkpoint covered no write");
+    wait_for_same_state(&cluster).await;
+    assert!((0..50).all(|i| version(&handle, &format!("k{i}")) <= 1), "a put was applied twice");
+    cluster.stop().await;
+}
+
+type Proposal = JoinHandle<Result<(), ProposeError>>;
+
+/// Starts puts of the keys `k0`, `k1` and so on, each with a deadline of 60 s.
+fn spawn_writes(handle: &RaftHandle, count: usize) -> Vec<Proposal> {
+    let spawn = |i| {
+        let handle = handle.clone();
+        tokio::spawn(async move {
+            let outcome = try_write(&handle, &format!("k{i}"), Duration::from_secs(60)).await?;
+            outcome.result.expect("the put succeeds");
+            Ok(())
+        })
+    };
+    (0..count).map(spawn).collect()
+}
+
+/// Returns the number of proposals whose outcome is unknown. Asserts that all others succeed, and that none waits for its
+/// deadline.
+async fn count_unknown(proposals: Vec<Proposal>) -> usize {
+    let mut unknown = 0;
+    for proposal in proposals {
+        let ended = tokio::time::timeout(Duration::from_secs(20), proposal).await;
+        if let Err(error) = ended.expect("the proposal returns before its deadline").unwrap() {
+            assert_eq!(error, ProposeError::Unknown);
+            unknown += 1;
         }
     }
-    assert_eq!(returned, 3 * 50);
-    cluster.stop().await;
+    unknown
 }
 
 /// The old leader's uncommitted entries conflict with the entries that the others committed at the same indexes. The
@@ -141,12 +151,7 @@ async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoin
     write(&handle, "before", "v").await;
     let last = handle.status().borrow().last_log;
     nets[old].partition();
-    let proposals: Vec<_> = (0..20)
-        .map(|i| {
-            let handle = handle.clone();
-            tokio::spawn(async move { try_write(&handle, &format!("k{i}"), Duration::from_secs(60)).await })
-        })
-        .collect();
+    let proposals = spawn_writes(&handle, 20);
     // Wait until the old leader has appended an entry that it cannot commit.
     let pending = wait_for(&handle, |status| status.last_log > last).await.last_log;
     let new = wait_for_new_leader(&cluster, old).await;
@@ -156,13 +161,7 @@ async fn a_partitioned_leader_with_conflicting_entries_recovers_from_a_checkpoin
     write_until_purged(&cluster, Via(new), PastIndex(pending + 20)).await;
     cluster.nodes[old].handle = hidden;
     nets[old].reconnect();
-    for (i, proposal) in proposals.into_iter().enumerate() {
-        let ended = tokio::time::timeout(Duration::from_secs(20), proposal).await;
-        match ended.expect("the proposal returns before its deadline").unwrap() {
-            Ok(outcome) => assert!(outcome.result.is_ok()),
-            Err(error) => assert_eq!(error, ProposeError::Unknown, "k{i}"),
-        }
-    }
+    assert!(count_unknown(proposals).await > 0, "the checkpoint replaced no appended write");
     write(&handle, "after", "v").await;
     wait_for_same_state(&cluster).await;
     assert!((0..20).all(|i| version(&handle, &format!("k{i}")) <= 1), "a put was applied twice");

@@ -187,16 +187,18 @@ async fn entries_that_take_longer_than_the_append_timeout_commit() {
         options.checkpoints.min_log_bytes = 1 << 30;
     };
     let (mut cluster, leader, follower) = with_stopped_follower(no_checkpoints).await;
-    // The entry needs 1 s on the follower's link. That exceeds `append_floor`, but not the 6 s that an append with entries
-    // may go without progress.
+    // The entry needs 1 s on the follower's link, which exceeds `append_floor`.
     write_entry_of_kb(&cluster, leader, 200).await;
-    cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(200 * KB), ..Shape::default() })).await;
+    let net = SlowNet::new(Shape { rate: Some(200 * KB), ..Shape::default() });
+    let net = cluster.nodes[follower].use_net(net).await;
     cluster.nodes[follower].start().await;
     wait_for_same_state(&cluster).await;
 
     // From here on the quorum needs the slow follower's acknowledgements.
     let fast_follower = third_replica(leader, follower);
     cluster.nodes[fast_follower].stop().await;
+    // This entry needs 8 s. An append times out after 6 s, but only if it makes no progress.
+    net.reshape(|shape| shape.rate = Some(25 * KB));
     // The size is part of the key names, so 201 writes new keys.
     write_entry_of_kb(&cluster, leader, 201).await;
     cluster.stop().await;
