@@ -9,15 +9,15 @@ use crate::sim::Sim;
 const STEPS: usize = 150;
 /// With at least this many seeds, every planner must have committed. Even the rarest then commits several times on
 /// average.
-const SEEDS_FOR_COVERAGE: usize = 40;
+const SEEDS_FOR_COVERAGE: u64 = 40;
 
 #[test]
 fn campaign_random_interleavings_keep_every_invariant_and_settle() {
     let seeds = match testkit::seed() {
         Some(seed) => seed..seed + 1,
-        None => 0..testkit::rounds(testkit::campaign_size(1, 4)),
+        None => 0..testkit::rounds(testkit::campaign_size(1, SEEDS_FOR_COVERAGE)),
     };
-    let checks_coverage = seeds.clone().count() >= SEEDS_FOR_COVERAGE;
+    let checks_coverage = seeds.end - seeds.start >= SEEDS_FOR_COVERAGE;
     let mut commits: BTreeMap<&'static str, u32> = BTreeMap::new();
     for seed in seeds {
         let mut sim = Sim::new(seed);

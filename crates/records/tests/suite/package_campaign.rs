@@ -77,7 +77,7 @@ fn campaign_every_schedule_keeps_the_package_invariants_and_leaks_nothing() {
         run(seed..seed + 1);
         return;
     }
-    let schedules = testkit::rounds(testkit::campaign_size(4, 100));
+    let schedules = testkit::rounds(testkit::campaign_size(4, SCHEDULES_FOR_COVERAGE));
     let commits = run(0..schedules);
     println!("{schedules} schedules: {commits:?}");
     // The schedules prove nothing about a planner that they never reach.
