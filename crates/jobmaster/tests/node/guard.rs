@@ -400,6 +400,7 @@ fn a_fork_bomb_stops_at_the_process_limit_and_is_killed_completely() {
         bomb.dir.prepare(&Spec { job: job.clone(), limits, ..spec }).unwrap();
         wait_for_exit(&mut start(&bomb, TIMEOUT), &bomb);
         let started = last_line(&bomb, "stdout").parse::<u32>().unwrap_or(0);
+        assert!(started > 0, "the bomb started no process in {isolation:?}");
         if is_limited {
             assert!(started < 20, "{started} processes in {isolation:?}");
         }

@@ -247,7 +247,8 @@ async fn leases_are_renewed_and_expire_under_a_new_leader() {
     };
     assert_eq!(expiry.events[0].kv.as_ref().unwrap().key, "dies");
     let took = start.elapsed().as_secs_f64();
-    // The change of leader must not expire the lease early. The bound is half of the TTL.
-    assert!(took > 1.5, "lease time must pause without a leader; expired after {took} s");
+    // The change of leader must not expire the lease early. The bound is half of the TTL. The simulation's
+    // check `lease-outage` proves that lease time pauses without a leader.
+    assert!(took > 1.5, "expired after only {took} s");
     assert_eq!(get(&mut kv, "lives").await.count, 1);
 }

@@ -24,12 +24,13 @@ fn an_unusable_flag_value_is_rejected_with_advice() {
         ("--enable-log-rotation", "true", "--log-outputs"),
         ("--max-request-bytes", "many", "whole number"),
         ("--initial-cluster-state", "old", "new, existing"),
-        ("--listen-client-urls", "http://0.0.0.0:0", "--advertise-client-urls"),
     ] {
         let line = start_error(&[&format!("{flag}={value}")], EXIT_USAGE);
-        assert!(line.contains(flag) || line.contains(expected), "{line}");
-        assert!(line.contains(expected), "{flag}: {line}");
+        assert!(line.contains(flag) && line.contains(expected), "{flag}: {line}");
     }
+    // This value is valid, so the error names the flag that it requires.
+    let line = start_error(&["--listen-client-urls=http://0.0.0.0:0"], EXIT_USAGE);
+    assert!(line.contains("--advertise-client-urls: must be set"), "{line}");
 }
 
 #[test]
