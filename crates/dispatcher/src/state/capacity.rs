@@ -140,7 +140,7 @@ impl AppState {
     /// Counts a request that has waited too long, and returns its error.
     pub(crate) fn reject(&self, work: Work, caller: &dyn fmt::Display, cause: &str) -> RestError {
         // During an outage the requests ahead wait for the store, and less load would not help.
-        if self.online.is_none() && self.contact.outage_ms().is_some() {
+        if self.online.is_none() && self.contact.is_outage_confirmed() {
             return of_store(&KvError::NotSent("earlier requests are still waiting for it".to_owned()));
         }
         self.capacity.overload.rejected(work, caller);

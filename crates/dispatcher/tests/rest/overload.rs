@@ -155,7 +155,8 @@ async fn a_replica_with_a_quorum_reports_a_full_pool_as_overload_after_being_idl
     let is_secured = false;
     let service = StatusService::new(store.clone(), is_secured, &shutdown).unwrap();
     sleep(60 * SECOND).await;
-    // The service admits 32 requests at a time, and a request waits at most 5 s. So it cannot serve all 300.
+    // The service admits 32 requests at a time, and 1,024 more wait for at most 5 s. It rejects the rest at once, before
+    // any read has returned.
     store.delay_read_responses(SECOND * 9 / 10);
     let get = async |_| {
         let response =
@@ -164,7 +165,7 @@ async fn a_replica_with_a_quorum_reports_a_full_pool_as_overload_after_being_idl
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     };
-    let mut rejected = join_all((0..300).map(get)).await;
+    let mut rejected = join_all((0..1400).map(get)).await;
     rejected.retain(|(status, _)| *status == 503);
     assert!(!rejected.is_empty());
     for (_, body) in rejected {

@@ -53,13 +53,20 @@ struct Known {
     revision: Option<Revision>,
     /// True if a replica served the last stale read.
     has_replica: bool,
+    /// When a later linearizable read last failed.
+    failed_at: Option<Instant>,
+}
+
+impl Known {
+    fn now(revision: Option<Revision>) -> Self {
+        Self { read_at: Instant::now(), revision, has_replica: false, failed_at: None }
+    }
 }
 
 impl Default for StoreContact {
     fn default() -> Self {
-        let known = Known { read_at: Instant::now(), revision: None, has_replica: false };
         Self {
-            known: Mutex::new(known),
+            known: Mutex::new(Known::now(None)),
             runs: Mutex::default(),
             nodes: Mutex::default(),
             waiter_probe: Arc::default(),
@@ -76,6 +83,14 @@ impl StoreContact {
     pub fn outage_ms(&self) -> Option<u64> {
         let age = self.known().read_at.elapsed();
         (age >= OUTAGE_AFTER).then_some(age.as_millis() as u64)
+    }
+
+    /// Returns true during an outage that a recent probe has confirmed. On a replica, [`Self::outage_ms`] also grows while no
+    /// request waits, because nothing probes then.
+    pub fn is_outage_confirmed(&self) -> bool {
+        // One period longer than the time between two failed probes.
+        let is_recent = |failed_at: Instant| failed_at.elapsed() <= PROBE_TIMEOUT + 2 * PROBE_EVERY;
+        self.outage_ms().is_some() && self.known().failed_at.is_some_and(is_recent)
     }
 
     /// Waits for an outage, and returns [`Self::outage_ms`].
@@ -106,7 +121,7 @@ impl StoreContact {
         tokio::join!(self.probe_quorum(kv, views), self.probe_replicas(replicas)).0
     }
 
-    /// Keeps [`Self::outage_ms`] current while a request waits for a permit. A replica needs this, because its status routes use
+    /// Probes the store while a request waits for a permit. A replica needs this, because its status routes use
     /// the store only during a request, and so do not run [`Self::watch`].
     pub async fn probe_while_waiting(self: &Arc<Self>, kv: &Arc<dyn Kv>) -> Infallible {
         loop {
@@ -127,9 +142,11 @@ impl StoreContact {
     /// Makes a linearizable read, and returns true if it succeeded.
     async fn probe(&self, kv: &dyn Kv) -> bool {
         let read = timeout(PROBE_TIMEOUT, kv.range(RangeRequest::get(NodeKey::PREFIX))).await;
-        let Ok(Ok(reply)) = read else { return false };
-        *self.known.lock() =
-            Known { read_at: Instant::now(), revision: Some(reply.revision), has_replica: false };
+        let Ok(Ok(reply)) = read else {
+            self.known.lock().failed_at = Some(Instant::now());
+            return false;
+        };
+        *self.known.lock() = Known::now(Some(reply.revision));
         true
     }
 
