@@ -77,11 +77,7 @@ pub(crate) async fn admit_detached(
 /// Admits a run, or returns the equal one that was admitted before.
 pub(crate) async fn admit(app: &AppState, request: AdmissionRequest) -> Result<Accepted, ApiError> {
     let (candidate, preflight) = Candidate::read(app, request).await?;
-    let count_if_throttled = |error: &ApiError| {
-        if is_limit_reached(error) {
-            app.metrics.run("limited");
-        }
-    };
+    let count_if_throttled = throttle_counter(app);
 
     // 1. A retry gets the earlier run. Another request with the same trigger id fails here.
     let admitted = if let Some(earlier) = candidate.find_earlier(&preflight.view)? {
@@ -184,7 +180,9 @@ pub(crate) async fn preview(
     if candidate.find_earlier(&preflight.view)?.is_some() {
         return Ok(());
     }
-    validate(app, &candidate, &preflight).await?;
+    // A submission with local files begins with a preview, and ends at its 429.
+    let count_if_throttled = throttle_counter(app);
+    validate(app, &candidate, &preflight).await.inspect_err(count_if_throttled)?;
     let packages = candidate.options.packages_with(&candidate.stated);
     let class_path = template::class_path(app, &packages, to_upload, &candidate.actor).await?;
     runs::check_package_count(BTreeSet::from_iter(class_path.iter().map(|package| &package.unit)).len())?;
@@ -192,7 +190,16 @@ pub(crate) async fn preview(
         Some(jar) => attached_program(&candidate.stated, jar, None).await?,
         None => uploaded_program(&candidate.stated, preflight.jar.as_ref())?,
     };
-    Submitter::new(&preflight.view, &candidate.actor).check_waiting(app).await
+    Submitter::new(&preflight.view, &candidate.actor).check_waiting(app).await.inspect_err(count_if_throttled)
+}
+
+/// Returns a function that counts a 429 in the metrics.
+fn throttle_counter(app: &AppState) -> impl Fn(&ApiError) + Copy {
+    |error| {
+        if is_limit_reached(error) {
+            app.metrics.run("limited");
+        }
+    }
 }
 
 /// Resolves the packages that a request names, such as `lib` or `lib:1.2.0`, to stored versions.

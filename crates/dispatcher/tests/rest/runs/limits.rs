@@ -59,6 +59,10 @@ async fn a_full_queue_rejects_only_new_runs_with_429_until_one_ends() {
     let metrics = cluster.get(D1, "/metrics").await.text;
     // d1 has rejected T3 and the synchronous run.
     assert!(metrics.contains("run_requests_total{outcome=\"limited\"} 2"), "{metrics}");
+    // A submission with local files begins with a preview, and ends at its 429.
+    assert_eq!(cluster.post(D1, "/run-preview", &body("T3")).await.status, 429);
+    let metrics = cluster.get(D1, "/metrics").await.text;
+    assert!(metrics.contains("run_requests_total{outcome=\"limited\"} 3"), "{metrics}");
     assert_eq!(cluster.delete(D2, "/run-async/T1").await.status, 200);
     assert_eq!(cluster.post(D1, "/run-async", &body("T3")).await.status, 200);
     cluster.stop().await;
