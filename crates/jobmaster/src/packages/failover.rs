@@ -1,6 +1,6 @@
 //! Handles a request for a package whose coordinator is lost, so that the client does not wait for `icp.grace`.
 //!
-//! A repeated request continues the operation on this node. Any other request of its owner rolls it back first.
+//! A repeated request continues the operation on this node. A new request of its owner rolls it back first.
 
 use records::keys::UnitKey;
 use records::ownership::Actor;
@@ -60,6 +60,14 @@ async fn try_resume(
         .with_request(found.request.clone());
     let scope = operation.scope();
     if !is_repeated(&view, &found, request, new.request.as_deref())? {
+        // The reservation rejects a file list that reuses the request id, and the first list can still resume the create.
+        if new.request.is_some()
+            && new.request == found.request
+            && request.manifest.is_some()
+            && found.manifest.is_some()
+        {
+            return Ok(None);
+        }
         operation.commit(&scope, |view| coordinator_lost(view, unit, op)).await?;
         tracing::info!(package = %unit, op, lost, "rolled back an operation whose coordinator is lost");
         return Ok(None);

@@ -356,6 +356,9 @@ async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
     // The coordinator dies. The client retries on node `b`, which takes the create over. That raises the
     // package's epoch from 1 to 2.
     assert!(cluster.kv.revoke(lease));
+    // A list that reuses the request id for other content is rejected, and leaves the create resumable.
+    let (status, reused) = client.begin("request=r", &[("app.jar", b"other")]).await;
+    assert!(status == 409 && reused.to_string().contains("was already used"), "{status}: {reused}");
     let (status, begun) = client.begin("request=r", &[("app.jar", ANNOUNCED_JAR)]).await;
     assert_eq!((status, missing_files(&begun)), (202, vec![not_received(ANNOUNCED_JAR)]), "{begun}");
     let (status, _) = client.send(ANNOUNCED_OP, ANNOUNCED_JAR).await;

@@ -236,18 +236,19 @@ fn earlier_outcome(
     }
     let offered_digest = request.manifest.as_ref().map(|(digest, _)| digest);
     match &earlier.outcome {
-        ReqOutcome::Running => {
+        ReqOutcome::Running => match (offered_digest, found) {
             // A request that has its files in the body has no digest until they are received.
-            if let Some(stored_digest) = found.and_then(|found| found.manifest.as_ref())
-                && offered_digest.is_some_and(|offered| offered != stored_digest)
-            {
-                return Err(already_used(&format!("{} with other content", request.unit)));
+            (Some(_), Some(found)) if found.manifest.is_none() => occupied(view, request, found).map(Some),
+            (Some(_), Some(found)) if found.manifest.as_ref() != offered_digest => {
+                Err(already_used(&format!("{} with other content", request.unit)))
             }
-            Ok(Some(Reserved::Joined { op: earlier.op.clone() }))
-        }
+            _ => Ok(Some(Reserved::Joined { op: earlier.op.clone() })),
+        },
         ReqOutcome::Ok => match found {
             // The request's record has no digest, and the package may have been removed and created again since.
-            Some(found) if found.state == UnitState::Ready => occupied(view, request, found).map(Some),
+            Some(found) if matches!(found.state, UnitState::Creating | UnitState::Ready) => {
+                occupied(view, request, found).map(Some)
+            }
             _ => Ok(Some(Reserved::Ready { op: earlier.op.clone(), digest: offered_digest.cloned() })),
         },
         ReqOutcome::Failed(reason) => Err(Rejection::wrong_state(reason.clone())),

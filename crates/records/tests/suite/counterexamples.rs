@@ -14,12 +14,8 @@ use records::{Class, jobs};
 
 use crate::world::{
     FIRST_EPOCH, NO_BYTES_YET, NO_USES, NOW_MS, PACKAGE_BYTES, World, admit_request, begin, content,
-    drive_request, job, report, reserve, stated, trigger, unit,
+    drive_request, job, remove_request, report, reserve, stated, trigger, unit,
 };
-
-fn remove_request(id: &str) -> Remove {
-    Remove { unit: unit(id), op: None, reason: "removed".into() }
-}
 
 /// Both coordinators see no package, and A commits first. The package must not end up with A's record and B's content.
 #[test]

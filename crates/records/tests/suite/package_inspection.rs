@@ -5,20 +5,18 @@ use records::Class;
 use records::keys::{CopyKey, UnitKey};
 use records::nodes;
 use records::packages::{
-    self, Availability, Found, NodePackage, NodeSelector, Published, Remove, node_packages, preview, refs,
-    standing, unknown_nodes,
+    self, Availability, Found, NodePackage, NodeSelector, Published, node_packages, preview, refs, standing,
+    unknown_nodes,
 };
 use records::record::{CopyState, PackageRef, UnitState};
 
-use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, Proc, World, admit_request, job, report, reserve, unit};
+use crate::world::{
+    FIRST_EPOCH, PACKAGE_BYTES, Proc, World, admit_request, job, remove_request, report, reserve, unit,
+};
 
 /// The last argument of `preview`.
 const FORCED: bool = true;
 const NOT_FORCED: bool = false;
-
-fn remove_request(id: &str) -> Remove {
-    Remove { unit: unit(id), op: None, reason: "removed".into() }
-}
 
 /// Returns a package directory that the node itself has published.
 fn on_disk(id: &str, op: &str, digest: &str) -> Found {

@@ -2,10 +2,13 @@
 
 use records::Class;
 use records::keys::{CopyKey, UnitKey};
+use records::ownership::Actor;
 use records::packages::{self, Progress, Reserve, Targets};
 use records::record::UnitOrigin;
 
-use crate::world::{FIRST_EPOCH, NO_BYTES_YET, NO_LEASE, PACKAGE_BYTES, World, content, report, reserve};
+use crate::world::{
+    FIRST_EPOCH, NO_BYTES_YET, NO_LEASE, PACKAGE_BYTES, World, content, remove_request, report, reserve,
+};
 
 #[test]
 fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
@@ -56,6 +59,37 @@ fn a_resumed_create_fences_its_old_coordinator_and_clears_failed_fetches() {
     assert_eq!(
         world.rejection_of(|view| packages::resume(view, unit, "op-x", &c.me)).class,
         Class::WrongState
+    );
+}
+
+/// The files of a create from a form are unknown until they have arrived, so a file list cannot be compared with them.
+#[test]
+fn a_file_list_does_not_join_a_form_upload_with_the_same_request_id() {
+    let world = World::default();
+    let list = Reserve { request: Some(("r".into(), NO_LEASE)), ..reserve("p:1", "x", &world.server("a")) };
+    let form = Reserve { op: "op-form".into(), manifest: None, ..list.clone() };
+    world.must(|view| packages::reserve_package(view, &form));
+    assert_eq!(world.rejection_of(|view| packages::reserve_package(view, &list)).class, Class::InProgress);
+}
+
+#[test]
+fn a_request_that_succeeded_is_not_reported_ready_while_its_package_is_created_again() {
+    let world = World::default();
+    let a = world.server("a");
+    let first = Reserve { request: Some(("r".into(), NO_LEASE)), ..reserve("p:1", "x", &a) };
+    let unit = &first.unit;
+    world.must(|view| packages::reserve_package(view, &first));
+    world.must(|view| packages::present(view, &report(unit, "op-x", &a), PACKAGE_BYTES));
+    world.must(|view| packages::ready(view, unit, "op-x", FIRST_EPOCH));
+    world.must(|view| packages::force_remove_as(view, &remove_request("p:1"), &Actor::ANONYMOUS));
+    world.must(|view| packages::dropped(view, &report(unit, "op-x", &a)));
+    world.must(|view| packages::finish(view, unit, "op-x"));
+    world.must(|view| packages::reserve_package(view, &reserve("p:1", "y", &a)));
+
+    let repeated = Reserve { op: "op-repeated".into(), ..first.clone() };
+    assert_eq!(
+        world.rejection_of(|view| packages::reserve_package(view, &repeated)).class,
+        Class::InProgress
     );
 }
 

@@ -11,7 +11,7 @@ use meta_types::{LeaseId, Txn};
 use records::jobs;
 use records::keys::NodeKey;
 use records::nodes::{Register, register};
-use records::packages::{self, BeginUse, CopyReport, Reserve, Targets};
+use records::packages::{self, BeginUse, CopyReport, Remove, Reserve, Targets};
 use records::record::{
     JobSpec, Manifest, ManifestFile, Node, NodeRef, PackageRef, Policy, RestartStrategy, Role, StatedRequest,
     UnitOrigin,
@@ -322,6 +322,11 @@ pub fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
         now_ms: 0,
         from: None,
     }
+}
+
+/// Returns a request to remove a package.
+pub fn remove_request(id: &str) -> Remove {
+    Remove { unit: unit(id), op: None, reason: "removed".into() }
 }
 
 /// Returns the report that `proc` sends about its copy of a package.
