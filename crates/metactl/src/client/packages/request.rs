@@ -111,14 +111,17 @@ impl Request<'_> {
                 Ok(Err(_)) => {}
                 Err(_) => return Ok(upload_timed_out(last_failure)),
             }
-            if has_sent && !waits && upload.is_complete(&self.dispatchers).await {
-                return Ok(End::Uploaded);
-            }
             let mut is_uploading = !has_sent;
             missing = match self.load().await? {
-                Some(view) if self.is_ready(&view)? => return Ok(End::Ready(view)),
+                Some(view) if self.is_ready(&view)? => {
+                    return Ok(if waits { End::Ready(view) } else { End::Uploaded });
+                }
                 Some(view) => {
                     is_uploading = view.get(&UnitKey::new(self.unit))?.is_some_and(|found| found.uploading);
+                    // Only the records tell a complete upload from one that was rolled back or needs more files.
+                    if !waits && !is_uploading {
+                        return Ok(End::Uploaded);
+                    }
                     match self.needed(&view, &upload, &mut watch).await {
                         Ok(missing) => missing,
                         // The records tell whether the create has ended.

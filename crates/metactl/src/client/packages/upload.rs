@@ -14,7 +14,7 @@ use tokio_util::io::ReaderStream;
 use super::{files::ListedFile, path_of, progress::Progress};
 use crate::{
     client::rest::{Dispatchers, parse},
-    exit::{CONFLICT, Failure, NOT_FOUND},
+    exit::Failure,
 };
 
 /// Maximum number of concurrent file uploads.
@@ -42,14 +42,6 @@ impl<'a> Upload<'a> {
     pub async fn missing(&self, dispatchers: &Dispatchers) -> Result<Vec<MissingFile>, Failure> {
         let path = format!("{}/upload?op={}", self.path, encode_value(&self.op));
         Ok(parse::<Missing>(dispatchers.simple(Method::GET, &path, STATUS_TIMEOUT).await?).await?.missing)
-    }
-
-    /// Returns true if the coordinator needs no more files, or the upload has ended.
-    pub async fn is_complete(&self, dispatchers: &Dispatchers) -> bool {
-        match self.missing(dispatchers).await {
-            Ok(missing) => missing.is_empty(),
-            Err(failure) => failure.code == NOT_FOUND || failure.code == CONFLICT,
-        }
     }
 
     /// Sends the rest of each file. Stops at the first failure.

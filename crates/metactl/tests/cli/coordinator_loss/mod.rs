@@ -185,6 +185,21 @@ async fn an_interrupted_create_frees_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_create_without_waiting_fails_if_the_coordinator_does_not_keep_the_upload() {
+    let killable = KillableCluster::start(&["n1"]).await;
+    // A file takes the place of `lib`'s directory, so the node accepts the upload but cannot move it there.
+    let jar = killable.cluster.package_file("n1", "hello.jar");
+    fs::write(jar.ancestors().nth(2).unwrap(), "").unwrap();
+    let result = wait_for_exit(killable.spawn(&format!(
+        "--endpoints {} icp create lib:1.0 {JAR} --no-wait",
+        killable.cluster.replica.client_addr()
+    )))
+    .await;
+    assert!(result.code != exit::OK && result.stderr.contains("lib:1.0 was not created"), "{result:?}");
+    killable.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_create_replaces_one_whose_client_and_coordinator_are_dead() {
     let mut killable = KillableCluster::start(&["n1", "n2"]).await;
     // The coordinator has recorded its copy, and waits for n2.
