@@ -17,7 +17,7 @@ pub struct Release {
 }
 
 /// The releases, oldest first. Add each new one here and to `CHANGELOG.md`.
-const ALL: [Release; 7] = [
+const ALL: [Release; 8] = [
     Release { commit: "9d2e4f7bda43ecd7c965da79a520eab6f80984ad", version: "0.1.0", adds: &[] },
     Release { commit: "13e6cbc0af34af4ca339386a03a5fe604aa24f4a", version: "0.1.0", adds: &[] },
     Release { commit: "d537caa93bfb20c34f4f089cbb1dbea83d607692", version: "0.1.0", adds: &[DEPLOYMENTS] },
@@ -29,6 +29,7 @@ const ALL: [Release; 7] = [
     Release { commit: "d1166607ad7b92d906f080d87ead96ded9b6e6d3", version: "0.3.0", adds: &[] },
     Release { commit: "6ab235f0ca09fcf898be479c40c5767a90d07100", version: "0.4.0", adds: &[] },
     Release { commit: "02ca7f2bad50131852ee1422d602d6843da844bc", version: "0.5.0", adds: &[] },
+    Release { commit: "0df8c452a92e178c20b5bb22539ec20069e5677a", version: "0.6.0", adds: &[] },
 ];
 pub const FIRST: &Release = &ALL[0];
 pub const FIRST_WITH_CHART: &Release = &ALL[1]; // The Helm chart.
