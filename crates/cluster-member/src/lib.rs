@@ -11,8 +11,10 @@
 //! | [`node_api`] | defines the types of the nodes' HTTP API, and a client for it |
 //! | [`flink_leader`] | follows the leading JobManager of a Flink cluster |
 //! | [`port`] | loads the TLS settings and the browser guard of an HTTP port |
+//! | [`accounts`] | keeps the host's other accounts off the ports of a cluster that is not secured |
 //! | [`body`] | receives multipart request bodies |
 
+pub mod accounts;
 pub mod body;
 #[doc(hidden)]
 pub mod clock;

@@ -9,11 +9,11 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `limiter` | the accept loop of one listener |
+//! | `limiter`, `port` | the accept loop of one listener; a TCP port that knows its clients' accounts |
 //! | `permit` | one connection's deadline and state |
 //! | `pool` | counts descriptors and chooses the connection to evict |
 //! | `descriptors`, `listener`, `tcp` | the process's limit; kinds of listeners and their counters; socket options |
-//! | `dns` | resolves the host names of outgoing connections |
+//! | `dns`, `socket_owner` | resolves the host names of outgoing connections; asks the kernel who owns a socket |
 
 mod descriptors;
 #[doc(hidden)]
@@ -22,10 +22,13 @@ mod limiter;
 mod listener;
 mod permit;
 mod pool;
+mod port;
+mod socket_owner;
 mod tcp;
 
 pub use descriptors::{enforce_descriptor_limit, inherited_descriptor_limit, raise_descriptor_limit};
 pub use limiter::Limiter;
 pub use listener::{ListenerKind, Stats};
 pub use permit::{Activity, HANDSHAKE_TIMEOUT, InFlight, Permit};
+pub use port::{Stranger, TcpPort, own_uid};
 pub use tcp::configure_tcp;

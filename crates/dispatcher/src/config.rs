@@ -181,8 +181,8 @@ process_kit::config! {
         /// Parallelism of a job whose request does not set one. At least 1. With 1, a job on Flink gets Flink's default.
         #[cluster_wide(Same)]
         "parallelism.default" => parallelism: u32 = 1,
-        /// Allows the ports of this process to listen on addresses other than loopback without TLS or authentication.
-        /// Any client that reaches them can then run code on the nodes.
+        /// Allows the ports of this process to listen on addresses other than loopback without TLS or authentication,
+        /// and to serve every account of this host. Any client that reaches them can then run code on the nodes.
         "security.insecure" => insecure: bool = false,
     }
 }

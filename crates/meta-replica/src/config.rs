@@ -157,8 +157,8 @@ process_kit::config! {
         /// With store authentication, treat the common name of a client's certificate as its user name.
         /// security.enable implies this.
         "auth.client-cert-auth" => client_cert_auth: bool = false,
-        /// Allow listening on non-loopback addresses without security.enable. Any host that reaches the ports has full
-        /// access.
+        /// Allow listening on non-loopback addresses without security.enable, and serve every account of this host. Any
+        /// client that reaches the ports has full access.
         "security.insecure" => insecure: bool = false,
     }
 }
@@ -188,6 +188,7 @@ impl ReplicaOptions {
             secured: self.security.enable,
             certificate_users: self.client_cert_auth,
             confines_nodes: self.security.node_identity,
+            rechecks_watches: !self.tls.etcd_compatible,
             tokens,
         })
     }

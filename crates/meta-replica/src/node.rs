@@ -435,9 +435,7 @@ impl ApplyHook for FeedHook {
         let Some(revision) = batches.last().map(|batch| batch.revision) else { return };
         let written: Vec<_> = batches.into_iter().flat_map(|batch| batch.written).collect();
         self.counters.applied(&written);
-        if !written.is_empty() {
-            self.feed.report(revision, FeedItem::Applied(written));
-        }
+        self.feed.report(revision, FeedItem::Applied(written));
     }
 
     fn jumped(&self, revision: Revision, _: Revision) {

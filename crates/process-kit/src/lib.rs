@@ -6,6 +6,7 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in a virtual machine");
 
+pub mod accounts;
 pub mod address;
 pub mod audit;
 pub mod boot;
@@ -49,4 +50,4 @@ pub use shutdown::Shutdown;
 
 #[doc(hidden)]
 #[allow(deprecated)]
-pub use crate::compat::{Did, bind, serve};
+pub use crate::compat::{Did, bind};

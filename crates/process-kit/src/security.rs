@@ -198,6 +198,7 @@ impl Security {
             if self.tls.options().ca.is_set() { ClientAuth::Optional } else { ClientAuth::None };
         let mut policy = AcceptPolicy::new(listener, client_auth);
         policy.allow_plain = self.mode != TlsMode::Require;
+        policy.reverifies_users = self.is_enabled;
         policy
     }
 

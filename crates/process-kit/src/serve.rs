@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use connection_limits::{HANDSHAKE_TIMEOUT, Limiter, ListenerKind, Permit, configure_tcp};
+use connection_limits::{HANDSHAKE_TIMEOUT, Limiter, ListenerKind, Permit, Stranger, TcpPort};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -19,7 +19,6 @@ use hyper_util::service::TowerToHyperService;
 use retry_policy::Policy;
 use tls_kit::{Acceptor, Identity, Stream};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
 use tokio::net::unix::UCred;
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
@@ -29,10 +28,6 @@ use tower::{Service, ServiceExt as _};
 
 use crate::http_activity::{track_preface, track_requests};
 use crate::outgoing::{Buffered, drive};
-
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::{limited_connection, serve, serve_as};
 
 /// Time from an HTTP/1 response to the end of the next request head. The first request has [`HANDSHAKE_TIMEOUT`].
 ///
@@ -58,7 +53,7 @@ const BACKLOG_POLL_TIMEOUT: Duration = Duration::from_millis(5);
 /// extensions.
 pub async fn serve_with<S>(
     kind: ListenerKind,
-    listener: TcpListener,
+    listener: impl Into<TcpPort>,
     acceptor: Option<Acceptor>,
     service: S,
     end: CancellationToken,
@@ -66,7 +61,7 @@ pub async fn serve_with<S>(
     S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send,
 {
-    serve_within(Limiter::new(kind), listener, acceptor, service, end, IDLE_TIMEOUT).await;
+    serve_within(Limiter::new(kind), listener.into(), acceptor, service, end, IDLE_TIMEOUT).await;
 }
 
 /// The other side of a connection.
@@ -81,6 +76,15 @@ pub struct Peer {
     pub is_tls: bool,
     /// The holder of its verified certificate.
     pub identity: Option<Arc<Identity>>,
+    /// Set if the port checks accounts, and the client runs neither as root nor as this process's account.
+    pub other_account: Option<Stranger>,
+}
+
+impl Peer {
+    /// Returns the client if its account is not known to belong to the cluster. See [`crate::accounts`].
+    pub fn stranger(&self) -> Option<&Stranger> {
+        self.other_account.as_ref().filter(|stranger| !stranger.is_admitted())
+    }
 }
 
 /// Performs the TLS handshake if there is an `acceptor`. Returns `None` if it fails, or is not complete shortly after
@@ -99,13 +103,14 @@ pub async fn handshake<C: AsyncRead + AsyncWrite + Unpin>(
         accepted = acceptor.accept(stream, address) => accepted?,
         () = end.cancelled().then(|()| tokio::time::sleep(FIRST_REQUEST_GRACE)) => return None,
     };
-    let peer = Peer { address, process: None, is_tls: accepted.stream.is_tls(), identity: accepted.identity };
+    let peer =
+        Peer { address, is_tls: accepted.stream.is_tls(), identity: accepted.identity, ..Peer::default() };
     Some((accepted.stream, peer))
 }
 
 async fn serve_within<S>(
     limiter: Limiter,
-    listener: TcpListener,
+    listener: TcpPort,
     acceptor: Option<Acceptor>,
     service: S,
     end: CancellationToken,
@@ -126,15 +131,12 @@ async fn serve_within<S>(
     };
     let connections = TaskTracker::new();
     let handshake_timeout = idle_timeout.min(HANDSHAKE_TIMEOUT);
-    let next = || async {
-        let (stream, address) = listener.accept().await?;
-        configure_tcp(&stream)?;
-        Ok((stream, address))
-    };
-    let begin = |((stream, address), permit)| {
+    let next = || listener.accept();
+    let begin = |((stream, address, other_account), permit)| {
         let (builder, service_for, end) = (builder.clone(), service_for.clone(), end.clone());
         let opened = handshake(acceptor.clone(), stream, Some(address), end.clone());
-        let opened = opened.map(|opened| opened.map(|(stream, peer)| (stream, service_for(peer))));
+        let opened = opened
+            .map(|opened| opened.map(|(stream, peer)| (stream, service_for(Peer { other_account, ..peer }))));
         connections.spawn(limited_handshake(permit, handshake_timeout, builder, opened, end, Duration::MAX));
     };
     accept(|| limiter.accept(next).map(Ok), begin, &end).await;

@@ -17,6 +17,7 @@ use crate::failures::log_rejection;
 use crate::identity::Identity;
 use crate::source::Tls;
 use crate::stream::{Peeked, Stream};
+use crate::validity::Validity;
 use crate::verify::{Rule, Verifier};
 
 /// The first byte of a TLS connection.
@@ -50,6 +51,9 @@ pub struct AcceptPolicy {
     pub allow_plain: bool,
     /// The ALPN protocols, in order of preference. Default: [`crate::ALPN_HTTP`].
     pub alpn: &'static [&'static str],
+    /// Close a user's connection when its certificate expires or its CA is removed. The connections of the cluster's own
+    /// processes stay open, so that a rotation fails no request. Default: false.
+    pub reverifies_users: bool,
     rule: Option<Rule>,
     admits_revoked: bool,
 }
@@ -62,6 +66,7 @@ impl AcceptPolicy {
             client_auth,
             allow_plain: false,
             alpn: crate::ALPN_HTTP,
+            reverifies_users: false,
             rule: None,
             admits_revoked: false,
         }
@@ -169,11 +174,18 @@ impl Acceptor {
             linger(stream).await;
             return None;
         }
+        let generation = tls.generation();
         match Box::pin(TlsAcceptor::from(self.config()).accept(stream).into_fallible()).await {
             Ok(stream) => {
                 let mut stream = Stream::encrypted(stream.into(), tls.clone());
                 let is_revoked = policy.admits_revoked && stream.tolerate_revocation();
-                Some(Accepted { identity: stream.peer_identity().map(Arc::new), stream, is_revoked })
+                let identity = stream.peer_identity().map(Arc::new);
+                if let Some(user) =
+                    identity.as_ref().filter(|holder| policy.reverifies_users && !holder.is_process())
+                {
+                    stream.limit_to(Validity::new(policy.listener, peer, user, generation));
+                }
+                Some(Accepted { identity, stream, is_revoked })
             }
             Err((error, stream)) => {
                 log_rejection(policy.listener, peer, &find(&error).map_or_else(|| error.to_string(), cause));

@@ -154,6 +154,11 @@ impl Identity {
         chain.filter_map(|der| revocation_id(der)).collect()
     }
 
+    /// True if the holder is one of the cluster's own processes.
+    pub(crate) fn is_process(&self) -> bool {
+        matches!(self.role, Some(Role::Replica | Role::Dispatcher | Role::Node))
+    }
+
     /// The subject alternative names.
     pub fn hosts(&self) -> Vec<String> {
         self.dns_names.iter().cloned().chain(self.ip_addresses.iter().map(IpAddr::to_string)).collect()

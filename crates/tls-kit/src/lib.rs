@@ -11,7 +11,9 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `accept`, `connect`, `java` | the two sides of a handshake; the loaded files as Java key stores |
-//! | `stream`, `verify` | an established connection; verification of the other side's certificate |
+//! | `stream` | an established connection |
+//! | `validity` | the repeated verification of a user's certificate |
+//! | `verify` | verification of the other side's certificate |
 //! | `source`, `chain` | the loaded files and their reloading; the search for a path to a CA |
 //! | `pki`, `secrets` | issuing CAs, certificates and CRLs; encrypting secrets at rest and for one recipient |
 //! | `material` | parsing and validating key pairs, CA bundles and CRLs |
@@ -38,6 +40,7 @@ mod protocol;
 pub mod secrets;
 mod source;
 mod stream;
+mod validity;
 mod verify;
 
 pub use accept::{AcceptPolicy, Accepted, Acceptor, ClientAuth};

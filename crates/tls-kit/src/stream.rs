@@ -1,4 +1,5 @@
-//! Defines an established connection, encrypted or not, that ends when the other side's certificate is revoked.
+//! Defines an established connection, encrypted or not, that ends when the other side's certificate is revoked, or a user's
+//! is no longer valid.
 
 use std::io;
 use std::pin::Pin;
@@ -12,6 +13,7 @@ use tokio_rustls::TlsStream;
 use crate::explain::find;
 use crate::identity::{Identity, Role};
 use crate::source::Tls;
+use crate::validity::Validity;
 
 /// A connection from an [`crate::Acceptor`] or a [`crate::Connector`]. Writes may be buffered until a flush.
 pub struct Stream<S>(Inner<S>);
@@ -26,6 +28,8 @@ struct Encrypted<S> {
     tls: Tls,
     /// The generation of the files whose CRL was last checked.
     checked: u64,
+    /// Present if the connection lasts only while the client's certificate is valid.
+    validity: Option<Validity>,
 }
 
 impl<S> Encrypted<S> {
@@ -33,7 +37,13 @@ impl<S> Encrypted<S> {
         self.stream.get_ref().1.peer_certificates().unwrap_or_default()
     }
 
-    /// Only revocation ends a connection. Expiry and a removed CA do not, so that a rotation fails no request.
+    /// Fails if the connection must end. It precedes every read and write.
+    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.check_revocation()?;
+        let Some(validity) = &mut self.validity else { return Ok(()) };
+        validity.check(cx, &self.tls, self.stream.get_ref().1.peer_certificates().unwrap_or_default())
+    }
+
     fn check_revocation(&mut self) -> io::Result<()> {
         let generation = self.tls.generation();
         if generation != self.checked {
@@ -73,7 +83,14 @@ impl<S> Stream<S> {
     }
 
     pub(crate) fn encrypted(stream: TlsStream<Peeked<S>>, tls: Tls) -> Self {
-        Self(Inner::Tls(Box::new(Encrypted { stream, tls, checked: 0 })))
+        Self(Inner::Tls(Box::new(Encrypted { stream, tls, checked: 0, validity: None })))
+    }
+
+    /// Ends the connection once the client's certificate is no longer valid.
+    pub(crate) fn limit_to(&mut self, validity: Validity) {
+        if let Inner::Tls(encrypted) = &mut self.0 {
+            encrypted.validity = Some(validity);
+        }
     }
 
     /// Keeps the connection usable under the current CRLs. Returns true if they list the other side's certificate.
@@ -102,11 +119,14 @@ impl<S> Stream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
-    fn writer(self: Pin<&mut Self>) -> io::Result<Pin<&mut (dyn AsyncWrite + Unpin + '_)>> {
+    fn writer<'a>(
+        self: Pin<&'a mut Self>,
+        cx: &mut Context<'_>,
+    ) -> io::Result<Pin<&'a mut (dyn AsyncWrite + Unpin + 'a)>> {
         Ok(match &mut self.get_mut().0 {
             Inner::Plain(peeked) => Pin::new(&mut peeked.stream),
             Inner::Tls(encrypted) => {
-                encrypted.check_revocation()?;
+                encrypted.check(cx)?;
                 Pin::new(&mut encrypted.stream)
             }
         })
@@ -119,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
             Inner::Plain(peeked) => return Pin::new(peeked).poll_read(cx, buf),
             Inner::Tls(encrypted) => encrypted,
         };
-        encrypted.check_revocation()?;
+        encrypted.check(cx)?;
         Poll::Ready(match ready!(Pin::new(&mut encrypted.stream).poll_read(cx, buf)) {
             // Many peers omit close_notify. Every protocol on these streams frames its messages and detects truncation.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
@@ -130,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.writer()?.poll_write(cx, bytes)
+        self.writer(cx)?.poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -138,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.writer()?.poll_write_vectored(cx, parts)
+        self.writer(cx)?.poll_write_vectored(cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -149,11 +169,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer()?.poll_flush(cx)
+        self.writer(cx)?.poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer()?.poll_shutdown(cx)
+        self.writer(cx)?.poll_shutdown(cx)
     }
 }
 

@@ -54,7 +54,7 @@ impl Verifier {
     }
 
     /// Checks everything but a server's name.
-    fn verify(
+    pub(crate) fn verify(
         &self,
         purpose: Purpose,
         leaf: &CertificateDer<'_>,

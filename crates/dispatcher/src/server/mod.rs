@@ -16,7 +16,7 @@ use cluster_member::node_api::NodeClient;
 use cluster_member::session::Session;
 use cluster_member::settings::{CautiousSettings, published};
 use cluster_member::watch_cache::{WatchCache, with_known_nodes};
-use connection_limits::ListenerKind;
+use connection_limits::{ListenerKind, TcpPort};
 use flink_rest::cluster::Cluster;
 use jobmaster::{HostConfig, WorkDir};
 use meta_client::{Batched, Kv};
@@ -172,7 +172,12 @@ impl Dispatcher {
         );
         spawn_readiness(session.clone(), readiness, &shutdown);
         let acceptor = port.protection.acceptor;
-        let served = serve_with(ListenerKind::Rest, listener, acceptor, service.clone(), shutdown.token());
+        let (listener, guarded) = if is_secured || app.options.insecure {
+            (listener.into(), service.clone())
+        } else {
+            (TcpPort::checking_accounts(listener), port::for_own_accounts(service.clone(), app.kv.clone()))
+        };
+        let served = serve_with(ListenerKind::Rest, listener, acceptor, guarded, shutdown.token());
         shutdown.spawn("rest server", async move {
             served.await;
             drop(draining);

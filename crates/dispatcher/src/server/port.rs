@@ -1,18 +1,21 @@
-//! Protects the REST port with TLS and the browser guard.
+//! Protects the REST port with TLS, the browser guard and a check of the client's account.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::extract::Request;
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse as _, Response};
+use cluster_member::accounts::{self, AccountGate};
 use cluster_member::port::PortSecurity;
 use flink_rest::RestError;
 use http::{Method, StatusCode};
+use meta_client::Kv;
 use process_kit::ConfigError;
 use process_kit::browser::{BrowserGuard, Verdict};
 use process_kit::security::SecurityOptions;
 use tls_kit::Role;
-use tower::{ServiceExt as _, service_fn};
+use tower::{Layer as _, ServiceExt as _, service_fn};
 
 use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
@@ -72,6 +75,20 @@ impl RestPort {
             }
         }))
     }
+}
+
+/// Makes `service` reject the host's other accounts.
+pub(super) fn for_own_accounts(service: RestService, kv: Arc<dyn Kv>) -> RestService {
+    let gate = AccountGate { kv, listener: LISTENER, is_open, forbidden };
+    RestService::new(from_fn_with_state(gate, accounts::enforce).layer(service))
+}
+
+/// True for the probes, and for what Prometheus requests.
+fn is_open(path: &str) -> bool {
+    let is_job_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    process_kit::accounts::is_open(path)
+        || path == "/metrics/targets"
+        || path.strip_prefix("/metrics/jobs/").is_some_and(is_job_id)
 }
 
 /// Checks a request by its path without a reverse proxy's prefix, so that links to the start page work below one.

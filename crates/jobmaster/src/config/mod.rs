@@ -175,8 +175,8 @@ process_kit::config! {
         /// How long the record and the output of a job are kept after it has ended. 0 = forever.
         #[cluster_wide(ZeroOrLargest)]
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// Allows the node API to listen on a non-loopback address without TLS or authentication. Any client that
-        /// reaches it can then deploy code.
+        /// Allows the node API to listen on a non-loopback address without TLS or authentication, and to serve every
+        /// account of this host. Any client that reaches it can then deploy code.
         "security.insecure" => insecure: bool = false,
     }
 }

@@ -140,6 +140,7 @@ impl Node {
             if options.roles.contains(&Role::Dispatcher) { ClockRole::Dispatcher } else { ClockRole::Node };
         let installations = applications.as_ref().map(|it| &it.installations);
         let host = Arc::new(Host {
+            argument_files: Default::default(),
             self_tests: SelfTests::new(&options.host, flink.as_deref(), installations),
             clock: MemberClock::start(kv.clone(), role, &options.name, &shutdown),
             kv: with_known_nodes(kv, views.clone()),
@@ -184,7 +185,7 @@ impl Node {
         let security = port.protection.security.clone();
         tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
         tokio::spawn(report_failures(host.kv.clone(), host.rounds.clone(), host.session.clone()));
-        port.serve(listener, app, &shutdown);
+        port.serve(listener, app, host.kv.clone(), &shutdown);
         tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(host.clone())));
         tokio::spawn(shutdown.token().run_until_cancelled_owned(files::run(host.clone())));
         if let Some(flink) = host.flink.clone() {

@@ -1,8 +1,12 @@
-//! Binds the node port and serves it with TLS, the browser guard and, in a secured cluster, authorization.
+//! Binds the node port and serves it with TLS, the browser guard, and a check of the client's certificate or account.
+
+use std::sync::Arc;
 
 use axum::{Router, middleware};
+use cluster_member::accounts::{self, AccountGate};
 use cluster_member::port::PortSecurity;
-use connection_limits::ListenerKind;
+use connection_limits::{ListenerKind, TcpPort};
+use meta_client::Kv;
 use process_kit::net::{Binding, Listen};
 use process_kit::serve::serve_with;
 use process_kit::{BindError, ConfigError, Shutdown};
@@ -64,10 +68,20 @@ impl NodePort {
     }
 
     /// Serves `app` until the shutdown.
-    pub fn serve(self, listener: TcpListener, app: Router, shutdown: &Shutdown) {
+    pub fn serve(self, listener: TcpListener, app: Router, kv: Arc<dyn Kv>, shutdown: &Shutdown) {
         let PortSecurity { security, acceptor, guard, .. } = self.protection;
         let layer = middleware::from_fn_with_state(security.confines_nodes(), authorize);
         let app = if security.is_enabled() { app.layer(layer) } else { app };
+        let (listener, app) = if security.is_enabled() || self.listen.insecure {
+            (listener.into(), app)
+        } else {
+            let gate =
+                AccountGate { kv, listener: LISTENER, is_open: process_kit::accounts::is_open, forbidden };
+            (
+                TcpPort::checking_accounts(listener),
+                app.layer(middleware::from_fn_with_state(gate, accounts::enforce)),
+            )
+        };
         let service = guard.wrap(LISTENER, forbidden, app);
         tokio::spawn(serve_with(ListenerKind::Node, listener, acceptor, service, shutdown.token()));
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use cluster_member::now_ms;
 use cluster_member::session::security_status;
 use process_kit::security::Security;
-use records::record::{Capabilities, Capability, Node as NodeRecord, Offer};
+use records::record::{Capabilities, Capability, Fault, Node as NodeRecord, Offer};
 
 use crate::engine::flink::installations::{Installations, line_of};
 use crate::state::Host;
@@ -55,10 +55,16 @@ pub(super) fn describe(
         node.set_witness_id(Some(&NodeRecord::witness_id_of(&options.name, &work_dir.id)));
     }
     node.set_flink_line(applications.map(|it| it.default.as_str()));
+    if !security.is_enabled() {
+        let job_user =
+            options.sandbox.level.as_ref().filter(|level| level.changes_user).map(|level| level.account.uid);
+        node.set_accounts(&[connection_limits::own_uid()].into_iter().chain(job_user).collect());
+    }
     node.set_offer(offer);
     node.set_settings(&options.cluster_wide());
     node.set_labels(&options.host.resources.labels().unwrap_or_default());
     node.set_sealing_key(Some(&host.recipient.public_key()));
+    node.set_fault(&Fault::SANDBOX, options.sandbox.fault.as_deref());
     node.set_isolation_warning(options.sandbox.warning.as_deref());
     node
 }

@@ -106,6 +106,16 @@ impl PeerServer {
         handshake: Option<Arc<dyn Handshake>>,
         activity: Activity,
     ) -> io::Result<()> {
+        if let Some(stranger) = &incoming.stranger {
+            // A port check closes its socket at once, which leaves no account to name.
+            if stranger.uid().is_some() {
+                tracing::warn!(
+                    reason = stranger.rejection(),
+                    "rejected a peer connection of another account"
+                );
+            }
+            return Ok(());
+        }
         let Secured { stream, certificate } = match handshake {
             Some(handshake) => handshake.run(incoming, self.discovery.peer_addresses()).await?,
             None => Secured::new(incoming.stream, None),

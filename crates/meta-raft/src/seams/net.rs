@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use connection_limits::{configure_tcp, dns};
+use connection_limits::{Stranger, TcpPort, configure_tcp, dns};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::net::unix::UCred;
@@ -84,6 +84,23 @@ impl Listener for TcpListener {
     }
 }
 
+impl Listener for TcpPort {
+    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
+        Box::pin(async move { Ok(self.accept_incoming().await?.stream) })
+    }
+
+    fn accept_incoming(&self) -> BoxFuture<'_, io::Result<Incoming>> {
+        Box::pin(async move {
+            let (stream, remote, stranger) = TcpPort::accept(self).await?;
+            Ok(Incoming { stranger, ..Incoming::new(Box::new(stream), Some(remote)) })
+        })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        TcpPort::local_addr(self)
+    }
+}
+
 /// An accepted connection, before any handshake.
 #[non_exhaustive]
 pub struct Incoming {
@@ -93,6 +110,8 @@ pub struct Incoming {
     pub remote: Option<SocketAddr>,
     /// The calling process, if the connection is to a Unix socket.
     pub process: Option<UCred>,
+    /// Set if the port serves only its own account and root, and the caller is neither.
+    pub stranger: Option<Stranger>,
     /// Index of the listen address that accepted the connection, if the port has several.
     pub address_index: usize,
 }
@@ -100,7 +119,7 @@ pub struct Incoming {
 impl Incoming {
     /// Wraps a connection to a port's first address.
     pub fn new(stream: Box<dyn Connection>, remote: Option<SocketAddr>) -> Self {
-        Self { stream, remote, process: None, address_index: 0 }
+        Self { stream, remote, process: None, stranger: None, address_index: 0 }
     }
 }
 

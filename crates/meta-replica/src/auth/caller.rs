@@ -25,6 +25,8 @@ pub(crate) struct Caller {
     pub(crate) address: Option<SocketAddr>,
     /// The process at the other end of a Unix socket. It grants no permission.
     pub(crate) process: Option<UCred>,
+    /// True for another account of the host, which a store that is not secured serves only as a store user.
+    pub(crate) is_stranger: bool,
     /// Set for a long-running call whose token was valid when the call began.
     pub(crate) ignores_expiry: bool,
 }
@@ -48,6 +50,7 @@ impl Caller {
             certificate: certificate.filter(|_| !headers.contains_key(&GATEWAY_HEADER)),
             address: peer.and_then(|peer| peer.address),
             process: peer.and_then(|peer| peer.process),
+            is_stranger: peer.is_some_and(|peer| peer.stranger().is_some()),
             ignores_expiry: false,
         }
     }

@@ -56,6 +56,8 @@ pub(crate) struct Policy {
     pub(crate) certificate_users: bool,
     /// The value of `security.node-identity`.
     pub(crate) confines_nodes: bool,
+    /// False under `metastored etcd`, because etcd checks a watch only when it is created.
+    pub(crate) rechecks_watches: bool,
     pub(crate) tokens: Tokens,
 }
 
@@ -87,6 +89,8 @@ impl Policy {
         }
         if !auth.is_enabled() {
             return match (self.secured, certificate) {
+                // Its stream was opened while authentication was enabled.
+                (false, _) if caller.is_stranger => Err(auth_error(AuthRejection::Denied)),
                 (false, _) => Ok(Principal::Anonymous),
                 (true, Some(_)) => Err(auth_error(AuthRejection::Denied)),
                 (true, None) => Err(Status::unauthenticated(NO_CREDENTIAL)),
@@ -105,7 +109,17 @@ impl Policy {
 
     /// Authenticates a caller and checks its permissions against `core`.
     pub(crate) fn check(&self, core: &Core, caller: &Caller, need: Need<'_>) -> Result<Principal, Denial> {
-        let principal = self.principal(core, caller)?;
+        self.permit(core, caller, self.principal(core, caller)?, need)
+    }
+
+    /// Checks the permissions of a caller that is authenticated as `principal`.
+    pub(crate) fn permit(
+        &self,
+        core: &Core,
+        caller: &Caller,
+        principal: Principal,
+        need: Need<'_>,
+    ) -> Result<Principal, Denial> {
         let forbidden = match (&principal, need) {
             (Principal::Anonymous | Principal::Admin, _) => return Ok(principal),
             // The state machine authorizes a user's command when it applies it. A secured cluster also checks it here,

@@ -2,7 +2,7 @@
 //! [`record_kinds::profile`] has the permissions of dispatchers and nodes.
 
 use meta_core::Core;
-use meta_types::{KeyRange, RangeRequest};
+use meta_types::{Event, EventKind, KeyRange, RangeRequest};
 use record_kinds::FLINK_HA;
 use record_kinds::profile::is_within;
 
@@ -11,6 +11,9 @@ const TOKENS: &str = "/token/";
 
 /// The prefix of the Flink clusters' leader keys.
 const FLINK_LEADERS: &str = "/flink-leader/";
+
+/// The prefix of the keys that make the tokens of Flink applications valid.
+const APPLICATION_TOKEN_KEYS: &str = "/flink-token/";
 
 /// The start of the token of a Flink application. No token of a store user has it.
 pub(crate) const APPLICATION_TOKEN: &str = "flink.";
@@ -28,9 +31,14 @@ pub(crate) fn belongs_to_flink(cluster: &str, range: &KeyRange) -> bool {
 /// its hash exists.
 pub(crate) fn application_of(core: &Core, token: &str) -> Option<String> {
     let (job, _) = token.strip_prefix(APPLICATION_TOKEN)?.split_once('.')?;
-    let key = format!("/flink-token/{job}/{}", blake3::hash(token.as_bytes()).to_hex());
+    let key = format!("{APPLICATION_TOKEN_KEYS}{job}/{}", blake3::hash(token.as_bytes()).to_hex());
     let request = RangeRequest { range: KeyRange::one(key), count_only: true, ..RangeRequest::default() };
     core.range(&request).is_ok_and(|found| found.count > 0).then(|| job.to_owned())
+}
+
+/// True if the event makes the token of a Flink application invalid.
+pub(crate) fn revokes_application_token(event: &Event) -> bool {
+    event.kind == EventKind::Delete && event.kv.key.starts_with(APPLICATION_TOKEN_KEYS.as_bytes())
 }
 
 /// True if the range contains a key under [`TOKENS`].

@@ -7,7 +7,8 @@ process_kit::config! {
     /// TLS settings of a replica's individual ports.
     pub struct PortTlsOptions {
         /// Configures the ports independently, as `metastored etcd` does: only `https://` member addresses use TLS, and
-        /// the tls.peer.* files do not default to the tls.* files.
+        /// the tls.peer.* files do not default to the tls.* files. As in etcd, open watches and connections then outlast
+        /// their permissions and certificates.
         "tls.etcd-compatible" => etcd_compatible: bool = false,
         /// Validity in years of the certificates that tls.client.auto and tls.peer.auto generate.
         "tls.auto-years" => auto_years: u32 = 1,

@@ -5,7 +5,6 @@ use meta_core::Core;
 use meta_types::{Access, AuthRejection, Command, Identity, KeyRange, Response, Revision};
 use parking_lot::RwLockReadGuard;
 use record_kinds::node_identity::confine;
-use record_kinds::profile::Profile;
 use tonic::{Code, Request, Status};
 
 use super::Context;
@@ -91,14 +90,6 @@ impl Context {
         caller
     }
 
-    /// Returns the role whose keys limit the events of a caller's watches.
-    pub(crate) fn watch_filter(&self, caller: &Caller) -> Option<&'static Profile> {
-        match self.policy.principal(&self.core.read(), caller) {
-            Ok(Principal::Service(profile)) => Some(profile),
-            _ => None,
-        }
-    }
-
     /// Authorizes and proposes a client's command.
     pub(crate) fn propose_for(
         &self,
@@ -106,7 +97,7 @@ impl Context {
         command: Command,
         deadline: Deadline,
     ) -> BoxFuture<'_, Applied> {
-        let is_open = !self.policy.secured && !self.core.read().auth().is_enabled();
+        let is_open = !self.policy.secured && !caller.is_stranger && !self.core.read().auth().is_enabled();
         if is_open && !Need::Command(&command).is_administrative() {
             let name = CallerName::of(&caller, None);
             let flow = name.flow_of(&command);

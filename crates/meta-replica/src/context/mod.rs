@@ -9,22 +9,23 @@ mod health;
 mod login;
 pub(crate) mod quota;
 pub(crate) mod space;
+mod strangers;
 pub(crate) mod values;
+mod watches;
 
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fair_queue::Flow;
-use futures_util::Stream;
 use futures_util::future::BoxFuture;
-use meta_api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
+use meta_api::pb::etcdserverpb::ResponseHeader;
 use meta_api::status::{CORRUPT, NO_LEADER, NOT_FOR_LEARNER, NOT_SERVING, refusal_to_status};
 use meta_core::{Core, Unloaded};
 use meta_raft::{NotSent, ProposeError, RaftStatus, Workers};
 use meta_types::limits::RequestLimits;
 use meta_types::seams::{Clock, Rng};
-use meta_types::{AlarmKind, Command, Event, KeyRange, Rejection, Response, Revision, RevisionEvents};
+use meta_types::{AlarmKind, Command, Event, Rejection, Response, Revision, RevisionEvents};
 use parking_lot::RwLock;
 use process_kit::overload::{Overload, Work};
 use prost::Message;
@@ -39,9 +40,7 @@ use self::quota::Quota;
 use self::space::{SpaceGate, growth};
 use self::values::read_disk;
 use crate::auth::auth_error;
-use crate::auth::caller::Caller;
 use crate::auth::login_limit::LoginLimit;
-use crate::auth::need::Need;
 use crate::auth::passwords::Passwords;
 use crate::auth::policy::Policy;
 use crate::config::SnapshotFormat;
@@ -52,7 +51,7 @@ use crate::rpc::deadline::{Deadline, outcome_unknown, requires_leader};
 use crate::rpc::leader_loss::{ResponseStream, end_without_leader};
 use crate::rpc::response_budget::ResponseBudget;
 use crate::security::ReplicaSecurity;
-use crate::watch::{Headers, History, Hub, KeyFilter, MayWatch, Responses, StreamEnv, serve_filtered};
+use crate::watch::{AuthVersion, Headers, History, Hub};
 
 /// Interval between polls for the feature level while the cluster is being formed.
 const FORMATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -274,40 +273,6 @@ impl Context {
             Err(_) => Err(Status::unavailable(NOT_SERVING)),
         }
     }
-
-    /// Serves a watch stream with the permissions of `caller`.
-    pub(crate) fn serve_watches(
-        self: &Arc<Self>,
-        caller: Caller,
-        requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
-        requires_leader: bool,
-    ) -> Responses {
-        let (context, filter) = (self.clone(), self.watch_filter(&caller));
-        let (overload, name) = (self.overload.clone(), self.caller_name(&caller));
-        let may_watch = move |range: &KeyRange| {
-            let need = if filter.is_some() { Need::FilteredWatch(range) } else { Need::Read(range) };
-            context.authorize(&caller, "Watch", need).map(drop)
-        };
-        let filter = filter.map(|profile| KeyFilter(Arc::new(move |key| profile.can_read(key))));
-        let responses =
-            serve_filtered(self.stream_env(Arc::new(may_watch)), filter, requests, requires_leader);
-        responses.handle().on_eviction(move || overload.rejected(Work::Read, name));
-        responses
-    }
-
-    /// Returns what a watch stream needs from this replica. `may_watch` authorizes each of its watches.
-    pub(crate) fn stream_env(&self, may_watch: Arc<MayWatch>) -> StreamEnv {
-        StreamEnv {
-            may_watch,
-            hub: self.hub.clone(),
-            history: Arc::new(CoreHistory(self.core.clone(), self.workers.clone())),
-            headers: self.headers.clone(),
-            has_leader: self.has_leader.clone(),
-            leader_patience: self.leader_grace,
-            progress_interval: self.progress_interval,
-            shutdown: self.shutdown.clone(),
-        }
-    }
 }
 
 /// Lets lagging watches read missed events from the state machine's history.
@@ -316,6 +281,10 @@ pub(crate) struct CoreHistory(pub(crate) Arc<RwLock<Core>>, pub(crate) Arc<dyn W
 impl History for CoreHistory {
     fn revision(&self) -> Revision {
         self.0.read().revision()
+    }
+
+    fn auth_version(&self) -> AuthVersion {
+        self.0.read().auth().into()
     }
 
     fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {

@@ -27,7 +27,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, header};
-use meta_api::status::{DEADLINE_EXCEEDED, NO_LEADER};
+use meta_api::status::DEADLINE_EXCEEDED;
 use process_kit::browser::Verdict;
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -65,9 +65,9 @@ pub(crate) fn mount(services: Router, context: &Arc<Context>) -> Router {
     })
 }
 
-/// The response of a replica that has not joined its cluster. Its code makes clients try another member.
-pub(crate) fn unavailable() -> Response {
-    errors::unary(&Status::unavailable(NO_LEADER))
+/// The response to a request that is rejected before it reaches the gateway.
+pub(crate) fn rejection(status: &Status) -> Response {
+    errors::unary(status)
 }
 
 struct Gateway {

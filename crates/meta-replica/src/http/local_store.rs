@@ -93,7 +93,7 @@ impl LocalStore {
             ..Default::default()
         };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let env = self.context.stream_env(Arc::new(|_: &KeyRange| Ok(())));
+        let env = self.context.stream_env(Arc::new(watch::Unrestricted));
         let events = |response: Result<pb::WatchResponse, Status>| {
             let events = response.ok().filter(|response| !response.canceled)?.events;
             events.into_iter().map(|event| event_from_wire(event).ok()).collect::<Option<Vec<_>>>()

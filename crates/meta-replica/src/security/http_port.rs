@@ -144,6 +144,10 @@ impl Settings<'_> {
         }
         let mut policy = AcceptPolicy::new(self.name, client_auth).with_rule(move |it| rule.check(it));
         policy.allow_plain = allow_plain;
+        let grants_access = self.options.security.enable
+            || self.options.client_cert_auth
+            || client_auth == ClientAuth::Required;
+        policy.reverifies_users = grants_access && !keys.etcd_compatible;
         Ok(Some(self.tls.acceptor(policy)?))
     }
 

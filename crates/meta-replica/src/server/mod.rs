@@ -8,6 +8,7 @@
 pub(crate) mod etcd_paths;
 mod http2;
 pub(crate) mod ports;
+mod strangers;
 mod unix_socket;
 
 use std::convert::Infallible;
@@ -186,6 +187,7 @@ pub(crate) fn serve(
                     handshake(address.acceptor.clone(), incoming.stream, incoming.remote, end.clone())
                         .await?;
                 peer.process = incoming.process;
+                peer.other_account = incoming.stranger;
                 let mut stream = inspection.of(stream, peer.address);
                 let is_offered = async {
                     if end.is_cancelled() {
@@ -253,19 +255,32 @@ impl Caller {
         request.extensions_mut().insert(self.peer.clone());
         let verdict = self.guard.check(&request);
         if verdict == Verdict::Allow {
-            return routes.route(request);
+            return self.route(routes, request);
         }
         let forbidden = |reason| (StatusCode::FORBIDDEN, format!("{reason}\n")).into_response();
         if let Some(response) = verdict.response(&request, self.listener, forbidden) {
             return Box::pin(std::future::ready(Ok(response.map(Body::new))));
         }
         request.extensions_mut().insert(verdict.clone());
-        let response = routes.route(request);
+        let response = self.route(routes, request);
         Box::pin(async move {
             let mut response = response.await?;
             verdict.set_headers(response.headers_mut());
             Ok(response)
         })
+    }
+
+    fn route(
+        &self,
+        routes: &Routes,
+        request: Request<CountedRequest<Incoming>>,
+    ) -> BoxFuture<Response<Body>, Infallible> {
+        match self.peer.stranger() {
+            Some(stranger) if !strangers::is_open(request.uri().path()) => {
+                Box::pin(strangers::respond(routes.clone(), stranger.clone(), request).map(Ok))
+            }
+            _ => routes.route(request),
+        }
     }
 }
 
@@ -326,7 +341,7 @@ async fn reject_until_joined(request: Request<axum::body::Body>) -> Response<axu
         return Status::unavailable(meta_api::status::NO_LEADER).into_http();
     }
     if gateway::serves(request.uri().path()) {
-        return gateway::unavailable();
+        return gateway::rejection(&Status::unavailable(meta_api::status::NO_LEADER));
     }
     (StatusCode::SERVICE_UNAVAILABLE, "the replica is waiting to join its cluster\n").into_response()
 }

@@ -2,7 +2,9 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 
+use connection_limits::{ListenerKind, TcpPort};
 use futures_util::future::select_all;
 use meta_raft::{BoxFuture, Connection, Incoming, Listener};
 use process_kit::net::{BindError, Binding, Listen};
@@ -26,14 +28,9 @@ impl Ports {
     /// Binds all configured listen addresses. The sockets of a port come after its TCP addresses.
     pub(crate) async fn bind(options: &ReplicaOptions) -> Result<Self, StartError> {
         let [client, peer, client_also, peer_also, metrics] = listen_addresses(options);
-        let tls = &options.tls;
-        let open_to_clients = [&tls.client_plaintext[..], &tls.client_mixed].concat();
-        let has_peer_ca = !tls.peer_ca_file.as_os_str().is_empty();
-        let client = [client, client_also].concat();
-        let mut client = bind_all(options, client, tls.require_client_cert, &open_to_clients).await?;
-        let mut peer =
-            bind_all(options, [peer, peer_also].concat(), has_peer_ca, &tls.peer_plaintext).await?;
-        let mut metrics = bind_all(options, metrics, tls.require_client_cert, &tls.metrics_plaintext).await?;
+        let mut client = bind_all(options, ListenerKind::Client, [client, client_also].concat()).await?;
+        let mut peer = bind_all(options, ListenerKind::Peer, [peer, peer_also].concat()).await?;
+        let mut metrics = bind_all(options, ListenerKind::Metrics, metrics).await?;
         for socket in options.connections.client()? {
             client.push(Box::new(UnixSocket::bind(&socket).await?));
         }
@@ -48,21 +45,45 @@ impl Ports {
     }
 }
 
-/// Binds a port's addresses. If it `requires_cert`, only its `plaintext` addresses are reported as open.
+/// Binds a port's addresses. Those that require a certificate are not reported as open, and serve every account.
 async fn bind_all(
     options: &ReplicaOptions,
+    kind: ListenerKind,
     wanted: Vec<Listen>,
-    requires_cert: bool,
-    plaintext: &[SocketAddr],
 ) -> Result<Vec<Box<dyn Listener>>, BindError> {
-    let is_mutual = options.insecure && requires_cert && options.security.mode == TlsMode::Require;
     let mut open: Vec<Box<dyn Listener>> = Vec::new();
     for listen in wanted {
-        let is_protected = options.security.enable || is_mutual && !plaintext.contains(&listen.addr);
+        let is_mutual = requires_certificate(options, kind, listen.addr);
+        let is_protected = options.security.enable || options.insecure && is_mutual;
         let binding = Binding::new(listen).protected(is_protected).reuse_port(options.connections.reuse_port);
-        open.push(Box::new(binding.bind().await?));
+        let listener = binding.bind().await?;
+        let serves_all =
+            options.security.enable || options.insecure || is_mutual || kind == ListenerKind::Metrics;
+        open.push(Box::new(if serves_all { listener.into() } else { TcpPort::checking_accounts(listener) }));
     }
     Ok(open)
+}
+
+fn requires_certificate(options: &ReplicaOptions, kind: ListenerKind, address: SocketAddr) -> bool {
+    let tls = &options.tls;
+    // A generated certificate comes without a CA, so its port verifies no caller.
+    let is_generated = |auto: bool, cert_file: &Path| auto && cert_file.as_os_str().is_empty();
+    let verifies_clients =
+        tls.require_client_cert && !is_generated(tls.client_auto, &options.security.cert_file);
+    let is_required = match kind {
+        ListenerKind::Peer => {
+            !tls.peer_ca_file.as_os_str().is_empty()
+                && !is_generated(tls.peer_auto, &tls.peer_cert_file)
+                && !tls.peer_plaintext.contains(&address)
+        }
+        ListenerKind::Metrics => verifies_clients && !tls.metrics_plaintext.contains(&address),
+        _ => {
+            verifies_clients
+                && !tls.client_plaintext.contains(&address)
+                && !tls.client_mixed.contains(&address)
+        }
+    };
+    is_required && options.security.mode == TlsMode::Require
 }
 
 fn joined(first: Box<dyn Listener>, also: Vec<Box<dyn Listener>>) -> Box<dyn Listener> {

@@ -9,7 +9,8 @@ use meta_types::{Rejection, Revision, RevisionEvents};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::hub::{History, Hub};
+use super::hub::{AuthVersion, History, Hub};
+use crate::auth::roles::revokes_application_token;
 
 /// Capacity of the feed in batches. Further batches are dropped and later read from history.
 const FEED_BATCHES: usize = 1024;
@@ -21,7 +22,7 @@ pub(crate) const HISTORY_STEP: usize = 256;
 /// A notification from the apply path to the watch dispatcher.
 #[derive(Debug)]
 pub enum FeedItem {
-    /// The writes of applied log entries, in revision order.
+    /// The writes of applied log entries, in revision order. Entries that write no key may still change permissions.
     Applied(Vec<Written>),
     /// A peer's checkpoint replaced the state, so the feed skips revisions.
     Jumped,
@@ -64,6 +65,8 @@ pub struct Dispatcher {
     history: Arc<dyn History>,
     feed: Arc<Feed>,
     items: mpsc::Receiver<FeedItem>,
+    /// The users and roles against which the watches were last checked.
+    checked: AuthVersion,
 }
 
 impl Dispatcher {
@@ -74,7 +77,7 @@ impl Dispatcher {
         feed: Arc<Feed>,
         items: mpsc::Receiver<FeedItem>,
     ) -> Self {
-        Self { hub, history, feed, items }
+        Self { checked: history.auth_version(), hub, history, feed, items }
     }
 
     /// Dispatches the feed's items until `shutdown` is cancelled.
@@ -95,7 +98,7 @@ impl Dispatcher {
         }
     }
 
-    fn dispatch(&self, items: impl Iterator<Item = FeedItem>) {
+    fn dispatch(&mut self, items: impl Iterator<Item = FeedItem>) {
         let mut run: Vec<RevisionEvents> = Vec::new();
         let mut unloaded = Unloaded::default();
         for item in items {
@@ -111,7 +114,7 @@ impl Dispatcher {
                     }
                 }
                 FeedItem::Jumped => {
-                    self.hub.offer(&run, &unloaded);
+                    self.offer(&run, &unloaded);
                     run.clear();
                     // Injected bug: watches continue from the new state and miss the revisions in between.
                     if active(Control::WatchSkipsAtJump) {
@@ -122,13 +125,27 @@ impl Dispatcher {
                 }
             }
         }
-        self.hub.offer(&run, &unloaded);
+        self.offer(&run, &unloaded);
     }
 
-    fn add(&self, run: &mut Vec<RevisionEvents>, revision: RevisionEvents, unloaded: &Unloaded) {
+    /// Offers revisions to the watches whose callers still have the permission.
+    fn offer(&mut self, revisions: &[RevisionEvents], unloaded: &Unloaded) {
+        if revisions.is_empty() && !self.hub.has_watches() {
+            return;
+        }
+        let current = self.history.auth_version();
+        let mut events = revisions.iter().flat_map(|revision| revision.events.iter());
+        if current != self.checked || events.any(revokes_application_token) {
+            self.checked = current;
+            self.hub.recheck();
+        }
+        self.hub.offer(revisions, unloaded);
+    }
+
+    fn add(&mut self, run: &mut Vec<RevisionEvents>, revision: RevisionEvents, unloaded: &Unloaded) {
         let next = run.last().map_or_else(|| self.hub.head(), |last| last.revision) + 1;
         if revision.revision > next {
-            self.hub.offer(run, unloaded);
+            self.offer(run, unloaded);
             run.clear();
             self.fill(revision.revision);
         }
@@ -140,7 +157,7 @@ impl Dispatcher {
     }
 
     /// Reads the revisions between the hub's head and `before` from history, and offers them.
-    fn fill(&self, before: Revision) {
+    fn fill(&mut self, before: Revision) {
         if self.hub.pass(self.history.revision().min(before - 1)) {
             return;
         }
@@ -152,7 +169,7 @@ impl Dispatcher {
             let mut unloaded = Unloaded::default();
             match self.history.history_in_memory(from, HISTORY_STEP, &mut unloaded) {
                 Ok(revisions) if revisions.is_empty() => return,
-                Ok(revisions) => self.hub.offer(&revisions, &unloaded),
+                Ok(revisions) => self.offer(&revisions, &unloaded),
                 Err(Rejection::Compacted { compact_revision }) if compact_revision > from => {
                     tracing::warn!(
                         from,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use meta_core::Unloaded;
+use meta_core::{Auth, Unloaded};
 use meta_types::{Event, Rejection, Revision, RevisionEvents};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -13,6 +13,7 @@ use tonic::Status;
 use super::budget::{Budget, FREE_BYTES, Hold, Share};
 use super::index::{GroupId, Index};
 use super::outbox::{Delivery, EncodingKey, Matched, Out, Outbox, Slot, WatchSpec};
+use super::rights::WatchRights;
 
 /// The budget of a hub that is created without one.
 const DEFAULT_BUDGET_BYTES: u64 = 128 << 20;
@@ -22,10 +23,40 @@ pub(crate) type WatchKey = u64;
 /// Identifies a stream within the hub.
 pub(crate) type StreamKey = u64;
 
+/// Differs after each change of users or roles, and after authentication is enabled or disabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AuthVersion {
+    revision: u64,
+    /// As in etcd, enabling authentication leaves the revision as it is.
+    is_enabled: bool,
+}
+
+impl From<&Auth> for AuthVersion {
+    fn from(auth: &Auth) -> Self {
+        Self { revision: auth.revision(), is_enabled: auth.is_enabled() }
+    }
+}
+
+/// The number of times that the hub has rechecked its watches. A control task reads it before its own check, and the hub
+/// takes the watch as synced only if it is still the same. Otherwise a recheck in between would miss the watch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Rechecks(u64);
+
+/// Why a watch is canceled.
+pub(crate) enum Cancellation {
+    Requested,
+    /// The revisions below this one are compacted.
+    Compacted(Revision),
+    /// The caller has lost the permission, with the reason for the client.
+    Denied(String),
+}
+
 /// The store's history, from which watches read the events that they missed.
 pub trait History: Send + Sync + 'static {
     /// Returns the latest applied revision.
     fn revision(&self) -> Revision;
+    /// Returns the current version of the users and roles.
+    fn auth_version(&self) -> AuthVersion;
     /// Returns the events of up to `max` complete revisions, starting at `from`. Fails if `from` is compacted.
     fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection>;
 
@@ -79,6 +110,7 @@ impl Watch {
 struct StreamEntry {
     outbox: Outbox,
     wake: Arc<Notify>,
+    rights: Arc<dyn WatchRights>,
     watches: Vec<WatchKey>,
     /// Watches that fell behind and that the stream's control task has not picked up yet.
     lagging: Vec<(WatchKey, Option<Delivery>)>,
@@ -102,6 +134,7 @@ struct State {
     watches: HashMap<WatchKey, Watch>,
     streams: HashMap<StreamKey, StreamEntry>,
     last_key: u64,
+    rechecks: Rechecks,
     delivered: u64,
     ended_compacted: u64,
 }
@@ -153,10 +186,12 @@ impl Hub {
         let _ = self.head.subscribe().wait_for(|head| *head >= revision).await;
     }
 
-    pub(crate) fn open(&self, outbox: Outbox, wake: Arc<Notify>) -> StreamKey {
+    pub(crate) fn open(&self, outbox: Outbox, wake: Arc<Notify>, rights: Arc<dyn WatchRights>) -> StreamKey {
         let mut state = self.state.lock();
         let key = state.new_key();
-        state.streams.insert(key, StreamEntry { outbox, wake, watches: Vec::new(), lagging: Vec::new() });
+        state
+            .streams
+            .insert(key, StreamEntry { outbox, wake, rights, watches: Vec::new(), lagging: Vec::new() });
         key
     }
 
@@ -174,13 +209,14 @@ impl Hub {
         stream: StreamKey,
         spec: WatchSpec,
         start: Revision,
+        checked: Rechecks,
         slot: Slot<'_>,
     ) -> WatchKey {
         let mut state = self.state.lock();
         slot.put(Out::Created { id: spec.id, revision: state.head });
         let key = state.new_key();
         let next = if start == 0 { state.head + 1 } else { start };
-        let synced = next > state.head;
+        let synced = next > state.head && checked == state.rechecks;
         let spec = Arc::new(spec);
         if synced {
             state.index.insert(&spec.range, key);
@@ -197,18 +233,48 @@ impl Hub {
     }
 
     /// Removes a watch and puts its `canceled` response into `slot`. No event of the watch follows that response.
-    pub(crate) fn cancel(&self, key: WatchKey, compact_revision: Option<Revision>, slot: Slot<'_>) {
+    pub(crate) fn cancel(&self, key: WatchKey, cause: Cancellation, slot: Slot<'_>) {
         let mut state = self.state.lock();
         let head = state.head;
         let Some(watch) = state.remove(key) else { return };
-        // As in etcd, the response to a compacted watch carries no revision.
-        let revision = if compact_revision.is_some() { 0 } else { head };
-        slot.put(Out::Canceled {
-            id: watch.spec.id,
-            revision,
-            compact_revision: compact_revision.unwrap_or_default(),
-        });
-        state.ended_compacted += u64::from(compact_revision.is_some());
+        state.ended_compacted += u64::from(matches!(cause, Cancellation::Compacted(_)));
+        let (revision, compact_revision, reason) = match cause {
+            Cancellation::Requested => (head, 0, String::new()),
+            // As in etcd, the response to a compacted watch carries no revision.
+            Cancellation::Compacted(compact_revision) => (0, compact_revision, String::new()),
+            Cancellation::Denied(reason) => (head, 0, reason),
+        };
+        slot.put(Out::Canceled { id: watch.spec.id, revision, compact_revision, reason });
+    }
+
+    pub(crate) fn has_watches(&self) -> bool {
+        !self.state.lock().watches.is_empty()
+    }
+
+    pub(crate) fn rechecks(&self) -> Rechecks {
+        self.state.lock().rechecks
+    }
+
+    /// Makes the synced watches lag whose callers have lost the permission. Only the dispatcher may call it, so that no
+    /// event is offered meanwhile.
+    pub(crate) fn recheck(&self) {
+        let mut state = self.state.lock();
+        state.rechecks.0 += 1;
+        let with_rights = |(key, watch): (&WatchKey, &Watch)| {
+            Some((*key, watch.spec.clone(), state.streams.get(&watch.stream)?.rights.clone()))
+        };
+        let synced = state.watches.iter().filter(|(_, watch)| watch.synced);
+        let mut denied: Vec<_> = synced.filter_map(with_rights).collect();
+        drop(state);
+        denied.retain(|(_, spec, rights)| !rights.allows(&spec.range));
+        let mut state = self.state.lock();
+        let after_head = state.head + 1;
+        for (key, ..) in denied {
+            if let Some(watch) = state.watches.get_mut(&key) {
+                watch.next = watch.next.max(after_head);
+                state.fall_behind(key, None);
+            }
+        }
     }
 
     /// Responds to a progress request for the whole stream. As in etcd 3.7, there is no response if the stream has no
@@ -250,11 +316,11 @@ impl Hub {
 
     /// Records that a lagging watch has read the history before `next`. If it has caught up, returns it to the index.
     /// Returns true if it has caught up or no longer exists.
-    pub(crate) fn rejoin(&self, key: WatchKey, next: Revision) -> bool {
+    pub(crate) fn rejoin(&self, key: WatchKey, next: Revision, checked: Rechecks) -> bool {
         let state = &mut *self.state.lock();
         let Some(watch) = state.watches.get_mut(&key) else { return true };
         watch.next = next;
-        if next <= state.head {
+        if next <= state.head || checked != state.rechecks {
             return false;
         }
         watch.synced = true;
@@ -442,8 +508,22 @@ mod tests {
     use futures_util::{FutureExt, StreamExt};
     use meta_types::KeyRange;
 
+    use super::super::rights::Unrestricted;
     use super::super::stream::Headers;
     use super::*;
+
+    #[tokio::test]
+    async fn a_watch_whose_check_is_older_than_a_recheck_is_not_synced() {
+        let (outbox, _responses) = Outbox::new(Headers { cluster_id: 1, member_id: 2, term: Arc::default() });
+        let hub = Hub::new(5);
+        let stream = hub.open(outbox.clone(), Arc::default(), Arc::new(Unrestricted));
+        let outdated = hub.rechecks();
+        hub.recheck();
+        let key = hub.create(stream, WatchSpec::default(), 0, outdated, outbox.reserve().await.unwrap());
+        assert_eq!(hub.counts().lagging, 1);
+        assert!(!hub.rejoin(key, 6, outdated));
+        assert!(hub.rejoin(key, 6, hub.rechecks()));
+    }
 
     /// On a replica that is behind, a client may ask for a revision that is not there yet.
     #[tokio::test]
@@ -451,9 +531,9 @@ mod tests {
         let headers = Headers { cluster_id: 1, member_id: 2, term: Arc::new(AtomicU64::new(3)) };
         let (outbox, mut responses) = Outbox::new(headers);
         let hub = Hub::new(5);
-        let stream = hub.open(outbox.clone(), Arc::default());
+        let stream = hub.open(outbox.clone(), Arc::default(), Arc::new(Unrestricted));
         let spec = WatchSpec { range: KeyRange::one("a"), progress_notify: true, ..WatchSpec::default() };
-        hub.create(stream, spec, 9, outbox.reserve().await.unwrap());
+        hub.create(stream, spec, 9, hub.rechecks(), outbox.reserve().await.unwrap());
         assert!(responses.next().await.unwrap().unwrap().created);
 
         hub.notify_progress(stream);

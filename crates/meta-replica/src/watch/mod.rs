@@ -20,6 +20,9 @@
 //! * All streams share a memory budget. A watch also lags if its event gets no share. A stream whose client has stopped
 //!   reading ends with an error when others need its share.
 //! * Installing a peer's checkpoint is handled as one more gap.
+//! * A watch gets no event that was written after its caller lost the permission. Permissions are checked after events
+//!   are read and before they are queued: by the control task at each step of history, and by the dispatcher whenever
+//!   users or roles have changed. The dispatcher makes a denied watch lag, so that its control task cancels it.
 
 mod budget;
 mod dispatch;
@@ -28,6 +31,7 @@ mod hub;
 mod index;
 mod outbox;
 mod responses;
+mod rights;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -35,14 +39,12 @@ mod tests;
 pub(crate) use budget::Hold;
 pub use dispatch::{Dispatcher, Feed, FeedItem};
 pub(crate) use frames::{EmptyStream, stream_response, with_frames};
-pub use hub::{History, Hub};
+pub use hub::{AuthVersion, History, Hub};
 pub(crate) use outbox::KeyFilter;
 pub use outbox::Outbox;
 pub use responses::Responses;
 pub(crate) use responses::StreamHandle;
+pub(crate) use rights::Unrestricted;
+pub use rights::WatchRights;
+pub(crate) use stream::serve_filtered;
 pub use stream::{Headers, StreamEnv};
-pub(crate) use stream::{MayWatch, serve_filtered};
-
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::serve;

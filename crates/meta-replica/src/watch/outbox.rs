@@ -65,8 +65,9 @@ pub(crate) enum Out {
     Created { id: i64, revision: Revision },
     /// The create request was rejected.
     Rejected { revision: Revision, reason: Cow<'static, str> },
-    /// The watch was canceled: by the client, or by a compaction if `compact_revision` is not 0.
-    Canceled { id: i64, revision: Revision, compact_revision: Revision },
+    /// The watch was canceled: by a compaction if `compact_revision` is not 0, by a denial if there is a `reason`, and
+    /// otherwise by the client.
+    Canceled { id: i64, revision: Revision, compact_revision: Revision, reason: String },
     /// All events up to `revision` were delivered to watch `id`, or to all of the stream's watches if `id` is -1.
     Progress { id: i64, revision: Revision },
     /// The events of one or more complete revisions.

@@ -226,9 +226,14 @@ impl Reader {
                 };
                 (revision, rejected)
             }
-            Out::Canceled { id, revision, compact_revision } => {
-                let canceled =
-                    WatchResponse { watch_id: id, canceled: true, compact_revision, ..Default::default() };
+            Out::Canceled { id, revision, compact_revision, reason } => {
+                let canceled = WatchResponse {
+                    watch_id: id,
+                    canceled: true,
+                    compact_revision,
+                    cancel_reason: reason,
+                    ..Default::default()
+                };
                 (revision, canceled)
             }
             Out::Progress { id, revision } => {

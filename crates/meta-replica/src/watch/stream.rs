@@ -20,9 +20,10 @@ use tonic::Status;
 
 use super::budget::{FREE_BYTES, Share};
 use super::dispatch::HISTORY_STEP;
-use super::hub::{History, Hub, Lagging, StreamKey, WatchKey};
+use super::hub::{Cancellation, History, Hub, Lagging, StreamKey, WatchKey};
 use super::outbox::{Delivery, KeyFilter, Matched, Out, Outbox, Slot, WatchSpec, size_in_memory};
 use super::responses::{Responses, StreamHandle};
+use super::rights::WatchRights;
 use crate::rpc::leader_loss::leader_lost;
 
 /// Keeps the time of the first notification from overflowing.
@@ -59,9 +60,6 @@ impl Headers {
     }
 }
 
-/// Checks that the stream's caller may watch a key range.
-pub type MayWatch = dyn Fn(&KeyRange) -> Result<(), Status> + Send + Sync;
-
 /// The parts of a replica that a watch stream uses.
 #[derive(Clone)]
 pub struct StreamEnv {
@@ -69,8 +67,8 @@ pub struct StreamEnv {
     pub hub: Arc<Hub>,
     /// The source of the events that a lagging watch missed.
     pub history: Arc<dyn History>,
-    /// Authorizes each create request.
-    pub may_watch: Arc<MayWatch>,
+    /// Authorizes the stream's watches.
+    pub rights: Arc<dyn WatchRights>,
     /// Builds the response headers.
     pub headers: Headers,
     /// True while a leader with a quorum responds.
@@ -95,7 +93,7 @@ pub(crate) fn serve_filtered(
 ) -> Responses {
     let (outbox, responses) = Outbox::new(env.headers.clone());
     let wake = Arc::new(Notify::new());
-    let stream = env.hub.open(outbox.clone(), wake.clone());
+    let stream = env.hub.open(outbox.clone(), wake.clone(), env.rights.clone());
     let control = Control {
         env,
         filter,
@@ -240,7 +238,7 @@ impl Control {
                     self.behind.retain(|lagging| lagging.key != key);
                     let outbox = self.outbox.clone();
                     let slot = self.reserve(&outbox).await?;
-                    self.env.hub.cancel(key, None, slot);
+                    self.env.hub.cancel(key, Cancellation::Requested, slot);
                 }
                 Ok(())
             }
@@ -268,19 +266,18 @@ impl Control {
         let spec = spec(request, self.filter.clone());
         let reversed =
             !spec.range.is_single() && !spec.range.is_from_key() && spec.range.key >= spec.range.end;
+        let checked = self.env.hub.rechecks();
         if start < 0 {
             self.reject(slot, NEGATIVE_START.into());
-        } else if let Err(status) = (self.env.may_watch)(&spec.range) {
-            // The response has no field for a status code, so the reason includes it in Go's format.
-            let reason = format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
-            self.reject(slot, reason.into());
+        } else if let Err(status) = self.env.rights.admit(&spec.range) {
+            self.reject(slot, reason_of(&status).into());
         } else if reversed {
             self.reject(slot, EMPTY_RANGE.into());
         } else if chosen != 0 && self.ids.contains_key(&chosen) {
             self.reject(slot, DUPLICATE_ID.into());
         } else {
             let id = if chosen == 0 { self.free_id() } else { chosen };
-            let key = self.env.hub.create(self.stream, WatchSpec { id, ..spec }, start, slot);
+            let key = self.env.hub.create(self.stream, WatchSpec { id, ..spec }, start, checked, slot);
             self.ids.insert(id, key);
         }
         Ok(())
@@ -311,6 +308,13 @@ impl Control {
             None => self.env.history.history_in_memory(next, HISTORY_STEP, &mut unloaded),
         };
         let unloaded = incomplete.as_ref().map_or(unloaded, |delivery| delivery.events.unloaded.clone());
+        // This follows the read, so that it sees every change of permissions that precedes one of the events.
+        let checked = self.env.hub.rechecks();
+        if let Err(status) = self.env.rights.confirm(&spec.range) {
+            self.ids.remove(&spec.id);
+            self.env.hub.cancel(key, Cancellation::Denied(reason_of(&status)), slot);
+            return Ok(());
+        }
         let revisions = match revisions {
             Ok(revisions) => revisions,
             Err(rejection) => {
@@ -321,7 +325,7 @@ impl Control {
                     _ => 0,
                 };
                 self.ids.remove(&spec.id);
-                self.env.hub.cancel(key, Some(compact_revision), slot);
+                self.env.hub.cancel(key, Cancellation::Compacted(compact_revision), slot);
                 return Ok(());
             }
         };
@@ -361,7 +365,7 @@ impl Control {
                 hold,
             }));
         }
-        if !self.env.hub.rejoin(key, end) {
+        if !self.env.hub.rejoin(key, end, checked) {
             self.behind.push_back(Lagging { key, next: end, spec, incomplete });
         }
         Ok(())
@@ -402,6 +406,11 @@ impl Control {
         let is_newcomer = !self.has_had_share;
         self.waiting = Some(Box::pin(async move { budget.take(bytes, &account, is_newcomer).await }));
     }
+}
+
+/// A watch response has no field for a status code, so its reason includes the code in Go's format.
+fn reason_of(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 /// Groups a delivery's events from revision `from` on. The last group is empty, and marks the delivery's end.

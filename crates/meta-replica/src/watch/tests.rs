@@ -31,6 +31,10 @@ impl History for Store {
         self.0.lock().0.revision()
     }
 
+    fn auth_version(&self) -> AuthVersion {
+        self.0.lock().0.auth().into()
+    }
+
     fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
         self.0.lock().0.history(from, max)
     }
@@ -95,7 +99,7 @@ impl Fixture {
         let (leader, has_leader) = watch::channel(true);
         let headers = Headers { cluster_id: 1, member_id: 2, term: Arc::new(AtomicU64::new(3)) };
         let env = StreamEnv {
-            may_watch: Arc::new(|_| Ok(())),
+            rights: Arc::new(Unrestricted),
             hub,
             history: store.clone(),
             headers,

@@ -37,6 +37,9 @@ process_kit::config! {
         "listen.rest" => listen_rest: SocketAddr = DispatcherOptions::default().listen_rest,
         /// Number of slots, which limits the total parallelism of running jobs. 0 = the number of CPUs.
         "dispatcher.slots" => slots: u32 = 0,
+        /// Allows the ports to listen on addresses other than loopback, and to serve every account of this host. Any client
+        /// that reaches them can then read all data and run code.
+        "security.insecure" => insecure: bool = false,
     }
 }
 
@@ -57,6 +60,7 @@ impl StandaloneRole {
             listen_client: self.listen_client,
             listen_peer: self.listen_peer,
             security: self.host.security.clone(),
+            insecure: self.insecure,
             ..ReplicaOptions::default()
         }
     }
@@ -67,6 +71,7 @@ impl StandaloneRole {
             listen_rest: self.listen_rest,
             single_enable: false,
             slots: self.slots,
+            insecure: self.insecure,
             restart: self.restart.clone(),
             web_tmpdir: self.data_dir.join("upload"),
             secrets_key_file: self.secrets_key_file.clone(),

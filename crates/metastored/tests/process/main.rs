@@ -1,5 +1,6 @@
 //! Tests the `metastored` binary as an operator uses it: starting it, querying it, stopping it, and giving it bad input.
 
+mod accounts;
 mod audit;
 mod bad_input;
 mod config_values;

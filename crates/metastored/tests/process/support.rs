@@ -72,6 +72,7 @@ pub fn ready_line(stdout: ChildStdout) -> Option<String> {
 pub struct Standalone {
     child: Child,
     logs: TempDir,
+    pub faults: OwnFaults,
     /// HOST:PORT of the store.
     pub client: String,
     /// HOST:PORT of the REST server.
@@ -81,8 +82,14 @@ pub struct Standalone {
 impl Standalone {
     /// Starts the process and waits for its ready line.
     pub fn start(data_dir: &Path) -> Self {
+        Self::start_with(data_dir, &[])
+    }
+
+    /// Like [`Self::start`], with further settings as `KEY=VALUE`.
+    pub fn start_with(data_dir: &Path, settings: &[&str]) -> Self {
         let set = format!("data-dir={}", data_dir.display());
         let mut command = metastored(&["standalone", "--ports", "free", "--set", &set]);
+        command.args(settings.iter().flat_map(|setting| ["--set", setting]));
         let logs = tempfile::tempdir().unwrap();
         let log = File::create(logs.path().join("standalone.log")).unwrap();
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
@@ -90,7 +97,18 @@ impl Standalone {
         assert!(ready.starts_with("ready standalone"), "{ready}");
         // The ready line has fields such as `client=HOST:PORT`, separated by spaces.
         let field = |name: &str| ready.split(name).nth(1).unwrap().split(' ').next().unwrap().to_owned();
-        Self { child, logs, client: field("client="), rest: field("rest=http://") }
+        Self {
+            child,
+            logs,
+            faults: OwnFaults::default(),
+            client: field("client="),
+            rest: field("rest=http://"),
+        }
+    }
+
+    /// Returns what the process has logged.
+    pub fn log(&self) -> String {
+        logs_in(self.logs.path()).into_values().collect()
     }
 
     /// Sends SIGTERM and returns the exit status.
@@ -111,7 +129,7 @@ impl Drop for Standalone {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        OwnFaults::default().assert_none(&logs_in(self.logs.path()));
+        self.faults.assert_none(&logs_in(self.logs.path()));
     }
 }
 

@@ -4,7 +4,7 @@ use axum::Router;
 use axum::routing::{get, post};
 use testkit::pace_clock;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
@@ -26,7 +26,7 @@ async fn start_with_timeout(
     let endless = || async { Body::from_stream(futures_util::stream::pending::<io::Result<String>>()) };
     let app = app.route("/endless", get(endless)).route("/echo", post(|body: String| async { body }));
     let limiter = Limiter::with_capacity(ListenerKind::Client, 8);
-    let server = tokio::spawn(serve_within(limiter, listener, None, app, shutdown.clone(), timeout));
+    let server = tokio::spawn(serve_within(limiter, listener.into(), None, app, shutdown.clone(), timeout));
     (addr, shutdown, server)
 }
 

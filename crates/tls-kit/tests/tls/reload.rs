@@ -1,7 +1,7 @@
 //! Tests that changed files take effect without a restart, and that bad ones do not.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tls_kit::Role;
 
@@ -79,4 +79,41 @@ async fn a_revocation_ends_established_connections_of_that_certificate_only() {
         assert_eq!(server.stream.read_u8().await.is_ok(), is_open);
         assert_eq!(server.stream.write_u8(7).await.is_ok(), is_open);
     }
+}
+
+/// Connects a user and a node to a listener that verifies users' certificates again.
+async fn connect_user_and_node(pki: &TestPki, tls: &Tls, not_after: SystemTime) -> [Connection; 2] {
+    let mut policy = AcceptPolicy::new("test", ClientAuth::Required);
+    policy.reverifies_users = true;
+    let acceptor = tls.acceptor(policy).unwrap();
+    let connect_as = async |role: Role| {
+        let mut request = TestPki::request(role.name(), Some(role));
+        request.not_after = not_after;
+        connect(&acceptor, &pki.connector(Some(&pki.issue_request(&request)))).await.unwrap()
+    };
+    [connect_as(Role::Admin).await, connect_as(Role::Node).await]
+}
+
+async fn is_open((client, server): &mut Connection) -> bool {
+    client.write_u8(7).await.unwrap();
+    client.flush().await.unwrap();
+    let can_read = server.stream.read_u8().await.is_ok();
+    assert_eq!(server.stream.write_u8(7).await.is_ok(), can_read);
+    can_read
+}
+
+#[tokio::test]
+async fn the_removal_of_a_ca_ends_the_connections_of_its_users_and_not_of_its_processes() {
+    let (old, new) = (TestPki::new(), TestPki::new());
+    let tls = load(&old, &old.issue("r1", None));
+    let tomorrow = SystemTime::now() + Duration::from_secs(24 * 3600);
+    let [mut user, mut node] = connect_user_and_node(&old, &tls, tomorrow).await;
+    let [old_ca, new_ca] = [&old, &new].map(|pki| fs::read_to_string(pki.ca_file()).unwrap());
+    fs::write(old.ca_file(), new_ca.clone() + &old_ca).unwrap();
+    tls.reload();
+    assert!(is_open(&mut user).await, "an added CA ended the connection");
+    fs::write(old.ca_file(), new_ca).unwrap();
+    tls.reload();
+    assert!(!is_open(&mut user).await);
+    assert!(is_open(&mut node).await);
 }

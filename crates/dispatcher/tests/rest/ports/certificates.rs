@@ -2,6 +2,7 @@
 //! reloaded.
 
 use std::fs;
+use std::time::{Duration, SystemTime};
 
 use dispatcher::{Dispatcher, DispatcherOptions};
 use futures_util::future::join_all;
@@ -206,4 +207,30 @@ fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
         host.advertise_node = "localhost".into();
     })
     .unwrap();
+}
+
+#[tokio::test]
+async fn each_port_closes_a_users_connection_when_its_certificate_expires() {
+    let cluster = TlsCluster::new();
+    let dispatcher = cluster.dispatcher("d1", cluster.secured("d1", Role::Dispatcher)).await;
+    let not_after = SystemTime::now() + Duration::from_secs(5);
+    let [user, node] = [Role::Admin, Role::Node].map(|role| {
+        let mut request = TestPki::request(role.name(), Some(role));
+        request.not_after = not_after;
+        cluster.pki.http_client(Some(&cluster.pki.issue_request(&request)))
+    });
+    let urls: Vec<_> = ports(&dispatcher).into_iter().map(|port| format!("https://{port}/livez")).collect();
+    for url in &urls {
+        assert_response(send(user.get(url)).await, 200, "ok");
+        assert_response(send(node.get(url)).await, 200, "ok");
+    }
+    // A certificate is valid throughout its last second.
+    tokio::time::sleep(
+        not_after.duration_since(SystemTime::now()).unwrap_or_default() + Duration::from_secs(2),
+    )
+    .await;
+    for url in &urls {
+        assert_response(send(user.get(url)).await, CONNECTION_FAILED, "has expired");
+        assert_response(send(node.get(url)).await, 200, "ok");
+    }
 }

@@ -234,10 +234,10 @@ impl Drop for LeaveOnDrop<'_> {
     }
 }
 
-/// Returns the events of a watch response, or an error if the watch was rejected or its history was compacted.
+/// Returns the events of a watch response, or an error if the watch was denied or its history was compacted.
 pub(crate) fn changes(response: pb::WatchResponse) -> Result<Vec<meta_api::pb::mvccpb::Event>, Status> {
     match response {
-        pb::WatchResponse { canceled: true, created: true, cancel_reason, .. } => {
+        pb::WatchResponse { canceled: true, cancel_reason, .. } if !cancel_reason.is_empty() => {
             Err(Status::permission_denied(cancel_reason))
         }
         pb::WatchResponse { canceled: true, .. } => Err(Status::unavailable(

@@ -5,6 +5,7 @@ mod gateway;
 mod identity;
 mod keys;
 mod nodes;
+mod open_connections;
 mod sockets;
 mod table;
 mod tokens;
