@@ -1,8 +1,8 @@
-//! Lists the routes of Flink that a viewer may read. They change nothing, and show no secret once a job's are masked.
+//! Lists the routes of Flink that a viewer may read. They change nothing. The proxy masks a job's secrets in them, and hides its settings.
 
 use crate::params::has_odd_segment;
 
-/// The `environment` routes are absent, because they show JVM options unmasked.
+/// The `environment` routes are absent, because they show JVM options.
 const ROUTES: &[&str] = &[
     "/applications/overview",
     "/applications/{applicationid}",

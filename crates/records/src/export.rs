@@ -1,19 +1,20 @@
 //! Converts a [`View`] to and from the body of `GET /records`, for clients that have no access to the store.
 //!
-//! Every user of the REST API may read the result. So only kinds with that [`Exposure`] can be selected, and the
-//! fields in which a submitter may have put secrets are removed.
+//! Every user of the REST API may read the result. So only kinds with that [`Exposure`] can be selected, and a run's
+//! inputs are withheld from all but the users who may change it.
 
 use std::sync::Arc;
 
-use meta_client::{Record as _, Snapshot, TypedKey as _};
+use meta_client::{Extra, Record as _, Snapshot, TypedKey as _};
 use meta_types::{KeyRange, KeyValue, LeaseId, Revision};
 use record_kinds::{Exposure, KINDS, prefixes};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::live::{self, Totals};
+use crate::record::fields::{CREATED_BY, OWNED_BY};
 use crate::record::{Job, Run, RunToken};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
@@ -21,7 +22,10 @@ use crate::view::{Scope, View};
 /// The most keys and prefixes in one selection.
 const MAX_SELECTED: usize = 16;
 
-/// The fields of a job's `spec` that are exported. Arguments, configuration and the savepoint path are not.
+/// The field that marks an exported record whose inputs are withheld.
+const WITHHELD: &str = "inputs_withheld";
+
+/// The fields of a job's `spec` that every reader gets. Arguments, configuration and the savepoint path are not.
 const SPEC_FIELDS: [&str; 9] = [
     "engine",
     "name",
@@ -85,7 +89,7 @@ pub struct Export {
 struct Entry {
     /// The record's key in the store.
     key: String,
-    /// The record in its stored format `v`, without a run's arguments, configuration and savepoint path.
+    /// The record in its stored format `v`. With `inputs_withheld`, it lacks the run's arguments, configuration and savepoint path.
     value: Value,
     /// The revision that created the key.
     #[schema(value_type = i64)]
@@ -98,12 +102,17 @@ struct Entry {
 }
 
 impl Export {
-    /// Exports a view of a scope that [`parse_selection`] returned.
-    pub fn of(view: &View) -> Self {
+    /// Exports a view for a list, which has no run's inputs.
+    pub(crate) fn of_list(view: &View) -> Self {
+        Self::of(view, |_| false)
+    }
+
+    /// Exports a view of a scope that [`parse_selection`] returned. `may_see_inputs` gets the owner of each run and job.
+    pub fn of(view: &View, may_see_inputs: impl Fn(Option<&str>) -> bool) -> Self {
         let entry = |kv: &Arc<KeyValue>| {
             let key = String::from_utf8_lossy(&kv.key).into_owned();
             Entry {
-                value: redacted(&key, &kv.value),
+                value: exported(&key, &kv.value, &may_see_inputs),
                 key,
                 create_revision: kv.create_revision,
                 mod_revision: kv.mod_revision,
@@ -142,7 +151,7 @@ pub struct LiveExport {
 impl LiveExport {
     /// Exports a view that [`live::load`] returned for a scope from [`parse_selection`].
     pub fn of(view: &View, totals: Totals) -> Self {
-        let mut records = Export::of(view);
+        let mut records = Export::of_list(view);
         // The view also has the status of the index.
         records.records.retain(|entry| is_exposed(&entry.key, Exposure::ByKey));
         Self { records, totals }
@@ -156,8 +165,13 @@ impl LiveExport {
     }
 }
 
-/// Returns a record without what its submitter passed to the program. An unreadable record stays unreadable.
-fn redacted(key: &str, bytes: &[u8]) -> Value {
+/// True for the `extra` of a run, a run's token or a job that was exported without its inputs.
+pub fn are_inputs_withheld(extra: &Extra) -> bool {
+    extra.contains_key(WITHHELD)
+}
+
+/// Returns a record as its reader gets it. An unreadable record stays unreadable.
+fn exported(key: &str, bytes: &[u8], may_see_inputs: impl Fn(Option<&str>) -> bool) -> Value {
     let Ok(Value::Object(mut record)) = serde_json::from_slice(bytes) else {
         return json!("not a JSON object");
     };
@@ -166,24 +180,34 @@ fn redacted(key: &str, bytes: &[u8]) -> Value {
         (RunKey::PREFIX, Run::VERSION),
         (RunTokenKey::PREFIX, RunToken::VERSION),
     ];
-    if let Some((_, known)) = kinds.into_iter().find(|(prefix, _)| key.starts_with(prefix)) {
-        // Another version may keep its secrets in other fields.
-        if record.get("v").and_then(Value::as_u64).is_none_or(|version| version > known.into()) {
-            record.retain(|name, _| name == "v");
-        }
-        // They name the savepoint.
-        record.remove("state_check");
-        record.remove("readable_state");
-        if let Some(stated) = record.get_mut("stated") {
-            *stated = if stated.is_object() { json!({}) } else { Value::Null };
-        }
-        match record.get_mut("spec") {
-            Some(Value::Object(spec)) => spec.retain(|name, _| SPEC_FIELDS.contains(&name.as_str())),
-            Some(malformed) => *malformed = Value::Null,
-            None => {}
-        }
+    let Some((_, known)) = kinds.into_iter().find(|(prefix, _)| key.starts_with(prefix)) else {
+        return record.into();
+    };
+    // Another version may keep its owner and its inputs in other fields.
+    if record.get("v").and_then(Value::as_u64).is_none_or(|version| version > known.into()) {
+        record.retain(|name, _| name == "v");
+        return record.into();
+    }
+    let owner = record.get(OWNED_BY).or(record.get(CREATED_BY)).and_then(Value::as_str);
+    if !may_see_inputs(owner) {
+        withhold_inputs(&mut record);
     }
     record.into()
+}
+
+fn withhold_inputs(record: &mut Map<String, Value>) {
+    // They name the savepoint.
+    record.remove("state_check");
+    record.remove("readable_state");
+    if let Some(stated) = record.get_mut("stated") {
+        *stated = if stated.is_object() { json!({}) } else { Value::Null };
+    }
+    match record.get_mut("spec") {
+        Some(Value::Object(spec)) => spec.retain(|name, _| SPEC_FIELDS.contains(&name.as_str())),
+        Some(malformed) => *malformed = Value::Null,
+        None => {}
+    }
+    record.insert(WITHHELD.to_owned(), true.into());
 }
 
 #[cfg(test)]
@@ -215,8 +239,18 @@ mod tests {
             ("/run/t", stated[..stated.len() - 1].to_owned()),
             ("/run-token/t", stated),
         ] {
-            let exported = redacted(key, value.as_bytes()).to_string();
+            let exported = exported(key, value.as_bytes(), |_| false).to_string();
             assert!(!exported.contains("sesame"), "{key}: {exported}");
+        }
+    }
+
+    #[test]
+    fn the_team_of_a_job_decides_and_not_its_creator() {
+        let job =
+            json!({ "v": 1, "spec": { "args": ["sesame"] }, "created_by": "ada", "owned_by": "team:pay" });
+        for (reader, sees) in [("team:pay", true), ("ada", false)] {
+            let exported = exported("/job/1", job.to_string().as_bytes(), |owner| owner == Some(reader));
+            assert_eq!(exported == job, sees, "{reader}: {exported}");
         }
     }
 }

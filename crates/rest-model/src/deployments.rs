@@ -144,7 +144,7 @@ pub struct DeploymentDetails {
     pub policy: DeploymentPolicy,
     /// The fields of the desired generation's run. Empty unless the caller may change the deployment.
     pub run: BTreeMap<String, String>,
-    /// The SQL or Python script of that run, with passwords masked. Absent for a JAR, and if `run` is empty.
+    /// The SQL or Python script of that run. Absent for a JAR, and if `run` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script: Option<String>,
     /// Why the script could not be read.

@@ -102,7 +102,7 @@ pub struct ScheduleDetails {
     pub policy: SchedulePolicy,
     /// The fields of its run. Empty unless the caller may change the schedule.
     pub run: BTreeMap<String, String>,
-    /// The SQL or Python script of that run, with passwords masked. Absent for a JAR, and if `run` is empty.
+    /// The SQL or Python script of that run. Absent for a JAR, and if `run` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script: Option<String>,
     /// Why the script could not be read.

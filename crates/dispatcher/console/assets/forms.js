@@ -28,6 +28,11 @@ export function startForms() {
     const select = closest(event, "select[name=jarId]");
     if (select instanceof HTMLSelectElement) find("#new-jar").toggleAttribute("disabled", select.value !== "");
   });
+  document.addEventListener("change", (event) => {
+    const field = closest(event, "select[name=jarId], select[name=jar], input[name=packages], input[name=files]");
+    if (field instanceof HTMLSelectElement) proposeTeam([...field.selectedOptions]);
+    if (field instanceof HTMLInputElement) proposeTeam(packagesIn(field.value));
+  });
   // After the back button, filters must show what the URL has, and not what was typed last.
   addEventListener("pageshow", () => document.querySelector("[data-filters]")?.closest("form")?.reset());
   // Keeps empty fields out of the URL.
@@ -37,6 +42,28 @@ export function startForms() {
     for (const [name] of fields) event.formData.delete(name);
     for (const [name, value] of fields) if (value !== "") event.formData.append(name, value);
   });
+}
+
+/**
+ * Selects the team that owns one of the chosen JARs or packages, if the user works for it. It never clears the team, because
+ * every viewer reads the output of a personal run.
+ * @param {HTMLOptionElement[]} chosen
+ */
+function proposeTeam(chosen) {
+  const select = document.querySelector("select[name=team]");
+  if (!(select instanceof HTMLSelectElement)) return;
+  const team = [...select.options].find(({ value }) => chosen.some(({ dataset }) => dataset.team === value));
+  if (team) team.selected = true;
+}
+
+/**
+ * Returns the suggested packages that a field names, with or without a version.
+ * @param {string} text
+ */
+function packagesIn(text) {
+  const nameOf = (/** @type {string} */ id) => id.split(":")[0];
+  const names = text.split(/[\s,]+/).map(nameOf);
+  return [...find("#package-names").querySelectorAll("option")].filter(({ value }) => names.includes(nameOf(value)));
 }
 
 /**

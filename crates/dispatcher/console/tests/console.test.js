@@ -453,6 +453,20 @@ step("it works below a proxy's prefix", async (t) => {
   assert.deepEqual(alice.problems, []);
 });
 
+step("choosing a team's JAR or package proposes that team", async () => {
+  for (const team of ["payments", "search"]) await cluster.metactl("team", "create", team, "--private");
+  const file = `${cluster.directory}/chatty.jar`;
+  await cluster.metactl("--team", "payments", "jar", "upload", file);
+  await cluster.metactl("--team", "search", "icp", "create", "ranking:1.0.0", file);
+  await open("submit");
+  assert.equal(await field("team").inputValue(), "");
+  await field("jarId").selectOption({ index: 1 });
+  assert.equal(await field("team").inputValue(), "payments");
+  await field("packages").fill("ranking");
+  await field("packages").blur();
+  assert.equal(await field("team").inputValue(), "search");
+});
+
 step("a lost replica, quorum or dispatcher is reported until it is back", async () => {
   const recovered = () => page.locator("body:not(:has(#stale)) #outage:empty").waitFor({ state: "attached" });
   await open("");

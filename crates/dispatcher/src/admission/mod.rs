@@ -220,8 +220,14 @@ async fn resolve_packages(
         Err(_) => scope.and_versions(text.split(':').next().unwrap_or(text)),
     });
     let (view, audience) = (app.fresh(scope).await?, actor.audience());
-    let packages = names.iter().map(|text| resolve_for(&view, text, &audience));
-    Ok(packages.collect::<Result<_, _>>()?)
+    let resolve = |text: &String| {
+        let package = resolve_for(&view, text, &audience)?;
+        if let Some(record) = view.get(&UnitKey::new(&package.unit))? {
+            app.check_package_readable(actor, &package.unit, &record)?;
+        }
+        Ok(package)
+    };
+    names.iter().map(resolve).collect()
 }
 
 /// Runs `work` to completion even if the client disconnects.

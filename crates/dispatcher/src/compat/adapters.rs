@@ -14,14 +14,14 @@ use cluster_member::session::Session;
 use flink_rest::RestError;
 use flink_rest::answers::QueueStatus;
 use http::request::Parts;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use jobmaster::{HostConfig, NodeError};
 use meta_client::{Kv, KvError};
 use process_kit::{Metrics, Readiness, Shutdown};
 use records::ownership::Actor;
 use records::packages::PackageStatus;
 use records::record::{Phase, Run, RunOptions};
-use records::{Committed, Failure, Plan, Rejection, Scope, UnitId, View};
+use records::{Committed, Failure, Plan, Rejection, Scope, View};
 use serde_json::Value;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, watch};
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,6 @@ use crate::flink_proxy::FlinkJobs;
 use crate::flink_proxy::journal::buffer;
 use crate::server::hosting::{self, Hosting, Identity};
 use crate::server::registrar::Registrar;
-use crate::services::download;
 use crate::services::jar_deploy::{self, JarPackage};
 use crate::state::job_cache::{JobCache, JobSnapshot};
 use crate::state::{AppState, Freshness};
@@ -70,15 +69,6 @@ pub async fn deploy_jar(
     file: &SpooledFile,
 ) -> Result<JarPackage, ApiError> {
     jar_deploy::deploy_jar(app, origin, file, &Actor::ANONYMOUS).await
-}
-
-pub async fn file_of(
-    app: &AppState,
-    unit: &UnitId,
-    digest: &str,
-    range: HeaderMap,
-) -> Result<Response, ApiError> {
-    download::file_of(app, unit, None, digest, range).await
 }
 
 pub async fn start(

@@ -95,13 +95,6 @@ pub mod icp_check_handler {
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
-pub mod icp_download {
-    pub use super::adapters::file_of;
-    pub use crate::api::packages::download::file;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "internal to the dispatcher")]
 pub mod icp_handlers {
     pub use crate::api::packages::coordinator::{created, reachable_server};
     pub use crate::api::packages::lifecycle::{create, list, remove, status, versions};

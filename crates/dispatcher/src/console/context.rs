@@ -68,10 +68,9 @@ impl Context {
         self.has_role(UserRole::Admin) || (self.user.is_some() && self.actor.may_change(owner))
     }
 
-    /// True if the user may see an object's secrets, such as a run's arguments. Without authentication that is limited
-    /// to dispatchers whose clients can run code anyway.
-    pub fn may_see_secrets(&self, owner: Option<&str>) -> bool {
-        self.may_change(owner) && (self.gate.is_some() || self.app.options.web_submit)
+    /// See [`AppState::may_see_inputs`]. It is false before a login.
+    pub fn may_see_inputs(&self, owner: Option<&str>) -> bool {
+        self.has_role(UserRole::Viewer) && self.app.may_see_inputs(&self.actor, owner)
     }
 }
 

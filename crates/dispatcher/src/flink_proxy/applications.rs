@@ -16,7 +16,7 @@ use rest_model::ErrorResponse;
 
 use super::logs::LogRoute;
 use super::masking::{mask_of, masked};
-use super::{pass_on, tickets};
+use super::{pass_on, settings, tickets};
 use crate::error::{ApiError, bad_request};
 use crate::flink_reads::{is_safe_path, is_web_file};
 use crate::params::{job_id_in_path, parameters_of};
@@ -149,10 +149,11 @@ async fn forward(
         }
     };
     // A mask would break the UI's code if a value is one of its words.
-    Ok(sandboxed(match is_web_file(request.uri().path()) {
-        true => pass_on(client, request).await,
-        false => masked(mask_of(app, &id).await?, request, serve).await,
-    }))
+    if is_web_file(request.uri().path()) {
+        return Ok(sandboxed(pass_on(client, request).await));
+    }
+    let mask = mask_of(app, &id).await?;
+    Ok(sandboxed(settings::guarded(app, &id, request, |request| masked(mask, request, serve)).await))
 }
 
 fn check_path(path: &str) -> Result<(), RestError> {

@@ -12,6 +12,7 @@ mod logs;
 pub(crate) mod masking;
 pub(crate) mod operations;
 pub(crate) mod owners;
+mod settings;
 pub(crate) mod tickets;
 
 use std::collections::HashMap;
@@ -120,7 +121,10 @@ async fn serve_masked(
         return serve(app, flink, backend, request, next).await;
     };
     match masking::mask_of(app, &job).await {
-        Ok(mask) => masking::masked(mask, request, |request| serve(app, flink, backend, request, next)).await,
+        Ok(mask) => {
+            let serve = |request| serve(app, flink, backend, request, next);
+            settings::guarded(app, &job, request, |request| masking::masked(mask, request, serve)).await
+        }
         Err(error) if backend == Backend::FlinkFirst => {
             let local = next.run(request).await;
             if local.status().is_success() { local } else { error.into_response() }

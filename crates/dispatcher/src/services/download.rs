@@ -7,6 +7,7 @@ use cluster_member::node_api::{NodeError, sources};
 use flink_rest::RestError;
 use http::{HeaderMap, StatusCode};
 use records::keys::{ManifestKey, UnitKey};
+use records::ownership::Actor;
 use records::packages::ready_package;
 use records::record::{Manifest, PackageRef, UnitState};
 use records::{Rejection, Scope, UnitId, View};
@@ -15,18 +16,23 @@ use crate::error::ApiError;
 use crate::state::AppState;
 use crate::state::file_lists::Hashes;
 
-/// Streams the file, or the requested `range` of it, from the first node that can provide it.
+/// Streams the file, or the requested `range` of it, from the first node that can provide it, if the actor may read it.
 /// With the package's operation id `op`, the package may also be REMOVING, because the jobs that pin
 /// it still need its files.
 pub(crate) async fn file_of(
     app: &AppState,
+    actor: &Actor,
     unit: &UnitId,
     op: Option<&str>,
     digest: &str,
     range: HeaderMap,
 ) -> Result<Response, ApiError> {
     let view = app.fresh(Scope::nodes().and_key(&UnitKey::new(unit)).and_copies(unit)).await?;
-    match op.zip(view.get(&UnitKey::new(unit))?) {
+    let package = view.get(&UnitKey::new(unit))?;
+    if let Some(package) = &package {
+        app.check_package_readable(actor, unit, package)?;
+    }
+    match op.zip(package) {
         Some((op, found)) if found.op != op => {
             return Err(Rejection::not_found(format!("{unit} does not have the operation id {op:?}")).into());
         }
@@ -60,14 +66,14 @@ pub(crate) async fn file_of(
     Err(RestError::new(status, text).into())
 }
 
-/// Streams the file at `path` in a package that a run pins.
+/// Streams the file at `path` in a package that a run pins. The caller has checked the right to that run.
 pub(crate) async fn file_at(app: &AppState, package: &PackageRef, path: &str) -> Result<Response, ApiError> {
     let (unit, key) = (&package.unit, UnitKey::new(&package.unit));
     let found = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
     let manifest = manifest_of(app, found.and_then(|found| found.value.manifest)).await?;
     let file = manifest.and_then(|manifest| manifest.files.into_iter().find(|file| file.path == path));
     let file = file.ok_or_else(|| Rejection::not_found(format!("package {unit} was removed")))?;
-    file_of(app, unit, Some(&package.op), &file.hash, HeaderMap::new()).await
+    file_of(app, &Actor::ANONYMOUS, unit, Some(&package.op), &file.hash, HeaderMap::new()).await
 }
 
 async fn manifest_of(app: &AppState, digest: Option<String>) -> Result<Option<Manifest>, ApiError> {

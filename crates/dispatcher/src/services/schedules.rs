@@ -6,13 +6,12 @@ use meta_types::{KeyRange, RangeRequest};
 use records::deployments::run_fields;
 use records::keys::ScheduleKey;
 use records::nodes::failing::SCHEDULES;
-use records::ownership::Owned as _;
+use records::ownership::{Actor, Owned as _};
 use records::record::Schedule;
 use records::schedules::check_name;
 use records::{Rejection, Scope};
 use rest_model::{ScheduleDetails, ScheduleRow, Schedules};
 
-use super::deployments::mask;
 use super::scripts;
 use crate::error::{ApiError, bad_request};
 use crate::state::AppState;
@@ -75,18 +74,13 @@ fn explain_wait(app: &AppState, row: &mut ScheduleRow, record: &Schedule) {
     }
 }
 
-/// Describes a schedule. `may_see_run` gets its owner, because a run's arguments may hold credentials.
-pub(crate) async fn details(
-    app: &AppState,
-    name: &str,
-    may_see_run: impl Fn(Option<&str>) -> bool,
-) -> Result<ScheduleDetails, ApiError> {
+/// Describes a schedule, with its run only if the actor may see that.
+pub(crate) async fn details(app: &AppState, name: &str, actor: &Actor) -> Result<ScheduleDetails, ApiError> {
     let record = read(app, name).await?.ok_or_else(|| no_schedule(name))?;
     let mut details = ScheduleDetails::new(name, &record, now_ms());
     explain_wait(app, &mut details.row, &record);
-    if may_see_run(record.owned_by()) {
+    if app.may_see_inputs(actor, record.owned_by()) {
         details.run = run_fields(&record.run);
-        details.run.iter_mut().for_each(|(field, value)| mask(field, value));
         let script = scripts::shown(app, &record.run.spec).await;
         (details.script, details.script_error) =
             (script.clone().and_then(Result::ok), script.and_then(Result::err));

@@ -1,14 +1,13 @@
-//! Reads the SQL or Python script of a run from its package, and compares two scripts. Passwords are masked in both.
+//! Reads the SQL or Python script of a run from its package, and compares two scripts.
 
 use std::io::Cursor;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_member::body::SpooledFile;
 use flink_rest::jar::Script;
 use records::deployments::Difference;
 use records::record::JobSpec;
-use similar::udiff::UnifiedHunkHeader;
-use similar::{Algorithm, DiffTag};
+use similar::TextDiff;
 use tokio::task::spawn_blocking;
 
 use super::download;
@@ -21,17 +20,10 @@ const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 /// The unchanged lines before and after each change.
 const CONTEXT_LINES: usize = 3;
 
-/// The text of a script, which is empty for a JAR.
-#[derive(Default)]
-struct Text {
-    plain: String,
-    masked: String,
-}
-
 /// Returns the run's script, or why it cannot be read. Returns `None` for a JAR.
 pub(crate) async fn shown(app: &AppState, spec: &JobSpec) -> Option<Result<String, String>> {
     kind(spec)?;
-    Some(read(app, spec, None).await.map(|text| text.masked))
+    Some(read(app, spec, None).await)
 }
 
 /// Adds the changed lines to the difference in `run.jar`. `attached` is the JAR of `new`, unless that is stored.
@@ -46,7 +38,7 @@ pub(crate) async fn add_diff(
     let compared = async {
         let old = match old {
             Some(old) => read(app, old, None).await?,
-            None => Text::default(),
+            None => String::new(),
         };
         let new = read(app, new, attached).await?;
         spawn_blocking(move || unified_diff(&old, &new)).await.map_err(|error| error.to_string())
@@ -62,15 +54,15 @@ fn kind(spec: &JobSpec) -> Option<Script> {
     Script::of_class(spec.entry_class.as_deref()?)
 }
 
-async fn read(app: &AppState, spec: &JobSpec, attached: Option<&SpooledFile>) -> Result<Text, String> {
-    let Some(script) = kind(spec) else { return Ok(Text::default()) };
-    let with_mask = move |plain: String| Text { masked: script.masked(&plain), plain };
+/// Returns the text of the script, which is empty for a JAR.
+async fn read(app: &AppState, spec: &JobSpec, attached: Option<&SpooledFile>) -> Result<String, String> {
+    let Some(script) = kind(spec) else { return Ok(String::new()) };
     let reading = match attached.map(SpooledFile::open) {
-        Some(file) => spawn_blocking(move || script.read(file?).map(with_mask)),
+        Some(file) => spawn_blocking(move || script.read(file?)),
         None => {
             let jar = tokio::time::timeout(READ_TIMEOUT, fetch(app, spec)).await;
             let jar = jar.map_err(|_| format!("no node sent its package within {READ_TIMEOUT:?}"))??;
-            spawn_blocking(move || script.read(Cursor::new(jar)).map(with_mask))
+            spawn_blocking(move || script.read(Cursor::new(jar)))
         }
     };
     reading.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
@@ -83,26 +75,7 @@ async fn fetch(app: &AppState, spec: &JobSpec) -> Result<bytes::Bytes, String> {
     jar.map_err(|error| format!("failed to download package {}: {error}", spec.program.unit))
 }
 
-/// Compares the plain lines and prints the masked ones, so that a changed password shows as a changed line.
-fn unified_diff(old: &Text, new: &Text) -> String {
-    let [old_plain, new_plain, old_masked, new_masked] =
-        [&old.plain, &new.plain, &old.masked, &new.masked].map(|text| text.lines().collect::<Vec<_>>());
-    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
-    let changes = similar::capture_diff_slices_deadline(Algorithm::Myers, &old_plain, &new_plain, deadline);
-    let mut diff = String::new();
-    for hunk in similar::group_diff_ops(changes, CONTEXT_LINES) {
-        diff += &format!("{}\n", UnifiedHunkHeader::new(&hunk));
-        for (tag, old_range, new_range) in hunk.iter().map(|change| change.as_tag_tuple()) {
-            let mut print = |sign: &str, lines: Option<&[&str]>| {
-                diff.extend(lines.into_iter().flatten().flat_map(|line| [sign, line, "\n"]));
-            };
-            if tag == DiffTag::Equal {
-                print(" ", new_masked.get(new_range));
-            } else {
-                print("-", old_masked.get(old_range));
-                print("+", new_masked.get(new_range));
-            }
-        }
-    }
-    diff
+fn unified_diff(old: &str, new: &str) -> String {
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
+    diff.unified_diff().context_radius(CONTEXT_LINES).missing_newline_hint(false).to_string()
 }

@@ -8,12 +8,13 @@ use meta_types::{KeyValue, RangeRequest};
 use parking_lot::Mutex;
 use records::keys::TeamKey;
 use records::ownership::Actor;
+use records::record::Unit;
 use records::teams::{self, Teams};
-use records::{Rejection, View};
+use records::{Rejection, UnitId, View, private_files};
 use tokio::time::Instant;
 
 use super::{AppState, Freshness, with_deadline};
-use crate::error::ApiError;
+use crate::error::{ApiError, not_owner};
 use crate::limits::RIGHTS_MAX_AGE;
 
 #[derive(Default)]
@@ -81,6 +82,26 @@ impl AppState {
     /// change may be planned on them.
     pub(crate) fn visible_to(&self, request: &Extensions) -> Self {
         Self { audience: request.get::<Actor>().map(Actor::audience).unwrap_or_default(), ..self.clone() }
+    }
+
+    /// True if the actor may see the *inputs* of a run with this owner: its arguments, variables, settings and script.
+    /// Without authentication, that is limited to dispatchers whose clients can run code anyway.
+    pub(crate) fn may_see_inputs(&self, actor: &Actor, owner: Option<&str>) -> bool {
+        match actor.name() {
+            Some(_) => actor.may_change(owner),
+            None => self.options.web_submit,
+        }
+    }
+
+    /// Fails with 403 if the package has the files of a job that the actor may not change.
+    pub(crate) fn check_package_readable(
+        &self,
+        actor: &Actor,
+        unit: &UnitId,
+        package: &Unit,
+    ) -> Result<(), ApiError> {
+        let cache = self.mirror.views().borrow().clone();
+        private_files::check_readable(&cache, unit, package, actor).map_err(not_owner)
     }
 
     /// Removes from a view what this state's user may not read.

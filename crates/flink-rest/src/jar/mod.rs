@@ -6,7 +6,6 @@ mod content;
 mod directory;
 mod manifest;
 mod script;
-mod script_mask;
 #[cfg(test)]
 mod tests;
 mod write;

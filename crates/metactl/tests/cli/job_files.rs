@@ -51,19 +51,16 @@ async fn a_dry_run_stores_nothing_and_reports_the_same_differences_as_apply() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_shows_the_diff_of_a_script_and_describe_shows_the_whole_script() {
     let (cluster, nodes) = start_with_package().await;
-    // The script has a password, which must be masked, and an escape sequence, which must be escaped.
-    let script = |password: &str, last_line: &str| {
-        format!("1\n2\n3\n4\n5 \u{1b}[2J\n'password' = '{password}'\n{last_line}\n")
-    };
-    let expected_script = "Script\n  1\n  2\n  3\n  4\n  5 \\u{1b}[2J\n  'password' = '******'\n  old\n";
-    let expected_diff = "  @@ -3,5 +3,5 @@\n   3\n   4\n   5 \\u{1b}[2J\n  -'password' = '******'\n  -old\n  \
-                   +'password' = '******'\n  +new\n";
+    // The script has an escape sequence, which must be escaped.
+    let script = |last_line: &str| format!("1\n2\n3\n4\n5 \u{1b}[2J\n{last_line}\n");
+    let expected_script = "Script\n  1\n  2\n  3\n  4\n  5 \\u{1b}[2J\n  old\n";
+    let expected_diff = "  @@ -3,4 +3,4 @@\n   3\n   4\n   5 \\u{1b}[2J\n  -old\n  +new\n";
     for ((kind, settings), name) in KINDS.into_iter().zip(["a.sql", "a.py"]) {
-        let path = write(&cluster, name, &script("sesame", "old"));
+        let path = write(&cluster, name, &script("old"));
         let file = write(&cluster, "a.yaml", &format!("name: a\n{settings}\nrun: {{jar: {name}}}"));
         let printed = async |line: String| {
             let result = cluster.ctl(&line).await;
-            assert!(result.code == 0 && !result.stdout.contains("sesame"), "{line}: {result:?}");
+            assert_eq!(result.code, 0, "{line}: {result:?}");
             result.stdout
         };
         assert!(printed(format!("{kind} apply -f {file} --dry-run")).await.contains("  +old\n"));
@@ -73,7 +70,7 @@ async fn a_dry_run_shows_the_diff_of_a_script_and_describe_shows_the_whole_scrip
             let description = printed(line).await;
             assert!(description.contains(expected_script), "{description}");
         }
-        write(&cluster, name, &script("sesame2", "new"));
+        write(&cluster, name, &script("new"));
         let preview = printed(format!("{kind} apply -f {file} --dry-run")).await;
         assert!(preview.contains(expected_diff), "{preview}");
     }

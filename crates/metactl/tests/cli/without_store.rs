@@ -42,9 +42,9 @@ async fn commands_print_the_same_through_a_dispatcher_as_through_the_store() {
     );
     let job = cluster.json("run status a/b,c").await["job"].as_str().unwrap().to_owned();
     user.expect(&through_dispatcher("job list -o json"), exit::OK, &job);
-    // No route that lists records reveals the job's password or its arguments.
+    // Lists have no run's variables or arguments.
     let http = cluster.http();
-    for path in ["records?select=/job/,/run/", "records/runs", "records/jobs", "run-async?order=newest"] {
+    for path in ["records/live", "records/runs", "records/jobs", "run-async?order=newest"] {
         let records = http.get(format!("{url}/{path}")).send().await.unwrap().text().await.unwrap();
         assert!(records.contains(&job) && !records.contains("sesame"), "{records}");
     }

@@ -44,9 +44,12 @@ impl Page {
         unreadable(&partial_view(0, self.unchecked.iter().cloned()))
     }
 
-    /// Returns the page's records without the secrets of their submitters.
+    /// Returns the page's records without the inputs of their runs.
     pub fn export(&self) -> ExportedPage {
-        ExportedPage { records: Export::of(&self.view), cursor: self.next.as_ref().map(Cursor::to_string) }
+        ExportedPage {
+            records: Export::of_list(&self.view),
+            cursor: self.next.as_ref().map(Cursor::to_string),
+        }
     }
 }
 

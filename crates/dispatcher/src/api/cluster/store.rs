@@ -19,7 +19,6 @@ use rest_model::{
 use crate::body::typed_body;
 use crate::error::{ApiError, bad_request};
 use crate::params::{actor_of, parameters_of};
-use crate::services::deployments::may_see_run;
 use crate::state::{AppState, with_deadline};
 
 /// How long a member has to respond.
@@ -79,7 +78,7 @@ fn row(member: Member) -> StoreMember {
         (status = 410, description = "The revision is compacted", body = ErrorResponse)))]
 pub(crate) async fn ranges(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    if !may_see_run(&app, &actor_of(&request), None) {
+    if !app.may_see_inputs(&actor_of(&request), None) {
         let text = "the records have the arguments of runs, so reading them needs web.submit.enable or security.enable";
         return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
     }

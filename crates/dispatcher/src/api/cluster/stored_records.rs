@@ -14,20 +14,22 @@ use rest_model::{MatchingJobIds, RecordChanges};
 
 use crate::error::{ApiError, bad_request};
 use crate::limits::LONGEST_WAIT;
-use crate::params::{number_of, parameters_of, wait_of};
+use crate::params::{actor_of, number_of, parameters_of, wait_of};
 use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
 /// Reads the stored records of runs, jobs, packages and nodes.
 ///
-/// The read is linearizable, and all records are from one revision.
+/// The read is linearizable, and all records are from one revision. Only users who may change a run get its arguments and its
+/// configuration.
 #[utoipa::path(get, path = "/records", tag = "about", operation_id = "records",
     params(("select" = String, Query, description = "Up to 16 keys and prefixes, separated by commas; a prefix ends with a slash")),
     responses((status = 200, description = "The records", body = Export)))]
 pub async fn read(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     let scope = scope_of(&parameters_of(&request, &["select"])?)?;
-    Ok(respond::ok(&Export::of(&app.fresh(scope).await?)))
+    let (view, actor) = (app.fresh(scope).await?, actor_of(&request));
+    Ok(respond::ok(&Export::of(&view, |owner| app.may_see_inputs(&actor, owner))))
 }
 
 /// Reads the stored records of live work.

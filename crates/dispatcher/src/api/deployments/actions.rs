@@ -4,13 +4,14 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::query::Query;
+use flink_rest::respond;
 use records::deployments::{Change, Changed, check_name};
 use records::jobs::{TakeSavepoint, request_savepoint};
 use records::keys::JobKey;
 use records::{Rejection, Scope};
 use rest_model::ErrorResponse;
 
-use super::request::{StartParameters, change_request, check_state, commit, respond_with};
+use super::request::{StartParameters, change_request, check_state, commit};
 use super::scale::scale;
 use crate::error::ApiError;
 use crate::params::{QueryParameters as _, above_zero, actor_of, flag_of, parameters_of};
@@ -65,7 +66,7 @@ pub(crate) async fn act(
     let mut request = change_request(&app, name, change, &query, actor_of(&request)).await?;
     let known = read(&app, &request.name).await?;
     check_state(&app, &mut request, known.as_ref()).await?;
-    Ok(respond_with(commit(&app, &request, known.as_ref()).await?))
+    Ok(respond::ok(&commit(&app, &request, known.as_ref()).await?))
 }
 
 async fn savepoint(app: &AppState, name: &str, query: &Query) -> Result<Response, ApiError> {
@@ -79,7 +80,7 @@ async fn savepoint(app: &AppState, name: &str, query: &Query) -> Result<Response
     app.commit_only_write(&scope, &status_route, |view| request_savepoint(view, &request)).await?;
     let mut changed = Changed::default();
     (changed.generation, changed.starts_from) = (record.desired, record.describe_start());
-    Ok(respond_with(changed))
+    Ok(respond::ok(&changed))
 }
 
 /// Deletes a deployment once its job has stopped as for an upgrade.
@@ -99,5 +100,5 @@ pub(crate) async fn delete(
     check_name(&name)?;
     let change = if flag_of(&query, "force")? { Change::ForceDelete } else { Change::Delete };
     let request = change_request(&app, name, change, &query, actor_of(&request)).await?;
-    Ok(respond_with(commit(&app, &request, None).await?))
+    Ok(respond::ok(&commit(&app, &request, None).await?))
 }

@@ -3,6 +3,7 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::RestError;
+use flink_rest::respond;
 use records::Rejection;
 use records::deployments::{Change, Changed, MAX_DEPLOYMENTS, change_scope, preview, trial};
 use records::keys::DeploymentKey;
@@ -10,7 +11,7 @@ use records::record::{Capability, Deployment, DeploymentPolicy, StartFrom, Upgra
 use rest_model::{DeploymentRequest, ErrorResponse};
 use utoipa::ToSchema;
 
-use super::request::{StartParameters, change_request, check_state, commit, respond_with};
+use super::request::{StartParameters, change_request, check_state, commit};
 use crate::admission::dry_run::{DryRun, DryRunParameters};
 use crate::admission::script::set_statements;
 use crate::admission::settings::check_dispatchers;
@@ -118,5 +119,5 @@ pub(crate) async fn apply(
         changed = commit(&app, &request, known.as_ref()).await?;
     }
     changed.warnings.extend(warnings);
-    Ok(respond_with(changed))
+    Ok(respond::ok(&changed))
 }

@@ -1,9 +1,7 @@
 //! Parses the query that the changing routes of a deployment share, and commits a change.
 
-use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::query::Query;
-use flink_rest::respond;
 use records::deployments::{
     Change, ChangeRequest, Changed, NextState, change, change_scope, record_after, state_to_check,
 };
@@ -18,7 +16,6 @@ use crate::admission::sharing::check_owner_rights;
 use crate::admission::start_state::StateReader;
 use crate::error::{ApiError, bad_request, no_session_cluster, not_owner};
 use crate::params::{QueryParameters as _, query_parameters};
-use crate::services::deployments::mask_all;
 use crate::services::teams::{hand_over_files, hand_over_job};
 use crate::state::{AppState, Freshness};
 
@@ -168,9 +165,4 @@ pub(super) async fn commit(
     }
     let status_route = format!("GET /deployments/{}", request.name);
     app.commit(&change_scope(request, known), &status_route, |view| change(view, request)).await
-}
-
-pub(super) fn respond_with(mut changed: Changed) -> Response {
-    mask_all(&mut changed.differences);
-    respond::ok(&changed)
 }

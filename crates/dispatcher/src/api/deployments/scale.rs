@@ -3,6 +3,7 @@
 use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::query::Query;
+use flink_rest::respond;
 use records::deployments::{Changed, Status};
 use records::ownership::Actor;
 use records::progress::OperatorSample;
@@ -10,7 +11,6 @@ use records::record::{AutoscaleMode, RescaleRequest};
 use records::scaling::request_rescale;
 use records::{Rejection, Scope};
 
-use super::request::respond_with;
 use crate::error::{ApiError, bad_request};
 use crate::params::above_zero;
 use crate::services::deployments::{no_deployment, read};
@@ -50,7 +50,7 @@ pub(super) async fn scale(
             .warnings
             .push("the autoscaler may change it again: min-parallelism and max-parallelism last".into());
     }
-    Ok(respond_with(changed))
+    Ok(respond::ok(&changed))
 }
 
 /// Finds the operator in the latest sample, whose names are those that users see.

@@ -30,9 +30,7 @@ pub(crate) async fn describe(
     request: Request,
 ) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    let actor = actor_of(&request);
-    let may_see_run = |owner: Option<&str>| deployments::may_see_run(&app, &actor, owner);
-    Ok(respond::ok(&deployments::details(&app, &name, may_see_run).await?))
+    Ok(respond::ok(&deployments::details(&app, &name, &actor_of(&request)).await?))
 }
 
 /// Returns the rates, the lag and the bottleneck of a deployment's Flink job, and the totals of its last hour.

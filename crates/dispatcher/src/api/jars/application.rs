@@ -15,7 +15,7 @@ use crate::body::json_body;
 use crate::error::{ApiError, needs_flink};
 use crate::flink_proxy;
 use crate::flink_proxy::jars::name_on_flink;
-use crate::params::{jar_id_in_path, raw_path};
+use crate::params::{actor_of, jar_id_in_path, raw_path};
 use crate::services::download::file_of;
 use crate::state::AppState;
 use crate::state::capacity::Caller;
@@ -31,7 +31,7 @@ pub async fn run_application(
     let id = jar_id_in_path(path, &raw, request.method())?;
     let flink = app.flink.clone().ok_or_else(|| needs_flink(request.method(), &raw))?;
     let _permit = app.upload_permit(Caller::of(&request)).await?;
-    let query = request.uri().query().unwrap_or_default().to_owned();
+    let (actor, query) = (actor_of(&request), request.uri().query().unwrap_or_default().to_owned());
     let body = json_body(request).await?;
     let failed = |error: ClusterError| flink_proxy::refused(&raw.0, &error);
     let about = match flink.about().await {
@@ -47,7 +47,7 @@ pub async fn run_application(
     }
     let key = JarKey { jar: id.clone() };
     let jar = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(|| missing_jar(&id))?;
-    let file = file_of(&app, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&app, &actor, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
     let submitted = flink.run_application(&name_on_flink(&id), file.into_body(), &query, body).await;
     Ok(submitted.unwrap_or_else(failed))
 }

@@ -191,9 +191,9 @@ pub async fn plan(
     let jar = view.get(&key)?.ok_or_else(|| missing_jar(&id))?;
     let flink = app.flink.clone().ok_or_else(|| needs_flink(request.method(), &raw))?;
     let _permit = app.upload_permit(Caller::of(&request)).await?;
-    let query = request.uri().query().unwrap_or_default().to_owned();
+    let (actor, query) = (actor_of(&request), request.uri().query().unwrap_or_default().to_owned());
     let request = json_body(request).await?;
-    let file = file_of(&app, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&app, &actor, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
     if !file.status().is_success() {
         return Ok(file);
     }

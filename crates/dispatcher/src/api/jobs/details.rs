@@ -1,18 +1,22 @@
 //! Reports a job's exceptions, configuration, plan, metrics and accumulators from its record.
 
+use std::collections::BTreeMap;
+
 use axum::extract::{Path, RawPathParams, Request, State};
 use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::exceptions::{DEFAULT_EXCEPTIONS, JobFailure, JobFailures};
-use flink_rest::{RestError, respond, sensitive};
+use flink_rest::sensitive::HIDDEN;
+use flink_rest::{RestError, respond};
 use records::jobs::{JobView, ON_LOST_STORE};
+use records::ownership::Owned as _;
 use records::record::{Exit, Job, JobState, RestartStrategy};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::api::jobs::lookup::{cause_of, facts, job_in_path};
 use crate::api::settings::pairs;
 use crate::error::ApiError;
-use crate::params::{check_ids, freshness_of, path_parameter, query_of};
+use crate::params::{actor_of, check_ids, freshness_of, path_parameter, query_of};
 use crate::state::AppState;
 
 /// Handles `GET /jobs/:jobid/exceptions`, which returns the job's recorded failures.
@@ -58,7 +62,16 @@ fn failure(exit: &Exit, at_ms: u64) -> JobFailure {
     JobFailure { class, text, at_ms, node: None }
 }
 
-/// Handles `GET /jobs/:jobid/config`. Secret values are masked.
+/// Returns the job's configuration, with the values hidden unless the caller may see them.
+fn settings_for(app: &AppState, request: &Request, job: &Job) -> BTreeMap<String, String> {
+    let mut settings = job.spec.configuration.clone();
+    if !app.may_see_inputs(&actor_of(request), job.owned_by()) {
+        settings.values_mut().for_each(|value| HIDDEN.clone_into(value));
+    }
+    settings
+}
+
+/// Handles `GET /jobs/:jobid/config`.
 pub async fn config(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -66,9 +79,6 @@ pub async fn config(
 ) -> Result<Response, ApiError> {
     let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let spec = &job.job.spec;
-    let stated = spec.configuration.iter();
-    let stated: Map<String, Value> =
-        stated.map(|(key, value)| (key.clone(), json!(sensitive::shown(key, value)))).collect();
     Ok(respond::ok(&json!({
         "jid": job.id.as_str(),
         "name": spec.name,
@@ -76,7 +86,7 @@ pub async fn config(
             "restart-strategy": describe_strategy(&spec.restart),
             "job-parallelism": spec.parallelism,
             "object-reuse-mode": false,
-            "user-config": stated,
+            "user-config": settings_for(&app, &request, &job.job),
         },
     })))
 }
@@ -106,11 +116,11 @@ pub async fn job_manager_config(
 ) -> Result<Response, ApiError> {
     let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let spec = &job.job.spec;
-    let mut settings = spec.configuration.clone();
+    let mut settings = settings_for(&app, &request, &job.job);
     settings.extend(job.job.parallelism().map(|it| ("parallelism.default".to_owned(), it.to_string())));
     settings.insert("restart-strategy.type".to_owned(), spec.restart.as_str().to_owned());
     settings.insert(ON_LOST_STORE.to_owned(), spec.on_lost_store.as_str().to_owned());
-    let settings = settings.iter().map(|(key, value)| (key.as_str(), sensitive::shown(key, value)));
+    let settings = settings.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     Ok(respond::ok(&pairs(settings)))
 }
 

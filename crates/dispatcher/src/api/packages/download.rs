@@ -8,7 +8,7 @@ use rest_model::ErrorResponse;
 
 use crate::api::openapi::inputs::{Binary, UnitPath};
 use crate::error::ApiError;
-use crate::params::parameters_of;
+use crate::params::{actor_of, parameters_of};
 use crate::services::download::file_of;
 use crate::state::AppState;
 
@@ -22,6 +22,7 @@ use crate::state::AppState;
         ("range" = Option<String>, Header, description = "`bytes=N-` starts the download at offset N")),
     responses((status = 200, description = "The file's content", content_type = "application/octet-stream", body = inline(Binary)),
         (status = 206, description = "The file's content from the requested offset", content_type = "application/octet-stream", body = inline(Binary)),
+        (status = 403, description = "The package has the files of a job that the caller may not change", body = ErrorResponse),
         (status = 404, description = "The package does not exist or does not contain the file", body = ErrorResponse),
         (status = 409, description = "UNIT_NOT_READY", body = ErrorResponse),
         (status = 416, description = "RANGE: the offset is beyond the end of the file", body = ErrorResponse),
@@ -39,5 +40,5 @@ pub async fn file(
         .map(|range| (header::RANGE, range.clone()))
         .into_iter()
         .collect();
-    file_of(&app, &unit, query.get("op"), &digest, range).await
+    file_of(&app, &actor_of(&request), &unit, query.get("op"), &digest, range).await
 }

@@ -27,7 +27,6 @@ use crate::admission::template::{JarParameters, SentJar, read_body, run_template
 use crate::admission::warnings::warnings_of;
 use crate::error::{ApiError, bad_request};
 use crate::params::{QueryParameters as _, actor_of, parameters_of};
-use crate::services::deployments::mask_all;
 use crate::services::schedules::{no_schedule, read};
 use crate::services::teams::hand_over_files;
 use crate::services::{jar_deploy, scripts};
@@ -115,7 +114,6 @@ pub(crate) async fn apply(
         changed = commit(&app, &request, known.as_ref()).await?;
     }
     changed.warnings.extend(warnings);
-    mask_all(&mut changed.differences);
     Ok(respond::ok(&changed))
 }
 

@@ -8,7 +8,6 @@ use rest_model::{ErrorResponse, ScheduleDetails, SchedulePreview, Schedules};
 
 use crate::error::ApiError;
 use crate::params::{above_zero, actor_of, parameters_of};
-use crate::services::deployments::may_see_run;
 use crate::services::schedules;
 use crate::state::AppState;
 
@@ -40,8 +39,7 @@ pub(crate) async fn describe(
     request: Request,
 ) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    let actor = actor_of(&request);
-    Ok(respond::ok(&schedules::details(&app, &name, |owner| may_see_run(&app, &actor, owner)).await?))
+    Ok(respond::ok(&schedules::details(&app, &name, &actor_of(&request)).await?))
 }
 
 /// Returns the next due times of a cron expression.

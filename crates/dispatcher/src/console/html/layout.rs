@@ -102,7 +102,7 @@ fn top_bar(context: &Context, current: Section) -> Markup {
     let has_teams =
         context.user.is_some() && context.app.cached_teams().is_some_and(|teams| !teams.is_empty());
     let teams = has_teams.then_some((Section::Teams, "/ui/teams", "Teams"));
-    let store = context.may_see_secrets(None).then_some((Section::Store, "/ui/store", "Store"));
+    let store = context.may_see_inputs(None).then_some((Section::Store, "/ui/store", "Store"));
     html! {
         header #top {
             a.skip href="#main" { "Skip to the content" }

@@ -1,7 +1,7 @@
 //! Renders one run: what it waits for or why it failed, its attempts, its output, its events and its request.
 
 use axum::extract::Path;
-use flink_rest::sensitive;
+use flink_rest::sensitive::HIDDEN;
 use maud::{Markup, html};
 use records::history::JobFailure;
 use records::keys::encode_segment;
@@ -33,7 +33,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
     let run = run_details::read(&context.app, id, context.now_ms).await?;
     let (job, state) = (&run.job.job.value, run.job.state());
     let end_ms = job.ended_at_ms.unwrap_or(context.now_ms);
-    let shows_script = context.may_see_secrets(job.owned_by()) && !job.role().is_auxiliary();
+    let shows_script = context.may_see_inputs(job.owned_by()) && !job.role().is_auxiliary();
     let text = if shows_script { scripts::shown(&context.app, &job.spec).await } else { None };
     let content = html! {
         header.page-head {
@@ -109,7 +109,7 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
             @if let Some(url) = context.flink_job_url(id, job) { a.button href=(url) { "Open in Flink" } }
             // A copy of a deployment's job would run beside the deployment, outside its control.
             @let is_own_run = !job.role().is_auxiliary() && job.membership().is_none();
-            @if context.may_submit() && is_own_run && context.may_see_secrets(job.owned_by()) {
+            @if context.may_submit() && is_own_run && context.may_see_inputs(job.owned_by()) {
                 a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
             }
             @if context.may_change(job.owned_by()) {
@@ -236,7 +236,7 @@ fn events(run: &RunDetails) -> Markup {
 }
 
 fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
-    let (spec, shows_secrets) = (&job.spec, context.may_see_secrets(job.owned_by()));
+    let (spec, shows_inputs) = (&job.spec, context.may_see_inputs(job.owned_by()));
     let package = |unit| html! { a href=(context.package_url("/ui/packages", unit)) { (unit) } " " };
     html! {
         dl.facts {
@@ -249,8 +249,8 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             }
             (fact("Submitted", utc(job.admitted_at_ms)))
             (fact("Entry class", spec.entry_class.as_deref().unwrap_or("from the manifest")))
-            @if !shows_secrets {
-                (fact("Arguments", html! { span.muted { "shown only to the submitter and to admins" } }))
+            @if !shows_inputs {
+                (fact("Arguments", html! { span.muted { "shown only to users who may change the run" } }))
             } @else if !spec.args.is_empty() {
                 (fact("Arguments", html! { code { @for argument in spec.args.chunks(1) { bdi { (printable(quoted(argument).as_bytes(), &[])) } " " } } }))
             }
@@ -277,19 +277,19 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
                 @if !packages.is_empty() { (fact(name, html! { @for it in packages { (package(&it.unit)) } })) }
             }
             @if !job.labels().is_empty() { (fact("Labels", labels(context, &job.labels()))) }
-            @if let Some(path) = spec.savepoint_path.as_ref().filter(|_| shows_secrets) { (fact("Savepoint", path)) }
-            (settings("Environment", spec, |key| key.strip_prefix(ENV_PREFIX)))
-            (settings("Configuration", spec, |key| (!key.starts_with(ENV_PREFIX)).then_some(key)))
+            @if let Some(path) = spec.savepoint_path.as_ref().filter(|_| shows_inputs) { (fact("Savepoint", path)) }
+            (settings("Environment", spec, shows_inputs, |key| key.strip_prefix(ENV_PREFIX)))
+            (settings("Configuration", spec, shows_inputs, |key| (!key.starts_with(ENV_PREFIX)).then_some(key)))
         }
     }
 }
 
-/// Lists the configuration keys for which `name_of` has a name, with sensitive values masked.
-fn settings(title: &str, spec: &JobSpec, name_of: fn(&str) -> Option<&str>) -> Markup {
+/// Lists the configuration keys for which `name_of` has a name.
+fn settings(title: &str, spec: &JobSpec, shows_values: bool, name_of: fn(&str) -> Option<&str>) -> Markup {
     let shown: Vec<_> = spec
         .configuration
         .iter()
-        .filter_map(|(key, value)| Some((name_of(key)?, sensitive::shown(key, value))))
+        .filter_map(|(key, value)| Some((name_of(key)?, if shows_values { value } else { HIDDEN })))
         .collect();
     html! {
         @if !shown.is_empty() {

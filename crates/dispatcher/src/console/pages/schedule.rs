@@ -15,7 +15,7 @@ use crate::console::html::{
 use crate::services::schedules;
 
 pub(in crate::console) async fn show(context: Context, Path(name): Path<String>) -> PageResult {
-    let details = schedules::details(&context.app, &name, |owner| context.may_see_secrets(owner)).await?;
+    let details = schedules::details(&context.app, &name, &context.actor).await?;
     let (row, all_runs) =
         (&details.row, context.url_with("/ui/runs", &[("label", &format!("schedule={name}"))]));
     let may_change = context.may_change(row.owner().as_deref());

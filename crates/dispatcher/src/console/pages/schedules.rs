@@ -1,8 +1,11 @@
 //! Renders the list of schedules, and for a submitter the form that creates one from an uploaded JAR.
 
 use maud::{Markup, html};
+use meta_client::Stored;
 use records::Scope;
 use records::keys::JarKey;
+use records::ownership::Owned as _;
+use records::record::Jar;
 use rest_model::ScheduleRow;
 
 use super::PageResult;
@@ -18,7 +21,7 @@ const PAGE: u16 = 50;
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     let cursor = context.params.bytes("cursor").map(|cursor| String::from_utf8_lossy(cursor).into_owned());
     let list = schedules::list(&context.app, cursor.as_deref(), PAGE).await?;
-    let jars = context.app.fresh(Scope::default().and_all::<JarKey>()).await?.keys::<JarKey>()?;
+    let jars = context.app.fresh(Scope::default().and_all::<JarKey>()).await?.all::<JarKey>()?;
     let rows = html! { @for schedule in &list.schedules { (row(&context, schedule)) } };
     let content = html! {
         header.page-head { h1 { "Schedules" } }
@@ -55,7 +58,7 @@ fn row(context: &Context, schedule: &ScheduleRow) -> Markup {
     }
 }
 
-fn form(context: &Context, jars: &[JarKey]) -> Markup {
+fn form(context: &Context, jars: &[(JarKey, Stored<Jar>)]) -> Markup {
     html! {
         form #create-schedule .card.form method="dialog" autocomplete="off" data-keep {
             h2 { "Create a schedule" }
@@ -67,10 +70,10 @@ fn form(context: &Context, jars: &[JarKey]) -> Markup {
                 select name="overlap" { @for rule in ["skip", "allow", "queue", "replace"] { option { (rule) } } }
             }))
             (field("JAR", "An uploaded JAR. For the other fields of a run, use metactl schedule apply.", html! {
-                select name="jar" required { @for key in jars { option value=(key.jar) { (key.jar) } } }
+                select name="jar" required { @for (key, jar) in jars { option value=(key.jar) data-team=[jar.team()] { (key.jar) } } }
             }))
             (field("Arguments", "They can have ${date}, ${time} and ${timestamp}.", html! { input name="arguments" spellcheck="false"; }))
-            (team_field(context, None))
+            (team_field(context, jars.first().and_then(|(_, jar)| jar.team())))
             (upload_footer("Create schedule", &context.url("/ui/schedules")))
         }
     }

@@ -2,14 +2,16 @@
 //!
 //! The trigger id is chosen when the form opens, so sending the form twice creates one job.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use flink_rest::RestError;
 use http::StatusCode;
 use maud::{Markup, html};
+use meta_client::Stored;
 use records::keys::{JarKey, UnitKey};
 use records::ownership::Owned as _;
-use records::record::{Job, Mode, RunOptions, StatedRequest, UnitOrigin, UnitState};
+use records::record::{Jar, Job, Mode, RunOptions, StatedRequest, Unit, UnitOrigin, UnitState};
 use records::{Rejection, View};
 use serde_json::json;
 
@@ -33,11 +35,28 @@ struct Draft {
     source: Option<Job>,
 }
 
+impl Draft {
+    fn runs(&self, key: &JarKey, jar: &Jar) -> bool {
+        self.stated.jar_id.as_ref() == Some(&key.jar)
+            || self.source.as_ref().is_some_and(|job| job.spec.program.unit == jar.unit)
+    }
+
+    /// Returns the team to propose. A personal run stays personal, unless it would publish the output of a private team's JAR.
+    fn team<'a>(&'a self, context: &Context, jar: Option<&'a Jar>) -> Option<&'a str> {
+        let of_jar = jar.and_then(Jar::team);
+        let Some(source) = &self.source else { return of_jar };
+        let teams = context.app.cached_teams().unwrap_or_default();
+        source.team().or(of_jar.filter(|name| teams.get(name).is_some_and(|team| team.private)))
+    }
+}
+
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     context.app.check_submit_enabled()?;
     let (draft, view) =
         (draft(&context).await?, context.app.packages_and_nodes(Freshness::Linearizable).await?);
-    let stated = &draft.stated;
+    let (stated, jars) = (&draft.stated, view.all::<JarKey>()?);
+    let jar = jars.iter().find(|(key, jar)| draft.runs(key, jar));
+    let team = draft.team(&context, jar.map(|(_, jar)| &jar.value));
     // Text fields lose details such as line breaks in values, so the script sends these for unchanged fields.
     let original = json!({
         "programArgsList": stated.program_args, "flinkConfiguration": stated.flink_configuration, "labels": draft.options.labels,
@@ -47,19 +66,19 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         header.page-head { h1 { @if let Some(job) = &draft.source { "Run " (job.trigger) " again" } @else { "Submit a run" } } }
         form #submit-run .card.form method="dialog" autocomplete="off" data-original=(original.to_string())
             data-max-bytes=(context.app.options.upload_max_bytes.0) {
-            (jar_fields(&context, &draft, &view)?)
+            (jar_fields(&context, &draft, &jars, jar.map(|(key, _)| key)))
             (field("Arguments", "Separated by spaces. Put quotes around an argument that contains spaces.", html! {
                 textarea name="arguments" rows="2" spellcheck="false" { (quoted(stated.program_args.as_deref().unwrap_or_default())) }
             }))
             (field("Packages", "For the class path: NAME:VERSION, or NAME for the latest version. Separated by commas.", html! {
                 input name="packages" list="package-names" value=(stated.packages.as_deref().unwrap_or_default().join(", "));
             }))
-            datalist #package-names { @for name in package_names(&view)? { option value=(name) {} } }
+            datalist #package-names { @for (key, package) in packages(&view)? { option value=(key.unit) data-team=[package.team()] {} } }
             (field("Labels", "One KEY=VALUE on each line. You can filter runs by them.", pairs("labels", &draft.options.labels)))
             (field("Trigger id", "Sending this form again with the same id starts no second job.", html! {
                 input name="triggerId" value=(format!("run-{:016x}", rand::random::<u64>())) required maxlength="64" spellcheck="false";
             }))
-            (team_field(&context, draft.source.as_ref().and_then(Job::team)))
+            (team_field(&context, team))
             (resources(&draft.options))
             (options(stated))
             (upload_footer("Submit", &context.url("/ui/runs")))
@@ -75,7 +94,7 @@ async fn draft(context: &Context) -> Result<Draft, ApiError> {
     };
     let run = run_details::read(&context.app, &from.parse()?, context.now_ms).await?;
     let job = run.job.job.value.clone();
-    if !context.may_see_secrets(job.owned_by()) {
+    if !context.may_see_inputs(job.owned_by()) {
         let text =
             format!("job {from} belongs to another user or team: running it again requires the role admin");
         return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
@@ -96,25 +115,25 @@ async fn draft(context: &Context) -> Result<Draft, ApiError> {
     Ok(Draft { stated, options: job.options(), source: Some(job) })
 }
 
-fn jar_fields(context: &Context, draft: &Draft, view: &View) -> Result<Markup, Rejection> {
-    let mut jars = view.all::<JarKey>()?;
-    let program = draft.source.as_ref().map(|job| &job.spec.program.unit);
-    let chosen = jars
-        .iter()
-        .find(|(key, jar)| Some(&jar.unit) == program || Some(&key.jar) == draft.stated.jar_id.as_ref());
-    let chosen = chosen.map(|(key, _)| key.jar.clone());
-    jars.sort_by_key(|(key, jar)| std::cmp::Reverse((Some(&key.jar) == chosen.as_ref(), jar.uploaded_at_ms)));
-    let hint = match (program, &chosen) {
+fn jar_fields(
+    context: &Context,
+    draft: &Draft,
+    jars: &[(JarKey, Stored<Jar>)],
+    chosen: Option<&JarKey>,
+) -> Markup {
+    let mut jars = Vec::from_iter(jars);
+    jars.sort_by_key(|(key, jar)| Reverse((Some(key) == chosen, jar.uploaded_at_ms)));
+    let hint = match (&draft.source, chosen) {
         (Some(_), None) => "The JAR of the earlier run is no longer stored. Choose its file again.",
         _ => "",
     };
-    Ok(html! {
+    html! {
         @if !jars.is_empty() {
             (field("JAR", "", html! {
                 select name="jarId" {
                     option value="" { "Upload a file" }
                     @for (key, jar) in jars.iter().take(MAX_CHOICES) {
-                        option value=(key.jar) selected[Some(&key.jar) == chosen.as_ref()] {
+                        option value=(key.jar) data-team=[jar.team()] selected[Some(key) == chosen] {
                             (jar.file_name) ", uploaded " (utc(jar.uploaded_at_ms))
                             @if let Some(user) = jar.created_by().filter(|_| context.gate.is_some()) { " by " (user) }
                         }
@@ -126,16 +145,18 @@ fn jar_fields(context: &Context, draft: &Draft, view: &View) -> Result<Markup, R
             (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar,.sql,.py" required; }))
             label.check { input name="keep" type="checkbox" checked; "Keep the JAR, so that it can be run again" }
         }
-    })
+    }
 }
 
-fn package_names(view: &View) -> Result<Vec<String>, Rejection> {
+/// Returns the packages to suggest, newest first.
+fn packages(view: &View) -> Result<Vec<(UnitKey, Stored<Unit>)>, Rejection> {
     let mut units = view.all::<UnitKey>()?;
     units.retain(|(_, unit)| {
         unit.state == UnitState::Ready && matches!(unit.origin, UnitOrigin::Icp | UnitOrigin::Register)
     });
-    units.sort_by_key(|(_, unit)| std::cmp::Reverse(unit.created_at_ms));
-    Ok(units.iter().take(MAX_CHOICES).map(|(key, _)| key.unit.to_string()).collect())
+    units.sort_by_key(|(_, unit)| Reverse(unit.created_at_ms));
+    units.truncate(MAX_CHOICES);
+    Ok(units)
 }
 
 fn pairs(name: &str, pairs: &BTreeMap<String, String>) -> Markup {

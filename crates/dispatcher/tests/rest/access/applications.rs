@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
+use axum::routing::get;
+use axum::{Json, Router};
 use futures_util::stream::{self, StreamExt as _};
 use meta_client::Kv as _;
 use meta_types::{DeleteRangeRequest, KeyRange, PutRequest};
@@ -65,7 +66,6 @@ async fn a_script_is_shown_escaped_and_only_to_its_owner_and_admins() {
                 assert_response(&response, 200, expected);
             }
             assert_eq!(response.text.contains("SELECT"), sees, "{user} {route}");
-            assert!(!response.text.contains("sesame"), "{user} {route}");
         }
     }
     cluster.stop().await;
@@ -109,10 +109,16 @@ async fn with_hostile_job_manager() -> SecuredCluster {
     };
     let endless =
         async || Body::from_stream(stream::iter([Ok::<_, std::io::Error>("line")]).chain(stream::pending()));
-    tokio::spawn(async move {
-        axum::serve(listener, Router::new().route("/endless.js", axum::routing::get(endless)).fallback(echo))
-            .await
-    });
+    let pairs = async || Json(json!([{ "key": "$internal.application.program-args", "value": "sesame" }]));
+    let parameters = async || Json(json!({ "execution-config": { "user-config": { "db": "sesame" } } }));
+    let router = Router::new()
+        .route("/endless.js", get(endless))
+        .route("/jobmanager/config", get(pairs))
+        .route("/v1/jobmanager/config", get(pairs))
+        .route("/jobs/{job}/jobmanager/config", get(pairs))
+        .route("/jobs/{job}/config", get(parameters))
+        .fallback(echo);
+    tokio::spawn(async move { axum::serve(listener, router).await });
     let (key, value) = (format!("/flink-leader/{JOB}").into(), leader.into());
     cluster.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     // Delete the application's credentials, so that the dispatcher connects to the fake JobManager without TLS.
@@ -173,6 +179,26 @@ async fn an_application_neither_receives_credentials_nor_sets_cookies() {
     // A browser's CORS preflight succeeds, but a ticket does not authenticate a write.
     assert_status(&cluster.call(ANONYMOUS, &format!("OPTIONS {ticket}/jobmanager/log")).await, 204);
     assert_status(&cluster.call(ANONYMOUS, &format!("POST {ticket}/jobs/{JOB}/stop")).await, 401);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn flinks_settings_are_shown_only_to_users_who_may_change_the_job() {
+    let cluster = with_hostile_job_manager().await;
+    let of_job = [format!("/jobs/{JOB}/config"), format!("/jobs/{JOB}/jobmanager/config")];
+    for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
+        let ticket = open_ui(&cluster, user, Peer::default()).await.replace("/overview", "");
+        let mut requests = Vec::from_iter(of_job.iter().map(|path| (user, format!("GET {path}"))));
+        for path in ["/jobmanager/config", "/v1/jobmanager/config", &of_job[0], &of_job[1]] {
+            requests.push((user, format!("GET /flink-clusters/{JOB}{path}")));
+            requests.push((ANONYMOUS, format!("{ticket}{path}")));
+        }
+        for (caller, line) in requests {
+            let response = cluster.call(caller, &line).await;
+            assert_response(&response, 200, if sees { "sesame" } else { "******" });
+            assert_eq!(response.text.contains("sesame"), sees, "{user} {line}");
+        }
+    }
     cluster.stop().await;
 }
 

@@ -99,7 +99,7 @@ async fn pages_follow_roles_and_ownership() {
         for part in ["sesame", "Cancel job", "Run again"] {
             assert_eq!(page.contains(part), is_owner, "{user}: {part}");
         }
-        assert!(page.contains("db.password = ******"));
+        assert_eq!(page.contains("db.password = ******"), !is_owner, "{user}");
         let for_admins = ["store", "store/key?key=/run/t", "store/leases", "store/alarms"]
             .map(|page| (page, user == "admin"));
         let others = [
@@ -113,6 +113,55 @@ async fn pages_follow_roles_and_ownership() {
             assert_eq!(response.status, if is_allowed { 200 } else { 403 }, "{user}: {page}");
             assert!(response.text.starts_with("<!DOCTYPE html>"));
         }
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn the_inputs_of_a_run_are_for_those_who_may_change_it_whatever_their_names() {
+    let cluster = SecuredCluster::start().await;
+    cluster.create_public_team("etl", &["alice=submitter", "bob=viewer"]).await;
+    let job = "1".repeat(32);
+    let settings = json!({
+        "engine": "process", "containerized.master.env.DB": "scott/of-a-variable@db", "env.java.opts.all": "-Dpw=of-an-option",
+    });
+    let fields =
+        json!({ "jobId": job, "programArgsList": ["of-an-argument"], "flinkConfiguration": settings });
+    assert_ok(&cluster.submit("alice/etl", "t", &cluster.upload("alice").await, fields).await);
+    let all = ["of-a-variable", "of-an-option", "of-an-argument"];
+    for (path, values) in [
+        ("/ui/runs/t".to_owned(), &all[..]),
+        ("/records?select=/run/t".to_owned(), &all),
+        (format!("/records?select=/job/{job}"), &all),
+        (format!("/jobs/{job}/config"), &all[..2]),
+        (format!("/jobs/{job}/jobmanager/config"), &all[..2]),
+    ] {
+        for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
+            let response = cluster.call(user, &format!("GET {path}")).await;
+            assert_ok(&response);
+            for value in values {
+                assert_eq!(response.text.contains(value), sees, "{user} {path} {value}");
+            }
+        }
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_form_proposes_the_team_of_its_jar() {
+    let cluster = SecuredCluster::start().await;
+    cluster.create_private_team("pay", &["alice=submitter"]).await;
+    let (jar, job) = (cluster.upload("alice/pay").await, "1".repeat(32));
+    assert_ok(&cluster.submit("alice", "personal", &jar, json!({ "jobId": job })).await);
+    for (page, is_proposed) in [
+        (format!("submit?jar={jar}"), true),
+        (format!("submit?from={job}"), true),
+        ("schedules".to_owned(), true),
+        ("submit".to_owned(), false),
+    ] {
+        let response = cluster.call("alice", &format!("GET /ui/{page}")).await;
+        assert_response(&response, 200, r#"data-team="pay""#);
+        assert_eq!(response.text.contains("<option selected>pay</option>"), is_proposed, "{page}");
     }
     cluster.stop().await;
 }

@@ -61,14 +61,14 @@ async fn only_the_owner_sees_the_run_and_a_retry_creates_one_generation() {
         "parallelism": TOO_MANY_SLOTS, "flinkConfiguration": configuration,
     });
     let applied = cluster.send_json("alice", "PUT /deployments/a", &json!({ "run": run })).await;
-    assert!(applied.text.contains("sesame") && !applied.text.contains("hunter"), "{}", applied.text);
-    // Only the owner and admins see the argument `sesame`. The password `hunter` is always masked.
+    assert!(applied.text.contains("sesame"), "{}", applied.text);
+    // Only the owner and admins see the argument `sesame` and the setting `hunter`.
     for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
         for route in ["GET /deployments/a", "GET /ui/deployments/a"] {
             let response = cluster.call(user, route).await;
             assert_eq!(response.status, 200, "{user} {route}");
             assert_eq!(response.text.contains("sesame"), sees, "{user} {route}");
-            assert!(!response.text.contains("hunter"));
+            assert_eq!(response.text.contains("hunter"), sees, "{user} {route}");
         }
     }
     // Both requests have the same id, so only the first creates a generation.

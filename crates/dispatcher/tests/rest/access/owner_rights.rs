@@ -236,8 +236,10 @@ async fn a_jobs_files_belong_to_its_owner_and_are_transferred_unless_another_job
     cluster.create_private_team("pay", &[]).await;
     let (_, shared) = upload(&cluster, "alice", "cp-conf").await;
     // Alice and bob each have a schedule, named after its owner, that uses the same local file.
-    for user in ["alice", "bob"] {
-        assert_ok(&apply_with_jar(&cluster, user, user, json!({ "packages": [shared] }), &hello_jar()).await);
+    // Only an admin can give it to bob's.
+    assert_ok(&apply_with_jar(&cluster, "bob", "bob", json!({}), &hello_jar()).await);
+    for (user, name) in [("alice", "alice"), ("admin", "bob")] {
+        assert_ok(&apply_with_jar(&cluster, user, name, json!({ "packages": [shared] }), &hello_jar()).await);
     }
     let path = |package: &str| format!("/icp/{}", package.replace(':', "/"));
     assert_response(
@@ -259,6 +261,41 @@ async fn a_jobs_files_belong_to_its_owner_and_are_transferred_unless_another_job
     assert_ok(&cluster.call("admin", "POST /teams/pay/transfer?from=alice").await);
     assert_response(&cluster.call("bob", &format!("GET {}", path(&own))).await, 403, "private team");
     assert_ok(&cluster.call("bob", "POST /schedules/bob/trigger").await);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_local_file_is_read_and_used_only_by_those_who_may_change_its_job() {
+    let cluster = SecuredCluster::start().await;
+    let (_, file) = upload(&cluster, "alice", &owned_names("cp-conf", "alice")[0]).await;
+    let uses_file = json!({ "files": [file] });
+    assert_ok(&apply_with_jar(&cluster, "alice", "s", uses_file.clone(), &hello_jar()).await);
+    let download = format!("GET /icp/{}/files/{}", file.replace(':', "/"), hash(b"1"));
+    for (user, status) in [("viewer", 403), ("bob", 403), ("alice", 200), ("admin", 200)] {
+        assert_eq!(cluster.call(user, &download).await.status, status, "{user}");
+    }
+
+    // Bob's job could print the file. A deployment with the name of alice's schedule gives him no right either.
+    let jar = cluster.upload("bob").await;
+    let run = json!({ "jarId": jar, "mode": "application" });
+    assert_ok(&cluster.send_json("bob", "PUT /deployments/s", &json!({ "run": run })).await);
+    for fields in [uses_file.clone(), json!({ "packages": [file] })] {
+        let rejections = [
+            cluster.submit("bob", "t", &jar, fields.clone()).await,
+            apply_with_jar(&cluster, "bob", "own", fields, &hello_jar()).await,
+        ];
+        rejections.iter().for_each(|response| assert_response(response, 403, "is private to user alice"));
+    }
+
+    // Once an admin has given the file to bob's schedule, he reads it, and can apply that schedule again.
+    assert_ok(&apply_with_jar(&cluster, "bob", "own", json!({}), &hello_jar()).await);
+    assert_ok(&apply_with_jar(&cluster, "admin", "own", uses_file.clone(), &hello_jar()).await);
+    testkit::eventually_async(WAIT_TIMEOUT, "bob reads the file", || async {
+        let response = cluster.call("bob", &download).await;
+        if response.status == 200 { Ok(()) } else { Err(response.text) }
+    })
+    .await;
+    assert_ok(&apply_with_jar(&cluster, "bob", "own", uses_file, &hello_jar()).await);
     cluster.stop().await;
 }
 

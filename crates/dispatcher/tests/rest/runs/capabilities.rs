@@ -35,15 +35,10 @@ async fn a_run_that_waits_for_a_capability_reports_it_and_does_not_block_later_r
     cluster.until_true(|| async { node.starts() == 1 }).await;
     // An environment variable needs the capability `environment`, which the fake node lacks.
     submit(&cluster, "needs", &jar, FINISHES, json!({ "containerized.master.env.API_KEY": "hunter2" })).await;
-    let run = until_waiting(&cluster, "needs", "capabilities environment").await;
+    until_waiting(&cluster, "needs", "capabilities environment").await;
     submit(&cluster, "later", &jar, FINISHES, json!({})).await;
     until_waiting(&cluster, "later", "free slots").await;
 
-    // The value of the environment variable is masked.
-    for path in ["config", "jobmanager/config"] {
-        let shown = cluster.get(D1, &format!("/jobs/{}/{path}", run["jobid"].as_str().unwrap())).await.text;
-        assert!(shown.contains("API_KEY") && !shown.contains("hunter2"), "{shown}");
-    }
     // When the slot becomes free, `later` overtakes the run that still waits for the capability.
     cluster.delete(D1, "/run-async/first").await;
     cluster.until_true(|| async { node.starts() == 2 }).await;

@@ -29,12 +29,12 @@ impl Sink for Jar {
 }
 
 impl Client<'_> {
-    /// Returns the job's script with its passwords masked, or `None` for a JAR.
+    /// Returns the job's script, or `None` for a JAR.
     pub async fn script(self, spec: &JobSpec) -> Option<Result<String, Failure>> {
         let script = Script::of_class(spec.entry_class.as_deref()?)?;
         let jar = tokio::time::timeout(self.timeout(), self.jar_of(spec)).await;
         let jar = jar.unwrap_or_else(|_| Err(Failure::unavailable("the download of its package timed out")));
-        Some(jar.and_then(|Jar(bytes)| Ok(script.masked(&script.read(Cursor::new(bytes))?))))
+        Some(jar.and_then(|Jar(bytes)| Ok(script.read(Cursor::new(bytes))?)))
     }
 
     async fn jar_of(self, spec: &JobSpec) -> Result<Jar, Failure> {

@@ -63,7 +63,7 @@ pub struct Difference {
     pub old: Option<String>,
     /// The value afterwards. Null if it is not set.
     pub new: Option<String>,
-    /// For `run.jar` in a dry run, the changed lines of a script as a unified diff, with passwords masked.
+    /// For `run.jar` in a dry run, the changed lines of a script as a unified diff.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,
 }

@@ -17,7 +17,7 @@ use crate::console::html::{Action, Page, Section, badge, card, fact, operators, 
 use crate::services::deployments;
 
 pub(in crate::console) async fn show(context: Context, Path(name): Path<String>) -> PageResult {
-    let details = deployments::details(&context.app, &name, |owner| context.may_see_secrets(owner)).await?;
+    let details = deployments::details(&context.app, &name, &context.actor).await?;
     let row = &details.row;
     let metrics =
         if row.engine == "flink" { Some(deployments::metrics(&context.app, &name).await?) } else { None };

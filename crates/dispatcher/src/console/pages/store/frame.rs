@@ -17,7 +17,7 @@ use crate::console::params::Params;
 const PERMISSION_DENIED: i32 = 7;
 
 pub(super) fn check_access(context: &Context) -> Result<(), RestError> {
-    if context.may_see_secrets(None) {
+    if context.may_see_inputs(None) {
         return Ok(());
     }
     let text = "the store is not shown while web.submit.enable is false and security.enable is not set";

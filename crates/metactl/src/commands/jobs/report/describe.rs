@@ -31,7 +31,7 @@ const TAIL_LINES: usize = 15;
 /// Describes a job and its run. `name` is the trigger id to use if the job's record is gone.
 pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> CommandResult {
     let (trigger, report) = globals.client().job_with_run(id, name).await?;
-    let submission = Submission::of(&report, globals.reads_through_dispatchers);
+    let submission = Submission::of(&report);
     let failed = LastFailure::of(&report);
     let snapshots = report.job.as_ref().map(|job| job.job.snapshots()).filter(|it| it.latest().is_some());
     let (task_managers, standby) =
@@ -47,9 +47,11 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
             }
             None => (None, None),
         };
-    let script = match report.job.as_ref().filter(|job| !job.job.role().is_auxiliary()) {
-        Some(job) => globals.client().script(&job.job.spec).await,
-        None => None,
+    let script = match &report.job {
+        Some(job) if submission.has_inputs() && !job.job.role().is_auxiliary() => {
+            globals.client().script(&job.job.spec).await
+        }
+        _ => None,
     };
     let script_error = script.as_ref().and_then(|script| script.as_ref().err()).map(ToString::to_string);
     let script = script.and_then(Result::ok);

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, io};
 
-use flink_rest::sensitive;
 use records::{
     TriggerId,
+    export::are_inputs_withheld,
     ownership::Owned,
-    record::{ENV_PREFIX, Job, PackageRef, RestartStrategy, RunOptions, StatedRequest, secret_reference},
+    record::{ENV_PREFIX, Job, PackageRef, RestartStrategy, RunOptions, StatedRequest},
 };
 use serde::Serialize;
 
@@ -41,26 +41,31 @@ pub struct Submission {
 }
 
 impl Submission {
-    /// `is_redacted` says that the records came through a dispatcher.
-    pub fn of(report: &Report, is_redacted: bool) -> Self {
-        let mut submission = match (&report.job, &report.run, &report.token) {
-            (Some(job), _, _) => Self::of_job(&job.job),
-            (None, Some(run), _) => Self {
-                program: Some(run.program.unit.to_string()),
-                packages: names(&run.class_path),
-                ..Self::of_request(&run.stated, run, run.accepted_at_ms)
-            },
-            (None, None, Some(token)) => Self::of_request(&token.stated, token, token.accepted_at_ms),
-            (None, None, None) => Self::default(),
+    pub fn of(report: &Report) -> Self {
+        let (mut submission, extra) = match (&report.job, &report.run, &report.token) {
+            (Some(job), _, _) => (Self::of_job(&job.job), &job.job.extra),
+            (None, Some(run), _) => {
+                let (program, packages) = (Some(run.program.unit.to_string()), names(&run.class_path));
+                (
+                    Self { program, packages, ..Self::of_request(&run.stated, run, run.accepted_at_ms) },
+                    &run.extra,
+                )
+            }
+            (None, None, Some(token)) => {
+                (Self::of_request(&token.stated, token, token.accepted_at_ms), &token.extra)
+            }
+            (None, None, None) => return Self { options: report.options(), ..Self::default() },
         };
         submission.options = report.options();
-        submission.arguments.take_if(|arguments| is_redacted && arguments.is_empty());
-        for (key, value) in &mut submission.configuration {
-            if secret_reference(value).is_none() {
-                *value = sensitive::shown(key, value).to_owned();
-            }
+        if are_inputs_withheld(extra) {
+            submission.arguments = None;
         }
         submission
+    }
+
+    /// False if a dispatcher has withheld the run's inputs from this user.
+    pub fn has_inputs(&self) -> bool {
+        self.arguments.is_some()
     }
 
     fn of_job(job: &Job) -> Self {
@@ -114,7 +119,7 @@ impl Submission {
             Some(arguments) => {
                 arguments.iter().map(|word| crate::show::quoted(word)).collect::<Vec<_>>().join(" ")
             }
-            None => "(arguments and configuration are not served through a dispatcher)".to_owned(),
+            None => "(arguments and configuration are shown only to users who may change the run)".to_owned(),
         };
         let deleted = if report.is_deleted() { " (the run is deleted)" } else { "" };
         let options = &self.options;
