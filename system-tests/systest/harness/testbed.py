@@ -100,7 +100,7 @@ class Testbed:
         code, output = until("the node's directory is free", lambda: "is in use" not in (done := deployment.ctl(*restore))[1] and done)
         check_quietly("the backup is restored", code == 0, output)
         self.cluster.start(PROCESSES["replica"])
-        deployment.ok("cluster", "unfreeze", "--resume")
+        deployment.ok("cluster", "unfreeze", "--resume", "--keep-tokens", "--keep-rights")
         for role in ("dispatcher", "node"):
             self.cluster.start(PROCESSES[role])
 
@@ -126,8 +126,9 @@ class Testbed:
 class SqlTestbed(Testbed):
     """Runs SQL scripts, with the connectors and functions of jobs/sql in `jar`. In the mode session, it runs applications too."""
 
-    def __init__(self, stack: ExitStack, original: Path, program: Path, scratch: Path, mode: str = "application") -> None:
-        super().__init__(stack, original, program, scratch, mode)
+    def __init__(self, stack: ExitStack, original: Path, program: Path, scratch: Path, mode: str = "application",
+                 more_node: dict[str, str] | None = None) -> None:
+        super().__init__(stack, original, program, scratch, mode, more_node=more_node)
         classes = scratch / "classes"
         factories = classes / "META-INF/services/org.apache.flink.table.factories.Factory"
         factories.parent.mkdir(parents=True)
