@@ -1,5 +1,6 @@
 #!/bin/sh
-# Stops and disables the units when the package is removed, but not when it is upgraded. Configs, data and users stay.
+# Stops and disables the units, and deletes the AppArmor profile, when the package is removed but not when it is upgraded.
+# Configs, data and users stay.
 set -e
 
 # dpkg names the action, and rpm passes the number of versions that remain.
@@ -11,4 +12,10 @@ if [ "$1" = remove ] || [ "$1" = 0 ]; then
       rm -f "/etc/systemd/system/metastore-$unit.d/delegate-subgroup.conf"
     fi
   done
+  # An archive still needs the AppArmor profile.
+  profile=/etc/apparmor.d/metastore
+  if [ ! -f /etc/systemd/system/metastore-jobmaster.service ] && grep -qs "^# Written by Metastore's installation" "$profile"; then
+    apparmor_parser --remove "$profile" > /dev/null 2>&1 || true
+    rm -f "$profile"
+  fi
 fi

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Creates Metastore's users and directories, unless they exist, and adapts the units to the host's systemd.
-# It starts and restarts nothing.
+# Creates Metastore's users and directories, unless they exist, adapts the units to the host's systemd, and installs the
+# AppArmor profile. It starts and restarts nothing.
 # The packages run it after they are installed, and so does `metactl cluster install` for an archive.
 set -e
 
@@ -39,6 +39,31 @@ for role in dispatcher jobmaster; do
     rm -f "$drop_in"
   fi
 done
+
+# Prints the AppArmor profile, with the real path of an archive's metastored.
+shipped_profile() {
+  case $0 in
+    *prepare-host.sh)
+      archive=$(cd "$(dirname "$0")/.." && pwd -P)
+      sed "s|/opt/metastore|$(printf %s "${archive%/.staged}" | sed 's/[|&\\]/\\&/g')|" "$(dirname "$0")/apparmor.profile"
+      ;;
+    *) cat /usr/share/metastore/apparmor.profile ;;
+  esac
+}
+
+# A profile that the host cannot parse would fail its apparmor.service. An operator's own file of this name stays.
+installed=/etc/apparmor.d/metastore
+if [ ! -e "$installed" ] || grep -q "^# Written by Metastore's installation" "$installed"; then
+  if profile=$(shipped_profile 2> /dev/null) &&
+    printf '%s\n' "$profile" | apparmor_parser --skip-kernel-load --skip-cache > /dev/null 2>&1; then
+    (umask 022 && printf '%s\n' "$profile" > "$installed")
+    if aa-enabled --quiet 2> /dev/null && ! apparmor_parser --replace --skip-cache "$installed"; then
+      echo "warning: failed to load $installed, so jobs may get no user namespaces" >&2
+    fi
+  else
+    rm -f "$installed"
+  fi
+fi
 
 if [ -d /run/systemd/system ]; then
   systemctl --system daemon-reload > /dev/null || true

@@ -101,10 +101,13 @@ fn install_files(archive: &Path, tree: &Path) -> anyhow::Result<()> {
     }
     for unit in list(&archive.join("systemd"))? {
         let name = unit.file_name().unwrap_or_default().to_string_lossy();
-        let text = fs::read_to_string(&unit)?.replace("/opt/metastore/bin", "/usr/bin");
+        let shipped = fs::read_to_string(&unit)?;
+        let text = shipped.replace("/opt/metastore/bin", "/usr/bin");
         let text = text.replace("/opt/metastore", "/usr/share/doc/metastore");
         match &*name {
             "needrestart.conf" => write_file(&tree.join(NEEDRESTART_CONF), &text)?,
+            // Not in /etc/apparmor.d: `prepare-host.sh` copies it there if the host can parse it.
+            "apparmor.profile" => write_file(&share.join("metastore").join(&*name), &shipped)?,
             _ if name.starts_with("metastore-") => {
                 write_file(&tree.join("usr/lib/systemd/system").join(&*name), &text)?
             }

@@ -1,6 +1,7 @@
-//! Tests what the repository ships: generated files, the example JAR, the systemd units and the binaries' features.
-//! Also tests the time limits of tests and of CI, and the result of CI.
+//! Tests what the repository ships: generated files, the example JAR, the systemd units, the AppArmor profile and the
+//! binaries' features. Also tests the time limits of tests and of CI, and the result of CI.
 
+mod apparmor;
 mod ci_result;
 mod features;
 mod generated;
