@@ -11,8 +11,9 @@ process_kit::config! {
     /// What a job may see and do on its node.
     pub struct SandboxConfig {
         /// Whether jobs run in a sandbox, with a clean environment and without access to the node's files: "auto" (with
-        /// security.enable, as far as the host allows), "required" (always; the node does not start if the host allows
-        /// only part of it), "confined" (always; the node does not start if jobs could open its keys) or "off".
+        /// security.enable, as far as the host allows; the node takes no jobs if they could open its keys), "required"
+        /// (always; the node does not start if the host allows only part of it), "confined" (always; the node does not
+        /// start if jobs could open its keys) or "off".
         "job.sandbox.mode" => mode: String = "auto".to_owned(),
         /// The user that sandboxed jobs run as if the node runs as root: a name, or UID:GID.
         "job.sandbox.user" => user: String = "nobody".to_owned(),
@@ -83,6 +84,8 @@ pub struct SandboxState {
     pub(crate) level: Option<Level>,
     /// Why jobs are not fully isolated although they should be, and the remedy.
     pub(crate) warning: Option<String>,
+    /// Why the node takes no jobs, and the remedy, as the text of [`records::record::Fault::SANDBOX`].
+    pub(crate) fault: Option<String>,
 }
 
 /// The mechanisms of a sandbox. Every level also cleans the environment and drops all privileges.

@@ -1,6 +1,7 @@
 //! Finds the strongest sandbox that the host allows, by setting up each one in a job guard.
 //!
-//! Every attempt then requires that sandbox, so what the node reports at start holds for as long as it runs.
+//! Every attempt then requires that sandbox, so what the node reports at start holds for as long as it runs. If none hides
+//! the node's keys, the node takes no jobs. It still starts, to keep its running jobs and to serve its packages.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -11,6 +12,7 @@ use job_guard::remove::remove_tree;
 use job_guard::sandbox::Plan;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
 use process_kit::ConfigError;
+use records::record::Fault;
 use rustix::process::geteuid;
 
 use super::disk;
@@ -52,12 +54,18 @@ pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<Sandbox
         }
     } else {
         let off = "job.sandbox.mode is off, so jobs can read the node's keys and environment";
-        SandboxState { level: None, warning: options.host.security.enable.then(|| off.to_owned()) }
+        SandboxState {
+            warning: options.host.security.enable.then(|| off.to_owned()),
+            ..SandboxState::default()
+        }
     };
     match (&state.warning, &state.level) {
         (Some(warning), _) => tracing::warn!("jobs are not fully isolated: {warning}"),
         (None, Some(level)) => tracing::info!(user = level.account.name, "jobs run in a sandbox"),
         (None, None) => {}
+    }
+    if let Some(text) = &state.fault {
+        tracing::error!(fault = %Fault::SANDBOX, "this node {text}");
     }
     Ok(state)
 }
@@ -67,9 +75,15 @@ pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<Sandbox
 pub(super) fn close_to_others(options: &NodeOptions, work_dir: &Path) {
     let is_closed = match &options.sandbox.level {
         Some(level) => level.has_own_root || !level.changes_user,
-        None => options.host.security.enable,
+        None => options.host.security.enable || !options.insecure,
     };
-    if is_closed && let Err(error) = fs::set_permissions(work_dir, Permissions::from_mode(0o700)) {
+    // A sticky directory, such as /tmp, is shared on purpose.
+    let is_shared =
+        work_dir.metadata().is_ok_and(|metadata| metadata.permissions().mode() & libc::S_ISVTX != 0);
+    if is_closed
+        && !is_shared
+        && let Err(error) = fs::set_permissions(work_dir, Permissions::from_mode(0o700))
+    {
         tracing::warn!(%error, "failed to close work-dir to other accounts, which may read the packages");
     }
 }
@@ -91,11 +105,7 @@ async fn strongest(options: &NodeOptions, top: &Path) -> Result<SandboxState, No
     let mut failures: Vec<String> = Vec::new();
     for level in levels(options)? {
         match probe(options, &level, top).await? {
-            Ok(()) if failures.is_empty() => return Ok(SandboxState { level: Some(level), warning: None }),
-            Ok(()) => {
-                let warning = format!("{} ({})", exposure(&level), failures.join("; "));
-                return Ok(SandboxState { level: Some(level), warning: Some(warning) });
-            }
+            Ok(()) => return Ok(state_at(level, &failures)),
             Err(reason) if failures.contains(&reason) => {}
             Err(reason) => failures.push(reason),
         }
@@ -109,6 +119,19 @@ async fn strongest(options: &NodeOptions, top: &Path) -> Result<SandboxState, No
         failures.join("; ")
     );
     Err(ConfigError::invalid("job.sandbox.mode", text).into())
+}
+
+/// `failures` are the reasons why the host allows no stronger level.
+fn state_at(level: Level, failures: &[String]) -> SandboxState {
+    let causes = failures.join("; ");
+    let warning = (!failures.is_empty()).then(|| format!("{} ({causes})", exposure(&level)));
+    let fault = (!level.confines()).then(|| {
+        format!(
+            "has no sandbox that hides the cluster's keys, and takes no jobs: {causes}. Allow user namespaces or enable \
+             Landlock there, and restart the node; or set job.sandbox.mode = \"off\" to let jobs read the keys"
+        )
+    });
+    SandboxState { level: Some(level), warning, fault }
 }
 
 /// Returns the levels that `job.sandbox.mode` accepts, strongest first.
@@ -145,8 +168,8 @@ fn exposure(level: &Level) -> String {
              processes, can use its Unix sockets, and can change the modes of its files; allow user namespaces"
         ),
         (false, false) => format!(
-            "jobs run as the node's user {user} without a mount namespace, so they can read its keys and each other's \
-             files; allow user namespaces, or run the node as root with a job.sandbox.user"
+            "jobs would run as the node's user {user} and could read its keys, so it starts none; allow user namespaces, \
+             enable Landlock, or run the node as root with a job.sandbox.user"
         ),
     }
 }
@@ -167,7 +190,7 @@ async fn probe(options: &NodeOptions, level: &Level, top: &Path) -> Result<Resul
         }
         plan => {
             let plan = Plan { is_probe: true, ..plan.map_err(failed)? };
-            let sandbox = SandboxState { level: Some(level.clone()), warning: None };
+            let sandbox = SandboxState { level: Some(level.clone()), ..SandboxState::default() };
             run(&NodeOptions { sandbox, ..options.clone() }, &dir, &spec, &plan).await.map_err(failed)?
         }
     };

@@ -7,6 +7,9 @@
 
 use jobmaster::{Node, NodeOptions};
 use process_kit::Shutdown;
+use records::health::{Observed, odd_hosts};
+use records::keys::JobKey;
+use records::{Scope, View};
 use testkit::pki::TestPki;
 use tls_kit::Role;
 
@@ -119,7 +122,7 @@ async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_without_namespaces_and_landlock_gets_a_warning_or_an_error() {
+async fn a_host_without_namespaces_and_landlock_runs_jobs_only_if_the_sandbox_is_off() {
     if !runs_in_child_as(&[NodeUser::Unprivileged]) {
         return;
     }
@@ -141,12 +144,27 @@ async fn a_host_without_namespaces_and_landlock_gets_a_warning_or_an_error() {
 
     let (node, program) = host.start(without_namespaces("auto")).await;
     let warning = host.warning().await.unwrap();
-    assert!(warning.contains("can read its keys") && warning.contains("allow user namespaces"), "{warning}");
-    host.check(&node, &program, &prelude(), &ALWAYS_ALLOWED, &ALWAYS_DENIED).await;
+    assert!(
+        warning.contains("could read its keys") && warning.contains("allow user namespaces"),
+        "{warning}"
+    );
+    // The node names the remedy, and gets no job.
+    let view = host.cluster.view(Scope::nodes()).await;
+    let reasons = odd_hosts(&Observed::default(), &view).unwrap();
+    let has_remedy =
+        |text: &str| text.starts_with("node a has no sandbox") && text.contains("enable Landlock");
+    assert!(matches!(&reasons[..], [reason] if has_remedy(&reason.text)), "{reasons:?}");
+    let job = host.submit(&program, "echo started").await;
+    let is_waiting = |view: &View| {
+        let reason = view.get(&JobKey::new(&job)).unwrap().and_then(|job| job.value.waiting);
+        reason.is_some_and(|reason| reason.contains("node a has no sandbox"))
+    };
+    host.cluster.until_true("the job waits", Scope::jobs(), is_waiting).await;
     node.stop().await;
 
     let node = host.cluster.node_with(secured(&host, &pki, "off")).await;
     assert!(host.warning().await.unwrap().contains("job.sandbox.mode is off"));
+    assert_eq!(host.output(&node, &job).await, "started");
     node.stop().await;
 
     // Without `security.enable`, the mode `auto` uses no sandbox and gives no warning.

@@ -139,6 +139,9 @@ impl Server {
 
     /// Returns the fault for which the node cannot start a job of this shape, as a sentence.
     pub fn fault_for(&self, shape: &Shape) -> Option<String> {
+        if let Some(text) = self.failed_tests.get(Fault::SANDBOX.as_str()) {
+            return Some(format!("node {} {text}", self.id.node));
+        }
         match &self.disk_problem {
             Some(problem) => Some(format!("node {} cannot store the job's files: {problem}", self.id.node)),
             None => self.failed_test_of(shape).filter(|_| !shape.has_own_java),
@@ -156,7 +159,8 @@ impl Server {
 
     /// True if its free slots are of no use to jobs of engine `process`.
     pub fn offers_no_slots(&self) -> bool {
-        self.is_closed || self.disk_problem.is_some() || self.failed_tests.contains_key(Fault::JAVA.as_str())
+        let has_failed = |fault: Fault| self.failed_tests.contains_key(fault.as_str());
+        self.is_closed || self.disk_problem.is_some() || has_failed(Fault::JAVA) || has_failed(Fault::SANDBOX)
     }
 
     /// True if the node would take the job once it is idle.

@@ -15,6 +15,8 @@ impl Fault {
     pub const JAVA: Self = Self::named("java");
     /// `bin/flink`, which submits jobs to a session cluster, does not start.
     pub const FLINK_CLIENT: Self = Self::named("flink-client");
+    /// The host allows no sandbox that hides the keys of a secured cluster. The node takes no job at all.
+    pub const SANDBOX: Self = Self::named("sandbox");
     /// A dispatcher reaches none of the nodes.
     pub const NODES_UNREACHABLE: Self = Self::named("nodes-unreachable");
 
@@ -107,7 +109,11 @@ impl Node {
     pub(crate) fn failed_tests(&self, java_is_needed: bool) -> BTreeMap<String, String> {
         let mut faults = self.faults();
         let counts_java = java_is_needed || self.java.is_some();
-        faults.retain(|name, _| name.starts_with("flink-") || (name == Fault::JAVA.as_str() && counts_java));
+        faults.retain(|name, _| {
+            name.starts_with("flink-")
+                || name == Fault::SANDBOX.as_str()
+                || (name == Fault::JAVA.as_str() && counts_java)
+        });
         faults
     }
 

@@ -181,3 +181,23 @@ fn a_job_waits_while_the_disk_of_the_only_node_is_full() {
     set_disk_problem(&cluster, None);
     assert_eq!(next_node(&mut cluster, &id), "0");
 }
+
+#[test]
+fn a_node_without_a_sandbox_gets_no_job_and_claims_none() {
+    let mut cluster = with_slots(&[1]);
+    let id = cluster.submit("u", Slots(1), json!({}));
+    // A dispatcher of 0.6.0 ignores the fault, and places the job.
+    cluster.now_ms += 1000;
+    for dispatcher in 0..2 {
+        cluster.run_scheduler(dispatcher, &cluster.world.view());
+    }
+    set_fault(&cluster, "0", &Fault::SANDBOX, Some("has no sandbox"));
+    let server = &cluster.nodes["0"];
+    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
+    assert_eq!(&*rejection.text, "node 0 has no sandbox");
+    assert!((0..5).all(|_| cluster.tick().is_empty()));
+    let reason = "no working node can take the job: node 0 has no sandbox";
+    assert_eq!(cluster.record(&id).waiting.as_deref(), Some(reason));
+    set_fault(&cluster, "0", &Fault::SANDBOX, None);
+    assert_eq!(next_node(&mut cluster, &id), "0");
+}
