@@ -15,6 +15,7 @@ mod empty_flags;
 mod errors;
 mod exit;
 mod help;
+mod private;
 mod show;
 mod signals;
 mod store;

@@ -25,7 +25,7 @@ impl Stub {
             Some(digests) => digests,
             None => blake3::Hasher::new().update_reader(File::open(jar).ok()?).ok()?.finalize().to_string(),
         };
-        let directory = TempDir::new().ok()?;
+        let directory = crate::private::temp_dir().ok()?;
         let path = directory.path().join(name);
         jar::write_manifest_only([("program-class", info.entry_classes.join(",").as_str())], &path).ok()?;
         Some(Self { path, digests, _directory: directory })

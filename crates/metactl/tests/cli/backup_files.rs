@@ -64,6 +64,7 @@ fn a_stored_backup_is_restored_with_its_file_modes() {
     // A restore adds a billion to the revision, so the new revision starts with these digits.
     assert!(result.code == 0 && result.stdout.contains("begins at revision 10000000"), "{result:?}");
     assert!(result.stderr.trim_end().ends_with("metactl cluster unfreeze"), "{result:?}");
+    assert_eq!([&work, &data].map(|dir| dir.metadata().unwrap().permissions().mode() & 0o777), [0o700; 2]);
     let package = work.join("icp/lib/1.0");
     let mode = |path| package.join(path).metadata().unwrap().permissions().mode() & 0o777;
     assert_eq!(["a.jar", "bin/run", "logs"].map(mode), [0o444, 0o555, 0o555]);

@@ -168,6 +168,7 @@ async fn an_exported_package_is_imported_with_the_same_digest() {
     let archive = cluster.dir.path().join("lib.tar").display().to_string();
     let printed = cluster.ok(&format!("icp export lib:1.0 {archive}")).await;
     assert_eq!(printed, format!("lib:1.0: 2 files, 6 bytes, in {archive}\n"));
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&std::fs::metadata(&archive).unwrap()) & 0o777, 0o600);
     cluster.exits(&format!("icp export lib:1.0 {archive}"), exit::USAGE, "already exists").await;
     cluster
         .exits(&format!("icp export lib:9.0 {archive}-9"), exit::NOT_FOUND, "there is no package lib:9.0")

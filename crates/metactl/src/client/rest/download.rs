@@ -56,7 +56,7 @@ impl Sink for LocalFile<'_> {
 impl Dispatchers {
     /// Like [`Self::download_into`], for a local file.
     pub async fn download(&self, file: &PackageFile<'_>, to: &Path) -> Result<(), Failure> {
-        let local = File::create(to).map_err(|error| Failure::of_file(to, error))?;
+        let local = crate::private::create_file(to).map_err(|error| Failure::of_file(to, error))?;
         self.download_into(file, &mut LocalFile(local, to)).await
     }
 

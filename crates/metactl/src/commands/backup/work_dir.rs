@@ -4,9 +4,9 @@
 //! restart. An interrupted restore leaves only complete packages, and can be repeated.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io,
-    os::unix::fs::{MetadataExt as _, lchown},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown},
     path::Path,
 };
 
@@ -41,6 +41,12 @@ pub fn restore(backup: &Reader, work_dir: &Path) -> Result<(), Failure> {
     let existing = created.last().and_then(|dir| dir.parent()).unwrap_or(work_dir);
     let owner = existing.metadata().map_err(at(existing))?;
     fs::create_dir_all(work_dir).map_err(at(work_dir))?;
+    // A node that has used the directory has chosen its mode, which its jobs may depend on.
+    if !work_dir.join(LOCK).exists()
+        && let Err(error) = fs::set_permissions(work_dir, Permissions::from_mode(0o700))
+    {
+        eprintln!("warning: failed to close {} to other accounts: {error}", work_dir.display());
+    }
     let _lock = lock(work_dir)?;
     let store = PackageStore::open(work_dir, StoreOptions { min_free_bytes: 0 }).map_err(at(work_dir))?;
     let restored = packages.iter().try_for_each(|package| {

@@ -16,7 +16,7 @@ use tonic::metadata::MetadataValue;
 use crate::{
     cli::Globals,
     exit::{CommandResult, Failure},
-    show,
+    private, show,
     store::Store,
 };
 
@@ -38,7 +38,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Snapshot {
     /// Save a consistent snapshot to a file while the store keeps serving.
     Save {
-        /// File to write. It appears only once the snapshot is complete and verified.
+        /// File to write, with mode 0600. It appears only once the snapshot is complete and verified.
         file: PathBuf,
         /// File format [default: native, or etcd if the server is etcd]
         #[arg(long)]
@@ -111,7 +111,7 @@ pub struct ReplicaFlags {
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
     /// Amount to add to the snapshot's revision, so that it exceeds any that clients have seen
-    /// [default: 1000000000, or none for etcd's data without node, package, run or job records]
+    /// [default: 1000000000, or none for etcd's data without Metastore's own records]
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<i64>,
 }
@@ -132,7 +132,7 @@ async fn save(globals: &Globals, file: &Path, format: Option<Format>) -> Command
     unfinished.push(".part");
     let unfinished = PathBuf::from(unfinished);
     let failed = |error: std::io::Error| Failure::of_file(&unfinished, error);
-    let mut out = File::create(&unfinished).map_err(failed)?;
+    let mut out = private::create_file(&unfinished).map_err(failed)?;
     let received = receive(&store, format, &mut out, &unfinished).await;
     if let Err(failure) = received.and_then(|()| out.sync_all().map_err(failed)) {
         // Remove the partial file. A failure to do so matters less than the original error.

@@ -95,7 +95,8 @@ fn files_of_archive(root: &Path, named: &Path) -> Result<Vec<(PathBuf, PathBuf)>
 
 /// Unpacks an archive without its top directory. The system's tar detects the compression.
 pub(super) fn unpack(archive: &Path) -> Result<TempDir, Failure> {
-    let directory = tempfile::tempdir().map_err(|error| Failure::of_file(&std::env::temp_dir(), error))?;
+    let directory =
+        crate::private::temp_dir().map_err(|error| Failure::of_file(&std::env::temp_dir(), error))?;
     let mut tar = Command::new("tar");
     tar.args(["--strip-components=1", "--no-same-owner", "-xpf"])
         .arg(archive)

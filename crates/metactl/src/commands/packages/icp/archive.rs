@@ -14,6 +14,7 @@ use tar::EntryType;
 
 use crate::client::packages::{Content, ListedFile};
 use crate::exit::Failure;
+use crate::private;
 
 /// Name of the first entry.
 const LIST: &str = "package.json";
@@ -68,7 +69,7 @@ impl Writer {
         let mut name = target.as_os_str().to_owned();
         name.push(".partial");
         let partial = PathBuf::from(name);
-        let file = File::create(&partial).map_err(|error| Failure::of_file(&partial, error))?;
+        let file = private::create_file(&partial).map_err(|error| Failure::of_file(&partial, error))?;
         let mut writer = Self { builder: Some(tar::Builder::new(file)), partial, target: target.to_owned() };
         let text = serde_json::to_vec_pretty(list).expect("the file list serializes to JSON");
         writer.append(LIST, (EntryType::Regular, 0o644), text.len() as u64, text.as_slice())?;

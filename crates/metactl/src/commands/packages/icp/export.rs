@@ -67,7 +67,7 @@ impl Export {
         digest: &str,
         manifest: &Manifest,
     ) -> Result<(), Failure> {
-        let spool = tempfile::tempdir()?;
+        let spool = crate::private::temp_dir()?;
         let at = spool.path().join("file");
         let listed: Vec<ListedFile> = manifest.files.iter().map(|file| listed(file, &at)).collect();
         let content = Content { files: listed.clone(), directories: manifest.directories() };

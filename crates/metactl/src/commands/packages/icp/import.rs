@@ -32,7 +32,7 @@ pub struct Import {
 
 impl Import {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let spool = tempfile::tempdir()?;
+        let spool = crate::private::temp_dir()?;
         let list = archive::unpack(&self.file, spool.path())?;
         let unit = match self.unit {
             Some(unit) => unit,
