@@ -2,20 +2,37 @@
 //!
 //! The restored run and job records are as old as the snapshot. Until an operator has reviewed them and unfreezes the
 //! cluster, no process can register, so nothing is placed, adopted or garbage collected.
+//!
+//! The restored rights are as old. So a frozen cluster accepts no token of the snapshot and no login, and serves only
+//! admins and the scrapes of metrics.
 
-use meta_client::Stored;
+use meta_client::{Stored, TypedKey as _};
 
 use crate::jobs::{self, Cancel, CancelResponse, Ending, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
 pub use crate::nodes::freeze::refuse_if_frozen;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{ExitClass, Frozen, Job, JobState};
-use crate::refusal::Rejection;
+use crate::record::{ExitClass, Frozen, Job, JobState, Token};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the freeze marker, if there is a readable one. Scope: every [`FrozenKey`].
 pub fn frozen(view: &View) -> Result<Option<(FrozenKey, Stored<Frozen>)>, Rejection> {
     Ok(view.all::<FrozenKey>()?.into_iter().next())
+}
+
+/// True if the cluster is frozen, and the token is older than the restore. Scope: every [`FrozenKey`].
+pub fn is_restored(view: &View, token: &Stored<Token>) -> bool {
+    view.snapshot().scan(FrozenKey::PREFIX.as_bytes()).any(|marker| token.mod_revision < marker.mod_revision)
+}
+
+/// The error for a token that [`is_restored`].
+pub fn restored_token() -> Rejection {
+    Rejection::new(
+        Class::Frozen,
+        "the cluster was restored and is frozen, and accepts no token from before the restore: an admin with a client \
+         certificate runs metactl cluster unfreeze, with --keep-tokens or --revoke-tokens",
+    )
 }
 
 /// Deletes the freeze markers, so that processes can register. Scope: every [`FrozenKey`].

@@ -14,7 +14,7 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `private_files`, `logins`, `teams` |
+//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `inheritance`, `private_files`, `logins`, `teams` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
 //! | jobs | `scaling`, `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
@@ -37,6 +37,7 @@ pub mod frozen;
 pub mod health;
 pub mod history;
 pub mod index;
+pub mod inheritance;
 pub mod invariants;
 pub mod jobs;
 pub mod keys;
@@ -53,9 +54,9 @@ pub mod ownership;
 pub mod packages;
 pub mod parsed;
 pub mod plan;
-pub mod progress;
 #[doc(hidden)]
 pub mod private_files;
+pub mod progress;
 pub mod pruning;
 pub mod quotas;
 mod rank;

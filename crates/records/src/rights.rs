@@ -42,13 +42,21 @@ pub fn scope() -> Scope {
 
 /// Lists every right that an admin can withdraw, but for sessions and certificates.
 pub fn list(view: &View, now_ms: u64) -> Result<Vec<Right>, Rejection> {
+    let valid = tokens::list(view)?.into_iter().filter(|(_, token)| !token.is_expired(now_ms));
+    let of_tokens = valid.map(|(key, token)| Right {
+        right: format!("{} with token {}", token.role, key.id),
+        holder: token.value.name,
+        withdraw: "token revoke",
+    });
+    Ok(of_tokens.chain(besides_tokens(view)?).collect())
+}
+
+/// Lists the rights of single sign-on, of teams, and to the secrets and packages of others.
+pub fn besides_tokens(view: &View) -> Result<Vec<Right>, Rejection> {
     let mut rights = Vec::new();
     let mut add = |holder: &str, right: String, withdraw| {
         rights.push(Right { holder: holder.to_owned(), right, withdraw })
     };
-    for (key, token) in tokens::list(view)?.iter().filter(|(_, token)| !token.is_expired(now_ms)) {
-        add(&token.name, format!("{} with token {}", token.role, key.id), "token revoke");
-    }
     if let Some(provider) = view.readable(&provider_key())? {
         add(&provider.settings.issuer, "signs people in".to_owned(), "sso disconnect");
         for (group, role) in &provider.settings.roles {

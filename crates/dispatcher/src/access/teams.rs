@@ -5,7 +5,8 @@ use flink_rest::RestError;
 use http::StatusCode;
 use http::request::Parts;
 use records::audience::Audience;
-use records::keys::{DeploymentKey, NameKey, ScheduleKey, SecretKey, TeamKey, UnitKey};
+use records::frozen::refuse_if_frozen;
+use records::keys::{DeploymentKey, FrozenKey, NameKey, ScheduleKey, SecretKey, TeamKey, UnitKey};
 use records::ownership::{Actor, Owned as _, OwnedKey, TeamRights, describe_owner, team_owner};
 use records::packages::is_content_named;
 use records::record::UserRole;
@@ -32,8 +33,20 @@ pub(super) async fn authorize(app: &AppState, caller: &Caller, target: &Target) 
         return Err(Denial::ended_session(&caller.name, "the user has no role and is in no team"));
     }
     caller.authorize(&actor, target.rule.access, target.query.as_deref(), &target.action)?;
+    check_unfrozen(app, caller, target).await.map_err(RestError::from)?;
     check_visible(app, &actor.audience(), target).await.map_err(RestError::from)?;
     Ok(actor)
+}
+
+/// Fails for a user below admin while the cluster is frozen, because the restored teams are not confirmed yet.
+async fn check_unfrozen(app: &AppState, caller: &Caller, target: &Target) -> Result<(), ApiError> {
+    let is_limited = caller.user_role().is_some_and(|role| role != UserRole::Admin);
+    // No dispatcher registers in a frozen cluster, and the alert about the freeze needs its scrapes.
+    if !is_limited || app.session().is_ok() || target.route.starts_with("/metrics") {
+        return Ok(());
+    }
+    // Every replica of a restored cluster starts with the marker, so a stale read cannot miss it.
+    Ok(refuse_if_frozen(&app.view(Scope::default().and_all::<FrozenKey>(), Freshness::Stale).await?)?)
 }
 
 /// Returns the caller as an actor with their rights in the teams.

@@ -9,17 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_member::now_ms;
-use meta_client::{Kv, Stored, TypedKey as _};
-use meta_types::RangeRequest;
+use meta_client::Kv;
 use parking_lot::Mutex;
-use records::keys::{SessionKey, TokenKey};
+use records::keys::{FrozenKey, SessionKey, TokenKey};
 use records::record::Token;
 use records::tokens::Secret;
-use records::{View, logins};
+use records::{Scope, View, frozen, logins};
 use tokio::time::{Instant, timeout};
 
 use super::caller::Caller;
 use super::denial::Denial;
+use crate::error::of_refusal;
 use crate::limits::RIGHTS_MAX_AGE;
 
 /// How long a lookup waits for the store. It outlasts a leader election.
@@ -30,7 +30,7 @@ type Entry = Arc<tokio::sync::Mutex<Option<(Instant, Arc<Known>)>>>;
 
 struct Known {
     token: Token,
-    /// Whom it authenticates, or why its session has ended.
+    /// Whom it authenticates, or why it is not accepted.
     caller: Result<Arc<Caller>, Denial>,
 }
 
@@ -94,25 +94,33 @@ impl TokenCache {
     }
 
     async fn load(&self, key: &TokenKey) -> Result<Option<Known>, Denial> {
-        if let Some(stored) = self.read(key.encode()).await? {
-            return Ok(Some(Known { caller: Ok(Arc::new(Caller::of_token(&stored))), token: stored.value }));
+        let session_key = SessionKey::new(&key.id);
+        // One read: `cluster unfreeze` revokes a token and then deletes the marker, and two reads could miss both.
+        let view =
+            self.read(Scope::default().and_key(key).and_key(&session_key).and_all::<FrozenKey>()).await?;
+        if let Ok(Some(token)) = view.readable(key) {
+            let caller = if frozen::is_restored(&view, &token) {
+                Err(of_refusal(&frozen::restored_token()).into())
+            } else {
+                Ok(Arc::new(Caller::of_token(&token)))
+            };
+            return Ok(Some(Known { token: token.value, caller }));
         }
-        let Some(session) = self.read(SessionKey::new(&key.id).encode()).await? else { return Ok(None) };
-        let view = View::load(&*self.kv, logins::rights_scope([&session.name])).await;
-        let caller = match logins::rights_of(
-            &view.map_err(|error| Denial::unverifiable(error.to_string()))?,
-            &session,
-        ) {
+        let Ok(Some(session)) = view.readable(&session_key) else { return Ok(None) };
+        // A restore ends all sessions, but a dispatcher of 0.6.0 creates new ones from the restored rules.
+        if let Err(rejection) = frozen::refuse_if_frozen(&view) {
+            return Ok(Some(Known { token: session.value, caller: Err(of_refusal(&rejection).into()) }));
+        }
+        let view = self.read(logins::rights_scope([&session.name])).await?;
+        let caller = match logins::rights_of(&view, &session) {
             Ok(rights) => Ok(Arc::new(Caller::of_session(&session.name, rights))),
             Err(cause) => Err(Denial::ended_session(&session.name, cause)),
         };
         Ok(Some(Known { token: session.value, caller }))
     }
 
-    async fn read(&self, key: String) -> Result<Option<Stored<Token>>, Denial> {
-        let reply = self.kv.range(RangeRequest::get(key)).await;
-        let reply = reply.map_err(|error| Denial::unverifiable(error.to_string()))?;
-        Ok(reply.value.kvs.first().and_then(|kv| Stored::read(kv).ok()))
+    async fn read(&self, scope: Scope) -> Result<View, Denial> {
+        View::load(&*self.kv, scope).await.map_err(|error| Denial::unverifiable(error.to_string()))
     }
 }
 

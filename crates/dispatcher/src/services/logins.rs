@@ -7,7 +7,8 @@ use flink_rest::RestError;
 use http::StatusCode;
 use meta_client::TypedKey as _;
 use meta_types::KeyRange;
-use records::keys::{LoginRuleKey, LoginUserKey, SecretKey, SessionKey};
+use records::frozen::refuse_if_frozen;
+use records::keys::{FrozenKey, LoginRuleKey, LoginUserKey, SecretKey, SessionKey};
 use records::logins::{self, Account, Identity, MAX_PEOPLE, NewSession, provider_key};
 use records::record::{LoginUser, ProviderSettings, TimeLimit};
 use records::secrets::Cipher as _;
@@ -93,8 +94,14 @@ async fn client_secret(app: &AppState, name: &String) -> Result<String, ApiError
     Ok(process_kit::text::decode(&value).map_err(|_| unusable("is not text"))?.trim().to_owned())
 }
 
+/// The provider and the rules of a frozen cluster may have been removed since its snapshot.
+async fn check_unfrozen(app: &AppState) -> Result<(), ApiError> {
+    Ok(refuse_if_frozen(&app.fresh(Scope::default().and_all::<FrozenKey>()).await?)?)
+}
+
 /// Creates the session of a person whom the provider has signed in.
 pub(crate) async fn of_person(app: &AppState, client: &Client, person: &SignedIn) -> Result<Login, ApiError> {
+    check_unfrozen(app).await?;
     let settings = client.settings();
     let rejected = |text: String| {
         OidcError::Rejected(
@@ -138,6 +145,7 @@ pub(crate) async fn spelling(app: &AppState, name: &str) -> Result<String, ApiEr
 /// Creates a session of `user` if their rule accepts the token.
 pub(crate) async fn of_pipeline(app: &AppState, user: &String, token: &str) -> Result<Login, ApiError> {
     check_user_name(user)?;
+    check_unfrozen(app).await?;
     let key = LoginRuleKey::new(user);
     let rule = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
     let missing =

@@ -86,9 +86,15 @@ impl Client<'_> {
         self.put_or_delete("/sso/provider", settings).await
     }
 
-    /// Sets a user's rule, or without settings deletes it.
-    pub async fn set_rule(self, user: &str, settings: Option<&RuleSettings>) -> Result<(), Failure> {
-        self.put_or_delete(&format!("/sso/rules/{}", encode_segment(user)), settings).await
+    /// Sets a user's rule. With `inherit`, the name may be that of a former user.
+    pub async fn set_rule(self, user: &str, settings: &RuleSettings, inherit: bool) -> Result<(), Failure> {
+        let query = if inherit { "?inherit=true" } else { "" };
+        self.put_or_delete(&format!("/sso/rules/{}{query}", encode_segment(user)), Some(settings)).await
+    }
+
+    /// Deletes a user's rule, which ends the user's sessions.
+    pub async fn delete_rule(self, user: &str) -> Result<(), Failure> {
+        self.put_or_delete(&format!("/sso/rules/{}", encode_segment(user)), None::<&RuleSettings>).await
     }
 
     async fn put_or_delete(self, path: &str, body: Option<&impl Serialize>) -> Result<(), Failure> {

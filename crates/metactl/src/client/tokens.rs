@@ -1,7 +1,7 @@
 //! Creates, lists and revokes the bearer tokens of the REST API.
 
 use records::{
-    View,
+    View, inheritance,
     record::UserRole,
     tokens::{self, NewToken},
     users::{self, Credential, FIRST_ADMIN},
@@ -34,6 +34,12 @@ impl Client<'_> {
         self.commit(&tokens::scope_of(&request.name), "token list", |view| tokens::create(view, request))
             .await
             .map(drop)
+    }
+
+    /// Fails if a new credential of this name would get the objects or the rights of a former user.
+    pub async fn check_inheritance(self, name: &str, now_ms: u64) -> Result<(), Failure> {
+        let checked = inheritance::check(&self.kv()?, name, now_ms).await;
+        checked.map_err(|failure| Failure::of_plan(failure, "token list"))
     }
 
     /// Keeps people from signing in under the names of these certificates.

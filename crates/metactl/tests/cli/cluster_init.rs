@@ -150,6 +150,8 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     home.fails("cert issue root --role viewer", exit::USAGE, "superuser");
     // A user may also have tokens, so the command says how to revoke those. A process has none.
     assert!(home.ok("cert revoke alice").contains("metactl token revoke alice"));
+    home.fails("cert issue alice --role viewer", exit::CONFLICT, "--inherit");
+    home.ok("cert issue alice --role viewer --inherit");
     assert!(!home.ok("cert revoke r3").contains("token"));
     home.fails("cert revoke bob", exit::NOT_FOUND, "metactl token revoke bob");
 }

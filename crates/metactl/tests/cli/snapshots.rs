@@ -1,5 +1,6 @@
 //! Tests `metactl snapshot save`, `status` and `restore`, with snapshots in the native format and in etcd's.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use meta_replica::{Replica, ReplicaOptions, SnapshotFormat};
@@ -125,12 +126,43 @@ async fn the_snapshot_format_does_not_depend_on_the_replicas_default() {
         for (flags, expect_native) in
             [(&[][..], true), (&["--format", "native"], true), (&["--format", "etcd"], false)]
         {
+            // Neither an older snapshot nor the rest of an interrupted one passes on its mode.
+            for old in [&file, &path("file.part")] {
+                std::fs::write(old, "old").unwrap();
+                std::fs::set_permissions(old, std::fs::Permissions::from_mode(0o666)).unwrap();
+            }
             let saved = ok(&[&["snapshot", "save", &file, "-o", "json"], flags].concat());
             assert!(saved.contains("\"keys\":1") && saved.contains("\"revision\":2"), "{saved}");
             assert_eq!(is_native(&file), expect_native, "{flags:?}");
+            assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600, "{flags:?}");
         }
         // `backup save` accepts only the native format, so its success shows that it requested that format.
         ok(&["backup", "save", &path("backups")]);
+        dir
+    });
+    let _dir = commands.await.unwrap();
+    replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_with_only_a_token_is_restored_frozen() {
+    let (dir, replica) = lone::replica().await;
+    let endpoint = replica.client_addr().to_string();
+    let commands = tokio::task::spawn_blocking(move || {
+        let ok = |args: &[&str]| {
+            assert_eq!(metactl(&[&["--endpoints", &endpoint], args].concat()).code, 0, "{args:?}")
+        };
+        let is_frozen = |format: &str, name: &str| {
+            let file = dir.path().join(format!("{name}-{format}")).display().to_string();
+            ok(&["snapshot", "save", "--format", format, &file]);
+            let result = metactl(&["snapshot", "restore", &file, "--set", &format!("data-dir={file}.data")]);
+            assert_eq!(result.code, 0, "{result:?}");
+            result.stderr.contains("the cluster is frozen")
+        };
+        ok(&["put", "/token/of-another-application", r#"{"v":1}"#]);
+        assert!(!is_frozen("native", "plain") && !is_frozen("etcd", "plain"));
+        ok(&["token", "create", "ci", "--role", "admin"]);
+        assert!(is_frozen("native", "token") && is_frozen("etcd", "token"));
         dir
     });
     let _dir = commands.await.unwrap();

@@ -3,13 +3,13 @@
 use meta_client::{TypedKey as _, record::from_bytes};
 use meta_replica::ReplicaOptions;
 use meta_replica::restore::Beginning;
-use records::keys::{JobKey, LoginProviderKey, LoginRuleKey, NodeKey, TeamKey, TokenKey};
+use records::keys::{JobKey, LoginProviderKey, LoginRuleKey, NodeKey, TeamKey};
 use records::record::Node;
 
 /// Returns one line for each decision. `start-cluster.sh --restore` matches the words `was secured`.
 pub(super) fn of(state: &Beginning<'_>, options: &ReplicaOptions) -> Vec<&'static str> {
     let is_secured = |value: &[u8]| from_bytes::<Node>(value).is_ok_and(|node| node.security().secured);
-    let (is_open, has_tokens) = (!options.security.enable, state.has(TokenKey::PREFIX));
+    let (is_open, has_tokens) = (!options.security.enable, super::fencing::has_tokens(state));
     let was_secured = state.any_value(NodeKey::PREFIX, is_secured);
     let decisions = [
         (
@@ -24,14 +24,16 @@ pub(super) fn of(state: &Beginning<'_>, options: &ReplicaOptions) -> Vec<&'stati
         ),
         (
             has_tokens,
-            "tokens that were revoked after the snapshot are valid again: review them with metactl token list",
+            "tokens that were revoked after the snapshot are back, and none is accepted yet: review them with \
+             metactl token list, and unfreeze with --keep-tokens or --revoke-tokens",
         ),
         (
             [TeamKey::PREFIX, LoginProviderKey::PREFIX, LoginRuleKey::PREFIX]
                 .into_iter()
                 .any(|prefix| state.has(prefix)),
             "all sessions have ended, and members of teams, roles and rules for pipelines that were removed after the \
-             snapshot are back: list them with metactl cluster unfreeze --dry-run, and repeat later transfers to teams",
+             snapshot are back: list them with metactl cluster unfreeze --dry-run, repeat later transfers to teams, and \
+             unfreeze with --keep-rights",
         ),
         (
             state.has_authentication(),

@@ -1,4 +1,4 @@
-//! Keeps a restored cluster from acting on stale records of nodes, packages, runs and jobs.
+//! Keeps a restored cluster from acting on stale records of nodes, packages, runs, jobs and rights.
 //!
 //! Such a cluster starts frozen, the leases of its nodes are revoked, and their jobs are evicted. A process that outlived
 //! the old cluster must therefore register again, and cannot do so until the cluster is unfrozen.
@@ -8,22 +8,45 @@ use meta_client::{TypedKey as _, to_bytes};
 use meta_replica::restore::Beginning;
 use meta_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
 use process_kit::seams::now_ms;
-use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeKey, RunKey, SessionKey, UnitKey};
+use records::keys::{
+    FrozenKey, JobKey, JobOwnerKey, LoginProviderKey, LoginRuleKey, NodeKey, RunKey, SecretKey, SessionKey,
+    TeamKey, TokenKey, UnitKey,
+};
 use records::record::{Frozen, JobOwner, Token};
 use serde_json::Value;
 
 const PREFIXES: [&str; 4] = [NodeKey::PREFIX, UnitKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
 
-/// Returns a prefix of records under which the state has keys.
+const PREFIXES_OF_RIGHTS: [&str; 4] =
+    [LoginProviderKey::PREFIX, LoginRuleKey::PREFIX, TeamKey::PREFIX, SecretKey::PREFIX];
+
+/// Returns a prefix for whose keys the new cluster is frozen.
 pub(super) fn used_prefix(state: &Beginning<'_>) -> Option<&'static str> {
-    PREFIXES.into_iter().find(|prefix| state.has(prefix))
+    PREFIXES.into_iter().find(|prefix| state.has(prefix)).or_else(|| prefix_with_rights(state))
 }
 
 /// Returns a prefix under which a value has the form of a record: a JSON object with a version.
 pub(super) fn prefix_with_record(state: &Beginning<'_>) -> Option<&'static str> {
-    let is_record =
-        |value: &[u8]| serde_json::from_slice::<Value>(value).is_ok_and(|json| json["v"].is_u64());
-    PREFIXES.into_iter().find(|prefix| state.any_value(prefix, is_record))
+    PREFIXES
+        .into_iter()
+        .find(|prefix| state.any_value(prefix, is_record))
+        .or_else(|| prefix_with_rights(state))
+}
+
+fn prefix_with_rights(state: &Beginning<'_>) -> Option<&'static str> {
+    if has_tokens(state) {
+        return Some(TokenKey::PREFIX);
+    }
+    PREFIXES_OF_RIGHTS.into_iter().find(|prefix| state.any_value(prefix, is_record))
+}
+
+/// True if the state has a token of the REST API. Another application may well use the same prefix.
+pub(super) fn has_tokens(state: &Beginning<'_>) -> bool {
+    state.any_value(TokenKey::PREFIX, |value| from_bytes::<Token>(value).is_ok())
+}
+
+fn is_record(value: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(value).is_ok_and(|json| json["v"].is_u64())
 }
 
 /// Returns the commands that freeze the new cluster.

@@ -1,7 +1,7 @@
 //! Implements `metastored restore`, which creates a replica's data directory from a snapshot or from etcd's directory.
 //!
 //! etcd's data keeps its revision and history. A native snapshot is always bumped, and so is any source with records
-//! of nodes, packages, runs or jobs, because fencing depends on revisions that never decrease.
+//! of nodes, packages, runs, jobs or rights, because fencing depends on revisions that never decrease.
 //!
 //! The data directory may be a mount point or a symbolic link. `lost+found` and snapshot directories such as `.zfs` are
 //! kept. If root restores, the files go to the directory's owner, or to its parent's. The new cluster has the feature
@@ -33,7 +33,7 @@ pub struct RestoreArgs {
     /// Snapshot file from `metactl snapshot save` or `etcdctl snapshot save`, or the data directory of a stopped etcd
     file: PathBuf,
     /// Amount added to the snapshot's revision; the result must exceed every revision that clients have seen
-    /// [default: 1000000000, or none for etcd's data without node, package, run or job records]
+    /// [default: 1000000000, or none for etcd's data without Metastore's own records]
     #[arg(long, value_name = "REVISIONS", value_parser = clap::value_parser!(i64).range(1..))]
     bump_revision: Option<i64>,
     /// Accept a copy of etcd's member/snap/db, which has no checksum and may lack the latest writes

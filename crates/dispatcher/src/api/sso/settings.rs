@@ -2,13 +2,14 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::now_ms;
 use flink_rest::respond;
 use http::StatusCode;
 use meta_client::TypedKey;
 use records::keys::LoginRuleKey;
 use records::logins::{self, provider_key};
 use records::record::{Capability, ProviderSettings, RuleSettings};
-use records::{Rejection, Scope, TxnBuilder, rights, users};
+use records::{Rejection, Scope, TxnBuilder, inheritance, rights, users};
 use rest_model::{ErrorResponse, SsoSettings};
 
 use super::MAX_BODY_BYTES;
@@ -19,9 +20,10 @@ use crate::api::teams::check_supported;
 use crate::body::typed_body;
 use crate::error::{ApiError, bad_request};
 use crate::oidc::{Issuer, IssuerAddress};
-use crate::params::{actor_of, parameters_of};
+use crate::params::{QueryParameters as _, actor_of, parameters_of, query_parameters};
 use crate::services::logins::{client_of, people, provider};
 use crate::state::AppState;
+use crate::state::reader::ScanReader;
 
 /// Fails with 400 for an invalid address, and with 502 unless the issuer responds.
 async fn check_issuer(address: IssuerAddress) -> Result<(), ApiError> {
@@ -101,18 +103,26 @@ pub(crate) async fn delete_provider(
     Ok(respond::empty(StatusCode::OK))
 }
 
+query_parameters! {
+    /// The query parameters of a new rule.
+    struct RuleParameters {
+        /// Give the pipeline the objects and the rights that a former user of this name has left
+        "inherit" => inherit: bool,
+    }
+}
+
 /// Lets a CI system exchange its signed tokens for sessions of a user.
 #[utoipa::path(put, path = "/sso/rules/{user}", tag = "sso", operation_id = "sso_rule_put", request_body = RuleSettings,
-    params(("user" = String, Path, description = "The user that the pipeline logs in as")),
+    params(("user" = String, Path, description = "The user that the pipeline logs in as"), RuleParameters),
     responses((status = 200, description = "The rule is set", body = Object),
-        (status = 409, description = "The cluster is not secured or has its limit of rules, or a person has the name", body = ErrorResponse),
+        (status = 409, description = "The cluster is not secured or has its limit of rules, or a person or a former user has the name", body = ErrorResponse),
         (status = 502, description = "The issuer cannot be reached", body = ErrorResponse)))]
 pub(crate) async fn put_rule(
     State(app): State<AppState>,
     Path(user): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    parameters_of(&request, &[])?;
+    let parameters = RuleParameters::of(&request)?;
     let actor = actor_of(&request);
     let settings: RuleSettings = typed_body(request, MAX_BODY_BYTES).await?;
     logins::check_rule(&app.fresh(logins::scope()).await?, &user, &settings)?;
@@ -121,6 +131,9 @@ pub(crate) async fn put_rule(
     }
     check_supported(&app, actor, "single sign-on").await?;
     check_issuer((&settings).into()).await?;
+    if parameters.inherit != Some(true) {
+        Box::pin(inheritance::check(&ScanReader::new(&app), &user, now_ms())).await?;
+    }
     delete_ended(&app).await?;
     let scope = logins::scope().and_key(&users::key(&user));
     app.commit(&scope, "GET /sso", |view| logins::set_rule(view, &user, &settings)).await?;

@@ -5,6 +5,7 @@ mod audit;
 mod console;
 mod credentials;
 mod deployments;
+mod frozen;
 mod model;
 mod owner_rights;
 mod ownership;

@@ -218,3 +218,16 @@ async fn a_rejected_login_ends_the_sessions_of_an_earlier_release() {
     assert_eq!(cluster.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn a_pipeline_gets_the_secrets_of_a_former_user_only_on_request() {
+    let (cluster, provider) = start().await;
+    assert_ok(&cluster.send(cluster.request("bob", "PUT /secrets/db"), "sesame").await);
+    cluster.revoke("bob").await;
+    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "7" } });
+    assert_response(&cluster.send_json("admin", "PUT /sso/rules/bob", &rule).await, 409, "owns secret db");
+    assert_ok(&cluster.send_json("admin", "PUT /sso/rules/bob?inherit=true", &rule).await);
+    // A rule that exists is changed without the parameter.
+    assert_ok(&cluster.send_json("admin", "PUT /sso/rules/bob", &rule).await);
+    cluster.stop().await;
+}

@@ -126,6 +126,9 @@ pub struct Trust {
     /// JSON Web Key Set of an issuer that the dispatchers cannot read, as from kubectl get --raw /openid/v1/jwks.
     #[arg(long, value_name = "FILE", value_parser = path, conflicts_with = "issuer_ca")]
     issuer_keys: Option<PathBuf>,
+    /// Give the pipeline the objects and the rights that a former user of this name has left.
+    #[arg(long)]
+    inherit: bool,
 }
 
 /// The name of a group from LDAP has equals signs.
@@ -221,14 +224,14 @@ impl Sso {
                 show::done(globals, "removed the provider, and ended the sessions of all people".to_owned())
             }
             Self::Trust(trust) => {
-                client.set_rule(&trust.name, Some(&trust.settings()?)).await.map_err(with_check)?;
+                client.set_rule(&trust.name, &trust.settings()?, trust.inherit).await.map_err(with_check)?;
                 show::done(
                     globals,
                     format!("a pipeline can now log in with metactl login --pipeline {}", trust.name),
                 )
             }
             Self::Untrust { name } => {
-                client.set_rule(&name, None).await.map_err(with_check)?;
+                client.delete_rule(&name).await.map_err(with_check)?;
                 show::done(globals, format!("deleted the rule and the sessions of user {name}"))
             }
             Self::Show => print_settings(globals, &client.sso_settings().await?),

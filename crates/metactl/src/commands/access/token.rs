@@ -23,7 +23,8 @@ To rotate a token without an outage:
   metactl token create ci --role submitter --add
   metactl token revoke ci --id OLD_ID
 
-NAME is the user. Runs, jobs and packages belong to the name, so a later token or certificate of that name owns them.
+NAME is the user. Secrets, runs, packages and roles in teams belong to the name, and stay when its tokens end. A new token
+gets them only with --inherit.
 A person who signs in shares a name with a token only after metactl sso link.";
 
 /// Manage the bearer tokens of the REST API. Requires admin access to the store.
@@ -59,6 +60,9 @@ pub struct Create {
     /// Create an additional token for a user who already has one.
     #[arg(long)]
     add: bool,
+    /// Give the token the objects and the rights of a name that has no valid token, as for a user who returns.
+    #[arg(long)]
+    inherit: bool,
     /// Write a new context file with the token, the dispatchers and the CA, instead of printing the token.
     #[arg(long, value_name = "FILE", value_parser = path)]
     write_context: Option<PathBuf>,
@@ -87,6 +91,9 @@ impl Create {
         // The default generator of `rand` is a CSPRNG that the operating system seeds.
         let secret = Secret::from_random(rand::random());
         let now_ms = globals.client().sync_clock().await.date_ms;
+        if !self.inherit {
+            globals.client().check_inheritance(&self.name, now_ms).await?;
+        }
         let mut request = NewToken::new(secret.clone(), &self.name, self.role, now_ms);
         request.expires_at_ms = self.ttl.map(|ttl| now_ms + ttl.as_millis() as u64);
         (request.created_by, request.is_additional) = (creator(globals), self.add);

@@ -37,7 +37,7 @@ const EXAMPLES: &str = "Examples:
   metactl cluster replace b d --dry-run        list the steps that move the processes of host b to d
   metactl cluster restore s3://backups/prod    restore the newest backup there onto the hosts
   metactl cluster recover --dry-run            list the steps that rebuild it from a surviving replica
-  metactl cluster unfreeze                     after a restore: list the unfinished runs and jobs
+  metactl cluster unfreeze                     after a restore: list the unfinished jobs and the rights
   metactl cluster unfreeze --resume            continue them
   metactl cluster unfreeze --fail-unfinished   or fail them";
 
@@ -121,7 +121,12 @@ impl Cluster {
             Self::Push(push) => Box::pin(push.run(globals)).await,
             Self::AddHost(add) => add.run(globals),
             Self::RemoveHost(remove) => remove.run(globals),
-            Self::Cert(cert) => cert.run(globals),
+            Self::Cert(cert) => {
+                if let Some((name, location)) = cert.new_user() {
+                    Box::pin(site::check_new_user(globals, &location.path()?, name)).await?;
+                }
+                cert.run(globals)
+            }
             Self::RotateCa(rotate) => rotate.run(globals),
             Self::Probe(probe) => probe.run(globals).await,
         }

@@ -1,5 +1,5 @@
-//! Implements `metactl cluster unfreeze`: lists the runs and jobs that were unfinished in a restored snapshot, and
-//! resumes or fails them as the operator chooses.
+//! Implements `metactl cluster unfreeze`: lists the unfinished work and the rights of a restored snapshot, and lifts
+//! the freeze once the operator has decided about each.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use records::{
     keys::{DeploymentKey, FrozenKey, JobKey, RunKey, UnitKey},
     record::{Job, Phase, UnitState},
     rights::{self, Right},
+    tokens,
 };
 use serde_json::{Value, json};
 
@@ -29,6 +30,7 @@ A run in the snapshot may have ended since. --resume restarts its job as after a
 strategy. A job with restart strategy none fails, also if it was still queued, because its main() may have run since.
 Stop the old cluster's nodes first: without a store, their jobs keep running for up to node.outage-timeout.
 All sessions have ended. A token, a member, a role or a rule that was removed after the snapshot is back, and is listed.
+Withdraw those again. The rest take effect only with --keep-tokens and --keep-rights. Until then, only admins are served.
 A deployment's Flink application continues from the newest checkpoint in its state directory. A stateful deployment on
 a session cluster goes on only if its job is still running. Otherwise either waits for you to name its state.
 A schedule skips its due times since the snapshot, because they may have run, unless it sets catch-up-after-restore.";
@@ -48,8 +50,17 @@ pub struct Unfreeze {
     /// Mark the unfinished jobs as FAILED, and fail their runs.
     #[arg(long, conflicts_with = "resume")]
     fail_unfinished: bool,
+    /// Accept the snapshot's tokens again, including any that were revoked after it and that you have not revoked again.
+    #[arg(long)]
+    keep_tokens: bool,
+    /// Revoke the snapshot's tokens. Those that were created since the restore stay.
+    #[arg(long, conflicts_with = "keep_tokens")]
+    revoke_tokens: bool,
+    /// Confirm the other rights that --dry-run lists: single sign-on, pipelines, teams and shared secrets.
+    #[arg(long)]
+    keep_rights: bool,
     /// List the unfinished work and the rights of the snapshot, and change nothing.
-    #[arg(long, conflicts_with_all = ["resume", "fail_unfinished"])]
+    #[arg(long, conflicts_with_all = ["resume", "fail_unfinished", "keep_tokens", "revoke_tokens", "keep_rights"])]
     dry_run: bool,
     /// How long the failed jobs' records are kept; 0 = forever. Pass the cluster's job.retention.
     #[arg(long, default_value = "7d", value_name = "TIME", value_parser = duration)]
@@ -62,6 +73,29 @@ struct Unfinished {
     id: String,
     state: String,
     note: String,
+}
+
+/// The rights that wait for the operator's decision.
+#[derive(Default)]
+struct Review {
+    /// The user and the id of each token of the snapshot.
+    tokens: Vec<(String, String)>,
+    /// The number of other rights.
+    others: usize,
+    listed: Vec<Right>,
+}
+
+impl Review {
+    async fn load(globals: &Globals) -> Result<Self, Failure> {
+        let view = globals.client().load(rights::scope().and_all::<FrozenKey>()).await?;
+        let restored =
+            tokens::list(&view)?.into_iter().filter(|(_, token)| frozen::is_restored(&view, token));
+        Ok(Self {
+            tokens: restored.map(|(key, token)| (token.value.name, key.id)).collect(),
+            others: rights::besides_tokens(&view)?.len(),
+            listed: rights::list(&view, show::now_ms())?,
+        })
+    }
 }
 
 impl Unfreeze {
@@ -77,24 +111,21 @@ impl Unfreeze {
             return done(globals, &[], &[], "the cluster is not frozen: nothing to do");
         };
         let found = unfinished(&view)?;
-        let rights = restored_rights(globals).await?;
+        let mut review = self.review(globals).await?;
         if self.dry_run {
-            return print(globals, true, &found, &rights).map(|()| OK);
+            return print(globals, true, &found, &review.listed).map(|()| OK);
         }
-        let in_flight = found.iter().filter(|it| matches!(it.kind, "run" | "job")).count();
         if found.iter().any(|it| it.kind != "package") && !has_stopped_all_nodes(globals, &marker) {
             eprintln!("warning: {MISSED_NODES}");
         }
-        if in_flight > 0 && !self.resume && !self.fail_unfinished {
-            print(globals, true, &found, &rights)?;
-            return Err(Failure::new(
-                CONFLICT,
-                format!(
-                    "{in_flight} runs and jobs were unfinished at the snapshot's revision {}: pass --resume to \
-                     continue them, or --fail-unfinished to fail them; nothing was changed",
-                    frozen.snapshot_revision
-                ),
-            ));
+        let undecided = self.undecided(&found, &review, frozen.snapshot_revision);
+        if !undecided.is_empty() {
+            print(globals, true, &found, &review.listed)?;
+            return Err(Failure::new(CONFLICT, format!("{}; nothing was changed", undecided.join("; "))));
+        }
+        if self.revoke_tokens {
+            revoke(globals, &review.tokens).await?;
+            review = Review::load(globals).await?;
         }
         let kv = globals.client().kv()?;
         globals.client().sync_clock().await;
@@ -110,7 +141,52 @@ impl Unfreeze {
         marked.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         let written = commit(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
-        done(globals, &found, &rights, "the cluster is unfrozen: dispatchers and nodes can register")
+        done(globals, &found, &review.listed, "the cluster is unfrozen: dispatchers and nodes can register")
+    }
+
+    async fn review(&self, globals: &Globals) -> Result<Review, Failure> {
+        match Review::load(globals).await {
+            // A store user may lack the right to read them.
+            Err(failure) if failure.is_about_access() => {
+                let is_needed = !(self.dry_run || (self.keep_tokens && self.keep_rights));
+                if is_needed {
+                    return Err(failure.with_note(
+                        "the snapshot's rights cannot be listed: use an admin's credential, or pass --keep-tokens and \
+                         --keep-rights",
+                    ));
+                }
+                eprintln!("warning: failed to list the snapshot's tokens, teams and rules: {failure}");
+                Ok(Review::default())
+            }
+            review => review,
+        }
+    }
+
+    /// Describes each decision for which no flag is given.
+    fn undecided(&self, found: &[Unfinished], review: &Review, snapshot_revision: i64) -> Vec<String> {
+        let mut undecided = Vec::new();
+        let in_flight = found.iter().filter(|it| matches!(it.kind, "run" | "job")).count();
+        if in_flight > 0 && !self.resume && !self.fail_unfinished {
+            undecided.push(format!(
+                "{in_flight} runs and jobs were unfinished at the snapshot's revision {snapshot_revision}: pass --resume \
+                 to continue them, or --fail-unfinished to fail them"
+            ));
+        }
+        if !review.tokens.is_empty() && !self.keep_tokens && !self.revoke_tokens {
+            undecided.push(format!(
+                "the snapshot has {} tokens, which may have been revoked since: pass --keep-tokens to accept them again, \
+                 or --revoke-tokens to revoke them",
+                review.tokens.len()
+            ));
+        }
+        if review.others > 0 && !self.keep_rights {
+            undecided.push(format!(
+                "the snapshot grants {} rights through teams, sso or shared secrets, which may have been withdrawn since: \
+                 withdraw those again, and pass --keep-rights to confirm the rest",
+                review.others
+            ));
+        }
+        undecided
     }
 
     async fn fail(&self, kv: &meta_client::EtcdKv, view: &View, reason: &str) -> Result<(), Failure> {
@@ -157,25 +233,15 @@ async fn mark_deployments(kv: &meta_client::EtcdKv) -> Result<(), records::Failu
     Ok(())
 }
 
-async fn restored_rights(globals: &Globals) -> Result<Vec<Right>, Failure> {
-    let rights = match globals.client().load(rights::scope()).await {
-        // A store user may lack the right to read them.
-        Err(failure) if failure.is_about_access() => {
-            eprintln!(
-                "warning: failed to list the tokens, teams and rules that the snapshot has brought back: {failure}"
-            );
-            return Ok(Vec::new());
-        }
-        view => rights::list(&view?, show::now_ms())?,
-    };
-    if !rights.is_empty() {
-        eprintln!(
-            "warning: the snapshot grants {} rights; tokens, members of teams and sso rules that were revoked after it are \
-             valid again: withdraw those again",
-            rights.len()
-        );
+/// Revokes tokens while the cluster is still frozen, so that none is accepted in between.
+async fn revoke(globals: &Globals, restored: &[(String, String)]) -> Result<(), Failure> {
+    let kv = globals.client().kv()?;
+    for (name, id) in restored {
+        let revoked = commit(&kv, &tokens::scope_of(name), |view| tokens::revoke(view, name, Some(id))).await;
+        revoked.map_err(|failure| Failure::of_plan(failure, "token list"))?;
     }
-    Ok(rights)
+    eprintln!("revoked {} tokens of the snapshot", restored.len());
+    Ok(())
 }
 
 /// Lists the runs and jobs that have not ended, the deployments, and the packages that are being created or removed.

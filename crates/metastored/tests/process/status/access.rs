@@ -93,6 +93,22 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
         400
     );
 
+    // A frozen cluster accepts no token of its snapshot, and serves no user below admin.
+    let marker = r#"{"v":1,"since_ms":0,"snapshot_revision":1}"#;
+    let marker = meta_types::PutRequest {
+        key: "/cluster-frozen/1f".into(),
+        value: marker.into(),
+        ..Default::default()
+    };
+    meta_client::Kv::put(&kv, marker).await.unwrap();
+    assert_error(send(viewer.get(&runs)).await, 503, "frozen");
+    eventually_async(TIMEOUT, "the restored token is rejected", || async {
+        let body = send(anonymous.get(&runs).bearer_auth(token)).await.body.to_string();
+        if body.contains("no token from before the restore") { Ok(()) } else { Err(body) }
+    })
+    .await;
+    assert_eq!(send(client_of(&pki, "ops", Some(Role::Admin)).get(&runs)).await.status, 200);
+
     commit(&kv, &tokens::scope(), |view| tokens::revoke(view, "vera", None)).await.unwrap();
     eventually_async(TIMEOUT, "the token is rejected", || async {
         let HttpResponse { status, body } = send(anonymous.get(&runs).bearer_auth(token)).await;

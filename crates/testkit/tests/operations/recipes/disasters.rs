@@ -156,6 +156,9 @@ fn the_commands_that_a_restore_suggests_work_while_the_cluster_is_frozen() {
     // An administrator without the cluster directory finds the dispatchers too.
     cluster.ok(&format!("METASTORE_SECURE_DIR=/absent metactl --context {CLUSTER_DIRECTORY}/users/admin/context.toml team list"));
     // `unfreeze` lists the remaining rights. The commands above have withdrawn all of lee's.
-    assert!(!cluster.ok("metactl cluster unfreeze --resume").contains("lee"), "lee still has a right");
+    assert!(
+        !cluster.ok("metactl cluster unfreeze --resume --keep-rights").contains("lee"),
+        "lee still has a right"
+    );
     cluster.retry_until_ok("metactl node list | grep 'jobmaster-2.*rack=b'");
 }

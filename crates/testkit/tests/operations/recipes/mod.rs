@@ -64,6 +64,10 @@ fn users_are_added_and_revoked_and_store_authentication_is_enabled() {
     cluster.ok(&as_alice);
     cluster.follow("operate/secure-cluster.md#changes");
     cluster.ok(&format!("! {as_alice}"));
+    // The directory does not know bob, who had a token, so only the store can say what that name has kept.
+    cluster.ok("metactl --context bob.toml secret put db <<< sesame; metactl token revoke bob");
+    assert!(cluster.ok("! metactl cluster cert issue bob --role submitter").contains("owns secret db"));
+    cluster.ok("metactl cluster cert issue bob --role submitter --inherit");
 
     installation::connect_an_application(&mut cluster);
     cluster.follow("operate/secure-cluster.md#enable-store-authentication");

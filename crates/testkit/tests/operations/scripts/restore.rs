@@ -159,7 +159,7 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     let review = admin.json(&["cluster", "unfreeze", "--dry-run"]);
     assert!(review["frozen"] == true && review["rights"][1]["right"] == "admin of team pay", "{review}");
     // The job `running` starts again. The job `once` does not, because it may have started after the backup.
-    ctl(&["cluster", "unfreeze", "--resume"]);
+    ctl(&["cluster", "unfreeze", "--resume", "--keep-tokens", "--keep-rights"]);
     assert!(ctl(&["job", "status", "once"]).contains("at most once"));
     starts.push("forever content of old");
     await_starts(&home, &starts);

@@ -221,7 +221,7 @@ impl World {
         let rule = json!({
             "issuer": self.provider.url, "audience": CLIENT, "claims": { "repository": repository }, "role": role,
         });
-        self.as_admin("PUT /sso/rules/ci", &rule).await;
+        self.as_admin("PUT /sso/rules/ci?inherit=true", &rule).await;
         self.model.rule = Some((repository, role));
         self.end_sessions(|caller| caller.name == "ci" && caller.proof != Proof::Pipeline { repository });
         Some("change of the rule")

@@ -10,7 +10,7 @@ use super::issuer::{Issuer, Validity, unknown_name};
 use super::location::Location;
 use super::state::{Certificate, State, User, UserRole};
 use crate::cli::Globals;
-use crate::exit::{CommandResult, Failure};
+use crate::exit::{CONFLICT, CommandResult, Failure};
 use crate::show;
 
 const EXAMPLES: &str = "Examples:
@@ -36,6 +36,9 @@ pub enum Cert {
         /// Role that the certificate grants.
         #[arg(long, value_enum, ignore_case = true)]
         role: UserRole,
+        /// Issue it under the name of a revoked certificate or of a former user, whose objects and rights it then gets.
+        #[arg(long)]
+        inherit: bool,
         #[command(flatten)]
         validity: Validity,
         #[command(flatten)]
@@ -66,14 +69,28 @@ pub enum Cert {
 }
 
 impl Cert {
+    /// Returns the name and the directory of a certificate that must not get the objects of a former user.
+    pub fn new_user(&self) -> Option<(&str, &Location)> {
+        match self {
+            Self::Issue {
+                name,
+                role: UserRole::Viewer | UserRole::Submitter,
+                inherit: false,
+                location,
+                ..
+            } => Some((name, location)),
+            _ => None,
+        }
+    }
+
     pub fn run(self, globals: &Globals) -> CommandResult {
         let message = match self {
             Self::List { location } => return list(globals, &Directory::open(&location)?.1),
-            Self::Issue { mut name, role, validity, location } => {
+            Self::Issue { mut name, role, inherit, validity, location } => {
                 if role == UserRole::Flink {
                     name = flink_cluster_id(&name).map_err(|error| Failure::usage(error.text))?.to_owned();
                 }
-                return issue(globals, &User { name, role }, validity, &location);
+                return issue(globals, &User { name, role }, inherit, validity, &location);
             }
             Self::Renew { names, host_names, validity, location } => {
                 renew(&names, host_names, validity, &location)?
@@ -110,7 +127,13 @@ fn list(globals: &Globals, state: &State) -> CommandResult {
     show::rows(globals, &objects, &columns, &listed.map(row).collect::<Vec<_>>())
 }
 
-fn issue(globals: &Globals, user: &User, validity: Validity, location: &Location) -> CommandResult {
+fn issue(
+    globals: &Globals,
+    user: &User,
+    inherit: bool,
+    validity: Validity,
+    location: &Location,
+) -> CommandResult {
     // With store authentication, a common name is also the name of a store user.
     if user.name == "root" && matches!(user.role, UserRole::Viewer | UserRole::Submitter | UserRole::Flink) {
         return Err(Failure::usage(
@@ -118,6 +141,15 @@ fn issue(globals: &Globals, user: &User, validity: Validity, location: &Location
         ));
     }
     let (directory, mut issuer) = Issuer::open(location)?;
+    // An admin has every right anyway.
+    if issuer.state.is_revoked(&user.name) && user.role != UserRole::Admin && !inherit {
+        let text = format!(
+            "the certificate of {} is revoked, and a new one would get that name's objects and rights: choose another \
+             name, or pass --inherit if this is the same user",
+            user.name
+        );
+        return Err(Failure::new(CONFLICT, text));
+    }
     let file = directory.path().join(issuer.add_user(user, validity)?);
     issuer.save(&directory)?;
     let kind = if user.role == UserRole::Flink { "config" } else { "context" };

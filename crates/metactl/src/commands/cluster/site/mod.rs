@@ -5,6 +5,7 @@
 mod flink;
 mod history;
 pub mod loaded;
+mod new_user;
 pub mod push;
 mod release;
 mod saved_configs;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::flink::Flink;
 pub use self::history::History;
+pub use self::new_user::check_new_user;
 pub use self::release::Release;
 use super::installation::inventory::{self, Found};
 use super::installation::survey::Survey;
