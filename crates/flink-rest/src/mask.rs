@@ -1,9 +1,9 @@
-//! Hides the values of secrets in what Flink prints or serves: its settings, logs and exceptions.
+//! Hides the values of secrets in a job's output, and in what Flink serves: its settings, logs and exceptions.
 //!
-//! [`crate::sensitive`] guesses by a key's name. A [`Mask`] knows the values, and finds them under any key and in any
-//! text, also as SQL, YAML, JAAS, HTML and JSON quote them.
+//! A [`Mask`] knows the values, and finds them under any key and in any text, also as SQL, YAML, JAAS, HTML and JSON
+//! quote them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
@@ -13,12 +13,16 @@ use crate::sensitive::HIDDEN;
 
 /// A shorter value is hidden only after its key or in quotes. Hiding every `3` of a log would give it away.
 const MIN_BARE_BYTES: usize = 6;
+const MAX_DFA_BYTES: usize = 512;
 
 /// Replaces known values with asterisks.
 #[derive(Clone, Default)]
 pub struct Mask {
-    /// Each text to find, and its replacement.
-    patterns: Vec<(String, String)>,
+    /// Each sequence to find, and its replacement, in sorted order.
+    patterns: Vec<(Vec<u8>, String)>,
+    longest: usize,
+    /// Whether a pattern starts with two bytes, by [`pair_index`].
+    first_pairs: Vec<bool>,
     searcher: Option<AhoCorasick>,
 }
 
@@ -29,33 +33,40 @@ impl fmt::Debug for Mask {
 }
 
 impl Mask {
-    /// Creates a mask for the values of these settings.
-    pub fn new(settings: &[(String, String)]) -> Self {
-        let mut patterns = BTreeMap::new();
-        for (key, value) in settings {
-            // A summary of an exception has only some of a value's lines.
-            let lines = value.lines().map(str::trim).filter(|line| line.len() >= MIN_BARE_BYTES);
-            for text in lines.chain([value.trim()]).filter(|text| !text.is_empty()) {
-                for spelling in spellings(text) {
-                    for (before, after) in contexts(key, text) {
-                        let (found, hidden) =
-                            (format!("{before}{spelling}{after}"), format!("{before}{HIDDEN}{after}"));
-                        patterns.insert(in_json(&found), in_json(&hidden));
-                        patterns.insert(found, hidden);
-                    }
-                }
+    /// Creates a mask for these secrets. Each has its key, such as the name of its setting or variable, and its value.
+    pub fn new(secrets: &[(String, Vec<u8>)]) -> Self {
+        Self::with_echoes(secrets, &[])
+    }
+
+    /// Like [`Self::new`]. An *echo* is a fixed prefix and the value that a program prints after it. That value is
+    /// hidden only there.
+    pub fn with_echoes(secrets: &[(String, Vec<u8>)], echoes: &[(String, String)]) -> Self {
+        let mut patterns = Patterns::default();
+        for (key, value) in secrets {
+            match std::str::from_utf8(value) {
+                Ok(text) if !text.contains('\0') => patterns.add_text(key, text),
+                _ => patterns.add_bytes(key, value),
             }
         }
-        let patterns = Vec::from_iter(patterns);
-        let mut builder = AhoCorasick::builder();
-        // The default for few patterns is a DFA, which would take a thousand times their size.
-        builder.match_kind(MatchKind::LeftmostLongest).kind(Some(AhoCorasickKind::NoncontiguousNFA));
-        let searcher = (!patterns.is_empty()).then(|| {
-            builder
-                .build(patterns.iter().map(|(found, _)| found))
-                .expect("secrets are far below the automaton's limits")
-        });
-        Self { patterns, searcher }
+        for (prefix, value) in echoes.iter().filter(|(_, value)| !value.is_empty()) {
+            patterns.add(prefix, value, "");
+        }
+        let patterns = Vec::from_iter(patterns.0);
+        let Some(longest) = patterns.iter().map(|(found, _)| found.len()).max() else {
+            return Self::default();
+        };
+        let mut first_pairs = vec![false; 1 << 16];
+        for index in patterns.iter().filter_map(|(found, _)| pair_index(found)) {
+            first_pairs[index] = true;
+        }
+        // A DFA is the fastest automaton, but takes up to a thousand times the size of its patterns.
+        let is_small = patterns.iter().map(|(found, _)| found.len()).sum::<usize>() <= MAX_DFA_BYTES;
+        let searcher = AhoCorasick::builder()
+            .match_kind(MatchKind::LeftmostLongest)
+            .kind(Some(if is_small { AhoCorasickKind::DFA } else { AhoCorasickKind::ContiguousNFA }))
+            .build(patterns.iter().map(|(found, _)| found))
+            .expect("secrets are far below the automaton's limits");
+        Self { patterns, longest, first_pairs, searcher: Some(searcher) }
     }
 
     /// True if the mask hides nothing.
@@ -94,12 +105,56 @@ impl Mask {
 
     /// Returns the first position from `from` at which the rest of `bytes` is an incomplete pattern, or their length.
     fn start_of_partial(&self, bytes: &[u8], from: usize) -> usize {
-        let start = |(pattern, _): &(String, String)| {
-            let first = (bytes.len() + 1).saturating_sub(pattern.len()).max(from);
-            (first..bytes.len()).find(|at| pattern.as_bytes().starts_with(&bytes[*at..]))
+        let is_partial = |rest: &[u8]| {
+            if pair_index(rest).is_some_and(|index| !self.first_pairs[index]) {
+                return false;
+            }
+            // The patterns that continue `rest` follow it directly in the order.
+            let next = self.patterns.partition_point(|(found, _)| found.as_slice() <= rest);
+            self.patterns.get(next).is_some_and(|(found, _)| found.starts_with(rest))
         };
-        self.patterns.iter().filter_map(start).min().unwrap_or(bytes.len())
+        let first = (bytes.len() + 1).saturating_sub(self.longest).max(from);
+        (first..bytes.len()).find(|at| is_partial(&bytes[*at..])).unwrap_or(bytes.len())
     }
+}
+
+/// The sequences that a mask finds, and their replacements.
+#[derive(Default)]
+struct Patterns(BTreeMap<Vec<u8>, String>);
+
+impl Patterns {
+    fn add(&mut self, before: &str, value: &str, after: &str) {
+        let (found, hidden) = (format!("{before}{value}{after}"), format!("{before}{HIDDEN}{after}"));
+        self.0.insert(in_json(&found).into(), in_json(&hidden));
+        self.0.insert(found.into(), hidden);
+    }
+
+    fn add_text(&mut self, key: &str, value: &str) {
+        // A summary of an exception has only some of a value's lines.
+        let lines = value.lines().map(str::trim).filter(|line| line.len() >= MIN_BARE_BYTES);
+        for text in BTreeSet::from_iter(lines.chain([value.trim()]).filter(|text| !text.is_empty())) {
+            for spelling in BTreeSet::from_iter(spellings(text)) {
+                for (before, after) in contexts(key, text) {
+                    self.add(&before, &spelling, after);
+                }
+            }
+        }
+    }
+
+    /// Adds a value that is not UTF-8 text.
+    fn add_bytes(&mut self, key: &str, value: &[u8]) {
+        if value.len() >= MIN_BARE_BYTES {
+            self.0.insert(value.to_vec(), HIDDEN.to_owned());
+        }
+        // Java reads a properties file as Latin-1.
+        if !value.contains(&0) {
+            self.add_text(key, &String::from_iter(value.iter().copied().map(char::from)));
+        }
+    }
+}
+
+fn pair_index(bytes: &[u8]) -> Option<usize> {
+    bytes.first_chunk().map(|pair| u16::from_le_bytes(*pair).into())
 }
 
 fn spellings(text: &str) -> Vec<String> {
@@ -139,7 +194,9 @@ mod tests {
     use super::*;
 
     fn mask(values: &[&str]) -> Mask {
-        Mask::new(&values.iter().map(|value| ("db.url".to_owned(), (*value).to_owned())).collect::<Vec<_>>())
+        Mask::new(
+            &values.iter().map(|value| ("db.url".to_owned(), value.as_bytes().to_vec())).collect::<Vec<_>>(),
+        )
     }
 
     #[test]
@@ -156,6 +213,23 @@ mod tests {
     #[test]
     fn each_line_of_a_value_is_hidden() {
         assert_eq!(mask(&["first line\r\n  second line\n}"]).apply("a: second line }"), "a: ****** }");
+    }
+
+    #[test]
+    fn a_file_that_is_not_utf_8_is_hidden() {
+        let (store, latin) = (b"\xfe\xed\0\0key\xff".to_vec(), b"user=etl\npassword=gr\xf6\xdfe\n".to_vec());
+        let mask = Mask::new(&[("store".into(), store.clone()), ("latin".into(), latin)]);
+        assert_eq!(mask.take(&mut [b"<", &store[..], b">"].concat(), true), b"<******>");
+        assert_eq!(mask.apply("bad line password=größe"), "bad line ******");
+    }
+
+    #[test]
+    fn an_echo_is_hidden_only_after_its_prefix() {
+        let mask = Mask::with_echoes(&[], &[("Picked up A: ".into(), "-Da=1\n-Db=2".into())]);
+        assert_eq!(
+            mask.apply("Picked up A: -Da=1\n-Db=2\n-Da=1\n-Db=2"),
+            "Picked up A: ******\n-Da=1\n-Db=2"
+        );
     }
 
     #[test]

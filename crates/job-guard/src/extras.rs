@@ -8,8 +8,10 @@ use std::process::Command;
 const CPU_MILLIS: &str = "JOB_GUARD_CPU_MILLIS";
 /// The prefix keeps a name such as `LD_PRELOAD` from taking effect in the guard, which is outside the sandbox.
 const SECRET_PREFIX: &str = "JOB_GUARD_SECRET_";
-/// Each such variable has a key, a line break and a value.
+/// These variables are numbered, and have the chunks of [`Extras::hidden`].
 const HIDDEN_PREFIX: &str = "JOB_GUARD_HIDDEN_";
+/// Linux passes at most 128 KiB in one variable, and a character has up to four bytes.
+const CHUNK_CHARS: usize = 30_000;
 
 /// The values of an attempt's secrets, by their names.
 pub type Secrets = BTreeMap<String, Vec<u8>>;
@@ -19,8 +21,8 @@ pub type Secrets = BTreeMap<String, Vec<u8>>;
 pub struct Extras {
     pub cpu_millis: Option<u64>,
     pub secret_variables: BTreeMap<String, String>,
-    /// The keys and values of the settings to hide in the output.
-    pub hidden: Vec<(String, String)>,
+    /// What to hide in the output, in the format of the guard's [`crate::NewMask`]. It has no NUL character.
+    pub hidden: String,
 }
 
 impl Extras {
@@ -30,11 +32,10 @@ impl Extras {
             .secret_variables
             .iter()
             .map(|(name, value)| (format!("{SECRET_PREFIX}{name}"), value.clone()));
+        let characters = Vec::from_iter(self.hidden.chars());
+        let chunks = Vec::from_iter(characters.chunks(CHUNK_CHARS).map(String::from_iter));
         let hidden =
-            self.hidden.iter().filter(|(key, value)| !key.contains(['\0', '\n']) && !value.contains('\0'));
-        let hidden = hidden
-            .enumerate()
-            .map(|(at, (key, value))| (format!("{HIDDEN_PREFIX}{at}"), format!("{key}\n{value}")));
+            chunks.into_iter().enumerate().map(|(at, chunk)| (format!("{HIDDEN_PREFIX}{at}"), chunk));
         secrets.chain(hidden).chain(self.cpu_millis.map(|millis| (CPU_MILLIS.to_owned(), millis.to_string())))
     }
 }
@@ -44,12 +45,9 @@ pub(super) fn cpu_millis() -> Option<u64> {
     std::env::var(CPU_MILLIS).ok()?.parse().ok()
 }
 
-/// Returns the keys and values to hide in the program's output.
-pub(super) fn hidden() -> Vec<(String, String)> {
-    let variables = (0..).map_while(|at| std::env::var(format!("{HIDDEN_PREFIX}{at}")).ok());
-    let settings =
-        variables.filter_map(|text| text.split_once('\n').map(|(key, value)| (key.into(), value.into())));
-    settings.collect()
+/// Returns the [`Extras::hidden`] that this guard was started with.
+pub(super) fn hidden() -> String {
+    (0..).map_while(|at| std::env::var(format!("{HIDDEN_PREFIX}{at}")).ok()).collect()
 }
 
 /// Replaces this guard's own variables with the program's secrets.

@@ -85,9 +85,9 @@ const KILL_PAUSE: Duration = Duration::from_millis(5);
 /// Removes from the pending output what can be written, and returns it with secrets masked. The flag marks the stream's end.
 #[doc(hidden)]
 pub type Mask = Box<dyn Fn(&mut Vec<u8>, bool) -> Vec<u8>>;
-/// Creates the mask for these keys and values.
+/// Creates the mask that [`extras::Extras::hidden`] describes.
 #[doc(hidden)]
-pub type NewMask = fn(&[(String, String)]) -> Mask;
+pub type NewMask = fn(&str) -> Mask;
 
 /// Runs `guard ATTEMPT_DIR DEADLINE_NS`. `args` excludes the program name. The process must be single-threaded.
 #[doc(hidden)]

@@ -1,6 +1,8 @@
 #!/bin/sh
 # Stands in for java in tests: called as `fake-java.sh -cp CLASS_PATH CLASS ARG...`; the class says what to do.
 [ "$1" != -version ] || exit 0
+# A node that failed to test this script passes an argument file.
+case ${2:-} in @*) eval "set -- $(tr '\n' ' ' < "${2#@}")" ;; esac
 while [ $# -gt 0 ] && [ "$1" != -cp ]; do
   echo "option=$1"
   shift

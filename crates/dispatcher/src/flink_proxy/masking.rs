@@ -17,7 +17,7 @@ use crate::error::{ApiError, unavailable};
 use crate::state::AppState;
 use crate::state::secret_keys::SecretKeys;
 
-/// Returns the mask of a job's settings. Fails if a value is unknown, and so could not be hidden.
+/// Returns the mask of a job's secrets. Fails if a value is unknown, and so could not be hidden.
 pub(crate) async fn mask_of(app: &AppState, id: &JobId) -> Result<Mask, ApiError> {
     let (key, cached) = (JobKey::new(id), app.mirror.views().borrow().clone());
     let job = match cached.readable(&key).ok().flatten() {
@@ -31,13 +31,13 @@ pub(crate) async fn mask_of(app: &AppState, id: &JobId) -> Result<Mask, ApiError
             secrets::origin(&view, id)?
         }
     };
-    let Some((id, job)) = job.filter(|(_, job)| job.secret_settings().next().is_some()) else {
+    let Some((id, job)) = job.filter(|(_, job)| job.has_secrets_to_hide()) else {
         return Ok(Mask::default());
     };
     let keys = SecretKeys::read(&app.options.secrets_key_file);
     let values =
         secrets::hidden_values(&cached, &id, &job, job.create_revision, &keys).map_err(unavailable)?;
-    Ok(Mask::new(&secrets::hidden_settings(&job, &values, |bytes| text::decode(bytes).ok().map(Into::into))))
+    Ok(Mask::new(&secrets::masked_values(&job, &values, |bytes| text::decode(bytes).ok().map(Into::into))))
 }
 
 /// Serves a request, and applies the mask to its response.

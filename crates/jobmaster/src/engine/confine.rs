@@ -13,6 +13,7 @@ use super::flink::conf;
 use super::flink::submission::{PRIVATE_CONFIGURATION, configuration};
 use super::launch::OPTIONS_FILE;
 use super::process::{LaunchError, Start, find_program};
+use super::state_dirs::{self, JobUser};
 use crate::config::HostConfig;
 use crate::config::sandbox::Level;
 use crate::mounts::Mounts;
@@ -50,6 +51,8 @@ pub(super) fn flink_paths(program: &Path) -> Vec<PathBuf> {
 pub(super) struct Grants {
     /// Directories of the host that it may write to.
     pub writable: BTreeSet<PathBuf>,
+    /// `engine.flink.state-dir`, if one of those is below it.
+    pub state_root: Option<PathBuf>,
     /// A directory in the work directory that it may write to, and that outlasts the attempt.
     pub kept: Option<PathBuf>,
     /// A file in the work directory that it may read.
@@ -79,14 +82,35 @@ impl Start<'_> {
 
     /// Like [`Self::confine`]. The program also gets the `grants`.
     pub(super) fn confine_with(&self, spec: &mut Spec, grants: &Grants) -> Result<(), LaunchError> {
+        // The node claims no job then, but one that it has kept across its restart may start another attempt.
+        if let Some(fault) = &self.options.sandbox.fault {
+            let exit = failure(ExitClass::CannotStart, format!("node {} {fault}", self.options.name));
+            return Err(if spec.submits { LaunchError::Flink(exit) } else { LaunchError::Java(exit) });
+        }
         if let Some(problem) = Mounts::of_paths(&grants.writable).problem() {
             let text = format!("on node {}, {problem}", self.options.name);
             return Err(LaunchError::Flink(failure(ExitClass::CannotStart, text)));
         }
+        self.create_state_dirs(grants);
         self.write_secret_files()?;
         self.write_sandbox(spec, grants)?;
         self.link_secret_files()?;
         self.link_files()
+    }
+
+    /// A failure does not stop the job, because some file systems have neither modes nor owners.
+    fn create_state_dirs(&self, grants: &Grants) {
+        let level = self.options.sandbox.level.as_ref().filter(|level| level.changes_user);
+        for dir in &grants.writable {
+            let state_root = grants.state_root.as_deref().filter(|root| dir.starts_with(root));
+            let root = state_root.or(dir.parent()).unwrap_or(dir);
+            let shares_root = self.options.host.sandbox.write_paths.iter().any(|path| root.starts_with(path));
+            let user = level.map(|level| JobUser { account: &level.account, shares_root });
+            if let Err(error) = state_dirs::create(root, dir, user) {
+                let path = dir.display();
+                tracing::warn!(job = %self.id, %path, %error, "failed to close a directory of Flink's state to other accounts");
+            }
+        }
     }
 
     fn write_sandbox(&self, spec: &mut Spec, grants: &Grants) -> Result<(), LaunchError> {

@@ -1,23 +1,22 @@
 //! Applies a run's JVM options and environment variables, and a UTF-8 locale, to the program that runs its main().
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 
-use flink_rest::sensitive::contains_secret;
 use job_guard::spec::Spec;
 use records::jobs::LaunchSettings;
 use records::record::{Exit, ExitClass, JobRole};
 
+use super::argument_file::{self, is_java_8};
 use super::flink::conf;
 use super::flink::submission::configuration;
 use super::heap::max_heap_option;
-use super::process::{LaunchError, Start, find_program};
+use super::process::{LaunchError, Start};
 use super::{failure, locale};
 use crate::config::resources::host_memory;
 use crate::sandbox::inherited_variables;
 
-/// The argument file with the run's JVM options, in the attempt's directory.
+/// The argument file with the run's JVM options for Flink, in the attempt's directory.
 pub(super) const OPTIONS_FILE: &str = "jvm-options";
 /// The variable whose words `bin/flink` passes to its JVM.
 const FLINK_JVM_ARGS: &str = "JVM_ARGS";
@@ -37,15 +36,14 @@ const LATE_OPTIMIZER: [&str; 4] = [
 ];
 
 impl Start<'_> {
-    /// Returns the JVM options of engine `process`.
-    pub(super) fn jvm_options(&self) -> Result<Vec<String>, LaunchError> {
+    /// Returns the JVM options that engine `process` puts before the run's.
+    pub(super) fn own_jvm_options(&self) -> Result<Vec<String>, LaunchError> {
         let limit = self.limits().memory_bytes.filter(|limit| *limit < host_memory());
         let mut options = Vec::new();
         if let Some(limit) = limit {
             options.extend(max_heap_option(limit, &self.all_jvm_options()?));
         }
         options.extend(self.processor_count());
-        options.extend(self.run_options(find_program(&self.options.host.java).ok(), |_| false)?);
         Ok(options)
     }
 
@@ -96,9 +94,7 @@ impl Start<'_> {
         defaults: impl IntoIterator<Item = String>,
     ) -> Result<(), LaunchError> {
         let mut options = Vec::from_iter(defaults);
-        // The script expands the variable without quotes.
-        let java = conf::java(&configuration(Path::new(&spec.program)));
-        options.extend(self.run_options(java, |option| option.contains([' ', '\t', '\n', '*', '?', '[']))?);
+        options.extend(self.flink_run_options(Path::new(&spec.program))?);
         if !options.is_empty() {
             let inherited = inherited_variables(self.options).find(|(name, _)| name == FLINK_JVM_ARGS);
             let inherited = inherited.and_then(|(_, value)| value.into_string().ok());
@@ -124,58 +120,30 @@ impl Start<'_> {
     }
 
     /// Fails only for a run that a dispatcher of an earlier release admitted without validating it.
-    fn launch_settings(&self) -> Result<LaunchSettings, Exit> {
+    pub(super) fn launch_settings(&self) -> Result<LaunchSettings, Exit> {
         LaunchSettings::of(&self.job.spec.configuration, self.job.spec.engine)
             .map_err(|rejection| failure(ExitClass::BadConfiguration, rejection.text))
     }
 
-    /// Returns the run's options as arguments of `java`. An option goes into an argument file if it `needs_file`, or if
-    /// it holds a secret, because every user of the host can read a command line.
-    fn run_options(
-        &self,
-        java: Option<PathBuf>,
-        needs_file: impl Fn(&str) -> bool,
-    ) -> Result<Vec<String>, LaunchError> {
+    /// Returns the words that give the run's options to the JVM of one of Flink's scripts.
+    fn flink_run_options(&self, script: &Path) -> Result<Vec<String>, LaunchError> {
         let options = self.launch_settings()?.jvm_options;
-        if java.is_some_and(|java| is_java_8(&java)) {
-            if options.iter().any(|option| needs_file(option)) {
+        if options.is_empty() {
+            return Ok(options);
+        }
+        if conf::java(&configuration(script)).is_some_and(|java| is_java_8(&java)) {
+            // The script expands the variable without quotes.
+            if options.iter().any(|option| option.contains([' ', '\t', '\n', '*', '?', '['])) {
                 let text =
                     "bin/flink cannot pass a JVM option that contains white space, *, ? or [ to Java 8";
                 return Err(failure(ExitClass::BadConfiguration, text).into());
             }
             return Ok(options);
         }
-        // Options of the same name stay together, so that the last one still wins.
-        let name_of = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
-        let selected = options.iter().filter(|option| needs_file(option) || contains_secret(option));
-        let names: BTreeSet<String> = selected.map(|option| name_of(option)).collect();
-        let (in_file, mut arguments): (Vec<_>, Vec<_>) =
-            options.into_iter().partition(|option| names.contains(&name_of(option)));
-        if in_file.is_empty() {
-            return Ok(arguments);
-        }
-        let path = self.dir.path().join(OPTIONS_FILE);
-        let lines: String = in_file.iter().map(|option| quoted(option) + "\n").collect();
-        self.dir.create().and_then(|()| fs::write(&path, lines)).map_err(|error| {
-            let text = format!("node {} failed to write {}: {error}", self.options.name, path.display());
-            LaunchError::Java(failure(ExitClass::CannotStart, text))
-        })?;
+        let (path, content) = (self.dir.path().join(OPTIONS_FILE), argument_file::content(&options));
+        let written = self.dir.create().and_then(|()| conf::write_private(&path, content.as_bytes()));
+        written.map_err(|error| self.cannot_write_launch_files(&error))?;
         // Relative to the working directory, so that it is one word whatever the work directory is called.
-        arguments.push(format!("@../{OPTIONS_FILE}"));
-        Ok(arguments)
+        Ok(vec![format!("@../{OPTIONS_FILE}")])
     }
-}
-
-/// Java 8 has no argument files. It is the last version with an `rt.jar`.
-fn is_java_8(java: &Path) -> bool {
-    let program = java.canonicalize().ok();
-    let runtimes = ["../lib/rt.jar", "../jre/lib/rt.jar"];
-    program.is_some_and(|program| runtimes.iter().any(|runtime| program.with_file_name(runtime).exists()))
-}
-
-/// Quotes one argument for an argument file of `java`.
-fn quoted(argument: &str) -> String {
-    let escaped =
-        argument.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n").replace('\r', r"\r");
-    format!("\"{escaped}\"")
 }

@@ -1,16 +1,19 @@
 //! Turns a job into a program for the job guard to start, according to the job's engine.
 
+pub(crate) mod argument_file;
 pub(crate) mod confine;
 mod files;
 pub mod flink;
 mod heap;
 mod helper;
+pub(crate) mod hidden;
 mod java;
 mod launch;
 mod locale;
 pub mod process;
-pub(crate) mod secrets;
+mod secrets;
 pub(crate) mod self_test;
+mod state_dirs;
 
 use records::record::{Exit, ExitClass, RestoreMode};
 

@@ -13,8 +13,9 @@ use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Sp
 use job_guard::tree::{JOB_MARK, MARK};
 use process_kit::ByteSize;
 use records::JobId;
-use records::record::{Exit, ExitClass, Job, Memory, PackageRef};
+use records::record::{Exit, ExitClass, Job, JobRole, Memory, PackageRef};
 
+use super::argument_file::ArgumentFile;
 use super::java::{CommandError, JavaCommand, missing_entries_hint};
 use super::{failure, restore_mode_name};
 use crate::config::NodeOptions;
@@ -58,6 +59,15 @@ pub enum LaunchError {
     Package(Box<PackageRef>, Exit),
 }
 
+/// How a JVM gets the run's arguments and JVM options.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Passing {
+    /// In a file that only the job can read.
+    File,
+    /// On its command line, because the run has none, or because this Java reads no such file.
+    CommandLine,
+}
+
 impl From<Exit> for LaunchError {
     fn from(exit: Exit) -> Self {
         Self::Job(exit)
@@ -66,7 +76,7 @@ impl From<Exit> for LaunchError {
 
 impl Start<'_> {
     /// Returns the job guard's spec for the job's JVM. Reads and writes the disk.
-    pub fn spec(&self) -> Result<Spec, LaunchError> {
+    pub fn spec(&self, passing: Passing) -> Result<Spec, LaunchError> {
         let program = find_program(&self.options.host.java)
             .map_err(|reason| LaunchError::Java(failure(ExitClass::NoJava, self.no_java(&reason))))?;
         let created_file = match self.created_by()? {
@@ -74,9 +84,18 @@ impl Start<'_> {
             CreatedBy::Started => None,
         };
         // Last, because it writes files.
-        let args = self.java_arguments(self.jvm_options()?)?;
+        let own_options = self.own_jvm_options()?;
+        let first_private = own_options.len();
+        let args = self.java_arguments([own_options, self.launch_settings()?.jvm_options].concat())?;
         let mut spec = Spec { created_file, limits: self.limits(), ..self.program(&program, args) };
         self.add_environment(&mut spec)?;
+        if passing == Passing::File {
+            // The main class, or the JAR that names it.
+            let main = spec.args[spec.args.len() - self.job.spec.args.len() - 1].clone();
+            ArgumentFile::create(self.dir, "arguments")
+                .and_then(|file| file.take_from(&mut spec, first_private, &main))
+                .map_err(|error| self.cannot_write_launch_files(&error))?;
+        }
         self.confine(&mut spec)?;
         Ok(spec)
     }
@@ -163,11 +182,14 @@ impl Start<'_> {
             CommandError::UnreadableJar(error) => {
                 self.damaged(&spec.program, &format!("{} cannot be read: {error}", spec.jar_file))
             }
-            CommandError::Disk(error) => {
-                let text = format!("node {} cannot write the job's launch files: {error}", self.options.name);
-                LaunchError::Java(failure(ExitClass::CannotStart, text))
-            }
+            CommandError::Disk(error) => self.cannot_write_launch_files(&error),
         })
+    }
+
+    pub(super) fn cannot_write_launch_files(&self, error: &std::io::Error) -> LaunchError {
+        let text = format!("node {} cannot write the job's launch files: {error}", self.options.name);
+        let exit = failure(ExitClass::CannotStart, text);
+        if self.job.role() == JobRole::Process { LaunchError::Java(exit) } else { LaunchError::Flink(exit) }
     }
 
     pub(super) fn files_of(&self, package: &PackageRef) -> Result<Vec<PathBuf>, LaunchError> {

@@ -7,23 +7,20 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::PathBuf;
 
-use job_guard::extras::{Extras, Secrets};
+use job_guard::extras::Extras;
 use process_kit::text;
 use records::jobs::LaunchSettings;
-use records::record::{Cpus, Exit, ExitClass, Job, secret_reference};
+use records::record::{Cpus, Exit, ExitClass, Job, JobRole, secret_reference};
 
 use super::failure;
+use super::hidden::Hidden;
 use super::process::{LaunchError, Start};
 
-/// Returns the keys and values that Flink may print of a job's secrets, also those that have been replaced since.
-pub(crate) fn hidden_settings(job: &Job, secrets: &Secrets) -> Vec<(String, String)> {
-    records::secrets::hidden_settings(job, secrets, |bytes| text::decode(bytes).ok().map(Into::into))
-}
-
 impl Start<'_> {
-    /// Returns what the guard needs besides the spec.
-    pub(crate) fn extras(&self) -> Result<Extras, Exit> {
-        let (options, spec) = (self.job.options(), &self.job.spec);
+    /// Returns what the guard needs besides the spec. `process` is the job with the variables and the JVM options of
+    /// this process, which are only a part of an application's.
+    pub(crate) fn extras(&self, process: &Job) -> Result<Extras, Exit> {
+        let (options, spec) = (process.options(), &process.spec);
         let stated = options.secret_env.iter().map(|(variable, name)| (variable.as_str(), name.as_str()));
         let configured = (spec.configuration.iter()).filter_map(|(key, value)| {
             LaunchSettings::variable_of(key, spec.engine).zip(secret_reference(value))
@@ -34,8 +31,19 @@ impl Start<'_> {
         Ok(Extras {
             cpu_millis: options.cpus.map(Cpus::millis),
             secret_variables: variables.collect::<Result<_, Exit>>()?,
-            hidden: hidden_settings(self.job, self.secrets),
+            hidden: self.hidden(process)?.encode(),
         })
+    }
+
+    fn hidden(&self, process: &Job) -> Result<Hidden, Exit> {
+        let mut hidden = Hidden::of(self.job, self.secrets);
+        let launch = Start { job: process, ..*self }.launch_settings()?;
+        launch.environment.iter().for_each(|(name, value)| hidden.add_variable(name, value));
+        launch.jvm_options.iter().for_each(|option| hidden.add_jvm_option(option));
+        if self.job.role() != JobRole::Process {
+            self.settings().iter().for_each(|(key, value)| hidden.add_setting(key, value));
+        }
+        Ok(hidden)
     }
 
     fn secret(&self, name: &str) -> Result<&[u8], Exit> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_member::now_ms;
 use job_guard::extras::{Extras, Secrets};
 use job_guard::spec::{AttemptDir, Spec};
+use records::jobs::LaunchSettings;
 use records::nodes::live_servers;
 use records::record::{Exit, ExitClass, Job, JobRole};
 use tokio::time::{Instant, sleep};
@@ -14,7 +15,7 @@ use crate::config::limits::MAX_FALSE_STARTS;
 use crate::engine::failure;
 use crate::engine::flink::application::direct;
 use crate::engine::flink::application::standby::Role;
-use crate::engine::process::{LaunchError, Start};
+use crate::engine::process::{LaunchError, Passing, Start};
 use crate::job::owner::Owner;
 use crate::job::running::right_to_run;
 use crate::job::stop_reason::StopReason;
@@ -126,14 +127,25 @@ async fn spec(owner: &Owner, job: &Job, attempt: u32, role: Role) -> Result<(Spe
         }
         Some(_) | None => None,
     };
+    let has_private_arguments =
+        job.role() == JobRole::Process && (!job.spec.args.is_empty() || has_jvm_options(job));
+    let work_dir = owner.host.jobs_dir.parent().unwrap_or(&owner.host.jobs_dir);
+    let uses_file = has_private_arguments
+        && Box::pin(owner.host.argument_files.is_present(&owner.host.options, work_dir)).await;
+    let passing = if uses_file { Passing::File } else { Passing::CommandLine };
     make_ready(owner, job, attempt, move |start| {
         if start.job.role().is_flink_process() {
             return start.application_process(applications.as_deref(), direct, role);
         }
-        let extras = start.extras()?;
-        Ok((flink.map_or_else(|| start.spec(), |flink| start.submission(&flink))?, extras))
+        let extras = start.extras(start.job)?;
+        Ok((flink.map_or_else(|| start.spec(passing), |flink| start.submission(&flink))?, extras))
     })
     .await
+}
+
+fn has_jvm_options(job: &Job) -> bool {
+    LaunchSettings::of(&job.spec.configuration, job.spec.engine)
+        .is_ok_and(|settings| !settings.jvm_options.is_empty())
 }
 
 /// Runs `make`, which prepares an attempt on disk, on the blocking thread pool.

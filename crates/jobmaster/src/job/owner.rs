@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 
 use cluster_member::session::ActiveSession;
-use flink_rest::mask::Mask;
 use job_guard::extras::Secrets;
 use meta_types::Revision;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, SealedSecretsKey};
@@ -16,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::limits::CANCELLING_WRITE;
 use crate::engine::failure;
+use crate::engine::hidden::Hidden;
 use crate::engine::process::LaunchError;
-use crate::engine::secrets::hidden_settings;
 use crate::job::stop_reason::StopReason;
 use crate::packages::copy::load;
 use crate::state::Host;
@@ -170,19 +169,19 @@ impl Owner {
         self.secrets.get_or_init(|| secrets.clone());
     }
 
-    /// Returns a text of Flink, such as an exception, without the values of the job's secret settings.
+    /// Returns a text of Flink, such as an exception, without the values of the job's secrets.
     pub async fn masked(&self, text: &str) -> String {
         let job = match self.cached() {
             Some(job) => Some(job),
             None => self.read().await.ok(),
         };
         let secrets = match &job {
-            Some(job) if text.is_empty() || job.secret_settings().next().is_none() => return text.to_owned(),
+            Some(job) if text.is_empty() || !job.has_secrets_to_hide() => return text.to_owned(),
             Some(job) => self.secrets(job).await.ok(),
             None => None,
         };
         match job.zip(secrets) {
-            Some((job, secrets)) => Mask::new(&hidden_settings(&job, &secrets)).apply(text),
+            Some((job, secrets)) => Hidden::of(&job, &secrets).mask().apply(text),
             None => "the cause is withheld, because this node cannot hide the job's secrets in it".to_owned(),
         }
     }

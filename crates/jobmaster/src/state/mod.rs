@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
+use crate::engine::argument_file::ArgumentFileSupport;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::ApplicationHost;
 use crate::mounts::Mounts;
@@ -57,6 +58,8 @@ pub struct Host {
     pub kv: Arc<dyn Kv>,
     /// The time for planners.
     pub(crate) clock: MemberClock,
+    /// Whether the Java of engine `process` can take a job's arguments from a file.
+    pub(crate) argument_files: ArgumentFileSupport,
     /// The packages on disk.
     pub store: PackageStore,
     /// Fetches packages from other nodes.

@@ -3,6 +3,7 @@
 mod adoption;
 mod cases;
 mod class_path;
+mod command_lines;
 mod common;
 mod controls_without_guard;
 mod crashes;

@@ -41,6 +41,7 @@ mod record_output;
 mod register;
 mod runs;
 mod screen;
+mod secret_values;
 mod secured;
 mod snapshots;
 mod sockets;

@@ -6,7 +6,7 @@
 //!    that exists only in the memory of the chosen node.
 //! 4. The transaction that takes the job off its node deletes those, and the one that ends the job deletes the grant.
 //!
-//! Flink prints its settings, so nodes and dispatchers hide the values that a job has received as settings.
+//! An exception may quote any value, so nodes and dispatchers hide all that a job has received.
 
 mod origin;
 mod retired;
@@ -226,7 +226,7 @@ pub(crate) fn resolve(
     Ok(values)
 }
 
-/// Returns the current and earlier values of the secrets in a job's settings, by the names of their records. Of a job that
+/// Returns the current and earlier values of a job's secrets, by the names of their records. Of a job that
 /// has ended, only the current ones are known, so it fails if one has changed since the job was `created_at`.
 /// Scope: the grant, and all secrets.
 pub fn hidden_values(
@@ -238,7 +238,7 @@ pub fn hidden_values(
 ) -> Result<BTreeMap<String, Vec<u8>>, String> {
     let (grant, mut values) = (grant_of(view, id, job), BTreeMap::new());
     let user = grant.as_ref().and_then(|grant| grant.restricted_to.as_deref());
-    for (_, name) in job.secret_settings() {
+    for name in &BTreeSet::from_iter(job.secret_references().into_iter().map(|(_, name)| name)) {
         let key = SecretKey { name: name.into() };
         let current = view.readable(&key).ok().flatten();
         let current = current.filter(|secret| check_use(name, secret, user).is_ok());
@@ -257,18 +257,22 @@ pub fn hidden_values(
     Ok(values)
 }
 
-/// Returns each of a job's settings that refers to a secret, once with each of that secret's `values`.
-pub fn hidden_settings(
+/// Returns the keys and values for a job's mask: each of its references, once with each of that secret's `values`.
+/// `decode` converts a value to the text that the job gets as a variable or a setting.
+pub fn masked_values(
     job: &Job,
     values: &BTreeMap<String, Vec<u8>>,
     decode: impl Fn(&[u8]) -> Option<String>,
-) -> Vec<(String, String)> {
-    let mut settings = Vec::new();
-    for (key, name) in job.secret_settings() {
-        let own = values.iter().filter(|(record, _)| original_name(record) == name);
-        settings.extend(own.filter_map(|(_, value)| Some((key.to_owned(), decode(value)?))));
+) -> Vec<(String, Vec<u8>)> {
+    let mut masked = Vec::new();
+    for (key, name) in job.secret_references() {
+        for (_, value) in values.iter().filter(|(record, _)| original_name(record) == name) {
+            // A file has the exact bytes.
+            let text = decode(value).map(String::into_bytes).filter(|text| text != value);
+            masked.extend(text.into_iter().chain([value.clone()]).map(|value| (key.clone(), value)));
+        }
     }
-    settings
+    masked
 }
 
 /// Returns the write that gives a job's secrets to `node`, for the transaction that places the job there.

@@ -252,13 +252,13 @@ def campaign(machines: Machines, is_short: bool) -> None:
     local_cluster(machines, is_short)
     if not is_short:
         until_on_hosts("the application counts", lambda: len(counts(ctl)) > 100, every=2)
-    pattern = "86400" if is_short else "TaskManagerRunner"
+    pattern = "command=Hello" if is_short else "TaskManagerRunner"
     restarts_keep_the_job(ctl, host_of_job(ctl, pattern), pattern)
     host = host_of_job(ctl, pattern)
     reboot_without_the_mount(ctl, host)
     replace(ctl, host)
     if is_short:
-        host_of_job(ctl, "86400")
+        host_of_job(ctl, "command=Hello")
     else:
         resumed = until_on_hosts("the application counts again", lambda: (found := counts(ctl)) and found[0] > 1 and found, every=2)
         until_on_hosts("it goes on", lambda: (found := counts(ctl)) and found[-1] > resumed[-1], every=2)

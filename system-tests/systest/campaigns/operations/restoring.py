@@ -50,7 +50,7 @@ def restore(ctl: Client, *words: str) -> dict[str, Any]:
     result: dict[str, Any] = ctl.json("cluster", "restore", *words)
     check("the cluster is frozen, and has the backup's data", result["frozen"] and ctl.run("get", "marker", "--print-value-only") == "saved")
     # A node also starts JVMs of its own, for its class data archive.
-    script = f"pgrep -a java | grep -E '86400|ClusterEntryPoint|TaskManagerRunner' || true; find {DATA} -name '*.replaced-*' -prune -o ! -user metastore -print"
+    script = f"pgrep -a java | grep -E 'command=Hello|ClusterEntryPoint|TaskManagerRunner' || true; find {DATA} -name '*.replaced-*' -prune -o ! -user metastore -print"
     found = [ctl.machines.on(host, script) for host in ctl.machines.servers]
     check("no job runs, and root has left no file but the replaced data", not any(found), found)
     return result
@@ -67,7 +67,7 @@ def short(ctl: Client) -> None:
     result = restore(ctl, "backups", "--force")
     check("every host has kept its data", sorted(result["kept"]) == sorted(ctl.machines.servers), result)
     ctl.run("cluster", "unfreeze", "--resume")
-    packaged.host_of_job(ctl, "86400")
+    packaged.host_of_job(ctl, "command=Hello")
 
 
 def save_to_minio(ctl: Client) -> str:

@@ -1,5 +1,5 @@
-//! Reads an installation's configuration, and writes a private copy with a run's settings. Passwords and keys always reach
-//! Flink that way, because every user of the host can read a command line.
+//! Reads an installation's configuration, and writes a private copy with a run's settings. Secrets always reach
+//! Flink that way.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -50,7 +50,11 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
         let from = entry?.path();
         if let Some(name) = from.file_name().filter(|_| from.is_file()) {
             // Not `fs::copy`, which would keep a read-only mode.
-            fs::write(private.join(name), fs::read(&from)?)?;
+            match fs::read(&from) {
+                // The job could not read it either. An unreadable `config.yaml` fails below.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied && name != LEGACY_FILE => {}
+                content => fs::write(private.join(name), content?)?,
+            }
         }
     }
     if conf.join(LEGACY_FILE).exists() {
@@ -92,14 +96,6 @@ pub fn java(conf: &Path) -> Option<PathBuf> {
     let home = [LEGACY_FILE, YAML_FILE].iter().find_map(|name| java_home_in(&conf.join(name)));
     let configured = home.map(|home| Path::new(&home).join("bin/java")).filter(|java| java.exists());
     configured.or_else(|| find_program("java").ok())
-}
-
-/// Keeps Flink from logging each setting of the configuration in `private`, because no mask covers its own log files.
-pub fn silence_settings(private: &Path) -> io::Result<()> {
-    let logger = "\nlogger.metastoreSettings.name = org.apache.flink.configuration.GlobalConfiguration\n\
-                  logger.metastoreSettings.level = WARN\n";
-    let files = ["log4j-cli.properties", "log4j-console.properties"].map(|name| private.join(name));
-    files.iter().filter(|file| file.exists()).try_for_each(|file| append(file, logger))
 }
 
 fn append(path: &Path, text: &str) -> io::Result<()> {

@@ -8,6 +8,7 @@ pub(crate) mod cancelled;
 mod client_tls;
 pub(super) mod conf;
 mod derived;
+mod exec_hook;
 pub(crate) mod installations;
 pub(crate) mod main_end;
 mod pace;
@@ -16,6 +17,7 @@ pub(super) mod program;
 mod report_file;
 mod restore;
 pub(crate) mod script;
+mod start_log;
 pub(crate) mod submission;
 
 use std::collections::HashMap;

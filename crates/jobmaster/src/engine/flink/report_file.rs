@@ -39,6 +39,10 @@ impl ReportFile {
             let file = File::from(rustix::fs::open(dir.current_dir().join(self.name), flags, Mode::empty())?);
             let mut bytes = Vec::new();
             file.take(MAX_BYTES).read_to_end(&mut bytes)?;
+            if bytes.len() as u64 == MAX_BYTES {
+                // The limit may have cut a secret, which the mask would then miss.
+                bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').unwrap_or_default());
+            }
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
         match read() {

@@ -16,8 +16,9 @@ use serde_json::{Map, Value, json};
 
 use super::super::failure;
 use super::super::process::{LaunchError, Start, find_program};
+use super::exec_hook::Private;
 use super::restore::{MODE_KEYS, Restore};
-use super::{Flink, client_tls, conf, script};
+use super::{Flink, client_tls, conf, script, start_log};
 use crate::config::limits::CAUSE_BYTES;
 
 /// Flink's key for a fixed job id.
@@ -91,6 +92,7 @@ impl Start<'_> {
             }
             secret.push(setting);
         }
+        let settings = args.len()..args.len() + open.len();
         args.extend(open.iter().map(|(key, value)| format!("-D{key}={value}")));
         // After the run's settings, because the last value of a key wins.
         let tls = client_tls::options(&flink.cluster, &self.dir.launch_dir());
@@ -105,14 +107,24 @@ impl Start<'_> {
         args.extend(self.job.parallelism().into_iter().flat_map(|it| ["-p".into(), it.to_string()]));
         args.extend(Restore::of(&self.job.spec).flags());
         args.push(jar.to_string_lossy().into_owned());
+        let arguments = args.len()..args.len() + self.job.spec.args.len();
         args.extend(self.job.spec.args.iter().cloned());
         // No resource limits: they apply only to jobs that run on this node.
         let mut spec = Spec { submits: true, ..self.program(&program, args) };
         self.configure_flink_client(&mut spec)?;
-        if !secret.is_empty() {
+        self.hook_script(&mut spec, &[(Private::Settings, settings), (Private::Arguments, arguments)])?;
+        if self.job.has_secrets_to_hide() {
+            // No mask applies to the client's log file, so it ends with the attempt.
+            let created = self.dir.create().and_then(|()| std::fs::create_dir_all(self.dir.tmp_dir()));
+            created.map_err(|error| self.cannot_write_launch_files(&error))?;
+            spec.env
+                .entry("FLINK_LOG_DIR".to_owned())
+                .or_insert_with(|| self.tmp_dir().display().to_string());
+        }
+        if !secret.is_empty() || start_log::is_configured(&conf) {
             let private = self.dir.path().join(PRIVATE_CONFIGURATION);
             let copied = self.dir.create().and_then(|()| conf::copy_with(&secret, &conf, &private));
-            let copied = copied.and_then(|()| conf::silence_settings(&private));
+            let copied = copied.and_then(|()| start_log::silence(&private));
             copied.map_err(|error| {
                 let reason = self.no_flink(&format!("{}: {error}", conf.display()));
                 LaunchError::Flink(failure(ExitClass::NoFlink, reason))
@@ -155,7 +167,7 @@ impl Start<'_> {
     }
 
     /// Returns the settings for Flink that do not refer to a secret.
-    pub(super) fn settings(&self) -> Vec<(String, String)> {
+    pub(in crate::engine) fn settings(&self) -> Vec<(String, String)> {
         let mut settings = self.stated_settings();
         settings.retain(|(_, value)| secret_reference(value).is_none());
         settings

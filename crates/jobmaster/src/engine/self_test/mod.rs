@@ -225,7 +225,7 @@ impl Failure {
     }
 }
 
-fn job_variables() -> BTreeMap<String, String> {
+pub(super) fn job_variables() -> BTreeMap<String, String> {
     JOB_VARIABLES.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }
 

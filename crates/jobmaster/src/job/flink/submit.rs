@@ -2,7 +2,6 @@
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
-use flink_rest::mask::Mask;
 use flink_rest::responses::JobStatus;
 use futures_util::FutureExt as _;
 use job_guard::spec::{AttemptDir, ExitRecord};
@@ -19,8 +18,8 @@ use super::siblings::Siblings;
 use crate::engine::failure;
 use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, refused};
 use crate::engine::flink::{Flink, PERIOD};
+use crate::engine::hidden::Hidden;
 use crate::engine::process::{Start, lost_its_container};
-use crate::engine::secrets::hidden_settings;
 use crate::job::false_start::{self, release_if_node_is_broken};
 use crate::job::launch::{attempt_dir, blocked, launch, make_ready, not_started};
 use crate::job::outcome::Stage;
@@ -219,9 +218,8 @@ impl<'a> Submission<'a> {
             // Not cancellable: a guard that is starting must be waited for.
             launch(self.owner, job, number).await.map(|(attempt, _)| Main::Program(Box::new(attempt)))
         } else {
-            let prepare = |start: Start<'_>| {
-                Ok((start.request()?, Mask::new(&hidden_settings(start.job, start.secrets))))
-            };
+            let prepare =
+                |start: Start<'_>| Ok((start.request()?, Hidden::of(start.job, start.secrets).mask()));
             match make_ready(self.owner, job, number, prepare).await {
                 Ok(((jar, request), mask)) => {
                     let files = LaunchFiles(attempt_dir(self.owner, number));

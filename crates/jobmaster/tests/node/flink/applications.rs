@@ -5,6 +5,7 @@
 //! each TaskManager has one slot, unless a test changes that.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,6 +78,15 @@ async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers()
     let restored_from = next_flink.memory().executions[&next].submission.savepoint.clone();
     assert_eq!(restored_from, Some(orders.record().await.savepoints.pop().unwrap().path));
     assert_eq!(processes.of(&first), Vec::<String>::new());
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_accounts_cannot_enter_the_directory_of_the_state() {
+    let (orders, _processes) = start().await;
+    orders.apply("v1").await;
+    let state = orders.cluster.dir.path().join("state/deployments/orders");
+    assert_eq!(state.metadata().unwrap().permissions().mode() & 0o777, 0o700);
     orders.end().await;
 }
 

@@ -205,8 +205,7 @@ async fn a_job_with_jvm_options_and_variables_waits_for_a_node_with_the_cli_whic
     // The fake CLI fails with its command line, then "Caused by: ", `$GREETING`, `$JVM_ARGS` and the file `jvm-options`.
     let (line, environment) = exit.text.split_once("Caused by: ").unwrap();
     assert!(!line.contains("GREETING"), "{line}");
-    // An option that contains a space is passed in the argument file `jvm-options`, and the other one in `$JVM_ARGS`.
-    assert_eq!(environment, r#"hello -Xss2m @../jvm-options "-Da=b c""#);
+    assert_eq!(environment, r#"hello @../jvm-options "-Xss2m" "-Da=b c""#);
     with_cli.stop().await;
     without_cli.stop().await;
 }

@@ -98,12 +98,21 @@ impl Job {
         names
     }
 
-    /// Iterates over Flink's settings that refer to a secret, as each key and the secret's name.
-    pub fn secret_settings(&self) -> impl Iterator<Item = (&str, &str)> {
-        // A TaskManager is a job of engine `process`.
-        let is_flink = self.role() != JobRole::Process;
-        let of_flink = self.spec.configuration.iter().filter(move |_| is_flink);
-        of_flink.filter_map(|(key, value)| Some((key.as_str(), secret_reference(value)?)))
+    /// Returns each setting, variable and file through which the job gets a secret, with that secret's name.
+    pub fn secret_references(&self) -> Vec<(String, String)> {
+        let settings = self.spec.configuration.iter().filter_map(|(key, value)| {
+            // A program knows a variable by its own name, and not by the key that sets it.
+            let variable = key.strip_prefix("containerized.").and_then(|rest| rest.split_once(".env."));
+            let key = variable.map_or(key.as_str(), |(_, name)| name);
+            Some((key.to_owned(), secret_reference(value)?.to_owned()))
+        });
+        let options = self.options();
+        settings.chain(options.secret_env).chain(options.secret_files).collect()
+    }
+
+    /// True if the job gets a secret, so that its output and Flink's responses must be masked.
+    pub fn has_secrets_to_hide(&self) -> bool {
+        !self.secret_references().is_empty()
     }
 
     /// True if a Flink cluster has the job, so that its owner only monitors it.

@@ -299,16 +299,14 @@ fn an_old_secret_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
         .world
         .must(|view| secrets::delete(view, &SecretKey { name: "db".into() }, &Actor::restricted("u")));
     assert_eq!(sweep(&cluster), 1 + 16, "the job keeps its first value and the 16 latest");
-    // Those are the values that must be hidden in a setting that refers to the secret.
-    let mut job = cluster.world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
-    job.spec.engine = records::record::Engine::Flink;
-    job.spec.configuration.insert("url".into(), "${secret:db}".into());
+    // Those are the values that must be hidden in the job's output.
+    let job = cluster.world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
     let job_created_at = 0;
     let values =
         secrets::hidden_values(&cluster.world.view(), &id, &job, job_created_at, &FakeCipher).unwrap();
-    let hidden = secrets::hidden_settings(&job, &values, |bytes| String::from_utf8(bytes.into()).ok());
+    let hidden = secrets::masked_values(&job, &values, |bytes| String::from_utf8(bytes.into()).ok());
     let expected = ["first".to_owned()].into_iter().chain((5..=20).map(|number| number.to_string()));
-    assert_eq!(hidden, expected.map(|value| ("url".to_owned(), value)).collect::<Vec<_>>());
+    assert_eq!(hidden, expected.map(|value| ("DB".to_owned(), value.into_bytes())).collect::<Vec<_>>());
     cluster.finish(&id);
     assert_eq!(sweep(&cluster), 0);
     // The old values are gone, so they can no longer be hidden. That must be an error, not an empty list.

@@ -1,4 +1,5 @@
 """Parts of the campaign that check what shortens the pauses: direct and early starts, standbys and local recovery."""
+import json
 import os
 import re
 import signal
@@ -24,10 +25,24 @@ def log_of(fixture: ApplicationFixture, job: str) -> str:
     return fixture.tally.ok("job", "logs", job)
 
 
+def expanded(process: Path, words: list[str]) -> list[str]:
+    """A JVM's command with the content of its argument files. The class path comes first, because a script moves it."""
+    found: list[str] = []
+    for word in words:
+        if word.startswith("@"):
+            file = process / (f"root{word[1:]}" if word.startswith("@/") else f"cwd/{word[1:]}")
+            found += [json.loads(line, strict=False) for line in file.read_text().split("\n") if line]
+        elif not word.startswith("-Dmetastore.command="):
+            found.append(word)
+    at = found.index("-classpath")
+    return found[at:at + 2] + found[:at] + found[at + 2:]
+
+
 def command_of(job: str) -> list[str]:
     """The command and Flink's variables of a job's JVM, without what differs between any two jobs."""
     process = Path(f"/proc/{jvms(job)[0]}")
     words, variables = ((process / name).read_text().split("\0") for name in ("cmdline", "environ"))
+    words = expanded(process, words[:-1])
     if "-s" in words:
         at = words.index("-s")
         del words[at:at + 2]

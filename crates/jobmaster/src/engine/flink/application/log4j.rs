@@ -60,7 +60,7 @@ fn without_log_file(text: &str) -> String {
 }
 
 /// Returns the keys and values of a Java properties file. Escapes stay as they are.
-fn parse(text: &str) -> Vec<(String, String)> {
+pub(in crate::engine::flink) fn parse(text: &str) -> Vec<(String, String)> {
     let (mut properties, mut lines) = (Vec::new(), text.lines().map(str::trim_start));
     while let Some(first) = lines.find(|line| !line.is_empty() && !line.starts_with(['#', '!'])) {
         let mut line = first.to_owned();

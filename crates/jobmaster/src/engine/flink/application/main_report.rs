@@ -66,7 +66,9 @@ pub(super) fn wrapped_class<'a>(job: &'a Job, home: &Path) -> Option<&'a str> {
 
 /// True if the JobManager with this spec writes a report before it calls main().
 pub(crate) fn is_expected(spec: &Spec) -> bool {
-    spec.args.contains(&format!("--job-classname={WRAPPER_CLASS}"))
+    // After a direct start, the flag is one word of the command that `ps` shows.
+    let flag = format!("--job-classname={WRAPPER_CLASS}");
+    spec.args.iter().flat_map(|argument| argument.split(' ')).any(|word| word == flag)
 }
 
 /// Returns the settings of the plugin's `Program`, which an empty class turns off.

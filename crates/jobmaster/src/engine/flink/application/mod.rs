@@ -10,7 +10,7 @@ pub(in crate::engine) mod helper;
 mod local_dirs;
 pub(crate) mod local_state;
 pub(crate) mod log;
-mod log4j;
+pub(super) mod log4j;
 pub(crate) mod main_report;
 pub(crate) mod metrics;
 mod own_home;
@@ -43,14 +43,15 @@ use self::own_home::OwnHome;
 use self::private_dirs::PrivateDirs;
 use self::settings::stated_savepoint_dir;
 use self::standby::Role;
+use super::exec_hook::Private;
 use super::installations::{HOLD_CLASS, Installations, STANDBY_CLASS, plugin_has_class};
 use super::restore::Restore;
 use super::submission::{CONFIGURATION, PRIVATE_CONFIGURATION, configuration};
-use super::{conf, script};
+use super::{conf, script, start_log};
+use crate::engine::argument_file::ArgumentFile;
 use crate::engine::confine::Grants;
 use crate::engine::failure;
 use crate::engine::process::{LaunchError, Start, find_program};
-use crate::engine::secrets::hidden_settings;
 use crate::sandbox::state::StateAccess;
 
 const LOG_DIR: &str = "flink-log";
@@ -184,6 +185,15 @@ impl Start<'_> {
         if role == Role::Standby {
             standby::extend_marker(&mut spec);
         }
+        let run_arguments = if kind == Kind::JobManager { self.job.spec.args.len() } else { 0 };
+        let argument_file = if direct.is_none() {
+            let range = spec.args.len() - run_arguments..spec.args.len();
+            self.hook_script(&mut spec, &[(Private::Arguments, range)])?;
+            None
+        } else {
+            let file = (run_arguments > 0).then(|| ArgumentFile::create(self.dir, "arguments"));
+            file.transpose().map_err(|error| self.cannot_write_launch_files(&error))?
+        };
         let (logs, logs_on_host) = self.log_dir();
         spec.env.extend(script_variables(&private, &logs, self.dir));
         let own_directories = own_home.link(home, &self.dir.launch_dir(), &spec.env).map_err(|error| {
@@ -193,13 +203,22 @@ impl Start<'_> {
         let is_dry_run = self.job.role() == JobRole::Check && self.job.membership().is_none();
         if !is_dry_run {
             grants.writable.extend(state_dir.map(|root| root.join(&member.directory)));
+            grants.state_root = state_dir.map(Path::to_owned);
         }
         grants.start_state = self.start_state(state_dir)?;
         grants.readable = direct.as_ref().and_then(|direct| direct.archive.clone());
         start.confine_with(&mut spec, &grants)?;
         // After the sandbox is prepared, which finds the installation through the script.
         if let Some(direct) = direct {
+            // The JVM does not get the script's first argument.
+            let main_words = direct.main_words() + spec.args.len() - 1;
             direct.replace_script(&mut spec, self.options);
+            if let Some(file) = argument_file {
+                let (main, private) = (spec.args.len() - main_words, spec.args.len() - run_arguments);
+                let shown = spec.args[main..private].join(" ");
+                file.take_from(&mut spec, main, &shown)
+                    .map_err(|error| self.cannot_write_launch_files(&error))?;
+            }
         }
         spec.env.extend(own_directories);
         // Flink's container image sets it, and programs such as Flink CDC need it.
@@ -211,7 +230,7 @@ impl Start<'_> {
             lchown(&logs_on_host, Some(parent.uid()), None)
         };
         create().map_err(|error| self.cannot_start(format_args!("{}: {error}", logs_on_host.display())))?;
-        Ok((spec, Extras { hidden: hidden_settings(self.job, self.secrets), ..start.extras()? }))
+        Ok((spec, self.extras(&process)?))
     }
 
     /// Returns the directories of the state that the application starts from. One that is gone is left out, because a
@@ -236,7 +255,7 @@ impl Start<'_> {
     }
 
     /// Returns the directory for temporary files as the process sees it. A sandbox with its own root mounts it on `/tmp`.
-    fn tmp_dir(&self) -> PathBuf {
+    pub(super) fn tmp_dir(&self) -> PathBuf {
         let has_own_root = self.options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root);
         if has_own_root { "/tmp".into() } else { self.dir.tmp_dir() }
     }
@@ -244,9 +263,10 @@ impl Start<'_> {
     /// Returns the directory of other logs than stdout, such as a GC log, as the process and as the node see it. Flink serves every file in
     /// it, so it has no other. No mask applies to these files, so they end with the attempt if they may have a secret.
     fn log_dir(&self) -> (PathBuf, PathBuf) {
-        let (seen, on_host) = match self.job.secret_settings().next() {
-            Some(_) => (self.tmp_dir(), self.dir.tmp_dir()),
-            None => (self.dir.current_dir(), self.dir.current_dir()),
+        let (seen, on_host) = if self.job.has_secrets_to_hide() {
+            (self.tmp_dir(), self.dir.tmp_dir())
+        } else {
+            (self.dir.current_dir(), self.dir.current_dir())
         };
         (seen.join(LOG_DIR), on_host.join(LOG_DIR))
     }
@@ -354,9 +374,7 @@ impl Start<'_> {
             conf::copy_with(&all, original, &private)?;
             own_home.copy_conf(&private)?;
             log4j::log_to_stdout(&private)?;
-            if self.job.secret_settings().next().is_some() {
-                conf::silence_settings(&private)?;
-            }
+            start_log::silence(&private)?;
             if has_reporter {
                 metrics::mark(self.dir)?;
             }

@@ -134,7 +134,8 @@ flink_ports() {
   grep -lsE '/metastore-[a-z]*\.service' /proc/[0-9]*/cgroup | while read -r file; do
     process=${file%/*}
     # The command line of a process that is stuck in the kernel cannot be read.
-    timeout 2 grep -qszE '^org\.apache\.flink\..*(ClusterEntryPoint|TaskManagerRunner)$' "$process/cmdline" || continue
+    timeout 2 grep -qszE '^(-Dmetastore\.command=)?org\.apache\.flink\.[^ ]*(ClusterEntryPoint|TaskManagerRunner)( |$)' \
+      "$process/cmdline" || continue
     role=$(sed -n 's|.*/metastore-\([a-z]*\)\.service.*|\1|p' "$process/cgroup" | head -n 1)
     job=$(tr '\0' '\n' < "$process/environ" | sed -n 's/^JOB_ID=//p' | head -n 1)
     sockets=$(find "$process/fd" -lname 'socket:*' -printf '%l' || true)

@@ -529,7 +529,7 @@ fn sealed(
 ) -> Result<TxnBuilder, Rejection> {
     if secrets::are_needed(job) {
         secrets::seal(view, id, job, &node.node, round.cipher)
-    } else if job.secret_settings().next().is_some() {
+    } else if job.has_secrets_to_hide() {
         // The owner of a job that Flink already has needs them only to hide them, which must not keep it waiting.
         Ok(secrets::seal(view, id, job, &node.node, round.cipher).unwrap_or_else(|_| TxnBuilder::new()))
     } else {

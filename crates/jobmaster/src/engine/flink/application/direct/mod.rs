@@ -61,6 +61,11 @@ impl DirectStart {
         // First, so that the options of the run and of the installation win.
         spec.args.splice(..0, self.archive.iter().flat_map(|path| archive::jvm_options(path)));
     }
+
+    /// Returns how many of the recorded arguments are the main class and its own. The script's arguments follow them.
+    pub(super) fn main_words(&self) -> usize {
+        self.command.args.iter().skip_while(|argument| *argument != "-classpath").skip(2).count()
+    }
 }
 
 /// Returns how to start the process of a job directly, or `None` if the scripts must start it.
