@@ -25,8 +25,8 @@ use crate::state::secret_keys::SecretKeys;
 /// Every dispatcher runs it; transaction preconditions let one of them succeed.
 pub(crate) struct ApplicationReconciler {
     app: AppState,
-    /// True if applications get credentials.
-    is_secured: bool,
+    /// True if applications get credentials, with which Flink's ports require a certificate.
+    issues_credentials: bool,
     tracker: Tracker,
     /// When the capacity was last checked for each job that lacks slots. Each check reads all live jobs.
     checked_at: BTreeMap<JobId, Instant>,
@@ -34,7 +34,10 @@ pub(crate) struct ApplicationReconciler {
 
 impl ApplicationReconciler {
     pub fn new(app: AppState, is_secured: bool) -> Self {
-        Self { app, is_secured, tracker: Tracker::default(), checked_at: BTreeMap::new() }
+        // Flink's RPC deserializes what it receives, so an open port runs code for every account of the host.
+        let has_key = !app.options.secrets_key_file.as_os_str().is_empty();
+        let issues_credentials = is_secured || (has_key && !app.options.insecure);
+        Self { app, issues_credentials, tracker: Tracker::default(), checked_at: BTreeMap::new() }
     }
 
     fn credential(&self, id: &JobId) -> Result<Credential, Rejection> {
@@ -52,7 +55,7 @@ impl ApplicationReconciler {
         let (app, now_ms) = (&self.app, now_ms());
         Ok(match due {
             Due::Prepare => {
-                let credential = self.is_secured.then(|| self.credential(id)).transpose()?;
+                let credential = self.issues_credentials.then(|| self.credential(id)).transpose()?;
                 let inputs = Preparation::new(rand::random(), credential, now_ms);
                 app.commit_plan(&prepare_scope(id), |view| prepare(view, id, &inputs)).await?.wrote
             }

@@ -60,7 +60,7 @@ pub(crate) async fn start(
         let witness_id = Node::witness_id_of(&options.node_name, instance);
         node.set_witness_id(Some(&witness_id));
         if !host.security.enable {
-            node.set_accounts(&vec![connection_limits::own_uid()]);
+            node.set_accounts(vec![connection_limits::own_uid()]);
         }
         if let Some(security) = security {
             node.set_security(&security_status(&security));

@@ -192,6 +192,15 @@ async fn flink_is_scraped_through_the_public_url_and_a_run_cannot_forge_target_l
 }
 
 #[tokio::test]
+async fn an_application_gets_credentials_for_its_ports_with_the_loopback_defaults() {
+    let fixture = Fixture::start().await;
+    let job: records::record::Job =
+        serde_json::from_str(&fixture.cluster.record(&format!("/job/{JOB}"))).unwrap();
+    assert!(job.application_credential().is_some());
+    fixture.cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_report_is_converted_without_secrets_and_without_the_labels_of_targets() {
     let fixture = Fixture::start().await;
     // The attempt number and the host are dropped, so the samples of two attempts become one series.

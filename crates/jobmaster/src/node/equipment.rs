@@ -58,6 +58,7 @@ pub(super) async fn equip(
     let min_free_bytes = options.host.min_free.0;
     let at = work_dir.path().to_path_buf();
     let store = blocking(move || PackageStore::open(&at, StoreOptions { min_free_bytes })).await?;
+    sandbox::set_mode_of_packages(&options, store.layout());
     Ok(Equipment { options, applications, mounts, offer, recipient, store })
 }
 

@@ -58,7 +58,7 @@ pub(super) fn describe(
     if !security.is_enabled() {
         let job_user =
             options.sandbox.level.as_ref().filter(|level| level.changes_user).map(|level| level.account.uid);
-        node.set_accounts(&[connection_limits::own_uid()].into_iter().chain(job_user).collect());
+        node.set_accounts([connection_limits::own_uid()].into_iter().chain(job_user).collect());
     }
     node.set_offer(offer);
     node.set_settings(&options.cluster_wide());

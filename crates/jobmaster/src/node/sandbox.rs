@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use icp_store::Layout;
 use job_guard::remove::remove_tree;
 use job_guard::sandbox::Plan;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
@@ -75,16 +76,25 @@ pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<Sandbox
 pub(super) fn close_to_others(options: &NodeOptions, work_dir: &Path) {
     let is_closed = match &options.sandbox.level {
         Some(level) => level.has_own_root || !level.changes_user,
-        None => options.host.security.enable || !options.insecure,
+        None => options.host.security.enable,
     };
-    // A sticky directory, such as /tmp, is shared on purpose.
-    let is_shared =
-        work_dir.metadata().is_ok_and(|metadata| metadata.permissions().mode() & libc::S_ISVTX != 0);
-    if is_closed
-        && !is_shared
-        && let Err(error) = fs::set_permissions(work_dir, Permissions::from_mode(0o700))
-    {
+    if is_closed && let Err(error) = fs::set_permissions(work_dir, Permissions::from_mode(0o700)) {
         tracing::warn!(%error, "failed to close work-dir to other accounts, which may read the packages");
+    }
+}
+
+/// Closes the packages of a node whose work directory stays open, or opens them again for jobs that run as another user. Closing
+/// the work directory instead would make a later probe of that sandbox fail.
+pub(super) fn set_mode_of_packages(options: &NodeOptions, layout: &Layout) {
+    let changes_user = options.sandbox.level.as_ref().is_some_and(|level| level.changes_user);
+    if options.insecure && !changes_user {
+        return;
+    }
+    let mode = if changes_user { 0o755 } else { 0o700 };
+    for directory in [layout.packages(), layout.store()] {
+        if let Err(error) = fs::set_permissions(&directory, Permissions::from_mode(mode)) {
+            tracing::warn!(?directory, %error, "failed to set the mode of a directory of packages");
+        }
     }
 }
 

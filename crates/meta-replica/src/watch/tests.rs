@@ -211,21 +211,6 @@ async fn a_watch_without_a_start_revision_delivers_only_later_events() {
 }
 
 #[tokio::test]
-#[allow(deprecated)]
-async fn the_deprecated_serve_function_filters_no_keys() {
-    let fixture = Fixture::new();
-    let (requests, receiver) = mpsc::unbounded_channel();
-    let mut client = Client {
-        requests,
-        responses: serve(fixture.env.clone(), UnboundedReceiverStream::new(receiver), false),
-    };
-    client.create(watch_create("/token/a", "", 0));
-    assert!(client.next().await.created);
-    fixture.write(&["/token/a"]);
-    assert_eq!(client.revisions_until(2).await, [2]);
-}
-
-#[tokio::test]
 async fn a_watch_moves_from_history_to_live_events_without_a_gap_or_duplicate() {
     let fixture = Fixture::new();
     for _ in 0..1000 {

@@ -1,5 +1,6 @@
 //! Tests which accounts of the host a cluster serves if it is not secured. The clients are curl under other uids.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
@@ -17,7 +18,7 @@ const PUT: &str = r#"{"key":"YQ==","value":"Yg=="}"#;
 
 struct Server {
     process: Standalone,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl Server {
@@ -32,7 +33,7 @@ impl Server {
         let directory = testkit::sandbox::readable_directory();
         let process = Standalone::start_with(directory.path(), settings);
         process.faults.injects(&format!("not uid {OTHER}"));
-        Some(Self { process, _directory: directory })
+        Some(Self { process, directory })
     }
 
     /// Returns the first `HOST:PORT` after `field` in a JSON response or in the log.
@@ -109,6 +110,10 @@ fn another_account_gets_only_probes_and_metrics() {
     }
     assert_served(&curl(OTHER, &format!("{client}/health"), &[]));
     assert_served(&curl(OTHER, &format!("{rest}/metrics/targets"), &[]));
+
+    for packages in ["work/icp", "work/icp-store"] {
+        assert_eq!(server.directory.path().join(packages).metadata().unwrap().mode() & 0o777, 0o700);
+    }
 }
 
 #[test]

@@ -90,7 +90,7 @@ fields!(Node {
     /// Returns why the node's jobs are less isolated than configured, if it reports that.
     "isolation_warning": Option<&str> => pub isolation_warning, pub set_isolation_warning;
     /// Returns the uids of the process and of its jobs, which a cluster that is not secured serves. Replicas read it too.
-    "accounts": Vec<u32> => pub accounts, pub set_accounts(&Vec<u32>);
+    "accounts": Vec<u32> => pub accounts, pub set_accounts;
     /// Returns what the node offers to jobs besides its slots.
     "offer": Offer => pub offer, pub set_offer(&Offer);
     /// Returns the labels that runs can require: `node.labels`.
