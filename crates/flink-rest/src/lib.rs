@@ -28,7 +28,6 @@ pub mod respond;
 pub mod responses;
 mod run_query;
 pub mod run_request;
-pub mod sensitive;
 pub mod startable;
 pub mod upload;
 

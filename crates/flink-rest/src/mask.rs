@@ -9,8 +9,8 @@ use std::fmt;
 use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
 use serde_json::Value;
 
-use crate::sensitive::HIDDEN;
-
+/// The text that replaces a value.
+pub const HIDDEN: &str = "******";
 /// A shorter value is hidden only after its key or in quotes. Hiding every `3` of a log would give it away.
 const MIN_BARE_BYTES: usize = 6;
 const MAX_DFA_BYTES: usize = 512;

@@ -5,8 +5,8 @@
 use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
+use flink_rest::mask::HIDDEN;
 use flink_rest::respond;
-use flink_rest::sensitive::HIDDEN;
 use http::header::{ACCEPT_ENCODING, RANGE};
 use records::JobId;
 use records::keys::{FlinkJobKey, JobKey};

@@ -6,7 +6,7 @@ use axum::extract::{Path, RawPathParams, Request, State};
 use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::exceptions::{DEFAULT_EXCEPTIONS, JobFailure, JobFailures};
-use flink_rest::sensitive::HIDDEN;
+use flink_rest::mask::HIDDEN;
 use flink_rest::{RestError, respond};
 use records::jobs::{JobView, ON_LOST_STORE};
 use records::ownership::Owned as _;

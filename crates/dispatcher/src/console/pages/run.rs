@@ -1,7 +1,7 @@
 //! Renders one run: what it waits for or why it failed, its attempts, its output, its events and its request.
 
 use axum::extract::Path;
-use flink_rest::sensitive::HIDDEN;
+use flink_rest::mask::HIDDEN;
 use maud::{Markup, html};
 use records::history::JobFailure;
 use records::keys::encode_segment;

@@ -7,7 +7,6 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use flink_rest::sensitive::is_secret;
 use process_kit::text;
 use process_kit::yaml::{Documents, Node, Pair};
 use serde_json::Value;
@@ -33,9 +32,7 @@ pub type Setting = (String, String);
 
 /// Splits settings: those that go into a copy of the configuration in `conf`, and those for the command line.
 pub fn split(settings: Vec<Setting>, conf: &Path) -> (Vec<Setting>, Vec<Setting>) {
-    settings.into_iter().partition(|setting| {
-        (is_secret(&setting.0) || setting.1.len() > MAX_ARGUMENT_BYTES) && fits(setting, conf)
-    })
+    settings.into_iter().partition(|setting| setting.1.len() > MAX_ARGUMENT_BYTES && fits(setting, conf))
 }
 
 /// True if a copy of the configuration in `conf` can hold the setting.
@@ -175,9 +172,7 @@ mod tests {
         fs::create_dir(&conf).unwrap();
         fs::write(conf.join("log4j-cli.properties"), "x").unwrap();
         fs::write(conf.join(YAML_FILE), "rest:\n  port: 1\ns3.secret-key: theirs\n").unwrap();
-        let (secret, open) = split(vec![setting("s3.secret-key", "a\"#b"), setting("rest.port", "2")], &conf);
-        assert_eq!((secret.len(), open), (1, vec![setting("rest.port", "2")]));
-        copy_with(&secret, &conf, &private).unwrap();
+        copy_with(&[setting("s3.secret-key", "a\"#b")], &conf, &private).unwrap();
         let made = fs::read_to_string(private.join(YAML_FILE)).unwrap();
         assert_eq!(made, "\"rest.port\": \"1\"\n\"s3.secret-key\": \"a\\\"#b\"\n");
         assert!(private.join("log4j-cli.properties").exists());
@@ -240,9 +235,11 @@ mod tests {
     fn an_old_configuration_gets_what_it_can_hold() {
         let tmp = tempfile::tempdir().unwrap();
         fs::write(tmp.path().join(LEGACY_FILE), "a: 1\n").unwrap();
-        let (secret, open) = split(vec![setting("password", "b c"), setting("token", "a#b")], tmp.path());
-        assert_eq!((secret.len(), open.len()), (1, 1), "a comment would cut the second one");
-        copy_with(&secret, tmp.path(), &tmp.path().join("private")).unwrap();
+        let long = |key: &str, part: &str| setting(key, &part.repeat(MAX_ARGUMENT_BYTES));
+        let (in_file, arguments) =
+            split(vec![long("a", "b c"), long("comment", "a#b"), setting("short", "d")], tmp.path());
+        assert!(in_file == [long("a", "b c")] && arguments.len() == 2, "a comment would cut the second one");
+        copy_with(&[setting("password", "b c")], tmp.path(), &tmp.path().join("private")).unwrap();
         assert_eq!(
             fs::read_to_string(tmp.path().join("private").join(LEGACY_FILE)).unwrap(),
             "a: 1\n\npassword: b c\n"

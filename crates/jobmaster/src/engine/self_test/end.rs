@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flink_rest::sensitive::{HIDDEN, contains_secret};
+use flink_rest::mask::HIDDEN;
 use job_guard::logs;
 use job_guard::spec::AttemptDir;
 
@@ -62,23 +62,26 @@ impl End {
     }
 
     /// Says how the program has ended, with its first messages. Every viewer reads a fault, and a JVM quotes the options
-    /// that it rejects, so the words of those `options` that have a secret are masked.
+    /// that it rejects, so the values of all `options` are masked.
     pub fn describe(&self, options: &[String]) -> String {
         let status = match self.status {
             (Some(code), _) => format!("exits with code {code}"),
             (None, signal) => format!("is killed by signal {}", signal.unwrap_or_default()),
         };
-        let messages =
-            self.lines.iter().filter(|line| !line.starts_with(char::is_whitespace) && !contains_secret(line));
+        let messages = self.lines.iter().filter(|line| !line.starts_with(char::is_whitespace));
         let (generic, specific): (Vec<_>, Vec<_>) =
             messages.partition(|line| JVM_FAILED.iter().any(|it| line.starts_with(it)));
         let quoted = if specific.is_empty() { generic } else { specific };
-        let secrets = options.iter().filter(|option| contains_secret(option));
-        let secrets = BTreeSet::from_iter(secrets.flat_map(|option| option.split_whitespace()).map(unquoted));
+        // A value with a space becomes a word of its own, which the JVM takes for the main class.
+        let words = options.iter().flat_map(|option| option.split_whitespace()).map(unquoted);
+        let values = BTreeSet::from_iter(words.filter(|word| !word.starts_with('-')));
+        let mask_word = |word: &str| match word.split_once('=') {
+            _ if values.contains(unquoted(word)) => HIDDEN.to_owned(),
+            Some((name, _)) => format!("{name}={HIDDEN}"),
+            None => word.to_owned(),
+        };
         let mask = |line: &&String| {
-            let words =
-                line.split(' ').map(|word| if secrets.contains(unquoted(word)) { HIDDEN } else { word });
-            Vec::from_iter(words).join(" ").trim_end_matches('.').to_owned()
+            Vec::from_iter(line.split(' ').map(mask_word)).join(" ").trim_end_matches('.').to_owned()
         };
         let quoted = Vec::from_iter(quoted.iter().take(QUOTED_LINES).map(mask)).join("; ");
         let quoted: String = quoted.chars().filter(|it| !it.is_control()).take(QUOTED_CHARS).collect();
@@ -132,17 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_quotes_the_cause_and_no_secret() {
-        let lines = [
-            NO_VM,
-            "Unrecognized option: -Ddb.password=x",
-            "\tat a.B",
-            "No \u{1b}class 'hunter2'.",
-            "b",
-            "c",
-        ];
-        let options = ["-Xmx1g -Ddb.password= hunter2".to_owned()];
-        assert_eq!(end(1, 0, &lines).describe(&options), format!("exits with code 1: No class {HIDDEN}; b"));
+    fn a_fault_quotes_the_cause_and_no_value_of_an_option() {
+        let lines = [NO_VM, "Unrecognized option: -Xdb=x", "\tat a.B", "No \u{1b}class 'hunter2'.", "b", "c"];
+        let options = ["-Xmx1g -Ddb= hunter2".to_owned()];
+        let expected = format!("exits with code 1: Unrecognized option: -Xdb={HIDDEN}; No class {HIDDEN}");
+        assert_eq!(end(1, 0, &lines).describe(&options), expected);
         assert_eq!(end(1, 0, &[NO_VM]).describe(&[]), format!("exits with code 1: {NO_VM}"));
     }
 }
