@@ -11,9 +11,12 @@ use tonic::{Code, Status};
 
 use super::caller::Caller;
 use super::need::Need;
-use super::roles::{APPLICATION_TOKEN, application_of, belongs_to_flink};
+use super::roles::{APPLICATION_TOKEN, application_of, belongs_to_flink, is_frozen};
 use super::tokens::Tokens;
 use super::{auth_error, rejection_of};
+
+const FROZEN: &str = "metastore: the cluster was restored and is frozen, and serves no store user: an admin with a \
+                      client certificate runs metactl cluster unfreeze";
 
 /// The identity under which a request runs.
 pub(crate) enum Principal {
@@ -125,6 +128,10 @@ impl Policy {
             // The state machine authorizes a user's command when it applies it. A secured cluster also checks it here,
             // because the state machine allows everything if authentication is disabled in between.
             (Principal::User(_), Need::Command(_)) if !self.secured => return Ok(principal),
+            // The user may have been deleted after the snapshot. Without `secured`, only a store user can unfreeze.
+            (Principal::User(_), _) if self.secured && is_frozen(core) => {
+                return Err(Status::permission_denied(FROZEN).into());
+            }
             (Principal::User(user), _) => {
                 let rights = core.auth().rights(Some(user)).map_err(auth_error)?;
                 if rights.are_all() {

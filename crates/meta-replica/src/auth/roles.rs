@@ -1,4 +1,4 @@
-//! Decides which keys a Flink cluster may access in a secured cluster, and finds the requests that concern tokens.
+//! Decides which keys a Flink cluster may access in a secured cluster, and reads the records on which access depends.
 //! [`record_kinds::profile`] has the permissions of dispatchers and nodes.
 
 use meta_core::Core;
@@ -14,6 +14,9 @@ const FLINK_LEADERS: &str = "/flink-leader/";
 
 /// The prefix of the keys that make the tokens of Flink applications valid.
 const APPLICATION_TOKEN_KEYS: &str = "/flink-token/";
+
+/// The prefix of the marker that a restore writes, and that `metactl cluster unfreeze` deletes.
+const FREEZE_MARKERS: &str = "/cluster-frozen/";
 
 /// The start of the token of a Flink application. No token of a store user has it.
 pub(crate) const APPLICATION_TOKEN: &str = "flink.";
@@ -34,6 +37,12 @@ pub(crate) fn application_of(core: &Core, token: &str) -> Option<String> {
     let key = format!("{APPLICATION_TOKEN_KEYS}{job}/{}", blake3::hash(token.as_bytes()).to_hex());
     let request = RangeRequest { range: KeyRange::one(key), count_only: true, ..RangeRequest::default() };
     core.range(&request).is_ok_and(|found| found.count > 0).then(|| job.to_owned())
+}
+
+/// True if the store was restored, and no operator has confirmed its users since.
+pub(crate) fn is_frozen(core: &Core) -> bool {
+    let request = RangeRequest { count_only: true, ..RangeRequest::prefix(FREEZE_MARKERS) };
+    core.range(&request).is_ok_and(|found| found.count > 0)
 }
 
 /// True if the event makes the token of a Flink application invalid.

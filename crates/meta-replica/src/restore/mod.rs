@@ -83,6 +83,13 @@ impl Beginning<'_> {
         self.core.auth().is_enabled()
     }
 
+    /// True if a store user can authenticate, other than the `root` without a password that stands for admins' certificates.
+    pub fn has_users(&self) -> bool {
+        let mut users = self.core.auth().users().iter();
+        self.has_authentication()
+            && users.any(|(name, user)| name != meta_types::auth::ROOT || user.password.is_some())
+    }
+
     /// True if `test` accepts the value of a key with this prefix, or if such a value cannot be read.
     pub fn any_value(&self, prefix: &str, test: impl Fn(&[u8]) -> bool) -> bool {
         let Ok(mut lookup) = self.core.lookup(&RangeRequest::prefix(prefix.to_owned())) else { return false };

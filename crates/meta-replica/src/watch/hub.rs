@@ -242,7 +242,8 @@ impl Hub {
             Cancellation::Requested => (head, 0, String::new()),
             // As in etcd, the response to a compacted watch carries no revision.
             Cancellation::Compacted(compact_revision) => (0, compact_revision, String::new()),
-            Cancellation::Denied(reason) => (head, 0, reason),
+            // A client that resumes after this revision must miss no event.
+            Cancellation::Denied(reason) => (head.min(watch.next - 1), 0, reason),
         };
         slot.put(Out::Canceled { id: watch.spec.id, revision, compact_revision, reason });
     }

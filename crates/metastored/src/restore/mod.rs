@@ -92,7 +92,8 @@ struct Remaining {
 fn restore_native(args: &RestoreArgs, options: &ReplicaOptions) -> anyhow::Result<(Restored, Remaining)> {
     let (mut frozen, mut decisions) = (false, Vec::new());
     let restored = restore(options, &args.file, args.bump_revision.unwrap_or(DEFAULT_BUMP), |beginning| {
-        frozen = fencing::used_prefix(beginning).is_some();
+        frozen =
+            fencing::used_prefix(beginning).is_some() || (options.security.enable && beginning.has_users());
         decisions = decisions::of(beginning, options);
         if frozen { fencing::freeze_commands(beginning) } else { fencing::logout_commands(beginning) }
     });

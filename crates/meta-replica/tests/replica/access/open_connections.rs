@@ -93,10 +93,33 @@ async fn a_watch_ends_with_its_users_permission_and_other_watches_continue() {
         };
         changed.unwrap();
         assert_eq!(write(&admin, KEY, &[]).await, Code::Ok);
-        assert_canceled(&next(&mut responses).await, reason);
-        assert_eq!(next(&mut bystander).await.events.len(), 1, "{name}");
+        let (canceled, delivered) = (next(&mut responses).await, next(&mut bystander).await);
+        assert_canceled(&canceled, reason);
+        assert_eq!(delivered.events.len(), 1, "{name}");
+        assert!(canceled.header.unwrap().revision < delivered.header.unwrap().revision, "{name}");
         assert_eq!(node.next().await.events.len(), 1, "{name}");
     }
+}
+
+#[tokio::test]
+async fn a_frozen_cluster_serves_no_store_user() {
+    const MARKER: &str = "/cluster-frozen/1";
+    let store = Store::secured().await;
+    let admin = store.as_role(Role::Admin);
+    enable_auth(admin.clone()).await;
+    let token = log_in(store.anonymous(), "alice", "alice").await.unwrap();
+    let read = async || {
+        let range = pb::RangeRequest { key: KEY.into(), ..Default::default() };
+        let by_token = KvClient::new(store.anonymous()).range(with_token(&token, range.clone())).await;
+        [by_token, KvClient::new(store.as_user("alice")).range(range).await]
+    };
+    assert_eq!(write(&admin, MARKER, &[]).await, Code::Ok);
+    for denial in read().await.map(Result::unwrap_err) {
+        assert!(denial.code() == Code::PermissionDenied && denial.message().contains("frozen"), "{denial:?}");
+    }
+    let unfreeze = pb::DeleteRangeRequest { key: MARKER.into(), ..Default::default() };
+    KvClient::new(admin).delete_range(unfreeze).await.unwrap();
+    assert!(read().await.iter().all(Result::is_ok));
 }
 
 #[tokio::test]

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use clap::Args;
+use meta_api::pb::etcdserverpb as pb;
 use meta_client::Kv as _;
+use meta_types::auth::ROOT;
 use records::{
     Scope, View, commit,
     deployments::mark_restored,
@@ -22,6 +24,7 @@ use crate::{
     cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, OK},
     show,
+    store::Store,
 };
 
 const ABOUT: &str = "\
@@ -56,7 +59,7 @@ pub struct Unfreeze {
     /// Revoke the snapshot's tokens. Those that were created since the restore stay.
     #[arg(long, conflicts_with = "keep_tokens")]
     revoke_tokens: bool,
-    /// Confirm the other rights that --dry-run lists: single sign-on, pipelines, teams and shared secrets.
+    /// Confirm the other rights that --dry-run lists: store users, single sign-on, pipelines, teams and shared secrets.
     #[arg(long)]
     keep_rights: bool,
     /// List the unfinished work and the rights of the snapshot, and change nothing.
@@ -90,12 +93,25 @@ impl Review {
         let view = globals.client().load(rights::scope().and_all::<FrozenKey>()).await?;
         let restored =
             tokens::list(&view)?.into_iter().filter(|(_, token)| frozen::is_restored(&view, token));
+        let users = store_users(globals).await?;
         Ok(Self {
             tokens: restored.map(|(key, token)| (token.value.name, key.id)).collect(),
-            others: rights::besides_tokens(&view)?.len(),
-            listed: rights::list(&view, show::now_ms())?,
+            others: rights::besides_tokens(&view)?.len() + users.len(),
+            listed: [rights::list(&view, show::now_ms())?, users].concat(),
         })
     }
+}
+
+/// Lists the users of store authentication. `root` is not among them, because it cannot be deleted.
+async fn store_users(globals: &Globals) -> Result<Vec<Right>, Failure> {
+    let store = Store::connect(globals).await?;
+    if !store.call("", store.auth().auth_status(pb::AuthStatusRequest {})).await?.enabled {
+        return Ok(Vec::new());
+    }
+    let users = store.call("", store.auth().user_list(pb::AuthUserListRequest {})).await?.users;
+    let right =
+        |holder| Right { holder, right: "is a user of the store".to_owned(), withdraw: "user delete" };
+    Ok(users.into_iter().filter(|name| name != ROOT).map(right).collect())
 }
 
 impl Unfreeze {
@@ -181,8 +197,8 @@ impl Unfreeze {
         }
         if review.others > 0 && !self.keep_rights {
             undecided.push(format!(
-                "the snapshot grants {} rights through teams, sso or shared secrets, which may have been withdrawn since: \
-                 withdraw those again, and pass --keep-rights to confirm the rest",
+                "the snapshot grants {} rights through store users, teams, sso or shared secrets, which may have been \
+                 withdrawn since: withdraw those again, and pass --keep-rights to confirm the rest",
                 review.others
             ));
         }

@@ -190,6 +190,48 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
 }
 
 #[test]
+fn a_restored_store_serves_its_users_only_once_they_are_confirmed() {
+    let host = own_address();
+    let replicas = format!("{host}\n");
+    let mut home = Home::new(
+        JobMasters::InDispatchers,
+        HostLists { replicas: &replicas, dispatchers: "", jobmasters: "" },
+    );
+    home.secure();
+    assert_eq!(home.run("start-cluster.sh").code, 0);
+    let metactl = |line: &str| {
+        let mut command = home.command(&format!("metactl --context secure/users/admin/context.toml {line}"));
+        ScriptResult::from_output(command.current_dir(home.path("")).output().unwrap())
+    };
+    fs::write(home.path("password"), "sesame").unwrap();
+    let mut add_user = home.command("metactl --context secure/users/admin/context.toml user add ops");
+    let password = fs::File::open(home.path("password")).unwrap();
+    assert!(add_user.current_dir(home.path("")).stdin(password).status().unwrap().success());
+    for line in [
+        "user add root --no-password",
+        "user grant-role root root",
+        "user grant-role ops root",
+        "auth enable",
+        "snapshot save store.snap",
+    ] {
+        let result = metactl(line);
+        assert_eq!(result.code, 0, "{line}: {result:?}");
+    }
+    assert_eq!(home.run("stop-cluster.sh").code, 0);
+    fs::remove_dir_all(home.path("data")).unwrap();
+    let restored = home.command("start-cluster.sh --restore").arg(home.path("store.snap")).output().unwrap();
+    assert!(restored.status.success(), "{restored:?}");
+
+    // The user's password takes precedence over the admin's certificate.
+    let put = || metactl("--user ops:sesame put k v");
+    assert!(put().stderr.contains("serves no store user"), "{:?}", put());
+    let undecided = metactl("cluster unfreeze");
+    assert!(undecided.stdout.contains("ops") && undecided.stderr.contains("--keep-rights"), "{undecided:?}");
+    assert_eq!(metactl("cluster unfreeze --keep-rights").code, 0);
+    assert_eq!(put().code, 0);
+}
+
+#[test]
 fn a_snapshot_of_etcd_is_sent_to_a_replica_and_restored() {
     let remote = own_address();
     let mut home = Home::new(
