@@ -51,10 +51,12 @@ shipped_profile() {
   esac
 }
 
-# A profile that the host cannot parse would fail its apparmor.service. An operator's own file of this name stays.
+# A profile that the host cannot parse would fail its apparmor.service. An operator's own profile stays the only one.
 installed=/etc/apparmor.d/metastore
 if [ ! -e "$installed" ] || grep -q "^# Written by Metastore's installation" "$installed"; then
-  if profile=$(shipped_profile 2> /dev/null) &&
+  # If two profiles match one program, the kernel attaches neither.
+  others=$(find /etc/apparmor.d/ -maxdepth 1 ! -type d ! -name metastore -exec grep -ls metastored {} + 2> /dev/null) || true
+  if [ -z "$others" ] && profile=$(shipped_profile 2> /dev/null) &&
     printf '%s\n' "$profile" | apparmor_parser --skip-kernel-load --skip-cache > /dev/null 2>&1; then
     (umask 022 && printf '%s\n' "$profile" > "$installed")
     if aa-enabled --quiet 2> /dev/null && ! apparmor_parser --replace --skip-cache "$installed"; then

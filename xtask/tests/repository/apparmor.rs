@@ -73,6 +73,11 @@ fn apparmor_4_accepts_the_profile_and_loads_it_if_it_is_enabled() {
     let server = format!("\"{}\"", host.path("my archive/bin/metastored").display());
     assert!(host.profile().unwrap().contains(&server), "{:?}", host.profile());
 
+    let own = host.path("etc/apparmor.d/usr.bin.metastored");
+    fs::write(&own, "profile own /usr/bin/metastored flags=(unconfined) { userns, }").unwrap();
+    assert!(!host.prepare("postinst", PARSER_4, true) && host.profile().is_none());
+    fs::remove_file(own).unwrap();
+
     fs::write(host.path("etc/apparmor.d/metastore"), "# ours").unwrap();
     assert!(!host.prepare("postinst", PARSER_4, true));
     assert_eq!(host.profile().as_deref(), Some("# ours"));
