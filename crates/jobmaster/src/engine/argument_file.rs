@@ -21,8 +21,9 @@ use super::process::find_program;
 use super::self_test::job_variables;
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
-use crate::sandbox::java_paths;
+use crate::sandbox::{inherited_variables, java_paths};
 
+const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 const COMMAND_PROPERTY: &str = "-Dmetastore.command=";
 /// A file that does not exist, and which a `java` with argument files therefore names in an error.
 const MISSING_FILE: &str = "no-such-argument-file";
@@ -45,10 +46,32 @@ impl ArgumentFile {
     }
 
     /// Moves the spec's arguments from index `from` on into the file. `ps` gets `shown` in their place.
-    pub fn take_from(&self, spec: &mut Spec, from: usize, shown: &str) -> io::Result<()> {
+    pub fn take_from(
+        &self,
+        spec: &mut Spec,
+        from: usize,
+        shown: &str,
+        options: &NodeOptions,
+    ) -> io::Result<()> {
         self.write(&spec.args.split_off(from))?;
+        put_own_jvm_first(spec, options);
         spec.args.extend([format!("{COMMAND_PROPERTY}{shown}"), format!("@{}", self.0.display())]);
         Ok(())
+    }
+}
+
+/// If the library path has a JVM, `java` puts its own first and executes itself again, with the file's content on its command
+/// line. It does not if its own is first already. `flink/exec_hook.sh` does the same.
+fn put_own_jvm_first(spec: &mut Spec, options: &NodeOptions) {
+    let inherited =
+        || inherited_variables(options).find(|(name, _)| name == LIBRARY_PATH)?.1.into_string().ok();
+    let Some(path) = spec.env.get(LIBRARY_PATH).cloned().or_else(inherited) else { return };
+    if (path.contains("lib/server") || path.contains("lib/client"))
+        && let Ok(java) = Path::new(&spec.program).canonicalize()
+        && let Some(lib) = java.ancestors().nth(2).map(|home| home.join("lib"))
+        && lib.join("server").is_dir()
+    {
+        spec.env.insert(LIBRARY_PATH.to_owned(), format!("{lib}/server:{lib}:{path}", lib = lib.display()));
     }
 }
 

@@ -93,7 +93,7 @@ impl Start<'_> {
             // The main class, or the JAR that names it.
             let main = spec.args[spec.args.len() - self.job.spec.args.len() - 1].clone();
             ArgumentFile::create(self.dir, "arguments")
-                .and_then(|file| file.take_from(&mut spec, first_private, &main))
+                .and_then(|file| file.take_from(&mut spec, first_private, &main, self.options))
                 .map_err(|error| self.cannot_write_launch_files(&error))?;
         }
         self.confine(&mut spec)?;

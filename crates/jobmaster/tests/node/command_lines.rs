@@ -62,12 +62,20 @@ fn echo_jar(dir: &Path) -> PathBuf {
 
 /// Runs `Echo` as a job, checks its output, and returns the arguments that it got before the run's own.
 async fn check_echo(cluster: &Cluster, options: NodeOptions, jar: &Path, engine: Engine) -> Vec<String> {
+    let is_wrapped = options.host.java.ends_with("wrapper");
     let node = cluster.node_with(options).await;
     let name = format!("echo-{}", rand::random::<u32>());
     let program =
         create_package(cluster, &node, &name, NO_QUERY, &[("app.jar", &fs::read(jar).unwrap())]).await;
     let run = JobSpec { engine, args: arguments(), ..spec(&program, CLASS, &[]) };
-    let job = cluster.admit(configured(run, &CONFIGURATION)).await;
+    let mut run = configured(run, &CONFIGURATION);
+    if !is_wrapped {
+        // With another JVM on the library path, `java` would execute itself again, with all arguments.
+        let other_jvm = jar.with_file_name("lib/server");
+        fs::create_dir_all(&other_jvm).and_then(|()| fs::write(other_jvm.join("libjvm.so"), "")).unwrap();
+        run = configured(run, &[("containerized.master.env.LD_LIBRARY_PATH", other_jvm.to_str().unwrap())]);
+    }
+    let job = cluster.admit(run).await;
     cluster.until_ended(&job).await;
     let dir = node.first_attempt(&job);
     let [stdout, stderr] =

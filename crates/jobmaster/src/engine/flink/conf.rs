@@ -30,9 +30,36 @@ const MAX_ARGUMENT_BYTES: usize = 64 * 1024;
 /// A configuration key and its value.
 pub type Setting = (String, String);
 
-/// Splits settings: those that go into a copy of the configuration in `conf`, and those for the command line.
-pub fn split(settings: Vec<Setting>, conf: &Path) -> (Vec<Setting>, Vec<Setting>) {
-    settings.into_iter().partition(|setting| setting.1.len() > MAX_ARGUMENT_BYTES && fits(setting, conf))
+/// Who can read the command line of Flink's client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandLine {
+    /// Only the job, because it is moved to an argument file.
+    Private,
+    /// Every account of the host.
+    Public,
+}
+
+/// Returns the settings for a copy of the configuration in `conf`, and those for the command line.
+///
+/// The client configures its file systems from the file alone, so that gets every setting that it can hold. A private command
+/// line has them too, because there they override the node's own.
+pub fn split(settings: Vec<Setting>, conf: &Path, command_line: CommandLine) -> (Vec<Setting>, Vec<Setting>) {
+    let has_file = [LEGACY_FILE, YAML_FILE].iter().any(|name| conf.join(name).exists());
+    let (mut in_file, mut arguments) = (Vec::new(), Vec::new());
+    for setting in settings {
+        let is_long = setting.1.len() > MAX_ARGUMENT_BYTES;
+        // Flink's scripts would act on these keys of the file.
+        let is_for_scripts = setting.0.starts_with("env.") && !is_long;
+        if !has_file || is_for_scripts || !fits(&setting, conf) {
+            arguments.push(setting);
+            continue;
+        }
+        if command_line == CommandLine::Private && !is_long {
+            arguments.push(setting.clone());
+        }
+        in_file.push(setting);
+    }
+    (in_file, arguments)
 }
 
 /// True if a copy of the configuration in `conf` can hold the setting.
@@ -235,10 +262,14 @@ mod tests {
     fn an_old_configuration_gets_what_it_can_hold() {
         let tmp = tempfile::tempdir().unwrap();
         fs::write(tmp.path().join(LEGACY_FILE), "a: 1\n").unwrap();
-        let long = |key: &str, part: &str| setting(key, &part.repeat(MAX_ARGUMENT_BYTES));
-        let (in_file, arguments) =
-            split(vec![long("a", "b c"), long("comment", "a#b"), setting("short", "d")], tmp.path());
-        assert!(in_file == [long("a", "b c")] && arguments.len() == 2, "a comment would cut the second one");
+        let (plain, commented, of_script) =
+            (setting("a", "b c"), setting("b", "a#b"), setting("env.log.dir", "/"));
+        let long = setting("c", &"x".repeat(MAX_ARGUMENT_BYTES + 1));
+        let all = vec![plain.clone(), commented.clone(), of_script.clone(), long.clone()];
+        let in_file = vec![plain.clone(), long];
+        let public = split(all.clone(), tmp.path(), CommandLine::Public);
+        assert!(public == (in_file.clone(), vec![commented.clone(), of_script.clone()]));
+        assert!(split(all, tmp.path(), CommandLine::Private) == (in_file, vec![plain, commented, of_script]));
         copy_with(&[setting("password", "b c")], tmp.path(), &tmp.path().join("private")).unwrap();
         assert_eq!(
             fs::read_to_string(tmp.path().join("private").join(LEGACY_FILE)).unwrap(),

@@ -37,7 +37,7 @@ impl Private {
 }
 
 /// True if `script` ends in a command that the hook recognizes, and its Java reads argument files.
-fn fits(script: &Path) -> bool {
+pub(super) fn fits(script: &Path) -> bool {
     let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
     let starts_java = |text: &str| {
         let is_exec = |line: &str| line.trim_start().starts_with("exec ") && line.contains("JAVA_RUN");

@@ -35,6 +35,12 @@ metastore_exec() {
   done > "$file"
   if [ -n "${METASTORE_BASH_ENV:-}" ]; then BASH_ENV=$METASTORE_BASH_ENV; else unset BASH_ENV; fi
   unset METASTORE_BASH_ENV METASTORE_LAUNCH_DIR METASTORE_TMP_DIR
+  # See put_own_jvm_first in argument_file.rs.
+  if [[ ${LD_LIBRARY_PATH:-} =~ lib/(server|client) ]]; then
+    local lib
+    lib=$(readlink -f "$(command -v "$java")") && lib=${lib%/*/*}/lib
+    [ ! -d "$lib/server" ] || LD_LIBRARY_PATH=$lib/server:$lib:$LD_LIBRARY_PATH
+  fi
   builtin exec "$java" "${class_path[@]}" "-Dmetastore.command=${shown[*]}" "@$file"
 }
 

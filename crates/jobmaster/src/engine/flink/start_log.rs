@@ -9,8 +9,9 @@ const LOG4J_FILES: [&str; 2] = ["log4j-cli.properties", "log4j-console.propertie
 const LOGBACK_FILES: [&str; 2] = ["logback.xml", "logback-console.xml"];
 
 /// The loggers of those messages, from Flink 1.18 to 2.3.
-const LOGGERS: [&str; 5] = [
+const LOGGERS: [&str; 6] = [
     "org.apache.flink.client.cli.CliFrontend",
+    "org.apache.flink.client.deployment.application.executors.EmbeddedExecutor",
     "org.apache.flink.client.python.PythonEnvUtils",
     "org.apache.flink.configuration.GlobalConfiguration",
     "org.apache.flink.runtime.entrypoint.ClusterEntrypoint",
@@ -25,7 +26,7 @@ const MESSAGES: [&str; 7] = [
     r"\\s*(Preconfiguration:|RESOURCE_PARAMS extraction logs)",
     "Loading (dynamic )?configuration property",
     "Starting Python process with environment variables",
-    "Effective (executor |Flink )?configuration",
+    "Effective (executor |Flink )?[Cc]onfiguration",
 ];
 
 /// True if the directory `conf` has a file that [`silence`] changes.
@@ -98,7 +99,7 @@ mod tests {
         assert_eq!(properties.values().filter(|value| *value == LOGGERS[0]).count(), 1);
         assert_eq!(
             properties["loggers"],
-            "own, metastoreStart1, metastoreStart2, metastoreStart3, metastoreStart4"
+            "own, metastoreStart1, metastoreStart2, metastoreStart3, metastoreStart4, metastoreStart5"
         );
     }
 

@@ -16,7 +16,8 @@ use serde_json::{Map, Value, json};
 
 use super::super::failure;
 use super::super::process::{LaunchError, Start, find_program};
-use super::exec_hook::Private;
+use super::conf::CommandLine;
+use super::exec_hook::{self, Private};
 use super::restore::{MODE_KEYS, Restore};
 use super::{Flink, client_tls, conf, script, start_log};
 use crate::config::limits::CAUSE_BYTES;
@@ -83,14 +84,15 @@ impl Start<'_> {
         }
         args.push(format!("-D{IDLE_TIMEOUT_KEY}={}", RESPONSE_TIMEOUT.as_millis()));
         let conf = configuration(&program);
-        let (mut secret, open) = conf::split(self.settings(), &conf);
+        let command_line = if exec_hook::fits(&program) { CommandLine::Private } else { CommandLine::Public };
+        let (mut in_file, open) = conf::split(self.settings(), &conf, command_line);
         for setting in self.secret_settings()? {
             if !conf::fits(&setting, &conf) {
                 let text =
                     format!("{}: flink-conf.yaml cannot hold a secret with # or a line break", setting.0);
                 return Err(failure(ExitClass::BadSecret, text).into());
             }
-            secret.push(setting);
+            in_file.push(setting);
         }
         let settings = args.len()..args.len() + open.len();
         args.extend(open.iter().map(|(key, value)| format!("-D{key}={value}")));
@@ -121,9 +123,9 @@ impl Start<'_> {
                 .entry("FLINK_LOG_DIR".to_owned())
                 .or_insert_with(|| self.tmp_dir().display().to_string());
         }
-        if !secret.is_empty() || start_log::is_configured(&conf) {
+        if !in_file.is_empty() || start_log::is_configured(&conf) {
             let private = self.dir.path().join(PRIVATE_CONFIGURATION);
-            let copied = self.dir.create().and_then(|()| conf::copy_with(&secret, &conf, &private));
+            let copied = self.dir.create().and_then(|()| conf::copy_with(&in_file, &conf, &private));
             let copied = copied.and_then(|()| start_log::silence(&private));
             copied.map_err(|error| {
                 let reason = self.no_flink(&format!("{}: {error}", conf.display()));

@@ -162,17 +162,21 @@ async fn a_failed_submission_reports_the_cause() {
     a.stop().await;
 }
 
+/// The fake CLI is a script that the node cannot give an argument file, so every account can read its command line. It
+/// fails with that command line, then "Caused by: " and the last line of its configuration file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_client_gets_a_runs_settings_and_no_default_parallelism() {
+async fn a_runs_settings_are_on_no_public_command_line() {
     let (fixture, a, program) = Fixture::with_a_node().await;
     let mut spec = fixture.spec(&program, flink_main::FAILS_WITH_COMMAND_LINE, &[]);
     // A parallelism of 1 is what a run has if the user states none.
     spec.parallelism = 1;
-    spec.configuration.insert("state.backend.type".into(), "rocksdb".into());
+    spec.configuration.insert("s3.endpoint".into(), "hunter2".into());
     let job = fixture.cluster.admit(spec).await;
-    let line = fixture.cluster.until_exit(&job).await.text;
-    assert!(line.contains("-Dstate.backend.type=rocksdb"), "{line}");
+    let exit = fixture.cluster.until_exit(&job).await;
+    let (line, file) = exit.text.split_once("Caused by: ").unwrap();
+    assert!(!line.contains("hunter2"), "{line}");
     assert!(!line.contains(" -p "), "the run has no parallelism, so Flink's default applies: {line}");
+    assert_eq!(file, r#""s3.endpoint": "hunter2""#);
     a.stop().await;
 }
 

@@ -248,7 +248,7 @@ async fn flinks_client_runs_in_the_sandbox() {
     // exit. It lists the files of the run's own configuration directory as `copy/NAME`.
     let client = "#!/bin/sh\n[ \"$1\" != --version ] || exit 0\ncd \"$(dirname \"$0\")/..\" && : > \"$FLINK_LOG_DIR/client.log\" &&
         echo $(ls -d */* \"$FLINK_CONF_DIR\"/* | sed 's,^/.*/,copy/,' | sort) $JVM_ARGS $NODE_SECRET \
-        $(cat \"$HOME/../jvm-options\") $(cut -c 1-12 \"$FLINK_CONF_DIR/config.yaml\") >&2; exit 1\n";
+        $(cat \"$HOME/../jvm-options\" \"$FLINK_CONF_DIR/config.yaml\") >&2; exit 1\n";
     host.write("flink/bin/flink", client, 0o755);
     for file in ["flink/conf/config.yaml", "flink/conf/client.key", "flink/lib/a.jar", "flink/log/other.log"]
     {
@@ -260,15 +260,13 @@ async fn flinks_client_runs_in_the_sandbox() {
     options.host.sandbox.hidden_paths = vec![host.path("flink/conf/client.key")];
     let (node, program) = host.start(options).await;
     let run = JobSpec { engine: Engine::Flink, ..spec(&program, "Main", &[]) };
-    // A setting that is too long for an argument goes into a copy of the configuration.
-    let long = "k".repeat(100_000);
-    let run = configured(run, &[("long", &long), ("env.java.opts.all", "-Ddb.password=p")]);
+    let run = configured(run, &[("s3.secret-key", "k"), ("env.java.opts.all", "-Ddb.password=p")]);
     let exit = host.cluster.until_exit(&host.cluster.admit(run).await).await;
-    // The client sees neither the hidden key, nor other logs, nor the node's secrets. It gets the run's own values in
+    // The client sees neither the hidden key, nor other logs, nor the node's secrets. It gets the run's own secrets in
     // files.
     let files = "bin/flink conf/config.yaml copy/config.yaml lib/a.jar";
     let (jvm_args, jvm_options_file) = ("@../jvm-options", r#""-Ddb.password=p""#);
-    let config_file = r#""long": "kkk"#;
+    let config_file = r#""s3.secret-key": "k""#;
     assert_eq!(exit.text, format!("{files} {jvm_args} {jvm_options_file} {config_file}"));
     node.stop().await;
 }

@@ -216,7 +216,7 @@ impl Start<'_> {
             if let Some(file) = argument_file {
                 let (main, private) = (spec.args.len() - main_words, spec.args.len() - run_arguments);
                 let shown = spec.args[main..private].join(" ");
-                file.take_from(&mut spec, main, &shown)
+                file.take_from(&mut spec, main, &shown, self.options)
                     .map_err(|error| self.cannot_write_launch_files(&error))?;
             }
         }
