@@ -181,7 +181,7 @@ pub(crate) fn no_job(id: &JobId) -> RestError {
     RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}"))
 }
 
-/// The error for a private team's code on the session cluster, whose logs and settings every viewer reads.
+/// The error for a private team's code on the session cluster, whose logs every submitter reads.
 pub(crate) fn no_session_cluster() -> RestError {
     bad_request(
         "a private team cannot use the shared session cluster: set mode application, or engine process",

@@ -70,6 +70,14 @@ pub(crate) fn is_route(route: &str) -> bool {
     ROUTES.contains(&route) || route.starts_with(VERTEX)
 }
 
+/// True for the routes of a session cluster with the output or the exceptions of any job. No job's mask applies to them.
+pub(crate) fn shows_all_jobs_output(route: &str) -> bool {
+    let of_process =
+        route.strip_prefix("/jobmanager/").or(route.strip_prefix("/taskmanagers/{taskmanagerid}/"));
+    matches!(of_process, Some("log" | "logs" | "logs/{filename}" | "stdout"))
+        || route == "/applications/{applicationid}/exceptions"
+}
+
 /// True if a viewer may `GET` this path, in whichever way Flink decodes it.
 pub(crate) fn is_safe_path(path: &str) -> bool {
     let path = path.strip_prefix("/v1").filter(|rest| rest.starts_with('/')).unwrap_or(path);

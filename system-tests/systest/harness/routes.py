@@ -24,9 +24,9 @@ Names = Mapping[str, Sequence[str]]
 
 
 def rest_routes(*, with_changes: bool) -> list[str]:
-    """Some GET routes cancel a job or run code. `with_changes` includes them, for a user who is denied those."""
+    """Some GET routes cancel a job. `with_changes` includes them, for a user who is denied those."""
     rows = [line.split() for line in REST_TABLE.read_text().splitlines() if not line.startswith("#")]
-    return [route for role, method, route in rows if method == "GET" and (with_changes or role not in ("owner", "submitter"))]
+    return [route for role, method, route in rows if method == "GET" and (with_changes or role != "owner")]
 
 
 def console_routes() -> list[str]:

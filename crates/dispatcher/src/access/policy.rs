@@ -115,7 +115,7 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
         ("POST", Some("/promises")) => Some(Access::Member),
         ("GET", Some("/reconcilers")) => Some(Access::ViewerOrDispatcher),
         ("GET", Some(route)) if READS.contains(&route) || flink_reads::is_route(route) => {
-            Some(Access::Role(if is_safe_file(route, path) { UserRole::Viewer } else { UserRole::Admin }))
+            Some(Access::Role(reader_role(route, path)))
         }
         ("GET", Some("/jobmanager/environment" | "/jobs/{jobid}/jobmanager/environment")) => {
             Some(Access::Role(UserRole::Admin))
@@ -125,6 +125,17 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
     };
     let access = read.unwrap_or_else(|| change(method, route.unwrap_or_default()));
     Rule { access, is_change: read.is_none() }
+}
+
+fn reader_role(route: &str, path: &str) -> UserRole {
+    if !is_safe_file(route, path) {
+        UserRole::Admin
+    } else if flink_reads::shows_all_jobs_output(route) {
+        // A submitter's job on that cluster could read them anyway.
+        UserRole::Submitter
+    } else {
+        UserRole::Viewer
+    }
 }
 
 /// True for the reads that show records and deadlines, and none of a job's output, files or metrics.

@@ -63,6 +63,9 @@ impl<'a> Submitter<'a> {
         options: &RunOptions,
         settings: &Settings,
     ) -> Result<(), ApiError> {
+        if options.is_application() && self.actor.name().is_none() {
+            check_ports_are_protected(app)?;
+        }
         secrets::check_no_reference(stated)?;
         let names = secrets::check_references(options, &settings.configuration, settings.engine)?;
         if names.is_empty() || (!self.actor.is_restricted() && self.actor.team().is_none()) {
@@ -88,6 +91,16 @@ impl<'a> Submitter<'a> {
         let error = retry_later(RestError::new(StatusCode::TOO_MANY_REQUESTS, text));
         Err(with_code(error, ErrorCode::QuotaReached.code()).into())
     }
+}
+
+/// An application's certificates are stored as a secret. Without them, Flink's ports run code for every account of the host.
+fn check_ports_are_protected(app: &AppState) -> Result<(), RestError> {
+    if app.options.insecure || !app.options.secrets_key_file.as_os_str().is_empty() {
+        return Ok(());
+    }
+    let text = "an application needs a key for secrets, to close Flink's ports to the host's other accounts: run \
+                metactl secret key add FILE, and set secrets.key-file on each dispatcher";
+    Err(with_code(RestError::new(StatusCode::CONFLICT, text), ErrorCode::NoSecretsKey.code()))
 }
 
 /// Fails with 403 if the next job of a deployment or a schedule would need more than its owner's rights.

@@ -201,6 +201,21 @@ async fn an_application_gets_credentials_for_its_ports_with_the_loopback_default
 }
 
 #[tokio::test]
+async fn an_application_whose_ports_would_be_open_is_rejected_unless_the_cluster_is_insecure() {
+    for (insecure, status) in [(false, 409), (true, 200)] {
+        let mut cluster = Cluster::without_dispatchers();
+        let kv = std::sync::Arc::new(cluster.kv.clone());
+        cluster.add_dispatcher_with(kv, |options| options.insecure = insecure).await;
+        cluster.add_fake_node("n1", Slots(1)).await;
+        let run = json!({ "triggerId": "t", "jarId": cluster.upload().await, "mode": "application" });
+        let response = cluster.post(D1, "/run-async", &run.to_string()).await;
+        assert_eq!(response.status, status, "{}", response.text);
+        assert_eq!(response.text.contains("secrets.key-file"), !insecure, "{}", response.text);
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn a_report_is_converted_without_secrets_and_without_the_labels_of_targets() {
     let fixture = Fixture::start().await;
     // The attempt number and the host are dropped, so the samples of two attempts become one series.

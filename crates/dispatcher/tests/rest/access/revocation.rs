@@ -103,7 +103,7 @@ async fn a_dispatcher_without_the_store_does_not_trust_a_cached_membership() {
     cluster.create_private_team("pay", &["carol=viewer"]).await;
     let status = async |name| {
         let peer = cluster.peer_with(name, Some(tls_kit::Role::Viewer));
-        cluster.send(cluster.request(ANONYMOUS, "GET /jobmanager/log").extension(peer), ()).await.status
+        cluster.send(cluster.request(ANONYMOUS, "GET /jobmanager/config").extension(peer), ()).await.status
     };
     assert_eq!(status("carol").await, 200);
     store.set_unreachable(true);

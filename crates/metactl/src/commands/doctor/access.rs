@@ -27,7 +27,7 @@ pub async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, F
         match all.get(&team) {
             None => warnings.push(format!("{object} belongs to team {team}, which does not exist: create it again")),
             Some(found) if found.private && uses_session => warnings.push(format!(
-                "{object} of the private team {team} runs on the session cluster, whose logs every viewer reads: set mode application"
+                "{object} of the private team {team} runs on the session cluster, whose logs every submitter reads: set mode application"
             )),
             Some(_) => {}
         }
