@@ -94,6 +94,8 @@ pub struct Agreement {
     pub wrong: Vec<WrongClock>,
     /// The number of further ones.
     pub unlisted: usize,
+    /// The number of dispatchers and nodes that have voted recently, whether or not they are registered.
+    pub members: usize,
 }
 
 /// A process whose clock differs from the calendar.

@@ -5,6 +5,7 @@
 //! <work-dir>/icp-store/descriptors/       <name>@<version>.json: operation and manifest; written before the rename
 //! <work-dir>/icp-store/staging/<op>/      a package being received: marker `op`, `tree/`, `parts/`, `before/`
 //! <work-dir>/icp-store/trash/<op>/        a package being deleted: marker `op`, `tree/`
+//! <work-dir>/icp-store/orphans/<op>/      a package whose record has vanished: `descriptor.json`, `tree/`
 //! <work-dir>/icp-store/blobs/xx/<hash>    hard links to verified files, by BLAKE3 hash
 //! ```
 //!

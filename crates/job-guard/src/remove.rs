@@ -43,6 +43,12 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     fs::remove_dir(path)
 }
 
+/// Lists a directory that an ended job could write to, and makes its entries deletable. It fails for a symbolic link.
+pub fn entries_of_job_dir(path: &Path) -> io::Result<fs::ReadDir> {
+    open(CWD, path)?;
+    fs::read_dir(path)
+}
+
 fn open(parent: impl AsFd, name: impl Arg + Copy) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     make_accessible(&parent, name);

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use super::cgroup::Limited;
 use super::control::{Boottime, now_ms};
 use super::init::{InitReport, code_and_signal};
-use super::remove::remove_tree;
+use super::remove::{entries_of_job_dir, remove_tree};
 use super::sandbox::Plan;
 use super::tree::is_guard_of;
 
@@ -228,6 +228,10 @@ struct GuardNote<'a> {
     failed: &'a [String],
 }
 
+/// The entries of an attempt's temporary directory that end with it. Flink unpacks its planner of 40 MB there whatever its
+/// settings say, and a killed JVM leaves it.
+const TRANSIENT_PREFIXES: [&str; 2] = ["metastore-", "flink-table-planner_"];
+
 /// An attempt's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptDir {
@@ -256,7 +260,8 @@ impl AttemptDir {
         self.path.join("launch")
     }
 
-    /// A sandboxed program's temporary directory.
+    /// A sandboxed program's temporary directory. It stays as long as the working directory, except for the entries whose
+    /// name starts with `metastore-`. The node directs there what must end with the attempt, such as unmasked logs.
     #[doc(hidden)]
     pub fn tmp_dir(&self) -> PathBuf {
         self.path.join("tmp")
@@ -290,9 +295,18 @@ impl AttemptDir {
         self.remove_temporary_files();
     }
 
-    /// Deletes [`Self::tmp_dir`] and the external directories. The node's next start retries after a failure.
+    /// Deletes the node's entries in [`Self::tmp_dir`], and the external directories. The node's next start retries after a
+    /// failure.
     pub(super) fn remove_temporary_files(&self) {
-        let _ = remove_tree(&self.tmp_dir());
+        for entry in entries_of_job_dir(&self.tmp_dir()).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if TRANSIENT_PREFIXES.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+            {
+                let _ = remove_tree(&entry.path());
+            }
+        }
+        // Succeeds only if the program has left nothing.
+        let _ = fs::remove_dir(self.tmp_dir());
         let Ok(Some(mut dirs)) = self.read::<Vec<PathBuf>>(EXTERNAL_DIRS) else { return };
         dirs.retain(|dir| remove_tree(dir).is_err());
         if dirs.is_empty() {
@@ -479,6 +493,17 @@ mod tests {
         }
         dir.remove_launch_files();
         assert!(!own.exists() && other.exists() && !attempt.path().join(EXTERNAL_DIRS).exists());
+    }
+
+    #[test]
+    fn only_the_programs_own_temporary_files_outlast_its_attempt() {
+        let attempt = tempfile::tempdir().unwrap();
+        let dir = AttemptDir::at(attempt.path());
+        let names = ["report", "metastore-arguments", "flink-table-planner_1.jar"];
+        fs::create_dir(dir.tmp_dir()).unwrap();
+        names.iter().for_each(|name| fs::write(dir.tmp_dir().join(name), "").unwrap());
+        dir.remove_launch_files();
+        assert_eq!(names.map(|name| dir.tmp_dir().join(name).exists()), [true, false, false]);
     }
 
     #[test]

@@ -36,6 +36,8 @@ pub struct StoreClocks {
     pub wrong: Vec<ClockOffset>,
     /// The number of further ones.
     pub unlisted: usize,
+    /// The number of dispatchers and nodes whose clocks were compared.
+    pub members: usize,
 }
 
 /// A process whose clock differs from the cluster's time.
@@ -54,10 +56,10 @@ pub struct ClockOffset {
 
 #[doc(hidden)]
 impl StoreClocks {
-    pub fn new(Agreement { is_split, wrong, unlisted }: Agreement, now: u64) -> Self {
+    pub fn new(Agreement { is_split, wrong, unlisted, members }: Agreement, now: u64) -> Self {
         let row =
             |WrongClock { voter: Voter { role, name }, offset_ms }| ClockOffset { role, name, offset_ms };
-        Self { now, is_split, wrong: wrong.into_iter().map(row).collect(), unlisted }
+        Self { now, is_split, wrong: wrong.into_iter().map(row).collect(), unlisted, members }
     }
 
     pub fn into_agreement(self) -> Agreement {
@@ -67,6 +69,7 @@ impl StoreClocks {
             is_split: self.is_split,
             wrong: self.wrong.into_iter().map(clock).collect(),
             unlisted: self.unlisted,
+            members: self.members,
         }
     }
 }

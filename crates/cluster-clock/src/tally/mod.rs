@@ -172,7 +172,8 @@ impl Round {
             voter: voter.clone(),
             offset_ms: cast.ballot.wall_lead_ms - calendar_ms,
         });
-        Agreement { is_split, wrong: listed.collect(), unlisted: wrong.count() }
+        let members = self.ballots.keys().filter(|voter| voter.role != Role::Replica).count();
+        Agreement { is_split, wrong: listed.collect(), unlisted: wrong.count(), members }
     }
 }
 

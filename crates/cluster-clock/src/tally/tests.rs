@@ -156,5 +156,8 @@ fn only_a_few_wrong_clocks_are_listed_and_departed_voters_are_forgotten() {
     let mut leader = Leader::new();
     let agreement = leader.settle(&voters).agreement.unwrap();
     assert_eq!((agreement.wrong.len(), agreement.unlisted, agreement.is_split), (MAX_LISTED, 90, false));
-    assert_eq!(leader.settle(&voters[100..]).agreement.unwrap(), Agreement::default());
+    assert_eq!(
+        leader.settle(&voters[100..]).agreement.unwrap(),
+        Agreement { members: 200, ..Agreement::default() }
+    );
 }

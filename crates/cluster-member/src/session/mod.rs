@@ -2,7 +2,7 @@
 //!
 //! 1. [`Registration::register`] waits until the name is free, obtains a lease and writes `/node/<name>` under it.
 //! 2. [`KeepAlive::run`] renews the lease until the store reports that it has expired. The process then registers
-//!    again, with a new incarnation.
+//!    again, with a new incarnation. So it does if its record is deleted while the lease lives.
 //! 3. At shutdown the process calls [`until_drained`] and [`Session::revoke`], so that others take over at once.
 //!
 //! After a crash the lease expires, and the store deletes the registration and every other key attached to it.
@@ -19,9 +19,9 @@ use meta_client::Kv;
 use meta_types::LeaseId;
 use process_kit::seams::now_ms;
 use records::keys::{NodeKey, NodeSeenKey};
-use records::nodes::mark_stopped;
+use records::nodes::{is_alive, mark_stopped};
 use records::record::NodeRef;
-use records::{Scope, commit};
+use records::{Scope, View, commit};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -30,11 +30,14 @@ pub use self::failure_report::report_failures;
 pub use self::keep_alive::KeepAlive;
 pub use self::registration::{Registered, Registration, UnusedLease, until_free};
 pub use self::security_report::{report_security, security_status};
+use crate::watch_cache::change_after;
 
 /// The gRPC status code with which the store rejects an unknown lease.
 pub const LEASE_NOT_FOUND: i32 = 5;
 /// How long a stopping process keeps its registration in order to finish the requests in flight.
 pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
+/// How often a registration is read if its watch reports no change.
+const RECHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// The identity of one registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +49,21 @@ pub struct Session {
 }
 
 impl Session {
+    /// Returns once the store no longer has this registration. The lease does not tell, because it outlives a deleted key.
+    pub async fn until_deregistered(&self, kv: &dyn Kv) {
+        let scope = Scope::default().and_key(&NodeKey::new(&self.me.node));
+        let mut revision = self.me.incarnation;
+        loop {
+            let _ = timeout(RECHECK_EVERY, change_after(kv, &scope, revision)).await;
+            match View::load(kv, scope.clone()).await {
+                Ok(view) if matches!(is_alive(&view, &self.me), Ok(false)) => return,
+                Ok(view) => revision = view.revision(),
+                // The watch would report the same change again at once.
+                Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+            }
+        }
+    }
+
     /// Records a clean stop and revokes the lease. A failure or timeout is only logged, because the lease then expires.
     pub async fn revoke(&self, kv: &dyn Kv, within: Duration) {
         let deadline = Instant::now() + within;

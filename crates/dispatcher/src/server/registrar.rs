@@ -1,7 +1,7 @@
 //! Keeps the dispatcher registered under a lease.
 //!
 //! The runs that it drives are attached to the lease, so other dispatchers adopt them if it fails or is partitioned.
-//! After it loses the lease, it registers again with a new incarnation.
+//! After it loses the lease or its record, it registers again with a new incarnation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use meta_client::Kv;
 use process_kit::Shutdown;
 use records::record::Node;
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// The task that maintains a dispatcher's registration.
@@ -77,6 +78,10 @@ impl Registrar {
                     return;
                 }
                 () = keep_alive.run(&*self.kv, held.lease, || (), |()| ()) => {}
+                () = held.until_deregistered(&*self.kv) => {
+                    // This frees its runs for the next incarnation. After a failure, the lease expires.
+                    let _ = timeout(REVOKE_WITHIN, self.kv.lease_revoke(held.lease)).await;
+                }
             }
             session.send_replace(None);
             tracing::warn!(node = held.me.node, "lost the node lease; registering again");

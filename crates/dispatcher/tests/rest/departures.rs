@@ -1,6 +1,10 @@
 //! Tests that a dispatcher records when a node left, and attaches that record to a lease so that it expires.
 
-use records::{View, nodes::departed};
+use meta_client::TypedKey as _;
+use meta_types::{Op, Txn};
+use records::View;
+use records::keys::NodeKey;
+use records::nodes::{departed, live};
 
 use crate::support::{Cluster, Slots};
 
@@ -29,4 +33,18 @@ async fn a_lost_node_gets_an_expiring_departure_record_and_a_stopped_dispatcher_
     // Only the dispatcher has a REST address.
     let (_, dispatcher) = departed.iter().find(|(_, seen)| seen.rest_address.is_some()).unwrap();
     assert!(dispatcher.stopped, "{dispatcher:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dispatcher_whose_registration_is_deleted_registers_again() {
+    let cluster = Cluster::with_dispatchers(1).await;
+    let registered = || live(&View::from(cluster.kv.snapshot())).unwrap().pop().map(|(me, _)| me);
+    let before = registered().unwrap();
+    let success = vec![Op::delete(NodeKey::new(&before.node).encode())];
+    cluster.kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
+    testkit::eventually_true(std::time::Duration::from_secs(30), "a new registration", || {
+        registered().is_some_and(|now| now.incarnation > before.incarnation)
+    })
+    .await;
+    cluster.stop().await;
 }

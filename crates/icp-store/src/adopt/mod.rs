@@ -64,6 +64,8 @@ pub enum Disposal {
     Released,
     /// The files were moved to the trash, for [`PackageStore::empty_trash`] to delete.
     Retired,
+    /// The files were kept as an orphan, by [`PackageStore::set_aside`].
+    SetAside,
 }
 
 impl PackageStore {
@@ -211,6 +213,14 @@ impl PackageStore {
             return Ok(Disposal::Released);
         }
         Ok(if self.retire(name, version, op)? { Disposal::Retired } else { Disposal::Absent })
+    }
+
+    /// Like [`Self::give_up`], but keeps the package as an orphan, for [`Self::reinstate`].
+    pub fn set_aside(&self, name: &str, version: &str, op: &str) -> Result<Disposal, StoreError> {
+        if self.release(name, version, op)? {
+            return Ok(Disposal::Released);
+        }
+        Ok(if self.make_orphan(name, version, op)? { Disposal::SetAside } else { Disposal::Absent })
     }
 }
 

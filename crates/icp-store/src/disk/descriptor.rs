@@ -70,9 +70,13 @@ impl Descriptor {
     }
 
     pub(crate) fn write(&self, layout: &Layout) -> Result<(), StoreError> {
+        self.write_file(&layout.descriptor(&self.name, &self.version)?)
+    }
+
+    pub(crate) fn write_file(&self, path: &Path) -> Result<(), StoreError> {
         let v = if self.manifest.modes().is_empty() { self.v } else { MODES_VERSION };
         let json = serde_json::to_vec(&Self { v, ..self.clone() }).expect("a plain struct always serialises");
-        write_atomically(&layout.descriptor(&self.name, &self.version)?, &json)
+        write_atomically(path, &json)
     }
 
     /// Reads the descriptor of a package; `None` if there is none.

@@ -64,6 +64,11 @@ impl Layout {
         self.store().join("trash")
     }
 
+    /// The directory of packages whose record has vanished: `icp-store/orphans`.
+    pub fn orphans(&self) -> PathBuf {
+        self.store().join("orphans")
+    }
+
     /// The directory of hard links by content hash: `icp-store/blobs`.
     pub fn blobs(&self) -> PathBuf {
         self.store().join("blobs")

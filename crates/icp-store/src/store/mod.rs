@@ -1,6 +1,7 @@
 //! Defines [`PackageStore`], which opens a node's package directories, lists them and starts transfers into them.
 
 mod file_index;
+mod orphans;
 pub(crate) mod publish;
 pub(crate) mod staging;
 pub(crate) mod sweep;
@@ -10,6 +11,7 @@ pub(crate) mod verify;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +21,7 @@ use crate::disk::layout::Layout;
 use crate::limits::DEFAULT_MIN_FREE_BYTES;
 use crate::package::digest::Digest;
 use crate::package::error::StoreError;
+use crate::package::manifest::Manifest;
 use crate::store::file_index::FileIndex;
 use crate::store::staging::Staging;
 
@@ -54,6 +57,8 @@ struct Inner {
     adoption: Mutex<()>,
     /// Held while a blob is linked or collected, so that a blob is not deleted just as it is reused.
     blobs: Mutex<()>,
+    /// Held while an orphan is created, reinstated or deleted.
+    orphans: Mutex<()>,
 }
 
 /// A directory `icp/<name>/<version>`, which may or may not be a published package.
@@ -102,6 +107,7 @@ impl PackageStore {
                 file_index,
                 adoption: Mutex::new(()),
                 blobs: Mutex::new(()),
+                orphans: Mutex::new(()),
             }),
         })
     }
@@ -118,27 +124,50 @@ impl PackageStore {
         self.inner.blobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn orphans_lock(&self) -> MutexGuard<'_, ()> {
+        self.inner.orphans.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The paths of the store's directories.
     pub fn layout(&self) -> &Layout {
         &self.inner.layout
     }
 
-    /// Fails if storing `need` bytes would leave less than the reserved free space.
+    /// Fails if storing `need` bytes would leave less than the reserved free space. It deletes orphans if that helps.
     pub fn check_space(&self, need: u64) -> Result<(), StoreError> {
+        self.check_space_above(need, self.inner.options.min_free_bytes)
+    }
+
+    /// Like [`Self::check_space`], with another reserve.
+    pub fn check_space_above(&self, need: u64, reserve: u64) -> Result<(), StoreError> {
         self.layout().create_dirs()?;
         let free = fsx::free_bytes(&self.layout().store())?;
-        let reserve = self.inner.options.min_free_bytes;
-        if free < reserve.saturating_add(need) {
+        let lacking = reserve.saturating_add(need).saturating_sub(free);
+        if lacking == 0 {
+            return Ok(());
+        }
+        // A package that is rejected anyway must not cost an orphan.
+        if self.orphaned_bytes()? < lacking {
             return Err(StoreError::Full { need, reserve, free });
         }
-        Ok(())
+        self.evict_orphans(lacking, Duration::ZERO).map(drop)
+    }
+
+    /// Returns the size of those files of a package that this node lacks, less the partial files of `op`.
+    pub fn lacking_bytes(&self, op: &str, manifest: &Manifest) -> u64 {
+        let lacking = manifest.files().iter().filter(|file| self.blob(&file.blake3).is_none());
+        let total = lacking.fold(0, |sum: u64, file| sum.saturating_add(file.size));
+        total.saturating_sub(self.partial_bytes(op).unwrap_or(0))
     }
 
     /// Like [`Self::check_space`], for `total` bytes of which the partial files of `op` already hold some.
     pub fn check_space_for(&self, op: &str, total: u64) -> Result<(), StoreError> {
+        self.check_space(total.saturating_sub(self.partial_bytes(op)?))
+    }
+
+    fn partial_bytes(&self, op: &str) -> Result<u64, StoreError> {
         let parts = fsx::read_dir_if_any(&self.layout().staging().join(op).join("parts"))?;
-        let held: u64 = parts.iter().filter_map(|part| part.metadata().ok()).map(|part| part.len()).sum();
-        self.check_space(total.saturating_sub(held))
+        Ok(parts.iter().filter_map(|part| part.metadata().ok()).map(|part| part.len()).sum())
     }
 
     /// Starts or resumes receiving the package of `op`.

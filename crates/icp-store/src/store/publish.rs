@@ -23,7 +23,7 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::disk::descriptor::{DESCRIPTOR_VERSION, Descriptor, dir_inode};
 use crate::disk::fsx;
@@ -193,6 +193,11 @@ impl Retire {
             store: store.clone(),
             op: op.into(),
         }))
+    }
+
+    /// Moves the package to `dir` instead of the trash.
+    pub(crate) fn into_dir(self, dir: &Path) -> Self {
+        Self { trash: dir.to_owned(), ..self }
     }
 
     pub(crate) fn make_trash(&self) -> Result<(), StoreError> {

@@ -29,6 +29,7 @@ impl PackageStore {
     pub fn sweep(&self, keep: impl Fn(&str) -> bool) -> Result<SweepReport, StoreError> {
         let mut report = SweepReport::default();
         self.sweep_descriptors(&mut report)?;
+        self.sweep_orphans()?;
         sweep_marked(&self.layout().trash(), |_| false, &mut report)?;
         sweep_marked(&self.layout().staging(), keep, &mut report)?;
         self.collect_blobs()?;

@@ -18,6 +18,7 @@ mod writer;
 #[doc(hidden)]
 pub use reader::offset_since;
 pub use reader::{LogChunk, last_lines, read};
+pub use segments::keep_end;
 pub use writer::LogWriter;
 
 /// The optional directory, beside a stream's files, that gets a hard link to each of them.

@@ -1,7 +1,9 @@
-//! Names and lists the files of a stream.
+//! Names, lists and trims the files of a stream.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+
+use super::SHIPPED;
 
 /// Returns the file of the segment that starts at this offset.
 pub(super) fn path(dir: &Path, name: &str, start: u64) -> PathBuf {
@@ -20,4 +22,20 @@ pub(super) fn list(dir: &Path, name: &str) -> io::Result<Vec<u64>> {
     }
     starts.sort_unstable();
     Ok(starts)
+}
+
+/// Deletes the oldest segments of a stream that has ended, but keeps its head and at least its last `bytes`. Returns the size of
+/// what remains.
+pub fn keep_end(dir: &Path, name: &str, bytes: u64) -> io::Result<u64> {
+    let mut kept = 0;
+    for start in list(dir, name)?.into_iter().rev() {
+        let file = path(dir, name, start);
+        if kept < bytes || start == 0 {
+            kept += file.metadata()?.len();
+        } else {
+            let _ = fs::remove_file(path(&dir.join(SHIPPED), name, start));
+            fs::remove_file(file)?;
+        }
+    }
+    Ok(kept)
 }

@@ -131,8 +131,8 @@ process_kit::config! {
         /// lost together with all dispatchers, their replacements wait this long before they move its jobs. At most 12h.
         /// 0s = jobs are killed when the node's lease runs out.
         "node.outage-timeout" => outage_timeout: Duration = Duration::from_secs(30 * 60),
-        /// Disk space to keep free in work-dir. A package is rejected if storing it would leave less, and below it the node
-        /// takes no jobs. The files of ended jobs are deleted well before that.
+        /// Disk space to keep free in work-dir. Below it, the node takes no jobs and no packages. It deletes the files of
+        /// ended jobs, and rejects large new packages, up to a fifth of the disk before that.
         "icp.min-free" => min_free: ByteSize = ByteSize(256 << 20),
         /// Absolute directories below which `metactl icp register --from` may copy files. Empty = --from is
         /// rejected. Files that are already in the package's own directory need no entry.

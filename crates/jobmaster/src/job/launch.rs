@@ -20,7 +20,7 @@ use crate::job::owner::Owner;
 use crate::job::running::right_to_run;
 use crate::job::stop_reason::StopReason;
 use crate::packages::repair::mark_corrupt;
-use crate::supervisor::attempt::{Attempt, drop_old_attempts};
+use crate::supervisor::attempt::{Attempt, drop_old_attempts, drop_stale_attempt};
 use crate::supervisor::handover::Handover;
 use crate::supervisor::shipping;
 
@@ -161,6 +161,7 @@ pub(super) async fn make_ready<T: Send + 'static>(
     blocking(move || {
         // An attempt that never gets a job guard leaves files too.
         drop_old_attempts(&host.jobs_dir.join(id.as_str()), attempt);
+        drop_stale_attempt(&dir, epoch);
         make(Start {
             options: &host.options,
             store: &host.store,

@@ -62,7 +62,7 @@ use crate::node::port::NodePort;
 use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
 use crate::packages::agent::PackageAgent;
-use crate::packages::gc;
+use crate::packages::{gc, orphans};
 use crate::state::Host;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
@@ -176,6 +176,7 @@ impl Node {
             disk_changed: Notify::new(),
             touched: Default::default(),
             leftovers: Notify::new(),
+            upload_reserve_bytes: Default::default(),
             shutdown: shutdown.clone(),
             options,
         });
@@ -420,8 +421,10 @@ impl Runner {
         let collector = tokio::spawn(gc::run(self.host.clone(), session.clone()));
         let disk = tokio::spawn(disk::report(self.host.clone(), session.clone()));
         let faults = tokio::spawn(self_tests::report(self.host.clone(), session.clone()));
+        let orphans = tokio::spawn(orphans::recover(self.host.clone(), session.clone()));
+        let watchdog = tokio::spawn(registrar::end_if_deregistered(self.host.views.clone(), session.clone()));
         Claims::new(&self.host, session).run().await;
-        for task in [agent, collector, disk, faults] {
+        for task in [agent, collector, disk, faults, orphans, watchdog] {
             task.abort();
             // The task was aborted, or its panic has already been logged.
             let _ = task.await;

@@ -12,8 +12,11 @@ use cluster_member::session::{ActiveSession, KeepAlive, Registered, Registration
 use job_guard::control::Boottime;
 use meta_client::Kv;
 use meta_types::LeaseId;
+use records::View;
+use records::nodes::is_alive;
 use records::record::{Fence, Node};
 use retry_policy::Policy;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::supervisor::pipes::GuardPipes;
@@ -67,6 +70,17 @@ impl Registrar {
         };
         renewer.start();
         ActiveSession { session, lost }
+    }
+}
+
+/// Ends the session once the store no longer has its registration, which can be deleted while its lease lives. The lease is
+/// not revoked, because it fences the attempts that are still running.
+pub(super) async fn end_if_deregistered(mut views: watch::Receiver<View>, session: ActiveSession) {
+    let me = &session.me;
+    let is_gone = |view: &View| view.revision() >= me.incarnation && matches!(is_alive(view, me), Ok(false));
+    if views.wait_for(is_gone).await.is_ok() {
+        tracing::warn!(node = me.node, "the store no longer has the node's registration");
+        session.lost.cancel();
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cluster_member::session::ActiveSession;
-use icp_store::{Disposal, FetchError, FetchRequest, FileEntry, Manifest as DiskManifest, Modes, StoreError};
+use icp_store::{FetchError, FetchRequest, FileEntry, Manifest as DiskManifest, Modes, StoreError};
 use records::damaged::discard;
 use records::keys::{CopyKey, ManifestKey, UnitKey};
 use records::packages::{
@@ -16,9 +16,11 @@ use retry_policy::Policy;
 use tokio::time::sleep;
 
 use crate::packages::interrupt::when_superseded;
+use crate::packages::orphans::{dispose, dispose_other, reinstate_orphan};
 use crate::packages::register::target::adopt_late;
 use crate::packages::repair::{UnverifiedCopy, quick_damage};
 use crate::packages::sources::{find_sources, sources_scope};
+use crate::packages::space::{check_reserve, lacking_bytes};
 use crate::state::Host;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
@@ -78,6 +80,13 @@ pub enum Requester<'a> {
     Pin(&'a JobId),
     /// A job that is about to start, and already holds a usage count.
     Start(&'a JobId),
+}
+
+/// Which of the disk's space above `icp.min-free` a fetch may take.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Space {
+    Any,
+    AboveReserve,
 }
 
 /// Converts a manifest on disk to its record in the store.
@@ -154,7 +163,7 @@ async fn ensure_locked(
     let Some(found) = view.get(&UnitKey::new(unit))?.filter(|found| found.op == package.op) else {
         return Err(Rejection::new(Class::UnitNotReady, format!("package {unit} was removed")).into());
     };
-    let on_disk = match installed(host, unit).await {
+    let on_disk = match own_copy(host, package).await {
         Ok(on_disk) => on_disk,
         Err(error) => {
             let error = CopyError::from(error);
@@ -162,30 +171,26 @@ async fn ensure_locked(
             return Err(error.into());
         }
     };
-    if let Some((op, bytes)) = on_disk {
-        if op == package.op {
-            // A copy that this or an earlier boot verified needs only the quick check. Any other is hashed again.
-            if let Some(row) = view.get(&key)?.filter(|row| row.op == op && drains(row.state)) {
-                match quick_damage(host, unit).await {
-                    None if is_usable(&row, &report) => return Ok(()),
-                    None => {
-                        return Ok(host
-                            .commit(session, &scope, |view| present(view, &report, bytes))
-                            .await?);
-                    }
-                    Some(damage) => {
-                        host.commit(session, &scope, |view| corrupt(view, &report, &damage)).await?
-                    }
+    let row = view.get(&key)?.filter(|row| row.op == package.op);
+    if let Some(bytes) = on_disk {
+        // A copy that this or an earlier boot verified needs only the quick check. Any other is hashed again.
+        if let Some(row) = row.filter(|row| drains(row.state)) {
+            match quick_damage(host, unit).await {
+                None if is_usable(&row, &report) => return Ok(()),
+                None => {
+                    return Ok(host.commit(session, &scope, |view| present(view, &report, bytes)).await?);
                 }
+                Some(damage) => host.commit(session, &scope, |view| corrupt(view, &report, &damage)).await?,
             }
-            let (view, found, report, turn) = (&view, &found.value, &report, lock.clone());
-            return UnverifiedCopy { host, session, view, found, report, turn }.settle().await;
         }
-        // The copy on disk belongs to an operation that the records no longer have.
-        delete(host, unit, &op).await.map_err(CopyError::from)?;
+        let (view, found, report, turn) = (&view, &found.value, &report, lock.clone());
+        return UnverifiedCopy { host, session, view, found, report, turn }.settle().await;
     }
+    // A job's package and the replacement of a lost copy matter more than old logs. A rejected upload stays rejected.
+    let is_upload = found.state == UnitState::Creating || row.is_some_and(|row| row.disk_full);
+    let space = if is_upload && for_job.is_none() { Space::AboveReserve } else { Space::Any };
     host.commit(session, &scope, |view| fetching(view, &report, 0)).await?;
-    match fetch(host, session, unit, &found).await {
+    match fetch(host, session, unit, &found, space).await {
         Ok(bytes) => {
             host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
             tracing::info!(package = %unit, bytes, "fetched a package");
@@ -239,25 +244,33 @@ pub(crate) async fn installed(host: &Host, unit: &UnitId) -> Result<Option<(Stri
     Ok(found.map(|found| (found.op, found.manifest.total_bytes())))
 }
 
-/// Deletes the copy of an operation that the records no longer have. The package may never have been READY, so
-/// registered files that were not confirmed are returned to their owner instead.
-pub(crate) async fn delete(host: &Host, unit: &UnitId, op: &str) -> Result<Disposal, StoreError> {
-    let (unit, op) = (unit.clone(), op.to_owned());
-    host.on_disk(move |store| {
-        let given_up = store.give_up(&unit.name, &unit.version, &op)?;
-        store.empty_trash(&op)?;
-        store.discard(&op)?;
-        Ok(given_up)
-    })
-    .await
+/// Returns the size of the package's copy on disk, which may have been an orphan until now. It disposes of any other
+/// operation's copy.
+async fn own_copy(host: &Host, package: &PackageRef) -> Result<Option<u64>, StoreError> {
+    let PackageRef { unit, op } = package;
+    if let Some((_, bytes)) = installed(host, unit).await?.filter(|(found, _)| found == op) {
+        return Ok(Some(bytes));
+    }
+    dispose_other(host, unit, op).await?;
+    reinstate_orphan(host, package).await?;
+    Ok(installed(host, unit).await?.filter(|(found, _)| found == op).map(|(_, bytes)| bytes))
 }
 
-async fn fetch(host: &Host, session: &ActiveSession, unit: &UnitId, found: &Unit) -> Result<u64, CopyError> {
+async fn fetch(
+    host: &Host,
+    session: &ActiveSession,
+    unit: &UnitId,
+    found: &Unit,
+    space: Space,
+) -> Result<u64, CopyError> {
     if let Some(bytes) = adopt_late(host, unit, found).await? {
         return Ok(bytes);
     }
     let manifest = manifest_of(host, session, found).await?;
     let bytes = manifest.total_bytes();
+    if space == Space::AboveReserve {
+        check_reserve(host, found.origin, lacking_bytes(host, &found.op, &manifest).await).await?;
+    }
     // Not the watch cache: it may still list a holder that has stopped, and miss its replacement.
     let view = load(host, session, sources_scope(unit)).await?;
     let sources = find_sources(host, &view, unit, found, &manifest, false).await?;
@@ -323,6 +336,7 @@ pub async fn drop_copy(
         if proven {
             store.confirm(&unit.name, &unit.version, &op)?;
         }
+        store.delete_orphan(&op)?;
         store.give_up(&unit.name, &unit.version, &op)
     });
     let given_up = given_up.await.map_err(failed)?;
@@ -335,7 +349,7 @@ pub async fn drop_copy(
     Ok(())
 }
 
-/// Deletes a copy whose operation is not in the watch cache, after a linearizable read confirms that. The read is
+/// Disposes of a copy whose operation is not in the watch cache, after a linearizable read confirms that. The read is
 /// conclusive because an operation is recorded before its package reaches the disk.
 pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<(), EnsureError> {
     let key = UnitKey::new(&package.unit);
@@ -344,12 +358,5 @@ pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) 
     if known.is_some_and(|unit| unit.op == package.op) || host.gates.count(&package.op) > 0 {
         return Err(Rejection::wrong_state(format!("{} still exists or is in use", package.unit)).into());
     }
-    let given_up = delete(host, &package.unit, &package.op).await.map_err(CopyError::from)?;
-    tracing::info!(
-        package = %package.unit,
-        op = package.op,
-        files = ?given_up,
-        "deleted a local copy that has no package record"
-    );
-    Ok(())
+    Ok(dispose(host, &package.unit, &package.op).await.map_err(CopyError::from)?)
 }

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::config::limits::{STANDBY_MIN_BYTES, STANDBY_POLL};
 use crate::packages::copy::{CopyError, EnsureError, load, manifest_of};
 use crate::packages::interrupt::when_superseded;
+use crate::packages::space::{check_reserve, lacking_bytes};
 use crate::state::Host;
 
 /// Returns true if `me` should be copying the upload of this package.
@@ -53,6 +54,8 @@ pub(crate) async fn follow_upload(
         return Err(Rejection::not_yet(format!("{unit} has no upload to copy")).into());
     };
     let (manifest, id) = (manifest_of(host, session, &found).await?, op.clone());
+    let bytes = lacking_bytes(host, op, &manifest).await;
+    check_reserve(host, found.origin, bytes).await.map_err(CopyError::from)?;
     let parts = host.on_disk(move |store| parts_of(store, &id, &manifest)).await.map_err(CopyError::from)?;
     let (stop, _watching) = when_superseded(host, unit, &found);
     let (mut views, key) = (host.views.clone(), UnitKey::new(unit));

@@ -15,6 +15,7 @@ pub(crate) mod witnesses;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use cluster_member::clock::MemberClock;
 use cluster_member::retention::Retention;
@@ -124,6 +125,8 @@ pub struct Host {
     pub(crate) touched: parking_lot::Mutex<BTreeSet<UnitId>>,
     /// Wakes the garbage collector.
     pub leftovers: Notify,
+    /// The free space that a new package must leave, as of the last measurement of the disk.
+    pub(crate) upload_reserve_bytes: AtomicU64,
     /// Signals that the process is stopping.
     pub shutdown: Shutdown,
 }

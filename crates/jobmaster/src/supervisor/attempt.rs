@@ -13,6 +13,7 @@ use job_guard::remove::remove_tree;
 use job_guard::sandbox::SANDBOX_ENV;
 use job_guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
 use job_guard::tree::kill_marked_except;
+use meta_types::Revision;
 use records::JobId;
 use records::record::{Job, Usage};
 use rest_model::RunningJob;
@@ -254,5 +255,17 @@ pub(crate) fn drop_old_attempts(job_dir: &Path, next: u32) {
         if let Err(error) = shipping::remove(dir).and_then(|()| remove_tree(dir.path())) {
             tracing::warn!(%error, attempt = %dir.path().display(), "failed to delete the directory of an old attempt");
         }
+    }
+}
+
+/// Deletes an attempt of another epoch that has ended in this directory, so that its exit record is not taken for that of the next
+/// one. A job's files can outlast its record, and its id may then be used again.
+pub(crate) fn drop_stale_attempt(dir: &AttemptDir, epoch: Revision) {
+    let has_ended = matches!(dir.read_exit(), Ok(Some(_))) && dir.running_guard().is_none();
+    if has_ended
+        && dir.read_spec().is_ok_and(|spec| spec.epoch != epoch)
+        && let Err(error) = shipping::remove(dir).and_then(|()| remove_tree(dir.path()))
+    {
+        tracing::warn!(%error, attempt = %dir.path().display(), "failed to delete the directory of an earlier job");
     }
 }

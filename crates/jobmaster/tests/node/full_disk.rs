@@ -11,10 +11,13 @@ use jobmaster::NodeOptions;
 use jobmaster::guard::logs::{self, LogWriter};
 use jobmaster::guard::spec::{AttemptDir, Cause};
 use meta_client::testing::faulty::{Fault, Faulty};
+use meta_types::{Op, Txn};
 use records::JobId;
 use records::record::JobState;
 
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec};
+use crate::common::{
+    Cluster, NO_QUERY, TIMEOUT, TestNode, create_package, deploy, deploy_to, fake_main, spec, unit,
+};
 
 /// Reruns the named test in a child process with its own mount namespace. Returns true only in that child.
 fn in_own_mount_namespace(test: &str) -> bool {
@@ -217,5 +220,38 @@ async fn files_of_a_job_that_filled_the_disk_are_evicted_before_its_exit_reaches
     store.stop_failing_writes();
     let (state, _, record) = cluster.until_ended(&job).await;
     assert_eq!((state, record.attempt), (JobState::Finished, 1));
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_leaves_a_fifth_of_the_disk_free_and_displaces_packages_without_a_record() {
+    if !in_own_mount_namespace(
+        "an_upload_leaves_a_fifth_of_the_disk_free_and_displaces_packages_without_a_record",
+    ) {
+        return;
+    }
+    let cluster = Cluster::new().await;
+    let options = cluster.options("a");
+    mount_tmpfs(&options.host.work_dir, "size=20m");
+    let a = cluster.node_with(options).await;
+    let (first, second) = (vec![1; 9 << 20], vec![2; 9 << 20]);
+    let old = create_package(&cluster, &a, "old", NO_QUERY, &[("a", &first)]).await;
+    // Both would fit, but leave only a tenth of the disk.
+    let list = serde_json::json!({ "files": [{ "path": "a", "size": second.len(), "blake3": icp_store::Digest::of(&second).to_string() }] });
+    let create = async || {
+        let request = icp_store::peer::client().post(a.url("/packages/new/1.0.0")).json(&list);
+        request.send().await.unwrap().status()
+    };
+    assert_eq!(create().await, 507);
+    cluster.until_absent(&unit("new")).await;
+
+    let success = cluster.kv.snapshot().scan(b"/icp/").map(|kv| Op::delete(kv.key.clone())).collect();
+    cluster.kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
+    cluster.notify(&old.unit).await;
+    let orphan = a.work_dir.join("icp-store/orphans").join(&old.op);
+    testkit::eventually_true(TIMEOUT, "the copy is set aside", || orphan.join("tree").exists()).await;
+    assert_eq!(create().await, 202);
+    assert!(!orphan.exists());
+    cluster.force_remove(&unit("new")).await;
     a.stop().await;
 }

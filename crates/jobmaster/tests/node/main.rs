@@ -30,4 +30,5 @@ mod stopping;
 mod store_cost;
 mod stuck_process;
 mod uploads;
+mod vanished_records;
 mod watching;

@@ -212,6 +212,7 @@ async fn a_restarted_node_deletes_removed_packages_and_keeps_unregistered_files(
         !restarted.has(&program.unit, "app.jar")
     })
     .await;
+    assert!(!restarted.work_dir.join("icp-store/orphans").exists(), "a removed package is not kept");
     let (_, listed) = restarted.get("/packages").await;
     assert!(listed.contains("by-hand") && listed.contains("UNREGISTERED"), "{listed}");
     assert!(std::fs::metadata(unregistered.join("x.jar")).unwrap().size() == 1);

@@ -101,6 +101,8 @@ pub enum ReasonKind {
     SettingDiffers,
     /// A replica or a dispatcher keeps rejecting requests for lack of capacity.
     Overloaded,
+    /// Dispatchers or nodes are running, but the store has no record of any.
+    NotRegistered,
 }
 
 /// One cause of a verdict other than healthy.
@@ -137,7 +139,7 @@ pub fn assess(observed: &Observed, view: Option<&View>) -> Result<ClusterHealth,
     reasons.extend(overloaded(observed, view)?);
     reasons.extend(of_clocks(&observed.clocks));
     if let Some(view) = view {
-        reasons.extend(reasons::of_nodes(view)?);
+        reasons.extend(reasons::of_nodes(observed, view)?);
         reasons.extend(odd_hosts(observed, view)?);
         reasons.extend(reasons::of_reconcilers(observed, view));
         reasons.extend(reasons::of_packages(view)?);

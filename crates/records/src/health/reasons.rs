@@ -77,7 +77,7 @@ pub fn of_clocks(clocks: &Agreement) -> Vec<Reason> {
     split.into_iter().chain(wrong).chain((clocks.unlisted > 0).then(|| general(kind, unlisted))).collect()
 }
 
-pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {
+pub(super) fn of_nodes(observed: &Observed, view: &View) -> Result<Vec<Reason>, Rejection> {
     // No process can register in a frozen cluster, so their absence is no further reason.
     if let Err(frozen) = refuse_if_frozen(view) {
         return Ok(vec![general(ReasonKind::Frozen, frozen.text)]);
@@ -93,6 +93,12 @@ pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {
     let mut reasons =
         bounded(ReasonKind::NodeLost, lost, "nodes are lost: see metactl node list --state lost");
     let live = view.all::<NodeKey>()?;
+    // If every record was deleted, only their clocks' votes tell such a cluster from a store that has no jobs.
+    if observed.clocks.members > 0 && live.is_empty() && nodes::departed(view)?.is_empty() {
+        let text = "dispatchers or nodes are running, but none is registered: check their logs, and restore a \
+                    backup if Metastore's records were deleted";
+        reasons.push(general(ReasonKind::NotRegistered, text.to_owned()));
+    }
     let full = live.iter().filter_map(|(key, node)| {
         let text = format!("node {} cannot store packages or output: {}", key.node, node.disk_problem()?);
         Some((key.node.clone(), text))

@@ -28,7 +28,7 @@ pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Rejectio
         }
         txn = txn.if_prefix_empty(&prefix);
     }
-    let txn = txn.delete(&key).notify_all(view, &key, &found);
+    let txn = txn.delete(&key).notify_all(view, &key, &found).put_tombstone(view, unit, &found);
     let txn = release_name(view, txn, unit, &key.encode())?;
     let txn = match &found.manifest {
         Some(digest) => release_manifest(view, txn, unit, digest)?,

@@ -9,14 +9,15 @@
 //! ```
 //! A register operation follows the same path: each target reports FETCHING with the digest of its files, then PRESENT.
 //!
-//! For one operation id (`op`), the state only moves forward. Every write requires that the record it read is
-//! unchanged, so the store rejects a stale coordinator, a slow node or a second reconciler. Health is not stored:
-//! DEGRADED and LOST are derived from the live nodes.
+//! For one operation id (`op`), the state only moves forward, except that T8 takes back a removal under a schedule or a
+//! deployment. Every write requires that the record it read is unchanged, so the store rejects a stale coordinator, a
+//! slow node or a second reconciler. Health is not stored: DEGRADED and LOST are derived from the live nodes.
 
 mod content_named;
 mod copies;
 mod drained;
 mod finish;
+mod held;
 mod jars;
 mod lost;
 mod notices;
@@ -45,10 +46,14 @@ pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, fail
 #[doc(hidden)]
 pub use drained::{NeededCopies, needed_copies_by_node};
 pub use finish::finish;
+pub(crate) use held::resembles_deployment;
+pub use held::{HolderKind, PackageHolder, cancel_removal, held_by};
 pub use jars::{AddJar, add_jar, delete_jar, jars};
 pub use lost::{coordinator_lost, dead_copy, is_stranded, stranded, sweep_private, take_over};
 #[doc(hidden)]
-pub use notices::{drop_notices, notice_key, noticed_package, notices_scope, shared_notice_key};
+pub use notices::{
+    drop_notices, has_tombstone, notice_key, noticed_package, notices_scope, shared_notice_key, tombstone_key,
+};
 pub use on_node::{Found, NodePackage, OnDisk, Published, node_packages};
 pub use orphan_jar::{JAR_UNIT_PREFIX, sweep_orphan_jar};
 pub use orphan_manifest::{collect_manifest, manifest_scope, unreferenced_manifests};
@@ -57,7 +62,7 @@ pub use refs::{JobHold, NodeHold, Refs, UseHold, refs};
 pub use register::{Inspections, adopted, inspected, inspections, was_ready};
 #[doc(hidden)]
 pub use remove::remove_as;
-pub use remove::{Preview, Removal, Remove, check_abortable, force_remove_as, preview, remove};
+pub use remove::{Preview, Removal, Remove, check_abortable, check_unheld, force_remove_as, preview, remove};
 #[doc(hidden)]
 pub use replicate::{ASSIGNED, assign_copies, lacking_holders};
 pub use replicate::{stand_in, substitutes};
@@ -65,8 +70,7 @@ pub use reserve::{Reservation, Reserve, Reserved, Targets, check_create, reserve
 pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve_for};
 pub use resume::{is_coordinated, is_repeated, resume, stalled, standby};
-#[doc(hidden)]
-pub use shared_jar::shared_jar;
+pub use shared_jar::{RecordedCopies, shared_jar};
 #[doc(hidden)]
 pub use spread::{Sites, needed_copies};
 pub use standing::{Availability, NodeSelector, standing, unknown_nodes};

@@ -4,6 +4,10 @@
 //! writes the package's id to the key of each node that it concerns. A watch delivers every value of a key, so one key
 //! serves all packages. A notice only makes the node read the records, which it also does periodically.
 //!
+//! A node that is down misses its notices, and must later tell a removal from a loss of the records. So a removal also leaves
+//! a *tombstone*, in one of 4,096 slots, where it stays until another removal replaces it. Without its tombstone, a copy
+//! is only kept for longer.
+//!
 //! A notice is stored as a package request, under an id that no client can choose. Replicas let a node write for other
 //! nodes only under `/icp/`, and `metactl doctor` of 0.4.0 reports any new kind of key there as damage.
 
@@ -15,7 +19,7 @@ use meta_types::KeyValue;
 use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below, decode_segment};
 use crate::names::UnitId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Req, ReqOutcome, Unit, UnitState};
+use crate::record::{Req, ReqOutcome, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
 
@@ -30,6 +34,16 @@ pub fn notice_key(node: &str) -> ReqKey {
 /// Returns the key of the notices that every node gets.
 pub fn shared_notice_key() -> ReqKey {
     ReqKey { request: "~notice".into() }
+}
+
+/// Returns the key that has the tombstone of an operation, or of another one with the same slot.
+pub fn tombstone_key(op: &str) -> ReqKey {
+    ReqKey { request: format!("~notice-removed.{}", String::from_iter(op.chars().take(3))) }
+}
+
+/// True if the package of this operation is known to have been removed. Scope: its [`tombstone_key`].
+pub fn has_tombstone(view: &View, op: &str) -> bool {
+    matches!(view.get(&tombstone_key(op)), Ok(Some(tombstone)) if tombstone.op == op)
 }
 
 /// Returns the package that a notice names, or `None` for any other record.
@@ -79,6 +93,15 @@ impl TxnBuilder {
             txn.if_none_created_since(&copies, view.revision())
         });
         nodes.iter().fold(txn, |txn, node| txn.notify(node, &key.unit, &record.op))
+    }
+
+    /// Effect: put the tombstone of a package whose record is deleted. The files of runs are too many for the slots, so they get one
+    /// only if a node is likely to have missed the removal.
+    pub(super) fn put_tombstone(self, view: &View, unit: &UnitId, record: &Unit) -> Self {
+        let is_away = |node: &String| matches!(view.created_at(&NodeKey::new(node)), Ok(None));
+        let is_needed =
+            record.origin != UnitOrigin::Private || record.aborted || record.targets.iter().any(is_away);
+        self.when(is_needed, |txn| txn.put(&tombstone_key(&record.op), &notice(unit, &record.op)))
     }
 
     /// Effect: notify one node.

@@ -279,3 +279,18 @@ fn a_node_with_a_full_disk_is_reported_and_gets_no_jobs_even_as_the_last_one() {
     world.kill(&other);
     assert!(is_closed());
 }
+
+#[test]
+fn running_processes_without_any_registration_are_not_healthy() {
+    let world = World::default();
+    let mut observed = with_replicas_up(3);
+    let reasons = |observed: &Observed| kinds(&assess(observed, Some(&world.view())).unwrap());
+    assert_eq!(reasons(&observed), []);
+    observed.clocks.members = 1;
+    assert_eq!(reasons(&observed), [ReasonKind::NotRegistered]);
+    let node = world.server("a");
+    assert_eq!(reasons(&observed), []);
+    // Its vote outlasts a clean stop.
+    stop_at_ms(&world, &node, 1);
+    assert_eq!(reasons(&observed), []);
+}

@@ -3,4 +3,5 @@
 mod blobs;
 mod crashes;
 mod modes;
+mod orphans;
 mod staging;

@@ -115,13 +115,12 @@ impl Start<'_> {
         let mut spec = Spec { submits: true, ..self.program(&program, args) };
         self.configure_flink_client(&mut spec)?;
         self.hook_script(&mut spec, &[(Private::Settings, settings), (Private::Arguments, arguments)])?;
-        if self.job.has_secrets_to_hide() {
-            // No mask applies to the client's log file, so it ends with the attempt.
-            let created = self.dir.create().and_then(|()| std::fs::create_dir_all(self.dir.tmp_dir()));
-            created.map_err(|error| self.cannot_write_launch_files(&error))?;
+        // No mask applies to the client's log file, so it ends with the attempt.
+        let has_unmasked_log = self.job.has_secrets_to_hide();
+        if has_unmasked_log {
             spec.env
                 .entry("FLINK_LOG_DIR".to_owned())
-                .or_insert_with(|| self.tmp_dir().display().to_string());
+                .or_insert_with(|| self.log_dir().0.display().to_string());
         }
         if !in_file.is_empty() || start_log::is_configured(&conf) {
             let private = self.dir.path().join(PRIVATE_CONFIGURATION);
@@ -134,6 +133,9 @@ impl Start<'_> {
             spec.env.insert(CONFIGURATION.to_owned(), private.to_string_lossy().into_owned());
         }
         self.confine(&mut spec)?;
+        if has_unmasked_log {
+            self.create_log_dir()?;
+        }
         Ok(spec)
     }
 

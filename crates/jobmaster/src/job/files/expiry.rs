@@ -1,11 +1,14 @@
 //! Deletes the output of jobs whose records have expired, and the temporary files that a killed guard or an earlier
 //! release has left.
 //!
+//! A record can also vanish early, by mistake or to stay within the store's quota. So a job's files stay at least for
+//! `job.retention` after its end, unless the disk runs low.
+//!
 //! A node can hold the output of very many jobs, so a pass over the directory proceeds in batches, each with one read
 //! of the store. Only output that stays causes a pause, so deletion keeps up with any rate of jobs.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meta_client::{Kv, KvError, TypedKey};
@@ -16,6 +19,7 @@ use records::keys::JobKey;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
+use super::inventory::ended_at;
 use super::{has_process, remove_job_dir};
 use crate::blocking::blocking;
 use crate::config::limits::{PRUNE_PAUSE, RESCAN_EVERY};
@@ -29,6 +33,8 @@ type Output = (JobId, PathBuf);
 /// Walks the jobs directory, one batch at a time.
 pub(super) struct Expiry {
     jobs_dir: PathBuf,
+    /// Zero keeps the files until the disk runs low.
+    retention: Duration,
     /// The rest of the current pass.
     pass: Option<Box<dyn Iterator<Item = Output> + Send>>,
     due: Instant,
@@ -37,8 +43,8 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    pub fn new(jobs_dir: PathBuf) -> Self {
-        Self { jobs_dir, pass: None, due: Instant::now() + RESCAN_EVERY, is_first_pass: true }
+    pub fn new(jobs_dir: PathBuf, retention: Duration) -> Self {
+        Self { jobs_dir, retention, pass: None, due: Instant::now() + RESCAN_EVERY, is_first_pass: true }
     }
 
     /// Returns the time until the next batch.
@@ -60,8 +66,9 @@ impl Expiry {
             tracing::warn!(%error, "failed to check for expired jobs; retrying in the next pass");
             Vec::new()
         });
-        let delete = |((job, path), _lock): (Output, OwnedMutexGuard<()>)| {
-            if has_process(&path) {
+        let retention = self.retention;
+        let delete = move |((job, path), _lock): (Output, OwnedMutexGuard<()>)| {
+            if is_retained(&path, retention) || has_process(&path) {
                 return None;
             }
             let warn =
@@ -106,6 +113,11 @@ impl Expiry {
         self.pass = (batch.len() == MAX_TXN_OPS).then_some(pass);
         batch
     }
+}
+
+fn is_retained(job_dir: &Path, retention: Duration) -> bool {
+    let age = ended_at(job_dir).map(|ended| ended.elapsed().unwrap_or_default());
+    age.is_some_and(|age| retention.is_zero() || age < retention)
 }
 
 /// Locks the directories of the jobs that have no record. The first read keeps live jobs from waiting for the lock, and the
@@ -166,7 +178,14 @@ mod tests {
         let merged_jar = dir.path().join(jobs[1].as_str()).join("1/job.jar");
         std::fs::write(&merged_jar, "").unwrap();
 
-        let (mut pruner, locks) = (Expiry::new(dir.path().into()), JobDirLocks::default());
+        // The last job has no record either, but has ended only now.
+        let retention = Duration::from_secs(3600);
+        for job in &jobs[..299] {
+            let exit = std::fs::File::create(dir.path().join(job.as_str()).join("1/exit.json")).unwrap();
+            exit.set_modified(std::time::SystemTime::now() - retention).unwrap();
+        }
+
+        let (mut pruner, locks) = (Expiry::new(dir.path().into(), retention), JobDirLocks::default());
         let _running = locks.try_lock(&jobs[100]);
         for is_last in [false, false, true] {
             let before = count();
@@ -175,10 +194,10 @@ mod tests {
             assert!(before - count() <= MAX_TXN_OPS);
             assert_eq!(pruner.pass.is_none(), is_last);
         }
-        assert_eq!(count(), 102);
+        assert_eq!(count(), 103);
         assert!(!merged_jar.exists());
         assert_eq!(launch_dirs.map(|dir| dir.exists()), [false, true], "only a running job keeps them");
-        assert_eq!(std::fs::read_dir(work.path().join("logs")).unwrap().count(), 101);
-        assert!(jobs[..=100].iter().all(|job| dir.path().join(job.as_str()).exists()));
+        assert_eq!(std::fs::read_dir(work.path().join("logs")).unwrap().count(), 102);
+        assert!(jobs[..=100].iter().chain(jobs.last()).all(|job| dir.path().join(job.as_str()).exists()));
     }
 }

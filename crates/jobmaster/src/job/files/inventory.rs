@@ -6,7 +6,8 @@ use std::time::SystemTime;
 
 use records::JobId;
 
-use super::usage::{Disk, Space};
+use super::bulk::Bulk;
+use super::usage::{ALWAYS_KEPT_BYTES, Disk, Space};
 use crate::supervisor::work_dir::attempts_of;
 
 /// What a job has left.
@@ -14,17 +15,19 @@ use crate::supervisor::work_dir::attempts_of;
 pub(super) struct JobFiles {
     pub job: JobId,
     pub total: Space,
-    /// The part in the working directories of its attempts.
+    /// The [`Bulk`] of its attempts.
     pub working: Space,
+    /// True if it has only the end of its output left.
+    pub is_trimmed: bool,
 }
 
 impl JobFiles {
     /// Returns `None` if the job has no directory.
     pub fn measure(jobs_dir: &Path, job: JobId) -> Option<Self> {
         let (path, mut working) = (jobs_dir.join(job.as_str()), Space::default());
-        attempts_of(&path).iter().for_each(|(_, dir)| working += Space::of_tree(&dir.current_dir()));
+        attempts_of(&path).iter().for_each(|(_, dir)| working += Bulk::of(dir).measure());
         let total = Space::of_tree(&path);
-        (total.inodes > 0).then_some(Self { job, total, working })
+        (total.inodes > 0).then_some(Self { job, total, working, is_trimmed: false })
     }
 }
 
@@ -38,8 +41,10 @@ pub(super) fn ended_at(job_dir: &Path) -> Option<SystemTime> {
 /// What to delete of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
-    /// The working directories, if that is enough. The output stays.
+    /// The bulk of the working directories, if that is enough. The output stays.
     WorkingDirs,
+    /// Also the older part of the output. The rest is among the newest output of the node, which always stays.
+    OldOutput,
     Everything,
 }
 
@@ -71,6 +76,10 @@ impl Inventory {
         Some(position)
     }
 
+    pub fn total(&self) -> Space {
+        self.total
+    }
+
     /// Returns the oldest jobs, as many as `disk` lacks the space for, but at most `limit`.
     pub fn excess(&self, mut disk: Disk, limit: usize) -> Vec<(JobFiles, Extent)> {
         let (mut kept, mut excess) = (self.total, Vec::new());
@@ -85,10 +94,18 @@ impl Inventory {
                 (disk, kept)
             };
             let (trimmed_disk, trimmed) = without(files.working);
-            let extent =
-                if trimmed_disk.is_low_beside(trimmed) { Extent::Everything } else { Extent::WorkingDirs };
-            excess.push((files.clone(), extent));
             (disk, kept) = without(files.total);
+            if !trimmed_disk.is_low_beside(trimmed) {
+                excess.push((files.clone(), Extent::WorkingDirs));
+                break;
+            }
+            if kept.bytes < ALWAYS_KEPT_BYTES && !trimmed_disk.lacks_inodes_beside(trimmed) {
+                if !files.is_trimmed {
+                    excess.push((files.clone(), Extent::OldOutput));
+                }
+                break;
+            }
+            excess.push((files.clone(), Extent::Everything));
         }
         excess
     }
@@ -104,7 +121,8 @@ mod tests {
         let mut inventory = Inventory::default();
         // Job 1 has run on the node again.
         for number in [1, 2, 3, 4, 1] {
-            let files = JobFiles { job: JobId::from_random(number), total: space(50), working: space(40) };
+            let job = JobId::from_random(number);
+            let files = JobFiles { job, total: space(50), working: space(40), is_trimmed: false };
             inventory.insert(files, None);
         }
         let excess = |free| {
@@ -116,5 +134,23 @@ mod tests {
         assert_eq!(excess(155), [(second.clone(), Extent::Everything)]);
         assert_eq!(excess(110), [(second.clone(), Extent::Everything), (third.clone(), Extent::WorkingDirs)]);
         assert_eq!(excess(0), [second, third, fourth].map(|job| (job, Extent::Everything)));
+    }
+
+    #[test]
+    fn the_job_with_the_newest_output_is_trimmed_once_and_not_deleted() {
+        let space = |mebibytes: u64| Space { bytes: mebibytes << 20, inodes: 0 };
+        let disk = Disk { free: space(0), total: space(1000), min_free_bytes: 0 };
+        for (is_trimmed, expected) in
+            [(false, &[Extent::Everything, Extent::OldOutput][..]), (true, &[Extent::Everything])]
+        {
+            let mut inventory = Inventory::default();
+            // A small job has ended just after a talkative one.
+            for (number, mebibytes) in [(1, 50), (2, 20), (3, 1)] {
+                let job = JobId::from_random(number);
+                inventory
+                    .insert(JobFiles { job, total: space(mebibytes), working: space(0), is_trimmed }, None);
+            }
+            assert_eq!(Vec::from_iter(inventory.excess(disk, 9).into_iter().map(|(_, it)| it)), expected);
+        }
     }
 }

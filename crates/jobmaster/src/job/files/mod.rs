@@ -1,7 +1,9 @@
 //! Deletes the files that jobs leave in `<work-dir>/jobs`: when their records expire, and earlier if the disk runs low.
+//! A low disk also costs the packages whose record has vanished.
 //!
 //! It needs no registration, and only reads the store. So it also works during a NOSPACE alarm, which it may end.
 
+mod bulk;
 mod expiry;
 pub(crate) mod freed;
 mod inventory;
@@ -11,6 +13,7 @@ mod usage;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use job_guard::remove::remove_tree;
@@ -25,25 +28,45 @@ use crate::supervisor::work_dir::attempts_of;
 
 /// The longest interval between two measurements of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// For this long, a package whose record has vanished outranks the files of ended jobs, and yields only to `icp.min-free`.
+const ORPHAN_PRECEDENCE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Runs until it is dropped.
 pub(crate) async fn run(host: Arc<Host>) {
-    let mut expiry = Expiry::new(host.jobs_dir.clone());
+    let mut expiry = Expiry::new(host.jobs_dir.clone(), host.options.job_retention);
     let mut keeper = SpaceKeeper::new(host.jobs_dir.clone());
     loop {
         let released = host.job_dirs.take_released();
         let (work_dir, min_free) = (host.options.host.work_dir.clone(), host.options.host.min_free);
-        if let Some(disk) = blocking(move || Disk::measure(&work_dir, min_free.0)).await {
+        if let Some(mut disk) = blocking(move || Disk::measure(&work_dir, min_free.0)).await {
             let metrics = &host.metrics;
             metrics.disk_free_bytes.set(disk.free.bytes.try_into().unwrap_or(i64::MAX));
             metrics.disk_wanted_bytes.set(disk.wanted_bytes().try_into().unwrap_or(i64::MAX));
-            metrics.freed_bytes.inc_by(keeper.free_space(&*host.kv, &host.job_dirs, disk, released).await);
+            disk.free.bytes += evict_orphans(&host, disk, disk.wanted_bytes(), ORPHAN_PRECEDENCE).await;
+            let freed_bytes = keeper.free_space(&*host.kv, &host.job_dirs, disk, released).await;
+            metrics.freed_bytes.inc_by(freed_bytes);
+            disk.free.bytes += freed_bytes;
+            evict_orphans(&host, disk, disk.min_free_bytes, Duration::ZERO).await;
+            host.upload_reserve_bytes
+                .store(disk.upload_reserve_bytes(keeper.ended_bytes()), Ordering::Relaxed);
         }
         for job in expiry.prune_if_due(&*host.kv, &host.job_dirs).await {
             keeper.forget(&job);
         }
         tokio::time::sleep(expiry.due_in().min(CHECK_INTERVAL)).await;
     }
+}
+
+/// Deletes packages that have had no record for `min_age`, until `wanted_bytes` are free. Returns the freed bytes.
+async fn evict_orphans(host: &Host, disk: Disk, wanted_bytes: u64, min_age: Duration) -> u64 {
+    let lacking_bytes = wanted_bytes.saturating_sub(disk.free.bytes);
+    if lacking_bytes == 0 {
+        return 0;
+    }
+    host.on_disk(move |store| store.evict_orphans(lacking_bytes, min_age)).await.unwrap_or_else(|error| {
+        tracing::debug!(%error, "failed to delete a package that has no record; retrying");
+        0
+    })
 }
 
 /// True if a process runs in the directory without a JobMaster of that job: a kept attempt, or a standby JobManager.

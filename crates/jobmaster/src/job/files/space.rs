@@ -5,11 +5,10 @@
 //! lose the bulk of their working directory.
 
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
-use job_guard::remove::remove_tree;
 use job_guard::spec::AttemptDir;
 use meta_client::{Kv, KvError};
 use meta_types::limits::MAX_TXN_OPS;
@@ -18,11 +17,11 @@ use records::keys::JobKey;
 use records::{JobId, Scope, View};
 use tokio::time::Instant;
 
+use super::bulk::{Bulk, drop_old_output};
 use super::inventory::{Extent, Inventory, JobFiles, Position, ended_at};
 use super::usage::{ALWAYS_KEPT_BYTES, Disk, Space};
 use super::{freed, has_process, remove_job_dir};
 use crate::blocking::blocking;
-use crate::engine::flink::OUTCOME_REPORTS;
 use crate::state::job_dirs::JobDirLocks;
 use crate::supervisor::work_dir::{attempts_of, job_dirs};
 
@@ -44,6 +43,11 @@ impl SpaceKeeper {
         Self { jobs_dir, inventory: None, spared: HashMap::new(), retry_at: Instant::now() }
     }
 
+    /// Returns the size of the ended jobs, or 0 while the disk is too empty for that to matter.
+    pub fn ended_bytes(&self) -> u64 {
+        self.inventory.as_ref().map_or(0, |inventory| inventory.total().bytes)
+    }
+
     /// Drops a job whose directory is gone.
     pub fn forget(&mut self, job: &JobId) {
         self.spared.remove(job);
@@ -63,7 +67,7 @@ impl SpaceKeeper {
     ) -> u64 {
         let mut inventory = match self.inventory.take() {
             Some(inventory) => inventory,
-            None if disk.is_low_beside(Space::UNLIMITED) => self.scan(locks).await,
+            None if disk.needs_inventory() => self.scan(locks).await,
             None => return 0,
         };
         let mut changed = Vec::new();
@@ -161,10 +165,14 @@ impl SpaceKeeper {
                 freed += files.total;
                 removed.push(files.job);
             } else {
-                freed += files.working;
-                let mut rest = JobFiles { working: Space::default(), ..files };
-                rest.total -= files.working;
-                inventory.insert(rest, Some(position));
+                let (jobs_dir, job) = (self.jobs_dir.clone(), files.job.clone());
+                let Some(rest) = blocking(move || JobFiles::measure(&jobs_dir, job)).await else { continue };
+                let mut deleted = files.total;
+                deleted -= rest.total;
+                freed += deleted;
+                // Its bulk is not chosen again, so that each round makes progress.
+                let is_trimmed = extent == Extent::OldOutput;
+                inventory.insert(JobFiles { working: Space::default(), is_trimmed, ..rest }, Some(position));
             }
         }
         if freed.inodes > 0 {
@@ -186,10 +194,11 @@ fn delete(job_dir: &Path, extent: Extent) -> bool {
     if has_process(job_dir) {
         return false;
     }
+    let attempts = attempts_of(job_dir);
+    let delete_bulk = || attempts.iter().try_for_each(|(_, dir)| Bulk::of(dir).delete());
     let deleted = match extent {
-        Extent::WorkingDirs => {
-            attempts_of(job_dir).iter().try_for_each(|(_, dir)| remove_tree(&dir.current_dir()))
-        }
+        Extent::WorkingDirs => delete_bulk(),
+        Extent::OldOutput => delete_bulk().and_then(|()| drop_old_output(&attempts)),
         Extent::Everything => remove_job_dir(job_dir),
     };
     let warn = |error: &io::Error| {
@@ -222,23 +231,13 @@ fn trim_exited_attempts(job_dirs: &[PathBuf], lacking_bytes: u64) -> u64 {
 }
 
 fn trim(dir: &AttemptDir) -> io::Result<u64> {
-    // A job without a sandbox can replace its working directory with a link.
-    if !dir.current_dir().symlink_metadata()?.is_dir() {
-        return Ok(0);
-    }
-    let (mut bulk, mut bytes) = (Vec::new(), 0);
-    for entry in fs::read_dir(dir.current_dir())? {
-        let entry = entry?;
-        if !OUTCOME_REPORTS.iter().any(|name| entry.file_name() == *name) {
-            bytes += Space::of_tree(&entry.path()).bytes;
-            bulk.push(entry.path());
-        }
-    }
+    let bulk = Bulk::of(dir);
+    let bytes = bulk.measure().bytes;
     if bytes <= ALWAYS_KEPT_BYTES {
         return Ok(0);
     }
     let _no_guard = dir.lock_without_pid()?;
-    bulk.iter().try_for_each(|path| remove_tree(path))?;
+    bulk.delete()?;
     let (path, bytes) = (dir.path().display(), ByteSize(bytes));
     tracing::warn!(%path, %bytes, "disk space is low; deleted the working files of an attempt that has exited");
     Ok(bytes.0)
@@ -246,20 +245,27 @@ fn trim(dir: &AttemptDir) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
+    use std::time::SystemTime;
 
-    /// Returns an attempt whose working directory has 20 MiB in small files, and a report.
+    use super::*;
+    use crate::engine::flink::OUTCOME_REPORTS;
+
+    /// Returns an attempt that has 25 MiB in small files, a report, and a newer `hs_err` file.
     fn littered(job_dir: &Path) -> AttemptDir {
         let dir = AttemptDir::at(job_dir.join("1"));
         fs::create_dir_all(dir.current_dir()).unwrap();
-        for name in (0..40).map(|number| number.to_string()).chain([OUTCOME_REPORTS[0].to_owned()]) {
-            fs::write(dir.current_dir().join(name), vec![1; 512 << 10]).unwrap();
+        for name in (0..50).map(|number| number.to_string()).chain([OUTCOME_REPORTS[0].to_owned()]) {
+            let path = dir.current_dir().join(name);
+            fs::write(&path, vec![1; 512 << 10]).unwrap();
+            fs::File::open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         }
+        fs::write(dir.current_dir().join("hs_err_pid2.log"), "SIGSEGV").unwrap();
         dir
     }
 
     #[test]
-    fn an_attempt_whose_guard_has_died_keeps_only_its_reports() {
+    fn an_attempt_whose_guard_has_died_keeps_only_its_reports_and_its_newest_small_files() {
         let job_dir = tempfile::tempdir().unwrap();
         let dir = littered(job_dir.path());
         let trimmed = || trim_exited_attempts(&[job_dir.path().to_owned()], 1);
@@ -269,8 +275,10 @@ mod tests {
         drop(guard);
         // A child that another test is starting may hold the lock for a moment.
         assert!((0..1000).map(|_| trimmed()).any(|bytes| bytes >= 20 << 20));
-        let left = fs::read_dir(dir.current_dir()).unwrap().map(|entry| entry.unwrap().file_name());
-        assert_eq!(Vec::from_iter(left), [OUTCOME_REPORTS[0]]);
+        assert!(
+            [OUTCOME_REPORTS[0], "hs_err_pid2.log"].iter().all(|name| dir.current_dir().join(name).exists())
+        );
+        assert!(Space::of_tree(&dir.current_dir()).bytes < 3 << 20);
     }
 
     #[test]

@@ -90,8 +90,25 @@ impl Disk {
     pub fn is_low_beside(self, ended: Space) -> bool {
         let lacks_bytes =
             self.free.bytes < self.wanted_beside(ended.bytes) && ended.bytes > ALWAYS_KEPT_BYTES;
-        let lacks_inodes = self.free.inodes < (self.total.inodes / FREE_DIVISOR).min(ended.inodes);
-        lacks_bytes || lacks_inodes
+        lacks_bytes || self.lacks_inodes_beside(ended)
+    }
+
+    pub fn lacks_inodes_beside(self, ended: Space) -> bool {
+        self.free.inodes < (self.total.inodes / FREE_DIVISOR).min(ended.inodes)
+    }
+
+    /// True if the size of ended jobs can matter: for their deletion, or for a package of up to [`MIN_HEADROOM_BYTES`].
+    pub fn needs_inventory(self) -> bool {
+        self.is_low_beside(Space::UNLIMITED)
+            || self.free.bytes < self.wanted_bytes().saturating_add(MIN_HEADROOM_BYTES)
+    }
+
+    /// Returns the free space that a new package must leave. Ended jobs fill a small disk up to [`Self::wanted_bytes`], so they
+    /// yield what they have beyond the size of the headroom. Otherwise they would keep out every package.
+    pub fn upload_reserve_bytes(self, ended_bytes: u64) -> u64 {
+        let headroom = self.wanted_bytes() - self.min_free_bytes;
+        let yielded = ended_bytes.saturating_sub(headroom);
+        self.min_free_bytes.saturating_add(headroom.saturating_sub(yielded))
     }
 }
 
@@ -117,6 +134,14 @@ mod tests {
             let disk = Disk { free: space(free), total: space(total), min_free_bytes: 256 << 20 };
             assert_eq!(disk.is_low_beside(space(ended)), is_low, "{total} {free} {ended}");
         }
+    }
+
+    #[test]
+    fn uploads_displace_only_what_ended_jobs_have_beyond_a_fifth_of_the_disk() {
+        let total = Space { bytes: 1200 << 20, inodes: 0 };
+        let disk = Disk { free: Space::default(), total, min_free_bytes: 256 << 20 };
+        let reserves = [0, 240, 300, 700].map(|ended: u64| disk.upload_reserve_bytes(ended << 20) >> 20);
+        assert_eq!(reserves, [496, 496, 436, 256]);
     }
 
     #[test]

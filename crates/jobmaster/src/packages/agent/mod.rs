@@ -2,14 +2,14 @@
 //! deletes removed ones, and rolls back this node's creates that no coordinator is running.
 //!
 //! The agent decides on the watch cache, which may be stale. That is safe for writes, which have preconditions, and for
-//! fetches, which are never published under the wrong operation id. Before it *deletes* a copy that has no record, it
+//! fetches, which are never published under the wrong operation id. Before it *disposes of* a copy without a record, it
 //! reads the store, because the watch cache lacks a package that this node has just received, or whose copy record was
 //! deleted while it was down. After each task, the watch cache reads the task's package again.
 //!
 //! A node checks the existence, size and modes of its files at startup, every 30 s and before each job, and
 //! hashes the modified ones. `icp list`, `icp status` and `doctor` request the same check. They use the
 //! records of a node that does not respond within 2 s, or 5 s for `doctor`. `GET /icp` shows only the
-//! records.
+//! records. Before each attempt, a node also hashes the job's JAR and small local files, whatever their dates.
 
 mod retries;
 pub(crate) mod tasks;

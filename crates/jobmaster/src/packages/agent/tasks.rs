@@ -31,7 +31,7 @@ pub enum Task {
     Drain(PackageRef, usize),
     /// Delete the copy and its record.
     Drop(PackageRef),
-    /// Delete a copy that has no package record, after checking that again in the store.
+    /// Dispose of a copy that has no package record, after checking that again in the store.
     Forget(PackageRef),
     /// Roll back a create of this node that no coordinator is running: the response to its reservation was lost, or the
     /// store was unavailable during its rollback. Has the create's epoch and request id.
@@ -67,7 +67,7 @@ impl Task {
             Self::Keep(..) => "kept-for-jobs",
             Self::Drain(..) => "drains-told",
             Self::Drop(_) => "copies-dropped",
-            Self::Forget(_) => "unknown-deleted",
+            Self::Forget(_) => "unknown-disposed",
             Self::Abort(..) => "creates-aborted",
             Self::TakeOver(_) => "creates-taken-over",
         }

@@ -18,10 +18,13 @@ use crate::config::limits::{CREATE_DEADLINE, UNDO_WAIT};
 use crate::packages::copy::to_record;
 use crate::packages::modes::FileModes;
 use crate::packages::operation::Operation;
+use crate::packages::orphans::dispose_other;
+use crate::packages::reinstate::reinstate;
 use crate::packages::resend::accept_again;
 use crate::packages::reserve::reserve;
 use crate::packages::restore::{Source, check_same_content};
 use crate::packages::retry::RetryOn;
+use crate::packages::space::{check_reserve, lacking_bytes};
 use crate::state::Host;
 use crate::state::metrics::End;
 use crate::transfer::error::{CreateError, reason_of};
@@ -100,30 +103,51 @@ impl Coordinator {
         if !any_nodes_will_do {
             return Ok(());
         }
-        let files = manifest.files().to_vec();
-        let checked = host.on_disk(move |store| {
-            let lacking = files.iter().filter(|file| store.blob(&file.blake3).is_none());
-            store.check_space(lacking.fold(0, |sum: u64, file| sum.saturating_add(file.size)))
-        });
+        let bytes = lacking_bytes(host, &self.operation.op, manifest).await;
+        let checked = async {
+            check_reserve(host, params.origin, bytes).await?;
+            host.on_disk(move |store| store.check_space(bytes)).await
+        };
         match checked.await {
             Err(error) if self.read_record().await.is_none() => Err(self.disk_error(&error)),
             _ => Ok(()),
         }
     }
 
-    /// Handles a package that is READY already. Equal content succeeds, and restores lost copies. Other content is an error.
+    /// Fails if this node's own copy would take the space that it keeps free.
+    pub async fn check_own_copy(&self, params: &Create, content: &Content) -> Result<(), CreateError> {
+        let Operation { host, op, .. } = &self.operation;
+        let bytes = match content {
+            Content::Body(_) => params.declared_bytes,
+            Content::List(list) => lacking_bytes(host, op, &list.manifest).await,
+        };
+        check_reserve(host, params.origin, bytes).await.map_err(|error| self.disk_error(&error))
+    }
+
+    /// Handles a package that is READY already, or whose `stuck_removal` has this record. Equal content succeeds, and restores
+    /// lost copies. Other content is an error.
     pub async fn accept_existing(
         &self,
         policy: Policy,
         content: Content,
+        stuck_removal: Option<&Unit>,
     ) -> Result<PackageStatus, CreateError> {
         let operation = &self.operation;
-        let Content::Body(body) = content else {
-            // The reservation has compared the file list.
-            return accept_again(operation, policy, Source::OtherCopies).await;
+        let body = match content {
+            Content::Body(body) => body,
+            Content::List(list) => {
+                // For a READY package, the reservation has compared the file list.
+                if let Some(found) = stuck_removal {
+                    reinstate(operation, found, &list.manifest, list.modes, &self.actor).await?;
+                }
+                return accept_again(operation, policy, Source::OtherCopies).await;
+            }
         };
         let accepted = async {
             let files = stage_body(operation, body).await?;
+            if let Some(found) = stuck_removal {
+                reinstate(operation, found, &files.manifest, FileModes::Omitted, &self.actor).await?;
+            }
             check_same_content(operation, &files.manifest, FileModes::Omitted).await?;
             accept_again(operation, policy, Source::StagedFiles).await
         };
@@ -135,6 +159,7 @@ impl Coordinator {
     /// Moves the staged files into this node's directory of the package.
     pub async fn publish_own_copy(&self, files: Sealed) -> Result<(), CreateError> {
         let (host, unit) = (&self.operation.host, self.operation.unit.clone());
+        dispose_other(host, &unit, &self.operation.op).await.map_err(|error| self.disk_error(&error))?;
         let published = host.on_disk(move |_| files.publish(&unit.name, &unit.version)).await;
         published.map_err(|error| self.disk_error(&error))?;
         host.wake_package_agent(&self.operation.unit);

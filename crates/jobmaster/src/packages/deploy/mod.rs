@@ -18,6 +18,7 @@ mod reuse;
 use std::sync::Arc;
 
 use cluster_member::session::ActiveSession;
+use records::Class;
 use records::ownership::Actor;
 use records::packages::{PackageStatus, Reserved};
 use records::record::PackageRef;
@@ -27,6 +28,7 @@ use self::request::Content;
 pub use self::request::{Create, Listed};
 pub(crate) use self::request::{create_from_form, create_from_list};
 use crate::packages::copy::{CopyError, EnsureError};
+use crate::packages::reinstate::stuck_removal;
 use crate::state::Host;
 use crate::transfer::error::{CreateError, reason_of};
 
@@ -50,10 +52,17 @@ async fn create(
 
     // 1. Reserve the name and version: a transaction writes the package's record as CREATING if it is absent, and
     //    chooses the target nodes. Of concurrent creates, only one gets past this step.
-    let targets = match coordinator.reserve(&params, &content).await? {
+    let reserved = coordinator.reserve(&params, &content).await;
+    if matches!(&reserved, Err(CreateError::Refused(rejection)) if rejection.class == Class::Removing)
+        && let Some(found) = stuck_removal(&coordinator.operation).await?
+    {
+        let status = Box::pin(coordinator.accept_existing(params.policy, content, Some(&found))).await?;
+        return Ok(Created::Ready(Box::new(status)));
+    }
+    let targets = match reserved? {
         Reserved::Started { targets } => targets,
         Reserved::Ready { .. } => {
-            let status = coordinator.accept_existing(params.policy, content).await?;
+            let status = coordinator.accept_existing(params.policy, content, None).await?;
             return Ok(Created::Ready(Box::new(status)));
         }
         Reserved::Joined { op } => return Ok(Created::StillRunning { op }),
@@ -64,6 +73,10 @@ async fn create(
     let outcome = async {
         // 2. Receive the files into a staging directory, and hash them.
         let staging = receive::lock_staging(operation).await;
+        let is_target = targets.contains(&coordinator.me.node);
+        if is_target {
+            coordinator.check_own_copy(&params, &content).await?;
+        }
         let files = match content {
             Content::Body(body) => receive::from_body(&coordinator, body, params.declared_bytes).await?,
             Content::List(list) => Box::pin(receive::from_list(&coordinator, list, &targets)).await?,
@@ -71,7 +84,6 @@ async fn create(
 
         // 3. If this node is a target, move the files into its package directory.
         let manifest = files.manifest.clone();
-        let is_target = targets.contains(&coordinator.me.node);
         if is_target {
             coordinator.publish_own_copy(files).await?;
         }

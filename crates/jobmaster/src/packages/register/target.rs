@@ -13,14 +13,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster_member::session::ActiveSession;
-use icp_store::{InspectError, Inspection, StoreError};
+use icp_store::{InspectError, Inspection};
 use records::keys::{CopyKey, UnitKey};
 use records::packages::{adopted, failed, inspected, was_ready};
 use records::record::{CopyState, PackageRef, Unit, UnitOrigin, UnitState};
 use records::{Scope, UnitId};
 
-use crate::packages::copy::{CopyError, EnsureError, delete, installed, load, report};
+use crate::packages::copy::{CopyError, EnsureError, load, report};
 use crate::packages::modes::FileModes;
+use crate::packages::orphans::dispose_other;
+use crate::packages::space::{check_reserve, lacking_bytes};
 use crate::state::Host;
 use crate::state::inspections::InspectionResult;
 
@@ -61,6 +63,12 @@ pub async fn take_part(
     match &unit.manifest {
         None => report_inspected(host, session, package, &found).await,
         Some(announced) if *announced == found.digest().to_string() => {
+            if unit.from.is_some() {
+                let bytes = lacking_bytes(host, &package.op, &found.manifest).await;
+                if let Err(error) = check_reserve(host, unit.origin, bytes).await {
+                    return report_failure(host, session, package, &error.into()).await;
+                }
+            }
             take_over(host, session, package, &found).await
         }
         Some(announced) => {
@@ -71,18 +79,13 @@ pub async fn take_part(
     }
 }
 
-/// Deletes any copy of an earlier operation, and hashes the files. The outer error is retried later.
+/// Disposes of any copy of an earlier operation, and hashes the files. The outer error is retried later.
 async fn clear_and_inspect(
     host: &Host,
     package: &PackageRef,
     unit: &Unit,
 ) -> Result<Result<Arc<Inspection>, InspectError>, EnsureError> {
-    let later = |e: StoreError| EnsureError::from(CopyError::from(e));
-    if let Some((op, _)) = installed(host, &package.unit).await.map_err(later)?
-        && op != package.op
-    {
-        delete(host, &package.unit, &op).await.map_err(later)?;
-    }
+    dispose_other(host, &package.unit, &package.op).await.map_err(CopyError::from)?;
     Ok(inspect(host, package, unit.from.clone(), FileModes::of(unit)).await)
 }
 

@@ -173,7 +173,8 @@ async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
     let script = "for name in stdout stdout.9 stderr exit.json exit.json.tmp lock missing-class-path; do
             ln -sf $TOP/replica/wal ../$name
         done
-        mkdir -p /tmp/locked/deep; ln -s $TOP/replica /tmp/locked/link; chmod 0 /tmp/locked
+        locked=/tmp/metastore-locked; mkdir -p $locked/deep; ln -s $TOP/replica $locked/link; chmod 0 $locked
+        echo result > /tmp/report; ln -s $TOP/replica /tmp/metastore-log
         ln -s $TOP/missing $JOB_CREATED_FILE; echo done";
     let job = host.submit(&program, script).await;
     assert_eq!(host.output(&node, &job).await, "done");
@@ -183,7 +184,11 @@ async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
     // The only link is the node's own, to the directory for log shippers.
     assert_eq!(Vec::from_iter(entries.filter(|path| path.is_symlink())), [attempt.join("shipped")]);
     assert!(fs::read_link(attempt.join("shipped")).unwrap().starts_with("../../../logs"));
-    assert!(!attempt.join("tmp").exists());
+    // Of its /tmp, only the entries with the node's prefix end with the attempt.
+    crate::common::until_guard_is_gone(&node.first_attempt(&job)).await;
+    let is_left = |name| attempt.join("tmp").join(name).symlink_metadata().is_ok();
+    assert_eq!(["report", "metastore-locked", "metastore-log"].map(is_left), [true, false, false]);
+    assert_eq!(snapshot_files(&host.top.join("replica")), before);
     node.stop().await;
 }
 

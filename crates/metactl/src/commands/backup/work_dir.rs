@@ -83,10 +83,16 @@ fn restore_package(store: &PackageStore, backup: &Reader, package: &Package) -> 
     let manifest = backup.manifest(package)?;
     let publish = || {
         let sealed = stage(store, backup, op, manifest)?;
-        // The copy is damaged, or was created after the backup. The node would delete it too.
-        if let Some(found) = installed {
-            store.give_up(name, version, &found.op).map_err(of_store)?;
-            store.empty_trash(&found.op).map_err(of_store)?;
+        match installed {
+            Some(damaged) if is_same => {
+                store.give_up(name, version, &damaged.op).map_err(of_store)?;
+                store.empty_trash(&damaged.op).map_err(of_store)?;
+            }
+            // It was created after the backup, so a later backup may need it.
+            Some(newer) => {
+                store.set_aside(name, version, &newer.op).map_err(of_store)?;
+            }
+            None => {}
         }
         match sealed.publish(name, version) {
             Err(StoreError::Occupied(path)) => {

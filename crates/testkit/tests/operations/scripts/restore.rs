@@ -190,6 +190,69 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
 }
 
 #[test]
+fn every_package_is_ready_again_after_all_records_are_deleted_and_restored() {
+    let host = own_address();
+    let (one, two) = (format!("{host}\n"), format!("{host}\n").repeat(2));
+    let mut home =
+        Home::new(JobMasters::Separate, HostLists { replicas: &one, dispatchers: &one, jobmasters: &two });
+    home.secure();
+    home.faults.injects_outage();
+    assert_eq!(home.run("start-cluster.sh").code, 0);
+    let admin = home.admin(&format!("{host}:2379"));
+    let ctl = |args: &[&str]| admin.ok(&[&["--command-timeout", "1m"], args].concat());
+    let path = |below: &str| home.path(below).display().to_string();
+    let create = |package: &str, content: &str| {
+        fs::write(home.path("part"), content).unwrap();
+        ctl(&["icp", "create", package, &path("part")]);
+    };
+    let copies = |package: &str| {
+        [1, 2].map(|n| {
+            fs::read_to_string(home.path(&format!("data/jobmaster-{n}/work/icp/{package}/part"))).ok()
+        })
+    };
+    let await_copies = |package: &str, content: Option<&str>| {
+        eventually(TIMEOUT, "the copies on both nodes", || {
+            let found = copies(package);
+            if found.iter().all(|it| it.as_deref() == content) { Ok(()) } else { Err(format!("{found:?}")) }
+        });
+    };
+    let await_health = || {
+        eventually(TIMEOUT, "a healthy cluster of three processes", || {
+            let status = admin.json(&["cluster", "status"]);
+            let registered = ctl(&["get", "--prefix", "/node/", "--keys-only"]).matches("/node/").count();
+            if status["verdict"] == "healthy" && registered == 3 { Ok(()) } else { Err(status.to_string()) }
+        });
+    };
+    create("lib:1", "library");
+    create("model:1", "weights");
+    ctl(&["jar", "upload", &binaries::root().join("examples/hello.jar").display().to_string()]);
+    ctl(&["backup", "save", &path("backups")]);
+    ctl(&["snapshot", "save", &path("store.snap")]);
+
+    // The snapshot has no files, so its packages depend on what the nodes have kept.
+    for source in ["store.snap", "backups"] {
+        ctl(&["del", "", "--prefix", "--include-records"]);
+        await_health();
+        await_copies("model/1", None);
+        create("lib:1", "another library");
+        await_copies("lib/1", Some("another library"));
+
+        assert_eq!(home.run("stop-cluster.sh").code, 0);
+        fs::remove_dir_all(home.path("data/replica-1")).unwrap();
+        let restored = home.command("start-cluster.sh --restore").arg(path(source)).output().unwrap();
+        assert!(restored.status.success(), "{restored:?}");
+        ctl(&["cluster", "unfreeze"]);
+        await_copies("lib/1", Some("library"));
+        await_copies("model/1", Some("weights"));
+        eventually(TIMEOUT, "every package is READY", || {
+            let listed = ctl(&["icp", "list", "--all"]);
+            if listed.matches("READY").count() == 3 { Ok(()) } else { Err(listed) }
+        });
+        await_health();
+    }
+}
+
+#[test]
 fn a_restored_store_serves_its_users_only_once_they_are_confirmed() {
     let host = own_address();
     let replicas = format!("{host}\n");

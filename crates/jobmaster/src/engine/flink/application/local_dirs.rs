@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use super::FLINK_TMP_DIR;
 use crate::engine::flink::conf::Setting;
 
 const TMP_DIRS: &str = "io.tmp.dirs";
@@ -52,7 +53,7 @@ pub(super) struct Process<'a> {
     /// The name of its subdirectories. They are deleted with the node's rights, so no other directory may have it.
     pub name: &'a str,
     pub current_dir: &'a Path,
-    /// Its temporary directory, if none is configured. Flink's defaults for all other keys are inside it.
+    /// The parent of its temporary directory, if none is configured. Flink's defaults for all other keys are inside it.
     pub default_tmp: &'a Path,
     /// `None` for a JobManager.
     pub kept: Option<Kept<'a>>,
@@ -108,7 +109,7 @@ impl LocalDirs {
             dirs.keep_working_dir(process, kept, has_rocksdb, &mut chosen);
         }
         if !chosen.contains_key(TMP_DIRS) {
-            dirs.set(TMP_DIRS, &[process.inside(process.default_tmp, "")]);
+            dirs.set(TMP_DIRS, &[process.inside(process.default_tmp, FLINK_TMP_DIR)]);
         }
         for (key, bases) in chosen {
             let kept = process.kept.filter(|_| key == LOCAL_BACKUP_DIRS);
@@ -189,7 +190,7 @@ mod tests {
     #[test]
     fn by_default_everything_is_in_the_attempts_temporary_directory() {
         let expected = LocalDirs {
-            settings: vec![(TMP_DIRS.into(), "/tmp".into())],
+            settings: vec![(TMP_DIRS.into(), "/tmp/metastore-flink".into())],
             suits_local_recovery: true,
             ..LocalDirs::default()
         };

@@ -55,6 +55,9 @@ use crate::engine::process::{LaunchError, Start, find_program};
 use crate::sandbox::state::StateAccess;
 
 const LOG_DIR: &str = "flink-log";
+/// Entries of the temporary directory, whose prefix makes them end with the attempt.
+const UNMASKED_LOG_DIR: &str = "metastore-log";
+const FLINK_TMP_DIR: &str = "metastore-flink";
 /// The first argument of Flink's scripts.
 const FOREGROUND: &str = "start-foreground";
 
@@ -194,7 +197,7 @@ impl Start<'_> {
             let file = (run_arguments > 0).then(|| ArgumentFile::create(self.dir, "arguments"));
             file.transpose().map_err(|error| self.cannot_write_launch_files(&error))?
         };
-        let (logs, logs_on_host) = self.log_dir();
+        let (logs, _) = self.log_dir();
         spec.env.extend(script_variables(&private, &logs, self.dir));
         let own_directories = own_home.link(home, &self.dir.launch_dir(), &spec.env).map_err(|error| {
             self.cannot_start(format_args!("failed to link the run's libraries and plugins: {error}"))
@@ -223,13 +226,7 @@ impl Start<'_> {
         spec.env.extend(own_directories);
         // Flink's container image sets it, and programs such as Flink CDC need it.
         spec.env.entry("FLINK_HOME".into()).or_insert_with(|| home.display().to_string());
-        // After the sandbox is prepared, which empties the parent and gives it to the job's user.
-        let create = || {
-            let parent = self.dir.current_dir().metadata()?;
-            fs::create_dir_all(&logs_on_host)?;
-            lchown(&logs_on_host, Some(parent.uid()), None)
-        };
-        create().map_err(|error| self.cannot_start(format_args!("{}: {error}", logs_on_host.display())))?;
+        self.create_log_dir()?;
         Ok((spec, self.extras(&process)?))
     }
 
@@ -262,13 +259,24 @@ impl Start<'_> {
 
     /// Returns the directory of other logs than stdout, such as a GC log, as the process and as the node see it. Flink serves every file in
     /// it, so it has no other. No mask applies to these files, so they end with the attempt if they may have a secret.
-    fn log_dir(&self) -> (PathBuf, PathBuf) {
-        let (seen, on_host) = if self.job.has_secrets_to_hide() {
-            (self.tmp_dir(), self.dir.tmp_dir())
+    pub(super) fn log_dir(&self) -> (PathBuf, PathBuf) {
+        if self.job.has_secrets_to_hide() {
+            (self.tmp_dir().join(UNMASKED_LOG_DIR), self.dir.tmp_dir().join(UNMASKED_LOG_DIR))
         } else {
-            (self.dir.current_dir(), self.dir.current_dir())
+            (self.dir.current_dir().join(LOG_DIR), self.dir.current_dir().join(LOG_DIR))
+        }
+    }
+
+    /// Call it after the sandbox is prepared, which empties the parent and gives it to the job's user.
+    pub(super) fn create_log_dir(&self) -> Result<(), LaunchError> {
+        let (_, on_host) = self.log_dir();
+        let create = || {
+            self.dir.create()?;
+            let parent = self.dir.current_dir().metadata()?;
+            fs::create_dir_all(&on_host)?;
+            lchown(&on_host, Some(parent.uid()), None)
         };
-        (seen.join(LOG_DIR), on_host.join(LOG_DIR))
+        create().map_err(|error| self.cannot_start(format_args!("{}: {error}", on_host.display())))
     }
 
     fn job_manager_arguments(&self, home: &Path) -> Result<Vec<String>, LaunchError> {
@@ -316,7 +324,7 @@ impl Start<'_> {
         }
         // Nothing deletes a killed process's files from the host's /tmp.
         let tmp = self.tmp_dir();
-        all.entry("web.tmpdir".into()).or_insert_with(|| tmp.display().to_string());
+        all.entry("web.tmpdir".into()).or_insert_with(|| tmp.join(FLINK_TMP_DIR).display().to_string());
         let failed = |error| self.cannot_start(format_args!("failed to prepare the local state: {error}"));
         let state = member.task_manager.map(|_| LocalState::open(&node.work_dir, self.id, self.job));
         let state = state.transpose().map_err(failed)?;
