@@ -9,6 +9,7 @@
 pub mod node_identity;
 #[doc(hidden)]
 pub mod profile;
+pub mod protection;
 mod table;
 
 /// The prefix of the keys that only Flink's high availability plugin reads. A cluster's id and a slash follow it.

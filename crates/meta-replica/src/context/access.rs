@@ -5,9 +5,11 @@ use meta_core::Core;
 use meta_types::{Access, AuthRejection, Command, Identity, KeyRange, Response, Revision};
 use parking_lot::RwLockReadGuard;
 use record_kinds::node_identity::confine;
+use record_kinds::protection::overlaps_of_command;
 use tonic::{Code, Request, Status};
 
 use super::Context;
+use super::deletions::covers_records;
 use super::flows::CallerName;
 use crate::auth::audit::{Entry, Pending, action_of, describe_range, target_of};
 use crate::auth::auth_error;
@@ -98,7 +100,8 @@ impl Context {
         deadline: Deadline,
     ) -> BoxFuture<'_, Applied> {
         let is_open = !self.policy.secured && !caller.is_stranger && !self.core.read().auth().is_enabled();
-        if is_open && !Need::Command(&command).is_administrative() {
+        if is_open && !Need::Command(&command).is_administrative() && overlaps_of_command(&command).is_empty()
+        {
             let name = CallerName::of(&caller, None);
             let flow = name.flow_of(&command);
             return self.propose(Some((name, flow)), &command, deadline);
@@ -128,6 +131,18 @@ impl Context {
             });
             let denial = |range| Denial { status: auth_error(AuthRejection::Denied), range: Some(range) };
             confined.map_err(|range| self.deny(&caller, action, denial(range)))?;
+        }
+        let overlaps = overlaps_of_command(&command);
+        if !overlaps.is_empty()
+            && let Some(prefix) = Box::pin(self.find_records(overlaps, &deadline)).await?
+        {
+            // The state machine would deny this user, for whom the flag is of no use.
+            return Err(match self.forbidden_range(proposer.as_ref(), &command) {
+                range @ Some(_) => {
+                    self.deny(&caller, action, Denial { status: auth_error(AuthRejection::Denied), range })
+                }
+                None => covers_records(prefix),
+            });
         }
         let audit = self.audit_target(&command).map(|target| self.audit(&caller, action, target));
         let mut retries = 0;

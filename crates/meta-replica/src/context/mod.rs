@@ -3,6 +3,7 @@
 mod access;
 mod clocks;
 pub(crate) mod consensus;
+mod deletions;
 pub(crate) mod flows;
 pub(crate) mod gate;
 mod health;

@@ -10,6 +10,7 @@ mod connection_options;
 mod connections;
 mod damage;
 mod defragment;
+mod deletions;
 mod disk;
 mod etcd_metrics;
 mod faults;

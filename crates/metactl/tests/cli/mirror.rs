@@ -170,17 +170,44 @@ async fn a_write_that_the_target_rejects_is_reported_as_the_targets_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_records_of_a_running_cluster_are_not_overwritten() {
+async fn records_are_overwritten_and_deleted_only_on_purpose() {
     let (_from_dir, source_replica) = lone::replica().await;
     let (_to_dir, target_replica) = lone::replica().await;
     let stores = Stores {
         from: source_replica.client_addr().to_string(),
         to: target_replica.client_addr().to_string(),
     };
-    put(&EtcdKv::connect([&stores.to], Default::default()).unwrap(), "/node/n1", "{}").await;
-    // The target has a node record and the source has none, so a mirror whose prefix covers `/node/` would delete it.
-    for (prefix, expected) in [("", exit::CONFLICT), ("/", exit::CONFLICT), ("/app/", exit::OK)] {
-        let (code, printed) = stores.run(&["--once", "--overwrite", "--prefix", prefix]).await;
-        assert_eq!(code, expected, "{printed}");
+    let [source, target] =
+        [&stores.from, &stores.to].map(|at| EtcdKv::connect([at], Default::default()).unwrap());
+    let count = async |key: &'static str| target.range(RangeRequest::get(key)).await.unwrap().value.count;
+    // The target's processes are stopped, and the source has a registration.
+    put(&target, "/run-schedule/nightly", r#"{"v":1}"#).await;
+    put(&source, "/node/n1", r#"{"v":1,"roles":[]}"#).await;
+    let cases: [(&[&str], i32, &str); 5] = [
+        (&[], exit::CONFLICT, "--include-records"),
+        (&["--overwrite"], exit::CONFLICT, "under /run-schedule/"),
+        (&["--overwrite", "--prefix", "/"], exit::CONFLICT, "--include-records"),
+        (&["--overwrite", "--prefix", ""], exit::USAGE, "--prefix is empty"),
+        (&["--overwrite", "--prefix", "/app/"], exit::OK, "0 keys"),
+    ];
+    for (flags, expected, text) in cases {
+        let (code, printed) = stores.run(&[&["--once"], flags].concat()).await;
+        assert!(code == expected && printed.contains(text), "{flags:?}: {printed}");
+        assert_eq!(count("/run-schedule/nightly").await, 1);
     }
+    let (code, printed) = stores.run(&["--once", "--overwrite", "--include-records"]).await;
+    assert_eq!((code, count("/run-schedule/nightly").await), (exit::OK, 0), "{printed}");
+
+    let del = async |flags: &[&str]| {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_metactl"));
+        let output = command
+            .args(["--endpoints", &stores.to, "del", "", "--prefix"])
+            .args(flags)
+            .output()
+            .await
+            .unwrap();
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+    };
+    assert_eq!(del(&[]).await, (exit::CONFLICT, String::new()));
+    assert_eq!(del(&["--include-records"]).await, (exit::OK, "1\n".to_owned()));
 }

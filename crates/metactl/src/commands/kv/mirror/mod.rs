@@ -11,9 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt as _;
-use meta_client::{EtcdKv, Kv as _, KvError, TypedKey as _, WatchRequest, Watcher};
+use meta_client::{EtcdKv, Kv as _, KvError, WatchRequest, Watcher};
 use meta_types::{EventKind, KeyRange, Revision};
-use records::keys::NodeKey;
 use serde_json::json;
 use tokio::time::{Instant, interval, timeout};
 
@@ -47,12 +46,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Mirror {
     #[command(flatten)]
     source: Source,
-    /// Mirror only the keys with this prefix.
-    #[arg(long, default_value = "")]
-    prefix: String,
+    /// Mirror only the keys with this prefix, which must not be empty [default: all keys]
+    #[arg(long)]
+    prefix: Option<String>,
     /// Allow a target that already has keys in the range. Overwrites them, and deletes those that the source lacks.
     #[arg(long)]
     overwrite: bool,
+    /// With --overwrite, also replace and delete Metastore's own records in the target, such as runs, packages and tokens.
+    #[arg(long, requires = "overwrite")]
+    include_records: bool,
     /// Exit after the initial copy instead of replicating changes.
     #[arg(long)]
     once: bool,
@@ -69,18 +71,18 @@ struct Copy {
 
 impl Mirror {
     pub async fn run(self, globals: &Globals) -> CommandResult {
+        if self.prefix.as_deref() == Some("") {
+            return Err(Failure::usage(
+                "--prefix is empty: pass a prefix, or omit the flag to mirror all keys",
+            ));
+        }
         let from = self.source.connect(globals).await?;
         let source = from.client().kv()?;
-        let range = if self.prefix.is_empty() {
-            KeyRange::between("\0", "\0")
-        } else {
-            KeyRange::prefix(self.prefix.clone())
-        };
+        let range = KeyRange::prefix(self.prefix.clone().unwrap_or_default());
         let target = globals.client().kv()?;
         let held = pages::count(&target, &range).await.map_err(Fault::Target)?;
-        if NodeKey::PREFIX.starts_with(&self.prefix) && would_erase_cluster(&source, &target).await? {
-            let message = "the target has registered dispatchers or nodes, whose records a mirror of these keys would delete: pass --prefix, or stop them";
-            return Err(Failure::new(CONFLICT, message));
+        if !self.include_records {
+            reject_records(&target, &range).await?;
         }
         if held > 0 && !self.overwrite {
             let message =
@@ -104,6 +106,15 @@ impl Mirror {
                 Ok(()) => break,
                 Err(Fault::Source(KvError::Compacted { .. })) => {
                     eprintln!("the source has compacted the next revision; copying all keys again");
+                    // Dispatchers may have started on the target since. Records that the source has are the mirror's own.
+                    if !self.include_records
+                        && pages::find_records(&copy.source, &copy.range)
+                            .await
+                            .map_err(Fault::Source)?
+                            .is_none()
+                    {
+                        reject_records(copy.writes.target(), &copy.range).await?;
+                    }
                     seen = copy.copy_all().await?;
                 }
                 Err(fault) => return Err(fault.into()),
@@ -113,11 +124,16 @@ impl Mirror {
     }
 }
 
-/// True if the target runs jobs. A source that does too has its registrations mirrored there.
-async fn would_erase_cluster(source: &EtcdKv, target: &EtcdKv) -> Result<bool, Fault> {
-    let nodes = KeyRange::prefix(NodeKey::PREFIX);
-    Ok(pages::count(target, &nodes).await.map_err(Fault::Target)? > 0
-        && pages::count(source, &nodes).await.map_err(Fault::Source)? == 0)
+/// Fails if a copy would replace records. The replica cannot tell, because the mirror writes one key at a time.
+async fn reject_records(target: &EtcdKv, range: &KeyRange) -> Result<(), Failure> {
+    let Some(prefix) = pages::find_records(target, range).await.map_err(Fault::Target)? else {
+        return Ok(());
+    };
+    let message = format!(
+        "the target has Metastore's own records in the range, such as those under {prefix}: pass a --prefix that \
+         excludes them, or --overwrite --include-records to replace them"
+    );
+    Err(Failure::new(CONFLICT, message))
 }
 
 impl Copy {

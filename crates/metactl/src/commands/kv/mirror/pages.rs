@@ -4,6 +4,7 @@ use std::{sync::Arc, vec};
 
 use meta_client::{EtcdKv, Kv as _, KvError};
 use meta_types::{KeyRange, KeyValue, RangeRequest, Revision};
+use records::kinds::protection::overlaps_of_range;
 
 use super::Key;
 
@@ -88,6 +89,19 @@ pub async fn digest(mut content: Content) -> Result<Digest, KvError> {
 pub async fn count(kv: &EtcdKv, range: &KeyRange) -> Result<i64, KvError> {
     let request = RangeRequest { range: range.clone(), count_only: true, ..RangeRequest::default() };
     Ok(kv.range(request).await?.value.count)
+}
+
+/// Returns the prefix of a kind that has a record in `range`, unless the range names the records' owner.
+pub async fn find_records(kv: &EtcdKv, range: &KeyRange) -> Result<Option<&'static str>, KvError> {
+    for overlap in overlaps_of_range(range) {
+        let mut content = Content::new(kv.clone(), overlap.range.clone());
+        while let Some(found) = content.next().await? {
+            if overlap.is_record(&found.value) {
+                return Ok(Some(overlap.prefix));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the store's current revision.
