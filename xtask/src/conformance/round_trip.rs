@@ -62,7 +62,7 @@ impl RoundTrip<'_> {
         self.save(&server, "etcd.db")?;
         drop(server);
 
-        let mut server = self.restore_into_metastore("etcd.db", "ours")?;
+        let mut server = self.restore_into_metastore("etcd.db --bump-revision 0", "ours")?;
         self.compare(&expected, "Metastore")?;
         if case == "restored" {
             // This case also restores a snapshot in Metastore's own format, which bumps the revision. The move back then starts
@@ -90,10 +90,10 @@ impl RoundTrip<'_> {
         Ok(())
     }
 
-    fn restore_into_metastore(&self, file: &str, data_dir: &str) -> anyhow::Result<Servers> {
+    fn restore_into_metastore(&self, arguments: &str, data_dir: &str) -> anyhow::Result<Servers> {
         let Self { client, peer, .. } = self;
         let restore = format!(
-            "restore {file} --set data-dir={data_dir} --set node.name=a --set cluster.name=etcd-cluster \
+            "restore {arguments} --set data-dir={data_dir} --set node.name=a --set cluster.name=etcd-cluster \
              --set listen.client={client} --set listen.peer={peer} --set cluster.initial=a={peer} \
              --set quota={}",
             self.quota()

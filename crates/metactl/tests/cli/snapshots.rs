@@ -102,10 +102,9 @@ fn etcd_snapshots_and_database_files_are_verified_and_restored() {
         code == exit::FAILED && stderr.contains("offset 32768: the snapshot ends without a checksum"),
         "{stderr}"
     );
-    // The restore does not bump the revision of etcd data that has no node, package, run or job records.
     let CommandResult { code, stdout, stderr } =
         metactl(&["snapshot", "restore", &db, "--skip-hash-check", "--set", &data_dir]);
-    assert!(code == 0 && stdout.ends_with("begins at revision 3\n"), "{stdout}{stderr}");
+    assert!(code == 0 && stdout.ends_with("begins at revision 1000000003\n"), "{stdout}{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

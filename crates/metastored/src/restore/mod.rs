@@ -1,7 +1,7 @@
 //! Implements `metastored restore`, which creates a replica's data directory from a snapshot or from etcd's directory.
 //!
-//! etcd's data keeps its revision and history. A native snapshot is always bumped, and so is any source with records
-//! of nodes, packages, runs, jobs or rights, because fencing depends on revisions that never decrease.
+//! The revision is bumped, because the source may lack writes whose revisions clients have seen. Only etcd's data without
+//! Metastore's records may keep its revision and history: fencing depends on revisions that never decrease.
 //!
 //! The data directory may be a mount point or a symbolic link. `lost+found` and snapshot directories such as `.zfs` are
 //! kept. If root restores, the files go to the directory's owner, or to its parent's. The new cluster has the feature
@@ -32,17 +32,17 @@ Then start the restored replicas, and start any others with empty data directori
 pub struct RestoreArgs {
     /// Snapshot file from `metactl snapshot save` or `etcdctl snapshot save`, or the data directory of a stopped etcd
     file: PathBuf,
-    /// Amount added to the snapshot's revision; the result must exceed every revision that clients have seen
-    /// [default: 1000000000, or none for etcd's data without Metastore's own records]
-    #[arg(long, value_name = "REVISIONS", value_parser = clap::value_parser!(i64).range(1..))]
-    bump_revision: Option<i64>,
+    /// Amount added to the snapshot's revision; the result must exceed every revision that clients have seen. 0 keeps
+    /// the revision and the history of etcd's data, as etcdutl does: use it only if no client has written since
+    #[arg(long, value_name = "REVISIONS", default_value_t = DEFAULT_BUMP, value_parser = clap::value_parser!(i64).range(0..))]
+    bump_revision: i64,
     /// Accept a copy of etcd's member/snap/db, which has no checksum and may lack the latest writes
     #[arg(long)]
     skip_hash_check: bool,
     /// The --wal-dir of the etcd whose data directory is restored
     #[arg(long, value_name = "DIR")]
     etcd_wal_dir: Option<PathBuf>,
-    /// In etcd's data, the keys under /node/, /icp/, /run/ and /job/ are another application's: do not bump or freeze
+    /// In etcd's data, the keys under /node/, /icp/, /run/ and /job/ are another application's: do not freeze the cluster
     #[arg(long)]
     plain_keys: bool,
     /// The replica's configuration.
@@ -90,8 +90,11 @@ struct Remaining {
 }
 
 fn restore_native(args: &RestoreArgs, options: &ReplicaOptions) -> anyhow::Result<(Restored, Remaining)> {
+    if args.bump_revision == 0 {
+        bail!("--bump-revision 0 applies only to etcd's data: restore this file without the flag");
+    }
     let (mut frozen, mut decisions) = (false, Vec::new());
-    let restored = restore(options, &args.file, args.bump_revision.unwrap_or(DEFAULT_BUMP), |beginning| {
+    let restored = restore(options, &args.file, args.bump_revision, |beginning| {
         frozen =
             fencing::used_prefix(beginning).is_some() || (options.security.enable && beginning.has_users());
         decisions = decisions::of(beginning, options);
@@ -116,8 +119,15 @@ fn restore_etcd(
         (_, Some(prefix)) if args.plain_keys => {
             bail!("--plain-keys: the snapshot has Metastore's records under {prefix}; restore it without this flag")
         }
+        (_, Some(prefix)) if args.bump_revision == 0 => bail!(
+            "--bump-revision 0: the snapshot has Metastore's records under {prefix}; restore it without this flag"
+        ),
+        (Some(prefix), None) if args.bump_revision == 0 && !args.plain_keys => bail!(
+            "--bump-revision 0: the keys under {prefix} are treated as Metastore's records; restore without this flag, \
+             or add --plain-keys if they belong to another application"
+        ),
         (Some(prefix), None) if !args.plain_keys => warnings.push(format!(
-            "the keys under {prefix} are treated as Metastore's records, so the revision is bumped and the leases of \
+            "the keys under {prefix} are treated as Metastore's records, so the cluster is frozen and the leases of \
              keys under /node/ are revoked; if they belong to another application, restore again with --plain-keys"
         )),
         _ => {}
@@ -127,17 +137,9 @@ fn restore_etcd(
             .push("a member's directory lacks the writes that its cluster accepted after it stopped".into());
     }
     let frozen = used_prefix.is_some() && !args.plain_keys;
-    let bump = args.bump_revision.unwrap_or(if frozen { DEFAULT_BUMP } else { 0 });
-    if bump == 0 && !matches!(source, EtcdSource::DataDir(..)) {
-        warnings.push(
-            "the revision is not bumped: if the old cluster accepted writes after this snapshot, restore again with \
-             --bump-revision 1000000000, so that their revisions are not used twice"
-                .into(),
-        );
-    }
     // Another application's keys say nothing about tokens or jobs.
     let decisions = if frozen { decisions::of(&state.view(), options) } else { Vec::new() };
-    let restored = state.restore(bump, |beginning| {
+    let restored = state.restore(args.bump_revision, |beginning| {
         if frozen { fencing::freeze_commands(beginning) } else { fencing::logout_commands(beginning) }
     })?;
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

@@ -96,7 +96,7 @@ pub struct Restore {
     /// The --wal-dir of the etcd whose data directory is restored.
     #[arg(long, value_name = "DIR")]
     etcd_wal_dir: Option<PathBuf>,
-    /// In etcd's data, the keys under /node/, /icp/, /run/ and /job/ are another application's: do not bump or freeze.
+    /// In etcd's data, the keys under /node/, /icp/, /run/ and /job/ are another application's: do not freeze the cluster.
     #[arg(long)]
     plain_keys: bool,
 }
@@ -110,8 +110,8 @@ pub struct ReplicaFlags {
     /// Override a key of the replica's config. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
-    /// Amount to add to the snapshot's revision, so that it exceeds any that clients have seen
-    /// [default: 1000000000, or none for etcd's data without Metastore's own records]
+    /// Amount to add to the snapshot's revision, so that it exceeds any that clients have seen. 0 keeps the revision
+    /// and the history of etcd's data [default: 1000000000]
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<i64>,
 }

@@ -28,6 +28,8 @@ pub fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), Confi
         words.extend(["--etcd-wal-dir".to_owned(), wal_dir]);
         flags += &format!(" {}", quoted(&format!("--wal-dir={new_wal_dir}")));
     }
+    // All members stop for the conversion, so the revision can continue, and watches can resume.
+    words.extend(["--bump-revision", "0"].map(str::to_owned));
     // Discovery finds addresses, but a restore needs the members' names too.
     let is_discovered = !settings.text("--discovery-srv").is_empty();
     let initial = if is_discovered { "NAME=HOST:PORT,...".to_owned() } else { options.initial.join(",") };

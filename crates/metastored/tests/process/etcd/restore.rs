@@ -86,11 +86,13 @@ impl Cluster {
         [0, 1, 2].map(|index| format!("{}=http://{}", NAMES[index], self.peers[index])).join(",")
     }
 
+    /// Restores as `etcdutl` does, with the revision and the history of the source.
     fn restore(&self, index: usize, file: &str) {
         let name = format!("node.name={}", NAMES[index]);
         let initial = format!("cluster.initial={}", self.initial());
         let sets = ["--set", &name, "--set", &initial, "--set", "cluster.name=etcd-cluster"];
-        let (code, output) = restore(&testdata(file), &self.dir.path().join(NAMES[index]), &sets);
+        let flags = [&sets[..], &["--bump-revision", "0", "--plain-keys"]].concat();
+        let (code, output) = restore(&testdata(file), &self.dir.path().join(NAMES[index]), &flags);
         assert_eq!(code, 0, "{output}");
     }
 
@@ -210,25 +212,27 @@ fn the_command_suggested_in_the_error_converts_an_etcd_data_directory() {
 }
 
 #[test]
-fn the_revision_bump_depends_on_the_data_and_flags_and_exceeded_limits_cause_warnings() {
+fn the_revision_is_bumped_by_default_and_exceeded_limits_cause_warnings() {
     // Each case: the source, the flags, and two pieces of text that the output must contain. The second may be empty.
-    // A source with keys under Metastore's prefixes is bumped by 1,000,000,000 and frozen, unless `--plain-keys` is given.
+    // A source with keys under Metastore's prefixes is frozen, unless `--plain-keys` is given.
     // In a frozen cluster, no dispatcher or node can register until an operator unfreezes it.
-    let cases: [(&str, &[&str], &str, &str); 8] = [
-        ("bumped", &[], "begins at revision 1003\n", "after it stopped"),
-        ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 3\n", "is not bumped"),
+    let cases: [(&str, &[&str], &str, &str); 10] = [
+        ("v3.7.db", &[], "begins at revision 1000000012\n", ""),
+        ("bumped", &[], "begins at revision 1000001003\n", "after it stopped"),
+        ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 1000000003\n", ""),
         ("v3.7.db", &["--bump-revision", "100"], "begins at revision 112\n", ""),
         // The marker of the frozen cluster and the revocation of the node's lease take one revision each.
         ("records.db", &[], "begins at revision 1000001008\n", "is frozen"),
         ("bumped.db", &[], "begins at revision 1000001006\n", "again with --plain-keys"),
-        ("bumped.db", &["--plain-keys"], "begins at revision 1005\n", ""),
+        ("bumped.db", &["--plain-keys"], "begins at revision 1000001005\n", ""),
+        ("bumped.db", &["--plain-keys", "--bump-revision", "0"], "begins at revision 1005\n", ""),
         (
             "v3.7.db",
-            &["--set", "history.max-bytes=1KiB"],
+            &["--bump-revision", "0", "--set", "history.max-bytes=1KiB"],
             "begins at revision 12\n",
             "compacted at revision 12",
         ),
-        ("v3.7.db", &["--set", "quota=1KiB"], "begins at revision 12\n", "above the quota"),
+        ("v3.7.db", &["--set", "quota=1KiB"], "begins at revision 1000000012\n", "above the quota"),
     ];
     for (source, flags, revision, note) in cases {
         let dir = tempfile::tempdir().unwrap();
@@ -237,8 +241,8 @@ fn the_revision_bump_depends_on_the_data_and_flags_and_exceeded_limits_cause_war
             code == 0 && output.contains(revision) && output.contains(note),
             "{source} {flags:?}: {output}"
         );
-        let has_default_bump = revision.contains("100000");
-        assert_eq!(output.contains("is frozen"), has_default_bump, "{source} {flags:?}: {output}");
+        let is_frozen = ["records.db", "bumped.db"].contains(&source) && !flags.contains(&"--plain-keys");
+        assert_eq!(output.contains("is frozen"), is_frozen, "{source} {flags:?}: {output}");
     }
 }
 
@@ -276,6 +280,9 @@ fn a_rejected_source_leaves_no_directory() {
     rejected(&testdata("v3.7.db"), &["--set", "cluster.discovery-srv=example.com"], "does not query DNS");
     rejected(&testdata("killed"), &[], "may lack acknowledged writes: start etcd again");
     rejected(&testdata("records.db"), &["--plain-keys"], "has Metastore's records under /node/");
+    rejected(&testdata("records.db"), &["--bump-revision", "0"], "has Metastore's records under /node/");
+    rejected(&testdata("bumped.db"), &["--bump-revision", "0"], "or add --plain-keys");
+    rejected(&inputs.path().join("snapshot"), &["--bump-revision", "0"], "applies only to etcd's data");
 }
 
 #[test]
