@@ -8,6 +8,7 @@
 #   hosts.sh admin DIR NAME COMMAND...    or as `admin`, who has umask 027, may use sudo, and may log in to every host
 #   hosts.sh cut DIR NAME                 cuts its power and its cable, and keeps its disk
 #   hosts.sh wipe DIR NAME                also deletes its disk
+#   hosts.sh move DIR NAME NEW            or gives its disk to the host NEW, which has not booted yet
 #
 # A host's disk is this machine's root file system below a tmpfs, without its services and settings, so no image is needed.
 # The hosts r1 to r9 resolve to 10.0.0.1 to 10.0.0.9.
@@ -135,7 +136,7 @@ enter() {
 
 case $verb in
   lacking | hold | serve | power) "$verb" "$@" ;;
-  boot | root | admin | cut | wipe)
+  boot | root | admin | cut | wipe | move)
     holder=/proc/$(< "$dir/pid")/ns
     exec nsenter --mount="$holder/mnt" --net="$holder/net" --pid="$holder/pid_for_children" "$self" "inside-$verb" "${@:2}"
     ;;
@@ -144,5 +145,6 @@ case $verb in
   inside-admin) umask 027 && enter /home/admin setpriv --reuid admin --regid users --init-groups "${@:4}" ;;
   inside-cut) cut ;;
   inside-wipe) cut && umount "$disks/$name/root" && rm -rf "${disks:?}/$name" ;;
-  *) sed -n '2,13s/^# \?//p' "$self" >&2 && exit 2 ;;
+  inside-move) cut && umount "$disks/$name/root" && mv -T "$disks/$name" "$disks/$4" ;;
+  *) sed -n '2,14s/^# \?//p' "$self" >&2 && exit 2 ;;
 esac

@@ -42,6 +42,7 @@ pub fn run(args: &SalvageArgs) -> anyhow::Result<()> {
     eprintln!("the state has revision {}", salvage.revision());
     if salvage.has_peers() {
         eprintln!("the log ends in term {}", salvage.term());
+        eprintln!("the log ends with entry {}", salvage.index());
         eprintln!(
             "warning: the cluster has other members, which may have more. If they have a quorum, remove this member and \
              add it again with an empty data directory instead"

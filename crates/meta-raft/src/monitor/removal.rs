@@ -99,19 +99,31 @@ impl RemovalMonitor {
         }
     }
 
+    /// Warns if this replica is not at its listed address. The remedy depends on whether the others have a quorum.
+    fn warn_if_moved(&self, results: &[(&MemberStatus, ProbeResult)]) {
+        let Some((me, _)) = results.iter().find(|(listed, _)| listed.id == self.me.id) else { return };
+        if me.member.peer_addr == self.options.peer_addr {
+            return;
+        }
+        let voters = results.iter().filter(|(listed, _)| listed.voter);
+        let reachable =
+            voters.clone().filter(|(other, result)| other.id != me.id && *result == ProbeResult::Member);
+        let remedy = if reachable.count() >= quorum(voters.count()) {
+            "unless it is catching up after `member update`, run that command or restart the member at the listed address"
+        } else {
+            "too few of the others respond at their listed addresses for a quorum, which `member update` needs: start \
+             the members at the listed addresses, or see docs/operate/members.md#move-all-replicas-to-new-addresses"
+        };
+        tracing::warn!(
+            listed = me.member.peer_addr,
+            advertised = self.options.peer_addr,
+            "this member's copy of the membership lists another peer address for it; {remedy}"
+        );
+    }
+
     /// Returns the reason to stop, if there is one.
     async fn check(&self) -> Option<String> {
         let RaftStatus { cluster_id, members, .. } = self.status.borrow().clone();
-        if let Some(listed) = members.iter().find(|listed| listed.id == self.me.id)
-            && listed.member.peer_addr != self.options.peer_addr
-        {
-            tracing::warn!(
-                listed = listed.member.peer_addr,
-                advertised = self.options.peer_addr,
-                "this member's copy of the membership lists another peer address for it; unless it is catching up \
-                 after `member update`, run that command or restart the member at the listed address"
-            );
-        }
         let client = Client { options: &self.options, seams: &self.seams, me: &self.me };
         let results = members.iter().map(|other| async move {
             match other.id == client.me.id {
@@ -120,6 +132,7 @@ impl RemovalMonitor {
             }
         });
         let results: Vec<_> = members.iter().zip(join_all(results).await).collect();
+        self.warn_if_moved(&results);
         if let Some((peer, other)) = superseded_by(&results) {
             return Some(format!(
                 "cluster ID mismatch: {} belongs to cluster {cluster_id:x}, but the member at {} belongs to another \

@@ -36,6 +36,11 @@ impl Salvage {
         self.0.core.applied().map_or(0, |last| last.term)
     }
 
+    /// The index of the last log entry in the state. Unlike the revision, it also counts changes of users and leases.
+    pub fn index(&self) -> u64 {
+        self.0.core.applied().map_or(0, |last| last.index)
+    }
+
     /// The revision of the state.
     #[doc(hidden)]
     pub fn revision(&self) -> meta_types::Revision {

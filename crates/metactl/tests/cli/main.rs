@@ -33,6 +33,7 @@ mod lone;
 mod lost_packages;
 mod lost_responses;
 mod mirror;
+mod moved_replicas;
 mod packages;
 mod process_cluster;
 mod pty;

@@ -152,7 +152,8 @@ impl Members {
     /// Finds a member by name, by hexadecimal id or by peer address. The store knows no name of a member that has not
     /// started, so the cluster directory is asked for its address.
     pub fn find(&self, text: &str) -> Result<&pb::Member, Failure> {
-        let by_name = self.all.iter().find(|member| member.name == text);
+        // An empty variable must not select a member that has no name yet.
+        let by_name = self.all.iter().find(|member| !text.is_empty() && member.name == text);
         let id = u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
         let at = |peer: &str| self.all.iter().find(|member| address(member) == Some(peer));
         let unstarted = || {

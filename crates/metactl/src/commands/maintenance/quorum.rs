@@ -13,7 +13,7 @@ use records::{
 use rest_model::StoreMember;
 use tonic::Response;
 
-use crate::{cli::Globals, exit::Failure, store::Store};
+use crate::{address::without_scheme, cli::Globals, exit::Failure, store::Store};
 
 /// The metadata of a status response that holds the replica's [`SecurityStatus`] as JSON.
 const SECURITY_HEADER: &str = "metastore-security";
@@ -31,6 +31,8 @@ pub struct Census {
     settings: BTreeMap<u64, Settings>,
     /// The kinds of requests that each overloaded member is rejecting, by id.
     rejected_work: BTreeMap<u64, String>,
+    /// The endpoint at which a member responds that is unreachable at its listed address, by id.
+    moved: BTreeMap<u64, String>,
 }
 
 impl Census {
@@ -66,7 +68,27 @@ impl Census {
                 .extend(response.as_ref().ok().and_then(rejected_work_of).map(|work| (member.id, work)));
             census.members.push((member, response.map(Response::into_inner)));
         }
+        census.find_moved(globals).await;
         Ok(census)
+    }
+
+    /// Looks for unreachable members at the user's other endpoints. That can take another timeout, so it is done only if
+    /// too few respond for a quorum.
+    async fn find_moved(&mut self, globals: &Globals) {
+        let unreachable = self.members.iter().filter(|(_, status)| status.is_err());
+        let unreachable: Vec<_> = unreachable.map(|(member, _)| member.id).collect();
+        if 2 * unreachable.len() < self.members.len() {
+            return;
+        }
+        let is_listed = |endpoint: &str| {
+            self.members.iter().any(|(member, _)| listed_address(member) == Some(without_scheme(endpoint)))
+        };
+        let ask = async |endpoint: &String| {
+            let id = status_of(globals, endpoint).await.ok()?.header?.member_id;
+            unreachable.contains(&id).then(|| (id, without_scheme(endpoint).to_owned()))
+        };
+        let others = globals.endpoints.iter().filter(|endpoint| !is_listed(endpoint));
+        self.moved = join_all(others.map(ask)).await.into_iter().flatten().collect();
     }
 
     /// Takes what a dispatcher has collected.
@@ -113,6 +135,14 @@ impl Census {
             // A member that rejects the request, for example for lack of a login, is up.
             let error = status.as_ref().err().filter(|failure| failure.is_server_specific());
             let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+            // While the store serves, the other endpoint is more likely a balancer or a tunnel.
+            if !serves && let Some((found, listed)) = self.moved.get(&member.id).zip(listed_address(member)) {
+                let problem = format!(
+                    "it responds at {found}, but is listed at {listed}; if the replicas have moved, see \
+                     docs/operate/members.md#move-all-replicas-to-new-addresses"
+                );
+                return Replica::new(name, !member.is_learner, None).with_problem(Some(problem));
+            }
             let problem = status.as_ref().ok().and_then(|status| member_problem(&status.errors, serves));
             let quota = status.as_ref().map_or(0, |status| status.db_size_quota.unsigned_abs());
             Replica::new(name, !member.is_learner, error.map(Failure::to_string))
@@ -123,6 +153,10 @@ impl Census {
         };
         self.members.iter().map(replica).collect()
     }
+}
+
+fn listed_address(member: &pb::Member) -> Option<&str> {
+    preferred_url(&member.client_ur_ls).map(|url| without_scheme(url))
 }
 
 /// Requests one replica's status, which needs no quorum.

@@ -44,6 +44,28 @@ fn a_cluster_recovers_from_quorum_loss_with_its_data_configs_and_jobs() {
     cluster.ok_on("10.0.0.1", "test -s /var/lib/metastore/replica-1.replaced-*/data/identity");
 }
 
+#[test]
+fn a_cluster_whose_hosts_have_all_moved_keeps_its_writes_and_packages() {
+    let Some(cluster) = SystemdCluster::install_or_skip() else { return };
+    start_a_job(&cluster);
+    // The first replica misses the last write.
+    cluster.ok_on("10.0.0.1", "systemctl stop metastore-replica");
+    cluster.retry_until_ok("metactl put k v");
+    for host in ["10.0.0.2", "10.0.0.3"] {
+        cluster.ok_on(host, "systemctl stop metastore-replica");
+    }
+    for (old, new) in HOSTS.into_iter().zip(["10.0.0.4", "10.0.0.5", "10.0.0.6"]) {
+        cluster.change_address(old, new);
+    }
+    cluster.ok("sudo ip neigh flush all");
+
+    cluster.follow("operate/members.md#move-all-replicas-to-new-addresses");
+    assert_eq!(cluster.ok("metactl --endpoints 10.0.0.4:2379 get k --print-value-only"), "v");
+    cluster.retry_until_ok("metactl run status nightly | grep 'attempt: 2'");
+    cluster.retry_until_ok("metactl job list | grep RUNNING");
+    cluster.retry_until_ok("metactl cluster status --check");
+}
+
 /// Two hosts lose power and are replaced. Then they boot again, and systemd starts their old processes.
 #[test]
 fn replaced_hosts_that_return_serve_nothing() {

@@ -72,6 +72,12 @@ impl Hosts {
         self.booted.lock().unwrap().remove(name);
     }
 
+    /// Cuts a host's power, and gives its disk to the host `new_name`.
+    pub fn move_disk(&self, name: &str, new_name: &str) {
+        assert!(self.run(&["move", name, new_name]).status.success());
+        self.booted.lock().unwrap().remove(name);
+    }
+
     /// Runs a subcommand of `hosts.sh`.
     pub fn run(&self, words: &[&str]) -> Output {
         let mut command = Command::new(script());

@@ -40,7 +40,7 @@ const SET_UP_ARCHIVE: &str =
 const SET_UP_JAVA: &str = r#"cat > /opt/java <<'END'
 #!/bin/sh
 case "$*" in
-  -version) echo 'openjdk version "17.0.0"' >&2 ;;
+  -version*) echo 'openjdk version "17.0.0"' >&2 ;;
   *' finish') ;;
   *) exec sleep 86400 ;;
 esac
@@ -256,6 +256,11 @@ impl SystemdCluster {
     pub fn replace_with_empty(&self, host: &str) {
         self.hosts.wipe(&host_name(host));
         self.boot(host);
+    }
+
+    /// Cuts a host's power. It boots from its disk at the first command for the address `new`.
+    pub fn change_address(&self, old: &str, new: &str) {
+        self.hosts.move_disk(&host_name(old), &host_name(new));
     }
 
     /// Boots a host, unless it is running.
