@@ -18,6 +18,9 @@ use crate::error::bad_request;
 use crate::limits::{LONGEST_TIMEOUT, LONGEST_WAIT};
 use crate::state::Freshness;
 
+/// The flags that give up data. A flag without a value is on, but `NAME=` comes from an unset variable.
+const LOSSY_FLAGS: [&str; 3] = ["without-state", "force", "orphans"];
+
 /// Declares a struct of query parameters, which both parses a query and describes it in the OpenAPI document.
 macro_rules! query_parameters {
     ($(#[$($meta:tt)*])* struct $name:ident { $($(#[$($field_meta:tt)*])* $key:literal => $field:ident: $type:ident,)* }) => {
@@ -103,6 +106,12 @@ pub fn query_of(request: &Request) -> Result<Query, RestError> {
 /// Parses the query of one of Metastore's own routes, which rejects parameters that are not in `known`. Values are
 /// trimmed.
 pub fn parameters_of(request: &Request, known: &[&str]) -> Result<Query, RestError> {
+    let pairs = request.uri().query().unwrap_or_default().split('&');
+    if let Some(name) =
+        pairs.filter_map(|pair| pair.strip_suffix('=')).find(|name| LOSSY_FLAGS.contains(name))
+    {
+        return Err(bad_request(format!("{name}: expected true or false, found an empty value")));
+    }
     known_parameters(&query_of(request).map_err(RestError::in_own_words)?, known)
 }
 

@@ -64,6 +64,9 @@ pub struct RunFacts {
     /// The failure of a main() that had already submitted its job to a Flink cluster. If it is set, the run has failed,
     /// even if its result is a job id.
     pub main_failure: Option<FailureCause>,
+    /// The checkpoint or savepoint that its ended Flink job has left. A new run can name it as `savepointPath`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_state: Option<String>,
     /// The options that the run was submitted with.
     #[serde(flatten)]
     pub options: RunOptions,
@@ -114,6 +117,7 @@ impl RunStatus {
             attempts,
             waiting: unreadable.or_else(|| state.waiting.clone()),
             main_failure: job.and_then(|job| main_failure(&job.job)),
+            last_state: job.and_then(|job| job.job.last_state()),
             options: run.options(),
             accepted_at: run.accepted_at_ms,
             accepted_by: Some(run.accepted_by.clone()).filter(|name| !name.is_empty()),

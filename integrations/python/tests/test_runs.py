@@ -52,6 +52,15 @@ def test_a_trigger_id_starts_one_job_and_stays_text(client):
     assert deleted.value.code == "DELETED"
 
 
+def test_a_run_with_a_running_job_is_deleted_only_with_keep_job(client):
+    trigger_id = client.runs.submit(endless())
+    until(lambda: client.runs.get(trigger_id).details.phase == "COMPLETED")
+    with pytest.raises(metastore.ConflictError, match="keep_job=True"):
+        client.runs.delete(trigger_id)
+    client.runs.cancel(trigger_id)
+    client.runs.delete(trigger_id)
+
+
 def test_follow_crosses_attempts_and_a_failure_has_its_code(client):
     restart = {"restart-strategy.type": "fixed-delay", "restart-strategy.fixed-delay.attempts": 1}
     config = restart | {"restart-strategy.fixed-delay.delay": "10ms", "engine.process.created": "signal"}

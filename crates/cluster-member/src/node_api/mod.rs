@@ -15,7 +15,8 @@ pub use self::client::{
 };
 pub use self::sources::sources;
 pub use self::state::{
-    OccupancyQuery, StartProblem, StartQuery, StartReport, StateDeletion, StateFailures, StateListing,
+    EarlierFiles, EarlierQuery, NewestSnapshot, OccupancyQuery, StartProblem, StartQuery, StartReport,
+    StateDeletion, StateFailures, StateListing,
 };
 pub use self::verify::{Repair, Verified, VerifiedFile, WHOLE};
 

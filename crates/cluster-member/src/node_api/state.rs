@@ -41,6 +41,36 @@ pub struct OccupancyQuery {
     pub directory: String,
 }
 
+/// The request of `POST /state/earlier`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EarlierQuery {
+    /// The name of a deployment that has no record.
+    pub deployment: String,
+}
+
+/// The response of `POST /state/earlier`: what the directories `NAME` and `NAME@UID` hold.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EarlierFiles {
+    /// They have no file.
+    Absent,
+    /// They have files. The snapshot is missing if none is complete, or if the node could not read all files in time.
+    Found(Option<NewestSnapshot>),
+    /// No node can list this kind of storage, for this reason.
+    Unlistable(String),
+}
+
+/// The savepoint or checkpoint that was completed last.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewestSnapshot {
+    /// The node's `engine.flink.state-dir`, as a URL.
+    pub directory: String,
+    /// The snapshot's path, relative to that.
+    pub path: String,
+    /// When it was completed, by the storage's clock.
+    pub modified_ms: u64,
+}
+
 /// The request of `POST /state/start`.
 #[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]

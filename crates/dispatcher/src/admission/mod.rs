@@ -8,6 +8,7 @@
 mod candidate;
 mod commit;
 pub(crate) mod dry_run;
+pub(crate) mod earlier_state;
 pub(crate) mod fields;
 mod foreign_keys;
 mod limits;

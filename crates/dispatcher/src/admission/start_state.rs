@@ -204,7 +204,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Returns why the job may not read the state of this owner, as a predicate of that state.
-    fn check_owner(&self, source: Option<&str>) -> Result<(), String> {
+    pub(super) fn check_owner(&self, source: Option<&str>) -> Result<(), String> {
         let vouches = |actor: &Actor| !actor.is_restricted() || (source.is_some() && source == actor.name());
         match source {
             Some(_) if source == self.owner => Ok(()),
@@ -242,7 +242,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Returns the recorded owner of the run or the deployment that has written a directory.
-    async fn owner_of(&self, directory: &str) -> Result<Option<String>, ApiError> {
+    pub(super) async fn owner_of(&self, directory: &str) -> Result<Option<String>, ApiError> {
         match Writer::of(directory) {
             None => Ok(None),
             Some(Writer::Run(id)) => {
@@ -303,7 +303,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Returns the nodes that could run the application. Cordoned ones count only if there is no other.
-    async fn candidates(&self, options: &RunOptions) -> Result<Vec<(String, Node)>, ApiError> {
+    pub(super) async fn candidates(&self, options: &RunOptions) -> Result<Vec<(String, Node)>, ApiError> {
         let mut needed = Capabilities::from(Capability::FLINK_APPLICATIONS);
         if let Some(line) = &options.flink_version {
             needed.insert_flink(line);
@@ -350,7 +350,7 @@ async fn is_listed(app: &AppState, name: String, node: Node, directory: &str) ->
 }
 
 /// Sends a query to the nodes that know it, and fails if none of them responds.
-async fn ask_all<T: DeserializeOwned>(
+pub(super) async fn ask_all<T: DeserializeOwned>(
     app: &AppState,
     nodes: Vec<(String, Node)>,
     route: &str,

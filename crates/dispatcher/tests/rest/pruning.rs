@@ -104,6 +104,41 @@ fn row<'a>(report: &'a Value, path: &str) -> &'a Value {
 }
 
 #[tokio::test]
+async fn a_new_deployment_is_told_the_newest_state_of_earlier_ones() {
+    let fixture = Fixture::start().await;
+    let savepoint = "deployments/gone/savepoints/savepoint-ffffff-0123456789ab";
+    let checkpoint = format!("deployments/gone@0123456789abcdef/checkpoints/{UNKNOWN_JOB}/chk-3");
+    for snapshot in [savepoint, &checkpoint] {
+        fixture.write(&format!("{snapshot}/_metadata"), b"x");
+    }
+    let older = fs::File::open(fixture.path(&format!("{savepoint}/_metadata"))).unwrap();
+    older.set_modified(SystemTime::now() - Duration::from_secs(60)).unwrap();
+    // This deployment kept its checkpoints elsewhere.
+    fixture.write("deployments/elsewhere@0123456789abcdef/index/0123456789abcdef/1", b"x");
+    fs::create_dir_all(fixture.path("deployments/pruned/checkpoints")).unwrap();
+    let run = json!({
+        "jarId": fixture.cluster.upload().await, "mode": "application", "flinkConfiguration": { "engine": "flink" },
+    });
+    for (target, status, text) in [
+        ("gone", 409, format!("{checkpoint} to continue")),
+        ("gone?dry-run=true", 409, checkpoint.clone()),
+        ("gone?without-state=", 400, "an empty value".into()),
+        ("elsewhere", 409, "--from-savepoint PATH".into()),
+        ("go", 200, "empty state".into()),
+        ("pruned", 200, "empty state".into()),
+        ("gone?without-state=true", 200, "empty state".into()),
+        ("gone", 200, r#""is-new":false"#.into()),
+    ] {
+        let (path, body) = (format!("/deployments/{target}"), json!({ "run": run }).to_string());
+        let response = fixture
+            .cluster
+            .send(D1, "PUT", &path, &[("content-type", "application/json")], body.into())
+            .await;
+        assert!(response.status == status && response.text.contains(&text), "{target}: {}", response.text);
+    }
+}
+
+#[tokio::test]
 async fn a_prune_deletes_the_entries_listed_as_unused() {
     let fixture = Fixture::start().await;
     // No prune may delete a complete savepoint, even of a deleted deployment, or a file that the cluster did not write.
@@ -132,6 +167,8 @@ async fn a_prune_deletes_the_entries_listed_as_unused() {
     for (path, status) in [
         ("/state/prune?older-than=soon", 400),
         ("/state/prune?deployment=..", 400),
+        ("/state/prune?deployment=&orphans", 400),
+        ("/state/prune?orphans=", 400),
         ("/deployments/gone/prune-state", 404),
     ] {
         assert_eq!(fixture.cluster.post(D1, path, NO_BODY).await.status, status, "{path}");

@@ -8,7 +8,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use cluster_member::node_api::{
-    OccupancyQuery, StartQuery, StartReport, StateDeletion, StateFailures, StateListing,
+    EarlierFiles, EarlierQuery, OccupancyQuery, StartQuery, StartReport, StateDeletion, StateFailures,
+    StateListing,
 };
 use records::Rejection;
 use tokio::sync::Semaphore;
@@ -31,6 +32,8 @@ const INSPECTION_DEADLINE: Duration = Duration::from_secs(15);
 
 /// The time in which remote storage must say whether a directory has files.
 const OCCUPANCY_DEADLINE: Duration = Duration::from_secs(3);
+/// The time in which the storage must show what earlier deployments have left. A client waits for the reason of a failure.
+const SEARCH_DEADLINE: Duration = Duration::from_secs(5);
 /// Limits the threads that a file system can block if it hangs.
 static INSPECTIONS: Semaphore = Semaphore::const_new(8);
 
@@ -95,6 +98,43 @@ pub(super) async fn occupied(
         Ok(Err(error)) => Err(error),
         Err(_) => {
             Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", "the file system does not respond"))
+        }
+    }
+}
+
+pub(super) async fn earlier(
+    State(host): State<Arc<Host>>,
+    Json(query): Json<EarlierQuery>,
+) -> Result<Json<EarlierFiles>, ApiError> {
+    let Some(node) = host.applications.clone() else {
+        return Err(Rejection::wrong_state("it has no engine.flink.state-dir").into());
+    };
+    if let Some(problem) = host.mounts.problem() {
+        return Err(disk_failed(problem));
+    }
+    let (directory, end) = (node.installations.state_dir.clone(), host.shutdown.token().child_token());
+    let _on_return = end.clone().drop_guard();
+    let searched = async {
+        let permit = INSPECTIONS.acquire().await;
+        blocking(move || {
+            let (_permit, installations) = (permit, &node.installations);
+            match StateDir::open(installations, end) {
+                Ok(storage) => storage.earlier_files(&installations.state_dir, &query.deployment),
+                // The first application creates the state directory.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(EarlierFiles::Absent),
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                    Ok(EarlierFiles::Unlistable(error.to_string()))
+                }
+                Err(error) => Err(error),
+            }
+        })
+        .await
+    };
+    match timeout(SEARCH_DEADLINE, searched).await {
+        Ok(files) => files.map(Json).map_err(|error| disk_failed(format!("{directory}: {error}"))),
+        Err(_) => {
+            let text = format!("{directory} has not responded within {SEARCH_DEADLINE:?}");
+            Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
         }
     }
 }

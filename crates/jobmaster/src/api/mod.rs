@@ -18,6 +18,7 @@
 //! | `GET /jobs/{job}/attempts/{attempt}/metrics` | the metrics report of an attempt of a JobManager or TaskManager |
 //! | `POST /state/list`, `POST /state/delete` | the entries of `engine.flink.state-dir`; delete some of them |
 //! | `POST /state/occupied` | whether an earlier deployment or run has left files in a directory |
+//! | `POST /state/earlier` | what the deployments of a name have left, and their newest savepoint or checkpoint |
 //! | `POST /state/start` | whether an application could start from a savepoint, and which directories it needs |
 //! | `GET /reconcilers` | this node's recent rounds, after a probe of its Flink cluster and of the dispatchers |
 //!
@@ -85,6 +86,7 @@ pub fn routes(host: Arc<Host>) -> Router {
         .route("/jobs/{job}/attempts/{attempt}/metrics", get(flink_metrics::report))
         .route("/state/list", post(flink_state::list))
         .route("/state/occupied", post(flink_state::occupied))
+        .route("/state/earlier", post(flink_state::earlier))
         .route("/state/start", post(flink_state::start))
         .route("/state/delete", post(flink_state::delete))
         .layer(middleware::map_response(error::rejection_as_json))

@@ -40,7 +40,8 @@ impl Bucket {
     ) -> io::Result<Self> {
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         if setting(flink, &["entropy.key"]).is_some_and(|marker| prefix.contains(marker)) {
-            return Err(io::Error::other("s3.entropy.key spreads its files over random paths"));
+            let text = "s3.entropy.key spreads its files over random paths";
+            return Err(io::Error::new(ErrorKind::Unsupported, text));
         }
         let client = builder(flink)?.with_bucket_name(bucket).build().map_err(describe)?;
         let prefix =
@@ -138,6 +139,11 @@ impl Storage for Bucket {
             }
         }
         Ok(())
+    }
+
+    fn children(&self, path: &str) -> io::Result<Vec<String>> {
+        let listed = self.wait(self.client.list_with_delimiter(Some(&self.key(path)?)))?;
+        Ok(listed.common_prefixes.iter().filter_map(Key::filename).map(Into::into).collect())
     }
 
     fn read(&self, path: &str, consume: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {

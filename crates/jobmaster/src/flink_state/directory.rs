@@ -102,6 +102,16 @@ impl Storage for Directory {
         unless_missing(self.parent(path).and_then(|(parent, name)| self.visit(&parent, name, path, visit)))
     }
 
+    fn children(&self, path: &str) -> io::Result<Vec<String>> {
+        let directory =
+            match self.parent(path).and_then(|(parent, name)| open(parent, name, OFlags::DIRECTORY)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+                opened => opened?,
+            };
+        let children = fs::read_dir(pinned(&directory))?;
+        children.map(|child| Ok(child?.file_name().to_string_lossy().into_owned())).collect()
+    }
+
     fn read(&self, path: &str, consume: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let (parent, name) = self.parent(path)?;
         // Opening a FIFO would block otherwise.

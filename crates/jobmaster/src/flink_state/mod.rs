@@ -5,6 +5,7 @@
 
 mod bucket;
 mod directory;
+mod earlier;
 mod listing;
 mod references;
 pub(crate) mod start;
@@ -13,7 +14,7 @@ mod storage;
 use std::io;
 use std::path::Path;
 
-use cluster_member::node_api::{StateDeletion, StateFailures};
+use cluster_member::node_api::{EarlierFiles, StateDeletion, StateFailures};
 use records::pruning::{Place, StateEntry};
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +57,11 @@ impl StateDir {
             if is_occupied { Err(io::ErrorKind::AlreadyExists.into()) } else { Ok(()) }
         });
         if is_occupied { Ok(true) } else { walked.map(|()| false) }
+    }
+
+    /// Returns what earlier deployments with this name have left. `directory` is the state directory's URL.
+    pub fn earlier_files(&self, directory: &str, deployment: &str) -> io::Result<EarlierFiles> {
+        earlier::search(&*self.0, directory, deployment)
     }
 
     /// Tries every entry, and returns the errors.

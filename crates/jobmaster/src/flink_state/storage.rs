@@ -22,6 +22,9 @@ pub(super) trait Storage: Sync {
     /// Visits everything below `path`, which need not exist.
     fn walk(&self, path: &str, visit: &mut Visitor<'_>) -> io::Result<()>;
 
+    /// Returns the names of the directories in `path`, which need not exist. It may return other names too.
+    fn children(&self, path: &str) -> io::Result<Vec<String>>;
+
     /// Passes a file's content to `consume`, in chunks, until that fails.
     fn read(&self, path: &str, consume: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
 

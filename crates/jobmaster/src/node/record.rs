@@ -76,6 +76,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::TEAMS,
         Capability::CORDON,
         Capability::DEPLOYMENTS,
+        Capability::EARLIER_STATE,
         Capability::ENVIRONMENT,
         Capability::FILE_MODES,
         Capability::FILES,

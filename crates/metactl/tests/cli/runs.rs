@@ -132,6 +132,7 @@ fn a_deleted_run_stays_deleted(cluster: &ProcessCluster) {
     cluster.expect_submit(&submission, exit::OK, "stuck");
     let job = cluster.status("stuck")["job"].as_str().unwrap().to_owned();
     let waiting = wait("stuck");
+    cluster.expect("run delete stuck --keep-job", exit::CONFLICT, "deleting it cancels its job");
     cluster.succeeds("--command-timeout 25s run delete stuck");
     assert_exit("wait", &waiting.wait_with_output().unwrap(), exit::JOB_CANCELLED, "DELETED");
     cluster.expect(&format!("job status {job}"), exit::OK, "state: CANCELED");
@@ -141,13 +142,19 @@ fn a_deleted_run_stays_deleted(cluster: &ProcessCluster) {
     cluster.expect_submit(&submission, exit::CONFLICT, "deleted");
     cluster.expect("run delete nosuch", exit::NOT_FOUND, "nosuch");
 
-    // A run completes when its job is created. Deleting a completed run leaves its job running, and a waiting client keeps
-    // waiting for the job.
+    // A run completes when its job is created. Deleting a completed run leaves its job running, which needs a flag. A
+    // waiting client keeps waiting for the job.
     let never = cluster.path("never");
     cluster.expect_submit(&Submission::new("made", FakeJob::WaitsFor(&never)), exit::OK, "made");
     let job = cluster.wait_for_job_state("made", "RUNNING");
     cluster.wait_until_run_completes("made");
     let waiting = wait("made");
+    cluster.expect("run delete made", exit::CONFLICT, "metactl run cancel made, or pass --keep-job");
+    cluster.expect("run status made", exit::OK, "status: COMPLETED");
+    for flag in ["--submitter", "--node"] {
+        cluster.expect(&format!("run cancel --state RUNNING {flag}="), exit::USAGE, "it is empty");
+    }
+    cluster.succeeds("run delete made --keep-job");
     cluster.succeeds("run delete made");
     cluster.expect(&format!("job status {job}"), exit::OK, "state: RUNNING");
     cluster.succeeds(&format!("job cancel {job}"));

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use super::difference::policy_fields;
 use super::failed::APPLY;
+use super::first_start::EarlierState;
 use super::grants::NextState;
 use super::validate::{check_name, check_run, lacks_checkpoints, not_adoptable};
 use crate::jobs::{check_path, check_request_id};
@@ -75,6 +76,8 @@ pub struct ChangeRequest {
     /// True if the directory of the deployment's name has files before its first application. Defaults to false.
     #[doc(hidden)]
     pub is_directory_taken: bool,
+    /// What earlier deployments of this name have left, which matters if the request creates one. Defaults to nothing.
+    pub earlier_state: EarlierState,
     /// Whether a run that equals a failed generation is tried again. Defaults to `None`: as a new generation, but not
     /// before the backoff of one that is being retried.
     #[doc(hidden)]
@@ -97,6 +100,7 @@ impl ChangeRequest {
             now_ms,
             grant: None,
             is_directory_taken: false,
+            earlier_state: EarlierState::Absent,
             retries: None,
             script_has_checkpoints: false,
         }
@@ -349,6 +353,9 @@ fn apply(
 ) -> Result<Vec<String>, Rejection> {
     policy.check()?;
     check_run(&request.name, run, policy)?;
+    if record.generations.is_empty() && EarlierState::concerns(run, policy, request.start.as_ref()) {
+        request.earlier_state.check(&request.name, run)?;
+    }
     let (mut run, mut start, mut warnings) = (run.clone(), request.start.clone(), Vec::new());
     let initial = run.stated.savepoint_path.take();
     run.spec.savepoint_path = None;
@@ -357,7 +364,9 @@ fn apply(
     }
     let resets_scaling = record.resets_scaling(policy, &run, &mut warnings);
     if initial != record.initial_savepoint && record.stable.is_none() {
-        start = start.or(Some(initial.clone().map_or(StartFrom::Empty, StartFrom::Savepoint)));
+        if start.is_none() {
+            start = record.start_of_file(initial.as_ref())?;
+        }
         record.initial_savepoint = initial;
     } else if initial.is_some() && initial != record.initial_savepoint {
         warnings.push(

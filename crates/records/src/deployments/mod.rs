@@ -30,6 +30,7 @@ mod decision;
 mod difference;
 mod draft;
 mod failed;
+mod first_start;
 mod grants;
 mod held;
 mod ids;
@@ -47,6 +48,7 @@ pub use change::{Change, ChangeRequest, Changed, change, change_scope, preview};
 #[doc(hidden)]
 pub use change::{record_after, state_to_check};
 pub use difference::policy_fields;
+pub use first_start::EarlierState;
 #[doc(hidden)]
 pub use grants::NextState;
 #[doc(hidden)]

@@ -16,6 +16,9 @@ use crate::view::View;
 pub const MAX_DEPLOYMENTS: usize = 1000;
 const MAX_KEEP: u32 = 40;
 
+/// The label that names the deployment of a run.
+pub(super) const DEPLOYMENT_LABEL: &str = "deployment";
+
 /// The keys with which a run would choose its own state, or give a savepoint to Flink to delete.
 const RESERVED_KEYS: [&str; 4] = [
     "execution.state-recovery.path",
@@ -86,7 +89,7 @@ pub(super) fn labelled(run: &RunTemplate, name: &str, generation: u32) -> RunOpt
     let mut options = run.options.clone();
     options
         .labels
-        .extend([("deployment".into(), name.into()), ("generation".into(), generation.to_string())]);
+        .extend([(DEPLOYMENT_LABEL.into(), name.into()), ("generation".into(), generation.to_string())]);
     options
 }
 
@@ -124,7 +127,7 @@ pub(super) fn check_run(name: &str, run: &RunTemplate, policy: &DeploymentPolicy
     Err(Rejection::bad_request(reason))
 }
 
-fn is_stateful(run: &RunTemplate, policy: &DeploymentPolicy) -> bool {
+pub(super) fn is_stateful(run: &RunTemplate, policy: &DeploymentPolicy) -> bool {
     !run.spec.engine.is_process() && policy.upgrade_mode != UpgradeMode::Stateless
 }
 

@@ -142,8 +142,18 @@ fn doubt(
     }
 }
 
-#[doc(hidden)]
 impl Job {
+    /// Returns the checkpoint or savepoint that an ended job has left, from which another job can continue.
+    pub fn last_state(&self) -> Option<String> {
+        if !self.state.is_terminal() || self.spec.engine.is_process() {
+            return None;
+        }
+        match continuation(self, Restart::Successor) {
+            Continuation::Snapshot(path) => path,
+            Continuation::Origin | Continuation::Lost(_) => None,
+        }
+    }
+
     /// True if a stop was sent to Flink, and has no recorded result.
     pub fn has_unsettled_stop(&self) -> bool {
         self.snapshots()

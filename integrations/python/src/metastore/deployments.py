@@ -64,7 +64,11 @@ class AsyncDeployments:
         retry: bool = False,
         request_id: str | None = None,
     ) -> DeploymentChange:
-        """Creates a deployment, or changes it. A setting that is not given returns to its default."""
+        """Creates a deployment, or changes it. A setting that is not given returns to its default.
+
+        If an earlier deployment of this name has left state, a new one raises `ConflictError` unless it has
+        `from_savepoint`, `without_state`, `adopt` or the upgrade mode `stateless`.
+        """
         policy = {
             "upgrade-mode": upgrade_mode,
             "health-timeout": duration_text(health_timeout),

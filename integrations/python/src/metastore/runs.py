@@ -9,9 +9,9 @@ from datetime import UTC, datetime, timedelta
 
 from ._io import Blocking, blocking, blocking_iterator
 from ._session import Deadline, Session, segment
-from .errors import ConflictError, ExpiredError, InvalidRequestError, NotFoundError, UnavailableError
+from .errors import ConflictError, ExpiredError, InvalidRequestError, MetastoreError, NotFoundError, UnavailableError
 from .models._base import parse
-from .models.runs import Failure, FailureCause, History, Run, RunRow, RunStatus, Triggered
+from .models.runs import ENDED_STATES, Failure, FailureCause, History, Run, RunRow, RunStatus, Triggered
 from .models.spec import RunSpec
 from .output import Line, Stream, StreamReader
 
@@ -163,8 +163,25 @@ class AsyncRuns:
             deadline.check(_describe(run))
             run = await self._next(run, min(_LONG_POLL, deadline.left()))
 
-    async def delete(self, trigger_id: str) -> None:
-        """Deletes a run, whose trigger id stays reserved. A job that is already created keeps running."""
+    async def delete(self, trigger_id: str, *, keep_job: bool = False) -> None:
+        """Deletes a run, whose trigger id stays reserved. A job that is not created yet is cancelled.
+
+        A job that is created and has not ended raises `ConflictError`. With `keep_job`, it keeps running without its run.
+        """
+        try:
+            response = await self._session.request("GET", "/run-async/{triggerid}", trigger_id)
+            run = parse(RunStatus, response).run
+        except MetastoreError as error:
+            # A run that is deleted already, has expired or is damaged can be deleted.
+            if not isinstance(error, (NotFoundError, ExpiredError)) and error.code != "UNREADABLE":
+                raise
+            run = None
+        if run and run.job_state not in (None, "CANCELLING", *ENDED_STATES) and keep_job != (run.phase == "COMPLETED"):
+            if keep_job:
+                advice = "is in progress, so deleting it cancels its job: wait until the job is created, or omit keep_job"
+            else:
+                advice = "has a job that would keep running: cancel the run first, or pass keep_job=True"
+            raise ConflictError(f"run {trigger_id} {advice}", "WRONG_STATE")
         await self._session.request("DELETE", "/run-async/{triggerid}", trigger_id, wait=_LONG_POLL)
 
     def console_url(self, trigger_id: str) -> str:

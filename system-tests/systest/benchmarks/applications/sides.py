@@ -91,7 +91,7 @@ class OnNodes:
         self.cluster, self.tally = cluster, tally
         self.has_standby = "standby" in run and (settings or {}).get("jobmanager.standby") != "false"
         config = {"execution.checkpointing.dir": tally.checkpoints, **(settings or {})}
-        tally.ok(*tally.write_file({"mode": "application", "args": [str(tally.file), *args], "config": config, **run}))
+        tally.ok(*tally.write_file({"mode": "application", "args": [str(tally.file), *args], "config": config, **run}), "--without-state")
         stack.callback(self.end)
 
     def describe(self) -> Any:

@@ -103,12 +103,15 @@ class ManualReader:
 
 
 def guides(stack: ExitStack, reader: ManualReader) -> None:
+    # Both pages create the deployment `count`, and its state outlives it. So each has its own cluster.
+    with ExitStack() as first:
+        shell = reader.shell(first, [])
+        for anchor in ("add-flink", "deploy-a-flink-job", "upgrade-the-job", "clean-up"):
+            shell.follow(f"{GETTING_STARTED}#{anchor}")
     shell = reader.shell(stack, [])
     shell.follow(f"{GETTING_STARTED}#add-flink")
     for page in GUIDES:
         shell.follow(page)
-    for anchor in ("deploy-a-flink-job", "upgrade-the-job", "clean-up"):
-        shell.follow(f"{GETTING_STARTED}#{anchor}")
 
 
 def walkthrough(stack: ExitStack, reader: ManualReader) -> None:

@@ -210,7 +210,9 @@ class PrivateTeamCampaign:
         self.check_start_denied("the deployment's savepoint", savepoint)
         self.member.tally.ok("deployment", "delete", NAME)
 
-        tally.ok(*self.outsider.apply_command("v1"))
+        code, output = tally.ctl(*self.outsider.apply_command("v1"))
+        check("the outsider must name a start, and is told no path", code == 4 and "--from-savepoint PATH" in output, output)
+        tally.ok(*self.outsider.apply_command("v1"), "--without-state")
         tally.checkpoints_again(START_SECONDS)
         check("the outsider's deployment of the same name starts without state", tally.starts()[0].count == 0, tally.starts())
         job = tally.describe()["job"]

@@ -5,7 +5,9 @@ use axum::response::Response;
 use flink_rest::RestError;
 use flink_rest::respond;
 use records::Rejection;
-use records::deployments::{Change, Changed, MAX_DEPLOYMENTS, change_scope, preview, trial};
+use records::deployments::{
+    Change, ChangeRequest, Changed, EarlierState, MAX_DEPLOYMENTS, change_scope, preview, trial,
+};
 use records::keys::DeploymentKey;
 use records::record::{Capability, Deployment, DeploymentPolicy, StartFrom, UpgradeMode};
 use rest_model::{DeploymentRequest, ErrorResponse};
@@ -13,6 +15,7 @@ use utoipa::ToSchema;
 
 use super::request::{StartParameters, change_request, check_state, commit};
 use crate::admission::dry_run::{DryRun, DryRunParameters};
+use crate::admission::earlier_state;
 use crate::admission::script::set_statements;
 use crate::admission::settings::check_dispatchers;
 use crate::admission::template::{JarParameters, SentJar, read_body, run_template};
@@ -37,7 +40,8 @@ struct DeploymentForm {
 /// Creates a deployment, or changes it.
 ///
 /// A run that differs from the desired generation's becomes a new generation, and an equal request changes nothing. The
-/// response comes once the change is stored, before the upgrade.
+/// response comes once the change is stored, before the upgrade. If an earlier deployment of the same name has left state,
+/// a new one needs `from-savepoint`, `without-state`, `adopt` or the upgrade mode `stateless`.
 #[utoipa::path(put, path = "/deployments/{name}", tag = "deployments", operation_id = "deployment_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
         ("retry" = Option<bool>, Query, description = "Apply the request even if it equals a generation that has failed"),
@@ -47,7 +51,7 @@ struct DeploymentForm {
     request_body(content((DeploymentRequest = "application/json"), (DeploymentForm = "multipart/form-data"))),
     responses((status = 200, description = "What has changed", body = Changed),
         (status = 404, description = "The JAR or a package does not exist", body = ErrorResponse),
-        (status = 409, description = "The deployment is being deleted or has another engine, or the job cannot be adopted", body = ErrorResponse)))]
+        (status = 409, description = "The deployment is being deleted or has another engine, an earlier one has left state, or the job cannot be adopted", body = ErrorResponse)))]
 pub(crate) async fn apply(
     State(app): State<AppState>,
     Path(name): Path<String>,
@@ -93,8 +97,10 @@ pub(crate) async fn apply(
     request.retries = Some(flag_of(&query, "retry")?);
     request.script_has_checkpoints = script.enables_checkpoints();
     let view = app.fresh(change_scope(&request, known.as_ref())).await?;
-    let mut changed = preview(&view, &request)?;
+    preview(&view, &request)?;
     check_state(&app, &mut request, known.as_ref()).await?;
+    warnings.extend(Box::pin(add_earlier_state(&app, &mut request, known.as_ref(), dry_run.as_ref())).await?);
+    let mut changed = preview(&view, &request)?;
     // If the change then fails, the package reconciler removes the package, because nothing pins it.
     if is_new_jar
         && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
@@ -120,4 +126,32 @@ pub(crate) async fn apply(
     }
     changed.warnings.extend(warnings);
     Ok(respond::ok(&changed))
+}
+
+/// Tells the planner what earlier deployments of the name have left. Returns a warning if that is not known.
+async fn add_earlier_state(
+    app: &AppState,
+    request: &mut ChangeRequest,
+    known: Option<&Deployment>,
+    dry_run: Option<&DryRun>,
+) -> Result<Option<String>, ApiError> {
+    let Change::Apply(policy, run) = &request.change else { return Ok(None) };
+    if !EarlierState::concerns(run, policy, request.start.as_ref()) {
+        return Ok(None);
+    }
+    if known.is_some() {
+        // The planner reads this only if the record is gone by then.
+        request.earlier_state = EarlierState::Found { newest: None };
+        return Ok(None);
+    }
+    match earlier_state::search(app, &request.name, run, &request.actor).await? {
+        // A dry run goes on, to report what else keeps the job from starting.
+        (EarlierState::Unknown(cause), _) if dry_run.is_some() => {
+            Ok(Some(format!("failed to check whether an earlier deployment has left state: {cause}")))
+        }
+        (state, warning) => {
+            request.earlier_state = state;
+            Ok(warning)
+        }
+    }
 }

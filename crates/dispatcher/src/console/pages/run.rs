@@ -177,8 +177,12 @@ fn snapshots(context: &Context, job: &Job) -> Markup {
             td.wide.nowrap { (ago(it.completed_at, context.now_ms)) }
         }
     } };
+    let content = html! {
+        @if let Some(path) = job.last_state() { p { "A new run can continue from " code { (path) } } }
+        (table("Checkpoint and savepoints", &["Kind", "Path", "~Completed"], rows))
+    };
     html! { @if snapshots.latest().is_some() {
-        (card("snapshots", "State", html! {}, table("Checkpoint and savepoints", &["Kind", "Path", "~Completed"], rows)))
+        (card("snapshots", "State", html! {}, content))
     } }
 }
 

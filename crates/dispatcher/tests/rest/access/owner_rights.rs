@@ -278,7 +278,9 @@ async fn a_local_file_is_read_and_used_only_by_those_who_may_change_its_job() {
     // Bob's job could print the file. A deployment with the name of alice's schedule gives him no right either.
     let jar = cluster.upload("bob").await;
     let run = json!({ "jarId": jar, "mode": "application" });
-    assert_ok(&cluster.send_json("bob", "PUT /deployments/s", &json!({ "run": run })).await);
+    assert_ok(
+        &cluster.send_json("bob", "PUT /deployments/s?without-state=true", &json!({ "run": run })).await,
+    );
     for fields in [uses_file.clone(), json!({ "packages": [file] })] {
         let rejections = [
             cluster.submit("bob", "t", &jar, fields.clone()).await,

@@ -176,7 +176,7 @@ async fn an_object_has_the_rights_of_its_owners_groups_but_not_of_the_role_admin
     let run =
         json!({ "jarId": cluster.upload("admin").await, "mode": "application", "packages": ["models"] });
     for (line, mut body) in [
-        ("PUT /deployments/d", json!({ "run": run })),
+        ("PUT /deployments/d", json!({ "run": run, "upgrade-mode": "stateless" })),
         ("PUT /schedules/s", json!({ "run": run, "cron": "@yearly" })),
     ] {
         assert_ok(&cluster.send_json(&session, line, &body).await);

@@ -45,6 +45,17 @@ async fn occupied(Json(query): Json<Value>) -> Json<bool> {
     Json(query["directory"] == "deployments/old" || query["directory"] == format!("runs/{EXPIRED_JOB}"))
 }
 
+/// Mocks the search for the state of earlier deployments. It fails for the name `slow`.
+async fn earlier(Json(query): Json<Value>) -> Result<Json<Value>, http::StatusCode> {
+    let newest =
+        json!({ "directory": "/state", "path": format!("deployments/old/{SAVEPOINT}"), "modified_ms": 1 });
+    match query["deployment"].as_str().unwrap() {
+        "old" => Ok(Json(json!({ "found": newest }))),
+        "slow" => Err(http::StatusCode::GATEWAY_TIMEOUT),
+        _ => Ok(Json(json!("absent"))),
+    }
+}
+
 /// Mocks the listing of the state directory, which has one savepoint of the deleted deployment `old`.
 async fn list() -> Json<Value> {
     let mut entry = records::pruning::StateEntry::default();
@@ -85,10 +96,12 @@ impl SecuredCluster {
         node.advertise(flink);
         node.set_flink_line(Some("2.3"));
         node.advertise(Capability::FLINK_APPLICATIONS);
+        node.advertise(Capability::EARLIER_STATE);
         change(&mut node);
         let routes = Router::new()
             .route("/state/start", post(check_start_path))
             .route("/state/occupied", post(occupied))
+            .route("/state/earlier", post(earlier))
             .route("/state/list", post(list));
         tokio::spawn(process_kit::serve::serve_with(
             ListenerKind::Rest,
@@ -123,6 +136,7 @@ impl StateFixture {
             503,
             "no node that could run",
         );
+        assert_response(&fixture.apply("bob", "new", json!({})).await, 503, "--without-state");
         fixture.secured.add_flink_node(|_| {}).await;
         assert_ok(&fixture.submit("alice", json!({ "jobId": ALICES_JOB })).await);
         assert_ok(&fixture.apply("alice/pay", "pay", json!({})).await);
@@ -271,8 +285,18 @@ async fn the_state_of_a_deleted_deployment_stays_with_its_team_when_the_name_is_
     fixture.secured.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     let path = format!("/state/deployments/old/{SAVEPOINT}");
     assert_ok(&fixture.submit("alice/pay", from_savepoint(&path)).await);
+    // A new deployment must say where it starts. Only users who may read the savepoint are told its path.
+    for (user, named) in [("alice/pay", &*path), ("admin", &*path), ("bob/ads", "PATH"), ("bob", "PATH")] {
+        assert_response(
+            &fixture.apply(user, "old", json!({})).await,
+            409,
+            &format!("--from-savepoint {named} "),
+        );
+    }
+    assert_response(&fixture.apply("bob", "slow", json!({})).await, 503, "nothing was changed: node n");
     // Another team reuses the name.
-    assert_ok(&fixture.apply("bob/ads", "old", json!({})).await);
+    let file = json!({ "run": fixture.run(json!({})) });
+    assert_ok(&fixture.secured.send_json("bob/ads", "PUT /deployments/old?without-state=true", &file).await);
     assert_ok(&fixture.submit("alice/pay", from_savepoint(&path)).await);
     assert_response(&fixture.submit("bob/ads", from_savepoint(&path)).await, 403, "belongs to another team");
     fixture.secured.stop().await;
@@ -334,7 +358,11 @@ async fn a_new_deployment_cannot_access_the_state_of_a_deleted_one_with_the_same
             403,
             "has no recorded owner",
         );
-        assert_ok(&secured.send_json("bob", "PUT /deployments/old", &json!({ "run": run })).await);
+        assert_ok(
+            &secured
+                .send_json("bob", "PUT /deployments/old?without-state=true", &json!({ "run": run }))
+                .await,
+        );
         assert_response(&fixture.submit("bob", from_savepoint(&path)).await, 403, "has no recorded owner");
         for line in ["GET /state?deployment=old", "POST /deployments/old/prune-state"] {
             assert_response(&secured.call("admin", line).await, 200, SAVEPOINT);

@@ -352,8 +352,10 @@ impl<'a> SnapshotTracker<'a> {
             Some(JobStatus::Canceled) => JobState::Canceled,
             Some(_) => JobState::Failed,
         };
-        // Others read the statistics too. Only a deployment, which restores from them, waits for that.
-        let report = match if is_member && self.was_created { Some(ended_at) } else { self.read_at } {
+        // Others read the statistics too, so the cache may name a checkpoint that a later one has deleted. That matters
+        // only if another job can start from the last one.
+        let leaves_state = is_member || (snapshots.retained_on_failure && state != JobState::Finished);
+        let report = match if leaves_state && self.was_created { Some(ended_at) } else { self.read_at } {
             Some(since) => self.report_since(since, None).await?,
             None => match self.report().await {
                 // A job that failed to initialize has no statistics.

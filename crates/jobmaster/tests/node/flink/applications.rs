@@ -91,6 +91,21 @@ async fn other_accounts_cannot_enter_the_directory_of_the_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_single_run_leaves_its_last_checkpoint_and_names_it() {
+    let (orders, _processes) = start().await;
+    let (cluster, mut spec) = (&orders.cluster, orders.run.spec.clone());
+    spec.configuration.remove("execution.checkpointing.externalized-checkpoint-retention").unwrap();
+    let job = cluster.admit_with(spec, |request| request.options = orders.run.options.clone()).await;
+    let running = orders.until_job(&job, "a checkpoint", |job| job.snapshots().checkpoint.is_some()).await;
+    assert_eq!(running.last_state(), None);
+    cluster.cancel(&job).await;
+    let (_, _, ended) = cluster.until_ended(&job).await;
+    let path = ended.last_state().unwrap();
+    assert!(fs::exists(format!("{}/_metadata", path.trim_start_matches("file:"))).unwrap(), "{path}");
+    orders.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_outcome_of_a_job_is_recorded_and_its_job_manager_is_shut_down() {
     let (orders, processes) = start().await;
     let job = orders.apply("v1").await;

@@ -33,10 +33,10 @@ pub struct Filters {
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     labels: Vec<(String, String)>,
     /// Select by the user who submitted the run.
-    #[arg(long, value_name = "USER")]
+    #[arg(long, value_name = "USER", value_parser = parse_name)]
     submitter: Option<String>,
     /// Select by a node on which the job ran or is placed.
-    #[arg(long)]
+    #[arg(long, value_parser = parse_name)]
     node: Option<String>,
     /// Select what was accepted at or after this time: an age such as 2h, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = Time::parse)]
@@ -44,6 +44,15 @@ pub struct Filters {
     /// Select what was accepted before this time.
     #[arg(long, value_name = "TIME", value_parser = Time::parse)]
     until: Option<Time>,
+}
+
+/// A dispatcher ignores an empty filter, so an unset variable in a script would select every run.
+fn parse_name(name: &str) -> Result<String, &'static str> {
+    if name.trim().is_empty() {
+        Err("it is empty: give a name, or omit the flag")
+    } else {
+        Ok(name.to_owned())
+    }
 }
 
 /// The flags of both lists.

@@ -95,6 +95,8 @@ impl Capability {
     /// Notifies the nodes of each package that it changes. A dispatcher with it also assigns the replacements of lost copies.
     #[doc(hidden)]
     pub const PACKAGE_NOTICES: Self = Self("package-notices");
+    /// Searches the state directory for what earlier deployments of a name have left.
+    pub const EARLIER_STATE: Self = Self("earlier-state");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

@@ -100,19 +100,41 @@ fn configs() -> impl Strategy<Value = Config> {
     })
 }
 
-/// Resumes a blocked deployment as an operator would: from the newest valid snapshot, or from empty state if there is
-/// none.
-fn unblock(model: &mut Model) {
+/// Chooses a start as an operator would: the newest valid snapshot, or empty state if there is none.
+fn choose_start(model: &mut Model) -> StartFrom {
     for id in model.flink.live() {
         model.flink.end(&id, JobState::Canceled);
     }
-    let valid = model.flink.files.iter().filter(|(path, _)| !model.flink.tainted.contains(*path));
-    let newest = valid.max_by_key(|(_, state)| **state).map(|(path, state)| (path.clone(), *state));
+    let newest = model.newest_snapshot();
     // The operator accepts the loss of any newer state, so the Flink model must not report it.
     model.flink.min_start_state = newest.as_ref().map_or(0, |(_, state)| *state);
     model.flink.committed = 0;
-    let start = newest.map_or(StartFrom::Empty, |(path, _)| StartFrom::Savepoint(path));
+    newest.map_or(StartFrom::Empty, |(path, _)| StartFrom::Savepoint(path))
+}
+
+fn unblock(model: &mut Model) {
+    let start = choose_start(model);
     model.request_from(Change::Resume, start).unwrap();
+}
+
+/// Deletes the deployment, and applies its file as a pipeline would. If that is accepted although state is left, the Flink
+/// model reports the empty start.
+fn delete_and_apply(model: &mut Model, deletion: Change, was_restored: bool) {
+    model.request(deletion).unwrap();
+    model.until(|model| !model.exists() || model.record().status() != Status::Deleting);
+    if model.exists() {
+        return;
+    }
+    model.random_bits += 1;
+    // Only the records know the state on a session cluster.
+    let is_forgotten = was_restored && !model.flink.config.is_application;
+    if model.request(model.file("v1", None)).is_err() {
+        let start = choose_start(model);
+        model.request_from(model.file("v1", None), start).unwrap();
+    } else if is_forgotten || model.newest_snapshot().is_none() || !model.flink.config.is_stateful() {
+        choose_start(model);
+        model.flink.min_start_state = 0;
+    }
 }
 
 /// Cancels the jobs on the session cluster that the restored store does not know, as an operator would have to.
@@ -144,11 +166,12 @@ enum Event {
     BackUpOrRestore,
     Wait,
     ReportStall,
+    DeleteAndApply,
     Checkpoint,
 }
 
 /// The events to draw from. A checkpoint is three times as likely as the others.
-const EVENTS: [Event; 21] = {
+const EVENTS: [Event; 22] = {
     use Event::*;
     [
         Suspend,
@@ -169,6 +192,7 @@ const EVENTS: [Event; 21] = {
         BackUpOrRestore,
         Wait,
         ReportStall,
+        DeleteAndApply,
         Checkpoint,
         Checkpoint,
         Checkpoint,
@@ -229,6 +253,12 @@ fn run_events(config: Config, events: Vec<(usize, usize)>) {
             }
             Event::Wait => model.run_secs(20),
             Event::ReportStall => super::problems::report_stall(&model),
+            Event::DeleteAndApply => {
+                let deletion = if steps % 3 == 0 { Change::ForceDelete } else { Change::Delete };
+                delete_and_apply(&mut model, deletion, was_restored);
+                // An earlier backup would bring back the deleted deployment, with its own state.
+                backup = model.world.view();
+            }
             Event::Checkpoint => model.flink.checkpoint(),
         }
         model.step_secs(steps);

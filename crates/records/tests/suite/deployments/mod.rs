@@ -9,6 +9,7 @@ mod clocks;
 mod continuity;
 mod crashes;
 mod early_start;
+mod first_start;
 mod flink;
 mod interruptions;
 pub mod model;
@@ -112,7 +113,9 @@ fn the_old_job_runs_until_the_new_one_can_start() {
 fn a_rollback_keeps_its_package_despite_a_removal_and_many_failed_generations() {
     let mut model = Model::running();
     let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
-    model.world.must(|view| packages::remove(view, &removal));
+    let rejection = model.world.rejection_of(|view| packages::remove(view, &removal));
+    assert!(rejection.text.contains(&format!("is held by deployment {}", key().name)), "{rejection}");
+    model.world.remove_despite_holders(&removal.unit);
     for _ in 0..12 {
         model.apply(CANNOT_RESTORE);
         model.until_status(Status::Running);

@@ -7,7 +7,9 @@ use std::cell::Cell;
 
 use meta_types::{Op, Txn};
 use records::applications::{self, Due, Preparation, Tracker};
-use records::deployments::{self, Change, ChangeRequest, Changed, Status, Stepped, Tick, mark_restored};
+use records::deployments::{
+    self, Change, ChangeRequest, Changed, EarlierState, Status, Stepped, Tick, mark_restored,
+};
 use records::keys::{DeploymentKey, FlinkLeaderKey, JobKey};
 use records::ownership::Actor;
 use records::record::{
@@ -79,7 +81,7 @@ pub struct Clocks {
     pub has_steady_time: bool,
 }
 
-/// The random bits of every request, which identify a new deployment.
+/// The random bits that identify the first deployment.
 pub const RANDOM_BITS: u64 = 0xabc;
 /// The real time at which the model begins.
 const START_MS: u64 = 1 << 40;
@@ -91,6 +93,8 @@ pub struct Model {
     pub flink: Flink,
     pub policy: DeploymentPolicy,
     pub parallelism: u32,
+    /// The random bits of every request, which identify a new deployment.
+    pub random_bits: u64,
     /// Whether applying a spec that has already failed tries it again. `None` is the default of a request.
     pub retries: Option<bool>,
     pub program: PackageRef,
@@ -171,6 +175,7 @@ impl Model {
             flink,
             policy,
             parallelism: 1,
+            random_bits: RANDOM_BITS,
             retries: None,
             program,
             flink_versions,
@@ -226,13 +231,35 @@ impl Model {
     }
 
     fn commit_request(&mut self, change: Change, start: Option<StartFrom>) -> Result<Changed, Rejection> {
-        let mut request =
-            ChangeRequest::new(key().name, change, Actor::ANONYMOUS, RANDOM_BITS, self.time_of(0).date_ms);
+        let mut request = ChangeRequest::new(
+            key().name,
+            change,
+            Actor::ANONYMOUS,
+            self.random_bits,
+            self.time_of(0).date_ms,
+        );
         request.start = start;
         request.retries = self.retries;
+        request.earlier_state = self.earlier_state();
         let scope = deployments::change_scope(&request, self.world.view().get(&key())?.as_deref());
         let plan = deployments::change(&View::guess(&scope, &[&self.world.view()]), &request)?;
         Ok(self.world.commit(plan).unwrap())
+    }
+
+    /// Returns what a dispatcher finds: the records of jobs, and the files of the deployment's applications.
+    fn earlier_state(&self) -> EarlierState {
+        if self.exists() {
+            return EarlierState::Absent;
+        }
+        let jobs = self.world.view().all::<JobKey>().unwrap();
+        let has_records = jobs.iter().any(|(_, job)| EarlierState::is_shown_by(job, &key().name));
+        let has_files = self.flink.config.is_application
+            && self.flink.starts.iter().any(|start| Some(&start.id) != self.single.as_ref());
+        if has_records || has_files { EarlierState::Found { newest: None } } else { EarlierState::Absent }
+    }
+
+    pub fn exists(&self) -> bool {
+        self.world.view().get(&key()).unwrap().is_some()
     }
 
     /// Admits a single run of this version.

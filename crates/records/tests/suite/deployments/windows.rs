@@ -133,7 +133,8 @@ fn w09_a_recreated_deployment_reuses_no_job_id_of_the_deleted_one() {
     model.flink.min_start_state = 0;
     model.flink.committed = 0;
     // Even with the same random bits, the new deployment skips the ids that the old runs still have.
-    model.apply("v1");
+    let change = Change::Apply(model.policy.clone(), Box::new(model.template("v1")));
+    model.request_from(change, StartFrom::Empty).unwrap();
     model.until_status(Status::Running);
     assert_eq!(model.flink.jobs.len(), 2);
 }

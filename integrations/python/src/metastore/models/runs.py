@@ -37,6 +37,7 @@ class RunDetails(Model):
     job_epoch: int | None = None
     waiting: str | None = None
     main_failure: FailureCause | None = None
+    last_state: str | None = None
     program: str
     packages: list[str]
     labels: dict[str, str] = {}

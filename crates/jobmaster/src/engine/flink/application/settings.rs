@@ -38,6 +38,11 @@ const WEAK_DEFAULTS: [(&str, &str); 3] = [
     ("resourcemanager.standalone.start-up-time", "17280000000"),
 ];
 
+/// A further such default of a single run, whose last checkpoint Flink would delete at a failure or a cancellation. A
+/// deployment decides by its upgrade mode.
+const RETENTION: (&str, &str) =
+    ("execution.checkpointing.externalized-checkpoint-retention", "RETAIN_ON_CANCELLATION");
+
 /// The key that turns local recovery on, and its name in Flink 1.19.
 const LOCAL_RECOVERY: [&str; 2] = ["execution.state-recovery.from-local", "state.backend.local-recovery"];
 
@@ -85,7 +90,9 @@ pub(super) fn merged(
     // Dispatchers report a dead TaskManager, so heartbeats are only the fallback. Flink rejects an interval above the timeout.
     let has_own_timeout = [&all, installation].iter().any(|source| source.contains_key("heartbeat.timeout"));
     let heartbeat = ("heartbeat.interval", if has_own_timeout { "1000" } else { "5000" });
-    let weak = WEAK_DEFAULTS.into_iter().filter(|(key, _)| !installation.contains_key(*key));
+    let is_single_run = job.membership().is_none_or(|membership| membership.adopted);
+    let weak = WEAK_DEFAULTS.into_iter().chain(is_single_run.then_some(RETENTION));
+    let weak = weak.filter(|(key, _)| !installation.contains_key(*key));
     for (key, value) in DEFAULTS.into_iter().chain(weak).chain([heartbeat]) {
         all.entry(key.into()).or_insert_with(|| value.into());
     }

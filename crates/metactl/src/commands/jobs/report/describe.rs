@@ -34,6 +34,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
     let submission = Submission::of(&report);
     let failed = LastFailure::of(&report);
     let snapshots = report.job.as_ref().map(|job| job.job.snapshots()).filter(|it| it.latest().is_some());
+    let last_state = report.job.as_ref().and_then(|job| job.job.last_state());
     let (task_managers, standby) =
         match report.job.as_ref().map(|job| &job.job).filter(|job| job.is_application()) {
             // A dispatcher rejects the empty scope of an application that has not been placed yet.
@@ -68,7 +69,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
             "trigger": trigger, "job": id, "verdict": report.verdict(), "submission": submission,
             "script": script, "scriptError": script_error, "history": report.timeline,
             "snapshots": snapshots, "taskManagers": task_managers, "standbyJobManager": standby,
-            "lastFailure": failure,
+            "lastFailure": failure, "lastState": last_state,
         }))?;
         return Ok(OK);
     }
@@ -82,6 +83,12 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         submission.print(&trigger, &report)?;
         print_script(script.as_deref(), script_error.as_deref())?;
         snapshots.iter().try_for_each(print_snapshots)?;
+        if let Some(path) = &last_state {
+            show::line(format_args!(
+                "to continue from it, submit a run with --savepoint {}",
+                show::one_line(path)
+            ))?;
+        }
         print_processes("TaskManagers", task_managers.as_deref().unwrap_or_default())?;
         print_processes("Standby JobManager", standby.as_slice())?;
         if let Some(timeline) = &report.timeline {

@@ -20,6 +20,8 @@ pub struct RunSummary<'a> {
     job: &'a JobId,
     job_state: Option<&'static str>,
     failure: Option<RunFailure>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_state: Option<String>,
     created_by: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     team: Option<&'a str>,
@@ -73,6 +75,7 @@ impl<'a> RunSummary<'a> {
             job: &state.job_id,
             job_state: state.job_state(),
             failure: state.failure().map(|cause| RunFailure { class: cause.class, text: cause.stack_trace }),
+            last_state: state.job.as_ref().and_then(|job| job.job.last_state()),
             created_by: state.created_by(),
             team: state.team(),
             details,

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod cancel;
+mod delete;
 mod list;
 mod options;
 mod progress;
@@ -14,7 +15,6 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use records::TriggerId;
-use serde_json::json;
 
 pub use self::arguments::separate_program_arguments;
 use self::{progress::Events, submit::Submit, wait::wait};
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     cli::{Globals, duration},
     client::{JobName, LONG_PREFIX, SHORT_PREFIX},
-    exit::{CommandResult, NOT_FOUND, OK},
+    exit::{CommandResult, OK},
     show,
 };
 
@@ -43,7 +43,7 @@ The trigger id is an idempotency key: submitting the same run again returns the 
 A run is named by its trigger id, its job id, or a unique prefix of that: at least 8 digits, or 4 for describe and cancel.";
 
 /// The fields of `run status`, in the order in which they are printed.
-const FIELDS: [&str; 17] = [
+const FIELDS: [&str; 18] = [
     "trigger",
     "status",
     "phase",
@@ -61,6 +61,7 @@ const FIELDS: [&str; 17] = [
     "acceptedAt",
     "completedAt",
     "endedAt",
+    "lastState",
 ];
 
 /// Submit and manage runs. A run is a request to start a JAR, and creates one job.
@@ -95,11 +96,8 @@ pub enum Run {
     Savepoint(savepoint::Savepoint),
     /// Stop the run's Flink job with a savepoint, and print its path.
     Stop(savepoint::Savepoint),
-    /// Delete a run, and cancel it if it is in progress. Its trigger id cannot be reused.
-    Delete {
-        /// Trigger id of the run, or the id of its job or a unique prefix of that.
-        trigger: JobName,
-    },
+    /// Delete a run whose job has ended, or cancel and delete one that is in progress. Its trigger id cannot be reused.
+    Delete(delete::Delete),
     /// Print the output of the run's job.
     Logs {
         /// Trigger id of the run, or the id of its job or a unique prefix of that.
@@ -126,13 +124,7 @@ impl Run {
                 wait(globals, &trigger.run(client).await?, timeout, Events::New).await
             }
             Self::Cancel(cancel) => cancel.run(globals).await,
-            Self::Delete { trigger } => match delete(globals, trigger.as_trigger()).await {
-                // The name is resolved second, because a run whose record is damaged must be deletable.
-                Err(failure) if failure.code == NOT_FOUND && trigger.is_prefix() => {
-                    delete(globals, &trigger.run(client).await?).await
-                }
-                deleted => deleted,
-            },
+            Self::Delete(delete) => Box::pin(delete.run(globals)).await,
             Self::Logs { trigger, options } => {
                 logs::print(globals, &trigger.job_of_run(client, LONG_PREFIX).await?, &options).await
             }
@@ -154,16 +146,5 @@ async fn status(globals: &Globals, trigger: &TriggerId) -> CommandResult {
     report.verdict().print()?;
     print_fields(&object, &FIELDS)?;
     report.cause().map(|cause| cause.print("failure")).transpose()?;
-    Ok(OK)
-}
-
-async fn delete(globals: &Globals, trigger: &TriggerId) -> CommandResult {
-    let pending = globals.client().delete_run(trigger).await?;
-    if pending {
-        eprintln!("run {trigger} is deleted; its job is still being cancelled");
-    }
-    if globals.json() {
-        show::json_line(&json!({ "trigger": trigger, "deleted": true, "cancelling": pending }))?;
-    }
     Ok(OK)
 }
