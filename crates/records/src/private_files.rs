@@ -7,9 +7,8 @@ use meta_client::TypedKey as _;
 use crate::keys::{DeploymentKey, JobKey, PinKey, ScheduleKey, below};
 use crate::names::UnitId;
 use crate::ownership::{Actor, Owned as _, describe_owner};
-use crate::record::{Pin, Unit, UnitOrigin};
+use crate::record::{Pin, Schedule, Unit, UnitOrigin};
 use crate::refusal::Rejection;
-use crate::schedules;
 use crate::view::View;
 
 /// Fails if the package is private, unless the actor may change it or something that uses it. The owners of the two differ
@@ -35,7 +34,7 @@ fn may_change_holder(view: &View, key: &PinKey, pin: &Pin, actor: &Actor) -> boo
     if let Ok(Some(job)) = view.readable(&JobKey::new(&key.job)) {
         return actor.may_change(job.owned_by());
     }
-    if key.job == schedules::pin_holder(name) {
+    if key.job == Schedule::pin_holder(name) {
         let schedule = view.readable(&ScheduleKey::new(name));
         return matches!(schedule, Ok(Some(schedule)) if actor.may_change(schedule.owned_by()));
     }

@@ -21,7 +21,7 @@ use super::submission::{Parts, check_one_jar, stated_of};
 use crate::body::{json_body, typed_fields};
 use crate::error::{ApiError, bad_request};
 use crate::params::query_parameters;
-use crate::services::jar_deploy::needs_upload;
+use crate::services::jar_deploy::{is_safely_stored, keep_stored};
 use crate::state::AppState;
 
 query_parameters! {
@@ -101,7 +101,15 @@ pub(crate) async fn run_template(
             };
             let digests = Vec::from_iter(content.as_deref().into_iter().chain([digest.as_str()]));
             // Another build of a stored JAR takes on that JAR's digest, and so is no change.
-            let stored = find_jar(app, &earlier, &digests).await?;
+            let mut stored = find_jar(&earlier, &digests);
+            if let Some(run) = stored {
+                let has_same_bytes = run.stated.jar_digest.as_ref() == Some(&file.digest);
+                if !Box::pin(keep_stored(app, &run.spec.program, has_same_bytes.then_some(file), actor))
+                    .await?
+                {
+                    stored = None;
+                }
+            }
             (
                 attached_program(&stated, file, stored.map(|run| run.spec.program.clone())).await?,
                 stored.map_or_else(|| Some(digest.clone()), |run| run.stated.jar_digest.clone()),
@@ -129,22 +137,15 @@ pub(crate) async fn run_template(
     Ok((template, is_new))
 }
 
-/// Returns the latest run whose JAR has one of these digests, of its bytes or of its entries, unless that JAR is lost.
-async fn find_jar<'a>(
-    app: &AppState,
-    runs: &[&'a RunTemplate],
-    digests: &[&str],
-) -> Result<Option<&'a RunTemplate>, ApiError> {
-    let found = runs.iter().copied().rfind(|run| {
+/// Returns the latest run whose JAR has one of these digests, of its bytes or of its entries.
+fn find_jar<'a>(runs: &[&'a RunTemplate], digests: &[&str]) -> Option<&'a RunTemplate> {
+    runs.iter().copied().rfind(|run| {
         run.stated.jar_digest.iter().chain(&run.jar_content).any(|digest| digests.contains(&digest.as_str()))
-    });
-    match found {
-        Some(run) if needs_upload(app, &run.spec.program.unit).await? => Ok(None),
-        _ => Ok(found),
-    }
+    })
 }
 
-/// Returns the run whose JAR the parameter `jar-digest` names, if the request can be validated without that JAR.
+/// Returns the run whose JAR the parameter `jar-digest` names, if the request can be validated without that JAR, and
+/// the JAR has enough intact copies.
 async fn with_digest<'a>(
     app: &AppState,
     runs: &[&'a RunTemplate],
@@ -156,8 +157,10 @@ async fn with_digest<'a>(
         !needs_manifest && Script::of_file(&run.jar_name).is_none()
     };
     let digests = Vec::from_iter(digests.split(',').map(str::trim));
-    let found = find_jar(app, runs, &digests).await?.filter(is_sufficient);
-    found.ok_or_else(|| Rejection::not_found("jar-digest: no such JAR can be reused; attach the JAR").into())
+    match find_jar(runs, &digests).filter(is_sufficient) {
+        Some(run) if Box::pin(is_safely_stored(app, &run.spec.program)).await? => Ok(run),
+        _ => Err(Rejection::not_found("jar-digest: no such JAR can be reused; attach the JAR").into()),
+    }
 }
 
 /// Parses a list of packages that do not exist yet.

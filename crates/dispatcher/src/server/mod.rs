@@ -290,6 +290,7 @@ fn app_state(
         failing: Arc::default(),
         named: Arc::default(),
         file_lists: Arc::default(),
+        confirmations: Arc::default(),
         teams: Arc::default(),
         contact: Arc::default(),
         online: None,

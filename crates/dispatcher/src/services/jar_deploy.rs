@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::error;
 use crate::error::ApiError;
+use crate::services::confirm_copies::has_confirmed_copies;
 use crate::services::holders::copies_for_submission;
 use crate::state::{AppState, Freshness};
 
@@ -54,13 +55,47 @@ pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
     Ok(UnitId::new(&format!("{JAR_UNIT_PREFIX}{uuid}"), JAR_VERSION)?)
 }
 
-/// Returns true if no live node has the package, and one could take it.
-pub(crate) async fn needs_upload(app: &AppState, unit: &UnitId) -> Result<bool, ApiError> {
-    let view = app.fresh(Scope::version(unit)).await?;
-    Ok(package_status(&view, unit)?.holders().is_empty() && !records::nodes::live_servers(&view)?.is_empty())
+async fn needed_copies(app: &AppState) -> Result<u32, ApiError> {
+    let copies = copies_for_submission(app, &app.live_servers().await?).await?;
+    Ok(copies.try_into().unwrap_or(u32::MAX))
 }
 
-/// Returns a package of the actor's earlier runs that has this JAR, if a further run can rely on it.
+/// True if a deployment or a schedule can rely on its stored JAR, or if no node could take the JAR anyway.
+pub(crate) async fn is_safely_stored(app: &AppState, package: &PackageRef) -> Result<bool, ApiError> {
+    let view = app.fresh(Scope::operation(&package.unit)).await?;
+    if records::nodes::live_servers(&view)?.is_empty() {
+        return Ok(true);
+    }
+    has_confirmed_copies(app, &view, package, needed_copies(app).await?).await
+}
+
+/// Returns false if the JAR of a deployment or a schedule needs a new package. If it lacks copies and the request has brought its
+/// exact bytes, they are sent to the same package, so that no job is replaced.
+pub(crate) async fn keep_stored(
+    app: &AppState,
+    package: &PackageRef,
+    same_bytes: Option<&SpooledFile>,
+    actor: &Actor,
+) -> Result<bool, ApiError> {
+    if is_safely_stored(app, package).await? {
+        return Ok(true);
+    }
+    let unit = &package.unit;
+    let view = app.fresh(Scope::version(unit)).await?;
+    if let (Some(file), Some(uuid)) = (same_bytes, unit.name.strip_prefix(JAR_UNIT_PREFIX))
+        && ready_package(&view, unit).is_ok()
+    {
+        // A damaged copy is not replaced under a running job. A new package then lets an upgrade proceed.
+        let sent = Box::pin(send_jar(app, "private", file, actor, Some(uuid))).await;
+        if let Err(error) = &sent {
+            tracing::warn!(package = %unit, %error, "failed to restore the copies of a JAR; storing it again");
+        }
+        return Ok(sent.is_ok());
+    }
+    Ok(!package_status(&view, unit)?.holders().is_empty())
+}
+
+/// Returns a package of the actor's earlier runs that has this JAR, if enough nodes confirm their copies.
 pub(crate) async fn find_shared(
     app: &AppState,
     file: &SpooledFile,
@@ -74,17 +109,30 @@ pub(crate) async fn find_shared(
     if !matches!(app.mirror.views().borrow().created_at(&key), Ok(Some(_))) {
         return Ok(None);
     }
-    let copies = copies_for_submission(app, &app.live_servers().await?).await?;
+    let copies = needed_copies(app).await?;
     let Some(view) = app.cached(Freshness::Linearizable).await? else { return Ok(None) };
-    Ok(shared_jar(&view, &key.digest, actor, copies.try_into().unwrap_or(u32::MAX))?)
+    let Some(package) = shared_jar(&view, &key.digest, actor, copies)? else { return Ok(None) };
+    Ok(has_confirmed_copies(app, &view, &package, copies).await?.then_some(package))
 }
 
-/// Deploys a JAR as a package of its own; `origin` is `jar` or `private`. Nodes are tried in random order.
+/// Deploys a JAR as a package of its own; `origin` is `jar` or `private`.
 pub(crate) async fn deploy_jar(
     app: &AppState,
     origin: &'static str,
     file: &SpooledFile,
     actor: &Actor,
+) -> Result<JarPackage, ApiError> {
+    send_jar(app, origin, file, actor, None).await
+}
+
+/// Sends a JAR to a new package, or to the `stored` one with this UUID, whose copies the node then repairs and completes.
+/// Nodes are tried in random order.
+async fn send_jar(
+    app: &AppState,
+    origin: &'static str,
+    file: &SpooledFile,
+    actor: &Actor,
+    stored: Option<&str>,
 ) -> Result<JarPackage, ApiError> {
     let (mut last, mut tried) = (error::no_server_node(), HashSet::new());
     loop {
@@ -95,7 +143,7 @@ pub(crate) async fn deploy_jar(
             return Err(last.into());
         };
         let Some(address) = node.value.node_address.as_deref() else { continue };
-        let uuid = random_uuid();
+        let uuid = stored.map_or_else(random_uuid, str::to_owned);
         let unit = jar_unit(&uuid)?;
         match app.nodes.put_file_as(address, &unit, &deploy, file, JAR_PATH, actor).await {
             Ok(response) if response.status.is_success() => {
@@ -110,7 +158,10 @@ pub(crate) async fn deploy_jar(
             }
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
             Err(error @ NodeError::Lost { .. }) => {
-                if let Some(jar) = await_ready(app, &uuid, &unit).await {
+                // A stored package is READY whatever has become of this request.
+                if stored.is_none()
+                    && let Some(jar) = await_ready(app, &uuid, &unit).await
+                {
                     return Ok(jar);
                 }
                 last = error.into();

@@ -1,6 +1,7 @@
 //! Implements the operations that handlers, admission and reconcilers share.
 
 pub(crate) mod cancel;
+mod confirm_copies;
 pub(crate) mod created;
 pub(crate) mod deployments;
 pub(crate) mod download;

@@ -151,7 +151,8 @@ pub(crate) async fn transfer(
     Ok(run.done)
 }
 
-/// Hands a job to a team, with its run, its TaskManagers and the JAR that was sent with it. It keeps its secrets.
+/// Hands a job to a team, with its run, its TaskManagers and the JAR that was sent with it, unless other runs share
+/// that JAR. It keeps its secrets.
 pub(crate) async fn hand_over_job(app: &AppState, id: &JobId, team: &str) -> Result<(), ApiError> {
     let transfer = &Transfer::to_team(team);
     let run = Run::new(app, transfer);
@@ -167,15 +168,14 @@ pub(crate) async fn hand_over_job(app: &AppState, id: &JobId, team: &str) -> Res
     run.hand_over_keys(&[RunKey::new(&job.trigger)], |_, run| run.job == *id).await?;
     run.hand_over_keys(&[RunTokenKey::new(&job.trigger)], |_, token| token.job == *id).await?;
     Box::pin(run.withdraw_state(team)).await?;
-    // The runs of a schedule share their JAR.
-    let (program, is_scheduled) = (&job.spec.program.unit, job.labels().contains_key("schedule"));
-    let package = app
-        .fresh(Scope::default().and_key(&UnitKey::new(program)))
-        .await?
-        .readable(&UnitKey::new(program))?;
-    if !is_scheduled && package.is_some_and(|package| package.origin == UnitOrigin::Private) {
-        run.hand_over_keys(&[NameKey::of(&program.name)], |_, _| true).await?;
-        run.hand_over_keys(&[UnitKey::new(program)], |_, _| true).await?;
+    let jobs = BTreeSet::from_iter(task_managers.into_iter().map(|key| key.job).chain([id.clone()]));
+    let program = [UnitKey::new(&job.spec.program.unit)];
+    let with_pins = |scope: Scope, key: &UnitKey| scope.and_key(key).and_references(&key.unit);
+    run.commit(&program, with_pins, |view, keys| transfer.hand_over_unshared(view, keys, &jobs)).await?;
+    let [program] = program;
+    let package = app.fresh(Scope::default().and_key(&program)).await?.readable(&program)?;
+    if package.is_some_and(|package| package.origin == UnitOrigin::Private && package.team() == Some(team)) {
+        run.hand_over_keys(&[NameKey::of(&program.unit.name)], |_, _| true).await?;
     }
     Ok(())
 }

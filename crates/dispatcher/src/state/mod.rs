@@ -3,6 +3,7 @@
 pub(crate) mod applications;
 pub(crate) mod capacity;
 pub(crate) mod cluster_gauges;
+mod confirmations;
 mod ended_jobs;
 mod failing;
 pub(crate) mod file_lists;
@@ -94,6 +95,8 @@ pub struct AppState {
     pub(crate) online: Option<Arc<AppState>>,
     /// The file lists of the latest downloads.
     pub(crate) file_lists: Arc<file_lists::FileLists>,
+    /// The latest confirmations of the copies of JARs.
+    pub(crate) confirmations: Arc<confirmations::Confirmations>,
     /// The parsed teams of the watch cache.
     pub(crate) teams: Arc<TeamCache>,
     /// The clients of the identity providers that logins have used.

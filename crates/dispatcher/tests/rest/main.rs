@@ -2,6 +2,7 @@
 
 mod access;
 mod all_jobs;
+mod attached_jars;
 mod cached_waits;
 mod class_paths;
 mod cluster_metrics;
@@ -16,6 +17,7 @@ mod faults;
 mod flink;
 mod flink_client;
 mod flink_proxy;
+mod held_packages;
 mod hostile;
 mod hosting;
 mod jar_launch;

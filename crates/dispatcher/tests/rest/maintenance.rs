@@ -23,14 +23,14 @@ use crate::support::{Cluster, D1, D2, NO_BODY, Slots, WAIT_TIMEOUT, multipart};
 const NO_QUERY: &str = "";
 
 /// A real node in this process. It stores packages on disk, but has no Java.
-struct RealNode {
+pub struct RealNode {
     node: Node,
     shutdown: Shutdown,
     work_dir: PathBuf,
 }
 
 /// Starts dispatchers whose long grace period keeps the copy records of dead nodes. Also returns a directory for nodes.
-async fn start_dispatchers(dispatchers: usize) -> (Cluster, tempfile::TempDir) {
+pub async fn start_dispatchers(dispatchers: usize) -> (Cluster, tempfile::TempDir) {
     let mut cluster = Cluster::without_dispatchers();
     for _ in 0..dispatchers {
         let kv = Arc::new(cluster.kv.clone());
@@ -39,7 +39,7 @@ async fn start_dispatchers(dispatchers: usize) -> (Cluster, tempfile::TempDir) {
     (cluster, tempfile::tempdir().unwrap())
 }
 
-async fn real_node(cluster: &Cluster, dir: &Path, name: &str) -> RealNode {
+pub async fn real_node(cluster: &Cluster, dir: &Path, name: &str) -> RealNode {
     let work_dir = dir.join(name);
     let options = NodeOptions {
         name: name.into(),
@@ -65,25 +65,32 @@ impl RealNode {
         self.work_dir.join("icp/lib/1.0.0")
     }
 
-    /// Corrupts a file of the package by flipping one bit.
-    fn corrupt(&self, file: &str) {
-        let at = self.package().join(file);
-        let mut bytes = std::fs::read(&at).unwrap();
-        bytes[0] ^= 1;
-        std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o644)).unwrap();
-        // Restore the modification time, so that only a check of the content finds the damage.
-        let modified = at.metadata().unwrap().modified().unwrap();
-        std::fs::write(&at, bytes).unwrap();
-        std::fs::File::open(&at).unwrap().set_modified(modified).unwrap();
+    /// Returns the path of the JAR in a package that the dispatcher has named.
+    pub fn jar(&self, name: &str) -> PathBuf {
+        self.work_dir.join("icp").join(name).join("1/job.jar")
     }
 
-    async fn stop(&self) {
+    fn corrupt(&self, file: &str) {
+        flip_bit(&self.package().join(file));
+    }
+
+    pub async fn stop(&self) {
         self.shutdown.finish(WAIT_TIMEOUT).await;
     }
 }
 
+/// Corrupts a file, and restores its modification time, so that only a check of the content finds the damage.
+pub fn flip_bit(file: &Path) {
+    let mut bytes = std::fs::read(file).unwrap();
+    bytes[0] ^= 1;
+    std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    std::fs::write(file, bytes).unwrap();
+    std::fs::File::open(file).unwrap().set_modified(modified).unwrap();
+}
+
 /// Creates the package `lib:1.0.0`, with two files of three bytes each.
-async fn create(cluster: &Cluster, query: &str) {
+pub async fn create(cluster: &Cluster, query: &str) {
     let parts = [Part::file("f", "a.jar", b"one"), Part::file("f", "lib/b.jar", b"two")];
     let (content_type, body) = multipart(&parts);
     let path = format!("/icp/lib/1.0.0?{query}");

@@ -3,14 +3,19 @@
 use std::collections::BTreeSet;
 
 use cluster_member::now_ms;
-use records::Scope;
+use icp_store::FileState;
 use records::keys::JobOwnerKey;
-use records::packages::{BeginUse, begin_use, end_use};
+use records::packages::{BeginUse, begin_use, end_use, is_content_named};
 use records::record::{Job, PackageRef};
+use records::{Class, Scope};
 
 use crate::job::owner::Owner;
 use crate::job::stop_reason::StopReason;
 use crate::packages::copy::{EnsureError, Requester, ensure};
+use crate::packages::repair::{describe_damage, mark_corrupt};
+
+/// The size up to which a job's local file is hashed before each attempt. A larger one would delay every start by seconds.
+const MAX_HASHED_FILE_BYTES: u64 = 64 << 20;
 
 /// The uses that one JobMaster may have recorded.
 pub(super) struct PackageUses<'a> {
@@ -24,6 +29,53 @@ pub(super) struct PackageUses<'a> {
 impl<'a> PackageUses<'a> {
     pub fn new(owner: &'a Owner) -> Self {
         Self { owner, begun: BTreeSet::new(), possible: BTreeSet::new() }
+    }
+
+    /// Hashes this node's copies of the job's JAR and local files, and marks the damaged ones for repair. Returns true if there
+    /// was one. The quick check misses damage that leaves a file's size and date, and a shared JAR may be months old.
+    pub async fn mark_damaged(&self, job: &Job) -> Result<bool, StopReason> {
+        let mut is_damaged = false;
+        for package in job.packages() {
+            let max_bytes = if *package == job.spec.program {
+                u64::MAX
+            } else if is_content_named(&package.unit) {
+                MAX_HASHED_FILE_BYTES
+            } else {
+                continue;
+            };
+            if let Some(damage) = self.hash(package, max_bytes).await {
+                tracing::warn!(package = %package.unit, damage, "the local copy of a job's package is damaged");
+                match mark_corrupt(&self.owner.host, &self.owner.session, package, &damage).await {
+                    Ok(_) => is_damaged = true,
+                    // The package is being removed, and gets no repair. Another node may have an intact copy.
+                    Err(rejection) if rejection.class == Class::UnitNotReady => {
+                        let (node, unit) = (&self.owner.host.options.name, &package.unit);
+                        return Err(StopReason::Released(format!(
+                            "package {unit} is damaged on node {node}: {damage}"
+                        )));
+                    }
+                    Err(rejection) => return Err(rejection.into()),
+                }
+            }
+        }
+        Ok(is_damaged)
+    }
+
+    /// Describes the files with wrong bytes. Every other problem of a copy is left to [`ensure`].
+    async fn hash(&self, package: &PackageRef, max_bytes: u64) -> Option<String> {
+        // This job does not use the copy yet, so it must not delay another job's repair.
+        let _waiting = self.owner.host.gates.wait(&package.op);
+        let PackageRef { unit, op } = package.clone();
+        let hashed = self.owner.host.on_disk(move |store| {
+            let manifest = store.installed(&unit.name, &unit.version).ok()??.manifest;
+            if manifest.total_bytes() > max_bytes {
+                return None;
+            }
+            let mut report = store.verify_against(&unit.name, &unit.version, &op, &manifest).ok()??;
+            report.files.retain(|_, state| *state == FileState::Corrupt);
+            describe_damage(&report)
+        });
+        hashed.await
     }
 
     /// Fetches each package of the job, and records its use.

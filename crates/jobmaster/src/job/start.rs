@@ -55,6 +55,9 @@ impl<'a> Starter<'a> {
     pub async fn prepare(&mut self, job: &Job) -> Result<u32, Outcome> {
         let owner = self.owner;
         let prepared = async {
+            if self.uses.mark_damaged(job).await? {
+                self.forget_records();
+            }
             if let Some(number) = self.quick_start(job).await {
                 return Ok(number);
             }

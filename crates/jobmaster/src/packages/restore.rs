@@ -33,24 +33,34 @@ pub(crate) async fn load_ready(operation: &Operation) -> Result<(View, Unit), Cr
     Ok((view, found.value))
 }
 
-/// Returns the stored package, or fails with EXISTS if it does not have the `offered` content. Modes count only if both sides
-/// record them.
+/// Returns the stored package, or fails with EXISTS if it does not have the `offered` content.
 pub(crate) async fn check_same_content(
     operation: &Operation,
     offered: &Manifest,
     offered_modes: FileModes,
 ) -> Result<Unit, CreateError> {
     let (_, found) = load_ready(operation).await?;
+    compare_content(operation, &found, offered, offered_modes).await?;
+    Ok(found)
+}
+
+/// Fails with EXISTS unless the package `found` has the `offered` content. Modes count only if both sides record them.
+pub(super) async fn compare_content(
+    operation: &Operation,
+    found: &Unit,
+    offered: &Manifest,
+    offered_modes: FileModes,
+) -> Result<(), CreateError> {
     if found.manifest == Some(offered.digest().to_string()) {
-        return Ok(found);
+        return Ok(());
     }
     let session = request_session(&operation.host).ok_or(CreateError::NotRegistered)?;
     let _done = session.lost.clone().drop_guard();
-    let stored = manifest_of(&operation.host, &session, &found).await;
+    let stored = manifest_of(&operation.host, &session, found).await;
     let difference = match stored {
         Ok(stored) if stored.files() == offered.files() => {
-            if offered_modes == FileModes::Omitted || FileModes::of(&found) == FileModes::Omitted {
-                return Ok(found);
+            if offered_modes == FileModes::Omitted || FileModes::of(found) == FileModes::Omitted {
+                return Ok(());
             }
             "other executable bits or empty directories"
         }

@@ -157,8 +157,8 @@ async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
     b.stop().await;
 }
 
-/// A class that cannot be loaded fails the job with the JVM's message, and the node keeps its registration. Once a
-/// verification finds a damaged copy, no job starts on it, and a verified copy from another node replaces it.
+/// A class that cannot be loaded fails the job with the JVM's message, and the node keeps its registration. No job
+/// starts on a damaged copy: a verified copy from another node replaces it first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_jar_fails_the_job_but_not_the_node() {
     let cluster = Cluster::new().await;
@@ -188,13 +188,12 @@ async fn a_corrupt_jar_fails_the_job_but_not_the_node() {
     let next = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     assert_eq!(cluster.until_final_state(&next).await, JobState::Finished, "the node must still run jobs");
 
-    // Starting a job does not hash the package again, so the copy stays PRESENT until a verification finds the damage.
+    // The first job's start has hashed the JAR, and has had it repaired.
     assert_eq!(copy_state(&cluster, &program, &b).await, CopyState::Present);
     let verify = format!("/packages/app/1.0.0/verify?op={}&repair=true", program.op);
     let found = peer::client().post(b.url(&verify)).send().await.unwrap().text().await.unwrap();
     let found: Value = serde_json::from_str(&found).unwrap();
-    assert_eq!(found["rows"], json!([{ "file": "app.jar", "state": "CORRUPT" }]));
-    until_copy_state(&cluster, &program, &b, CopyState::Present).await;
+    assert_eq!(found["rows"], json!([]));
     assert_eq!(files_of(&b, "app"), files_of(&a, "app"));
     assert_eq!(files_of(&b, "app")["app.jar"], b"not read");
     a.stop().await;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use icp_store::peer;
 use meta_client::Stored;
-use records::keys::CopyKey;
-use records::packages::{CopyReport, dead_copy, present};
-use records::record::{Copy, CopyState, JobState, PackageRef};
-use records::{Scope, UnitId, View, commit};
+use records::keys::{CopyKey, PinKey, UnitKey};
+use records::ownership::Actor;
+use records::packages::{CopyReport, cancel_removal, dead_copy, present};
+use records::record::{Copy, CopyState, JobState, PackageRef, Pin, Unit, UnitState};
+use records::{JobId, Scope, TxnBuilder, UnitId, View, commit};
 use serde_json::{Value, json};
 
 use crate::common::requests::{register_record, server_record};
@@ -193,6 +194,21 @@ async fn a_copy_whose_record_was_deleted_is_verified_before_it_becomes_present()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_does_not_start_on_a_jar_with_damage_that_the_quick_check_misses() {
+    let cluster = Cluster::new().await;
+    let (a, b) = (cluster.node("a").await, cluster.node("b").await);
+    let program = deploy(&cluster, &a, "app").await;
+    // Each copy is damaged in another file, so the job needs a repair on whichever node it starts.
+    flip_bit(&a, "app.jar");
+    flip_bit(&b, "lib/dep.jar");
+    let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
+    let (state, exit, done) = cluster.until_ended(&job).await;
+    assert_eq!(state, JobState::Finished, "{exit:?}");
+    let owner = if done.attempts.last().unwrap().owner.node == "a" { &a } else { &b };
+    assert_eq!(verify(owner, &program, REPORT_ONLY).await["rows"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_copy_is_replaced_only_when_no_job_uses_it() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
@@ -223,6 +239,39 @@ async fn a_damaged_copy_is_replaced_only_when_no_job_uses_it() {
     cluster.until_ended(&job).await;
     until_copy_state(&cluster, &program, node, CopyState::Present).await;
     assert_eq!(verify(node, &program, REPORT_ONLY).await["rows"], json!([]));
+}
+
+/// A removal is taken back in one transaction. If the coordinator dies right after it, no request reaches the holders.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn draining_copies_become_present_by_themselves_when_a_removal_is_taken_back() {
+    let cluster = Cluster::new().await;
+    let (a, b) = (cluster.node("a").await, cluster.node("b").await);
+    let program = deploy(&cluster, &a, "app").await;
+    let (key, scope) = (UnitKey::new(&program.unit), Scope::package(&program.unit));
+    // Release 0.6.0 has started the removal under the pin of a deployment.
+    let pin = Pin {
+        op: program.op.clone(),
+        trigger: "d".parse().unwrap(),
+        of_job: false,
+        extra: Default::default(),
+    };
+    let start_removal = |view: &View| {
+        let record = Unit { state: UnitState::Removing, ..view.get(&key)?.unwrap().value };
+        let txn = TxnBuilder::new().put(&PinKey::new(&program.unit, &JobId::from_random(7)), &pin);
+        Ok(txn.put(&key, &record).returning(()))
+    };
+    b.stop().await;
+    a.stop().await;
+    commit(&*cluster.kv, &scope, start_removal).await.unwrap();
+    let (a, b) = (cluster.node("a").await, cluster.node("b").await);
+    for node in [&a, &b] {
+        until_copy_state(&cluster, &program, node, CopyState::Draining).await;
+    }
+    let take_back = |view: &View| cancel_removal(view, &program.unit, &program.op, &Actor::ANONYMOUS);
+    commit(&*cluster.kv, &scope, take_back).await.unwrap();
+    for node in [&a, &b] {
+        until_copy_state(&cluster, &program, node, CopyState::Present).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,11 @@
 //! Tests the output and the exit codes of the `metactl icp` commands, which manage packages, against a replica, a
 //! dispatcher and nodes.
 
+use records::{
+    Scope, TxnBuilder, commit,
+    keys::UnitKey,
+    record::{Unit, UnitState},
+};
 use serde_json::json;
 
 use crate::{
@@ -79,7 +84,7 @@ async fn status_shows_versions_copies_and_the_contents_of_a_nodes_disk() {
     let versions = cluster.ok("icp status lib").await;
     assert_eq!(
         versions,
-        "VERSION  STATUS  PRESENT  USES  JOBS  FILES  BYTES  ERROR\n1.0      READY   2/2      0     0     2      6      -\n"
+        "VERSION  STATUS  PRESENT  USES  JOBS  FILES  BYTES  HELD-BY  ERROR\n1.0      READY   2/2      0     0     2      6      -        -\n"
     );
     let version_status = cluster.ok("icp status lib:1.0").await;
     let digest = cluster.json("icp status lib:1.0").await["digest"].as_str().expect("a digest").to_owned();
@@ -156,8 +161,57 @@ async fn remove_supports_a_dry_run_and_explains_a_rejection() {
     cluster.exits("icp remove lib:2.0 --dry-run", exit::NOT_FOUND, "there is no package lib:2.0").await;
     let removed = cluster.ctl("icp remove lib:1.0 --wait --timeout 30s").await;
     assert_eq!(removed.code, 0, "{removed:?}");
+    assert_eq!(
+        cluster.exits("icp remove lib:1.0", exit::OK, "nothing was removed").await,
+        "lib:1.0 ABSENT\n"
+    );
     cluster.exits("icp refs lib:1.0", exit::NOT_FOUND, "there is no package lib:1.0").await;
     assert!(!cluster.package_file("n1", "a.jar").exists() && !cluster.package_file("n2", "a.jar").exists());
+    stop_all(cluster, nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_is_named_as_a_holder_and_its_release_works_after_a_clean_up() {
+    let (cluster, nodes) = start_with_package().await;
+    let (dir, jar) =
+        (cluster.dir.path().display(), concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar"));
+    let file = format!("name: nightly\ncron: '@yearly'\nrun: {{jar: {jar}, classpath: ['lib:1.0']}}");
+    std::fs::write(cluster.dir.path().join("s.yaml"), file).unwrap();
+    let apply = format!("apply -f {dir}/s.yaml");
+    cluster.exits_with(&apply, exit::OK).await;
+    for line in ["icp list", "icp status lib", "icp status lib:1.0"] {
+        assert!(cluster.exits_with(line, exit::OK).await.contains("schedule nightly"), "{line}");
+    }
+    let refs = cluster.exits("icp remove lib:1.0", exit::CONFLICT, "is held by schedule nightly").await;
+    assert!(refs.contains("\nschedule  -    nightly"), "{refs}");
+
+    // Release 0.6.0 has started the removal.
+    let key = UnitKey { unit: "lib:1.0".parse().unwrap() };
+    let start_removal = |view: &records::View| {
+        let record = Unit { state: UnitState::Removing, ..view.get(&key)?.unwrap().value };
+        Ok(TxnBuilder::new().put(&key, &record).returning(()))
+    };
+    commit(&*cluster.kv, &Scope::default().and_key(&key), start_removal).await.unwrap();
+    let doctor = cluster.ctl("doctor").await;
+    assert!(
+        format!("{doctor:?}").contains("lib:1.0 is REMOVING, but held by schedule nightly"),
+        "{doctor:?}"
+    );
+    cluster.exits(&format!("icp create lib:1.0 {dir}/tree/a.jar"), exit::CONFLICT, "other content").await;
+    assert_eq!(
+        cluster.exits_with(&format!("icp create lib:1.0 {dir}/tree"), exit::OK).await,
+        "lib:1.0 READY\n"
+    );
+    cluster.exits_with(&apply, exit::OK).await;
+
+    // The release also works after a forced removal.
+    cluster.exits_with("icp remove lib:1.0 --force --wait", exit::OK).await;
+    cluster.exits_with(&format!("icp create lib:1.0 {dir}/tree"), exit::OK).await;
+    cluster.exits_with(&apply, exit::OK).await;
+    assert_eq!(
+        cluster.json("icp refs lib:1.0").await["heldBy"],
+        json!([{ "kind": "schedule", "name": "nightly" }])
+    );
     stop_all(cluster, nodes).await;
 }
 

@@ -6,7 +6,7 @@ use super::Findings;
 use crate::keys::{
     CopyKey, DeploymentKey, JobKey, ManifestKey, NameKey, NodeKey, PinKey, ScheduleKey, UnitKey, UseKey,
 };
-use crate::record::UnitState;
+use crate::record::{Schedule, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -66,7 +66,7 @@ pub(super) fn pins(view: &View, found: &mut Findings) -> Result<(), Rejection> {
         deployments.iter().map(|(_, it)| (it.pin_holder(), it.pinned())).collect();
     let mut unreadable = Vec::new();
     for key in view.keys::<ScheduleKey>()? {
-        let holder = crate::schedules::pin_holder(&key.name);
+        let holder = Schedule::pin_holder(&key.name);
         match view.readable(&key)? {
             Some(record) => drop(pinned.insert(holder, record.pinned())),
             None => unreadable.push(holder),

@@ -4,13 +4,15 @@ use meta_client::TypedKey;
 
 use super::Violation;
 use crate::keys::{JobKey, JobOwnerKey, RunKey, UnitKey};
-use crate::record::{Job, OnLostStore};
+use crate::packages::held_by;
+use crate::record::{Job, OnLostStore, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Returns the violations of these rules by the transaction that turned `before` into `after`:
 ///
-/// * S1: a package's state only moves forward, and its operation id does not change.
+/// * S1: a package's state only moves forward, and its operation id does not change. Only a package that a schedule
+///   or a deployment holds may return from REMOVING to READY.
 /// * S2: a job that has ended does not change.
 /// * S3: a run's result does not change.
 /// * S4: the attempt number never decreases, and increases by at most one.
@@ -38,8 +40,11 @@ fn is_changed(before: &View, after: &View, key: &impl TypedKey) -> bool {
 /// Parses only the records that the step changed: no other can break a rule, and tests check every step of long histories.
 fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, was) in before.selected(UnitKey::PREFIX, &|key: &UnitKey| is_changed(before, after, key))? {
-        if after.get(&key)?.is_some_and(|is| is.op == was.op && is.state < was.state) {
-            note(found, "S1", &key, "its state moved backward");
+        if let Some(is) = after.get(&key)?.filter(|is| is.op == was.op && is.state < was.state) {
+            let is_taken_back = (was.state, is.state) == (UnitState::Removing, UnitState::Ready);
+            if !is_taken_back || held_by(before, &key.unit)?.is_empty() {
+                note(found, "S1", &key, "its state moved backward");
+            }
         }
         if after.get(&key)?.is_some_and(|is| is.op != was.op) {
             note(found, "S1", &key, "was replaced without having been removed");

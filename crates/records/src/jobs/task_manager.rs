@@ -97,7 +97,12 @@ pub(crate) fn task_managers_per_transaction(application: &Job) -> usize {
 pub(crate) fn create_task_manager(id: &JobId, job: &Job) -> TxnBuilder {
     let txn = TxnBuilder::new().if_absent(&JobKey::new(id)).put_job(id, None, job);
     BTreeSet::from_iter(job.packages()).into_iter().fold(txn, |txn, package| {
-        let pin = Pin { op: package.op.clone(), trigger: job.trigger.clone(), extra: Default::default() };
+        let pin = Pin {
+            op: package.op.clone(),
+            trigger: job.trigger.clone(),
+            of_job: false,
+            extra: Default::default(),
+        };
         txn.put(&PinKey::new(&package.unit, id), &pin)
     })
 }

@@ -2,6 +2,7 @@
 
 use meta_client::Stored;
 
+use super::held::unless_held;
 use super::resolve::guard_ready;
 use super::start_removal;
 use crate::keys::{JarKey, UnitKey};
@@ -33,8 +34,9 @@ pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Rejection> {
     Ok(txn.put(&key, &request.jar).returning(()))
 }
 
-/// Deletes a JAR id and starts the safe removal of its package. Jobs that use the package keep running. Scope: the
-/// JAR's key and [`crate::Scope::package`] of its package, so load the JAR first.
+/// Deletes a JAR id and starts the safe removal of its package. Jobs that use the package keep running. A package
+/// that a schedule or a deployment holds stays READY, and is left to [`super::sweep_orphan_jar`]. Scope: the JAR's
+/// key and [`crate::Scope::package`] of its package, so load the JAR first.
 pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Rejection> {
     let key = JarKey { jar: id.into() };
     let Some(jar) = view.get(&key)? else {
@@ -42,9 +44,9 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Rejection> {
     };
     let txn = TxnBuilder::new().if_unchanged(&key, &jar).delete(&key);
     let unit_key = UnitKey::new(&jar.unit);
-    let txn = match view.get(&unit_key)? {
-        Some(unit) if unit.op == jar.op && unit.state == UnitState::Ready => {
-            start_removal(view, txn, &unit_key, &unit, "its JAR was deleted")
+    let txn = match (view.get(&unit_key)?, unless_held(view, &jar.unit)?) {
+        (Some(unit), Some(unheld)) if unit.op == jar.op && unit.state == UnitState::Ready => {
+            start_removal(view, txn.and(unheld), &unit_key, &unit, "its JAR was deleted")
         }
         _ => txn,
     };

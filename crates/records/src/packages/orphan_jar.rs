@@ -3,10 +3,11 @@
 
 use meta_client::TypedKey;
 
+use super::held::unless_held;
 use super::start_removal;
 use crate::keys::{JarKey, UnitKey};
 use crate::names::UnitId;
-use crate::plan::{Plan, TxnBuilder};
+use crate::plan::Plan;
 use crate::record::{UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -31,7 +32,8 @@ pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejectio
     if view.count(&ids)? > 0 {
         return Err(Rejection::not_yet(format!("a JAR id still refers to {unit}")));
     }
-    Ok(start_removal(view, TxnBuilder::new(), &key, &found, "no JAR id refers to it")
-        .if_prefix_empty(&ids)
-        .returning(()))
+    let Some(txn) = unless_held(view, unit)? else {
+        return Err(Rejection::not_yet(format!("a schedule or a deployment holds {unit}")));
+    };
+    Ok(start_removal(view, txn, &key, &found, "no JAR id refers to it").if_prefix_empty(&ids).returning(()))
 }

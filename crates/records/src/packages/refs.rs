@@ -1,4 +1,4 @@
-//! Lists the references to a package: the jobs that pin it, its running uses and the nodes that have a copy.
+//! Lists the references to a package: the jobs, schedules and deployments that pin it, its running uses, and its copies.
 //!
 //! Both `metactl icp refs` and the response to a removal use this query.
 
@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::existing;
-use crate::keys::{CopyKey, PinKey, UseKey, below};
+use super::held::{PackageHolder, Pins};
+use crate::keys::{CopyKey, UseKey, below};
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::nodes;
 use crate::record::{CopyState, NodeRef, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// The jobs, running uses and nodes that refer to one package.
+/// The jobs, schedules, deployments, running uses and nodes that refer to one package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Refs {
     /// The package name.
@@ -29,6 +30,9 @@ pub struct Refs {
     pub status: UnitState,
     /// The active jobs that were admitted with the package. They may start and restart on it.
     pub jobs: Vec<JobHold>,
+    /// The schedules and deployments that hold the package. While there is one, a safe removal is rejected.
+    #[serde(default, rename = "heldBy")]
+    pub held_by: Vec<PackageHolder>,
     /// The running uses of the package.
     pub uses: Vec<UseHold>,
     /// The nodes that have a record of a copy.
@@ -75,21 +79,22 @@ pub struct NodeHold {
 }
 
 impl Refs {
-    /// Lists what a safe removal waits for: `job JOB` for each pin, and `HOLDER on NODE` for each running use.
+    /// Lists what a safe removal waits for: `schedule NAME`, `deployment NAME` or `job JOB` for each pin, and
+    /// `HOLDER on NODE` for each running use.
     pub fn holders(&self) -> Vec<String> {
         let jobs = self.jobs.iter().map(|hold| format!("job {}", hold.job));
         let uses = self.uses.iter().map(|hold| format!("{} on {}", hold.holder, hold.node));
-        jobs.chain(uses).collect()
+        self.held_by.iter().map(PackageHolder::to_string).chain(jobs).chain(uses).collect()
     }
 }
 
 /// Returns the references to a package. Scope: [`crate::Scope::package`].
 pub fn refs(view: &View, unit: &UnitId) -> Result<Refs, Rejection> {
     let found = existing(view, unit)?;
-    let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit))?;
+    let Pins { jobs, held_by } = Pins::of(view, unit)?;
     let runs: BTreeMap<String, TriggerId> =
-        pins.iter().map(|(key, pin)| (key.job.to_string(), pin.trigger.clone())).collect();
-    let jobs = pins.into_iter().map(|(key, pin)| JobHold { job: key.job, run: pin.value.trigger });
+        jobs.iter().map(|(job, pin)| (job.to_string(), pin.trigger.clone())).collect();
+    let jobs = jobs.into_iter().map(|(job, pin)| JobHold { job, run: pin.trigger });
     let uses = view.under::<UseKey>(&below(UseKey::PREFIX, unit))?.into_iter().map(|(key, held)| UseHold {
         run: runs.get(&key.holder).cloned(),
         node: key.node,
@@ -108,6 +113,7 @@ pub fn refs(view: &View, unit: &UnitId) -> Result<Refs, Rejection> {
         op: found.op.clone(),
         status: found.state,
         jobs: jobs.collect(),
+        held_by,
         uses: uses.collect(),
         nodes,
     })

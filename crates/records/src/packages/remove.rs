@@ -4,6 +4,7 @@
 use meta_client::{Stored, TypedKey};
 use serde::Serialize;
 
+use super::held::{held_by, held_error, unless_held};
 use super::publish::settle_request;
 use super::refs::{Refs, refs};
 use super::register::was_ready;
@@ -62,8 +63,8 @@ pub struct Preview {
     pub refs: Refs,
 }
 
-/// T5: starts a safe removal. It is idempotent, and fails with 409 `IN_PROGRESS` while the package is CREATING.
-/// Scope: [`crate::Scope::package`].
+/// T5: starts a safe removal. It is idempotent, and fails with 409 `IN_PROGRESS` while the package is CREATING, and
+/// with `WRONG_STATE` while a schedule or a deployment holds it. Scope: [`crate::Scope::package`].
 pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection> {
     let (key, found) = find(view, request)?;
     let removal = |state| {
@@ -80,15 +81,33 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection>
             ),
         )),
         UnitState::Ready => {
-            let txn = start_removal(view, TxnBuilder::new(), &key, &found, &request.reason);
+            let Some(txn) = unless_held(view, &request.unit)? else {
+                return Err(held_error(view, view, &request.unit)?);
+            };
+            let txn = start_removal(view, txn, &key, &found, &request.reason);
             Ok(txn.returning(removal(UnitState::Removing)?))
         }
     }
 }
 
+/// Fails as [`remove`] does for a package that is held, but names only the holders in `shown`: the part of `view` that the
+/// user may read. Scope: [`crate::Scope::package`].
+pub fn check_unheld(view: &View, shown: &View, request: &Remove) -> Result<(), Rejection> {
+    let (_, found) = find(view, request)?;
+    if found.state == UnitState::Ready && !held_by(view, &request.unit)?.is_empty() {
+        return Err(held_error(view, shown, &request.unit)?);
+    }
+    Ok(())
+}
+
 /// Like [`remove`], for a user. Earlier releases have shared the package of a local file between all users with that file, and
-/// its removal would keep the others from changing their jobs.
-pub fn remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Rejection> {
+/// its removal would keep the others from changing their jobs. `shown` is as for [`check_unheld`].
+pub fn remove_as(
+    view: &View,
+    shown: &View,
+    request: &Remove,
+    actor: &Actor,
+) -> Result<Plan<Removal>, Rejection> {
     let unit = &request.unit;
     actor.check(view, &UnitKey::new(unit))?;
     if actor.is_restricted() && super::is_content_named(unit) && view.count(&below(PinKey::PREFIX, unit))? > 0
@@ -97,6 +116,7 @@ pub fn remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Re
             "package {unit} is a local file of a job, and is removed by itself when no job needs it"
         )));
     }
+    check_unheld(view, shown, request)?;
     remove(view, request)
 }
 

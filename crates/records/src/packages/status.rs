@@ -8,8 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::existing;
+use super::held::{PackageHolder, Pins};
 use super::spread::{Goal, Sites};
-use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below, versions};
+use crate::keys::{CopyKey, UnitKey, UseKey, below, versions};
 use crate::names::UnitId;
 use crate::nodes;
 use crate::record::{Copy, NodeRef, Unit, UnitState};
@@ -58,6 +59,9 @@ pub struct PackageStatus {
     pub files: u64,
     /// The ids of the active jobs that have pinned the package.
     pub jobs: Vec<String>,
+    /// The schedules and deployments that hold the package. While there is one, a safe removal is rejected.
+    #[serde(default, rename = "heldBy")]
+    pub held_by: Vec<PackageHolder>,
     /// Why the creation failed, or why the package is being removed.
     pub error: Option<String>,
 }
@@ -147,7 +151,7 @@ fn join(view: &View, sites: &Sites, unit: &UnitId, found: &Stored<Unit>) -> Resu
         UnitState::Ready if lacks_a_possible_copy() => "DEGRADED",
         state => state.as_str(),
     };
-    let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit))?;
+    let Pins { jobs, held_by } = Pins::of(view, unit)?;
     Ok(PackageStatus {
         name: unit.name.clone(),
         version: unit.version.clone(),
@@ -158,7 +162,8 @@ fn join(view: &View, sites: &Sites, unit: &UnitId, found: &Stored<Unit>) -> Resu
         digest: found.manifest.clone(),
         bytes: found.bytes,
         files: found.files,
-        jobs: pins.into_iter().map(|(key, _)| key.job.to_string()).collect(),
+        jobs: jobs.into_iter().map(|(job, _)| job.to_string()).collect(),
+        held_by,
         error: found.error.clone(),
     })
 }

@@ -236,6 +236,14 @@ impl Schedule {
         self.history.iter().filter_map(ScheduleEntry::active_job)
     }
 
+    /// Returns the job id under which a schedule pins its packages. It needs only the name, so that a damaged record can be
+    /// deleted with its pins.
+    pub(crate) fn pin_holder(name: &str) -> JobId {
+        let hash = blake3::hash(name.as_bytes());
+        // The ids of deployments have 64 leading zero bits.
+        JobId::from_random(hash.as_bytes()[..8].iter().fold(1, |bits, byte| (bits << 8) | u128::from(*byte)))
+    }
+
     pub(crate) fn pinned(&self) -> BTreeSet<UnitId> {
         self.run.packages().into_iter().map(|package| package.unit.clone()).collect()
     }

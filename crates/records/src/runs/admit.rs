@@ -14,7 +14,7 @@ use super::request::differing_fields;
 use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Actor;
-use crate::packages::{are_same_packages, guard_ready};
+use crate::packages::{are_same_packages, guard_ready, resembles_deployment};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Application, Capabilities, FailedOn, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef,
@@ -346,8 +346,14 @@ fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result
         .map(|package| (package.unit.clone(), package))
         .collect();
     check_package_count(packages.len() - 1)?;
+    let of_job = resembles_deployment(&request.job);
     for package in packages.into_values() {
-        let pin = Pin { op: package.op.clone(), trigger: request.trigger.clone(), extra: Default::default() };
+        let pin = Pin {
+            op: package.op.clone(),
+            trigger: request.trigger.clone(),
+            of_job,
+            extra: Default::default(),
+        };
         txn = match &request.pin_holder {
             // That pin holds the package, also if its safe removal has begun.
             Some(holder) => txn.if_unchanged_since(view, &PinKey::new(&package.unit, holder)),

@@ -1,6 +1,6 @@
 //! Plans the next step of one schedule: it records the jobs that have ended, and admits or skips one due time.
 
-use super::run::{self, pin_holder, trigger_id};
+use super::run::{self, trigger_id};
 use super::timetable::Timetable;
 use crate::jobs::store_cancel_request;
 use crate::keys::{JobCancelKey, JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey, ScheduleKey};
@@ -123,7 +123,7 @@ pub fn advance_scope(key: &ScheduleKey, record: &Schedule, request: &Advance) ->
     }
     scope = scope.and_key(&JobKey::new(&request.job)).and_key(&NodeKey::new(&request.tick.dispatcher.node));
     scope = OwnerRights::of_schedule(record).add_memberships(scope);
-    Ok(record.run.add_packages(scope, &pin_holder(&key.name)))
+    Ok(record.run.add_packages(scope, &Schedule::pin_holder(&key.name)))
 }
 
 /// Plans a schedule's next step. Fails with [`Class::Internal`] if the record has changed so that it needs another scope.
@@ -216,7 +216,7 @@ impl Step<'_> {
     }
 
     fn admit(&mut self, wanted: Wanted) -> Result<TxnBuilder, Rejection> {
-        let (view, holder) = (self.view, pin_holder(self.name));
+        let (view, holder) = (self.view, Schedule::pin_holder(self.name));
         if let Some((reason, note)) = self.conflict(&wanted.trigger)? {
             return Ok(self.skip(&wanted, reason, note));
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::cron_fields;
-use super::run::{check_run, pin_holder, trigger_id};
+use super::run::{check_run, trigger_id};
 use super::status::policy_fields;
 use super::timetable::{MAX_COUNTED, Timetable};
 use crate::jobs::check_request_id;
@@ -129,7 +129,7 @@ pub fn change_scope(request: &ScheduleRequest, known: Option<&Schedule>) -> Scop
     let scope = Scope::default().and_key(&ScheduleKey::new(&request.name));
     match (&request.change, known) {
         (ScheduleChange::Apply(_, run), known) => {
-            let holder = pin_holder(&request.name);
+            let holder = Schedule::pin_holder(&request.name);
             known
                 .iter()
                 .fold(run.add_packages(scope, &holder), |scope, known| known.run.add_pins(scope, &holder))
@@ -155,7 +155,7 @@ pub fn record_after(view: &View, request: &ScheduleRequest) -> Result<Schedule, 
 
 /// Stores a request. Scope: [`change_scope`].
 pub fn change(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleChanged>, Rejection> {
-    let (key, holder) = (ScheduleKey::new(&request.name), pin_holder(&request.name));
+    let (key, holder) = (ScheduleKey::new(&request.name), Schedule::pin_holder(&request.name));
     if matches!(request.change, ScheduleChange::Delete) {
         return delete(view, request);
     }
@@ -175,7 +175,7 @@ pub fn change(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleCha
 }
 
 fn delete(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleChanged>, Rejection> {
-    let (key, holder) = (ScheduleKey::new(&request.name), pin_holder(&request.name));
+    let (key, holder) = (ScheduleKey::new(&request.name), Schedule::pin_holder(&request.name));
     request.actor.check(view, &key)?;
     let pins: Vec<PinKey> = if view.is_damaged(&key)? {
         view.keys::<PinKey>()?.into_iter().filter(|pin| pin.job == holder).collect()
@@ -289,7 +289,7 @@ fn apply(
         );
     }
     let mut differences =
-        between(&record.run.stored_fields(view, &pin_holder(&request.name))?, &run_fields(run));
+        between(&record.run.stored_fields(view, &Schedule::pin_holder(&request.name))?, &run_fields(run));
     if !differences.is_empty() {
         record.run = run.clone();
         record.user = user;

@@ -21,7 +21,6 @@ pub use change::{
     MAX_SCHEDULES, ScheduleChange, ScheduleChanged, ScheduleRequest, change, change_scope, check_name,
     mark_all_restored, preview,
 };
-pub(crate) use run::pin_holder;
 #[doc(hidden)]
 pub use run::trial;
 pub use run::{PLACEHOLDERS, pinned_runs};

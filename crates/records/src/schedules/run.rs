@@ -1,7 +1,7 @@
 //! Makes the run of one due time from a schedule's template: its trigger id, label, environment and arguments.
 
 use super::timetable::Timetable;
-use crate::names::{JobId, TriggerId};
+use crate::names::TriggerId;
 use crate::ownership::Actor;
 use crate::record::{ENV_PREFIX, RunTemplate, SCHEDULE_VARIABLES, Schedule, SchedulePolicy};
 use crate::refusal::Rejection;
@@ -12,17 +12,9 @@ use crate::time::rfc3339;
 /// The names that stand for a due time in `${NAME}`.
 pub const PLACEHOLDERS: [&str; 3] = ["date", "time", "timestamp"];
 
-/// Returns the job id under which a schedule pins its packages. It needs only the name, so that a damaged record can be
-/// deleted with its pins.
-pub(crate) fn pin_holder(name: &str) -> JobId {
-    let hash = blake3::hash(name.as_bytes());
-    // The ids of deployments have 64 leading zero bits.
-    JobId::from_random(hash.as_bytes()[..8].iter().fold(1, |bits, byte| (bits << 8) | u128::from(*byte)))
-}
-
 /// Returns the run of the schedule with this name.
 pub fn pinned_runs<'a>(name: &str, record: &'a Schedule) -> PinnedRuns<'a> {
-    PinnedRuns { holder: pin_holder(name), runs: vec![&record.run] }
+    PinnedRuns { holder: Schedule::pin_holder(name), runs: vec![&record.run] }
 }
 
 /// Returns the trigger id of a due time, such as `nightly-20270314T013000Z`. A manual run also has its number.
@@ -83,7 +75,7 @@ pub fn trial(
     tick: &Tick,
 ) -> Result<Trial, Rejection> {
     let run = at(name, run, &Timetable::parse(&policy.cron, &policy.time_zone)?, tick.now_ms)?;
-    let holder = pin_holder(name);
+    let holder = Schedule::pin_holder(name);
     let mut request = run.admission(trigger_id(name, tick.now_ms, None)?, holder.clone(), holder, tick);
     request.actor = actor.clone();
     Ok(Trial::new(request))

@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use meta_client::{Stored, TypedKey};
 
 use crate::keys::{
-    DeploymentKey, JobKey, LoginProviderKey, ScheduleKey, SecretGrantKey, SecretKey, TeamKey, UnitKey,
+    DeploymentKey, JobKey, LoginProviderKey, PinKey, ScheduleKey, SecretGrantKey, SecretKey, TeamKey,
+    UnitKey, below,
 };
-use crate::names::UnitId;
+use crate::names::{JobId, UnitId};
 use crate::ownership::{
     Actor, DELETED_TEAM_PREFIX, Owned, OwnedKey as _, TEAM_PREFIX, Transferable, team_owner,
 };
@@ -242,6 +243,25 @@ impl Transfer {
             let is_taken = record.owned_by() != Some(&self.to) && takes(key, record);
             record.set_owner(&self.to);
             Ok(is_taken.then_some(txn))
+        })
+    }
+
+    /// Moves the private packages that only these jobs pin. A JAR that further runs or a schedule share stays with its
+    /// owner, and the team reads it through its job. Scope: the keys, and each package's pins.
+    pub fn hand_over_unshared(
+        &self,
+        view: &View,
+        keys: &[UnitKey],
+        jobs: &BTreeSet<JobId>,
+    ) -> Result<Plan<()>, Rejection> {
+        rewrite(view, keys, |txn, key, package| {
+            let pins = below(PinKey::PREFIX, &key.unit);
+            let is_shared = view.under::<PinKey>(&pins)?.iter().any(|(pin, _)| !jobs.contains(&pin.job));
+            if is_shared || package.origin != UnitOrigin::Private || package.owned_by() == Some(&self.to) {
+                return Ok(None);
+            }
+            package.set_owner(&self.to);
+            Ok(Some(txn.if_none_created_since(&pins, view.revision())))
         })
     }
 

@@ -21,6 +21,7 @@ mod flink_clocks;
 mod frozen;
 mod guess;
 mod health;
+mod held_packages;
 mod history;
 mod holds;
 mod hosts;

@@ -229,6 +229,16 @@ impl World {
         }
     }
 
+    /// Starts a safe removal even if a schedule or a deployment holds the package, as releases up to 0.6.0 did.
+    pub fn remove_despite_holders(&self, unit: &UnitId) {
+        let key = records::keys::UnitKey::new(unit);
+        let found = self.view().get(&key).unwrap().unwrap();
+        let record =
+            records::record::Unit { state: records::record::UnitState::Removing, ..found.value.clone() };
+        let txn = records::TxnBuilder::new().if_unchanged(&key, &found).put(&key, &record);
+        self.commit(txn.returning(())).unwrap();
+    }
+
     /// Registers a process under a new lease.
     fn start(&self, name: &str, roles: &[Role], slots: u32) -> Proc {
         let lease = self.kv.grant(Duration::from_secs(15)).id;

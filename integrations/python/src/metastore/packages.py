@@ -88,7 +88,10 @@ class AsyncPackages:
     async def remove(
         self, name: str, version: str, *, force: bool = False, wait: bool = False, timeout: float | None = None
     ) -> None:
-        """Removes a package once its jobs have ended. `force` kills them, and `wait` returns only when it is gone."""
+        """Removes a package once its jobs have ended. `force` kills them, and `wait` returns only when it is gone.
+
+        Without `force`, raises `ConflictError` while a schedule or a deployment is in the package's `held_by`.
+        """
         # The operation id keeps a retry from removing a package that was created again.
         op = (await self.get(name, version)).op
         query = {"mode": "force" if force else "safe", "op": op}

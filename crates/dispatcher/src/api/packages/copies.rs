@@ -22,7 +22,7 @@ use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
 use crate::params::{QueryParameters as _, Stale, parameters_of, timeout_of};
 use crate::state::AppState;
 
-/// Lists the runs, jobs and nodes that hold a package.
+/// Lists the schedules, deployments, jobs and nodes that hold a package.
 #[utoipa::path(get, path = "/icp/{name}/{version}/refs", tag = "packages", operation_id = "icp_refs",
     params(UnitPath, Stale),
     responses((status = 200, description = "The package's references", body = Refs),

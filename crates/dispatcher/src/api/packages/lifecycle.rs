@@ -13,10 +13,10 @@ use records::damaged::salvage_package;
 use records::keys::{UnitKey, encode_value};
 use records::names::LATEST;
 use records::packages::{
-    PackageStatus, Remove, check_abortable, force_remove_as, is_content_named, package_status, packages,
-    preview, remove_as, renew_file, resolve_for, versions_status,
+    PackageStatus, Refs, Removal, Remove, check_abortable, check_unheld, force_remove_as, is_content_named,
+    package_status, packages, preview, refs, remove_as, renew_file, resolve_for, versions_status,
 };
-use records::{Rejection, Scope, UnitId, View};
+use records::{Plan, Rejection, Scope, UnitId, View};
 use rest_model::{Begun, ErrorResponse, FileList, Package, Packages, Removed};
 
 use crate::api::openapi::inputs::{FilesForm, UnitPath};
@@ -35,7 +35,8 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
 /// Creates a package.
 ///
 /// Send the files as a multipart form, or send their list as JSON and then upload the missing ones. Repeating a create
-/// with the same content verifies and repairs the package's copies.
+/// with the same content verifies and repairs the package's copies. It also takes back the removal of a package that a
+/// schedule or a deployment holds.
 #[utoipa::path(put, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_create",
     params(UnitPath,
         ("nodes" = Option<String>, Query, description = "The nodes that must hold the package: `all` (default), `majority`, or comma-separated names. For a job's local file, which is private and named by its content, `all` means as many as for a JAR"),
@@ -180,7 +181,7 @@ fn describe_all(view: &View, packages: Vec<PackageStatus>) -> Result<Packages, R
 /// Removes a package.
 ///
 /// The request returns immediately, and the removal continues in the background. `holders` and `refs` list what a safe
-/// removal waits for.
+/// removal waits for. A safe removal is rejected while a schedule or a deployment holds the package.
 #[utoipa::path(delete, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_remove",
     params(UnitPath,
         ("mode" = Option<String>, Query, description = "`safe` (default) waits for the jobs that use the package; `force` ends them; `abort` rolls back a create in progress, and never removes a package that has become READY"),
@@ -188,7 +189,7 @@ fn describe_all(view: &View, packages: Vec<PackageStatus>) -> Result<Packages, R
         ("dry-run" = Option<bool>, Query, description = "Report the effects without changing anything")),
     responses((status = 200, description = "The removal has started, or its preview with `dry-run`", body = Removed),
         (status = 404, description = "The package does not exist", body = ErrorResponse),
-        (status = 409, description = "IN_PROGRESS, or `op` does not match. WRONG_STATE: `abort` came too late", body = ErrorResponse)))]
+        (status = 409, description = "IN_PROGRESS, or `op` does not match. WRONG_STATE: a schedule or a deployment holds the package, or `abort` came too late", body = ErrorResponse)))]
 pub async fn remove(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -210,11 +211,17 @@ pub async fn remove(
         op: query.non_empty("op").map(str::to_owned),
         reason: reason.to_owned(),
     };
+    // The decision rests on all holders, but the response names only those that the user may see.
+    let visible = app.visible_to(request.extensions());
     let check_mode = |view: &View| if aborts { check_abortable(view, &intent) } else { Ok(()) };
     if flag_of(&query, "dry-run")? {
         let view = app.fresh(Scope::version(&unit)).await?;
         check_mode(&view)?;
-        return Ok(respond::ok(&Removed::DryRun(preview(&view, &intent, forced)?)));
+        let shown = visible.restrict(view.clone());
+        if !forced {
+            check_unheld(&view, &shown, &intent)?;
+        }
+        return Ok(respond::ok(&Removed::DryRun(preview(&shown, &intent, forced)?)));
     }
     let status_route = format!("GET /icp/{name}/{version}");
     let (actor, key) = (actor_of(&request), UnitKey::new(&unit));
@@ -229,12 +236,24 @@ pub async fn remove(
         let found = view.get(&key)?;
         let request = found.and_then(|found| found.value.request);
         let scope = Scope::version(&unit).and_request(request.as_deref().unwrap_or_default());
-        let remove = |view: &View| check_mode(view).and_then(|()| force_remove_as(view, &intent, &actor));
+        let remove = |view: &View| {
+            check_mode(view)?;
+            with_refs_of(&visible.restrict(view.clone()), &unit, force_remove_as(view, &intent, &actor)?)
+        };
         app.commit(&scope, &status_route, remove).await?
     } else {
-        let remove = |view: &View| remove_as(view, &intent, &actor);
+        let remove = |view: &View| {
+            let shown = visible.restrict(view.clone());
+            with_refs_of(&shown, &unit, remove_as(view, &shown, &intent, &actor)?)
+        };
         app.commit(&Scope::version(&unit), &status_route, remove).await?
     };
     tracing::info!(package = %unit, forced, "package removal started");
     Ok(respond::ok(&Removed::Begun(removal.into())))
+}
+
+/// Limits the references in a removal's result to those in `shown`.
+fn with_refs_of(shown: &View, unit: &UnitId, plan: Plan<Removal>) -> Result<Plan<Removal>, Rejection> {
+    let refs = refs(shown, unit)?;
+    Ok(plan.map(|removal| Removal { refs: Refs { status: removal.state, ..refs }, ..removal }))
 }

@@ -1,10 +1,10 @@
-//! Renders one package: its copies, the jobs that hold it, its files, and the buttons that check and remove it.
+//! Renders one package: its copies, what holds it, its files, and the buttons that check and remove it.
 
 use axum::extract::Path;
 use maud::{Markup, html};
 use records::keys::{ManifestKey, UnitKey, encode_value};
 use records::ownership::Owned as _;
-use records::packages::{PackageStatus, Refs, package_status, refs};
+use records::packages::{HolderKind, PackageHolder, PackageStatus, Refs, package_status, refs};
 use records::record::{Unit, UnitState, UserRole};
 use records::{Rejection, Scope, UnitId};
 
@@ -41,7 +41,7 @@ pub(in crate::console) async fn show(
         (problem(&package))
         (card("copies", "Copies", package_parts::copies(&package), copies(&context, &package)))
         div #details .columns {
-            (card("holders", "Jobs that hold it", html! {}, holders(&context, &refs)))
+            (card("holders", "Held by", html! {}, holders(&context, &refs)))
             (card("files", "Files", html! {}, files))
         }
     };
@@ -55,6 +55,10 @@ fn problem(package: &PackageStatus) -> Markup {
             "Start a node that has one, or create the package again with the same files.",
         ),
         "DEGRADED" => ("The package has fewer copies than it should", "Jobs can still use it."),
+        "REMOVING" if !package.held_by.is_empty() => (
+            "The removal waits for a schedule or a deployment",
+            "To keep the package, create it again with the same files.",
+        ),
         "REMOVING" => {
             ("The package is being removed", "It is deleted when the jobs that hold it have ended.")
         }
@@ -85,16 +89,23 @@ fn actions(context: &Context, id: &UnitId, unit: &Unit, refs: &Refs) -> Markup {
         report: (mode == "force").then_some("forced-removal"),
     };
     // Only an admin may end jobs this way.
-    let may_force = refs.jobs.is_empty() || context.has_role(UserRole::Admin);
+    let is_held = !refs.held_by.is_empty();
+    let may_force = (refs.jobs.is_empty() && !is_held) || context.has_role(UserRole::Admin);
+    let mut forced = "The package is deleted at once.".to_owned();
+    if is_held {
+        forced += &format!(" No job can start on it afterwards for {}.", PackageHolder::list(&refs.held_by));
+    }
     html! {
         div.actions {
             @if unit.state == UnitState::Ready {
                 (check("Check", false))
                 (check("Repair", true))
-                (remove("Remove", "safe", "No new run can use the package. It is deleted when the jobs that hold it have ended."))
+                @if !is_held {
+                    (remove("Remove", "safe", "No new run can use the package. It is deleted when the jobs that hold it have ended."))
+                }
             }
             @if may_force && unit.state != UnitState::Purging {
-                (remove("Force remove", "force", "The package is deleted at once."))
+                (remove("Force remove", "force", &forced))
             }
         }
     }
@@ -119,8 +130,22 @@ fn copies(context: &Context, package: &PackageStatus) -> Markup {
 
 fn holders(context: &Context, refs: &Refs) -> Markup {
     let paging = Paging::of(context, "jobs", &refs.jobs);
+    let held = Paging::of(context, "holders", &refs.held_by);
     html! {
-        @if refs.jobs.is_empty() { (empty("No active job uses this package.", "")) }
+        @if !refs.held_by.is_empty() {
+            ul.items {
+                @for PackageHolder { kind, name } in held.rows {
+                    @let url = match kind {
+                        HolderKind::Deployment => context.deployment_url(name),
+                        HolderKind::Schedule => context.schedule_url(name),
+                    };
+                    li { a href=(url) { (name) } span.muted { (kind.as_str()) } }
+                }
+            }
+            (held.links)
+        } @else if refs.jobs.is_empty() {
+            (empty("No schedule, deployment or active job uses this package.", ""))
+        }
         ul.items {
             @for hold in paging.rows {
                 @let running = refs.uses.iter().find(|it| it.holder == hold.job.as_str());

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use records::keys::UnitKey;
 use records::nodes::live_servers;
-use records::packages::{PackageStatus, Sites};
+use records::packages::{PackageHolder, PackageStatus, Sites};
 use records::record::UnitOrigin;
 use records::{Rejection, UnitId};
 
@@ -70,7 +70,10 @@ fn row(context: &Context, unit: &UnitId, package: &PackageStatus, nodes: &[Strin
             td { (badge(package.status)) }
             td.wide.nowrap { (bytes(package.bytes)) }
             td { (package_parts::copies(package)) }
-            td.wide.nowrap { @if !package.jobs.is_empty() { (count(package.jobs.len(), "job")) } }
+            td.wide {
+                (PackageHolder::list(&package.held_by))
+                @if !package.jobs.is_empty() { div.nowrap { (count(package.jobs.len(), "job")) } }
+            }
             @for node in nodes {
                 td.wide {
                     @match package.nodes.iter().find(|copy| copy.node == *node) {

@@ -19,7 +19,8 @@ use process_kit::RoundReport;
 use records::keys::{CopyKey, JarKey, ManifestKey, NodeDrainKey, NodeKey, PinKey, UnitKey, UseKey, below};
 use records::packages::{
     JAR_UNIT_PREFIX, assign_copies, collect_manifest, coordinator_lost, dead_copy, drop_notices, finish,
-    is_content_named, manifest_scope, notices_scope, sweep_orphan_jar, sweep_private, unreferenced_manifests,
+    held_by, is_content_named, manifest_scope, notices_scope, sweep_orphan_jar, sweep_private,
+    unreferenced_manifests,
 };
 use records::record::{Unit, UnitOrigin, UnitState};
 use records::{Changes, Class, Failure, Parsed, Plan, Rejection, Scope, UnitId, View, nodes};
@@ -298,12 +299,15 @@ fn is_held(view: &View, unit: &UnitId) -> Result<bool, Rejection> {
     Ok(false)
 }
 
-/// Returns true for a private package that no job pins, and for an uploaded JAR that no JAR id refers to.
+/// Returns true for a private package that no job pins, and for an uploaded JAR that no JAR id, schedule or deployment
+/// refers to.
 fn is_unreferenced(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Rejection> {
     match found.origin {
         UnitOrigin::Private => Ok(!view.has_any(&below(PinKey::PREFIX, unit))?),
         UnitOrigin::Jar => match unit.name.strip_prefix(JAR_UNIT_PREFIX) {
-            Some(uuid) => Ok(view.count(&format!("{}{uuid}_", JarKey::PREFIX))? == 0),
+            Some(uuid) => {
+                Ok(view.count(&format!("{}{uuid}_", JarKey::PREFIX))? == 0 && held_by(view, unit)?.is_empty())
+            }
             None => Ok(false),
         },
         UnitOrigin::Icp | UnitOrigin::Register => Ok(false),

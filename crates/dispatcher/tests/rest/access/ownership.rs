@@ -152,7 +152,7 @@ async fn a_package_and_its_name_belong_to_their_creator() {
     assert_response(
         &cluster.call("alice", "DELETE /icp/lib/1.0.0?mode=force").await,
         403,
-        "jobs use package",
+        "is in use: removing it by force requires the role admin",
     );
     assert_response(&cluster.call("alice", "DELETE /icp/lib/1.0.0").await, 200, "REMOVING");
     assert_response(&cluster.call("admin", "DELETE /icp/lib/1.0.0?mode=force").await, 200, "PURGING");

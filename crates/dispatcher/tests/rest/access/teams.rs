@@ -352,6 +352,64 @@ async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() 
 }
 
 #[tokio::test]
+async fn an_adopted_job_leaves_a_shared_jar_with_its_user() {
+    let cluster = SecuredCluster::start().await;
+    cluster.add_state_checker().await;
+    cluster.create_private_team("pay", &["alice=admin", "bob=submitter"]).await;
+    let mut packages = Vec::new();
+    for job in ["1", "2"].map(|digit| digit.repeat(32)) {
+        let fields = json!({ "jobId": job, "mode": "application" }).to_string();
+        let (content_type, form) =
+            multipart(&[Part::text("request", &fields), Part::file("jarfile", "a.sql", b"x;")]);
+        let request = cluster.request("alice", "POST /run-async").header("content-type", content_type);
+        assert_ok(&cluster.send(request, form).await);
+        // A read barrier for the watch cache, in which the next run finds the package.
+        assert_ok(&cluster.call("alice", "GET /nodes").await);
+        packages
+            .push(record(&cluster, &format!("/job/{job}")).await["spec"]["program"]["unit"]["name"].take());
+    }
+    assert_eq!(packages[0], packages[1]);
+    let job = "1".repeat(32);
+    make_adoptable(&cluster, &job).await;
+    let file = json!({ "run": { "jarId": cluster.upload("admin").await, "mode": "application" } });
+    assert_ok(&cluster.send_json("alice/pay", &format!("PUT /deployments/d?adopt={job}"), &file).await);
+    assert_eq!(record(&cluster, &format!("/job/{job}")).await["owned_by"], "team:pay");
+    let package = record(&cluster, &format!("/icp/unit/{}/1", packages[0].as_str().unwrap())).await;
+    assert_eq!((&package["created_by"], &package["owned_by"]), (&json!("alice"), &Value::Null));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_private_teams_schedule_holds_a_package_without_being_named_to_its_owner() {
+    let cluster = SecuredCluster::start().await;
+    cluster.create_private_team("pay", &["alice=submitter"]).await;
+    assert_ok(&cluster.send_file("bob", "PUT /icp/lib/1", "a.txt", b"a").await);
+    let run = json!({ "jarId": cluster.upload("admin").await, "packages": ["lib:1"], "flinkConfiguration": { "engine": "process" } });
+    let schedule = json!({ "cron": "@yearly", "run": run });
+    assert_ok(&cluster.send_json("alice/pay", "PUT /schedules/merger", &schedule).await);
+    // A read barrier for the watch cache, which decides what is hidden.
+    assert_ok(&cluster.call("alice", "GET /nodes").await);
+    assert_response(&cluster.call("alice", "GET /icp/lib/1").await, 200, "merger");
+    assert_response(&cluster.call("admin", "DELETE /icp/lib/1").await, 409, "held by schedule merger");
+    assert_response(&cluster.call("bob", "DELETE /icp/lib/1").await, 409, "of a private team");
+    for line in [
+        "GET /icp",
+        "GET /icp/lib/1/refs",
+        "DELETE /icp/lib/1",
+        "DELETE /icp/lib/1?dry-run=true",
+        "DELETE /icp/lib/1?dry-run=true&mode=force",
+    ] {
+        let response = cluster.call("bob", line).await;
+        assert!(
+            response.text.contains("lib") && !response.text.contains("merger"),
+            "{line}: {}",
+            response.text
+        );
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_new_team_does_not_inherit_the_ended_runs_of_a_deleted_team_with_its_name() {
     let cluster = SecuredCluster::start().await;
     let job = "1".repeat(32);

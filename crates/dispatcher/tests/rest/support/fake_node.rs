@@ -122,6 +122,7 @@ impl FakeNode {
             .route("/livez", get(|| async { "ok" }))
             .route("/packages/{name}/{version}", put(put_package))
             .route("/packages/{name}/{version}/register", post(register_package))
+            .route("/packages/{name}/{version}/verify", post(verify_package))
             .route("/blobs/{digest}", get(|| async { super::hello_jar() }))
             .route("/packages", get(|| async { Json(json!([])) }))
             .route("/jobs/{job}/attempts/{attempt}/{stream}", get(output))
@@ -359,6 +360,11 @@ async fn put_package(
     .await;
     done.unwrap();
     (StatusCode::OK, Json(json!({ "name": name, "version": version, "status": "READY" })))
+}
+
+/// Reports an intact copy.
+async fn verify_package(Query(query): Query<BTreeMap<String, String>>) -> Json<Value> {
+    Json(json!({ "op": query["op"], "files": 1, "rows": [], "left_off": 0 }))
 }
 
 /// Fails with 409, as if the nodes' files differed, and echoes the request's parameters.

@@ -296,7 +296,9 @@ async fn is_passing(client: Client<'_>, unit: &UnitId, failure: &Failure) -> boo
     // A removal that waits for a job may last for months.
     let status =
         client.load(Scope::version(unit)).await.ok().and_then(|view| package_status(&view, unit).ok());
-    status.is_none_or(|status| matches!(status.status, "REMOVING" | "PURGING") && status.jobs.is_empty())
+    status.is_none_or(|status| {
+        matches!(status.status, "REMOVING" | "PURGING") && status.jobs.is_empty() && status.held_by.is_empty()
+    })
 }
 
 /// Lists a local entry of `files` or `classpath`, whichever `key` says.

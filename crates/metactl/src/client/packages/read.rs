@@ -5,11 +5,12 @@ use std::time::Duration;
 use meta_client::TypedKey as _;
 use records::{
     Class, Scope, UnitId,
-    keys::{ManifestKey, UnitKey, UseKey, below, uses_on},
+    keys::{ManifestKey, NameKey, UnitKey, UseKey, below, uses_on},
     nodes::live_servers,
     ownership::Owned as _,
     packages::{
-        PackageStatus, Preview, Refs, Remove, package_status, preview, ready_package, refs, versions_status,
+        PackageHolder, PackageStatus, Preview, Refs, Remove, held_by, package_status, preview, ready_package,
+        refs, versions_status,
     },
     record::{Manifest, Unit, UnitOrigin},
 };
@@ -30,6 +31,7 @@ pub struct PackageSummary {
     pub status: &'static str,
     pub copies: usize,
     pub usage_count: usize,
+    pub held_by: Vec<PackageHolder>,
     pub files: u64,
     pub bytes: u64,
     pub origin: UnitOrigin,
@@ -54,6 +56,7 @@ impl Client<'_> {
             let Some(copies) = found.get(&id) else { continue };
             rows.push(PackageSummary {
                 usage_count: view.count(&below(UseKey::PREFIX, &id))?,
+                held_by: held_by(&view, &id)?,
                 name: id.name,
                 version: id.version,
                 status: copies.status,
@@ -98,6 +101,14 @@ impl Client<'_> {
             Err(rejection) if rejection.class == Class::NotFound => Ok(None),
             found => Ok(Some(found?)),
         }
+    }
+
+    /// True if the package does not exist, and its name is not a misspelling of one that differs in letter case.
+    pub async fn is_absent(self, unit: &UnitId) -> Result<bool, Failure> {
+        let (key, name) = (UnitKey::new(unit), NameKey::of(&unit.name));
+        let view = self.load(Scope::default().and_key(&key).and_key(&name)).await?;
+        Ok(view.created_at(&key)?.is_none()
+            && view.readable(&name)?.is_none_or(|held| held.name == unit.name))
     }
 
     /// Returns the number of jobs that use a node's copy.

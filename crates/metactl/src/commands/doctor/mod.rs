@@ -22,6 +22,7 @@ use records::{
     keys::{DeploymentKey, JobKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
     kinds,
     nodes::{failing::FailingReconcilers, live, live_servers},
+    packages::{PackageHolder, held_by},
 };
 use rest_model::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
@@ -204,7 +205,7 @@ async fn check_witnesses(globals: &Globals, view: &View) -> Result<Vec<String>, 
     Ok(unprotected.into_iter().chain(stranded).collect())
 }
 
-/// Returns the packages that are lost, and warnings about those that lack copies.
+/// Returns the packages that are lost, and warnings about those that lack copies or whose removal cannot end.
 async fn check_packages(
     globals: &Globals,
     store: &RawStore,
@@ -226,6 +227,14 @@ async fn check_packages(
             lost.push(Violation { invariant: "LOST", key: UnitKey { unit }.encode(), text });
         } else if matches!(status, "LOST" | "DEGRADED") || (status == "READY" && !problems.is_empty()) {
             warnings.push(format!("package {unit} is {status} with {intact} intact copies{details}"));
+        } else if status == "REMOVING" {
+            let holders = held_by(&load_from(store, Scope::default().and_references(&unit)).await?, &unit)?;
+            if !holders.is_empty() {
+                warnings.push(format!(
+                    "package {unit} is REMOVING, but held by {}: to keep it, repeat metactl icp create with the same files",
+                    PackageHolder::list(&holders)
+                ));
+            }
         }
     }
     Ok((lost, warnings))

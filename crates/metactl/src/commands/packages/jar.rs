@@ -30,7 +30,7 @@ pub enum Jar {
         /// Local JAR file.
         file: PathBuf,
     },
-    /// Delete an uploaded JAR. Jobs that use it keep running.
+    /// Delete an uploaded JAR. Jobs, schedules and deployments that use it keep working.
     Delete {
         /// Id of the JAR.
         id: String,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::fields::fields;
 use crate::record::{Capabilities, NodeRef};
 
-/// The state of a package in the cluster. It only moves forward for one operation id (`op`).
+/// The state of a package in the cluster. Once it is PURGING, the package never becomes READY again.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, utoipa::ToSchema,
 )]

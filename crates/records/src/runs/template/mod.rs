@@ -134,7 +134,12 @@ impl RunTemplate {
             let key = PinKey::new(&package.unit, holder);
             // The scope cannot have the pin of a version that was resolved from the same view.
             if !view.knows(&key) || !is_pinned(view, holder, package)? {
-                let pin = Pin { op: package.op.clone(), trigger: name.parse()?, extra: Default::default() };
+                let pin = Pin {
+                    op: package.op.clone(),
+                    trigger: name.parse()?,
+                    of_job: false,
+                    extra: Default::default(),
+                };
                 txn = guard_ready(view, txn, package)?.put(&key, &pin);
             }
         }

@@ -13,7 +13,6 @@ use meta_types::{Op, Txn};
 use proptest::collection::vec;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use records::keys::{JobKey, PinKey};
-use records::packages::{self, Remove};
 use records::plan::unless_stale;
 use records::record::{Capability, ENV_PREFIX, Engine, JobState, Overlap, RunOrigin, Schedule};
 use records::schedules::{ScheduleChange, ScheduleStatus, mark_all_restored};
@@ -223,8 +222,7 @@ fn a_schedule_holds_its_package_until_it_is_deleted_even_if_damaged() {
     for is_damaged in [false, true] {
         let mut model = Model::new(Overlap::Skip);
         // The schedule's pin lets its runs start although the package is being removed.
-        let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
-        model.world.must(|view| packages::remove(view, &removal));
+        model.world.remove_despite_holders(&model.program.unit);
         model.run_at_minute(1);
         model.end(JobState::Finished);
         // Invalid JSON makes the schedule's record unreadable.

@@ -19,6 +19,13 @@ class Copy(Model):
     error: str | None = None
 
 
+class PackageHolder(Model):
+    """What starts jobs on a package for as long as it exists. `kind` is "schedule" or "deployment"."""
+
+    kind: str
+    name: str
+
+
 class Package(Model):
     """A version of a package. `status` is CREATING, READY, DEGRADED, LOST, REMOVING or PURGING."""
 
@@ -32,6 +39,7 @@ class Package(Model):
     bytes: int
     nodes: list[Copy]
     jobs: list[str]
+    held_by: list[PackageHolder] = Field(default_factory=list, validation_alias="heldBy")
     error: str | None = None
     created_by: str | None = None
     team: str | None = None

@@ -1,6 +1,7 @@
-//! Implements `metactl icp list`: one row per package, with its status and number of copies.
+//! Implements `metactl icp list`: one row per package, with its status, its number of copies and what holds it.
 
 use clap::Args;
+use records::packages::PackageHolder;
 use records::record::UnitOrigin;
 
 use crate::commands::packages::selection::Selection;
@@ -11,7 +12,8 @@ use crate::{
     show::{self, Frame},
 };
 
-const COLUMNS: [&str; 8] = ["package", "status", "copies", "uses", "files", "bytes", "origin", "age"];
+const COLUMNS: [&str; 9] =
+    ["package", "status", "copies", "uses", "files", "bytes", "origin", "age", "held-by"];
 const STATUSES: [&str; 6] = ["CREATING", "READY", "DEGRADED", "LOST", "REMOVING", "PURGING"];
 
 /// The flags of `icp list`.
@@ -66,5 +68,6 @@ fn cells(row: &PackageSummary) -> Vec<String> {
         row.bytes.to_string(),
         show::word(&row.origin),
         show::age(row.created_at_ms),
+        PackageHolder::list(&row.held_by),
     ]
 }

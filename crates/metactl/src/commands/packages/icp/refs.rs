@@ -13,7 +13,8 @@ const EXAMPLES: &str = "Examples:
   metactl icp refs lib:1.0
   metactl icp refs lib:1.0 -o json | jq -r '.jobs[].run'
 
-KIND is job (from the job's admission until it ends), use (while an attempt runs) or copy (while a node stores it).";
+KIND is schedule or deployment (with its name under RUN), job (from the job's admission until it ends),
+use (while an attempt runs) or copy (while a node stores it).";
 
 /// The flags of `icp refs`.
 #[derive(Debug, Args)]
@@ -37,8 +38,17 @@ impl Refs {
     }
 }
 
-/// Prints one table row per job, running attempt and copy.
+/// Prints one table row per schedule, deployment, job, running attempt and copy.
 pub fn print(held: &PackageRefs) -> std::io::Result<()> {
+    let holders = held.held_by.iter().map(|holder| {
+        vec![
+            holder.kind.as_str().to_owned(),
+            String::new(),
+            holder.name.clone(),
+            String::new(),
+            String::new(),
+        ]
+    });
     let jobs = held.jobs.iter().map(|hold| {
         vec!["job".to_owned(), hold.job.to_string(), hold.run.to_string(), String::new(), String::new()]
     });
@@ -51,5 +61,8 @@ pub fn print(held: &PackageRefs) -> std::io::Result<()> {
         let state = if hold.alive { word(&hold.status) } else { format!("{},DEAD", word(&hold.status)) };
         vec!["copy".to_owned(), String::new(), String::new(), hold.node.clone(), state]
     });
-    show::table(&["kind", "job", "run", "node", "state"], &jobs.chain(uses).chain(nodes).collect::<Vec<_>>())
+    show::table(
+        &["kind", "job", "run", "node", "state"],
+        &holders.chain(jobs).chain(uses).chain(nodes).collect::<Vec<_>>(),
+    )
 }

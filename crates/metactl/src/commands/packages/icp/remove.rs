@@ -9,7 +9,7 @@ use serde_json::json;
 use super::refs;
 use crate::{
     cli::{Globals, duration},
-    exit::{CONFLICT, CommandResult, Failure, OK},
+    exit::{CONFLICT, CommandResult, Failure, NOT_FOUND, OK},
     show::{self, word},
 };
 
@@ -19,6 +19,7 @@ const EXAMPLES: &str = "Examples:
   metactl icp remove lib:1.0 --wait --timeout 10m
   metactl icp remove lib:1.0 --force        remove it now, ending the jobs that use it
 
+While a schedule or a deployment holds the package, only --force removes it. A package that is gone already is no error.
 If the removal has to wait or is rejected, the package's references are printed as by metactl icp refs.";
 
 /// Interval between reads of the package's record with `--wait`.
@@ -31,7 +32,7 @@ pub struct Remove {
     /// Package to remove.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// Remove the package immediately, and end the jobs that use it.
+    /// Remove the package immediately, even if a schedule or a deployment holds it, and end the jobs that use it.
     #[arg(long)]
     force: bool,
     /// Wait until the package is deleted from every node.
@@ -52,10 +53,10 @@ impl Remove {
         }
         let removal = match globals.client().remove_package(&self.unit, self.force).await {
             Ok(Some(removal)) => removal,
-            Ok(None) => {
-                let removed =
-                    json!({ "name": self.unit.name, "version": self.unit.version, "status": "ABSENT" });
-                return show::result(globals, &removed, format!("{} ABSENT", self.unit));
+            Ok(None) => return self.print_absent(globals),
+            Err(failure) if failure.code == NOT_FOUND && globals.client().is_absent(&self.unit).await? => {
+                eprintln!("note: there is no package {}, so nothing was removed", self.unit);
+                return self.print_absent(globals);
             }
             Err(failure) => return self.rejected(globals, failure).await,
         };
@@ -65,6 +66,11 @@ impl Remove {
             return self.wait_until_gone(globals, &removal.op).await;
         }
         Ok(OK)
+    }
+
+    fn print_absent(&self, globals: &Globals) -> CommandResult {
+        let removed = json!({ "name": self.unit.name, "version": self.unit.version, "status": "ABSENT" });
+        show::result(globals, &removed, format!("{} ABSENT", self.unit))
     }
 
     async fn print_preview(&self, globals: &Globals) -> CommandResult {

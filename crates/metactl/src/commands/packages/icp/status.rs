@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap::Args;
-use records::{Rejection, UnitId, names::check_name};
+use records::{Rejection, UnitId, names::check_name, packages::PackageHolder};
 use rest_model::Package;
 use serde_json::json;
 
@@ -104,11 +104,15 @@ async fn versions(globals: &Globals, name: &str) -> CommandResult {
                 package.jobs.len().to_string(),
                 package.files.to_string(),
                 package.bytes.to_string(),
+                PackageHolder::list(&package.held_by),
                 package.error.unwrap_or_default(),
             ]
         })
         .collect();
-    show::table(&["version", "status", "present", "uses", "jobs", "files", "bytes", "error"], &rows)?;
+    show::table(
+        &["version", "status", "present", "uses", "jobs", "files", "bytes", "held-by", "error"],
+        &rows,
+    )?;
     Ok(OK)
 }
 
@@ -136,6 +140,9 @@ async fn one(globals: &Globals, id: &UnitId) -> CommandResult {
     if let Some(creator) = creator {
         let team = team.map(|team| format!(" for team {team}")).unwrap_or_default();
         show::line(format_args!("created by {}", show::one_line(&(creator + &team))))?;
+    }
+    if !found.held_by.is_empty() {
+        show::line(format_args!("held by {}", PackageHolder::list(&found.held_by)))?;
     }
     let rows: Vec<_> = found
         .nodes
