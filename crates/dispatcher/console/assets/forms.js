@@ -63,7 +63,8 @@ function proposeTeam(chosen) {
 function packagesIn(text) {
   const nameOf = (/** @type {string} */ id) => id.split(":")[0];
   const names = text.split(/[\s,]+/).map(nameOf);
-  return [...find("#package-names").querySelectorAll("option")].filter(({ value }) => names.includes(nameOf(value)));
+  const suggested = document.querySelector("#package-names")?.querySelectorAll("option") ?? [];
+  return [...suggested].filter(({ value }) => names.includes(nameOf(value)));
 }
 
 /**
