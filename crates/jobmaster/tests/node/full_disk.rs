@@ -12,8 +12,9 @@ use jobmaster::guard::logs::{self, LogWriter};
 use jobmaster::guard::spec::{AttemptDir, Cause};
 use meta_client::testing::faulty::{Fault, Faulty};
 use meta_types::{Op, Txn};
-use records::JobId;
+use records::keys::NodeKey;
 use records::record::JobState;
+use records::{JobId, Scope, View, nodes};
 
 use crate::common::{
     Cluster, NO_QUERY, TIMEOUT, TestNode, create_package, deploy, deploy_to, fake_main, spec, unit,
@@ -95,6 +96,16 @@ async fn a_job_does_not_start_without_space_for_its_exit_record() {
     let file = std::fs::OpenOptions::new().write(true).open(&filler).unwrap();
     file.set_len(file.metadata().unwrap().len() - 2 * 4096).unwrap();
     drop(file);
+    // The node reports a full disk once. Without that report, the job is placed as it would be just before it.
+    let key = NodeKey::new(&a.name);
+    let reported = |view: &View| view.get(&key).unwrap().filter(|node| node.disk_problem().is_some());
+    cluster.until("the node reports its disk", Scope::nodes(), reported).await;
+    let withdraw = |view: &View| {
+        let (me, mut node) = (nodes::current(view, &a.name)?.unwrap(), view.get(&key)?.unwrap().value);
+        node.set_disk_problem(None);
+        nodes::update(view, &me, &node)
+    };
+    records::commit(&*cluster.kv, &Scope::nodes(), withdraw).await.unwrap();
     let job = cluster.admit(spec(&program, fake_main::FILLS_DISK, &[&starts.to_string_lossy()])).await;
     // A false start is an attempt that did not start main().
     cluster.until_job(&job, "a failed start", |job| job.false_starts() > 0).await;
