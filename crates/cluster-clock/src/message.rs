@@ -95,7 +95,12 @@ pub struct Agreement {
     /// The number of further ones.
     pub unlisted: usize,
     /// The number of dispatchers and nodes that have voted recently, whether or not they are registered.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub members: usize,
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// A process whose clock differs from the calendar.

@@ -229,8 +229,8 @@ struct GuardNote<'a> {
 }
 
 /// The entries of an attempt's temporary directory that end with it. Flink unpacks its planner of 40 MB there whatever its
-/// settings say, and a killed JVM leaves it.
-const TRANSIENT_PREFIXES: [&str; 2] = ["metastore-", "flink-table-planner_"];
+/// settings say, and a killed JVM leaves it. It also leaves its performance counters, which quote its options and arguments.
+const TRANSIENT_PREFIXES: [&str; 3] = ["metastore-", "flink-table-planner_", "hsperfdata_"];
 
 /// An attempt's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -499,11 +499,11 @@ mod tests {
     fn only_the_programs_own_temporary_files_outlast_its_attempt() {
         let attempt = tempfile::tempdir().unwrap();
         let dir = AttemptDir::at(attempt.path());
-        let names = ["report", "metastore-arguments", "flink-table-planner_1.jar"];
+        let names = ["report", "metastore-arguments", "flink-table-planner_1.jar", "hsperfdata_nobody"];
         fs::create_dir(dir.tmp_dir()).unwrap();
         names.iter().for_each(|name| fs::write(dir.tmp_dir().join(name), "").unwrap());
         dir.remove_launch_files();
-        assert_eq!(names.map(|name| dir.tmp_dir().join(name).exists()), [true, false, false]);
+        assert_eq!(names.map(|name| dir.tmp_dir().join(name).exists()), [true, false, false, false]);
     }
 
     #[test]

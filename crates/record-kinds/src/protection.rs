@@ -13,13 +13,19 @@ use crate::{FLINK_HA, prefixes};
 pub const INCLUDE_RECORDS: &str = "/cluster-include-records";
 
 /// The prefixes that other applications are likely to use too, each with a field that all its records have.
-const COMMON_PREFIXES: [(&str, &str); 5] = [
+const COMMON_PREFIXES: [(&str, &str); 7] = [
     ("/jar/", r#""uploaded_at_ms":"#),
     ("/job/", r#""trigger":"#),
+    ("/login/session/", r#""created_at_ms":"#),
+    ("/login/user/", r#""credentials":"#),
     ("/node/", r#""roles":"#),
     ("/run/", r#""accepted_at_ms":"#),
     ("/token/", r#""created_at_ms":"#),
 ];
+
+/// The kinds whose records are deleted by their owner, each with the number of segments that name the owner.
+const OWNED_PREFIXES: [(&str, usize); 4] =
+    [(FLINK_HA, 1), ("/flink-token/", 1), ("/icp/pin/", 2), ("/job-output/", 1)];
 
 /// The keys of a range that have the prefix of one kind of record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +66,9 @@ pub fn overlaps_of_range(range: &KeyRange) -> Vec<Overlap> {
 
 fn is_below_one_owner(range: &KeyRange, prefix: &str) -> bool {
     let Some(rest) = range.key.strip_prefix(prefix.as_bytes()) else { return false };
-    let Some(slash) = rest.iter().position(|byte| *byte == b'/') else { return false };
+    let Some((_, segments)) = OWNED_PREFIXES.iter().find(|(owned, _)| *owned == prefix) else { return false };
+    let mut slashes = (0..rest.len()).filter(|index| rest[*index] == b'/');
+    let Some(slash) = slashes.nth(segments - 1) else { return false };
     str::from_utf8(&range.key[..=prefix.len() + slash]).is_ok_and(|owner| is_within(range, owner))
 }
 
@@ -114,13 +122,15 @@ mod tests {
         assert_eq!(prefixes_at_risk(&KeyRange::between("/flink-ha/a/", "/flink-ha/b/")), [FLINK_HA]);
         assert_eq!(prefixes_at_risk(&KeyRange::between("/shop/", "\0")), ["/token/"]);
         assert!(prefixes_at_risk(&KeyRange::between("/icp/pin/a/", "\0")).contains(&"/icp/pin/"));
+        assert_eq!(prefixes_at_risk(&KeyRange::prefix("/icp/pin/a/")), ["/icp/pin/"]);
+        assert_eq!(prefixes_at_risk(&KeyRange::prefix("/icp/unit/a/")), ["/icp/unit/"]);
     }
 
     #[test]
     fn an_applications_range_one_key_and_one_owner_put_nothing_at_risk() {
         let own =
             ["/job-output/1f/", "/flink-token/1f/", "/icp/pin/a/1.0.0/", "/flink-ha/a/", "/flink-ha/a/jobs/"];
-        for prefix in own.into_iter().chain(["shop/", "/app/", "/jobs/", "//", "/job//"]) {
+        for prefix in own.into_iter().chain(["shop/", "/app/", "/jobs/", "//"]) {
             assert_eq!(overlaps_of_range(&KeyRange::prefix(prefix)), [], "{prefix}");
         }
         assert_eq!(overlaps_of_range(&KeyRange::one("/job/1f")), []);
@@ -138,7 +148,10 @@ mod tests {
 
     #[test]
     fn stored_records_differ_from_an_applications_values() {
+        let logins = Vec::from_iter(include_str!("../../records/testdata/teams-and-logins.json").lines());
         for (prefix, record) in [
+            ("/login/session/", logins[3]),
+            ("/login/user/", logins[5]),
             ("/jar/", include_str!("../../records/testdata/jar-with-requirements.json")),
             ("/job/", include_str!("../../records/testdata/job-main-pending.json")),
             ("/node/", include_str!("../../records/testdata/node-with-https.json")),

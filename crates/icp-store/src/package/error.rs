@@ -23,7 +23,8 @@ pub enum StoreError {
     },
     /// The package would leave less free space than the node's reserve.
     #[error(
-        "not enough disk space: {need} bytes needed, plus a reserve of {reserve}, but only {free} are free"
+        "not enough disk space: {need} bytes needed, plus {reserve} for icp.min-free and the node's headroom, but only \
+         {free} are free; remove unused packages, or enlarge the disk"
     )]
     Full {
         /// Bytes the package needs.

@@ -330,11 +330,15 @@ pub async fn drop_copy(
     }
     let failed = |e: StoreError| EnsureError::from(CopyError::from(e));
     let found = view.get(&UnitKey::new(&package.unit))?.filter(|found| found.op == package.op);
+    let keeps_files = found.as_ref().is_some_and(|found| found.keeps_files());
     let proven = found.is_some_and(|found| was_ready(&found));
     let (unit, op) = (package.unit.clone(), package.op.clone());
     let given_up = host.on_disk(move |store| {
         if proven {
             store.confirm(&unit.name, &unit.version, &op)?;
+        }
+        if keeps_files {
+            return store.set_aside(&unit.name, &unit.version, &op);
         }
         store.delete_orphan(&op)?;
         store.give_up(&unit.name, &unit.version, &op)
@@ -345,7 +349,7 @@ pub async fn drop_copy(
     host.on_disk(move |store| store.empty_trash(&op).and_then(|()| store.discard(&op)))
         .await
         .map_err(failed)?;
-    tracing::info!(package = %package.unit, op = package.op, files = ?given_up, "deleted the local copy of a package");
+    tracing::info!(package = %package.unit, op = package.op, files = ?given_up, "removed the local copy of a package");
     Ok(())
 }
 

@@ -3,7 +3,8 @@
 
 use meta_client::{Snapshot, TypedKey as _};
 use meta_types::{Op, Txn};
-use records::keys::{CopyKey, NodeKey};
+use records::keys::{CopyKey, JarKey, NodeKey};
+use records::packages::sweep_orphan_jar;
 use records::record::{CopyState, JobSpec, JobState, OnLostStore, PackageRef};
 use records::{Scope, nodes};
 
@@ -55,6 +56,18 @@ async fn a_restore_finds_the_files_although_their_name_was_used_again() {
         .await;
     assert_eq!(content(), "old");
     b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_uploaded_jar_is_kept_if_its_id_has_vanished() {
+    let cluster = Cluster::new().await;
+    let a = cluster.node("a").await;
+    let jar = create_package(&cluster, &a, "jar-1", "origin=jar", &[("app.jar", b"only copy")]).await;
+    let view = cluster.view(Scope::package(&jar.unit).and_all::<JarKey>()).await;
+    cluster.kv.apply_txn(sweep_orphan_jar(&view, &jar.unit).unwrap().txn()).unwrap();
+    cluster.until_absent(&jar.unit).await;
+    until_orphaned(&a, &jar).await;
+    a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

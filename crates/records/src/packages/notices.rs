@@ -101,7 +101,9 @@ impl TxnBuilder {
         let is_away = |node: &String| matches!(view.created_at(&NodeKey::new(node)), Ok(None));
         let is_needed =
             record.origin != UnitOrigin::Private || record.aborted || record.targets.iter().any(is_away);
-        self.when(is_needed, |txn| txn.put(&tombstone_key(&record.op), &notice(unit, &record.op)))
+        self.when(is_needed && !record.keeps_files(), |txn| {
+            txn.put(&tombstone_key(&record.op), &notice(unit, &record.op))
+        })
     }
 
     /// Effect: notify one node.

@@ -1,5 +1,5 @@
 //! Removes the package of an uploaded JAR that has no JAR id. Either its dispatcher died before it stored the id, or
-//! the id was deleted.
+//! the id was deleted. That may have been a mistake, so the nodes keep the files until they need the space.
 
 use meta_client::TypedKey;
 
@@ -20,7 +20,7 @@ pub const JAR_UNIT_PREFIX: &str = "jar-";
 /// Scope: [`crate::Scope::package`] and all JARs.
 pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
-    let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
+    let Some(mut found) = view.get(&key)? else { return Ok(Plan::already(())) };
     if found.state >= UnitState::Removing {
         return Ok(Plan::already(()));
     }
@@ -35,5 +35,6 @@ pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejectio
     let Some(txn) = unless_held(view, unit)? else {
         return Err(Rejection::not_yet(format!("a schedule or a deployment holds {unit}")));
     };
+    found.value.set_keeps_files(true);
     Ok(start_removal(view, txn, &key, &found, "no JAR id refers to it").if_prefix_empty(&ids).returning(()))
 }

@@ -28,7 +28,8 @@ use crate::supervisor::work_dir::attempts_of;
 
 /// The longest interval between two measurements of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// For this long, a package whose record has vanished outranks the files of ended jobs, and yields only to `icp.min-free`.
+/// For this long, a package whose record has vanished outranks the files of ended jobs. It yields only to `icp.min-free`
+/// and to a new package.
 const ORPHAN_PRECEDENCE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Runs until it is dropped.

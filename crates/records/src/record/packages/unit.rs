@@ -125,4 +125,6 @@ fields!(Unit with Creator {
     "reused": bool => pub is_reused, pub(crate) set_reused;
     /// True if the targets were the nodes that were alive, and not a user's choice. Releases up to 0.5.0 did not record it.
     "for_all_nodes": bool => pub(crate) is_for_all_nodes, pub(crate) set_for_all_nodes;
+    /// True for a removal that a missing record has caused, and no user. Nodes then keep the files for a restore.
+    "keeps_files": bool => pub keeps_files, pub(crate) set_keeps_files;
 });
