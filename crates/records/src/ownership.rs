@@ -241,7 +241,7 @@ impl Actor {
         self.check(view, &UnitKey::new(unit))?;
         if self.is_restricted && view.count(&below(PinKey::PREFIX, unit))? > 0 {
             return Err(Rejection::wrong_state(format!(
-                "package {unit} is in use: removing it by force requires the role admin; a safe removal waits for its jobs"
+                "package {unit} is in use: removing it by force requires the role admin"
             )));
         }
         Ok(())

@@ -115,6 +115,10 @@ async fn a_new_deployment_is_told_the_newest_state_of_earlier_ones() {
     older.set_modified(SystemTime::now() - Duration::from_secs(60)).unwrap();
     // This deployment kept its checkpoints elsewhere.
     fixture.write("deployments/elsewhere@0123456789abcdef/index/0123456789abcdef/1", b"x");
+    // This one failed before its first checkpoint.
+    let entry = br#"{"v":1,"unknown":"has completed no checkpoint"}"#;
+    fixture.write("deployments/failed/index/0123456789abcdef/1", entry);
+    fixture.write(&format!("deployments/failed/ha/{UNKNOWN_JOB}/result-1"), b"x");
     fs::create_dir_all(fixture.path("deployments/pruned/checkpoints")).unwrap();
     let run = json!({
         "jarId": fixture.cluster.upload().await, "mode": "application", "flinkConfiguration": { "engine": "flink" },
@@ -124,6 +128,8 @@ async fn a_new_deployment_is_told_the_newest_state_of_earlier_ones() {
         ("gone?dry-run=true", 409, checkpoint.clone()),
         ("gone?without-state=", 400, "an empty value".into()),
         ("elsewhere", 409, "--from-savepoint PATH".into()),
+        ("elsewhere", 409, "metactl deployment state elsewhere".into()),
+        ("failed", 200, "empty state".into()),
         ("go", 200, "empty state".into()),
         ("pruned", 200, "empty state".into()),
         ("gone?without-state=true", 200, "empty state".into()),

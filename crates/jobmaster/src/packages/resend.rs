@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use records::keys::{CopyKey, NodeKey};
+use records::keys::{CopyKey, NodeKey, uses_on};
 use records::packages::{PackageStatus, lacking_holders, package_status};
-use records::record::Policy;
+use records::record::{CopyState, Policy};
 use records::{Rejection, View, nodes};
 use tokio::time::{Instant, sleep};
 
@@ -37,6 +37,7 @@ pub(crate) async fn accept_again(
                 is_restored = true;
             }
             Gathered::NoSource => return restore(operation, source).await,
+            Gathered::DamagedInUse(reason) => return Err(CreateError::Undone(reason)),
             Gathered::Single(reason) if Instant::now() >= give_up_at => {
                 return Err(CreateError::Undone(reason));
             }
@@ -51,6 +52,8 @@ enum Gathered {
     NoSource,
     /// Only one node has a copy, and another has failed for this reason, which is not a full disk.
     Single(String),
+    /// Like `Single`, but waiting does not help: the other node keeps its damaged copy while a job runs on it.
+    DamagedInUse(String),
 }
 
 /// Verifies the copies, and has further nodes fetch the package if those are too few.
@@ -100,10 +103,18 @@ async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateEr
     }
     if intact.len() == 1 && copies > 1 {
         for (node, reason) in failures {
-            let is_full = view.readable(&CopyKey::new(unit, &node))?.is_some_and(|row| row.disk_full);
-            if !is_full && nodes::is_server(&view, &node)? {
-                return Ok(Gathered::Single(format!("node {node} failed: {reason}")));
+            let row = view.readable(&CopyKey::new(unit, &node))?;
+            if row.as_ref().is_some_and(|row| row.disk_full) || !nodes::is_server(&view, &node)? {
+                continue;
             }
+            let reason = format!("node {node} failed: {reason}");
+            let is_damaged = row.is_some_and(|row| row.state == CopyState::Corrupt);
+            let is_in_use = view.count(&uses_on(unit, &node))? > 0;
+            return Ok(if is_damaged && is_in_use {
+                Gathered::DamagedInUse(reason)
+            } else {
+                Gathered::Single(reason)
+            });
         }
     }
     Ok(Gathered::Enough)

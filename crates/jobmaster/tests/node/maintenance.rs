@@ -235,6 +235,12 @@ async fn a_damaged_copy_is_replaced_only_when_no_job_uses_it() {
     );
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
 
+    // A submission that needs this copy fails at once, so that its dispatcher has time to store a new package.
+    let files: [(&str, &[u8]); 2] = [("app.jar", b"not read"), ("lib/dep.jar", b"dep")];
+    let resend = tokio::time::timeout(Duration::from_secs(20), other.put(&program.unit, "copies=2", &files));
+    let (status, body) = resend.await.expect("the node waits for the job to end");
+    assert!(status != 200 && body.to_string().contains("is damaged"), "{status} {body}");
+
     cluster.cancel(&job).await;
     cluster.until_ended(&job).await;
     until_copy_state(&cluster, &program, node, CopyState::Present).await;

@@ -72,10 +72,13 @@ impl EarlierState {
         };
         let of_file =
             if run.stated.savepoint_path.is_some() { ", which may be newer than run.savepoint" } else { "" };
+        let (path, hint) = match newest {
+            Some(path) => (path.as_str(), String::new()),
+            None => ("PATH", format!(". An admin can find the path with metactl deployment state {name}")),
+        };
         Err(Rejection::wrong_state(format!(
             "an earlier deployment {name} has left state{of_file}: run metactl deployment apply once with \
-             --from-savepoint {} to continue, or with --without-state to start empty",
-            newest.as_deref().unwrap_or("PATH")
+             --from-savepoint {path} to continue, or with --without-state to start empty{hint}"
         )))
     }
 }

@@ -147,8 +147,8 @@ pub(super) fn held_error(view: &View, shown: &View, unit: &UnitId) -> Result<Rej
         ""
     };
     Ok(Rejection::wrong_state(format!(
-        "package {unit} is held by {holders}{rollbacks}: remove it once nothing holds it, or pass --force \
-         (mode=force), which also ends the jobs that use it"
+        "package {unit} is held by {holders}{rollbacks}: remove it once nothing holds it, or have an admin \
+         pass --force (mode=force), which also ends the jobs that use it"
     )))
 }
 
