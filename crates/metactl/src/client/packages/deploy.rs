@@ -49,7 +49,7 @@ pub struct Deployment {
 #[derive(Serialize)]
 #[serde(untagged)]
 pub enum Deployed {
-    Complete(PackageStatus),
+    Complete(Box<PackageStatus>),
     /// The coordinator has every file, and the caller does not wait for the other nodes.
     Uploaded {
         status: &'static str,
@@ -61,7 +61,8 @@ impl Deployed {
     /// Returns the package's status, such as READY.
     pub fn status(&self) -> &'static str {
         match self {
-            Self::Complete(PackageStatus { status, .. }) | Self::Uploaded { status, .. } => status,
+            Self::Complete(package) => package.status,
+            Self::Uploaded { status, .. } => status,
         }
     }
 }
@@ -132,7 +133,7 @@ impl Deployment {
         let end = request.finish(begun, self.waits).await;
         request.progress.end();
         match end? {
-            End::Ready(view) => Ok(Deployed::Complete(self.ready(&view, &mut request.progress)?)),
+            End::Ready(view) => Ok(Deployed::Complete(Box::new(self.ready(&view, &mut request.progress)?))),
             End::Uploaded => Ok(Deployed::Uploaded { status: "CREATING", op: op.clone() }),
             End::UploadFailed(failure) => {
                 Err(failure.with_note(&abort(client, &request.dispatchers, unit, op).await))
@@ -175,7 +176,7 @@ fn existing(status: PackageStatus) -> Deployed {
     for (node, error) in status.nodes.iter().filter_map(|copy| Some((&copy.node, copy.error.as_ref()?))) {
         eprintln!("warning: node {node} has no intact copy: {}", show::plain(error));
     }
-    Deployed::Complete(status)
+    Deployed::Complete(Box::new(status))
 }
 
 const SINGLE_COPY: &str = "the package is lost if that node fails before another has a copy";
