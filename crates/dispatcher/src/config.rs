@@ -24,7 +24,7 @@ process_kit::config! {
         "engine" => engine: String = "process".to_owned(),
         /// Default restart strategy of engine "process". With "none", main() starts at most once, so the job also fails
         /// when its node is lost. With "on-container-loss", the job moves when its node is lost, but fails when main()
-        /// fails. "fixed-delay" and "exponential-delay" also restart a main() that fails after the job was created.
+        /// fails. "fixed-delay" and "exponential-delay" also restart a main() that fails.
         #[cluster_wide(Same)]
         "restart-strategy.type" => strategy: String = "on-container-loss".to_owned(),
         /// Maximum number of restarts over the job's lifetime with "fixed-delay".

@@ -39,7 +39,7 @@ mod tests {
         for (line, flag) in [
             ("run|submit|--savepoint||a.jar", "--savepoint"),
             ("run|submit|-s| |a.jar", "--savepoint"),
-            ("run|submit|a.jar|--class=", "--class"),
+            ("run|submit|--class=|a.jar", "--class"),
             ("run|submit|-C|lib|-C||a.jar", "--classpath"),
             ("token|revoke|ci|--id|", "--id"),
         ] {

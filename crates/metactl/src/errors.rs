@@ -52,7 +52,7 @@ pub fn with_repeat_command(failure: Failure, args: &[OsString]) -> Failure {
 }
 
 /// True for a word that may be or announce a credential, which must not reach a log.
-fn may_be_secret(word: &str) -> bool {
+pub fn may_be_secret(word: &str) -> bool {
     let word = word.to_lowercase();
     let names_a_file =
         ["--password-file", "--token-file", "--key"].contains(&word.split('=').next().unwrap_or_default());

@@ -30,7 +30,6 @@ fn main() -> ExitCode {
     if let Some(code) = commands::cluster::scripts::run_if_requested(&args) {
         return ExitCode::from(code);
     }
-    let args = commands::jobs::run::separate_program_arguments(args);
     let cli = match commands::Cli::read(args.clone()) {
         Ok(cli) => cli,
         Err(error)

@@ -9,7 +9,7 @@ use flink_rest::jar::Script;
 use flink_rest::run_request::SAVEPOINT_KEYS;
 use records::applications;
 use records::applications::TASK_MANAGERS_PER_TRANSACTION;
-use records::jobs::{LaunchSettings, on_lost_store, restart_strategy};
+use records::jobs::{LaunchSettings, check_restart_keys, on_lost_store, restart_strategy};
 use records::record::{
     Capabilities, Capability, Engine, JobSpec, OnLostStore, PackageRef, Resources, RestartStrategy,
     RestoreMode, RunOptions, StatedRequest,
@@ -18,6 +18,7 @@ use records::{Scope, nodes};
 
 use super::program::Program;
 use super::script;
+use super::warnings::check_process_keys;
 use crate::config::engine;
 use crate::error::{bad_request, unavailable};
 use crate::services::jar_deploy::JAR_PATH;
@@ -66,18 +67,15 @@ impl Settings {
                 "{key} is empty; name a savepoint, or omit the key to start without state"
             )));
         }
-        let is_script = file.is_some_and(|file| Script::of_file(&file.name).is_some());
-        let needs_flink = is_script || options.mode.is_some();
-        let default = if needs_flink { Engine::Flink.as_str() } else { &app.options.restart.engine };
-        let engine =
-            engine(setting("engine").unwrap_or(default)).map_err(|rejection| invalid(&rejection.text))?;
-        if needs_flink && engine.is_process() {
-            return Err(invalid("a script or a mode needs engine flink; remove engine = process"));
-        }
+        let (is_script, engine) = (is_script(file), engine_of(app, configuration, options, file)?);
         if is_script && stated.entry_class.is_some() {
             return Err(bad_request("a script has no entry class; remove entryClass"));
         }
-        LaunchSettings::of(configuration, engine).map_err(|rejection| invalid(&rejection.text))?;
+        let launch = match engine {
+            Engine::Process => LaunchSettings::of_process(configuration),
+            Engine::Flink => LaunchSettings::of(configuration, engine),
+        };
+        launch.map_err(|rejection| invalid(&rejection.text))?;
         let application = check_application(stated, configuration, options, parallelism)?;
         if !options.files.is_empty() {
             check_dispatchers(app, Capability::FILES, "files").await?;
@@ -101,6 +99,10 @@ impl Settings {
             // Flink restarts its own jobs, and they keep running when their JobMaster fails.
             Engine::Flink => (RestartStrategy::default(), OnLostStore::default()),
         };
+        if engine.is_process() {
+            check_process_keys(configuration).map_err(|reason| invalid(&reason))?;
+            check_restart_keys(configuration, restart).map_err(|rejection| invalid(&rejection.text))?;
+        }
         if options.is_application() {
             script::set_statements(file).await?.check_application(configuration).map_err(bad_request)?;
         }
@@ -109,16 +111,54 @@ impl Settings {
         Ok(Self { engine, parallelism, application, configuration: all, is_script, restart, on_lost_store })
     }
 
+    /// Fails if the run has no JAR, and its engine needs one.
+    pub fn check_program(&self, has_jar: bool) -> Result<(), RestError> {
+        if has_jar || self.engine.is_process() {
+            return Ok(());
+        }
+        Err(bad_request(
+            "engine flink needs the job's JAR, and cannot run a class of a package; submit the JAR, or use engine process",
+        ))
+    }
+
     /// Returns the capabilities that a node needs to start the program.
     pub fn requirements(&self, program: &Program) -> Capabilities {
         match self.engine {
-            Engine::Process => program.requires.clone(),
+            Engine::Process => {
+                let mut required = program.requires.clone();
+                if !LaunchSettings::property_names(&self.configuration).is_empty() {
+                    required.insert(Capability::SYSTEM_PROPERTIES);
+                }
+                required
+            }
             Engine::Flink if self.application.is_some() => Capability::FLINK_APPLICATIONS.into(),
             Engine::Flink if self.is_script => Capability::FLINK_SCRIPTS.into(),
             // Flink launches the JAR itself.
             Engine::Flink => Capabilities::default(),
         }
     }
+}
+
+fn is_script(file: Option<&SpooledFile>) -> bool {
+    file.is_some_and(|file| Script::of_file(&file.name).is_some())
+}
+
+/// Returns the engine that a request states, or implies, or else this dispatcher's default.
+pub(super) fn engine_of(
+    app: &AppState,
+    configuration: &BTreeMap<String, String>,
+    options: &RunOptions,
+    file: Option<&SpooledFile>,
+) -> Result<Engine, RestError> {
+    let invalid = |reason: &str| bad_request(format!("flinkConfiguration: {reason}"));
+    let needs_flink = is_script(file) || options.mode.is_some();
+    let default = if needs_flink { Engine::Flink.as_str() } else { &app.options.restart.engine };
+    let name = configuration.get("engine").map_or(default, String::as_str);
+    let engine = engine(name).map_err(|rejection| invalid(&rejection.text))?;
+    if needs_flink && engine.is_process() {
+        return Err(invalid("a script or a mode needs engine flink; remove engine = process"));
+    }
+    Ok(engine)
 }
 
 /// A dispatcher of an earlier release would keep cancelling the TaskManagers that it does not expect.
@@ -184,7 +224,7 @@ pub(super) fn job_spec(
         engine: settings.engine,
         name: entry_class.clone().filter(|_| !settings.is_script).unwrap_or(program.file_name),
         program: program.package,
-        jar_file: JAR_PATH.to_owned(),
+        jar_file: if stated.has_jar() { JAR_PATH.to_owned() } else { String::new() },
         class_path,
         entry_class,
         args: stated.program_args.clone().unwrap_or_default(),

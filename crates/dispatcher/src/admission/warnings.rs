@@ -1,11 +1,12 @@
-//! Warns about keys in `flinkConfiguration` that look like misspellings of ours, or that the engine cannot apply.
+//! Finds the keys in `flinkConfiguration` that look like misspellings of ours, or that the engine cannot apply.
 //!
-//! Unknown keys are accepted, because Flink and the job define their own. The warnings depend only on the request, so
-//! every dispatcher returns the same ones for a retry.
+//! Under engine `process` they are errors. Under engine `flink` they are warnings, because Flink defines its own keys. The
+//! warnings depend only on the request and the default engine, so every dispatcher returns the same ones for a retry.
 
 use std::collections::BTreeMap;
 
 use axum::response::Response;
+use cluster_member::body::SpooledFile;
 use flink_rest::run_request::nearest;
 use jobmaster::HostConfig;
 use process_kit::Config;
@@ -13,12 +14,20 @@ use records::jobs::LaunchSettings;
 use records::record::{Engine, RunOptions, StatedRequest};
 
 use super::foreign_keys::foreign_key_warnings;
-use crate::config::{JobDefaults, engine};
+use super::settings::engine_of;
+use crate::config::JobDefaults;
 use crate::services::warning::add_warning;
+use crate::state::AppState;
 
 /// Keys of a run that are not in [`JobDefaults`], including those of Flink that engine `process` applies.
-const RUN_KEYS: [&str; 5] =
-    ["on-lost-store", "engine.process.created", "parallelism.default", "restart-strategy", "env.java.opts"];
+const RUN_KEYS: [&str; 6] = [
+    "on-lost-store",
+    "engine.process.created",
+    "parallelism.default",
+    "restart-strategy",
+    "env.java.opts",
+    "env.java.opts.all",
+];
 /// Namespaces in which every key is known, so an unknown one is always a mistake.
 const CLOSED: [&str; 2] = ["engine.", "restart-strategy."];
 /// Flink's keys in those namespaces.
@@ -30,45 +39,63 @@ const MAX_KEY_CHARS: usize = 100;
 /// Characters of a warning that quotes a whole key.
 const MAX_WARNING_CHARS: usize = 250;
 
-/// Returns the warnings for a run request, first those about JVM settings.
-pub fn warnings_of(stated: &StatedRequest, options: &RunOptions) -> Vec<String> {
+/// Returns the warnings for a run request with this attached `file`, first those about JVM settings.
+pub(crate) fn warnings_of(
+    app: &AppState,
+    stated: &StatedRequest,
+    options: &RunOptions,
+    file: Option<&SpooledFile>,
+) -> Vec<String> {
     let Some(configuration) = &stated.flink_configuration else { return Vec::new() };
-    let known: Vec<_> = JobDefaults::rows().iter().map(|row| row.key).chain(RUN_KEYS).collect();
-    let node_keys: Vec<_> = HostConfig::rows().iter().map(|row| row.key).collect();
-    let unknown = configuration.keys().filter(|key| !known.contains(&key.as_str()));
-    let misspelt = unknown.filter_map(|key| warning(key, &known, &node_keys));
-    let mistakes = launch_warnings(configuration, options).into_iter().chain(misspelt).take(MAX_WARNINGS);
-    mistakes.chain(foreign_key_warnings(configuration.keys().map(String::as_str))).collect()
-}
-
-/// Returns the warnings about JVM settings without effect. Admission reports an invalid engine or invalid settings.
-fn launch_warnings(configuration: &BTreeMap<String, String>, options: &RunOptions) -> Vec<String> {
-    let under = |engine| {
-        let warnings = LaunchSettings::of(configuration, engine).unwrap_or_default().warnings;
-        warnings.into_iter().map(|text| text.chars().take(MAX_WARNING_CHARS).collect::<String>())
-    };
-    match configuration.get("engine") {
-        // The keys of all processes apply, as they do to a single JVM.
-        _ if options.is_application() => under(Engine::Process).collect(),
-        Some(name) => engine(name).into_iter().flat_map(under).collect(),
-        // Dispatchers can differ in their default engine, and each warning names the engine that it is about.
-        None => under(Engine::Process).chain(under(Engine::Flink)).collect(),
+    // Admission reports an invalid engine.
+    match engine_of(app, configuration, options, file) {
+        Ok(Engine::Flink) => flink_warnings(configuration, options),
+        Ok(Engine::Process) | Err(_) => Vec::new(),
     }
 }
 
-fn warning(key: &str, known: &[&str], node_keys: &[&str]) -> Option<String> {
+/// Rejects a key that engine `process` would ignore, or would pass to the program although it was meant for Metastore.
+pub(super) fn check_process_keys(configuration: &BTreeMap<String, String>) -> Result<(), String> {
+    mistakes(configuration).next().map_or(Ok(()), |mistake| {
+        Err(format!(
+            "{mistake} (to set a system property of this name, use -DNAME=VALUE in env.java.opts.all)"
+        ))
+    })
+}
+
+fn flink_warnings(configuration: &BTreeMap<String, String>, options: &RunOptions) -> Vec<String> {
+    // In an application the keys of all processes apply, as they do to a single JVM.
+    let engine = if options.is_application() { Engine::Process } else { Engine::Flink };
+    let launch = LaunchSettings::of(configuration, engine).unwrap_or_default().warnings;
+    let launch = launch.into_iter().map(|text| text.chars().take(MAX_WARNING_CHARS).collect::<String>());
+    let misspelt = mistakes(configuration).map(|mistake| format!("flinkConfiguration: {mistake}"));
+    let foreign = foreign_key_warnings(configuration.keys().map(String::as_str));
+    launch.chain(misspelt).take(MAX_WARNINGS).chain(foreign).collect()
+}
+
+/// Describes each key that is misspelt, or that only a node reads.
+fn mistakes(configuration: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
+    let known: Vec<_> = JobDefaults::rows().iter().map(|row| row.key).chain(RUN_KEYS).collect();
+    let node_keys: Vec<_> = HostConfig::rows().iter().map(|row| row.key).collect();
+    configuration.keys().filter_map(move |key| {
+        if known.contains(&key.as_str()) || LaunchSettings::is_key(key) {
+            return None;
+        }
+        mistake(key, &known, &node_keys)
+    })
+}
+
+fn mistake(key: &str, known: &[&str], node_keys: &[&str]) -> Option<String> {
     let key: String = key.chars().take(MAX_KEY_CHARS).collect();
     let is_closed = CLOSED.iter().any(|namespace| key.starts_with(namespace)) && !key.starts_with(FLINK_ONLY);
     if is_closed && node_keys.contains(&key.as_str()) {
-        return Some(format!(
-            "flinkConfiguration: key \"{key}\" has no effect in a run; set it on the nodes"
-        ));
+        return Some(format!("key \"{key}\" has no effect in a run; set it on the nodes"));
     }
     let trimmed = key.trim();
     let meant = misspelling_of(&key, known)
         .or_else(|| is_closed.then(|| nearest(&key, known)))
         .or_else(|| (trimmed != key).then_some(trimmed))?;
-    Some(format!("flinkConfiguration: unknown key \"{key}\"; did you mean \"{meant}\"?"))
+    Some(format!("unknown key \"{key}\"; did you mean \"{meant}\"?"))
 }
 
 /// The known key that differs from `key` only in case, separators, and one typo for every six letters, up to two.
@@ -96,11 +123,7 @@ mod tests {
     use super::*;
 
     fn warnings(keys: &[&str]) -> Vec<String> {
-        let flink_configuration = Some(keys.iter().map(|&key| (key.into(), String::new())).collect());
-        warnings_of(
-            &StatedRequest { flink_configuration, ..StatedRequest::default() },
-            &RunOptions::default(),
-        )
+        flink_warnings(&keys.iter().map(|&key| (key.into(), String::new())).collect(), &RunOptions::default())
     }
 
     #[test]

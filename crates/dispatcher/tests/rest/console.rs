@@ -54,7 +54,7 @@ async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
     // The node has one slot, so the run keeps waiting.
     let request = json!({
         "triggerId": MARKUP, "jarId": cluster.upload().await, "parallelism": 9, "programArgsList": [MARKUP],
-        "labels": { "a": MARKUP }, "flinkConfiguration": { MARKUP: MARKUP }, "jobId": "1".repeat(32),
+        "labels": { "a": MARKUP }, "flinkConfiguration": { "engine": "flink", MARKUP: MARKUP }, "jobId": "1".repeat(32),
     });
     assert_eq!(cluster.post(D1, "/run-async", &request.to_string()).await.status, 200);
     cluster

@@ -104,6 +104,13 @@ async fn an_invalid_strategy_or_setting_is_rejected_before_anything_is_stored() 
         ("restart-strategy.type", "failure-rate", "restart-strategy.type = \"failure-rate\""),
         ("on-lost-store", "stay", "on-lost-store = \"stay\": expected kill or keep"),
         ("engine", "fink", "engine = \"fink\": expected process or flink"),
+        ("Engine", "flink", "unknown key \"Engine\"; did you mean \"engine\"?"),
+        ("env.jav.opts.all", "-Xmx1g", "did you mean \"env.java.opts.all\"?"),
+        ("engine.process.limits.memory", "1GiB", "set it on the nodes"),
+        ("env.java.opts.al", "-Xmx1g", "env.java.opts.al has no effect"),
+        ("restart-strategy.fixed-delay.attempts", "3", "set restart-strategy.type to fixed-delay"),
+        ("restart-strategy.failure-rate.delay", "1s", "failure-rate.delay has no effect"),
+        ("java.class.path", "a.jar", "java.class.path is not allowed"),
     ] {
         let body = json!({ "triggerId": "T1", "jarId": jar, "flinkConfiguration": { key: value } });
         let response = cluster.post(D1, "/run-async", &body.to_string()).await;

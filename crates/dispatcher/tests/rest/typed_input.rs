@@ -61,10 +61,8 @@ async fn flinks_run_route_accepts_the_same_encodings() {
     let (cluster, jar) = cluster_with_jar().await;
     for id in [format!("/flink-web-upload/{jar}"), format!("%2Fflink-web-upload%2F{jar}")] {
         let path = format!("/jars/{id}/run?allowNonRestoredState=true+");
-        let body = utf16(r#"{"flinkConfiguration": {"parallelism.default": "2 ", "Engine": "flink"}}"#);
+        let body = utf16(r#"{"flinkConfiguration": {"parallelism.default": "2 "}}"#);
         let run = cluster.send(D1, "POST", &path, &[], body).await;
-        // The key `Engine` is misspelt, so it causes a warning.
-        assert!(run.json["warnings"][0].is_string(), "{}", run.text);
         let job = cluster.record(&format!("/job/{}", run.json["jobid"].as_str().unwrap()));
         let spec = &serde_json::from_str::<Value>(&job).unwrap()["spec"];
         assert_eq!(spec["parallelism"], 2);
@@ -79,7 +77,7 @@ async fn flinks_run_route_accepts_the_same_encodings() {
 async fn a_retry_gets_the_same_warning_from_any_dispatcher() {
     let (cluster, jar) = cluster_with_jar().await;
     let body = json!({
-        "triggerId": "T1", "jarId": jar, "flinkConfiguration": { "on_lost_store": "keep" },
+        "triggerId": "T1", "jarId": jar, "flinkConfiguration": { "engine": "flink", "on_lost_store": "keep" },
     });
     let first = cluster.post(D1, "/run-async", &body.to_string()).await;
     let warning = "flinkConfiguration: unknown key \"on_lost_store\"; did you mean \"on-lost-store\"?";

@@ -8,9 +8,9 @@ use records::jobs::LaunchSettings;
 use records::record::{Exit, ExitClass, JobRole};
 
 use super::argument_file::{self, is_java_8};
+use super::defaults::Defaults;
 use super::flink::conf;
 use super::flink::submission::configuration;
-use super::heap::max_heap_option;
 use super::process::{LaunchError, Start};
 use super::{failure, locale};
 use crate::config::resources::host_memory;
@@ -20,8 +20,8 @@ use crate::sandbox::inherited_variables;
 pub(super) const OPTIONS_FILE: &str = "jvm-options";
 /// The variable whose words `bin/flink` passes to its JVM.
 const FLINK_JVM_ARGS: &str = "JVM_ARGS";
-/// The variables whose words a JVM takes as options, before those of its command line.
-const JVM_OPTION_VARIABLES: [&str; 2] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"];
+/// The variables whose words a JVM takes as options.
+const JVM_OPTION_VARIABLES: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
 /// Flink 2.3 compares a TaskManager's certificate with the name that reverse DNS has for its address, which may be any.
 /// Only the processes of one application have a certificate of its CA, so the name adds nothing.
 pub(super) const ANY_PEER_NAME: &str =
@@ -37,27 +37,21 @@ const LATE_OPTIMIZER: [&str; 4] = [
 
 impl Start<'_> {
     /// Returns the JVM options that engine `process` puts before the run's.
-    pub(super) fn own_jvm_options(&self) -> Result<Vec<String>, LaunchError> {
-        let limit = self.limits().memory_bytes.filter(|limit| *limit < host_memory());
-        let mut options = Vec::new();
-        if let Some(limit) = limit {
-            options.extend(max_heap_option(limit, &self.all_jvm_options()?));
-        }
-        options.extend(self.processor_count());
-        Ok(options)
-    }
-
-    /// Returns the options that the JVM takes from its environment, and then the run's.
-    fn all_jvm_options(&self) -> Result<Vec<String>, Exit> {
+    pub(super) fn own_jvm_options(&self, java: &Path) -> Result<Vec<String>, LaunchError> {
         let settings = self.launch_settings()?;
         let inherited = inherited_variables(self.options)
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let variables: BTreeMap<String, String> = inherited.chain(settings.environment).collect();
-        let values = JVM_OPTION_VARIABLES.iter().filter_map(|name| variables.get(*name));
-        Ok(values
-            .flat_map(|value| value.split_whitespace().map(Into::into))
-            .chain(settings.jvm_options)
-            .collect())
+        let mut variables: BTreeMap<String, String> = inherited.chain(settings.environment).collect();
+        let values = JVM_OPTION_VARIABLES.iter().filter_map(|name| variables.remove(*name));
+        // The value of a system property may contain anything.
+        let options = settings.jvm_options.into_iter().filter(|option| !option.starts_with("-D"));
+        let defaults = Defaults {
+            java,
+            memory_bytes: self.limits().memory_bytes.filter(|limit| *limit < host_memory()),
+            processor_count: self.processor_count(),
+            users: &Vec::from_iter(values.chain(options)),
+        };
+        Ok(defaults.options())
     }
 
     /// Adds the run's JVM options and variables to the environment of `bin/flink`.
@@ -121,7 +115,7 @@ impl Start<'_> {
 
     /// Fails only for a run that a dispatcher of an earlier release admitted without validating it.
     pub(super) fn launch_settings(&self) -> Result<LaunchSettings, Exit> {
-        LaunchSettings::of(&self.job.spec.configuration, self.job.spec.engine)
+        LaunchSettings::of_job(self.job)
             .map_err(|rejection| failure(ExitClass::BadConfiguration, rejection.text))
     }
 

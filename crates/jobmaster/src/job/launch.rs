@@ -5,10 +5,11 @@ use std::time::Duration;
 use cluster_member::now_ms;
 use job_guard::extras::{Extras, Secrets};
 use job_guard::spec::{AttemptDir, Spec};
-use records::jobs::LaunchSettings;
+use records::jobs::{LaunchSettings, warn};
 use records::nodes::live_servers;
 use records::record::{Exit, ExitClass, Job, JobRole};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::blocking::blocking;
 use crate::config::limits::MAX_FALSE_STARTS;
@@ -18,7 +19,7 @@ use crate::engine::flink::application::standby::Role;
 use crate::engine::process::{LaunchError, Passing, Start};
 use crate::job::owner::Owner;
 use crate::job::running::right_to_run;
-use crate::job::stop_reason::StopReason;
+use crate::job::stop_reason::{StopReason, until_stop_reason};
 use crate::packages::repair::mark_corrupt;
 use crate::supervisor::attempt::{Attempt, drop_old_attempts, drop_stale_attempt};
 use crate::supervisor::handover::Handover;
@@ -41,10 +42,7 @@ pub(super) async fn launch_as(
     role: Role,
 ) -> Result<(Attempt, Spec), StopReason> {
     until_mounted(owner).await?;
-    let (spec, extras) = match spec(owner, job, number, role).await {
-        Ok(prepared) => prepared,
-        Err(launch_error) => return Err(blocked(owner, job, launch_error).await),
-    };
+    let (spec, extras) = prepare(owner, job, number, role).await?;
     let (host, at, guard_spec) = (owner.host.clone(), attempt_dir(owner, number), spec.clone());
     let right = right_to_run(job);
     let handover = handover(owner, job, number);
@@ -71,6 +69,35 @@ pub(super) async fn launch_as(
     }
     tracing::info!(attempt = number, program = spec.program, "started an attempt");
     Ok((attempt, spec))
+}
+
+/// Prepares the attempt on disk. Copying the job's files can take minutes, so that ends as soon as the job must stop.
+async fn prepare(owner: &Owner, job: &Job, number: u32, role: Role) -> Result<(Spec, Extras), StopReason> {
+    let must_stop = async {
+        if role == Role::Active {
+            return Box::pin(until_stop_reason(owner, job, false)).await;
+        }
+        // A standby does not own the job that it prepares.
+        owner.stop.cancelled().await;
+        StopReason::Released(format!("node {} is stopping", owner.host.options.name))
+    };
+    let stop = CancellationToken::new();
+    let mut preparing = Box::pin(spec(owner, job, number, role, stop.clone()));
+    let prepared = tokio::select! {
+        biased;
+        halt = must_stop, if !job.file_packages().is_empty() => {
+            stop.cancel();
+            drop(preparing.await);
+            let dir = attempt_dir(owner, number);
+            blocking(move || dir.remove_launch_files()).await;
+            return Err(halt);
+        }
+        prepared = &mut preparing => prepared,
+    };
+    match prepared {
+        Ok(prepared) => Ok(prepared),
+        Err(launch_error) => Err(blocked(owner, job, launch_error).await),
+    }
 }
 
 /// Releases the job unless a missing mount appears soon. It is never failed, because the fault is the node's.
@@ -118,7 +145,13 @@ fn others_have_java(owner: &Owner) -> bool {
     servers.iter().any(|(node, record)| node.node != owner.host.options.name && record.java.is_some())
 }
 
-async fn spec(owner: &Owner, job: &Job, attempt: u32, role: Role) -> Result<(Spec, Extras), LaunchError> {
+async fn spec(
+    owner: &Owner,
+    job: &Job,
+    attempt: u32,
+    role: Role,
+    stop: CancellationToken,
+) -> Result<(Spec, Extras), LaunchError> {
     let flink = if job.role() == JobRole::SessionJob { owner.host.flink.clone() } else { None };
     let applications = owner.host.applications.clone();
     let direct = match &applications {
@@ -133,19 +166,30 @@ async fn spec(owner: &Owner, job: &Job, attempt: u32, role: Role) -> Result<(Spe
     let uses_file = has_private_arguments
         && Box::pin(owner.host.argument_files.is_present(&owner.host.options, work_dir)).await;
     let passing = if uses_file { Passing::File } else { Passing::CommandLine };
-    make_ready(owner, job, attempt, move |start| {
-        if start.job.role().is_flink_process() {
-            return start.application_process(applications.as_deref(), direct, role);
-        }
-        let extras = start.extras(start.job)?;
-        Ok((flink.map_or_else(|| start.spec(passing), |flink| start.submission(&flink))?, extras))
-    })
-    .await
+    let prepared = make_ready(owner, job, attempt, move |start| {
+        start.clear_for_files()?;
+        let prepared = if start.job.role().is_flink_process() {
+            (start.application_process(applications.as_deref(), direct, role)?, None)
+        } else {
+            let extras = start.extras(start.job)?;
+            let (spec, warning) = match flink {
+                Some(flink) => (start.submission(&flink)?, None),
+                None => start.spec(passing)?,
+            };
+            ((spec, extras), warning)
+        };
+        start.copy_files(&stop)?;
+        Ok(prepared)
+    });
+    let (prepared, warning) = prepared.await?;
+    if let Some(text) = warning.filter(|text| job.warning() != Some(text)) {
+        Box::pin(owner.note(|view| warn(view, &owner.id, owner.epoch, &text, now_ms()))).await;
+    }
+    Ok(prepared)
 }
 
 fn has_jvm_options(job: &Job) -> bool {
-    LaunchSettings::of(&job.spec.configuration, job.spec.engine)
-        .is_ok_and(|settings| !settings.jvm_options.is_empty())
+    LaunchSettings::of_job(job).is_ok_and(|settings| !settings.jvm_options.is_empty())
 }
 
 /// Runs `make`, which prepares an attempt on disk, on the blocking thread pool.

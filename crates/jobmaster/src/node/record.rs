@@ -83,6 +83,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::INDEXES,
         Capability::JAR_LAUNCH,
         Capability::JVM_OPTIONS,
+        Capability::PACKAGE_CLASSES,
         Capability::PACKAGE_NOTICES,
         Capability::PRUNING,
         Capability::SAMPLES,
@@ -92,6 +93,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::SPREAD_COPIES,
         Capability::STANDBY,
         Capability::START_STATE,
+        Capability::SYSTEM_PROPERTIES,
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
     let dispatching = [

@@ -11,7 +11,6 @@ use clap::CommandFactory as _;
 use clap::error::{ContextKind, ErrorKind};
 
 use super::Cli;
-use super::jobs::run::separate_program_arguments;
 
 /// Values for the placeholders whose arguments have a syntax of their own, or must exist as files.
 const PLACEHOLDERS: [(&str, &str); 11] = [
@@ -89,7 +88,7 @@ fn check(source: Source, call: &str) -> Result<(), String> {
         let value = PLACEHOLDERS.iter().find(|(placeholder, _)| placeholder == word);
         OsString::from(value.map_or(word.as_str(), |(_, value)| value))
     });
-    let Err(error) = Cli::read(separate_program_arguments(filled.collect())) else { return Ok(()) };
+    let Err(error) = Cli::read(filled.collect()) else { return Ok(()) };
     let is_incomplete = match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return Ok(()),
         ErrorKind::MissingRequiredArgument

@@ -63,10 +63,13 @@ impl Cli {
                 let laid_out = help::lay_out(Self::command(), help::width());
                 return Err(laid_out.try_get_matches_from(args).err().unwrap_or(error));
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(run::explain_java_option(error, &args)),
         };
         crate::empty_flags::reject(&command, &matches)?;
         let mut cli = Self::from_arg_matches(&matches)?;
+        if let Command::Run(run::Run::Submit(submit)) = &mut cli.command {
+            submit.separate_program(&args)?;
+        }
         cli.flags.note_sources(&matches);
         cli.effect = Effect::of(&matches);
         if super::jobs::outage::accepts_stale(&matches) {

@@ -317,3 +317,13 @@ fn logs_are_followed_from_attempt_to_attempt(cluster: &ProcessCluster) {
     // The first attempt's log is on the killed node, and the error says that the node is down.
     cluster.expect("run logs followed --attempt 1", exit::UNAVAILABLE, "is not alive");
 }
+
+#[test]
+fn a_run_that_fails_before_it_is_created_gets_its_retries_and_then_fails() {
+    let cluster = ProcessCluster::start();
+    let submission = Submission::new("t", FakeJob::FailsBeforeCreation)
+        .flags(&["--wait", "-Drestart-strategy.type=fixed-delay"])
+        .flags(&["-Drestart-strategy.fixed-delay.attempts=2", "-Drestart-strategy.fixed-delay.delay=10ms"]);
+    cluster.expect_submit(&submission, exit::JOB_FAILED, "attempt: 3");
+    cluster.expect("run status t", exit::OK, "boom");
+}

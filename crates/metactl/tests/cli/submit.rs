@@ -94,8 +94,8 @@ async fn flags_before_the_jar_configure_the_run_and_flags_after_it_go_to_the_job
     let (cluster, nodes) = start_with_package().await;
     // The last value of a key wins. `--env NAME` without a value copies the variable, which Cargo sets here.
     let flags = "-D a=1 -Da=2=3 -D env.java.opts.all=-Xmx1g --env TZ=UTC --env CARGO_PKG_NAME -p 7";
-    let result = cluster.ctl(&format!("run submit --trigger-id T1 {flags} {JAR} -n --env prod -Dx=y")).await;
-    // A note says that `--env` would have to come before the JAR to apply to the run.
+    let result = cluster.ctl(&format!("run submit --trigger-id T1 {flags} {JAR} --env prod -n -Dx=y")).await;
+    // A warning says that `--env` would have to come before the JAR to apply to the run.
     assert!(result.code == 0 && result.stderr.contains("before the JAR"), "{result:?}");
     let spec = spec_of(&cluster, "T1").await;
     let expected = json!({
@@ -103,8 +103,7 @@ async fn flags_before_the_jar_configure_the_run_and_flags_after_it_go_to_the_job
         "containerized.master.env.TZ": "UTC", "containerized.master.env.CARGO_PKG_NAME": "metactl",
     });
     assert_eq!(spec["configuration"], expected);
-    // `-n` directly after the JAR is still a flag of the run. The program's arguments start at `--env`.
-    assert_eq!(spec["args"], json!(["--env", "prod", "-Dx=y"]));
+    assert_eq!(spec["args"], json!(["--env", "prod", "-n", "-Dx=y"]));
 
     cluster
         .exits(
@@ -114,6 +113,9 @@ async fn flags_before_the_jar_configure_the_run_and_flags_after_it_go_to_the_job
         )
         .await;
     assert_eq!(spec_of(&cluster, "T2").await["args"], json!(["--follow", "--label", "x"]));
+
+    cluster.exits(&format!("run submit --trigger-id T3 {JAR} -n x"), exit::USAGE, "-n after the JAR").await;
+    cluster.exits("run status T3", exit::NOT_FOUND, "there is no run T3").await;
 
     cluster.exits(&format!("run submit -D a {JAR}"), exit::USAGE, "expected KEY=VALUE").await;
     cluster.exits(&format!("run submit --env NO_SUCH_VARIABLE {JAR}"), exit::USAGE, "not set").await;

@@ -63,14 +63,14 @@ pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub use orphan::Orphan;
 pub use owner::{
     Release, adopt, cancelling, created, ended, ended_using, release_job, say_waiting_at, start_attempt,
-    submit,
+    submit, warn,
 };
 pub(crate) use owner::{owned, update};
 pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
 pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
 #[doc(hidden)]
 pub use restart_settings::duration_ms as flink_duration_ms;
-pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
+pub use restart_settings::{STRATEGY_TYPE, check_restart_keys, restart_strategy};
 pub use slots::{NodeLoad, NodeSlots, count_load, count_slots, free_slots};
 pub use snapshots::{TakeSavepoint, request_savepoint};
 pub use start::start_with_uses;

@@ -41,8 +41,9 @@ pub enum AfterFailure {
     Over(JobState),
 }
 
-/// Records that main() failed and left no process. The job ends if it was not yet created or a cancel request is
-/// pending. Otherwise its restart strategy decides, as it does for a JobManager that was killed during its start.
+/// Records that main() failed and left no process. The job ends if a cancel request is pending, or if it fails before it
+/// is created in a way that no retry helps. Otherwise its restart strategy decides. A restart does not create the job, so
+/// its run completes only when a later attempt does, or when the last one fails.
 /// Scope: the job ([`crate::Scope::and_job`]).
 pub fn main_failed(
     view: &View,
@@ -69,7 +70,7 @@ pub fn main_failed_using(
     let cancel = JobCancelKey::new(job);
     let is_not_cancelled = view.get(&cancel)?.is_none();
     let is_created = |job: &Job| job.is_created() || request.ending.created;
-    let may_restart = |job: &Job| is_created(job) || may_restart_unstarted(job, &request.ending.exit);
+    let may_restart = |job: &Job| is_created(job) || may_restart_uncreated(job, &request.ending.exit);
     let restart = match view.get(&JobKey::new(job))? {
         Some(found) if is_not_cancelled && may_restart(&found) => {
             found.spec.restart.after_failure(found.failures, request.ran_ms, request.dice)
@@ -98,6 +99,16 @@ pub fn main_failed_using(
     record.last_failure = Some(request.ending.exit.clone());
     let txn = owned.release_txn(job, record, request.ending.now_ms).if_absent(&cancel);
     Ok(txn.returning(AfterFailure::Restarts { pause_ms: restart.pause_ms }))
+}
+
+/// True if a job that is not created may restart after this failure. A main() that exits with 0 without its signal has
+/// not failed, and a restart would repeat its work.
+fn may_restart_uncreated(job: &Job, exit: &Exit) -> bool {
+    if job.role() == JobRole::Process {
+        exit.known_class() != Some(ExitClass::NoJob)
+    } else {
+        may_restart_unstarted(job, exit)
+    }
 }
 
 /// True if the next attempt is to prefer another node. A TaskManager that had registered, or was killed, returns to its

@@ -43,6 +43,28 @@ pub fn restart_strategy(
     }
 }
 
+/// Rejects a parameter of another strategy than the run's, which would have no effect.
+pub fn check_restart_keys(
+    configuration: &BTreeMap<String, String>,
+    strategy: RestartStrategy,
+) -> Result<(), Rejection> {
+    for key in configuration.keys() {
+        let parameter = key.strip_prefix("restart-strategy.").and_then(|rest| rest.split_once('.'));
+        let Some((named, _)) = parameter.filter(|(named, _)| *named != strategy.as_str()) else { continue };
+        let remedy = match named {
+            "fixed-delay" | "exponential-delay" => {
+                format!("set {STRATEGY_TYPE} to {named}, or remove the key")
+            }
+            _ => "engine process restarts with fixed-delay or exponential-delay".to_owned(),
+        };
+        return Err(Rejection::bad_request(format!(
+            "{key} has no effect with the restart strategy {}: {remedy}",
+            strategy.as_str()
+        )));
+    }
+    Ok(())
+}
+
 struct Settings<'a> {
     configuration: &'a BTreeMap<String, String>,
     defaults: &'a BTreeMap<String, String>,

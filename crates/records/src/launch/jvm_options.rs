@@ -99,7 +99,7 @@ fn words_of(text: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-fn check(option: &str) -> Result<(), String> {
+pub(super) fn check(option: &str) -> Result<(), String> {
     let name = option.split_once('=').map_or(option, |(name, _)| name);
     if CHOOSE_PROGRAM.contains(&name) {
         return Err(format!(

@@ -1,13 +1,14 @@
-//! Reads and validates the JVM options and environment variables in a run's configuration.
+//! Reads and validates the JVM options, system properties and environment variables in a run's configuration.
 
 mod jvm_options;
+mod properties;
 
 use std::collections::BTreeMap;
 
-use crate::record::{Engine, LaunchKey, secret_reference};
+use crate::record::{Capability, Engine, Job, LaunchKey, secret_reference};
 use crate::refusal::Rejection;
 
-/// The most bytes of JVM options in one run, over all keys.
+/// The most bytes of JVM options and system properties in one run, over all keys.
 const MAX_OPTION_BYTES: usize = 32 << 10;
 /// The most bytes of variable names and values in one run. Linux passes at most 128 KiB in one variable.
 const MAX_ENVIRONMENT_BYTES: usize = 64 << 10;
@@ -42,7 +43,39 @@ pub struct LaunchSettings {
 }
 
 impl LaunchSettings {
-    /// Reads the settings of a run. An error names the key and never quotes its value.
+    /// Reads the settings of a job. It has system properties only if admission has validated them and recorded that. A
+    /// key of a run that release 0.6.0 stored had no effect, and must not gain one at an arbitrary restart.
+    pub fn of_job(job: &Job) -> Result<Self, Rejection> {
+        if job.spec.engine.is_process() && job.requirements().contains(Capability::SYSTEM_PROPERTIES) {
+            Self::of_process(&job.spec.configuration)
+        } else {
+            Self::of(&job.spec.configuration, job.spec.engine)
+        }
+    }
+
+    /// Reads the settings of a run under engine `process`, and rejects a key that would have no effect. The system
+    /// properties are the last JVM options, so a key wins over a `-D` in `env.java.opts.all`.
+    pub fn of_process(configuration: &BTreeMap<String, String>) -> Result<Self, Rejection> {
+        let mut settings = Self::of(configuration, Engine::Process)?;
+        if let Some(warning) = settings.warnings.first() {
+            return Err(Rejection::bad_request(warning.clone()));
+        }
+        for (name, value) in properties::of(configuration) {
+            let option = properties::option(name, value);
+            settings
+                .jvm_options
+                .push(option.map_err(|reason| Rejection::bad_request(format!("{name}: {reason}")))?);
+        }
+        check_size("JVM options and system properties", settings.option_bytes(), MAX_OPTION_BYTES)?;
+        Ok(settings)
+    }
+
+    /// Returns the keys that are system properties under engine `process`.
+    pub fn property_names(configuration: &BTreeMap<String, String>) -> Vec<&str> {
+        properties::of(configuration).map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Reads the settings of a run, without system properties. An error names the key and never quotes its value.
     pub fn of(configuration: &BTreeMap<String, String>, engine: Engine) -> Result<Self, Rejection> {
         let mut settings = Self::default();
         let mut ranked = BTreeMap::new();
@@ -66,8 +99,7 @@ impl LaunchSettings {
             }
         }
         settings.jvm_options = ranked.into_values().flatten().collect();
-        let option_bytes = settings.jvm_options.iter().map(|option| option.len() + 1).sum();
-        check_size("JVM options", option_bytes, MAX_OPTION_BYTES)?;
+        check_size("JVM options", settings.option_bytes(), MAX_OPTION_BYTES)?;
         let variable_bytes = settings.environment.iter().map(|(name, value)| name.len() + value.len()).sum();
         check_size("environment variables", variable_bytes, MAX_ENVIRONMENT_BYTES)?;
         Ok(settings)
@@ -98,6 +130,10 @@ impl LaunchSettings {
     /// Validates the name of an environment variable.
     pub(crate) fn check_variable(name: &str, engine: Engine) -> Result<(), String> {
         check_name(name, engine)
+    }
+
+    fn option_bytes(&self) -> usize {
+        self.jvm_options.iter().map(|option| option.len() + 1).sum()
     }
 
     fn set(&mut self, name: &str, value: &str, engine: Engine) -> Result<(), String> {

@@ -155,3 +155,22 @@ fn a_dispatchers_scheme_is_stored_beside_its_address() {
     assert_eq!(node.rest_url().unwrap().as_str(), "https://h:2");
     assert_eq!(node.rest_address.as_deref(), Some("h:2"));
 }
+
+#[test]
+fn system_properties_need_a_capable_node_but_the_keys_of_an_earlier_run_stay_without_effect() {
+    let options = |world: &World| jobs::LaunchSettings::of_job(&record(world)).unwrap().jvm_options;
+    let (world, _, mut request) = before_the_upgrade();
+    request.spec.configuration.insert("db.url".into(), "x".into());
+    request.requires = Capability::SYSTEM_PROPERTIES.into();
+    world.admit(&request);
+    assert_waits(&world, "capabilities system-properties: upgrade a node");
+    assert_eq!(options(&world), ["-Ddb.url=x"]);
+
+    // Admission would now reject the last two keys.
+    let (world, old, mut request) = before_the_upgrade();
+    let keys = ["db.url", "java.class.path", "env.java.home"];
+    request.spec.configuration.extend(keys.map(|key| (key.into(), "x".into())));
+    world.admit(&request);
+    assert_eq!(drive(&world), Driven::Placed(old.me));
+    assert_eq!(options(&world), [""; 0]);
+}

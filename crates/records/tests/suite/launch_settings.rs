@@ -79,3 +79,36 @@ fn every_key_applies_or_gets_a_warning() {
     assert_eq!(flink.warnings.len(), 3);
     assert!(flink.warnings[2].starts_with("env.java.opts.taskmanager has no effect under engine flink"));
 }
+
+#[test]
+fn other_keys_are_system_properties_or_are_rejected_by_name() {
+    let read = |pairs: &[(&str, &str)]| {
+        let configuration =
+            pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        LaunchSettings::of_process(&configuration).map_err(|rejection| rejection.text)
+    };
+    let settings = read(&[
+        ("a", " \"b\" c=d\n"),
+        ("empty", ""),
+        ("env.java.opts.all", "-Da=loses"),
+        ("containerized.master.env.A", "1"),
+        ("engine", "process"),
+        ("engine.process.created", "signal"),
+        ("on-lost-store", "keep"),
+        ("parallelism.default", "2"),
+        ("restart-strategy", "none"),
+        ("restart-strategy.type", "none"),
+    ]);
+    assert_eq!(settings.unwrap().jvm_options, ["-Da=loses", "-Da= \"b\" c=d\n", "-Dempty="]);
+    for (key, value, expected) in [
+        ("a=b", "hunter2", "a=b: the name of a system property"),
+        ("a", "hunter2\0", "a: the value contains a NUL"),
+        ("a", &"hunter2".repeat(5000), "the limit is 32768"),
+        ("java.class.path", "hunter2", "java.class.path is not allowed"),
+        ("env.java.home", "hunter2", "env.java.home has no effect"),
+        ("containerized.env.A", "hunter2", "containerized.env.A: unknown key"),
+    ] {
+        let error = read(&[(key, value)]).err().unwrap_or_else(|| panic!("accepted {key}"));
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{key}: {error}");
+    }
+}

@@ -100,11 +100,38 @@ fn a_failed_main_restarts_after_its_delay_until_no_attempt_is_left() {
 }
 
 #[test]
-fn a_failure_before_the_job_was_created_is_not_restarted() {
+fn a_failure_before_the_job_was_created_is_restarted_and_a_later_attempt_completes_the_run() {
+    for succeeds in [true, false] {
+        let cluster = with_strategy(RESTART_ONCE);
+        let run_epoch = runs::run(&cluster.world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
+        let advance = || cluster.world.must(|view| runs::advance(view, &advance_request(run_epoch)));
+        let (_, epoch) = cluster.run();
+        assert_eq!(cluster.fail(epoch, &failure(Created::No)), AfterFailure::Restarts { pause_ms: 1000 });
+        assert_eq!(cluster.state(), JobState::Initializing);
+        assert!(matches!(advance(), Advanced::InProgress(_)));
+        assert_eq!(cluster.drive_after_ms(999), Driven::Pausing);
+        let (_, epoch) = cluster.run();
+        if succeeds {
+            cluster.created(epoch);
+            assert_eq!(advance(), Advanced::Completed(RunResult::Jobid(job(1))));
+        } else {
+            assert_eq!(cluster.fail(epoch, &failure(Created::No)), AfterFailure::Over(JobState::Failed));
+            assert!(matches!(advance(), Advanced::Completed(RunResult::FailureCause(_))));
+        }
+    }
+}
+
+#[test]
+fn a_main_that_succeeds_without_its_signal_is_not_restarted() {
     let cluster = with_strategy(RESTART_ONCE);
     let (_, epoch) = cluster.run();
-    assert_eq!(cluster.fail(epoch, &failure(Created::No)), AfterFailure::Over(JobState::Failed));
-    // A failure report that also says that the job was created leads to a restart.
+    let mut no_job = failure(Created::No);
+    no_job.ending.exit = Exit { code: Some(0), class: Some("NO_JOB".into()), ..Exit::default() };
+    assert_eq!(cluster.fail(epoch, &no_job), AfterFailure::Over(JobState::Failed));
+}
+
+#[test]
+fn a_failure_can_report_that_the_job_was_created() {
     let cluster = with_strategy(RESTART_ONCE);
     let (_, epoch) = cluster.run();
     assert!(matches!(cluster.fail(epoch, &failure(Created::Yes)), AfterFailure::Restarts { .. }));

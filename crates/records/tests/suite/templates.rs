@@ -5,7 +5,7 @@
 
 use records::deployments::{Change, Difference, run_fields};
 use records::keys::PinKey;
-use records::record::{ENV_PREFIX, Overlap, PackageRef, RestoreMode, RunOptions, RunTemplate};
+use records::record::{Capability, ENV_PREFIX, Overlap, PackageRef, RestoreMode, RunOptions, RunTemplate};
 
 use crate::world::World;
 use crate::{deployments, due_times};
@@ -114,6 +114,21 @@ fn a_schedule_stores_a_new_template_only_if_apply_reports_a_difference() {
 }
 
 #[test]
+fn a_restart_of_a_run_without_a_jar_keeps_nothing_of_the_earlier_version() {
+    let mut model = deployments::model::Model::new();
+    let holder = model.world.server("holder");
+    let first = model.world.package("lib:1.0.0", &holder, "l1");
+    let mut run = with_lib(model.template("v1"), "lib", &first);
+    run.spec.program = first;
+    run.spec.jar_file.clear();
+    model.request(Change::Apply(model.policy.clone(), Box::new(run))).unwrap();
+    let second = model.world.package("lib:2.0.0", &holder, "l2");
+    model.request(Change::Restart).unwrap();
+    let spec = model.record().generations.last().unwrap().run.spec.clone();
+    assert_eq!((spec.program, spec.class_path), (second.clone(), vec![second]));
+}
+
+#[test]
 fn a_restart_resolves_packages_again_and_a_rollback_does_not() {
     let mut model = deployments::model::Model::new();
     let holder = model.world.server("holder");
@@ -138,4 +153,15 @@ fn a_restart_resolves_packages_again_and_a_rollback_does_not() {
     // A restart keeps a version that the request names explicitly.
     apply(&mut model, "lib:1.0.0", &first);
     assert!(model.request(Change::Restart).unwrap().differences.is_empty());
+}
+
+#[test]
+fn a_run_whose_keys_become_system_properties_is_another_run() {
+    let mut stored = due_times::model::Model::new(Overlap::Skip).run;
+    stored.spec.configuration.insert("db.url".into(), "x".into());
+    let mut applied = stored.clone();
+    applied.requires.insert(Capability::SYSTEM_PROPERTIES);
+    let mut fields = run_fields(&applied);
+    assert_eq!(fields.remove("run.system-properties").as_deref(), Some("db.url"));
+    assert_eq!(fields, run_fields(&stored));
 }

@@ -1,6 +1,6 @@
 //! Simulates one *attempt* of a job on the node that owns it: fetch the packages, record their use, run main(), and
 //! report its exit. The node retries a step after a lost response, and stops when its *epoch* (fencing token) ends.
-//! A job is *created* once its main() has started successfully. A failure before that is not retried.
+//! A job is *created* once its main() has started successfully.
 //!
 //! The node *releases* a job by giving up its ownership. `session.execute(counter, scope, planner)` reads the keys in
 //! `scope` and commits the planner's transaction. The planners get 0 as the wall-clock time.

@@ -72,7 +72,8 @@ pub(crate) async fn apply(
     if policy.autoscale.is_some() {
         check_dispatchers(&app, Capability::AUTOSCALING, "autoscale").await?;
     }
-    let (known, mut warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0, &run.1));
+    let (known, mut warnings) =
+        (deployments::read(&app, &name).await?, warnings_of(&app, &run.0, &run.1, jar.as_ref()));
     let script = set_statements(jar.as_ref()).await?;
     warnings.extend(script.warnings(run.1.is_application()));
     if policy.upgrade_mode != UpgradeMode::Stateless {

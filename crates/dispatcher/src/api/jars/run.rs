@@ -50,7 +50,8 @@ pub async fn run(
     let jar_id = jar_id_in_path(path, &raw_path(&request), request.method())?;
     let permit = app.submission_permit(Caller::of(&request)).await?;
     let request = read(jar_id.clone(), request).await?;
-    let warnings = warnings_of(&request.submission.stated, &request.options);
+    let warnings =
+        warnings_of(&app, &request.submission.stated, &request.options, request.submission.jar.as_ref());
     let accepted =
         admit_detached(&app, request, permit).await.map_err(|error| to_flink_error(error, &jar_id))?;
     let response = respond_when_created(&app, &accepted, &warnings).await.into_response();

@@ -45,7 +45,8 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
     let permit = app.submission_permit(Caller::of(&request)).await?;
     let request =
         AdmissionRequest::of_run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
-    let mut warnings = warnings_of(&request.submission.stated, &request.options);
+    let mut warnings =
+        warnings_of(&app, &request.submission.stated, &request.options, request.submission.jar.as_ref());
     let script = set_statements(request.submission.jar.as_ref()).await?;
     warnings.extend(script.warnings(request.options.is_application()));
     let accepted = admit_detached(&app, request, permit).await?;

@@ -69,7 +69,7 @@ pub(crate) async fn apply(
     let JarParameters { digests } = JarParameters::among(&query)?;
     let (policy, run, jar) =
         read_body(&app, request, "schedule", digests.as_deref()).await.map_err(RestError::in_own_words)?;
-    let (known, mut warnings) = (read(&app, &name).await?, warnings_of(&run.0, &run.1));
+    let (known, mut warnings) = (read(&app, &name).await?, warnings_of(&app, &run.0, &run.1, jar.as_ref()));
     warnings.extend(set_statements(jar.as_ref()).await?.warnings(run.1.is_application()));
     if known.is_none() {
         app.queue.quota.check(&*app.kv).await?;

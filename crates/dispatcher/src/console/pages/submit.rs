@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use meta_client::Stored;
 use records::keys::{JarKey, UnitKey};
 use records::ownership::Owned as _;
-use records::record::{Jar, Job, Mode, RunOptions, StatedRequest, Unit, UnitOrigin, UnitState};
+use records::record::{Jar, Job, Mode, RunOptions, StatedRequest, UnitOrigin, UnitState};
 use records::{Rejection, View};
 use serde_json::json;
 
@@ -73,7 +73,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             (field("Packages", "For the class path: NAME:VERSION, or NAME for the latest version. Separated by commas.", html! {
                 input name="packages" list="package-names" value=(stated.packages.as_deref().unwrap_or_default().join(", "));
             }))
-            datalist #package-names { @for (key, package) in packages(&view)? { option value=(key.unit) data-team=[package.team()] {} } }
+            (package_names(&view)?)
             (field("Labels", "One KEY=VALUE on each line. You can filter runs by them.", pairs("labels", &draft.options.labels)))
             (field("Trigger id", "Sending this form again with the same id starts no second job.", html! {
                 input name="triggerId" value=(format!("run-{:016x}", rand::random::<u64>())) required maxlength="64" spellcheck="false";
@@ -124,8 +124,10 @@ fn jar_fields(
     let mut jars = Vec::from_iter(jars);
     jars.sort_by_key(|(key, jar)| Reverse((Some(key) == chosen, jar.uploaded_at_ms)));
     let hint = match (&draft.source, chosen) {
-        (Some(_), None) => "The JAR of the earlier run is no longer stored. Choose its file again.",
-        _ => "",
+        (Some(job), None) if job.spec.has_jar() => {
+            "The JAR of the earlier run is no longer stored. Choose its file again."
+        }
+        _ => "To run a class of a package, choose no file, and fill in Packages and Entry class.",
     };
     html! {
         @if !jars.is_empty() {
@@ -142,21 +144,23 @@ fn jar_fields(
             }))
         }
         fieldset #new-jar disabled[chosen.is_some()] {
-            (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar,.sql,.py" required; }))
+            (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar,.sql,.py" required[draft.source.as_ref().is_some_and(|job| job.spec.has_jar())]; }))
             label.check { input name="keep" type="checkbox" checked; "Keep the JAR, so that it can be run again" }
         }
     }
 }
 
-/// Returns the packages to suggest, newest first.
-fn packages(view: &View) -> Result<Vec<(UnitKey, Stored<Unit>)>, Rejection> {
+/// Renders the list of packages that a form suggests, newest first.
+pub(super) fn package_names(view: &View) -> Result<Markup, Rejection> {
     let mut units = view.all::<UnitKey>()?;
     units.retain(|(_, unit)| {
         unit.state == UnitState::Ready && matches!(unit.origin, UnitOrigin::Icp | UnitOrigin::Register)
     });
     units.sort_by_key(|(_, unit)| Reverse(unit.created_at_ms));
     units.truncate(MAX_CHOICES);
-    Ok(units)
+    Ok(html! {
+        datalist #package-names { @for (key, package) in units { option value=(key.unit) data-team=[package.team()] {} } }
+    })
 }
 
 fn pairs(name: &str, pairs: &BTreeMap<String, String>) -> Markup {
@@ -198,7 +202,7 @@ fn options(stated: &StatedRequest) -> Markup {
     html! {
         details open[is_used || !configuration.is_empty()] {
             summary { "More options" }
-            (field("Entry class", "Only if it is not the class that the JAR's manifest names.", html! {
+            (field("Entry class", "For a class of a package, or another one than the JAR's manifest names.", html! {
                 input name="entryClass" value=[&stated.entry_class] spellcheck="false";
             }))
             (field("Parallelism", "The number of slots that the job takes.", html! {
@@ -207,7 +211,7 @@ fn options(stated: &StatedRequest) -> Markup {
             (field("Savepoint", "The path of the state that a Flink job starts from.", html! {
                 input name="savepointPath" value=[&stated.savepoint_path] spellcheck="false";
             }))
-            (field("Configuration", "One KEY=VALUE on each line, such as restart-strategy.type=fixed-delay.", pairs("configuration", &configuration)))
+            (field("Configuration", "One KEY=VALUE on each line, such as restart-strategy.type=fixed-delay. Under the engine process, your own keys become system properties.", pairs("configuration", &configuration)))
         }
     }
 }

@@ -52,3 +52,17 @@ async fn a_run_that_waits_for_a_capability_reports_it_and_does_not_block_later_r
     assert_eq!(rejected.status, 400, "{}", rejected.text);
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn a_system_property_needs_its_capability_and_gets_no_warning() {
+    let cluster = Cluster::with_dispatchers(1).await;
+    cluster.add_fake_node("n1", Slots(1)).await;
+    let jar = cluster.upload().await;
+    // Under engine `flink`, this key would get a warning.
+    let accepted = submit(&cluster, "t", &jar, FINISHES, json!({ "kubernetes.namespace": "a" })).await;
+    assert_eq!(accepted.json, json!({ "request-id": "t" }));
+    let run: Value = serde_json::from_str(&cluster.record("/run/t")).unwrap();
+    let job = cluster.record(&format!("/job/{}", run["job"].as_str().unwrap()));
+    assert_eq!(serde_json::from_str::<Value>(&job).unwrap()["requires"], json!(["system-properties"]));
+    cluster.stop().await;
+}

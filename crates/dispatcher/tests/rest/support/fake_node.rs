@@ -107,6 +107,7 @@ impl FakeNode {
             extra: Default::default(),
         };
         node.advertise(records::record::Capability::INDEXES);
+        node.advertise(records::record::Capability::SYSTEM_PROPERTIES);
         let request = Register { name: name.into(), node, lease };
         let me = commit(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().result;
         let inner = Inner {

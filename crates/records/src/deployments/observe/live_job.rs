@@ -41,6 +41,10 @@ impl Draft<'_> {
             (JobState::Running, None) => Activity::Running,
             (JobState::Running, Some(WaitCause::Restore)) => Activity::Restoring,
             (JobState::Restarting, _) => Activity::Restarting,
+            // A job whose every attempt fails at once is never created.
+            (JobState::Initializing, _) if job.spec.engine.is_process() && job.failures > 0 => {
+                Activity::Restarting
+            }
             // A restart passes through other states.
             _ if current.activity == Activity::Restarting => Activity::Restarting,
             _ => Activity::Waiting,

@@ -1,4 +1,4 @@
-//! Defines what happens to a job when its node is lost, or when main() fails after it has created the job.
+//! Defines what happens to a job when its node is lost, or when main() fails.
 
 use serde::{Deserialize, Serialize};
 

@@ -18,6 +18,8 @@ pub struct Capability(&'static str);
 impl Capability {
     /// Applies a run's JVM options under engine `process`.
     pub const JVM_OPTIONS: Self = Self("jvm-options");
+    /// Passes the keys of a run that Metastore does not read as system properties, under engine `process`.
+    pub const SYSTEM_PROPERTIES: Self = Self("system-properties");
     /// Applies a run's environment variables under engine `process`.
     pub const ENVIRONMENT: Self = Self("environment");
     /// Applies a run's JVM options and environment variables to Flink's client. Requires `engine.flink.home`.
@@ -97,6 +99,8 @@ impl Capability {
     pub const PACKAGE_NOTICES: Self = Self("package-notices");
     /// Searches the state directory for what earlier deployments of a name have left.
     pub const EARLIER_STATE: Self = Self("earlier-state");
+    /// Runs a class of a package, for a job that has no JAR of its own.
+    pub const PACKAGE_CLASSES: Self = Self("package-classes");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

@@ -12,8 +12,9 @@ use utoipa::ToSchema;
 use super::is_pinned;
 use super::resolve::unversioned_name;
 use crate::keys::PinKey;
+use crate::launch::LaunchSettings;
 use crate::names::JobId;
-use crate::record::{ENV_PREFIX, RunTemplate};
+use crate::record::{Capability, ENV_PREFIX, RunTemplate};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -89,6 +90,11 @@ pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
     // The stored form omits the default engine.
     fields.insert("run.engine".into(), run.spec.engine.as_str().into());
     fields.remove("run.config.engine");
+    // The same keys have no effect in a run that release 0.6.0 stored, so applying its file again is a change.
+    let properties = LaunchSettings::property_names(&run.spec.configuration);
+    if run.requires.contains(Capability::SYSTEM_PROPERTIES) && !properties.is_empty() {
+        fields.insert("run.system-properties".into(), properties.join(", "));
+    }
     if !run.spec.allow_non_restored_state {
         fields.remove("run.allow-non-restored-state");
     }
@@ -130,7 +136,8 @@ impl RunTemplate {
         for package in self.packages() {
             // A view that lacks the pin was selected before this run was stored with its pins.
             if view.knows(&PinKey::new(&package.unit, holder)) && !is_pinned(view, holder, package)? {
-                let field = if *package == self.spec.program { "run.jar" } else { "run.classpath" };
+                let field =
+                    if self.spec.jar_package() == Some(package) { "run.jar" } else { "run.classpath" };
                 *fields.entry(field.into()).or_default() += &format!(" ({} was removed)", package.unit);
             }
         }

@@ -76,6 +76,7 @@ class RunSpec(BaseModel):
     """The id of an uploaded JAR, instead of `jar`."""
     args: Sequence[str] = Field(default=(), serialization_alias="programArgsList")
     entry_class: str | None = None
+    """The class whose main() is run. Without `jar` and `jar_id`, it is a class of one of the `packages`."""
     packages: Sequence[_Name] = ()
     """The packages on the class path, as NAME:VERSION, or as NAME for the latest version."""
     files: Sequence[_Name] = ()
@@ -87,7 +88,7 @@ class RunSpec(BaseModel):
     standby: int | None = None
     """The spare TaskManagers of an application."""
     config: Mapping[str, _Setting] = Field(default={}, serialization_alias="flinkConfiguration", repr=False)
-    """Settings. A list is sent in Flink's syntax, as "a;b"."""
+    """Settings. A list is sent in Flink's syntax, as "a;b". Under engine "process", your keys are system properties."""
     env: Mapping[str, str] = Field(default={}, repr=False)
     labels: Mapping[str, _Name] = {}
     memory: str | None = None
@@ -107,8 +108,10 @@ class RunSpec(BaseModel):
 
     @model_validator(mode="after")
     def _has_one_jar(self) -> Self:
-        if (self.jar is None) == (self.jar_id is None):
+        if self.jar is not None and self.jar_id is not None:
             raise ValueError("set either jar, a local file, or jar_id, the id of an uploaded JAR")
+        if self.jar is None and self.jar_id is None and not (self.entry_class and self.packages):
+            raise ValueError("set jar, a local file, or jar_id, the id of an uploaded JAR, or entry_class and packages")
         return self
 
     def attachment(self) -> Path | None:

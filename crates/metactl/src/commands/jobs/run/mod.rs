@@ -16,9 +16,10 @@ use std::time::Duration;
 use clap::Subcommand;
 use records::TriggerId;
 
-pub use self::arguments::separate_program_arguments;
+pub use self::arguments::explain_java_option;
 use self::{progress::Events, submit::Submit, wait::wait};
 use super::{
+    files::{self, FileOptions},
     logs::{self, LogOptions},
     report::{RunSummary, describe, pairs, print_fields},
 };
@@ -32,24 +33,27 @@ use crate::{
 const EXAMPLES: &str = "Examples:
   metactl run submit --trigger-id nightly-7 --wait job.jar -- --date 2025-01-01
   metactl run submit -c com.example.Main -C lib:1.0 -C other:latest -C target/dep.jar -p 2 job.jar
-  metactl run submit -D env.java.opts.all='-Xmx2g -Dmode=batch' --env TZ=UTC --env DB_PASSWORD job.jar
+  metactl run submit -Dmode=batch -D env.java.opts.all=-Xmx2g --env TZ=UTC --env DB_PASSWORD job.jar
+  metactl run submit -C app:1.2.0 -c com.example.Main -- --date 2025-01-01
   metactl run submit --label team=data --follow job.jar
   metactl run status nightly-7
   metactl run describe nightly-7
   metactl run logs nightly-7 -f
+  metactl run files nightly-7 out --to results
   metactl run cancel nightly-7
 
 The trigger id is an idempotency key: submitting the same run again returns the existing run and starts nothing.
 A run is named by its trigger id, its job id, or a unique prefix of that: at least 8 digits, or 4 for describe and cancel.";
 
 /// The fields of `run status`, in the order in which they are printed.
-const FIELDS: [&str; 18] = [
+const FIELDS: [&str; 19] = [
     "trigger",
     "status",
     "phase",
     "job",
     "jobState",
     "waiting",
+    "warning",
     "attempt",
     "node",
     "owner",
@@ -105,6 +109,13 @@ pub enum Run {
         #[command(flatten)]
         options: LogOptions,
     },
+    /// List or copy the files in the working directory of the run's job.
+    Files {
+        /// Trigger id of the run, or the id of its job or a unique prefix of that.
+        trigger: JobName,
+        #[command(flatten)]
+        options: FileOptions,
+    },
 }
 
 impl Run {
@@ -125,6 +136,9 @@ impl Run {
             }
             Self::Cancel(cancel) => cancel.run(globals).await,
             Self::Delete(delete) => Box::pin(delete.run(globals)).await,
+            Self::Files { trigger, options } => {
+                Box::pin(files::run(globals, trigger.job_of_run(client, LONG_PREFIX).await?, &options)).await
+            }
             Self::Logs { trigger, options } => {
                 logs::print(globals, &trigger.job_of_run(client, LONG_PREFIX).await?, &options).await
             }

@@ -10,39 +10,38 @@ use crate::exit::Failure;
 /// The flags that are fields of [`RunOptions`].
 #[derive(Debug, Args)]
 pub struct Options {
-    /// Label the run, so that lists can filter by it. May be repeated, up to 16 times. Must come before the JAR.
+    /// Label the run, so that lists can filter by it. May be repeated, up to 16 times.
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
     /// With `application`, the nodes start a JobManager and TaskManagers for this Flink job. --memory and --cpus are then
-    /// those of each TaskManager. Must come before the JAR.
+    /// those of each TaskManager.
     #[arg(long, value_name = "session|application")]
     mode: Option<Mode>,
-    /// The Flink version of an application, such as 1.20. Must come before the JAR [default: that of engine.flink.home]
+    /// The Flink version of an application, such as 1.20 [default: that of engine.flink.home]
     #[arg(long, value_name = "VERSION")]
     flink_version: Option<String>,
-    /// Spare TaskManagers of an application, which take over when one fails. Any also adds a standby JobManager.
-    /// Must come before the JAR [default: 0]
+    /// Spare TaskManagers of an application, which take over when one fails. Any also adds a standby JobManager [default: 0]
     #[arg(long, value_name = "N")]
     standby: Option<u32>,
-    /// Memory to reserve for the job, such as 2GiB. The job is killed if it uses more. Must come before the JAR.
+    /// Memory to reserve for the job, such as 2GiB. The job is killed if it uses more.
     #[arg(long, value_name = "SIZE")]
     memory: Option<Memory>,
-    /// CPUs to reserve for the job, such as 1.5. The job is throttled if it uses more. Must come before the JAR.
+    /// CPUs to reserve for the job, such as 1.5. The job is throttled if it uses more.
     #[arg(long, value_name = "N")]
     cpus: Option<Cpus>,
-    /// Stop the job and fail the run this long after its first start, such as 2h. Must come before the JAR.
+    /// Stop the job and fail the run this long after its first start, such as 2h.
     #[arg(long, value_name = "TIME")]
     time_limit: Option<TimeLimit>,
-    /// Run the job only on a node with this label. May be repeated. Must come before the JAR.
+    /// Run the job only on a node with this label. May be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     require: Vec<String>,
-    /// Priority among waiting jobs, from 1 to 100; a higher one starts first. Must come before the JAR [default: 50]
+    /// Priority among waiting jobs, from 1 to 100; a higher one starts first [default: 50]
     #[arg(long, value_name = "N")]
     priority: Option<u32>,
-    /// Set an environment variable of main() to a secret's value. May be repeated. Must come before the JAR.
+    /// Set an environment variable of main() to a secret's value. May be repeated.
     #[arg(long, value_name = "VAR=SECRET")]
     secret_env: Vec<String>,
-    /// Put a secret's value in a file in the working directory of main(). May be repeated. Must come before the JAR.
+    /// Put a secret's value in a file in the working directory of main(). May be repeated.
     #[arg(long, value_name = "FILE=SECRET")]
     secret_file: Vec<String>,
 }

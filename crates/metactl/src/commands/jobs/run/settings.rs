@@ -10,12 +10,12 @@ use crate::exit::Failure;
 /// The flags that configure a run.
 #[derive(Debug, Args)]
 pub struct Settings {
-    /// Set a key of the run's configuration, as in `flink run`; for example, -D env.java.opts.all=-Xmx1g sets JVM options.
-    /// May be repeated. Must come before the JAR.
+    /// Set a key of the run's configuration; for example, -D env.java.opts.all=-Xmx1g sets JVM options. Under engine
+    /// `process`, a key that is not Metastore's sets a system property, as with `java -D`. May be repeated.
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     define: Vec<String>,
     /// Set an environment variable for main(). NAME alone passes the variable's current value. The value is stored in
-    /// plain text: use --secret-env for a password. May be repeated. Must come before the JAR.
+    /// plain text: use --secret-env for a password. May be repeated.
     #[arg(long, value_name = "NAME[=VALUE]")]
     env: Vec<String>,
 }

@@ -1,5 +1,6 @@
 //! Implements `metactl run submit`: deploys local files and sends `POST /run-async`.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -8,6 +9,7 @@ use rest_model::RunRequest;
 
 use super::{
     EXAMPLES,
+    arguments::Program,
     options::Options,
     progress::Events,
     settings::Settings,
@@ -24,12 +26,9 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Submit {
-    /// Local JAR file to upload, or the id of an uploaded JAR.
-    jar: String,
-    /// Arguments to pass to main(). Everything from the first of them on goes to main(), flags too.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    args: Vec<String>,
-    /// Class whose main() to run [default: from the JAR's manifest]
+    #[command(flatten)]
+    pub program: Program,
+    /// Class whose main() to run. Without a JAR, it is a class of one of the packages of -C [default: from the JAR's manifest]
     #[arg(short, long = "class", value_name = "CLASS")]
     class: Option<String>,
     /// Add a package to the class path. `NAME` or `NAME:latest` selects its latest release at submission. A local file, or a
@@ -37,7 +36,7 @@ pub struct Submit {
     #[arg(short = 'C', long = "classpath", value_name = "NAME:VERSION|FILE.jar")]
     class_path: Vec<String>,
     /// Put a local file or directory, or the files of a package, into the working directory of each of the job's processes.
-    /// May be repeated. Must come before the JAR.
+    /// May be repeated.
     #[arg(long = "file", value_name = "PATH|NAME:VERSION", value_parser = |text: &str| Input::of_files(text, Path::new("")))]
     files: Vec<Input>,
     /// Parallelism of the job, which is also the number of slots that it occupies. On Flink, the default is Flink's.
@@ -59,21 +58,24 @@ pub struct Submit {
     /// Wait until the job ends. Exits 0 if it finished, 10 if it failed, and 11 if it was cancelled.
     #[arg(long)]
     wait: bool,
-    /// Like --wait, but stream the stdout and stderr of every attempt instead of printing the status. Must come before
-    /// the JAR.
+    /// Like --wait, but stream the stdout and stderr of every attempt instead of printing the status.
     #[arg(long)]
     follow: bool,
 }
 
 impl Submit {
-    pub(super) fn program_arguments(&self) -> &[String] {
-        &self.args
+    /// Tells the JAR from the program's arguments. `line` is what clap has parsed.
+    pub fn separate_program(&mut self, line: &[OsString]) -> Result<(), clap::Error> {
+        self.program.separate(line, self.class.is_some() && !self.class_path.is_empty())
     }
 
     pub async fn run(self, globals: &Globals) -> CommandResult {
+        if let Some(warning) = self.program.warning() {
+            eprintln!("warning: {warning}");
+        }
         let globals = &Globals { retries: Retries::Submission, ..globals.clone() };
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
-        let file = file_of(&self.jar)?;
+        let file = self.program.jar().map(file_of).transpose()?.flatten();
         let mut request = self.request(&trigger, file.is_none())?;
         let inputs = self.class_path.iter().map(|text| {
             let path = match Input::class_directory(text, Path::new("")) {
@@ -119,8 +121,8 @@ impl Submit {
     fn request(&self, trigger: &TriggerId, is_uploaded: bool) -> Result<RunRequest, Failure> {
         let mut request = RunRequest::default();
         request.trigger_id = Some(trigger.to_string());
-        request.jar_id = is_uploaded.then(|| self.jar.clone());
-        request.program_args_list = Some(self.args.clone()).filter(|args| !args.is_empty());
+        request.jar_id = self.program.jar().filter(|_| is_uploaded).map(str::to_owned);
+        request.program_args_list = Some(self.program.arguments().to_vec()).filter(|args| !args.is_empty());
         request.entry_class = self.class.clone();
         request.parallelism = self.parallelism;
         request.savepoint_path = self.savepoint.clone();
