@@ -33,6 +33,7 @@ compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in 
 
 pub mod cgroup;
 pub mod control;
+pub mod copies;
 mod deadline;
 mod earlier_attempts;
 mod events;

@@ -14,6 +14,7 @@
 //!   shipped        a symbolic link to the directory in which log shippers find the output
 //!   launch/        extracted and generated JARs, and files with secrets, deleted when the attempt ends
 //!   external-dirs.json   its temporary directories outside this one, deleted when the attempt ends
+//!   copies.json    the run's files in cwd/, of which the unchanged ones are deleted when the attempt ends
 //!   cwd/           the program's working directory
 //!   sandbox.json   with a sandbox: what the guard sets up
 //!   root/          with a sandbox: where its root file system is assembled
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cgroup::Limited;
 use super::control::{Boottime, now_ms};
+use super::copies::CopiedFile;
 use super::init::{InitReport, code_and_signal};
 use super::remove::{entries_of_job_dir, remove_tree};
 use super::sandbox::Plan;
@@ -46,6 +48,7 @@ const EXIT_RESERVED_BYTES: usize = 8 * 1024;
 /// The empty file that records a kill for exceeding the memory limit.
 const OUT_OF_MEMORY: &str = "out-of-memory";
 const EXTERNAL_DIRS: &str = "external-dirs.json";
+const COPIES: &str = "copies.json";
 const SANDBOX: &str = "sandbox.json";
 const GUARD: &str = "guard.json";
 const WAITING: &str = "waiting.json";
@@ -285,6 +288,11 @@ impl AttemptDir {
         if dirs.is_empty() { Ok(()) } else { self.write_unsynced(EXTERNAL_DIRS, dirs) }
     }
 
+    /// Records the files that the node has copied into the working directory.
+    pub fn note_copies(&self, copies: &[CopiedFile]) -> io::Result<()> {
+        self.write_unsynced(COPIES, &copies)
+    }
+
     /// Deletes [`Self::launch_dir`] and the temporary files. What is left inside this directory after a failure is
     /// deleted with the attempt's output.
     #[doc(hidden)]
@@ -295,9 +303,13 @@ impl AttemptDir {
         self.remove_temporary_files();
     }
 
-    /// Deletes the node's entries in [`Self::tmp_dir`], and the external directories. The node's next start retries after a
-    /// failure.
+    /// Deletes the node's entries in [`Self::tmp_dir`], the unchanged copies of the run's files, and the external
+    /// directories. The node's next start retries after a failure.
     pub(super) fn remove_temporary_files(&self) {
+        if let Ok(Some(copies)) = self.read::<Vec<CopiedFile>>(COPIES) {
+            copies.iter().for_each(|copy| copy.remove_if_unchanged(&self.current_dir()));
+            let _ = fs::remove_file(self.path.join(COPIES));
+        }
         for entry in entries_of_job_dir(&self.tmp_dir()).into_iter().flatten().flatten() {
             let name = entry.file_name();
             if TRANSIENT_PREFIXES.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))

@@ -20,7 +20,8 @@ pub struct RunRequest {
     /// `Idempotency-Key`. The server generates one if it is absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trigger_id: Option<String>,
-    /// The id or the `filename` of an uploaded JAR. Omit it if a JAR is attached.
+    /// The id or the `filename` of an uploaded JAR. Omit it if a JAR is attached, or to run the `entryClass` of one
+    /// of the `packages`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jar_id: Option<String>,
     /// The class whose main() is run. Defaults to the entry class in the JAR's manifest.

@@ -45,7 +45,7 @@ pub struct RunFacts {
     pub jobid: JobId,
     /// The store revision of this response. Pass it as `revision` with `wait` to wait for the next change.
     pub revision: i64,
-    /// The package that contains the run's JAR, as `NAME:VERSION`.
+    /// The package that contains the run's JAR, as `NAME:VERSION`. Without a JAR, it is the first of `packages`.
     pub program: String,
     /// The packages on the class path, as `NAME:VERSION`, with the versions that were resolved at admission.
     pub packages: Vec<String>,

@@ -23,6 +23,16 @@ def test_a_run_finishes_and_has_its_output_and_history(client):
     assert (history.job_id, history.events[0].kind, history.attempts[-1].exit_code) == (run.job_id, "accepted", 0)
 
 
+def test_the_files_of_a_run_are_listed_and_read(client):
+    trigger_id = client.runs.submit(hello(config={"env.java.opts.all": "-Xlog:gc:file=gc.log"}))
+    client.runs.wait(trigger_id, timeout=LIMIT)
+    (entry,) = client.runs.files(trigger_id, "gc.log").entries
+    assert entry in client.runs.files(trigger_id, attempt=1).entries
+    assert len(client.runs.read_file(trigger_id, "gc.log")) == entry.size > 0
+    with pytest.raises(metastore.NotFoundError):
+        client.runs.read_file(trigger_id, "missing")
+
+
 def test_since_selects_output_by_time(client):
     trigger_id = client.runs.submit(hello(1))
     client.runs.wait(trigger_id, timeout=LIMIT)
@@ -137,6 +147,12 @@ def test_bad_input_gets_a_clear_error(client, monkeypatch):
 def test_an_invalid_spec_is_rejected(fields):
     with pytest.raises(ValueError, match="RunSpec"):
         RunSpec(**fields)
+
+
+def test_a_class_of_a_package_needs_no_jar():
+    assert RunSpec(entry_class="Main", packages=["app"]).body() == {"entryClass": "Main", "packages": ["app"]}
+    with pytest.raises(ValueError, match="entry_class and packages"):
+        RunSpec(entry_class="Main")
 
 
 def test_threads_and_tasks_share_a_client(cluster):

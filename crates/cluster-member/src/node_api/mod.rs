@@ -1,6 +1,7 @@
 //! Defines the shared types of the node API, and a client for it. `jobmaster::api` lists its routes.
 
 mod actor;
+mod class;
 mod client;
 #[allow(missing_docs, reason = "only our own crates use these items")]
 mod samples;
@@ -9,6 +10,7 @@ mod state;
 mod verify;
 
 pub use self::actor::{actor_from_query, actor_query};
+pub use self::class::{ClassQuery, class_not_found, sole_holder};
 pub use self::client::{
     DEPLOY_DEADLINE, Deploy, ForwardError, NODE_CONNECT_TIMEOUT, NODE_RESPONSE_TIMEOUT, NodeClient,
     NodeError, NodeResponse,

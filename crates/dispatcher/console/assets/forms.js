@@ -249,7 +249,13 @@ async function showDueTimes(form) {
 /** @param {HTMLFormElement} form */
 async function createSchedule(form) {
   const route = `/schedules/${segment(form, "name")}`;
-  const run = { jarId: control(form, "jar").value, programArgsList: splitArguments(control(form, "arguments").value) };
+  const text = (/** @type {string} */ name) => control(form, name).value.trim() || undefined;
+  const run = {
+    jarId: control(form, "jar").value || undefined,
+    packages: text("packages")?.split(/[\s,]+/).filter(Boolean),
+    entryClass: text("entryClass"),
+    programArgsList: splitArguments(control(form, "arguments").value),
+  };
   const body = JSON.stringify({ ...Object.fromEntries(queryOf(form, ["cron", "time-zone", "overlap"])), run });
   // The form lacks most fields of a run, so it must not replace a schedule. Only a new one has no earlier overlap rule.
   /** @type {{differences: {field: string, old: string | null}[]}} */

@@ -12,6 +12,7 @@ pub(crate) mod earlier_state;
 pub(crate) mod fields;
 mod foreign_keys;
 mod limits;
+mod package_class;
 mod placeholders;
 mod program;
 mod repeats;
@@ -41,6 +42,7 @@ use rest_model::ErrorCode;
 use self::candidate::{Candidate, Preflight};
 use self::commit::commit_run;
 use self::limits::{acquire_permit, is_limit_reached, lock_quota};
+use self::package_class::class_program;
 use self::program::{Program, attached_program, uploaded_program};
 use self::sharing::Submitter;
 use self::submission::AdmissionRequest;
@@ -130,8 +132,8 @@ async fn store_and_commit(
     };
 
     let Some(jar) = &candidate.attached_jar else {
-        // The request names a JAR that was uploaded earlier.
-        return commit_within_limits(uploaded_program(&candidate.stated, preflight.jar.as_ref())?).await;
+        let program = stored_program(app, candidate, preflight, &class_path).await?;
+        return commit_within_limits(program).await;
     };
     // This fails for a JAR that cannot run, which is then not stored.
     let program = attached_program(&candidate.stated, jar, None).await?;
@@ -148,6 +150,19 @@ async fn store_and_commit(
     let admitted = commit_within_limits(Program { package: package.clone(), ..program }).await;
     remove_unused_upload(app, &package, &admitted).await;
     admitted
+}
+
+/// Returns the program of a request that attaches no JAR: one that was uploaded earlier, or a class of a package.
+async fn stored_program(
+    app: &AppState,
+    candidate: &Candidate,
+    preflight: &Preflight,
+    class_path: &[PackageRef],
+) -> Result<Program, RestError> {
+    match &candidate.stated.jar_id {
+        Some(_) => uploaded_program(&candidate.stated, preflight.jar.as_ref()),
+        None => class_program(app, &candidate.stated, class_path).await,
+    }
 }
 
 /// Removes an attached JAR if the request was rejected or an equal one won the race. After an unknown outcome the JAR
@@ -189,7 +204,7 @@ pub(crate) async fn preview(
     runs::check_package_count(BTreeSet::from_iter(class_path.iter().map(|package| &package.unit)).len())?;
     match &candidate.attached_jar {
         Some(jar) => attached_program(&candidate.stated, jar, None).await?,
-        None => uploaded_program(&candidate.stated, preflight.jar.as_ref())?,
+        None => stored_program(app, &candidate, &preflight, &class_path).await?,
     };
     Submitter::new(&preflight.view, &candidate.actor).check_waiting(app).await.inspect_err(count_if_throttled)
 }

@@ -62,15 +62,16 @@ impl AdmissionRequest {
     }
 }
 
-/// Fails unless the request has either an attached JAR or the id of one.
+/// Fails unless the request has an attached JAR, the id of one, or a class and the packages in which to find it.
 pub(crate) fn check_one_jar(jar: Option<&SpooledFile>, request: &RunRequest) -> Result<(), RestError> {
+    let has_packages = request.packages.as_ref().is_some_and(|packages| !packages.is_empty());
     match (jar, &request.jar_id) {
         (Some(_), Some(_)) => {
             Err(bad_request("the request has both an attached JAR and a jarId; send one of them"))
         }
-        (None, None) => Err(bad_request(
+        (None, None) if request.entry_class.is_none() || !has_packages => Err(bad_request(
             "the request has neither an attached JAR nor a jarId; upload a JAR with POST /jars/upload \
-             and set jarId, or attach it as multipart/form-data",
+             and set jarId, attach it as multipart/form-data, or set entryClass and the packages that have it",
         )),
         _ => Ok(()),
     }

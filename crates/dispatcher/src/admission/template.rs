@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::fields::Fields;
+use super::package_class::class_program;
 use super::program::{Program, attached_program, content_digest, uploaded_program};
 use super::resolve_packages;
 use super::settings::{Settings, job_spec};
@@ -77,6 +78,7 @@ pub(crate) async fn run_template(
     let view = app.fresh(scope).await?;
     let (settings, submitter) =
         (Settings::of(app, &stated, &options, jar).await?, Submitter::new(&view, actor));
+    settings.check_program(jar.is_some() || digests.is_some() || stated.jar_id.is_some())?;
     submitter.check_resources(&options, &settings)?;
     submitter.check_secrets(app, &stated, &options, &settings).await?;
     let class_path = class_path(app, &options.packages_with(&stated), to_upload, actor).await?;
@@ -123,6 +125,9 @@ pub(crate) async fn run_template(
                 Program { package, file_name, entry_classes, is_new: false, requires },
                 run.stated.jar_digest.clone(),
             )
+        }
+        (None, None, None) if stated.jar_id.is_none() => {
+            (class_program(app, &stated, &class_path).await?, None)
         }
         (None, uploaded, _) => {
             (uploaded_program(&stated, uploaded.as_ref())?, uploaded.as_ref().map(|jar| jar.digest.clone()))

@@ -32,6 +32,7 @@ pub(super) async fn validate(
     app.check_queue(preflight.counted.in_progress)?;
     app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
     let settings = Settings::of(app, stated, options, attached_jar.as_ref()).await?;
+    settings.check_program(stated.has_jar())?;
     let submitter = Submitter::new(&preflight.view, actor);
     submitter.check_resources(options, &settings)?;
     submitter.check_secrets(app, stated, options, &settings).await?;

@@ -169,7 +169,8 @@ pub(crate) async fn hand_over_job(app: &AppState, id: &JobId, team: &str) -> Res
     run.hand_over_keys(&[RunTokenKey::new(&job.trigger)], |_, token| token.job == *id).await?;
     Box::pin(run.withdraw_state(team)).await?;
     let jobs = BTreeSet::from_iter(task_managers.into_iter().map(|key| key.job).chain([id.clone()]));
-    let program = [UnitKey::new(&job.spec.program.unit)];
+    let Some(program) = job.spec.jar_package() else { return Ok(()) };
+    let program = [UnitKey::new(&program.unit)];
     let with_pins = |scope: Scope, key: &UnitKey| scope.and_key(key).and_references(&key.unit);
     run.commit(&program, with_pins, |view, keys| transfer.hand_over_unshared(view, keys, &jobs)).await?;
     let [program] = program;
@@ -192,7 +193,7 @@ pub(crate) async fn hand_over_files(
         return Ok(());
     }
     let files = run.spec.class_path.iter().filter(|package| is_named_for(&package.unit, user));
-    let units = BTreeSet::from_iter(files.chain([&run.spec.program]).map(|package| &package.unit));
+    let units = BTreeSet::from_iter(files.chain(run.spec.jar_package()).map(|package| &package.unit));
     let keys = Vec::from_iter(units.into_iter().map(UnitKey::new));
     let transfer = Transfer::to_user(user);
     Run::new(app, &transfer)

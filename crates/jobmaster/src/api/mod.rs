@@ -11,8 +11,10 @@
 //! | `POST .../register`, `GET .../inspection` | coordinate a register; the files that this node found for one |
 //! | `POST .../verify`, `POST .../pull` | verify or fetch this node's copy |
 //! | `GET /packages`, `GET .../manifest` | what is on disk, regardless of the records |
+//! | `POST /classes/find` | the files of a package that have a class |
 //! | `POST /blobs/have`, `GET /blobs/{digest}` | which of these files this node has; download one |
 //! | `GET /jobs/{job}/attempts/{attempt}/{stream}` | an attempt's output |
+//! | `GET /jobs/{job}/attempts/{attempt}/files` | list an attempt's working directory; download a file of it |
 //! | `GET /attempts`, `POST /attempts/{job}/kill` | the running attempts with their deadlines; kill those of a job |
 //! | `GET /samples` | the latest sample of each deployment's job |
 //! | `GET /jobs/{job}/attempts/{attempt}/metrics` | the metrics report of an attempt of a JobManager or TaskManager |
@@ -37,6 +39,7 @@ pub(crate) mod maintenance;
 mod packages;
 mod register;
 pub(crate) mod uploads;
+mod work_files;
 
 use std::sync::Arc;
 
@@ -79,11 +82,13 @@ pub fn routes(host: Arc<Host>) -> Router {
         .route("/packages/{name}/{version}/manifest", get(packages::manifest))
         .route("/packages/{name}/{version}/register", post(register::post))
         .route("/packages/{name}/{version}/inspection", get(register::inspection))
+        .route("/classes/find", post(packages::find_class))
         .route("/blobs/{digest}", get(blobs::blob))
         .route("/packages/{name}/{version}/verify", post(maintenance::verify))
         .route("/packages/{name}/{version}/pull", post(maintenance::pull))
         .route("/jobs/{job}/attempts/{attempt}/{stream}", get(logs::output))
         .route("/jobs/{job}/attempts/{attempt}/metrics", get(flink_metrics::report))
+        .route("/jobs/{job}/attempts/{attempt}/files", get(work_files::read))
         .route("/state/list", post(flink_state::list))
         .route("/state/occupied", post(flink_state::occupied))
         .route("/state/earlier", post(flink_state::earlier))

@@ -1,4 +1,4 @@
-//! Handles creating a package from a multipart body, listing the packages on disk and reading a manifest.
+//! Handles creating a package from a multipart body, listing the packages on disk, reading a manifest and finding a class.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use cluster_member::body::declared_length;
+use cluster_member::node_api::ClassQuery;
 use icp_store::DiskState;
 use process_kit::Form;
 use records::UnitId;
@@ -13,6 +14,7 @@ use serde_json::json;
 
 use crate::api::create_query::PutQuery;
 use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
+use crate::engine::package_class::holders;
 use crate::packages::deploy::create_from_form;
 use crate::packages::repair::quick_damage;
 use crate::state::Host;
@@ -58,4 +60,17 @@ pub(super) async fn manifest(
         Some(found) => Ok(axum::Json(found.manifest).into_response()),
         None => Err(not_found(format!("{name}:{version} is not on this node"))),
     }
+}
+
+pub(super) async fn find_class(
+    State(host): State<Arc<Host>>,
+    axum::Json(ClassQuery { package, class }): axum::Json<ClassQuery>,
+) -> Result<Response, ApiError> {
+    let found = host.on_disk(move |store| {
+        let (name, version) = (&package.unit.name, &package.unit.version);
+        let files = store.class_path(name, version, &package.op).map_err(disk_failed)?;
+        let root = store.layout().package(name, version).map_err(disk_failed)?;
+        holders(&class, &root, &files).map_err(disk_failed)
+    });
+    Ok(axum::Json(found.await?).into_response())
 }

@@ -94,8 +94,7 @@ impl Start<'_> {
         self.create_state_dirs(grants);
         self.write_secret_files()?;
         self.write_sandbox(spec, grants)?;
-        self.link_secret_files()?;
-        self.link_files()
+        self.link_secret_files()
     }
 
     /// A failure does not stop the job, because some file systems have neither modes nor owners.
@@ -134,7 +133,8 @@ impl Start<'_> {
         let packages = self.job.packages().map(|package| self.package_dir(package));
         let mut packages = packages.collect::<Result<Vec<_>, _>>()?;
         // A package that was registered in place keeps its modes.
-        let jar = (self.job.role() != JobRole::TaskManager).then(|| self.jar()).transpose()?;
+        let has_jar = self.job.role() != JobRole::TaskManager && self.job.spec.has_jar();
+        let jar = has_jar.then(|| self.jar()).transpose()?;
         if let Some(path) = packages.iter().chain(&jar).find(|path| !sandbox.may_read(path)) {
             return Err(failed(format!("user {} may not read {}", level.account.name, path.display())));
         }

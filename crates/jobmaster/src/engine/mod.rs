@@ -1,15 +1,17 @@
 //! Turns a job into a program for the job guard to start, according to the job's engine.
 
 pub(crate) mod argument_file;
+mod cause;
 pub(crate) mod confine;
+mod defaults;
 mod files;
 pub mod flink;
-mod heap;
 mod helper;
 pub(crate) mod hidden;
 mod java;
 mod launch;
 mod locale;
+pub(crate) mod package_class;
 pub mod process;
 mod secrets;
 pub(crate) mod self_test;

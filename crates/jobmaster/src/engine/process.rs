@@ -8,18 +8,16 @@ use std::time::Duration;
 use cluster_member::CreatedBy;
 use icp_store::PackageStore;
 use job_guard::extras::Secrets;
-use job_guard::logs;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
 use job_guard::tree::{JOB_MARK, MARK};
-use process_kit::ByteSize;
 use records::JobId;
 use records::record::{Exit, ExitClass, Job, JobRole, Memory, PackageRef};
 
 use super::argument_file::ArgumentFile;
-use super::java::{CommandError, JavaCommand, missing_entries_hint};
-use super::{failure, restore_mode_name};
+use super::java::{CommandError, CommandLine, JavaCommand, Package, Role};
+use super::{cause, failure, restore_mode_name};
 use crate::config::NodeOptions;
-use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_POLL, CREATED_POLL_MAX};
+use crate::config::limits::{ALIVE_AFTER, CREATED_POLL, CREATED_POLL_MAX};
 
 /// The key with which a run overrides the node's setting.
 const CREATED_KEY: &str = "engine.process.created";
@@ -75,8 +73,8 @@ impl From<Exit> for LaunchError {
 }
 
 impl Start<'_> {
-    /// Returns the job guard's spec for the job's JVM. Reads and writes the disk.
-    pub fn spec(&self, passing: Passing) -> Result<Spec, LaunchError> {
+    /// Returns the job guard's spec for the job's JVM, and a warning for the run's report. Reads and writes the disk.
+    pub fn spec(&self, passing: Passing) -> Result<(Spec, Option<String>), LaunchError> {
         let program = find_program(&self.options.host.java)
             .map_err(|reason| LaunchError::Java(failure(ExitClass::NoJava, self.no_java(&reason))))?;
         let created_file = match self.created_by()? {
@@ -84,20 +82,20 @@ impl Start<'_> {
             CreatedBy::Started => None,
         };
         // Last, because it writes files.
-        let own_options = self.own_jvm_options()?;
+        let own_options = self.own_jvm_options(&program)?;
         let first_private = own_options.len();
-        let args = self.java_arguments([own_options, self.launch_settings()?.jvm_options].concat())?;
-        let mut spec = Spec { created_file, limits: self.limits(), ..self.program(&program, args) };
+        let CommandLine { arguments, warning } =
+            self.command_line([own_options, self.launch_settings()?.jvm_options].concat())?;
+        let mut spec = Spec { created_file, limits: self.limits(), ..self.program(&program, arguments) };
         self.add_environment(&mut spec)?;
         if passing == Passing::File {
-            // The main class, or the JAR that names it.
             let main = spec.args[spec.args.len() - self.job.spec.args.len() - 1].clone();
             ArgumentFile::create(self.dir, "arguments")
                 .and_then(|file| file.take_from(&mut spec, first_private, &main, self.options))
                 .map_err(|error| self.cannot_write_launch_files(&error))?;
         }
         self.confine(&mut spec)?;
-        Ok(spec)
+        Ok((spec, warning))
     }
 
     /// Returns the node's limits, with the memory that the run states.
@@ -153,13 +151,13 @@ impl Start<'_> {
         self.store.layout().package(name, version).map_err(|e| self.damaged(package, &e.to_string()))
     }
 
-    fn damaged(&self, package: &PackageRef, what: &str) -> LaunchError {
+    pub(super) fn damaged(&self, package: &PackageRef, what: &str) -> LaunchError {
         let text = format!("package {} on node {}: {what}", package.unit, self.options.name);
         LaunchError::Package(Box::new(package.clone()), failure(ExitClass::PackageError, text))
     }
 
     pub(super) fn jar(&self) -> Result<PathBuf, LaunchError> {
-        let program = &self.job.spec.program;
+        let Some(program) = self.job.spec.jar_package() else { return self.holder_of_entry_class() };
         let jar = self.package_dir(program)?.join(&self.job.spec.jar_file);
         if jar.is_file() {
             return Ok(jar);
@@ -167,23 +165,39 @@ impl Start<'_> {
         Err(self.damaged(program, &format!("{} is missing", self.job.spec.jar_file)))
     }
 
-    /// The arguments of `java`, starting with these JVM options.
-    fn java_arguments(&self, options: Vec<String>) -> Result<Vec<String>, LaunchError> {
+    /// The command line of `java`, starting with these JVM options.
+    fn command_line(&self, options: Vec<String>) -> Result<CommandLine, LaunchError> {
         let (spec, jar) = (&self.job.spec, self.jar()?);
-        let mut packages = Vec::new();
-        for package in self.job.libraries() {
-            packages.extend(self.files_of(package)?.into_iter().filter(|file| is_jar(file)));
-            packages.push(self.package_dir(package)?);
-        }
-        let class = spec.entry_class.as_deref();
-        let command = JavaCommand { options, jar: &jar, packages, class, args: &spec.args };
-        command.arguments(self.dir, &self.options.host).map_err(|error| match error {
+        let command = JavaCommand {
+            options,
+            jar: &jar,
+            packages: &self.packages()?,
+            secret_files: &Vec::from_iter(self.job.options().secret_files.keys().map(PathBuf::from)),
+            class: spec.entry_class.as_deref(),
+            args: &spec.args,
+        };
+        command.build(self.dir, &self.options.host).map_err(|error| match error {
             CommandError::Job(exit) => LaunchError::Job(exit),
             CommandError::UnreadableJar(error) => {
                 self.damaged(&spec.program, &format!("{} cannot be read: {error}", spec.jar_file))
             }
             CommandError::Disk(error) => self.cannot_write_launch_files(&error),
         })
+    }
+
+    /// Returns the job's packages. Its files come before its libraries, so that they can override those.
+    fn packages(&self) -> Result<Vec<Package>, LaunchError> {
+        let mut roles = Vec::from_iter(self.job.spec.jar_package().map(|package| (package, Role::Program)));
+        let files = self.job.file_packages().iter();
+        roles.extend(files.map(|package| (package, Role::Files(self.dir.current_dir()))));
+        for package in self.job.libraries() {
+            let jars = self.files_of(package)?.into_iter().filter(|file| is_jar(file));
+            roles.push((package, Role::Library(jars.collect())));
+        }
+        let located = roles.into_iter().map(|(package, role)| {
+            Ok(Package { name: package.unit.name.clone(), dir: self.package_dir(package)?, role })
+        });
+        located.collect()
     }
 
     pub(super) fn cannot_write_launch_files(&self, error: &std::io::Error) -> LaunchError {
@@ -287,48 +301,8 @@ pub fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) ->
         return Err(end);
     }
     end.class = Some(ExitClass::MainFailed.to_string());
-    end.text = cause_text(dir);
-    if let Some(hint) = memory_hint(dir, spec, &end.text) {
-        end.text = format!("{hint}\n{}", end.text).trim_end().to_owned();
-    }
+    end.text = cause::text(dir, spec, exit);
     Err(end)
-}
-
-/// Names the memory limit if it is why the program failed.
-fn memory_hint(dir: &AttemptDir, spec: &Spec, stderr: &str) -> Option<String> {
-    let limit = ByteSize(spec.limits.memory_bytes?);
-    let limit =
-        format!("its memory limit of {limit} (the run's memory, or else engine.process.limits.memory)");
-    if dir.exceeded_memory() {
-        return Some(format!("the job was killed because it exceeded {limit}"));
-    }
-    stderr.contains("java.lang.OutOfMemoryError").then(|| {
-        format!(
-            "the JVM ran out of memory under {limit}; its heap gets a quarter of that unless \
-             env.java.opts.all sets -Xmx"
-        )
-    })
-}
-
-/// Returns the last lines of stderr, preceded by a hint if the failure is a known one.
-fn cause_text(dir: &AttemptDir) -> String {
-    let lines = logs::last_lines(dir.path(), "stderr", CAUSE_LINES);
-    let cut = lines.len().saturating_sub(CAUSE_BYTES);
-    let start = (cut..=lines.len()).find(|at| lines.is_char_boundary(*at)).unwrap_or(lines.len());
-    let lines = &lines[start..];
-    let flink_is_missing =
-        ["NoClassDefFoundError: org/apache/flink", "ClassNotFoundException: org.apache.flink"];
-    if flink_is_missing.iter().any(|sign| lines.contains(sign)) {
-        return format!(
-            "this JAR needs a Flink cluster: Flink's classes are missing; submit it with mode application, or with engine=flink for a session cluster\n{lines}"
-        );
-    }
-    let class_is_missing =
-        ["NoClassDefFoundError", "ClassNotFoundException"].iter().any(|it| lines.contains(it));
-    match missing_entries_hint(dir).filter(|_| class_is_missing) {
-        Some(hint) => format!("{hint}\n{lines}"),
-        None => lines.to_owned(),
-    }
 }
 
 /// Returns true if the attempt ended through no fault of the program: the node lost its lease or died, or the job guard
@@ -361,15 +335,5 @@ mod tests {
         }
         assert!(looks < 3700, "{looks} looks in an hour");
         assert_eq!(poll_interval(Duration::ZERO), CREATED_POLL);
-    }
-
-    #[test]
-    fn a_missing_flink_gets_a_hint() {
-        let tmp = tempfile::tempdir().unwrap();
-        let line = "Exception in thread \"main\" java.lang.NoClassDefFoundError: org/apache/flink/api/Foo\n";
-        std::fs::write(tmp.path().join("stderr"), line).unwrap();
-        let text = cause_text(&AttemptDir::at(tmp.path()));
-        assert!(text.starts_with("this JAR needs a Flink cluster: "), "{text}");
-        assert!(text.contains("NoClassDefFoundError"));
     }
 }

@@ -36,7 +36,7 @@ impl<'a> PackageUses<'a> {
     pub async fn mark_damaged(&self, job: &Job) -> Result<bool, StopReason> {
         let mut is_damaged = false;
         for package in job.packages() {
-            let max_bytes = if *package == job.spec.program {
+            let max_bytes = if job.spec.jar_package() == Some(package) {
                 u64::MAX
             } else if is_content_named(&package.unit) {
                 MAX_HASHED_FILE_BYTES

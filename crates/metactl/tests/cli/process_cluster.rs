@@ -16,7 +16,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// `JOB_CREATED_FILE` signals that the job was created, which completes its run.
 const JAVA: &str = r#"#!/bin/sh
 [ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
-while [ $# -gt 0 ]; do case $1 in -cp) class_path=$2; shift 2;; -*) shift;; *) break;; esac; done
+while [ $# -gt 0 ]; do case $1 in -cp) class_path=${2#*:}; shift 3;; -*) shift;; *) break;; esac; done
 verb=$2; shift 2
 case $verb in throw) echo boom >&2; exit 1;; stuck) exec sleep 86400;; esac
 : > "$JOB_CREATED_FILE"
@@ -25,6 +25,7 @@ case $verb in
   fail) echo "it broke" >&2; exit 3;;
   variable) printenv "$1" || echo unset;;
   flood) seq "$1";;
+  shell) sh -ec "$1";;
   class_path) echo "$class_path";;
   until) echo "attempt $JOB_ATTEMPT"; while [ ! -e "$1" ]; do sleep 0.05; done; cat "$1";;
   fail_after) echo "attempt $JOB_ATTEMPT"; while [ ! -e "$1" ]; do sleep 0.05; done; cat "$1" >&2; exit 3;;
@@ -47,6 +48,8 @@ pub enum FakeJob<'a> {
     /// Prints the numbers from 1 to this one, each on its own line.
     CountsTo(u32),
     PrintsClassPath,
+    /// Runs this shell script, which ends at the first command that fails.
+    Runs(&'a str),
     /// Prints "attempt N", and waits until this file exists. Then copies the file to stdout, and succeeds.
     WaitsFor(&'a Path),
     /// Prints "attempt N", and waits until this file exists. Then copies the file to stderr, and exits with code 3.
@@ -63,6 +66,7 @@ impl FakeJob<'_> {
             Self::HangsBeforeCreation => vec!["stuck".into()],
             Self::PrintsVariable(name) => vec!["variable".into(), name.into()],
             Self::CountsTo(last) => vec!["flood".into(), last.to_string()],
+            Self::Runs(script) => vec!["shell".into(), script.into()],
             Self::PrintsClassPath => vec!["class_path".into()],
             Self::WaitsFor(file) => vec!["until".into(), file.display().to_string()],
             Self::WaitsThenFails(file) => vec!["fail_after".into(), file.display().to_string()],

@@ -13,7 +13,7 @@ pub fn differing_fields(first: &StatedRequest, second: &StatedRequest) -> Vec<&'
         (one, other) => one == other,
     };
     let checks = [
-        ("jar", same_id || same_digest),
+        ("jar", same_id || same_digest || (!first.has_jar() && !second.has_jar())),
         ("entryClass", first.entry_class == second.entry_class),
         ("programArgs", first.program_args == second.program_args),
         ("parallelism", first.parallelism == second.parallelism),

@@ -1,27 +1,28 @@
-//! Renders the list of schedules, and for a submitter the form that creates one from an uploaded JAR.
+//! Renders the list of schedules, and for a submitter the form that creates one from an uploaded JAR or a package.
 
 use maud::{Markup, html};
 use meta_client::Stored;
-use records::Scope;
 use records::keys::JarKey;
 use records::ownership::Owned as _;
 use records::record::Jar;
 use rest_model::ScheduleRow;
 
 use super::PageResult;
+use super::submit::package_names;
 use crate::console::context::Context;
 use crate::console::html::format::utc;
 use crate::console::html::{
     Page, Section, Tone, badge, callout, cursor_links, empty, field, table, team_field, upload_footer,
 };
 use crate::services::schedules;
+use crate::state::Freshness;
 
 const PAGE: u16 = 50;
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     let cursor = context.params.bytes("cursor").map(|cursor| String::from_utf8_lossy(cursor).into_owned());
     let list = schedules::list(&context.app, cursor.as_deref(), PAGE).await?;
-    let jars = context.app.fresh(Scope::default().and_all::<JarKey>()).await?.all::<JarKey>()?;
+    let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
     let rows = html! { @for schedule in &list.schedules { (row(&context, schedule)) } };
     let content = html! {
         header.page-head { h1 { "Schedules" } }
@@ -36,7 +37,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             }
             (cursor_links(&context, list.next.as_deref().map(str::as_bytes), ["First page", "Next page"]))
         }
-        @if context.may_submit() { (form(&context, &jars)) }
+        @if context.may_submit() { (form(&context, &view.all::<JarKey>()?, &package_names(&view)?)) }
     };
     Ok(Page::new(Section::Schedules, "Schedules", content).render(&context))
 }
@@ -58,7 +59,7 @@ fn row(context: &Context, schedule: &ScheduleRow) -> Markup {
     }
 }
 
-fn form(context: &Context, jars: &[(JarKey, Stored<Jar>)]) -> Markup {
+fn form(context: &Context, jars: &[(JarKey, Stored<Jar>)], package_names: &Markup) -> Markup {
     html! {
         form #create-schedule .card.form method="dialog" autocomplete="off" data-keep {
             h2 { "Create a schedule" }
@@ -70,8 +71,16 @@ fn form(context: &Context, jars: &[(JarKey, Stored<Jar>)]) -> Markup {
                 select name="overlap" { @for rule in ["skip", "allow", "queue", "replace"] { option { (rule) } } }
             }))
             (field("JAR", "An uploaded JAR. For the other fields of a run, use metactl schedule apply.", html! {
-                select name="jar" required { @for (key, jar) in jars { option value=(key.jar) data-team=[jar.team()] { (key.jar) } } }
+                select name="jar" {
+                    @for (key, jar) in jars { option value=(key.jar) data-team=[jar.team()] { (key.jar) } }
+                    option value="" { "None: run a class of a package" }
+                }
             }))
+            (field("Packages", "For the class path: NAME:VERSION, or NAME for the latest version. Separated by commas.", html! {
+                input name="packages" list="package-names";
+            }))
+            (package_names)
+            (field("Entry class", "Required without a JAR.", html! { input name="entryClass" spellcheck="false"; }))
             (field("Arguments", "They can have ${date}, ${time} and ${timestamp}.", html! { input name="arguments" spellcheck="false"; }))
             (team_field(context, jars.first().and_then(|(_, jar)| jar.team())))
             (upload_footer("Create schedule", &context.url("/ui/schedules")))

@@ -90,9 +90,9 @@ pub struct JobSpec {
     pub engine: Engine,
     /// The name in listings: the entry class, or the JAR's file name.
     pub name: String,
-    /// The package that holds the JAR.
+    /// The package that holds the JAR. Without a JAR, it is the first package of the class path.
     pub program: PackageRef,
-    /// The JAR's path in that package.
+    /// The JAR's path in that package. It is empty if the entry class is in one of the packages on the class path.
     pub jar_file: String,
     /// The packages on the class path, and then those of the option `files`, so that every release pins both.
     #[serde(default)]
@@ -160,6 +160,16 @@ pub struct Attempt {
 impl JobSpec {
     /// Flink's key for the scheduler.
     pub(crate) const SCHEDULER: &str = "jobmanager.scheduler";
+
+    /// False if the job runs a class of one of its packages, and so has no JAR of its own.
+    pub fn has_jar(&self) -> bool {
+        !self.jar_file.is_empty()
+    }
+
+    /// Returns the package that holds the job's own JAR, if it has one.
+    pub fn jar_package(&self) -> Option<&PackageRef> {
+        self.has_jar().then_some(&self.program)
+    }
 
     /// True if the configuration chooses the scheduler that rescales a job in place.
     #[doc(hidden)]
@@ -258,6 +268,8 @@ pub struct Job {
 fields!(Job with Creator, Options {
     /// Returns the dispatcher that admitted the job. Earlier releases record it only in the run.
     "accepted_by": Option<&str> => pub accepted_by, pub(crate) set_accepted_by;
+    /// Returns what the job's node has found wrong with it, although that did not prevent its start.
+    "warning": Option<&str> => pub warning, pub(crate) set_warning;
     /// The capabilities that the job's JAR and packages require.
     "requires": Capabilities => pub(in crate::record) stored_requirements, pub(in crate::record) set_stored_requirements;
     /// Whether main() was started for a Flink cluster and no owner has seen it return or fail.
@@ -359,7 +371,8 @@ impl Job {
     /// Iterates over the job's packages, starting with the one that holds the JAR. A TaskManager has only those with
     /// files: it gets its code from its JobManager.
     pub fn packages(&self) -> impl Iterator<Item = &PackageRef> {
-        let program = (self.role() != JobRole::TaskManager).then_some(&self.spec.program);
+        let is_listed = !self.spec.has_jar() && self.spec.class_path.contains(&self.spec.program);
+        let program = (self.role() != JobRole::TaskManager && !is_listed).then_some(&self.spec.program);
         program.into_iter().chain(&self.spec.class_path)
     }
 

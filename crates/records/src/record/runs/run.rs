@@ -61,6 +61,13 @@ pub struct StatedRequest {
     pub packages: Option<Vec<String>>,
 }
 
+impl StatedRequest {
+    /// False for a request that runs a class of one of its packages.
+    pub fn has_jar(&self) -> bool {
+        self.jar_id.is_some() || self.jar_digest.is_some()
+    }
+}
+
 /// Refers to one creation of a package. It does not match a later package with the same name and version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PackageRef {

@@ -21,7 +21,7 @@ pub struct RunTemplate {
     pub spec: JobSpec,
     /// The capabilities that the JAR requires of a node.
     pub requires: Capabilities,
-    /// The JAR's file name.
+    /// The JAR's file name, or the entry class of a run without a JAR.
     pub jar_name: String,
     /// The digest of an attached JAR's entries, by which another build of the same sources is recognized.
     #[doc(hidden)]

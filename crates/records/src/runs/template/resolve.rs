@@ -35,6 +35,9 @@ impl RunTemplate {
                 Err(rejection) => return Err(rejection),
             }
         }
+        if let Some(first) = run.spec.class_path.first().filter(|_| !self.spec.has_jar()) {
+            run.spec.program = first.clone();
+        }
         Ok(run)
     }
 }

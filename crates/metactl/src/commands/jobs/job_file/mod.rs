@@ -64,7 +64,7 @@ pub struct JobFile<S> {
     pub settings: S,
     /// The run without its packages, which have to be deployed first.
     pub run: RunRequest,
-    /// The local JAR, unless the request names an uploaded one.
+    /// The local JAR, unless the request names an uploaded one or a class of a package.
     pub jar: Option<PathBuf>,
     pub class_path: Vec<Input>,
     pub files: Vec<Input>,
@@ -97,7 +97,8 @@ impl<S: Settings> JobFile<S> {
         }
         let mut parsed = Self::default();
         pairs.iter().try_for_each(|pair| parsed.set(&Entry { file: path, pair }))?;
-        let lacks_jar = parsed.jar.is_none() && parsed.run.jar_id.is_none();
+        let runs_package_class = parsed.run.entry_class.is_some() && !parsed.class_path.is_empty();
+        let lacks_jar = parsed.jar.is_none() && parsed.run.jar_id.is_none() && !runs_package_class;
         let required = S::REQUIRED.iter().map(|key| (*key, !pairs.iter().any(|pair| pair.key == *key)));
         match [("name", parsed.name.is_empty()), ("run.jar", lacks_jar)]
             .into_iter()

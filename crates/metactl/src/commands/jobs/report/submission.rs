@@ -45,7 +45,8 @@ impl Submission {
         let (mut submission, extra) = match (&report.job, &report.run, &report.token) {
             (Some(job), _, _) => (Self::of_job(&job.job), &job.job.extra),
             (None, Some(run), _) => {
-                let (program, packages) = (Some(run.program.unit.to_string()), names(&run.class_path));
+                let program = run.stated.has_jar().then(|| run.program.unit.to_string());
+                let packages = names(&run.class_path);
                 (
                     Self { program, packages, ..Self::of_request(&run.stated, run, run.accepted_at_ms) },
                     &run.extra,
@@ -75,8 +76,8 @@ impl Submission {
             team: job.team().map(str::to_owned),
             accepted_at: Some(Timestamp(job.admitted_at_ms)),
             options: RunOptions::default(),
-            jar: Some(spec.jar_file.clone()),
-            program: Some(spec.program.unit.to_string()),
+            jar: spec.has_jar().then(|| spec.jar_file.clone()),
+            program: spec.jar_package().map(|package| package.unit.to_string()),
             entry_class: spec.entry_class.clone(),
             packages: names(job.libraries()),
             parallelism: job.parallelism(),
