@@ -15,6 +15,7 @@ mod fencing;
 pub mod flink;
 mod gateway;
 mod golden;
+mod java_jar;
 mod mixed;
 mod monitoring;
 mod openapi;
@@ -139,6 +140,8 @@ enum Part {
     SlowSyncs,
     /// Runs with JARs and files survive a lost zone, two lost hosts, restarts behind HAProxy and nginx, and an upgrade. Needs root.
     Submissions,
+    /// Programs do the same as jobs, with and without the sandbox, as under `java -jar`.
+    JavaJar,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
     Monitoring,
     /// etcd's own alert rules and dashboards, with a Prometheus that scrapes three members.
@@ -216,6 +219,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Fencing => fencing::run(args.short, &args.earlier),
             Part::SlowSyncs => slow_syncs::run(args.short),
             Part::Submissions => submissions::run(args.short, &args.earlier),
+            Part::JavaJar => java_jar::run(args.short),
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),

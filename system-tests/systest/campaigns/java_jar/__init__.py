@@ -1,0 +1,1 @@
+"""Compares programs under `java -jar` and as jobs."""
