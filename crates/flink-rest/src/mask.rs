@@ -103,6 +103,26 @@ impl Mask {
         masked
     }
 
+    /// Like [`Self::take`], for a stream that must not be altered. Returns `None` if `pending` has a value.
+    pub fn take_unaltered(&self, pending: &mut Vec<u8>, has_ended: bool) -> Option<Vec<u8>> {
+        if self.finds(pending) {
+            return None;
+        }
+        let undecided = if has_ended { pending.len() } else { self.start_of_partial(pending, 0) };
+        let rest = pending.split_off(undecided);
+        Some(std::mem::replace(pending, rest))
+    }
+
+    /// True if `bytes` are nothing but a short value, which a longer text reveals only after its key or in quotes.
+    pub fn is_short_value(&self, bytes: &[u8]) -> bool {
+        let text = bytes.trim_ascii();
+        text.len() < MIN_BARE_BYTES && self.finds(&[b"'", text, b"'"].concat())
+    }
+
+    fn finds(&self, bytes: &[u8]) -> bool {
+        self.searcher.as_ref().is_some_and(|searcher| searcher.is_match(bytes))
+    }
+
     /// Returns the first position from `from` at which the rest of `bytes` is an incomplete pattern, or their length.
     fn start_of_partial(&self, bytes: &[u8], from: usize) -> usize {
         let is_partial = |rest: &[u8]| {

@@ -23,6 +23,7 @@ mod store;
 mod targets;
 mod teams;
 mod uploads;
+mod work_files;
 
 pub use caller::WhoAmI;
 pub use deployments::{
@@ -52,3 +53,4 @@ pub use store::{
 pub use targets::ScrapeTarget;
 pub use teams::{TEAM_HEADER, TeamList, TeamRow, Transferred};
 pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received};
+pub use work_files::{WorkFile, WorkFileKind, WorkFiles, WorkPath};

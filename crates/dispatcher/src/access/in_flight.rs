@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::caller::Caller;
 use super::denial::Denial;
+use super::policy::Access;
 use super::target::Target;
 use super::teams;
 use super::tokens::TokenCache;
@@ -75,7 +76,9 @@ impl InFlight {
             || self.actor.teams().any(|(team, role)| !actor.has_team_role(team, role));
         // The handler of a change or a list has decided by all roles. A wait for changes returns no record.
         let is_list = self.target.records.is_empty() && self.target.route != "/records/changes";
-        if has_lost_a_role && (self.target.rule.is_change || is_list) {
+        // Ownership is checked only at the admission.
+        let is_for_owner = matches!(self.target.rule.access, Access::Owner(_));
+        if has_lost_a_role && (self.target.rule.is_change || is_list || is_for_owner) {
             return Err(Denial::forbidden(format!(
                 "user {} has lost a role during this request",
                 caller.name

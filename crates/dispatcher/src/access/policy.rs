@@ -113,6 +113,7 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
         ("GET" | "HEAD", Some(route)) if route.starts_with("/ui") => Some(Access::Role(console_role(route))),
         // It changes no record, and would fill the audit log during an outage.
         ("POST", Some("/promises")) => Some(Access::Member),
+        ("GET", Some("/jobs/{jobid}/attempts/{attempt}/files")) => Some(Access::Owner(Object::Job)),
         ("GET", Some("/reconcilers")) => Some(Access::ViewerOrDispatcher),
         ("GET", Some(route)) if READS.contains(&route) || flink_reads::is_route(route) => {
             Some(Access::Role(reader_role(route, path)))

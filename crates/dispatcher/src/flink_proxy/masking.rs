@@ -7,15 +7,14 @@ use bytes::Bytes;
 use flink_rest::mask::Mask;
 use futures_util::{StreamExt as _, stream};
 use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, RANGE};
-use process_kit::text;
 use records::keys::JobKey;
 use records::{JobId, secrets};
 use tokio::time::timeout;
 
 use super::ENGINE_WAIT;
 use crate::error::{ApiError, unavailable};
+use crate::services::mask;
 use crate::state::AppState;
-use crate::state::secret_keys::SecretKeys;
 
 /// Returns the mask of a job's secrets. Fails if a value is unknown, and so could not be hidden.
 pub(crate) async fn mask_of(app: &AppState, id: &JobId) -> Result<Mask, ApiError> {
@@ -34,10 +33,7 @@ pub(crate) async fn mask_of(app: &AppState, id: &JobId) -> Result<Mask, ApiError
     let Some((id, job)) = job.filter(|(_, job)| job.has_secrets_to_hide()) else {
         return Ok(Mask::default());
     };
-    let keys = SecretKeys::read(&app.options.secrets_key_file);
-    let values =
-        secrets::hidden_values(&cached, &id, &job, job.create_revision, &keys).map_err(unavailable)?;
-    Ok(Mask::new(&secrets::masked_values(&job, &values, |bytes| text::decode(bytes).ok().map(Into::into))))
+    Ok(mask::of_job(app, &cached, &id, &job).map_err(unavailable)?)
 }
 
 /// Serves a request, and applies the mask to its response.

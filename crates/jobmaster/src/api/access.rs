@@ -23,8 +23,10 @@ pub(crate) async fn authorize(State(confines_nodes): State<bool>, request: Reque
     let roles = match request.uri().path() {
         "/livez" | "/readyz" => return next.run(request).await,
         "/metrics" => &Role::ALL[..],
-        // A dispatcher masks the secrets in Flink's metrics.
-        path if path.starts_with("/jobs/") && path.ends_with("/metrics") => &[Role::Dispatcher],
+        // A dispatcher masks the secrets in Flink's metrics and in a job's files.
+        path if path.starts_with("/jobs/") && (path.ends_with("/metrics") || path.ends_with("/files")) => {
+            &[Role::Dispatcher]
+        }
         // A dispatcher checks who may see or kill a job.
         path if path.starts_with("/attempts") => &[Role::Dispatcher],
         // Output can contain a secret.

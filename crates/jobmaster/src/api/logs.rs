@@ -39,17 +39,18 @@ fn in_index(since_ms: u64, host_offset_ms: i64) -> u64 {
     if is_behind { since_ms.saturating_add_signed(host_offset_ms) } else { since_ms }
 }
 
-/// Reads the disk.
-fn why_missing(host: &Host, job: &JobId, attempt: u32) -> String {
+/// Explains why an attempt's directory is gone. `what` is the part of it that was requested. Reads the disk.
+pub(super) fn why_missing(host: &Host, job: &JobId, attempt: u32, what: &str) -> String {
     let (node, kept) = (&host.options.name, attempts_of(&host.jobs_dir.join(job.as_str())));
-    let deleted = format!("the output of attempt {attempt} of job {job} was deleted");
+    let deleted = format!("the {what} of attempt {attempt} of job {job} was deleted");
     if kept.is_empty() && freed::contains(&host.jobs_dir, job) {
-        format!("{deleted} to free disk space on node {node}: ship logs to keep them, or enlarge that disk")
+        let remedy = if what == "output" { "ship logs to keep them" } else { "copy files earlier" };
+        format!("{deleted} to free disk space on node {node}: {remedy}, or enlarge that disk")
     } else if kept.iter().filter(|(number, _)| *number > attempt).count() >= ATTEMPTS_KEPT {
         format!("{deleted}: node {node} keeps the last {ATTEMPTS_KEPT} attempts of a job")
     } else {
         format!(
-            "attempt {attempt} of job {job} is not on this node: it ran elsewhere, or its output was deleted"
+            "attempt {attempt} of job {job} is not on this node: it ran elsewhere, or its {what} was deleted"
         )
     }
 }
@@ -71,7 +72,7 @@ pub(super) async fn output(
     }
     let dir = host.jobs_dir.join(job.as_str()).join(attempt.to_string());
     let failed = move |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::NotFound => not_found(why_missing(&host, &job, attempt)),
+        std::io::ErrorKind::NotFound => not_found(why_missing(&host, &job, attempt, "output")),
         _ => disk_failed(error),
     };
     if let Some(since_ms) = query.since {

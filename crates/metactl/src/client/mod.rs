@@ -24,6 +24,7 @@ mod sharing;
 mod source;
 mod teams;
 mod tokens;
+mod work_files;
 
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ pub use self::{
     runs::{Report, find_job},
     source::{Live, load_at, load_from},
     tokens::TokenSummary,
+    work_files::WorkDir,
 };
 use crate::{cli::Globals, exit::Failure};
 

@@ -9,9 +9,10 @@ use crate::cli::Globals;
 use crate::show::Progress;
 
 /// The last words of the commands that only read, such as `list` of `run list`.
-const READ_ONLY: [&str; 16] = [
+const READ_ONLY: [&str; 17] = [
     "describe",
     "doctor",
+    "files",
     "get",
     "hashkv",
     "health",

@@ -7,11 +7,13 @@ import uuid
 from collections.abc import AsyncIterator, Mapping
 from datetime import UTC, datetime, timedelta
 
+import httpx
+
 from ._io import Blocking, blocking, blocking_iterator
 from ._session import Deadline, Session, segment
 from .errors import ConflictError, ExpiredError, InvalidRequestError, MetastoreError, NotFoundError, UnavailableError
 from .models._base import parse
-from .models.runs import ENDED_STATES, Failure, FailureCause, History, Run, RunRow, RunStatus, Triggered
+from .models.runs import ENDED_STATES, Failure, FailureCause, History, Run, RunRow, RunStatus, Triggered, WorkFiles
 from .models.spec import RunSpec
 from .output import Line, Stream, StreamReader
 
@@ -149,6 +151,30 @@ class AsyncRuns:
                 deadline.check(_describe(run))
                 run = await self._next(run, min(poll_interval, deadline.left()))
 
+    async def files(self, trigger_id: str, path: str = "", *, attempt: int | None = None) -> WorkFiles:
+        """Lists a directory in the working directory of one attempt, by default the latest."""
+        job_id = (await self._read(trigger_id)).job_id
+        page = parse(WorkFiles, await self._files(job_id, attempt, {"path": path}))
+        entries = [*page.entries]
+        while page.next is not None:
+            page = parse(WorkFiles, await self._files(job_id, page.attempt, {"path": path, "cursor": page.next}))
+            entries += page.entries
+        return page.model_copy(update={"entries": sorted(entries, key=lambda entry: entry.path)})
+
+    async def read_file(self, trigger_id: str, path: str, *, attempt: int | None = None, masked: bool = False) -> bytes:
+        """Returns a whole file of the working directory, so copy one that does not fit into memory with `metactl`.
+
+        A file that contains the value of one of the job's secrets raises an error, unless `masked` replaces the value.
+        """
+        query = {"path": path, "download": "masked" if masked else "exact"}
+        return (await self._files((await self._read(trigger_id)).job_id, attempt, query)).content
+
+    async def _files(self, job_id: str, attempt: int | None, query: Mapping[str, object]) -> httpx.Response:
+        number = "latest" if attempt is None else str(attempt)
+        return await self._session.request(
+            "GET", "/jobs/{jobid}/attempts/{attempt}/files", job_id, number, query=query, retry=False
+        )
+
     async def cancel(self, trigger_id: str, *, wait: bool = False, timeout: float | None = None) -> None:
         """Cancels a run's job, unless it has ended, and keeps the run. With `wait`, it returns once the job has stopped."""
         deadline, run = Deadline(timeout), await self._read(trigger_id)
@@ -227,6 +253,8 @@ class Runs(Blocking[AsyncRuns]):
     list = blocking_iterator(AsyncRuns.list)
     output = blocking(AsyncRuns.output)
     follow = blocking_iterator(AsyncRuns.follow)
+    files = blocking(AsyncRuns.files)
+    read_file = blocking(AsyncRuns.read_file)
     cancel = blocking(AsyncRuns.cancel)
     delete = blocking(AsyncRuns.delete)
 

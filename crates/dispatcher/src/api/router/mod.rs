@@ -118,6 +118,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(packages::copies::on_node))
         .routes(routes!(jobs::creator::creator))
         .routes(routes!(jobs::output::output))
+        .routes(routes!(jobs::files::files))
         .routes(routes!(jobs::history::history))
         .routes(routes!(run_async::history::history))
         .routes(routes!(crate::api::whoami::whoami))

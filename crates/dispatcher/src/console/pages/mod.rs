@@ -21,6 +21,7 @@ pub(super) mod secrets;
 pub(super) mod store;
 pub(super) mod submit;
 pub(super) mod teams;
+mod work_files;
 
 /// A rendered page. `responses` turns the error into one.
 type PageResult = Result<axum::response::Response, crate::error::ApiError>;

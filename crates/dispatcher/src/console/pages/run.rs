@@ -3,14 +3,14 @@
 use axum::extract::Path;
 use flink_rest::mask::HIDDEN;
 use maud::{Markup, html};
-use records::history::JobFailure;
+use records::history::{AttemptSummary, JobFailure};
 use records::keys::encode_segment;
 use records::ownership::Owned as _;
 use records::record::{ENV_PREFIX, Job, JobRole, JobSpec};
 use records::schedules::check_name;
 use records::{JobId, TriggerId};
 
-use super::PageResult;
+use super::{PageResult, work_files};
 use crate::console::context::Context;
 use crate::console::data::run_details::{self, RunDetails};
 use crate::console::html::format::{ago, bytes, duration, printable, quoted, utc};
@@ -35,6 +35,10 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
     let end_ms = job.ended_at_ms.unwrap_or(context.now_ms);
     let shows_script = context.may_see_inputs(job.owned_by()) && !job.role().is_auxiliary();
     let text = if shows_script { scripts::shown(&context.app, &job.spec).await } else { None };
+    let files = match shown_attempt(context, &run) {
+        Some(attempt) => Box::pin(work_files::render(context, id, job, attempt.number)).await,
+        None => html! {},
+    };
     let content = html! {
         header.page-head {
             div {
@@ -55,6 +59,9 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
                 p { a href=(context.url("/ui/nodes")) { "See the nodes and their load" } }
             }))
         }
+        @if let Some(warning) = job.warning() {
+            (callout(Tone::Warning, "Warning", html! { p { (warning) } }))
+        }
         @if !run.timeline.attempts.is_empty() {
             (card("attempts", "Attempts", html! {}, attempts::render(context, &run.timeline.attempts, job.admitted_at_ms, end_ms)))
         }
@@ -62,6 +69,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
         (standby_job_manager(context, &run))
         (snapshots(context, job))
         (output(context, &run))
+        (files)
         div #details .columns {
             (card("events", "Events", html! {}, events(&run)))
             (card("request", "Request", html! {}, request(context, id, job)))
@@ -186,12 +194,16 @@ fn snapshots(context: &Context, job: &Job) -> Markup {
     } }
 }
 
-/// Renders the frame that `output.js` fills. Without `attempt` in the URL, it follows the job to each new attempt.
-fn output(context: &Context, run: &RunDetails) -> Markup {
+/// Without `attempt` in the URL, the page follows the job to each new attempt.
+fn shown_attempt<'a>(context: &Context, run: &'a RunDetails) -> Option<&'a AttemptSummary> {
     let attempts = &run.timeline.attempts;
     let wanted = context.params.text("attempt").and_then(|number| number.parse::<u32>().ok());
-    let Some(attempt) = attempts.iter().find(|attempt| Some(attempt.number) == wanted).or(attempts.last())
-    else {
+    attempts.iter().find(|attempt| Some(attempt.number) == wanted).or(attempts.last())
+}
+
+/// Renders the frame that `output.js` fills.
+fn output(context: &Context, run: &RunDetails) -> Markup {
+    let Some(attempt) = shown_attempt(context, run) else {
         return card(
             "output-card",
             "Output",

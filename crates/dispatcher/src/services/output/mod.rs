@@ -29,7 +29,8 @@ pub(crate) async fn read(
     limit: Option<u64>,
 ) -> Result<Response, ApiError> {
     let (view, attempt, path) = locate(app, id, attempt, stream).await?;
-    let from_node = async { from_node(app, &address_of(&view, &attempt.owner)?, &path, offset, limit).await };
+    let from_node =
+        async { from_node(app, &address_of(&view, &attempt.owner, "output")?, &path, offset, limit).await };
     let from_node = from_node.await;
     if from_node.as_ref().is_ok_and(|response| response.status().is_success()) {
         return from_node;
@@ -53,7 +54,7 @@ pub(crate) async fn read_since(
     limit: Option<u64>,
 ) -> Result<Response, ApiError> {
     let (view, attempt, path) = locate(app, id, attempt, stream).await?;
-    let address = address_of(&view, &attempt.owner)?;
+    let address = address_of(&view, &attempt.owner, "output")?;
     let found =
         app.nodes.pass_get(&address, &format!("{path}?since={since_ms}")).await.map_err(RestError::from)?;
     if found.status() == StatusCode::BAD_REQUEST {
@@ -102,7 +103,7 @@ async fn from_node(
     Ok(response.map_err(RestError::from)?)
 }
 
-fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attempt, RestError> {
+pub(super) fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attempt, RestError> {
     let found = match wanted {
         "latest" => job.attempts.last(),
         number => {
@@ -129,13 +130,13 @@ fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attemp
     })
 }
 
-/// Returns a node's current address. A restarted node still has the output of its earlier attempts.
-fn address_of(view: &View, owner: &NodeRef) -> Result<String, ApiError> {
+/// Returns a node's current address. A restarted node still has the files of its earlier attempts. `what` names them in the error.
+pub(super) fn address_of(view: &View, owner: &NodeRef, what: &str) -> Result<String, ApiError> {
     let node = view.get(&NodeKey { node: owner.node.clone() })?;
     let address = node.and_then(|node| node.value.node_address);
     address.ok_or_else(|| {
         let text =
-            format!("the output is on node {}, which is not alive; start the node to read it", owner.node);
+            format!("the {what} is on node {}, which is not alive; start the node to read it", owner.node);
         RestError::new(StatusCode::SERVICE_UNAVAILABLE, text).into()
     })
 }

@@ -7,8 +7,19 @@ use super::{document, operations};
 use crate::support::{Cluster, D1, TestResponse};
 
 /// The string parameters that have a fixed syntax.
-const STRUCTURED: [&str; 10] =
-    ["cursor", "label", "mode", "older-than", "order", "since", "state", "status", "until", "wait"];
+const STRUCTURED: [&str; 11] = [
+    "cursor",
+    "download",
+    "label",
+    "mode",
+    "older-than",
+    "order",
+    "since",
+    "state",
+    "status",
+    "until",
+    "wait",
+];
 
 /// Returns the path with a valid value for each path parameter, followed by the required query parameters.
 fn filled(path: &str, operation: &Value) -> String {

@@ -76,8 +76,8 @@ async fn responses_conform_to_the_document() {
     let described = operation_ids(&checker.document, Security::Disabled);
     let mut succeeded = checker.succeeded.into_inner();
     // The following operations cannot succeed in this cluster, so they are exempt.
-    // Needs Java. `errors` checks its error response.
-    succeeded.insert("job_output".to_owned());
+    // These need Java. `errors` checks their error responses.
+    succeeded.extend(["job_output", "job_files"].map(String::from));
     // Needs a Flink cluster; its body is that of `job_snapshots`.
     succeeded.insert("job_savepoint".to_owned());
     // Needs an application; `discovery` checks its text.
@@ -271,6 +271,7 @@ async fn errors(checker: &Checker) {
     checker.call("node_icp", "/nodes/none/icp", 404).await;
     checker.call("run_submit", "/run-async", 400).await;
     checker.call("job_output", &format!("/jobs/{}/attempts/1/stdout", "a".repeat(32)), 404).await;
+    checker.call("job_files", &format!("/jobs/{}/attempts/1/files", "a".repeat(32)), 404).await;
 }
 
 /// Advances the store's clock by more than `run.retention` (one day), so that a run's details expire.

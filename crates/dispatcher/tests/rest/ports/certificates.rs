@@ -73,6 +73,11 @@ async fn the_node_port_serves_only_dispatchers_and_nodes() {
             }
         }
     }
+    // A node serves a job's files with the secrets in them, so only a dispatcher may ask.
+    let files = url(&format!("/jobs/{}/attempts/1/files?path=&created=1", "a".repeat(32)));
+    for (role, status) in [(Role::Node, 403), (Role::Dispatcher, 404)] {
+        assert_eq!(send(cluster.client(role).get(&files)).await.status, status);
+    }
     cluster.stop().await;
 }
 

@@ -9,6 +9,7 @@ use job_guard::logs::keep_end;
 use job_guard::remove::{entries_of_job_dir, remove_tree};
 use job_guard::spec::AttemptDir;
 
+use super::freed;
 use super::usage::{ALWAYS_KEPT_BYTES, Space};
 use crate::engine::flink::OUTCOME_REPORTS;
 use crate::supervisor::shipping;
@@ -22,7 +23,10 @@ const KEPT_FILES: usize = 16;
 const MIN_STREAM_BYTES: u64 = 1 << 20;
 
 /// The files and directories that one attempt can lose.
-pub(super) struct Bulk(Vec<PathBuf>);
+pub(super) struct Bulk {
+    dir: AttemptDir,
+    paths: Vec<PathBuf>,
+}
 
 impl Bulk {
     /// The attempt must have no process. Its newest small files are kept.
@@ -48,17 +52,22 @@ impl Bulk {
                 bulk.push(path);
             }
         }
-        Self(bulk)
+        Self { dir: dir.clone(), paths: bulk }
     }
 
     pub fn measure(&self) -> Space {
         let mut space = Space::default();
-        self.0.iter().for_each(|path| space += Space::of_tree(path));
+        self.paths.iter().for_each(|path| space += Space::of_tree(path));
         space
     }
 
     pub fn delete(&self) -> io::Result<()> {
-        self.0.iter().try_for_each(|path| remove_tree(path))
+        let cwd = self.dir.current_dir();
+        let needs_note = self.paths.iter().any(|path| path.starts_with(&cwd));
+        // A full disk may take the note only after the deletion.
+        let lacks_note = needs_note && freed::note_trimmed(&self.dir).is_err();
+        self.paths.iter().try_for_each(|path| remove_tree(path))?;
+        if lacks_note { freed::note_trimmed(&self.dir) } else { Ok(()) }
     }
 }
 

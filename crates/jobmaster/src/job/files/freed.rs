@@ -1,15 +1,18 @@
 //! Remembers whose output was deleted to free disk space, so that a request for it can say why it is gone.
 //!
-//! `<work-dir>/freed` has a job's id on each line. When it is full, it replaces `freed.old`.
+//! `<work-dir>/freed` has a job's id on each line. When it is full, it replaces `freed.old`. An attempt that has lost only
+//! a part of its working directory has the empty file `trimmed`.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
 
+use job_guard::spec::AttemptDir;
 use records::JobId;
 
 const CURRENT: &str = "freed";
 const OLD: &str = "freed.old";
+const TRIMMED: &str = "trimmed";
 /// About 127,000 ids.
 const MAX_BYTES: u64 = 4 << 20;
 
@@ -27,6 +30,14 @@ pub(crate) fn contains(jobs_dir: &Path, job: &JobId) -> bool {
     let files = [CURRENT, OLD].into_iter().flat_map(|name| File::open(jobs_dir.with_file_name(name)));
     let mut lines = files.flat_map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok));
     lines.any(|line| line == job.as_str().as_bytes())
+}
+
+pub(super) fn note_trimmed(dir: &AttemptDir) -> io::Result<()> {
+    File::create(dir.path().join(TRIMMED)).map(drop)
+}
+
+pub(crate) fn is_trimmed(dir: &AttemptDir) -> bool {
+    dir.path().join(TRIMMED).exists()
 }
 
 #[cfg(test)]

@@ -272,6 +272,7 @@ mod tests {
         assert_eq!(trimmed(), 0, "its guard has yet to start");
         let guard = dir.lock().unwrap();
         assert_eq!(trimmed(), 0);
+        assert!(!freed::is_trimmed(&dir));
         drop(guard);
         // A child that another test is starting may hold the lock for a moment.
         assert!((0..1000).map(|_| trimmed()).any(|bytes| bytes >= 20 << 20));
@@ -279,6 +280,7 @@ mod tests {
             [OUTCOME_REPORTS[0], "hs_err_pid2.log"].iter().all(|name| dir.current_dir().join(name).exists())
         );
         assert!(Space::of_tree(&dir.current_dir()).bytes < 3 << 20);
+        assert!(freed::is_trimmed(&dir));
     }
 
     #[test]

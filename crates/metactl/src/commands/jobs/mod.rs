@@ -2,6 +2,7 @@
 
 pub mod apply;
 pub mod deployment;
+mod files;
 pub mod job;
 mod job_file;
 mod listing;

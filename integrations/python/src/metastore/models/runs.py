@@ -19,6 +19,25 @@ class FailureCause(Model):
     stack_trace: str
 
 
+class WorkFile(Model):
+    """An entry of a job's working directory. Only the kind "file" can be read."""
+
+    path: str
+    kind: str
+    size: int
+    modified_at: Time = Field(validation_alias="modified-at-ms")
+
+
+class WorkFiles(Model):
+    """The entries of a directory. `trimmed` is true if the node has deleted some files to free disk space."""
+
+    attempt: int
+    node: str
+    entries: list[WorkFile]
+    next: str | None = None
+    trimmed: bool
+
+
 class RunDetails(Model):
     """What the store knows about a run until `run.retention` has passed."""
 

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use records::JobId;
 
 use super::{
+    files::{self, FileOptions},
     logs::{self, LogOptions},
     report::{Cause, JobSummary, describe, pairs, print_fields},
 };
@@ -29,12 +30,13 @@ const EXAMPLES: &str = "Examples:
 A job is named by its id, by a unique prefix of at least 4 digits, or by the trigger id of its run.";
 
 /// The fields of `job status`, in the order in which they are printed.
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 17] = [
     "job",
     "name",
     "trigger",
     "state",
     "waiting",
+    "warning",
     "attempt",
     "node",
     "engine",
@@ -80,6 +82,13 @@ pub enum Job {
     },
     /// Print a job's retained output.
     Logs(Logs),
+    /// List or copy the files in a job's working directory.
+    Files {
+        /// Job id, a unique prefix of it, or a trigger id.
+        id: JobName,
+        #[command(flatten)]
+        options: FileOptions,
+    },
 }
 
 /// The flags of `job logs`.
@@ -107,6 +116,9 @@ impl Job {
                 cancel(globals, &id, force).await
             }
             Self::Kill { id } => super::outage::kill(globals, &id).await,
+            Self::Files { id, options } => {
+                Box::pin(files::run(globals, id.job(client).await?, &options)).await
+            }
             Self::Logs(logs) => logs::print(globals, &logs.id.job(client).await?, &logs.options).await,
         }
     }
