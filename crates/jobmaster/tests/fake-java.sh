@@ -1,13 +1,14 @@
 #!/bin/sh
-# Stands in for java in tests: called as `fake-java.sh -cp CLASS_PATH CLASS ARG...`; the class says what to do.
+# Stands in for java in tests: called as `fake-java.sh -cp CLASS_PATH [ENTRY_CLASS] CLASS ARG...`; the class says what to do.
 [ "$1" != -version ] || exit 0
 # A node that failed to test this script passes an argument file.
-case ${2:-} in @*) eval "set -- $(tr '\n' ' ' < "${2#@}")" ;; esac
+case $* in *-Dmetastore.command=*) for file; do :; done; eval "set -- $(tr '\n' ' ' < "${file#@}")" ;; esac
 while [ $# -gt 0 ] && [ "$1" != -cp ]; do
   echo "option=$1"
   shift
 done
 class_path=$2
+[ "$3" != metastore.launch.Entry ] || { class_path=${2#*:}; shift; }
 class=$3
 shift 3
 echo "class_path=$class_path"

@@ -1,6 +1,6 @@
 //! A shell script that stands in for `java` where a test needs jobs but no JVM.
 //!
-//! It is called as the engine calls java: `-cp CLASSPATH CLASS ARG...`, and looks only at CLASS:
+//! It is called as the engine calls java: `-cp CLASSPATH ENTRY_CLASS CLASS ARG...`, and looks only at CLASS:
 //! `Hello` prints a line and ends, `Forever` prints a line and runs until it is killed, `Once FILE` appends its job
 //! id and attempt to FILE and ends, `OnceForever FILE` appends and runs on, `Unmarked FILE` does so without the
 //! environment by which a start on this host finds what an earlier attempt left, `Slow FILE SECONDS` appends, works so long,
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 pub const SCRIPT: &str = r#"#!/bin/sh
 # Stands in for java: see testkit::fake_java.
 [ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
-while [ $# -gt 0 ]; do case $1 in -cp) shift 2;; -*) shift;; *) break;; esac; done
+while [ $# -gt 0 ]; do case $1 in -cp) shift 2;; -*|metastore.launch.Entry) shift;; *) break;; esac; done
 class=$1; shift
 echo "$class job=$JOB_ID epoch=$JOB_EPOCH attempt=$JOB_ATTEMPT args=$*"
 case $class in

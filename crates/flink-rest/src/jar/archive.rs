@@ -17,7 +17,6 @@ pub struct Archive<R> {
     directory: Directory,
     manifest: Manifest,
     has_nested_jars: bool,
-    is_conventional: bool,
 }
 
 /// A JAR under `lib/` of another JAR.
@@ -44,27 +43,19 @@ impl<R: Read + Seek> Archive<R> {
     pub fn open(mut file: R) -> io::Result<Self> {
         let directory = Directory::locate(&mut file)?;
         let (mut manifest, mut has_nested_jars) = (None, false);
-        let mut is_conventional = !directory.has_trailing_bytes;
         directory.scan(&mut file, |name, entry| {
             has_nested_jars |= is_nested_jar(name);
             if name.eq_ignore_ascii_case(MANIFEST_PATH.as_bytes()) {
-                is_conventional &= manifest.is_none() && name == MANIFEST_PATH.as_bytes();
                 manifest = Some(entry);
             }
         })?;
         let manifest = manifest.and_then(|entry| entry.open(&mut file).ok().map(Manifest::read));
-        Ok(Self { file, directory, manifest: manifest.unwrap_or_default(), has_nested_jars, is_conventional })
+        Ok(Self { file, directory, manifest: manifest.unwrap_or_default(), has_nested_jars })
     }
 
     /// The main section of its manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
-    }
-
-    /// False if it has trailing bytes, several manifests, or one whose name is not in upper case. The JVM loads classes
-    /// from such a JAR, but `java -jar` has a stricter parser of its own.
-    pub fn is_conventional(&self) -> bool {
-        self.is_conventional
     }
 
     /// Whether it contains JARs under `lib/`.

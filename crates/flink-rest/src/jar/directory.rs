@@ -35,8 +35,6 @@ pub(super) struct Directory {
     pub base: u64,
     pub start: u64,
     pub bytes: u64,
-    /// Whether data follows the archive's comment.
-    pub has_trailing_bytes: bool,
 }
 
 /// The position and encoding of an entry's content.
@@ -62,7 +60,6 @@ impl Directory {
             let is_last = position + END_BYTES as u64 + number(&record[20..22]) == length;
             if is_last || directory.is_some_and(|directory| directory.has_signatures(file)) {
                 let directory = Self::of_zip64(file, position, record).or(directory);
-                let directory = directory.map(|it| Self { has_trailing_bytes: !is_last, ..it });
                 return directory.ok_or_else(|| invalid("its central directory is outside the file"));
             }
         }
@@ -71,7 +68,7 @@ impl Directory {
 
     fn before(end: u64, bytes: u64, offset: u64) -> Option<Self> {
         let start = end.checked_sub(bytes)?;
-        Some(Self { base: start.checked_sub(offset)?, start, bytes, has_trailing_bytes: false })
+        Some(Self { base: start.checked_sub(offset)?, start, bytes })
     }
 
     fn has_signatures(self, file: &mut (impl Read + Seek)) -> bool {

@@ -4,7 +4,7 @@
 //! repeats for `ps` what is not private:
 //!
 //! ```text
-//! java -Dmetastore.command=com.example.Main @/var/lib/metastore/work/jobs/JOB/1/launch/arguments
+//! java DEFAULTS -Dmetastore.command=com.example.Main @/var/lib/metastore/work/jobs/JOB/1/launch/arguments
 //! ```
 
 use std::io;

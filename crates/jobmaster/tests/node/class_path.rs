@@ -3,6 +3,7 @@
 use std::io::{Cursor, Write};
 
 use records::Scope;
+use records::history::{self, EventKind};
 use records::keys::UnitKey;
 use records::record::{JobState, PackageRef, UnitState};
 
@@ -85,5 +86,25 @@ async fn nested_jars_are_on_the_class_path_until_the_attempt_ends() {
     let (_, output) = a.get(&format!("/jobs/{job}/attempts/1/stdout")).await;
     assert!(output.contains(&format!("app.jar:{}:", extracted.display())), "{output}");
     assert!(!extracted.parent().unwrap().exists());
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_timeline_of_a_finished_job_names_a_missing_entry_of_its_manifest() {
+    let mut writer = zip::ZipWriter::new(Cursor::new(Vec::new()));
+    let options = zip::write::SimpleFileOptions::default();
+    writer.start_file(format!("{}.class", fake_main::SUCCEEDS), options).unwrap();
+    writer.start_file("META-INF/MANIFEST.MF", options).unwrap();
+    writer.write_all(b"Class-Path: conf/\n").unwrap();
+    let jar = writer.finish().unwrap().into_inner();
+    let cluster = Cluster::new().await;
+    let a = cluster.node("a").await;
+    let (_, body) = a.put(&unit("app"), NO_QUERY, &[("app.jar", &jar)]).await;
+    let program = PackageRef { unit: unit("app"), op: body["op"].as_str().unwrap().to_owned() };
+    let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
+    assert_eq!(cluster.until_final_state(&job).await, JobState::Finished);
+    let events = history::timeline(&cluster.view(history::scope(&job)).await, &job).unwrap().unwrap().events;
+    let warning = events.iter().find(|event| event.kind == EventKind::Warning).unwrap();
+    assert!(warning.text.contains("Class-Path: conf/;"), "{events:?}");
     a.stop().await;
 }

@@ -39,8 +39,8 @@ async fn a_job_runs_finishes_and_its_output_is_served() {
     let (status, output) = a.get(&path).await;
     assert_eq!(status, 200);
     let root = a.work_dir.canonicalize().unwrap().join("icp/app/1.0.0");
-    // The class path is the job's JAR, followed by all JARs of the package and by the package's directory.
-    let jars = format!("{0}/app.jar:{0}/app.jar:{0}/lib/dep.jar:{0}\n", root.display());
+    // The class path is the job's JAR, followed by the other JARs of the package and by the package's directory.
+    let jars = format!("{0}/app.jar:{0}/lib/dep.jar:{0}\n", root.display());
     assert!(output.contains(&format!("class_path={jars}")), "{output}");
     assert!(output.contains(&format!("class={} args=one two words", fake_main::SUCCEEDS)), "{output}");
     for line in [

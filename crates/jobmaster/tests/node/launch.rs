@@ -1,6 +1,10 @@
 //! Tests that a run's JVM options and environment variables, and a UTF-8 locale, reach its JVM.
 
+use std::fs;
+use std::process::Command;
+
 use jobmaster::NodeOptions;
+use process_kit::ByteSize;
 use records::record::{JobSpec, JobState};
 
 use crate::common::{Cluster, NO_QUERY, create_package, deploy, fake_main, spec};
@@ -79,4 +83,53 @@ async fn non_ascii_text_survives_a_locale_that_is_not_installed() {
     {
         assert!(output.contains(line), "{line}: {output}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_users_heap_size_wins_and_a_full_heap_fails_the_job() {
+    if testkit::lacks_program("javac") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let files =
+        [("Heap.java", include_str!("Heap.java")), ("options", "-Xmx400m"), ("flags", "MaxHeapSize=400m")];
+    for (name, text) in files {
+        fs::write(dir.path().join(name), text).unwrap();
+    }
+    for line in ["javac -J-XX:TieredStopAtLevel=1 Heap.java", "jar cf heap.jar Heap.class"] {
+        let mut words = line.split(' ');
+        assert!(
+            Command::new(words.next().unwrap()).args(words).current_dir(&dir).status().unwrap().success()
+        );
+    }
+    let cluster = Cluster::new().await;
+    let mut options = java_options(&cluster);
+    options.host.limit_memory = Some(ByteSize(512 << 20));
+    let node = cluster.node_with(options).await;
+    let jar = fs::read(dir.path().join("heap.jar")).unwrap();
+    let program = create_package(&cluster, &node, "heap", NO_QUERY, &[("app.jar", &jar)]).await;
+    let dir = dir.path().display();
+    for (variable, value, mib) in [
+        ("JDK_JAVA_OPTIONS", "-Dother=-Xmx1g".to_owned(), 128),
+        ("JDK_JAVA_OPTIONS", format!("@{dir}/options"), 400),
+        ("JAVA_TOOL_OPTIONS", format!("-XX:Flags={dir}/flags"), 400),
+        ("JAVA_TOOL_OPTIONS", "'-XX:MaxRAMPercentage=75'".to_owned(), 384),
+        ("_JAVA_OPTIONS", "-Xms200m".to_owned(), 200),
+    ] {
+        let key = format!("containerized.master.env.{variable}");
+        let job = cluster.admit(configured(spec(&program, "Heap", &[]), &[(&key, &value)])).await;
+        assert_eq!(cluster.until_final_state(&job).await, JobState::Finished, "{value}");
+        let heap: u64 = node.get_body(&format!("/jobs/{job}/attempts/1/stdout")).await.parse().unwrap();
+        // Some collectors do not count a survivor space.
+        assert!((mib * 9 / 10..=mib).contains(&heap), "{value}: {heap} MiB");
+    }
+
+    let job = cluster.admit(spec(&program, "Heap", &["exhaust"])).await;
+    let (state, exit, _) = cluster.until_ended(&job).await;
+    assert_eq!(state, JobState::Failed);
+    assert!(
+        exit.text.contains("512MiB") && exit.text.contains("OutOfMemoryError: Java heap space"),
+        "{exit:?}"
+    );
+    node.stop().await;
 }

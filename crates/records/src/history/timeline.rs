@@ -26,6 +26,11 @@ pub fn timeline(view: &View, id: &JobId) -> Result<Option<Timeline>, Rejection> 
     for entry in &log.entries {
         push_entry(&mut events, &job, entry);
     }
+    if let Some(text) = job.warning() {
+        let first_start = events.iter().position(|event| event.kind == EventKind::Started);
+        let warning = Event::new(0, EventKind::Warning, format!("warning: {text}"));
+        events.insert(first_start.map_or(events.len(), |index| index + 1), warning);
+    }
     events.extend(job.ended_at_ms.map(|at| Event::new(at, EventKind::Ended, describe_end(&job))));
     // The order is causal. The times come from the clocks of several hosts, and some are unknown.
     for index in 1..events.len() {

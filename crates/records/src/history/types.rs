@@ -73,6 +73,8 @@ pub enum EventKind {
     Fetched,
     /// An attempt started.
     Started,
+    /// The node found a fault that does not prevent the start, such as a missing entry of the `Class-Path`.
+    Warning,
     /// main() created the job.
     Created,
     /// An attempt ended.
@@ -96,6 +98,7 @@ impl EventKind {
             Self::Placed => "placed",
             Self::Fetched => "fetched",
             Self::Started => "started",
+            Self::Warning => "warning",
             Self::Created => "created",
             Self::AttemptEnded => "attempt-ended",
             Self::Ended => "ended",

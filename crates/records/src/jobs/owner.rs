@@ -124,6 +124,17 @@ pub fn say_waiting_at(
     update(view, job, epoch, now_ms, |record| record.waiting = reason.map(Into::into))
 }
 
+/// Records a warning for the run's report. Scope: the job ([`crate::Scope::and_job`]).
+pub fn warn(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    text: &str,
+    now_ms: u64,
+) -> Result<Plan<()>, Rejection> {
+    update(view, job, epoch, now_ms, |record| record.set_warning(Some(text)))
+}
+
 /// Writes the change to an owned job and its history, unless it changes nothing.
 pub(crate) fn update(
     view: &View,

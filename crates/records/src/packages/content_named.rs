@@ -74,6 +74,14 @@ pub fn owned_names(shared: &str, owner: &str) -> Vec<String> {
     (0..10).map(|number| format!("{shared}{OWNER_MARK}{}{number}", owner_hash(owner))).collect()
 }
 
+/// True if the package has the name of this directory, or one that `metactl` gives to a local directory with that name.
+pub fn is_named_after(package: &str, directory: &str) -> bool {
+    let (package, directory) = (package.to_ascii_lowercase(), directory.to_ascii_lowercase());
+    let shared = package.rsplit_once(OWNER_MARK).map_or(package.as_str(), |(shared, _)| shared);
+    // The name of a team may precede that of the directory.
+    package == directory || (shared.starts_with(NAME_PREFIX) && shared.ends_with(&format!("-{directory}")))
+}
+
 /// True if the package has one of the [`owned_names`] of this owner.
 pub fn is_named_for(unit: &UnitId, owner: &str) -> bool {
     hash_in(unit) == Some(owner_hash(owner))

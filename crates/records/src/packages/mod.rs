@@ -41,7 +41,9 @@ mod uses;
 pub(crate) use content_named::are_same_packages;
 pub use content_named::content_version;
 #[doc(hidden)]
-pub use content_named::{is_content_named, is_named_for, owned_names, renew_file, tree_version};
+pub use content_named::{
+    is_content_named, is_named_after, is_named_for, owned_names, renew_file, tree_version,
+};
 pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, failed, fetching, present};
 #[doc(hidden)]
 pub use drained::{NeededCopies, needed_copies_by_node};

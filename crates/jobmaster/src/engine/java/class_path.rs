@@ -1,10 +1,10 @@
-//! Resolves `Class-Path` attributes, and checks that the entry class is on the class path.
+//! Reads `Class-Path` attributes, and checks that the entry class is on the class path.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use flink_rest::jar::{Archive, Manifest, class_file};
 use percent_encoding::percent_decode_str;
@@ -15,48 +15,10 @@ use crate::engine::failure;
 /// Packages in which the JDK itself has classes.
 const JDK_PACKAGES: [&str; 5] = ["java/", "javax/", "jdk/", "sun/", "com/sun/"];
 /// Entries that are followed in one `Class-Path` attribute, and in all of them together.
-const MAX_FOLLOWED: usize = 10_000;
+pub(super) const MAX_FOLLOWED: usize = 10_000;
 /// Names that an error lists, and characters of each.
 const LISTED_NAMES: usize = 10;
 const LISTED_CHARS: usize = 200;
-
-/// Appends the entries of the program's `Class-Path` that are in one of the job's packages: a JAR is uploaded without
-/// the files next to it, so packages take the role of its directory. Returns a hint if some entries are missing.
-pub(super) fn add_manifest_entries(
-    manifest: &Manifest,
-    jar: &Path,
-    path: &mut Vec<PathBuf>,
-) -> Option<String> {
-    let wanted: Vec<PathBuf> = entries_of(manifest).take(MAX_FOLLOWED).collect();
-    if wanted.is_empty() {
-        return None;
-    }
-    let packages: Vec<PathBuf> = path.iter().filter(|entry| entry.is_dir()).cloned().collect();
-    let file_names: HashSet<_> =
-        path.iter().filter_map(|entry| Some(entry.file_name()?.to_owned())).collect();
-    let mut known: HashSet<PathBuf> = path.iter().cloned().collect();
-    let mut missing = Vec::new();
-    for entry in wanted {
-        let stays_inside =
-            entry.components().all(|it| matches!(it, Component::Normal(_) | Component::CurDir));
-        let in_packages = packages.iter().filter(|_| stays_inside).map(|package| package.join(&entry));
-        let found: Vec<PathBuf> = in_packages.filter(|it| it.exists()).collect();
-        let is_present = !found.is_empty()
-            || resolve(jar, &entry).exists()
-            || entry.file_name().is_some_and(|name| file_names.contains(name));
-        if !is_present {
-            missing.push(entry);
-        }
-        path.extend(found.into_iter().filter(|it| known.insert(it.clone())));
-    }
-    let names = list(missing.iter().map(|entry| entry.as_path()));
-    (!missing.is_empty()).then(|| {
-        format!(
-            "the manifest's Class-Path names {names}, which the job does not have; add the files as packages \
-         (metactl run submit -C)"
-        )
-    })
-}
 
 /// Fails if the class is certainly not on the class path. The JVM would report that too, but possibly so late that the
 /// job counts as created.
@@ -107,7 +69,7 @@ fn may_hold(class: &str, path: &[PathBuf]) -> bool {
 }
 
 /// The paths in a `Class-Path` attribute, which is a list of URLs.
-fn entries_of(manifest: &Manifest) -> impl Iterator<Item = PathBuf> {
+pub(super) fn entries_of(manifest: &Manifest) -> impl Iterator<Item = PathBuf> {
     manifest.get("Class-Path").unwrap_or_default().split_ascii_whitespace().map(|url| {
         let has_scheme = url.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case("file:"));
         let path = if has_scheme { &url[5..] } else { url };
@@ -121,8 +83,10 @@ fn resolve(jar: &Path, entry: &Path) -> PathBuf {
 }
 
 /// The first few names: the text is stored in the job's record.
-fn list<'a>(mut names: impl Iterator<Item = &'a Path>) -> String {
-    let shorten = |name: &Path| name.to_string_lossy().chars().take(LISTED_CHARS).collect::<String>();
+pub(super) fn list<'a>(mut names: impl Iterator<Item = &'a Path>) -> String {
+    let shorten = |name: &Path| {
+        name.to_string_lossy().replace(char::is_control, " ").chars().take(LISTED_CHARS).collect::<String>()
+    };
     let first = names.by_ref().take(LISTED_NAMES).map(shorten).collect::<Vec<_>>().join(", ");
     match names.count() {
         0 => first,

@@ -1,4 +1,4 @@
-//! Writes `launcher.jar`, whose manifest passes the class, the class path and the launch attributes to the JVM.
+//! Writes `launcher.jar`, whose manifest passes the entry class, the class path and the launch attributes to the JVM.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
@@ -8,7 +8,7 @@ use flink_rest::jar::{Manifest, write_manifest_only};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use records::record::ExitClass;
 
-use super::CommandError;
+use super::{CommandError, entry};
 use crate::engine::failure;
 
 /// Bytes of the class path as URLs. Some JVMs read no manifest over 8,000,000 bytes.
@@ -20,11 +20,11 @@ const NOT_COPIED: [&str; 5] =
     ["main-class", "class-path", "boot-class-path", "splashscreen-image", "javafx-application-class"];
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
-/// Writes the launcher into `dir` and returns its path. `class_path` starts with the JAR that `manifest` belongs to.
+/// Writes the launcher into `dir` and returns its path. `manifest` is that of the program's `jar`.
 pub(super) fn write(
     dir: &Path,
-    class: &str,
     class_path: &[PathBuf],
+    jar: &Path,
     manifest: &Manifest,
 ) -> Result<PathBuf, CommandError> {
     let urls: Vec<String> = class_path.iter().map(|entry| format!("file:{}", url_path(entry))).collect();
@@ -38,7 +38,7 @@ pub(super) fn write(
         );
         return Err(failure(ExitClass::BadConfiguration, text).into());
     }
-    let boot_path = manifest.get("Boot-Class-Path").map(|entries| absolute(entries, &class_path[0]));
+    let boot_path = manifest.get("Boot-Class-Path").map(|entries| absolute(entries, jar));
 
     // Copy the other attributes too: a program that reads the first manifest on its class path gets this one.
     let mut copied = BTreeMap::new();
@@ -48,7 +48,7 @@ pub(super) fn write(
             copied.entry(key).or_insert((name, value));
         }
     }
-    let attributes = [("Main-Class", class), ("Class-Path", urls.as_str())]
+    let attributes = [("Main-Class", entry::CLASS), ("Class-Path", urls.as_str())]
         .into_iter()
         .chain(boot_path.as_deref().map(|entries| ("Boot-Class-Path", entries)))
         .chain(copied.into_values());

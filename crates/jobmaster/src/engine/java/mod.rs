@@ -1,34 +1,37 @@
 //! Builds the `java` command line of a job, and writes the files that it refers to.
 //!
 //! ```text
-//! java OPTIONS -cp CLASS_PATH CLASS ARGS   the ordinary form
-//! java OPTIONS -jar JAR ARGS               the manifest has launch attributes, and the JAR is all there is to run
-//! java OPTIONS -jar launcher.jar ARGS      anything else that the ordinary form cannot express
+//! java OPTIONS -cp entry.jar:CLASS_PATH metastore.launch.Entry CLASS ARGS
+//! java OPTIONS -jar launcher.jar CLASS ARGS
 //! ```
 //!
-//! `launcher.jar` has only a manifest, which names the class, the class path and the launch attributes. Unlike argument
-//! files and `--add-opens`, it works with every Java version, so the node does not need to know which one it has.
+//! The second form is for a manifest with launch attributes, and for a class path that is too long or has unusual
+//! characters. `launcher.jar` has only a manifest, which names the same class and class path. Unlike argument files and
+//! `--add-opens`, it works with every Java version, so the node does not need to know which one it has.
 
 mod class_path;
+mod entry;
 mod launcher;
+mod named;
 mod nested;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use flink_rest::jar::{Archive, Manifest};
-use flink_rest::startable::{MAX_ARGUMENT_BYTES, check_class_name};
+use flink_rest::startable::MAX_ARGUMENT_BYTES;
 use job_guard::spec::AttemptDir;
 use records::record::{Exit, ExitClass};
 
+use self::named::Search;
+pub(super) use self::named::{Package, Role};
 use super::failure;
 use crate::config::HostConfig;
 
-/// The file in an attempt's directory that lists the `Class-Path` entries that were not found.
-const MISSING_ENTRIES: &str = "missing-class-path";
 /// Prefixes of the JVM options that add classes outside the class path.
 const CLASS_SOURCE_OPTIONS: [&str; 6] = [
     "-Xbootclasspath",
@@ -45,12 +48,23 @@ pub(super) struct JavaCommand<'a> {
     pub options: Vec<String>,
     /// The program's JAR.
     pub jar: &'a Path,
-    /// The JARs and the directory of each package, in class path order.
-    pub packages: Vec<PathBuf>,
+    /// The job's packages, the libraries in class path order.
+    pub packages: &'a [Package],
+    /// The paths of the secrets in the working directory.
+    pub secret_files: &'a [PathBuf],
     /// The entry class; `None` selects the manifest's.
     pub class: Option<&'a str>,
     /// The arguments of main().
     pub args: &'a [String],
+}
+
+/// A command line of `java`. The files that it refers to are in [`AttemptDir::launch_dir`].
+#[derive(Debug)]
+pub(super) struct CommandLine {
+    /// It ends with the program's class and its arguments.
+    pub arguments: Vec<String>,
+    /// Names the entries of `Class-Path` attributes that the job does not have.
+    pub warning: Option<String>,
 }
 
 /// Why a command line could not be built.
@@ -71,45 +85,66 @@ impl From<Exit> for CommandError {
 }
 
 impl JavaCommand<'_> {
-    /// Returns the arguments of `java`. Files that they refer to are in [`AttemptDir::launch_dir`].
-    pub fn arguments(self, dir: &AttemptDir, config: &HostConfig) -> Result<Vec<String>, CommandError> {
+    pub fn build(self, dir: &AttemptDir, config: &HostConfig) -> Result<CommandLine, CommandError> {
         let target = self.target(dir, config).inspect_err(|_| dir.remove_launch_files())?;
-        Ok([self.options, target, self.args.to_vec()].concat())
+        Ok(CommandLine { arguments: [self.options, target.arguments, self.args.to_vec()].concat(), ..target })
     }
 
     /// The arguments between the JVM's options and the program's.
-    fn target(&self, dir: &AttemptDir, config: &HostConfig) -> Result<Vec<String>, CommandError> {
+    fn target(&self, dir: &AttemptDir, config: &HostConfig) -> Result<CommandLine, CommandError> {
         // The JVM reports a file that is not an archive.
         let mut archive = Archive::open(File::open(self.jar).map_err(CommandError::UnreadableJar)?).ok();
         let manifest = archive.as_ref().map(|archive| archive.manifest().clone()).unwrap_or_default();
         let class = self.entry_class(&manifest)?;
-
-        let mut path = vec![self.jar.to_path_buf()];
-        if let Some(archive) = archive.as_mut().filter(|archive| archive.has_nested_jars()) {
-            path.extend(nested::extract(archive, &create_launch_dir(dir)?, config)?);
-        }
-        path.extend(self.packages.iter().cloned());
-        let missing = class_path::add_manifest_entries(&manifest, self.jar, &mut path);
-        if !self.options.iter().any(|option| CLASS_SOURCE_OPTIONS.iter().any(|it| option.starts_with(it))) {
-            class_path::find_class(&class, &path, missing.as_deref())?;
-        }
-        if let Some(missing) = missing {
-            // Only a hint for a later failure.
-            let _ = dir.create().and_then(|()| fs::write(dir.path().join(MISSING_ENTRIES), missing));
-        }
-
-        let ordinary = !manifest.has_launch_attributes() && is_plain_argument(&class);
-        if let Some(joined) = joined(&path).filter(|_| ordinary) {
-            return Ok(vec!["-cp".to_owned(), joined, class]);
-        }
-        let is_executable = path.len() == 1
-            && manifest.get("Main-Class") == Some(&class)
-            && archive.is_some_and(|archive| archive.is_conventional());
-        let jar = match is_executable && joined(&path).is_some() {
-            true => self.jar.to_path_buf(),
-            false => launcher::write(&create_launch_dir(dir)?, &class, &path, &manifest)?,
+        let launch_dir = dir.launch_dir();
+        dir.create().and_then(|()| fs::create_dir_all(&launch_dir)).map_err(CommandError::Disk)?;
+        let (nested_names, nested) = match archive.as_mut().filter(|archive| archive.has_nested_jars()) {
+            Some(archive) => nested::extract(archive, &launch_dir, config)?.into_iter().unzip(),
+            None => (Vec::new(), Vec::new()),
         };
-        Ok(vec!["-jar".to_owned(), jar.to_string_lossy().into_owned()])
+
+        let search = Search {
+            packages: self.packages,
+            nested: &nested_names,
+            working_dir: &dir.current_dir(),
+            secret_files: self.secret_files,
+        };
+        let named = search.follow(self.jar, &manifest);
+        let warning = named.warning();
+        if !self.options.iter().any(|option| CLASS_SOURCE_OPTIONS.iter().any(|it| option.starts_with(it))) {
+            class_path::find_class(&class, &self.class_path(&named.sources, &nested), warning.as_deref())?;
+        }
+        let path = self.class_path(&named.paths, &nested);
+
+        let mut arguments = Vec::new();
+        if path.len() == 1 && manifest.get("Main-Class") == Some(&class) {
+            arguments.push(format!("{}{}", entry::JAR_OPTION, self.jar.display()));
+        }
+        let entry = entry::write(&launch_dir, &class).map_err(CommandError::Disk)?;
+        let whole_path = [&[entry], path.as_slice()].concat();
+        if let Some(joined) = joined(&whole_path).filter(|_| !manifest.has_launch_attributes()) {
+            arguments.extend(["-cp".to_owned(), joined, entry::CLASS.to_owned()]);
+        } else {
+            let shown = joined(&path).map(|shown| format!("{}{shown}", entry::CLASS_PATH_OPTION));
+            arguments.extend(shown.filter(|option| option.len() <= MAX_ARGUMENT_BYTES));
+            let launcher = launcher::write(&launch_dir, &whole_path, self.jar, &manifest)?;
+            arguments.extend(["-jar".to_owned(), launcher.to_string_lossy().into_owned()]);
+        }
+        arguments.push(class);
+        Ok(CommandLine { arguments, warning })
+    }
+
+    /// Returns the program's class path: its JAR, what its manifest names, its nested JARs, and the rest of its libraries.
+    fn class_path(&self, named: &[PathBuf], nested: &[PathBuf]) -> Vec<PathBuf> {
+        let mut path = [&[self.jar.to_path_buf()], named, nested].concat();
+        for package in self.packages {
+            if let Role::Library(jars) = &package.role {
+                path.extend(jars.iter().chain([&package.dir]).cloned());
+            }
+        }
+        let mut known = HashSet::new();
+        path.retain(|entry| known.insert(entry.clone()));
+        path
     }
 
     fn entry_class(&self, manifest: &Manifest) -> Result<String, Exit> {
@@ -125,21 +160,6 @@ impl JavaCommand<'_> {
             }
         }
     }
-}
-
-/// Names the `Class-Path` entries that were missing when the attempt started, if any.
-pub(super) fn missing_entries_hint(dir: &AttemptDir) -> Option<String> {
-    fs::read_to_string(dir.path().join(MISSING_ENTRIES)).ok()
-}
-
-fn create_launch_dir(dir: &AttemptDir) -> Result<PathBuf, CommandError> {
-    dir.create().and_then(|()| fs::create_dir_all(dir.launch_dir())).map_err(CommandError::Disk)?;
-    Ok(dir.launch_dir())
-}
-
-/// False if `java` would take the name for an option, an argument file or a source file.
-fn is_plain_argument(class: &str) -> bool {
-    check_class_name(class).is_ok() && !class.ends_with(".java")
 }
 
 /// The value of `-cp`, if the class path can be one.

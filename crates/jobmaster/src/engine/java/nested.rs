@@ -14,12 +14,12 @@ use crate::engine::failure;
 /// Characters kept of an entry's file name.
 const NAME_CHARS: usize = 100;
 
-/// Writes the nested JARs into `dir` and returns their paths in class path order.
+/// Writes the nested JARs into `dir` and returns their names and paths in class path order.
 pub(super) fn extract(
     archive: &mut Archive<File>,
     dir: &Path,
     config: &HostConfig,
-) -> Result<Vec<PathBuf>, CommandError> {
+) -> Result<Vec<(String, PathBuf)>, CommandError> {
     let jars = archive.nested_jars().map_err(|error| invalid(&error.to_string()))?;
     let declared = jars.iter().map(NestedJar::declared_bytes).fold(0, u64::saturating_add);
     let limit = config.nested_jars_max_bytes.0;
@@ -33,7 +33,7 @@ pub(super) fn extract(
     for (jar, path) in jars.iter().zip(&paths) {
         copy(archive, jar, path)?;
     }
-    Ok(paths)
+    Ok(jars.iter().map(|jar| jar.name().to_owned()).zip(paths).collect())
 }
 
 /// Copies at most the declared size, so that the checks of the total hold for an archive bomb too.

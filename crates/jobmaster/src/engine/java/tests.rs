@@ -8,7 +8,7 @@ use process_kit::ByteSize;
 
 use super::*;
 
-const MANIFEST: &str = "META-INF/MANIFEST.MF";
+pub(super) const MANIFEST: &str = "META-INF/MANIFEST.MF";
 
 /// Returns a ZIP archive of `files`.
 fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
@@ -21,14 +21,14 @@ fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
 }
 
 /// A temporary directory for JARs, with an attempt's directory and a node's configuration.
-struct Fixture {
+pub(super) struct Fixture {
     root: tempfile::TempDir,
     dir: AttemptDir,
     config: HostConfig,
 }
 
 impl Fixture {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let dir = AttemptDir::at(root.path().join("attempt"));
         Self { root, dir, config: HostConfig { min_free: ByteSize(0), ..HostConfig::default() } }
@@ -41,19 +41,62 @@ impl Fixture {
         path
     }
 
-    fn jar(&self, name: &str, files: &[(&str, &[u8])]) -> PathBuf {
+    pub fn jar(&self, name: &str, files: &[(&str, &[u8])]) -> PathBuf {
         self.file(name, &archive(files))
     }
 
-    /// Returns the arguments of `java` for a job.
-    fn build(
+    pub fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.root.path().join(name)).unwrap()
+    }
+
+    pub fn compile(&self, options: &[&str], sources: &[(&str, &str)]) {
+        let mut javac = Command::new("javac");
+        javac
+            .args(["-J-XX:TieredStopAtLevel=1", "-Xlint:-options", "-d"])
+            .arg(self.root.path())
+            .args(options);
+        javac.args(sources.iter().map(|(name, text)| self.file(name, text.as_bytes())));
+        assert!(javac.status().unwrap().success());
+    }
+
+    /// Returns a library that has these JARs of the fixture.
+    fn library(&self, name: &str, jars: &[PathBuf]) -> Package {
+        Package {
+            name: name.to_owned(),
+            dir: self.root.path().join(name),
+            role: Role::Library(jars.to_vec()),
+        }
+    }
+
+    fn command_line(
         &self,
         jar: &Path,
-        packages: &[PathBuf],
+        packages: &[Package],
+        class: Option<&str>,
+    ) -> Result<CommandLine, CommandError> {
+        let secret_files = &[PathBuf::from("secrets/password")];
+        let command = JavaCommand { options: Vec::new(), jar, packages, secret_files, class, args: &[] };
+        command.build(&self.dir, &self.config)
+    }
+
+    /// Returns the arguments of `java` for a job whose library, `package`, has these JARs.
+    pub fn build(
+        &self,
+        jar: &Path,
+        jars: &[PathBuf],
         class: Option<&str>,
     ) -> Result<Vec<String>, CommandError> {
-        let command = JavaCommand { options: Vec::new(), jar, packages: packages.to_vec(), class, args: &[] };
-        command.arguments(&self.dir, &self.config)
+        let packages = Vec::from_iter((!jars.is_empty()).then(|| self.library("package", jars)));
+        Ok(self.command_line(jar, &packages, class)?.arguments)
+    }
+
+    /// Returns the class path after the program's JAR, relative to the fixture, and the warning.
+    fn class_path(&self, attribute: &str, packages: &[Package]) -> (String, String) {
+        let manifest = format!("Class-Path: {attribute}\n");
+        let jar = self.jar("app/app.jar", &[(MANIFEST, manifest.as_bytes()), ("A.class", b"")]);
+        let line = self.command_line(&jar, packages, Some("A")).unwrap();
+        let path = line.arguments[1].replace(&format!("{}/", self.root.path().display()), "");
+        (Vec::from_iter(path.split(':').skip(2)).join(" "), line.warning.unwrap_or_default())
     }
 
     /// Expects [`Self::build`] to fail without leaving files, and returns the error's class and text.
@@ -66,17 +109,23 @@ impl Fixture {
 }
 
 #[test]
-fn an_ordinary_job_gets_the_ordinary_command_line_and_no_files() {
+fn an_ordinary_job_gets_the_ordinary_command_line() {
     let fixture = Fixture::new();
     let jar = fixture.jar("a b/app.jar", &[(MANIFEST, b"Main-Class: a.B\n"), ("a/B.class", b"")]);
-    let (options, packages) = (vec!["-Xmx1g".to_owned()], vec![fixture.root.path().to_path_buf()]);
-    let command = JavaCommand { options, jar: &jar, packages, class: None, args: &["@x".to_owned()] };
-    let path = format!("{}:{}", jar.display(), fixture.root.path().display());
-    assert_eq!(
-        command.arguments(&fixture.dir, &fixture.config).unwrap(),
-        ["-Xmx1g", "-cp", &path, "a.B", "@x"]
-    );
-    assert!(!fixture.dir.path().exists());
+    let (options, packages) = (vec!["-Xmx1g".to_owned()], &[fixture.library("lib", &[])]);
+    let command = JavaCommand {
+        options,
+        jar: &jar,
+        packages,
+        secret_files: &[],
+        class: None,
+        args: &["@x".to_owned()],
+    };
+    let line = command.build(&fixture.dir, &fixture.config).unwrap();
+    let entry = fixture.dir.launch_dir().join("entry.jar");
+    let path = format!("{}:{}:{}", entry.display(), jar.display(), packages[0].dir.display());
+    assert_eq!(line.arguments, ["-Xmx1g", "-cp", &path, entry::CLASS, "a.B", "@x"]);
+    assert_eq!(line.warning, None);
 }
 
 #[test]
@@ -85,10 +134,7 @@ fn a_class_name_is_never_an_option_an_argument_file_or_a_source_file() {
     // The class cannot be looked up in this file.
     let jar = fixture.file("app.jar", b"not an archive");
     for class in ["-version", "@/etc/hostname", "/tmp/A.java"] {
-        let args = fixture.build(&jar, &[], Some(class)).unwrap();
-        assert_eq!((args[0].as_str(), args.len()), ("-jar", 2));
-        let launcher = Archive::open(File::open(&args[1]).unwrap()).unwrap();
-        assert_eq!(launcher.manifest().get("Main-Class"), Some(class));
+        assert_eq!(fixture.build(&jar, &[], Some(class)).unwrap()[2..], [entry::CLASS, class]);
     }
     assert!(fixture.failure(&jar, &[], Some("-A\nAdd-Opens: x")).contains("control character"));
 }
@@ -100,18 +146,69 @@ fn a_missing_class_is_reported_before_the_start() {
     fixture.jar("lib/a b.jar", &[(MANIFEST, b"Class-Path: ../app.jar ../classes/\n"), ("a/B.class", b"")]);
     fixture.file("classes/a/C.class", b"");
     for class in ["a.B", "a/C", "com.sun.tools.javac.Main"] {
-        assert_eq!(fixture.build(&jar, &[], Some(class)).unwrap()[2], class);
+        assert_eq!(fixture.build(&jar, &[], Some(class)).unwrap()[3], class);
     }
-    assert!(missing_entries_hint(&fixture.dir).unwrap().contains("names gone.jar,"));
-    let text = fixture.failure(&jar, &vec![jar.clone(); 700], Some("a.D"));
+    let jars = Vec::from_iter((0..700).map(|number| fixture.root.path().join(format!("{number}.jar"))));
+    let text = fixture.failure(&jar, &jars, Some("a.D"));
     for words in
-        ["NO_ENTRY_CLASS", "a.D is not on the class path (app.jar", "and 691 more", "entryClass", "gone.jar"]
+        ["NO_ENTRY_CLASS", "a.D is not on the class path (app.jar", "and 692 more", "entryClass", "gone.jar"]
     {
         assert!(text.contains(words), "{text}");
     }
     let options = vec!["-Xbootclasspath/a:x.jar".to_owned()];
-    let command = JavaCommand { options, jar: &jar, packages: Vec::new(), class: Some("a.D"), args: &[] };
-    assert!(command.arguments(&fixture.dir, &fixture.config).is_ok());
+    let command =
+        JavaCommand { options, jar: &jar, packages: &[], secret_files: &[], class: Some("a.D"), args: &[] };
+    assert!(command.build(&fixture.dir, &fixture.config).is_ok());
+}
+
+#[test]
+fn the_manifests_entries_come_first_and_each_before_what_it_names() {
+    let fixture = Fixture::new();
+    let jars = [
+        fixture.jar("deps/lib/a-1.0.jar", &[]),
+        fixture.jar("deps/lib/a-1.1.jar", &[(MANIFEST, b"Class-Path: ../other/c.jar stale.jar z.jar\n")]),
+        fixture.jar("deps/lib/z.jar", &[(MANIFEST, b"Class-Path: a-1.1.jar\n")]),
+    ];
+    fixture.file("deps/conf/setting", b"");
+    let packages =
+        [fixture.library("deps", &jars), fixture.library("more", &[fixture.jar("more/other/c.jar", &[])])];
+    // A directory without a slash is no entry for the JVM.
+    let (path, warning) = fixture.class_path("conf/ lib/a-1.1.jar lib test/conf/ a%0Ab.jar", &packages);
+    assert_eq!(
+        path,
+        "deps/conf/ deps/lib/a-1.1.jar more/other/c.jar deps/lib/z.jar deps/lib/a-1.0.jar deps more"
+    );
+    assert!(warning.contains(": lib, test/conf/, a b.jar, stale.jar (of a-1.1.jar); "), "{warning}");
+}
+
+#[test]
+fn an_entry_is_found_however_it_was_shipped() {
+    let fixture = Fixture::new();
+    // As `-C ./old -C ./lib -C ./conf` makes them, also for a team.
+    let conf = "cp-team-conf.of-0123456789abcdef0";
+    fixture.file(&format!("{conf}/setting"), b"");
+    let packages = [
+        fixture.library("cp-old", &[fixture.jar("cp-old/a.jar", &[])]),
+        fixture.library("cp-lib", &[fixture.jar("cp-lib/a.jar", &[])]),
+        fixture.library(conf, &[]),
+    ];
+    let expected = format!("{conf}/ cp-lib/a.jar cp-old/a.jar cp-old cp-lib");
+    assert_eq!(fixture.class_path("conf/ lib/a.jar", &packages), (expected, String::new()));
+
+    // As `--file lib --file ../etc` makes them.
+    fixture.jar("files/lib/a.jar", &[]);
+    fixture.file("files/etc/setting", b"");
+    let files = [Package { role: Role::Files(fixture.dir.current_dir()), ..fixture.library("files", &[]) }];
+    let expected = "attempt/cwd/lib/a.jar attempt/cwd/etc/ attempt/cwd/secrets/ attempt/cwd/".to_owned();
+    assert_eq!(fixture.class_path("./lib/a.jar ../etc/ secrets/ .", &files), (expected, String::new()));
+
+    // The warning does not tell what the node has outside of the packages.
+    let outside = fixture.jar("outside.jar", &[]);
+    let (path, warning) = fixture.class_path(&format!("../outside.jar {}", outside.display()), &files);
+    assert!(
+        path.is_empty() && warning.contains(&format!("../outside.jar, {};", outside.display())),
+        "{warning}"
+    );
 }
 
 #[test]
@@ -121,7 +218,7 @@ fn nested_jars_stay_inside_the_launch_directory() {
     let names = ["lib/../../../x.jar", "lib/a/x.jar", "lib/a:b.jar", &long, "lib/no.txt", "other/no.jar"];
     let jar = fixture.jar("app.jar", &names.map(|name| (name, inner.as_slice())));
     let args = fixture.build(&jar, &[], Some("A")).unwrap();
-    let extracted: Vec<&Path> = args[1].split(':').skip(1).map(Path::new).collect();
+    let extracted: Vec<&Path> = args[1].split(':').skip(2).map(Path::new).collect();
     assert_eq!(extracted.len(), 4);
     for path in extracted {
         assert_eq!(path.parent().unwrap(), fixture.dir.launch_dir());
@@ -151,8 +248,12 @@ fn nested_jars_are_limited_by_their_real_size_and_the_free_space() {
 fn a_class_path_over_the_limit_is_rejected() {
     let fixture = Fixture::new();
     let jar = fixture.jar("app.jar", &[("A.class", b"")]);
-    let text = fixture.failure(&jar, &vec![PathBuf::from(" ".repeat(1 << 16)); 33], Some("A"));
-    assert!(text.contains("the class path has 34 entries"), "{text}");
+    let text = fixture.failure(
+        &jar,
+        &Vec::from_iter((0..33).map(|more| PathBuf::from(" ".repeat((1 << 16) + more)))),
+        Some("A"),
+    );
+    assert!(text.contains("the class path has 36 entries"), "{text}");
 }
 
 #[test]
@@ -165,10 +266,8 @@ fn a_real_jvm_runs_every_form() {
         return;
     }
     let fixture = Fixture::new();
-    let mut javac = Command::new("javac");
-    javac.args(["-J-XX:TieredStopAtLevel=1", "-d"]).arg(fixture.root.path());
-    assert!(javac.arg(fixture.file("Probe.java", include_bytes!("Probe.java"))).status().unwrap().success());
-    let class = |name: &str| fs::read(fixture.root.path().join(name)).unwrap();
+    fixture.compile(&[], &[("Probe.java", include_str!("Probe.java"))]);
+    let class = |name: &str| fixture.read(name);
     let (probe, child) = (class("Probe.class"), class("Probe$Child.class"));
     let app = |manifest: &str, more: &[(&str, &[u8])]| {
         let files: [(&str, &[u8]); 2] = [(MANIFEST, manifest.as_bytes()), ("Probe.class", &probe)];
@@ -183,7 +282,6 @@ fn a_real_jvm_runs_every_form() {
     };
 
     let jar = app(&format!("Main-Class: Probe\n{ATTRIBUTES}"), &[]);
-    assert_eq!(fixture.build(&jar, &[], None).unwrap(), ["-jar", jar.to_str().unwrap()]);
     assert_eq!(run(&jar, &[], None, &["@x"]), format!("{APPLIED} @x=null"));
 
     // `java -jar` rejects trailing bytes.
@@ -196,8 +294,7 @@ fn a_real_jvm_runs_every_form() {
     let jar = app(&manifest, &[("lib/dep.jar", &nested), ("META-INF/versions/9/version", b"9")]);
     fixture.jar("boot.jar", &[("Probe$Boot.class", &class("Probe$Boot.class"))]);
     fixture.file("package/conf/setting", b"conf");
-    let packages =
-        [fixture.jar("package/a.jar", &[("first", b"package")]), fixture.root.path().join("package")];
+    let packages = [fixture.jar("package/a.jar", &[("first", b"package")])];
     let output = run(&jar, &packages, Some("Probe$Child"), &["first", "version", "setting"]);
     assert_eq!(output, format!("{APPLIED} boot first=nested version=9 setting=conf"));
 

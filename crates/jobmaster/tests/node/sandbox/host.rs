@@ -141,7 +141,7 @@ impl Host {
         let cluster = Cluster::new().await;
         let host = Self { top: cluster.dir.path().canonicalize().unwrap(), cluster };
         // This `java` skips the JVM options, and evaluates the argument after `-cp CLASS_PATH CLASS`.
-        host.write("java", "#!/bin/sh\n[ \"$1\" != -version ] || exit 0\nwhile [ \"$1\" != -cp ]; do shift; done\neval \"$4\"\n", 0o755);
+        host.write("java", "#!/bin/sh\n[ \"$1\" != -version ] || exit 0\nwhile [ \"$1\" != -cp ]; do shift; done\neval \"$5\"\n", 0o755);
         fs::create_dir(host.top.join("shared")).unwrap();
         set_mode(&host.top.join("shared"), 0o777);
         set_mode(&host.top, 0o755);

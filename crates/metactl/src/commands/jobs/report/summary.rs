@@ -22,6 +22,8 @@ pub struct RunSummary<'a> {
     failure: Option<RunFailure>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_state: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'a str>,
     created_by: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     team: Option<&'a str>,
@@ -76,6 +78,7 @@ impl<'a> RunSummary<'a> {
             job_state: state.job_state(),
             failure: state.failure().map(|cause| RunFailure { class: cause.class, text: cause.stack_trace }),
             last_state: state.job.as_ref().and_then(|job| job.job.last_state()),
+            warning: state.job.as_ref().and_then(|job| job.job.warning()),
             created_by: state.created_by(),
             team: state.team(),
             details,
@@ -100,6 +103,8 @@ pub struct JobSummary<'a> {
     packages: Vec<String>,
     pub exit: Option<&'a Exit>,
     pub main_failure: Option<&'a Exit>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'a str>,
     created_by: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     team: Option<&'a str>,
@@ -124,6 +129,7 @@ impl<'a> JobSummary<'a> {
             packages: job.packages().map(|package| package.unit.to_string()).collect(),
             exit: job.exit.as_ref(),
             main_failure: job.main_failure(),
+            warning: job.warning(),
             created_by: job.created_by(),
             team: job.team(),
             admitted_at: Timestamp(job.admitted_at_ms),

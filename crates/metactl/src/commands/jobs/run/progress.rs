@@ -24,7 +24,7 @@ pub enum Events {
     All,
     /// Those that happen during the wait.
     New,
-    /// Only waits, and no updating line, because the job's output shares the terminal.
+    /// Only waits and warnings, and no updating line, because the job's output shares the terminal.
     Waits,
 }
 
@@ -55,12 +55,16 @@ impl RunProgress {
         let events = report.timeline.as_ref().map_or(&[][..], |timeline| &timeline.events);
         let mut seen = self.seen.take().unwrap_or_else(|| match self.events {
             Events::All => HashSet::new(),
-            Events::New | Events::Waits => texts(events),
+            Events::New | Events::Waits => {
+                texts(events.iter().filter(|event| event.kind != EventKind::Warning))
+            }
         });
         for event in events.iter().filter(|event| seen.insert(event.text.clone())) {
             if event.kind == EventKind::Waiting {
                 self.print_reason(&event.text);
-            } else if STEPS.contains(&event.kind) && self.events != Events::Waits {
+            } else if event.kind == EventKind::Warning
+                || (STEPS.contains(&event.kind) && self.events != Events::Waits)
+            {
                 self.progress.borrow().line(&event.text);
             }
         }
@@ -97,6 +101,6 @@ impl RunProgress {
     }
 }
 
-fn texts(events: &[Event]) -> HashSet<String> {
-    events.iter().map(|event| event.text.clone()).collect()
+fn texts<'a>(events: impl IntoIterator<Item = &'a Event>) -> HashSet<String> {
+    events.into_iter().map(|event| event.text.clone()).collect()
 }
