@@ -4,6 +4,7 @@ use job_guard::logs;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
 use process_kit::ByteSize;
 
+use super::process::has_main_thrown;
 use crate::config::limits::{CAUSE_BYTES, CAUSE_LINES};
 
 /// The lines at the end of a stream that are searched.
@@ -22,7 +23,8 @@ const OUT_OF_MEMORY: &str = "java.lang.OutOfMemoryError";
 
 /// Returns the last lines of stderr, or those with the exception of main(). A hint precedes a known failure.
 pub(super) fn text(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord) -> String {
-    let text = from_output(dir, exit.code);
+    let code = if has_main_thrown(dir) { Some(THROWN_CODE) } else { exit.code };
+    let text = from_output(dir, code);
     match memory_hint(dir, spec, &text) {
         Some(hint) => format!("{hint}\n{text}").trim_end().to_owned(),
         None => text,

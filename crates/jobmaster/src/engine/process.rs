@@ -21,6 +21,8 @@ use crate::config::limits::{ALIVE_AFTER, CREATED_POLL, CREATED_POLL_MAX};
 
 /// The key with which a run overrides the node's setting.
 const CREATED_KEY: &str = "engine.process.created";
+/// The file that `Exit.java` makes when main() throws.
+const MAIN_THREW: &str = "main-threw";
 
 /// The inputs for starting one attempt of a job on this node.
 pub struct Start<'a> {
@@ -286,13 +288,18 @@ pub fn was_created(spec: &Spec, exit: &ExitRecord) -> bool {
     }
 }
 
+/// Returns true if the entry class has made its file beside the created file, with or without a sandbox.
+pub(super) fn has_main_thrown(dir: &AttemptDir) -> bool {
+    is_present(&dir.signal_dir().join(MAIN_THREW)) || is_present(&dir.path().join(MAIN_THREW))
+}
+
 /// Converts the end of a process to the `Exit` for the job's record: `Ok` if the job finished, `Err` if it failed.
 pub fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) -> Result<Exit, Exit> {
     let mut end = Exit { code: exit.code, signal: exit.signal, class: None, text: String::new() };
     if let Some(error) = &exit.error {
         return Err(failure(ExitClass::MainFailed, error.clone()));
     }
-    if exit.is_success() {
+    if exit.is_success() && !has_main_thrown(dir) {
         if created || spec.created_file.is_none() {
             return Ok(end);
         }

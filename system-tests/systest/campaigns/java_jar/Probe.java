@@ -89,6 +89,12 @@ final class Probe {
             case "hook":
                 Runtime.getRuntime().addShutdownHook(new Thread(() -> System.out.println("shutdown hook")));
                 break;
+            case "halting-hook":
+                Runtime.getRuntime().addShutdownHook(new Thread(() -> Runtime.getRuntime().halt(0)));
+                break;
+            case "own-jar":
+                System.out.println(Files.isRegularFile(Path.of(System.getProperty("java.class.path"))));
+                break;
             case "serve":
                 serveAfter(Thread.currentThread());
                 break;

@@ -87,7 +87,7 @@ class Job:
     def result(self) -> Result:
         history = self.cluster.request(f"/run-async/{self.name}/history")[1]
         exit_code = history["attempts"][-1]["exit-code"]
-        check_quietly("only exit code 0 finishes a run", (history["state"] == "FINISHED") == (exit_code == 0), history)
+        check_quietly("the exit code decides the outcome", (history["state"] == "FINISHED") == (exit_code == 0), history)
         fetched = self.directory / "fetched"
         fetched.mkdir()
         self.metactl("run", "files", self.name, WRITTEN, "--to", fetched)
@@ -101,10 +101,11 @@ class Job:
             check(f"{what}: is rejected", not is_admitted and self.program.rejection in submitted.stderr, submitted.stderr)
             return
         check_quietly(f"{what}: is admitted", is_admitted, submitted.stderr)
-        result = self.result()
         if self.program.failure:
-            check(f"{what}: fails with its cause", result.exit_code != 0 and self.program.failure in submitted.stdout, submitted.stdout)
+            has_failed = submitted.stdout.startswith("FAILED")
+            check(f"{what}: fails with its cause", has_failed and self.program.failure in submitted.stdout, submitted.stdout)
             return
+        result = self.result()
         check(f"{what}: agrees with java -jar", result == reference, f"\n{reference}\n{result}\n{submitted.stdout}{submitted.stderr}")
 
 

@@ -114,19 +114,27 @@ impl JavaCommand<'_> {
         if !self.options.iter().any(|option| CLASS_SOURCE_OPTIONS.iter().any(|it| option.starts_with(it))) {
             class_path::find_class(&class, &self.class_path(&named.sources, &nested), warning.as_deref())?;
         }
-        let path = self.class_path(&named.paths, &nested);
+        let mut path = self.class_path(&named.paths, &nested);
+        if named.is_overtaken {
+            path[0] = copy_apart(self.jar, &launch_dir).map_err(CommandError::Disk)?;
+        }
+        // As under `java -jar`, the property `java.class.path` has nothing that only the manifest names.
+        let shown = self.class_path(&[], &nested);
 
         let mut arguments = Vec::new();
-        if path.len() == 1 && manifest.get("Main-Class") == Some(&class) {
+        if shown.len() == 1 && manifest.get("Main-Class") == Some(&class) {
             arguments.push(format!("{}{}", entry::JAR_OPTION, self.jar.display()));
         }
         let entry = entry::write(&launch_dir, &class).map_err(CommandError::Disk)?;
         let whole_path = [&[entry], path.as_slice()].concat();
-        if let Some(joined) = joined(&whole_path).filter(|_| !manifest.has_launch_attributes()) {
+        let ordinary = joined(&whole_path).filter(|_| !manifest.has_launch_attributes());
+        if ordinary.is_none() || shown != path {
+            let option = joined(&shown).map(|shown| format!("{}{shown}", entry::CLASS_PATH_OPTION));
+            arguments.extend(option.filter(|option| option.len() <= MAX_ARGUMENT_BYTES));
+        }
+        if let Some(joined) = ordinary {
             arguments.extend(["-cp".to_owned(), joined, entry::CLASS.to_owned()]);
         } else {
-            let shown = joined(&path).map(|shown| format!("{}{shown}", entry::CLASS_PATH_OPTION));
-            arguments.extend(shown.filter(|option| option.len() <= MAX_ARGUMENT_BYTES));
             let launcher = launcher::write(&launch_dir, &whole_path, self.jar, &manifest)?;
             arguments.extend(["-jar".to_owned(), launcher.to_string_lossy().into_owned()]);
         }
@@ -160,6 +168,15 @@ impl JavaCommand<'_> {
             }
         }
     }
+}
+
+/// Copies a JAR into a directory of its own, where the JVM finds none of the relative entries of its `Class-Path`.
+fn copy_apart(jar: &Path, launch_dir: &Path) -> io::Result<PathBuf> {
+    let dir = launch_dir.join("program");
+    fs::create_dir_all(&dir)?;
+    let copy = dir.join(jar.file_name().unwrap_or_default());
+    io::copy(&mut File::open(jar)?, &mut File::create(&copy)?)?;
+    Ok(copy)
 }
 
 /// The value of `-cp`, if the class path can be one.

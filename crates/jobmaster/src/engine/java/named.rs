@@ -46,6 +46,8 @@ pub(super) struct Named {
     pub sources: Vec<PathBuf>,
     /// The entries that the job does not have, first those of the program's own manifest.
     missing: Vec<PathBuf>,
+    /// An entry beside the program's JAR follows one that is elsewhere. The JVM would search it first.
+    pub is_overtaken: bool,
 }
 
 /// Where the entries of a `Class-Path` are looked for.
@@ -78,10 +80,19 @@ struct Wanted<'a> {
 impl Named {
     /// Returns the warning about the missing entries, if there are any.
     pub fn warning(&self) -> Option<String> {
+        if self.missing.is_empty() {
+            return None;
+        }
         let names = list(self.missing.iter().map(PathBuf::as_path));
-        (!self.missing.is_empty()).then(|| {
-            format!("the job's packages and files lack entries of its Class-Path: {names}; add them with -C or --file")
-        })
+        let mut text = format!(
+            "the job's packages and files lack entries of its Class-Path: {names}; add them with -C or --file"
+        );
+        if self.missing.iter().any(|entry| entry.is_absolute()) {
+            text.push_str(
+                ". If the node has an absolute entry, Java searches it there, before the job's entries",
+            );
+        }
+        Some(text)
     }
 }
 
@@ -92,9 +103,25 @@ impl<'a> Search<'a> {
         let mut pending = wanted_by(manifest, Path::new(""), program.as_ref(), true);
         let (mut named, mut of_libraries) = (Named::default(), Vec::new());
         let mut visited = HashSet::from([jar.to_path_buf()]);
+        let claimed: HashSet<PathBuf> = pending.iter().flat_map(|wanted| self.find_exact(wanted)).collect();
+        let mut has_entry_elsewhere = false;
         for _ in 0..MAX_FOLLOWED {
             let Some(wanted) = pending.pop() else { break };
-            let (found, is_provided) = (self.find(&wanted), self.is_in_working_dir(&wanted));
+            let (mut found, is_provided) = (self.find(&wanted), self.is_in_working_dir(&wanted));
+            // A missing `patches/a.jar` must not stand for `lib/a.jar`, which has its own place in the order.
+            if wanted.is_programs && !wanted.is_directory() {
+                found.retain(|found| wanted.is_exactly(found) || !claimed.contains(&found.source()));
+            }
+            if wanted.is_programs {
+                let beside = wanted.beside_its_jar();
+                // The directory of an uploaded JAR has nothing else.
+                let has_content = |found: &Found<'_>| {
+                    found.path != Path::new("") || !matches!(found.package.role, Role::Program)
+                };
+                named.is_overtaken |= has_entry_elsewhere && beside.as_ref().is_some_and(has_content);
+                has_entry_elsewhere |=
+                    if beside.is_some() { found.len() > 1 } else { is_provided || !found.is_empty() };
+            }
             if is_provided {
                 named.paths.push(self.working_dir.join(&wanted.path).join(""));
             } else if found.is_empty() && !self.is_nested(&wanted) {
@@ -121,18 +148,20 @@ impl<'a> Search<'a> {
 
     /// Returns the JAR that an entry names, or its directory in each package that has one.
     fn find(&self, wanted: &Wanted<'a>) -> Vec<Found<'a>> {
-        let beside_its_jar = wanted.jar.as_ref().and_then(|jar| {
-            let path = normalized(&jar.path.parent()?.join(&wanted.entry));
-            Some(Found { package: jar.package, path })
-                .filter(|found| is_inside(&found.path) && wanted.is(found))
-        });
-        let mut found = Vec::from_iter(beside_its_jar);
+        let mut found = Vec::from_iter(wanted.beside_its_jar());
         if wanted.is_directory() {
-            found.extend(self.find_by_path(wanted));
+            let beside = found.first().map(Found::source);
+            found
+                .extend(self.find_by_path(wanted).into_iter().filter(|other| Some(other.source()) != beside));
         } else if found.is_empty() {
             found.extend(self.find_by_path(wanted).into_iter().next().or_else(|| self.find_by_name(wanted)));
         }
         found
+    }
+
+    /// Returns the source of the JAR that an entry names, unless only its file name matches.
+    fn find_exact(&self, wanted: &Wanted<'a>) -> Option<PathBuf> {
+        self.find(wanted).first().filter(|found| wanted.is_exactly(found)).map(Found::source)
     }
 
     /// Returns the matches with the longest end of the entry's path.
@@ -199,7 +228,22 @@ impl<'a> Found<'a> {
     }
 }
 
-impl Wanted<'_> {
+impl<'a> Wanted<'a> {
+    /// Returns what the JVM itself finds for this entry.
+    fn beside_its_jar(&self) -> Option<Found<'a>> {
+        let jar = self.jar.as_ref()?;
+        let found = Found { package: jar.package, path: normalized(&jar.path.parent()?.join(&self.entry)) };
+        (is_inside(&found.path) && self.is(&found)).then_some(found)
+    }
+
+    /// True if `found` has the entry's whole path, or the rest of it in a package that is named after its directory.
+    fn is_exactly(&self, found: &Found<'_>) -> bool {
+        let lost = self.path.ancestors().nth(found.path.components().count()).and_then(Path::file_name);
+        let is_named_so =
+            lost.and_then(OsStr::to_str).is_some_and(|name| is_named_after(&found.package.name, name));
+        found.path.ends_with(&self.path) || (self.path.ends_with(&found.path) && is_named_so)
+    }
+
     /// The JVM takes any other URL for a JAR.
     fn is_directory(&self) -> bool {
         let last = self.entry.as_os_str().as_bytes().rsplit(|byte| *byte == b'/').next();

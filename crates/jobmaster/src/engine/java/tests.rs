@@ -95,7 +95,8 @@ impl Fixture {
         let manifest = format!("Class-Path: {attribute}\n");
         let jar = self.jar("app/app.jar", &[(MANIFEST, manifest.as_bytes()), ("A.class", b"")]);
         let line = self.command_line(&jar, packages, Some("A")).unwrap();
-        let path = line.arguments[1].replace(&format!("{}/", self.root.path().display()), "");
+        let option = line.arguments.iter().position(|word| word == "-cp").unwrap();
+        let path = line.arguments[option + 1].replace(&format!("{}/", self.root.path().display()), "");
         (Vec::from_iter(path.split(':').skip(2)).join(" "), line.warning.unwrap_or_default())
     }
 
@@ -179,6 +180,16 @@ fn the_manifests_entries_come_first_and_each_before_what_it_names() {
         "deps/conf/ deps/lib/a-1.1.jar more/other/c.jar deps/lib/z.jar deps/lib/a-1.0.jar deps more"
     );
     assert!(warning.contains(": lib, test/conf/, a b.jar, stale.jar (of a-1.1.jar); "), "{warning}");
+}
+
+#[test]
+fn a_missing_entry_does_not_take_the_jar_of_another_entry() {
+    let fixture = Fixture::new();
+    let jars = [fixture.jar("cp-lib/dep.jar", &[]), fixture.jar("cp-lib/fix.jar", &[])];
+    let packages = [fixture.library("cp-lib", &jars)];
+    let (path, warning) = fixture.class_path("patches/dep.jar lib/fix.jar lib/dep.jar", &packages);
+    assert_eq!(path, "cp-lib/fix.jar cp-lib/dep.jar cp-lib");
+    assert!(warning.contains(": patches/dep.jar; "), "{warning}");
 }
 
 #[test]

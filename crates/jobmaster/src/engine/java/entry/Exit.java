@@ -1,5 +1,7 @@
 package metastore.launch;
 
+import java.io.File;
+import java.io.IOException;
 import java.io.PrintStream;
 import java.util.Arrays;
 import java.util.Collections;
@@ -35,7 +37,23 @@ final class Exit extends Thread {
         removeOwnFrames(thrown, identitySet());
         boolean isPrinted = System.err == stderr && getDefaultUncaughtExceptionHandler() == null
                 && currentThread().getUncaughtExceptionHandler() == currentThread().getThreadGroup();
-        new Exit(stderr, isPrinted ? null : describe(thrown)).start();
+        Exit exit = new Exit(stderr, isPrinted ? null : describe(thrown));
+        if (!exit.isShuttingDown()) {
+            tellNode();
+        }
+        exit.start();
+    }
+
+    /** Another thread, a handler or a shutdown hook may yet exit with 0. */
+    private static void tellNode() {
+        try {
+            String created = System.getenv("JOB_CREATED_FILE");
+            if (created != null) {
+                new File(new File(created).getParent(), "main-threw").createNewFile();
+            }
+        } catch (IOException | SecurityException error) {
+            // The exit code alone decides.
+        }
     }
 
     @Override
