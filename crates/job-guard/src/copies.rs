@@ -16,12 +16,20 @@ pub struct CopiedFile {
     inode: u64,
     bytes: u64,
     modified: (i64, i64),
+    /// A program can restore the time of modification, but not this one.
+    changed: (i64, i64),
 }
 
 impl CopiedFile {
     /// Describes the file at `path`, which is relative to the working directory.
     pub fn new(path: PathBuf, file: &Metadata) -> Self {
-        Self { path, inode: file.ino(), bytes: file.len(), modified: (file.mtime(), file.mtime_nsec()) }
+        Self {
+            path,
+            inode: file.ino(),
+            bytes: file.len(),
+            modified: (file.mtime(), file.mtime_nsec()),
+            changed: (file.ctime(), file.ctime_nsec()),
+        }
     }
 
     /// The attempt must have no process, which could replace a directory with a link after it was checked.
@@ -43,7 +51,7 @@ impl CopiedFile {
 mod tests {
     use std::fs::File;
     use std::os::unix::fs::symlink;
-    use std::time::SystemTime;
+    use std::time::{Duration, SystemTime};
 
     use super::*;
     use crate::spec::AttemptDir;
@@ -60,7 +68,10 @@ mod tests {
             CopiedFile::new(name.into(), &path(name).metadata().unwrap())
         });
         dir.note_copies(&copies).unwrap();
+        // A file system's clock may advance only once in 10 ms.
+        std::thread::sleep(Duration::from_millis(20));
         fs::write(path("conf/rewritten"), "new").unwrap();
+        File::open(path("conf/rewritten")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         fs::rename(path("moved"), attempt.path().join("outside")).unwrap();
         symlink("../outside", path("moved")).unwrap();
         dir.remove_launch_files();

@@ -41,12 +41,16 @@ impl Draft {
             || self.source.as_ref().is_some_and(|job| job.spec.program.unit == jar.unit)
     }
 
-    /// Returns the team to propose. A personal run stays personal, unless it would publish the output of a private team's JAR.
-    fn team<'a>(&'a self, context: &Context, jar: Option<&'a Jar>) -> Option<&'a str> {
+    /// Returns the team to propose. A personal run stays personal, unless it would publish the output of a private team's code.
+    fn team(&self, context: &Context, view: &View, jar: Option<&Jar>) -> Result<Option<String>, Rejection> {
         let of_jar = jar.and_then(Jar::team);
-        let Some(source) = &self.source else { return of_jar };
+        let Some(source) = &self.source else { return Ok(of_jar.map(str::to_owned)) };
+        let mut packages = view.all::<UnitKey>()?;
+        packages.retain(|(key, _)| source.libraries().iter().any(|library| library.unit == key.unit));
+        let mut of_code = of_jar.into_iter().chain(packages.iter().filter_map(|(_, package)| package.team()));
         let teams = context.app.cached_teams().unwrap_or_default();
-        source.team().or(of_jar.filter(|name| teams.get(name).is_some_and(|team| team.private)))
+        let private = of_code.find(|name| teams.get(name).is_some_and(|team| team.private));
+        Ok(source.team().or(private).map(str::to_owned))
     }
 }
 
@@ -56,7 +60,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         (draft(&context).await?, context.app.packages_and_nodes(Freshness::Linearizable).await?);
     let (stated, jars) = (&draft.stated, view.all::<JarKey>()?);
     let jar = jars.iter().find(|(key, jar)| draft.runs(key, jar));
-    let team = draft.team(&context, jar.map(|(_, jar)| &jar.value));
+    let team = draft.team(&context, &view, jar.map(|(_, jar)| &jar.value))?;
     // Text fields lose details such as line breaks in values, so the script sends these for unchanged fields.
     let original = json!({
         "programArgsList": stated.program_args, "flinkConfiguration": stated.flink_configuration, "labels": draft.options.labels,
@@ -78,7 +82,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             (field("Trigger id", "Sending this form again with the same id starts no second job.", html! {
                 input name="triggerId" value=(format!("run-{:016x}", rand::random::<u64>())) required maxlength="64" spellcheck="false";
             }))
-            (team_field(&context, team))
+            (team_field(&context, team.as_deref()))
             (resources(&draft.options))
             (options(stated))
             (upload_footer("Submit", &context.url("/ui/runs")))
