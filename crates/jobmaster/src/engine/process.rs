@@ -11,7 +11,7 @@ use job_guard::extras::Secrets;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
 use job_guard::tree::{JOB_MARK, MARK};
 use records::JobId;
-use records::record::{Exit, ExitClass, Job, JobRole, Memory, PackageRef};
+use records::record::{Exit, ExitClass, Job, Memory, PackageRef};
 
 use super::argument_file::ArgumentFile;
 use super::java::{CommandError, CommandLine, JavaCommand, Package, Role};
@@ -49,7 +49,7 @@ pub struct Start<'a> {
 pub enum LaunchError {
     /// The job is invalid: no node can start it.
     Job(Exit),
-    /// This node has no Java, or cannot write the files that the JVM needs.
+    /// This node has no Java, or cannot prepare the JVM's sandbox.
     Java(Exit),
     /// This node cannot run Flink's CLI.
     Flink(Exit),
@@ -204,8 +204,7 @@ impl Start<'_> {
 
     pub(super) fn cannot_write_launch_files(&self, error: &std::io::Error) -> LaunchError {
         let text = format!("node {} cannot write the job's launch files: {error}", self.options.name);
-        let exit = failure(ExitClass::CannotStart, text);
-        if self.job.role() == JobRole::Process { LaunchError::Java(exit) } else { LaunchError::Flink(exit) }
+        LaunchError::Secrets(failure(ExitClass::CannotStart, text))
     }
 
     pub(super) fn files_of(&self, package: &PackageRef) -> Result<Vec<PathBuf>, LaunchError> {

@@ -33,11 +33,14 @@ fn mount_tmpfs(at: &Path, size: &str) {
     assert!(mounted.success());
 }
 
-/// Returns true if less than two pages are free. The guard may have released one page of the space reserved for its
-/// exit record.
+/// The pages that the JAR with the entry class takes while an attempt runs.
+const LAUNCH_PAGES: usize = 3;
+
+/// Returns true if almost nothing is free. The guard has deleted the launch files, and may have released one page of the
+/// space reserved for its exit record.
 fn is_full(at: &Path) -> bool {
     let probe = at.join("probe");
-    let full = std::fs::write(&probe, [1; 2 * 4096]).is_err();
+    let full = std::fs::write(&probe, [1; (LAUNCH_PAGES + 2) * 4096]).is_err();
     std::fs::remove_file(probe).unwrap();
     full
 }
@@ -74,6 +77,19 @@ async fn a_job_does_not_start_without_space_for_its_exit_record() {
     if !in_own_mount_namespace("a_job_does_not_start_without_space_for_its_exit_record") {
         return;
     }
+    // Two pages are enough for the attempt's spec, but not for its exit record.
+    starts_only_once_there_is_space(LAUNCH_PAGES + 2, "failed to start the job guard").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_is_tried_again_if_there_is_no_space_for_its_launch_files() {
+    if !in_own_mount_namespace("a_job_is_tried_again_if_there_is_no_space_for_its_launch_files") {
+        return;
+    }
+    starts_only_once_there_is_space(1, "launch files").await;
+}
+
+async fn starts_only_once_there_is_space(free_pages: usize, cause: &str) {
     let cluster = Cluster::new().await;
     let a = small_node(&cluster).await;
     let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
@@ -92,9 +108,8 @@ async fn a_job_does_not_start_without_space_for_its_exit_record() {
         previous_size = size;
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }
-    // Free two pages: enough for the attempt's spec, but not for its exit record.
     let file = std::fs::OpenOptions::new().write(true).open(&filler).unwrap();
-    file.set_len(file.metadata().unwrap().len() - 2 * 4096).unwrap();
+    file.set_len(file.metadata().unwrap().len() - free_pages as u64 * 4096).unwrap();
     drop(file);
     // The node reports a full disk once. Without that report, the job is placed as it would be just before it.
     let key = NodeKey::new(&a.name);
@@ -117,6 +132,7 @@ async fn a_job_does_not_start_without_space_for_its_exit_record() {
     let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished, "{exit:?}");
     assert_eq!(std::fs::read_to_string(&starts).unwrap(), "1\n");
+    assert!(format!("{record:?}").contains(cause), "{record:?}");
     let last = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join(record.attempt.to_string()));
     assert_eq!(last.read_exit().unwrap().map(|exit| exit.cause), Some(Cause::Exited));
     a.stop().await;

@@ -196,7 +196,7 @@ async fn a_failed_main_restarts_according_to_its_restart_strategy() {
         spec
     };
     let mark = cluster.dir.path().join("was-here");
-    // A job counts as created once its program has run for 1 s, and only a created job is restarted.
+    // A job counts as created once its program has run for 1 s.
     // The first job fails only once. The second always exits with 4 after 1.3 s, and the third does so immediately.
     let recovers = cluster.admit(with_one_restart(fake_main::FAILS_ONCE, &[&mark.to_string_lossy()])).await;
     let fails = cluster.admit(with_one_restart(fake_main::EXITS_WITH_CODE, &["4", "1.3"])).await;
@@ -210,10 +210,10 @@ async fn a_failed_main_restarts_according_to_its_restart_strategy() {
     assert_eq!(exit.code, Some(4));
     assert_eq!(record.attempt, 2);
     assert!(record.attempts[1].epoch > record.attempts[0].epoch);
-    // A program that fails before its job counts as created is a failed submission, and is not restarted.
+    // A program that fails before its job counts as created is restarted too.
     let (state, _, record) = cluster.until_ended(&fails_early).await;
     assert_eq!(state, JobState::Failed);
-    assert_eq!(record.attempt, 1);
+    assert_eq!(record.attempt, 2);
     assert!(!record.is_created());
     a.stop().await;
 }

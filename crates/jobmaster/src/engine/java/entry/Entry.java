@@ -80,6 +80,8 @@ public final class Entry {
         Class.forName(program.getName(), true, ClassLoader.getSystemClassLoader());
         if (canCallDirectly(program, main)) {
             Caller.call(Modifier.isStatic(main.getModifiers()), main.getParameterCount() == 0 ? null : arguments);
+        } else if (canCallFromHere(program, main)) {
+            StaticProgram.main(arguments);
         } else {
             callByReflection(program, main, arguments);
         }
@@ -91,6 +93,16 @@ public final class Entry {
                     && program.getClassLoader() == Caller.class.getClassLoader();
         } catch (RuntimeException | LinkageError notInPackage) {
             // The program's package is signed, sealed or in a module.
+            return false;
+        }
+    }
+
+    /** A public main() of a public class needs no caller in its package. The node replaces StaticProgram here too. */
+    private static boolean canCallFromHere(Class<?> program, Method main) {
+        try {
+            return Modifier.isPublic(main.getModifiers()) && Modifier.isStatic(main.getModifiers())
+                    && main.getParameterCount() == 1 && !program.isInterface() && program == StaticProgram.class;
+        } catch (LinkageError notPublic) {
             return false;
         }
     }

@@ -70,6 +70,7 @@ fn a_program_ends_and_prints_as_under_java_jar() {
         ("Mains", "", "handler exit", 5),
         ("Mains", "", "hook throw", 1),
         ("Hidden", "", "show", 0),
+        ("Mains", "Sealed: true\n", "throw", 1),
         // These two are called by reflection.
         ("Hidden", "Sealed: true\n", "throw", 1),
         ("Child", "", "show", 0),
