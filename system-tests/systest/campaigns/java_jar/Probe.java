@@ -74,12 +74,23 @@ final class Probe {
             case "heap":
                 System.out.println(Runtime.getRuntime().maxMemory() > 350 << 20);
                 break;
+            case "own-jar":
+                System.out.println(Files.isRegularFile(Path.of(System.getProperty("java.class.path"))));
+                break;
             case "files":
                 printFiles();
                 break;
             case "write":
                 writeFiles();
                 break;
+            default:
+                runTowardsEnd(step);
+        }
+    }
+
+    /** Runs a step that affects how the JVM ends. */
+    private static void runTowardsEnd(String step) throws Exception {
+        switch (step) {
             case "default-handler":
                 Thread.setDefaultUncaughtExceptionHandler((failed, error) -> System.out.println("default handler: " + error));
                 break;
@@ -91,9 +102,6 @@ final class Probe {
                 break;
             case "halting-hook":
                 Runtime.getRuntime().addShutdownHook(new Thread(() -> Runtime.getRuntime().halt(0)));
-                break;
-            case "own-jar":
-                System.out.println(Files.isRegularFile(Path.of(System.getProperty("java.class.path"))));
                 break;
             case "serve":
                 serveAfter(Thread.currentThread());

@@ -36,7 +36,8 @@ public class Mains {
                     }));
                     break;
                 default:
-                    Exception thrown = new IllegalStateException(action.equals("exit") ? "exit" : "outer", new IOException("inner"));
+                    String message = action.equals("exit") ? "exit" : "outer";
+                    Exception thrown = new IllegalStateException(message, new IOException("inner"));
                     thrown.addSuppressed(new Exception("suppressed"));
                     throw thrown;
             }
