@@ -137,7 +137,7 @@ impl<'a> Search<'a> {
                 if let Ok(archive) = File::open(found.source()).and_then(Archive::open) {
                     let dir = wanted.path.parent().unwrap_or(&wanted.path);
                     pending.extend(wanted_by(archive.manifest(), dir, Some(found), false));
-                    // Only so many are followed, and the first of them are at the end.
+                    // The next entry is at the end, so those beyond `MAX_FOLLOWED` are dropped from the start.
                     pending.drain(..pending.len().saturating_sub(MAX_FOLLOWED));
                 }
             }
