@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::{Cluster, eventually};
 
@@ -44,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl ProcessFault {
     /// Draws a kill or a pause with equal probability. Pauses last 1 to 30 s, and most are short.
-    pub fn draw(rng: &mut impl Rng) -> Self {
+    pub fn draw(rng: &mut impl RngExt) -> Self {
         if rng.random_bool(0.5) {
             return Self::draw_kill(rng);
         }
@@ -53,7 +53,7 @@ impl ProcessFault {
     }
 
     /// Draws one of the three kinds of kill, which differ only for a victim that has a supervisor.
-    fn draw_kill(rng: &mut impl Rng) -> Self {
+    fn draw_kill(rng: &mut impl RngExt) -> Self {
         match rng.random_range(0..4) {
             0 => Self::Kill,
             1 => Self::KillWithSupervisor,
@@ -67,7 +67,7 @@ impl Victim {
     pub const ALL: [Self; 4] = [Self::Dispatcher, Self::JobMaster, Self::Guard, Self::Leader];
 
     /// Draws without replacement and refills `deck` when it is empty, so that even a short test hits every kind.
-    pub fn draw(deck: &mut Vec<Self>, rng: &mut impl Rng) -> Self {
+    pub fn draw(deck: &mut Vec<Self>, rng: &mut impl RngExt) -> Self {
         if deck.is_empty() {
             deck.extend(Self::ALL);
         }
@@ -91,7 +91,7 @@ pub fn inject(
     cluster: &Cluster,
     victim: Victim,
     fault: ProcessFault,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> Option<ActiveFault> {
     let deadline = Instant::now() + VICTIM_TIMEOUT;
     let (name, pid) = loop {
@@ -113,7 +113,7 @@ pub fn inject(
     Some(ActiveFault { name, victim, pid, fault })
 }
 
-fn find_victim(cluster: &Cluster, victim: Victim, rng: &mut impl Rng) -> Option<(String, u32)> {
+fn find_victim(cluster: &Cluster, victim: Victim, rng: &mut impl RngExt) -> Option<(String, u32)> {
     match victim {
         Victim::Dispatcher => pick(&processes(cluster, "dispatcher-"), rng),
         Victim::JobMaster => pick(&processes(cluster, "jobmaster-"), rng),
@@ -158,7 +158,7 @@ fn processes(cluster: &Cluster, prefix: &str) -> Vec<(String, u32)> {
     candidates.map(|(name, pid)| (name.clone(), *pid)).collect()
 }
 
-fn pick(candidates: &[(String, u32)], rng: &mut impl Rng) -> Option<(String, u32)> {
+fn pick(candidates: &[(String, u32)], rng: &mut impl RngExt) -> Option<(String, u32)> {
     candidates.get(rng.random_range(0..candidates.len().max(1))).cloned()
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use raft_tests::measurements::{Latencies, ms};
-use rand::RngCore as _;
+use rand::Rng as _;
 use testkit::{Cluster, ClusterOptions, binaries};
 
 const NODES: usize = 3;

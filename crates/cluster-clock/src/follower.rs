@@ -1,6 +1,5 @@
 //! Compares this process's clock with the store's leader, and keeps the calendar and steady time current.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -90,7 +89,7 @@ impl ClusterClock {
     }
 
     /// Calls [`Self::compare`] whenever that is due.
-    pub async fn follow<E: std::fmt::Display, F>(&self, ask: impl Fn(Query) -> F) -> Infallible
+    pub async fn follow<E: std::fmt::Display, F>(&self, ask: impl Fn(Query) -> F) -> !
     where
         F: Future<Output = Result<Option<Verdict>, E>>,
     {

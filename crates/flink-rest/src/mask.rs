@@ -208,7 +208,7 @@ fn in_json(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
     use serde_json::json;
 
     use super::*;

@@ -479,7 +479,7 @@ impl crate::state::kept::KeptAttempts {
         &self,
         views: tokio::sync::watch::Receiver<records::View>,
         grace: std::time::Duration,
-    ) -> std::convert::Infallible {
+    ) -> ! {
         self.enforce(views, || Some(cluster_member::now_ms().into()), grace).await
     }
 }

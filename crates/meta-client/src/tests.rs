@@ -400,7 +400,7 @@ async fn transact_reruns_the_closure_if_a_key_that_it_read_has_changed() {
     let kv = MemKv::new();
     let mut runs = 0;
     let add = |by: u32| Counter { count: by, extra: Default::default() };
-    let count = crate::transact::<u32, std::convert::Infallible>(&kv, async |tx| {
+    let count = crate::transact::<u32, !>(&kv, async |tx| {
         runs += 1;
         let was = tx.get(&CounterKey).await?.map_or(0, |counter| counter.count);
         if runs == 1 {

@@ -30,7 +30,7 @@ impl Change {
 }
 
 /// All changes of one revision, in the order of its operations. Most revisions have one.
-pub(crate) type Changes = SmallVec<[Change; 1]>;
+pub(crate) type Changes = SmallVec<Change, 1>;
 
 /// The changes of consecutive revisions, oldest first.
 #[derive(Default)]

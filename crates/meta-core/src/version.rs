@@ -81,15 +81,15 @@ impl Version {
     pub(crate) fn new(content: &Content<'_>) -> Self {
         let Content { key, value, create_revision, mod_revision, version, lease, sub, stored } = *content;
         let numbers = [mod_revision, version, create_revision, lease, sub.into(), key.len() as i64];
-        let mut bytes = SmallVec::<[u8; ON_STACK_BYTES]>::new();
+        let mut bytes = SmallVec::<u8, ON_STACK_BYTES>::new();
         bytes.push(if stored.is_some() { STORED } else { IN_MEMORY });
         numbers.iter().for_each(|number| write_number(&mut bytes, *number as u64));
         bytes.reserve_exact(key.len() + value.len());
-        bytes.extend_from_slice(key);
-        bytes.extend_from_slice(value);
+        bytes.extend_from_slice_copy(key);
+        bytes.extend_from_slice_copy(value);
         if let Some(Reference { len, digest }) = stored {
-            bytes.extend_from_slice(&len.to_le_bytes());
-            bytes.extend_from_slice(&digest.to_le_bytes());
+            bytes.extend_from_slice_copy(&len.to_le_bytes());
+            bytes.extend_from_slice_copy(&digest.to_le_bytes());
         }
         Self(ThinArc::from_header_and_slice((), &bytes))
     }
@@ -198,7 +198,7 @@ impl AsRef<[u8]> for Version {
 }
 
 /// Writes a LEB128 varint: seven bits per byte, least significant first.
-fn write_number(to: &mut SmallVec<[u8; ON_STACK_BYTES]>, mut number: u64) {
+fn write_number(to: &mut SmallVec<u8, ON_STACK_BYTES>, mut number: u64) {
     while number >= 0x80 {
         to.push(number as u8 | 0x80);
         number >>= 7;

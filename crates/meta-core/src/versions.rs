@@ -9,7 +9,7 @@ use crate::version::Version;
 
 /// The versions of one key, by strictly ascending mod revision. Never empty while it is in the tree.
 #[derive(Clone, Default)]
-pub(crate) struct KeyVersions(SmallVec<[Version; 2]>);
+pub(crate) struct KeyVersions(SmallVec<Version, 2>);
 
 impl KeyVersions {
     pub(crate) fn new(first: Version) -> Self {

@@ -1,7 +1,5 @@
 //! Reports an HTTP connection's handshake and requests to its connection limiter.
 
-use std::convert::Infallible;
-
 use connection_limits::{Activity, InFlight};
 use futures_util::FutureExt as _;
 use http::{Request, Response, Version, header};
@@ -39,13 +37,13 @@ pub(crate) fn track_requests<S, B>(
 ) -> impl Service<
     Request<Incoming>,
     Response = Response<impl Body<Data = B::Data, Error = B::Error> + Send + 'static>,
-    Error = Infallible,
+    Error = !,
     Future: Send,
 > + Clone
 + Send
 + 'static
 where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<Request<Incoming>, Response = Response<B>, Error = !> + Clone + Send + 'static,
     S::Future: Send,
     B: Body + Send + 'static,
 {

@@ -1,7 +1,6 @@
 //! Serves HTTP to clients that may be slow, silent or many. Connections are limited, request heads have a deadline,
 //! and a connection that breaks or cannot be accepted affects no other.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -58,7 +57,7 @@ pub async fn serve_with<S>(
     service: S,
     end: CancellationToken,
 ) where
-    S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
+    S: Service<Request, Response = Response, Error = !> + Clone + Send + 'static,
     S::Future: Send,
 {
     serve_within(Limiter::new(kind), listener.into(), acceptor, service, end, IDLE_TIMEOUT).await;
@@ -116,7 +115,7 @@ async fn serve_within<S>(
     end: CancellationToken,
     idle_timeout: Duration,
 ) where
-    S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
+    S: Service<Request, Response = Response, Error = !> + Clone + Send + 'static,
     S::Future: Send,
 {
     let ping_interval = idle_timeout.min(PING_INTERVAL);
@@ -205,10 +204,7 @@ pub async fn limited_handshake<C, S, B>(
     drain: Duration,
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<http::Request<Incoming>, Response = http::Response<B>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
+    S: Service<http::Request<Incoming>, Response = http::Response<B>, Error = !> + Clone + Send + 'static,
     S::Future: Send,
     B: hyper::body::Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
 {
@@ -230,10 +226,7 @@ pub async fn connection<C, S, B>(
     drain: Duration,
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<http::Request<Incoming>, Response = http::Response<B>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
+    S: Service<http::Request<Incoming>, Response = http::Response<B>, Error = !> + Clone + Send + 'static,
     S::Future: Send,
     B: hyper::body::Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
 {

@@ -58,13 +58,11 @@ pub fn directory() -> &'static Path {
     })
 }
 
-/// The profile's folder of an executable: programs lie in it, tests one level deeper, in `deps`.
+/// The profile's folder of an executable: programs lie in it, and tests in its `build/PACKAGE/HASH/out`.
 fn profile_folder(exe: &Path) -> PathBuf {
     let folder = exe.parent().expect("an executable lies in a folder");
-    match folder.file_name() {
-        Some(name) if name == "deps" => folder.parent().expect("deps lies in the profile's folder").into(),
-        _ => folder.into(),
-    }
+    let depth = if folder.ends_with("out") { 4 } else { 0 };
+    folder.ancestors().nth(depth).expect("a test lies below the profile's folder").into()
 }
 
 /// True if the tests run in the release profile.
@@ -84,8 +82,8 @@ mod tests {
     #[test]
     fn tests_and_programs_of_a_profile_use_its_binaries() {
         let of = |exe: &str| profile_folder(Path::new(exe));
-        assert_eq!(of("/c/target/debug/deps/suite-1f"), Path::new("/c/target/debug"));
+        assert_eq!(of("/c/target/debug/build/records/1f/out/suite-1f"), Path::new("/c/target/debug"));
         assert_eq!(of("/c/target/release/run_costs"), Path::new("/c/target/release"));
-        assert!(is_release(&of("/c/target/release/run_costs")) && !is_release(&of("/c/target/debug/deps/x")));
+        assert!(is_release(&of("/c/target/release/run_costs")) && !is_release(&of("/c/target/debug/x")));
     }
 }

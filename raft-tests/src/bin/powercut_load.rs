@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_types::{PutRequest, RangeRequest};
-use rand::Rng;
+use rand::RngExt;
 
 /// Concurrent writers. Each has its own slots and one write in flight.
 const CLIENTS: usize = 8;

@@ -244,7 +244,7 @@ impl Host {
 
     async fn probe_writes(&self, env: &Env, clock: Clock, id: u64) {
         let kv = env.recording_kv(id);
-        for number in 0u64.. {
+        for number in 0..u64::MAX {
             let (key, value) = (format!("/probe/{}", self.index), number.to_string());
             let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
             if kv.put(put).await.is_ok() {

@@ -186,7 +186,7 @@ impl ReplicaTracker {
 
     /// True if the log starts beyond the end of the observed entries, as it does after a peer's checkpoint is installed.
     fn has_gap(&self, log: &Wal) -> bool {
-        let first_kept = log.first_index().map_or(index_of(log.last()), |first| first) + 1; // 1-based.
+        let first_kept = log.first_index().unwrap_or(index_of(log.last())) + 1; // 1-based.
         first_kept > self.last_index() + 1
     }
 
@@ -208,7 +208,7 @@ impl ReplicaTracker {
     /// Records the truncations, appends and syncs since the last step.
     fn record_log_changes(&mut self, log: &Wal, payloads: &mut Payloads, changes: &mut Vec<LogChange>) {
         let last = index_of(log.last());
-        let first_kept = log.first_index().map_or(last, |first| first) + 1;
+        let first_kept = log.first_index().unwrap_or(last) + 1;
         let is_unchanged = |index: u64, term: u64| {
             index < first_kept || log.position(index - 1).is_some_and(|position| position.term == term)
         };

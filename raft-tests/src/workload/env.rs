@@ -10,7 +10,7 @@ use meta_client::Kv;
 use meta_types::Revision;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
 use crate::history::{Clock, Recorder, RecordingKv};
@@ -138,7 +138,7 @@ impl Env {
 }
 
 /// A seeded random number generator.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct WorkloadRng(StdRng);
 
 impl WorkloadRng {

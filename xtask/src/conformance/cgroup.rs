@@ -9,7 +9,7 @@ use crate::{shipped, tools};
 
 pub fn run() -> anyhow::Result<Outcome> {
     let programs = ["qemu-system-x86_64", "busybox", "apt-get", "strip", "xzcat"];
-    let missing_systemd = Some("systemd").filter(|_| !Path::new("/lib/systemd/systemd").exists());
+    let missing_systemd = (!Path::new("/lib/systemd/systemd").exists()).then_some("systemd");
     if let Some(missing) = programs.into_iter().find(|program| !on_path(program)).or(missing_systemd) {
         return Ok(Outcome::Skipped(format!("no {missing}")));
     }

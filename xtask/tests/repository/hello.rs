@@ -1,4 +1,4 @@
-//! Tests that the committed example JAR matches its source. Needs a JDK of 17 or newer.
+//! Tests that the committed example JAR matches its source. Needs JDK 25 or newer.
 
 use std::{path::Path, process::Command};
 
@@ -17,8 +17,9 @@ fn contents(jar: &Path) -> Vec<(String, Vec<u8>)> {
         let mut bytes = Vec::new();
         std::io::Read::read_to_end(&mut entry, &mut bytes).unwrap();
         // The manifest names the JDK that wrote it.
-        if !entry.name().starts_with("META-INF/") {
-            entries.push((entry.name().to_owned(), bytes));
+        let name = entry.name().unwrap().into_owned();
+        if !name.starts_with("META-INF/") {
+            entries.push((name, bytes));
         }
     }
     entries
@@ -26,8 +27,8 @@ fn contents(jar: &Path) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn the_committed_hello_jar_matches_a_build_of_its_source() {
-    let Some(17..) = jdk_version() else {
-        return testkit::skip(testkit::Missing::Program("javac 17 or newer"));
+    let Some(25..) = jdk_version() else {
+        return testkit::skip(testkit::Missing::Program("javac 25 or newer"));
     };
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("examples");
     let dir = tempfile::tempdir().unwrap();

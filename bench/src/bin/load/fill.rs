@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::Result;
 use bytes::Bytes;
 use meta_api::pb::etcdserverpb::{TxnRequest, request_op::Request};
-use rand::RngCore as _;
+use rand::Rng as _;
 use tokio::task::JoinSet;
 
 use crate::client::{Client, put};

@@ -13,7 +13,7 @@ use meta_api::pb::etcdserverpb::{
 };
 use meta_api::status::TOO_MANY_REQUESTS;
 use rand::rngs::StdRng;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tonic::Status;

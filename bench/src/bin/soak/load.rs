@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use meta_client::{EtcdKv, EtcdOptions, Kv, KvError, WatchRequest};
 use meta_types::{Compare, DeleteRangeRequest, KeyRange, LeaseId, Op, PutRequest, RangeRequest, Txn};
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;

@@ -1,7 +1,5 @@
 //! Describes the request for a page: who asks, what they may do, and the URLs under which they reach this dispatcher.
 
-use std::convert::Infallible;
-
 use axum::extract::FromRequestParts;
 use cluster_member::now_ms;
 use http::request::Parts;
@@ -32,9 +30,9 @@ pub(super) struct Context {
 }
 
 impl FromRequestParts<AppState> for Context {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(head: &mut Parts, app: &AppState) -> Result<Self, Infallible> {
+    async fn from_request_parts(head: &mut Parts, app: &AppState) -> Result<Self, !> {
         Ok(Self {
             app: app.visible_to(&head.extensions),
             public: head.extensions.get().cloned().unwrap_or_default(),

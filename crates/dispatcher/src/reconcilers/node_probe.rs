@@ -55,7 +55,7 @@ async fn probe(app: &AppState, reached: &mut Option<NodeKey>) -> Result<(), Stri
     let servers = live_servers(&latest(app)).unwrap_or_default().into_iter();
     let servers =
         servers.filter_map(|(id, node)| Some((NodeKey { node: id.node }, node.value.node_address?)));
-    let sample = servers.choose_multiple(&mut rand::rng(), SAMPLE);
+    let sample = servers.sample(&mut rand::rng(), SAMPLE);
     let results = join_all(sample.iter().map(|(_, address)| ask(address))).await;
     *reached = results.iter().position(Result::is_ok).map(|index| sample[index].0.clone());
     match results.first() {

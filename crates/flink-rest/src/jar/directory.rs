@@ -115,7 +115,7 @@ impl Directory {
     }
 
     fn entry(self, header: &[u8], extra: &[u8]) -> Entry {
-        let mut wide = zip64_field(extra).chunks_exact(8).map(number);
+        let mut wide = zip64_field(extra).as_chunks::<8>().0.iter().map(|field| number(field));
         let [bytes, compressed_bytes, offset] = [24, 20, 42].map(|at| match number(&header[at..at + 4]) {
             IN_ZIP64 => wide.next().unwrap_or(IN_ZIP64),
             value => value,

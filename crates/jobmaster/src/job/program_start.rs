@@ -1,7 +1,6 @@
 //! Follows an attempt whose job guard has not started the program yet, because it waits for the processes of earlier attempts
 //! to exit.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster_member::now_ms;
@@ -27,7 +26,7 @@ pub(super) async fn until_alive(dir: &AttemptDir) {
 }
 
 /// Shows what the guard waits for as the job's wait reason. A usual start writes nothing.
-pub(super) async fn explain_wait(owner: &Owner, dir: &AttemptDir) -> Infallible {
+pub(super) async fn explain_wait(owner: &Owner, dir: &AttemptDir) -> ! {
     let mut shown = None;
     loop {
         sleep(ALIVE_AFTER).await;
@@ -39,7 +38,7 @@ pub(super) async fn explain_wait(owner: &Owner, dir: &AttemptDir) -> Infallible 
             shown = reason;
         }
         if has_started {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
     }
 }

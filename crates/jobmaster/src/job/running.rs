@@ -60,7 +60,7 @@ pub(super) async fn maintain_owner(
             let _ = witnesses.changed().await;
         }
     };
-    let Err::<std::convert::Infallible, _>(halt) = maintained.await;
+    let Err::<!, _>(halt) = maintained.await;
     halt
 }
 

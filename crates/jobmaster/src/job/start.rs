@@ -52,6 +52,10 @@ impl<'a> Starter<'a> {
     }
 
     /// Fetches the job's packages and records the attempt, unless the job must stop first. Returns the attempt's number.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the caller returns the outcome as it is, once for each attempt"
+    )]
     pub async fn prepare(&mut self, job: &Job) -> Result<u32, Outcome> {
         let owner = self.owner;
         let prepared = async {

@@ -16,7 +16,6 @@ mod self_tests;
 mod watch_cache;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -264,7 +263,7 @@ async fn protect(
     inherited: &BTreeSet<LeaseId>,
     timeout: Duration,
     work_dir: &Path,
-) -> Infallible {
+) -> ! {
     let renewals = join_all(inherited.iter().map(|lease| reattach::renew(kv, pipes, *lease, timeout)));
     tokio::join!(promises::run(pipes, witnesses, work_dir), renewals).0
 }

@@ -1,7 +1,6 @@
 //! Asks the dispatchers for promises while the node's lease cannot be renewed. `records::fencing` has the protocol.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -36,7 +35,7 @@ fn save(work_dir: &Path, fences: Vec<Fence>) {
 }
 
 /// Asks whenever a renewal is overdue.
-pub(super) async fn run(pipes: &GuardPipes, client: &Witnesses, work_dir: &Path) -> Infallible {
+pub(super) async fn run(pipes: &GuardPipes, client: &Witnesses, work_dir: &Path) -> ! {
     let (mut reported, mut saved) = (None, Vec::new());
     loop {
         let fences = pipes.overdue();

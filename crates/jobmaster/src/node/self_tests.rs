@@ -3,7 +3,6 @@
 //! A test runs when the node starts, after a job has failed quickly, and repeatedly while it fails. No job's start waits
 //! for one. [`crate::engine::self_test`] has the tests themselves.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,14 +28,14 @@ const RETEST: Policy = Policy::new(Duration::from_secs(2), Duration::from_secs(2
 const CHECK_PLUGINS_EVERY: Duration = Duration::from_secs(30);
 
 /// Runs the tests for as long as the node runs.
-pub(super) async fn run(host: Arc<Host>) -> Infallible {
+pub(super) async fn run(host: Arc<Host>) -> ! {
     // A node may have six installations, and the test of each starts three JVMs.
     let flink_turn = Mutex::new(());
     let tests = join_all(host.self_tests.tests.iter().map(|test| keep_tested(&host, test, &flink_turn)));
     tokio::join!(check_plugins(&host), tests).0
 }
 
-async fn keep_tested(host: &Host, test: &SelfTest, flink_turn: &Mutex<()>) -> Infallible {
+async fn keep_tested(host: &Host, test: &SelfTest, flink_turn: &Mutex<()>) -> ! {
     let (subject, work_dir) = (&test.subject, host.jobs_dir.parent().unwrap_or(&host.jobs_dir));
     let (mut wanted, mut backoff) = (test.wanted_since.subscribe(), RETEST.start());
     loop {
@@ -90,7 +89,7 @@ fn note(known: &mut Option<String>, fault: &Fault, text: Option<String>) -> bool
 }
 
 /// An old plugin keeps no job from the node: its jobs run as they did before the node was upgraded.
-async fn check_plugins(host: &Host) -> Infallible {
+async fn check_plugins(host: &Host) -> ! {
     let config = &host.options.host;
     let homes = config.flink_other_homes.iter().map(PathBuf::from).chain([config.flink_home.clone()]);
     let homes = Vec::from_iter(homes.filter(|home| !home.as_os_str().is_empty()));

@@ -2,7 +2,6 @@
 //! them. An attempt is killed as soon as the records show that its epoch has ended.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -86,7 +85,7 @@ impl KeptAttempts {
         mut views: watch::Receiver<View>,
         now: impl Fn() -> Option<Now>,
         grace: Duration,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             let view = views.borrow_and_update().clone();
             for (job, running) in self.fenced(&view) {

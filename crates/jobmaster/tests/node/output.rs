@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jobmaster::guard::logs::{self, LogWriter};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use records::history::{output_scope, stored_output};
 use records::record::RestartStrategy;
 

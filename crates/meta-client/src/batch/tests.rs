@@ -3,7 +3,7 @@
 
 use meta_types::{Compare, Op};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::testing::faulty::{Fault, Faulty};

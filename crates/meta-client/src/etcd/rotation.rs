@@ -102,7 +102,7 @@ impl<'a> Route<'a> {
 mod tests {
     use parking_lot::Mutex;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

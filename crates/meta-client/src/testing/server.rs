@@ -106,7 +106,7 @@ impl Service {
     /// Returns the response to a write, unless it is to be lost.
     fn respond<T>(&self, reply: T) -> Result<Response<T>, Status> {
         let lose = |left: usize| left.checked_sub(1);
-        match self.switches.lose_answers.fetch_update(Ordering::SeqCst, Ordering::SeqCst, lose) {
+        match self.switches.lose_answers.try_update(Ordering::SeqCst, Ordering::SeqCst, lose) {
             Ok(_) => Err(Status::unavailable("connection reset")),
             Err(_) => Ok(Response::new(reply)),
         }

@@ -31,7 +31,7 @@ pub(crate) struct Effect {
     /// The response for the client.
     pub(crate) response: Response,
     /// The revisions it wrote: none, one, or one per expired lease.
-    pub(crate) written: SmallVec<[Written; 1]>,
+    pub(crate) written: SmallVec<Written, 1>,
     /// The parts of the response that wait for stored values.
     pub(crate) deferred: DeferredReply,
 }

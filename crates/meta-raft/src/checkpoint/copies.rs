@@ -241,7 +241,8 @@ impl Search {
                 SenderMessage::List { are_values } => {
                     let kind = if are_values { Kind::Values } else { Kind::Versions };
                     let mut bits = vec![0; (frame.tail.len() / LISTED_BYTES).div_ceil(8)];
-                    for (bit, mut entry) in frame.tail.chunks_exact(LISTED_BYTES).enumerate() {
+                    for (bit, entry) in frame.tail.as_chunks::<LISTED_BYTES>().0.iter().enumerate() {
+                        let mut entry = entry.as_slice();
                         let id = (entry.get_i64_le(), entry.get_u64_le());
                         if self.wanted.contains_key(&id) {
                             bits[bit / 8] |= 1 << (bit % 8);

@@ -10,7 +10,6 @@
 //! The lease is ended only once a quorum agrees, because openraft does not restore it within a term: suspicions that
 //! followers have at different times must not add up. If any step fails, the election timeout applies as usual.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +64,7 @@ impl LeaderSilenceMonitor {
     }
 
     /// Keeps a beacon connection to the leader open, and the suspicion up to date.
-    async fn listen(&self, leader: u64, term: u64) -> Infallible {
+    async fn listen(&self, leader: u64, term: u64) -> ! {
         let me = &self.peers.me;
         let hello = me.hello(Purpose::Beacons, leader);
         let mut backoff = retry::BEACONS.start_seeded(me.member_id);

@@ -203,7 +203,6 @@ impl Scanner {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use meta_api::pb::etcdserverpb::AuthUserGetRequest;
     use meta_raft::Threads;
@@ -214,7 +213,7 @@ mod tests {
 
     /// A body that sends `text` in chunks of `size` bytes, and then stays open.
     fn open_body(text: &'static str, size: usize) -> (Requests, MessageDescriptor) {
-        let chunks = stream::iter(text.as_bytes().chunks(size).map(Ok::<_, Infallible>));
+        let chunks = stream::iter(text.as_bytes().chunks(size).map(Ok::<_, !>));
         let body = Body::from_stream(chunks.chain(stream::pending()));
         let kind = routes::find("/v3/auth/user/get").unwrap().method.input();
         (Requests::new(body, Decoder::new(100, Arc::new(Threads))), kind)

@@ -12,7 +12,6 @@ pub(crate) mod snapshot;
 mod stored_range;
 mod watch;
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -63,7 +62,7 @@ fn kv(service: KvService) -> KvServer<KvService> {
 pub(crate) fn serve_kv<B: RequestBody>(
     service: KvService,
     request: http::Request<B>,
-) -> BoxFuture<http::Response<Body>, Infallible> {
+) -> BoxFuture<http::Response<Body>, !> {
     if let Err(denied) = service.0.admit_path(&request) {
         return Box::pin(std::future::ready(Ok(denied.into_http())));
     }
@@ -90,7 +89,7 @@ fn serve_unary<B: RequestBody, Q: Message + Default + 'static, A: Chunks>(
     service: KvService,
     request: http::Request<B>,
     method: Method<Q, A>,
-) -> BoxFuture<http::Response<Body>, Infallible> {
+) -> BoxFuture<http::Response<Body>, !> {
     Box::pin(async move {
         let max_bytes = service.0.limits.message_bytes();
         let call = |request| method(&service, request);

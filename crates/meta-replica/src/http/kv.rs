@@ -1,6 +1,5 @@
 //! Serves `GET /kv/KEY`, a read-only JSON view of the keys for clients such as curl.
 
-use std::convert::Infallible;
 use std::iter::once;
 use std::sync::Arc;
 
@@ -87,7 +86,7 @@ pub(super) async fn read(
         Err(status) => return problem(StatusCode::TOO_MANY_REQUESTS, status.message()),
     };
     let body = if prefix && permit.is_some() {
-        Body::from_stream(stream::iter(page(found, revision).map(Ok::<_, Infallible>)))
+        Body::from_stream(stream::iter(page(found, revision).map(Ok::<_, !>)))
     } else if prefix {
         page(found, revision).collect::<String>().into()
     } else if let Some(kv) = found.key_values().next() {

@@ -134,7 +134,7 @@ mod tests {
 
     impl hyper::body::Body for Asked {
         type Data = Bytes;
-        type Error = std::convert::Infallible;
+        type Error = !;
 
         fn poll_frame(
             mut self: Pin<&mut Self>,

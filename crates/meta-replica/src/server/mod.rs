@@ -11,7 +11,6 @@ pub(crate) mod ports;
 mod strangers;
 mod unix_socket;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,7 +95,7 @@ impl Served {
         self.extension.as_ref().filter(|mounted| mounted.extension.serves(path))
     }
 
-    fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
+    fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, !> {
         if let Some(kv) = &self.kv
             && request.uri().path().starts_with(KV_PATH)
         {
@@ -125,7 +124,7 @@ impl Routes {
         *self.served.write() = Served { router, kv, extension, started: None };
     }
 
-    fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
+    fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, !> {
         let served = self.served.read();
         let is_call = || is_grpc(request.headers()) || gateway::serves(request.uri().path());
         let Some(started) = served.started.as_ref().filter(|_| is_call()).cloned() else {
@@ -251,7 +250,7 @@ impl Caller {
         &self,
         routes: &Routes,
         mut request: Request<CountedRequest<Incoming>>,
-    ) -> BoxFuture<Response<Body>, Infallible> {
+    ) -> BoxFuture<Response<Body>, !> {
         request.extensions_mut().insert(self.peer.clone());
         let verdict = self.guard.check(&request);
         if verdict == Verdict::Allow {
@@ -274,7 +273,7 @@ impl Caller {
         &self,
         routes: &Routes,
         request: Request<CountedRequest<Incoming>>,
-    ) -> BoxFuture<Response<Body>, Infallible> {
+    ) -> BoxFuture<Response<Body>, !> {
         match self.peer.stranger() {
             Some(stranger) if !strangers::is_open(request.uri().path()) => {
                 Box::pin(strangers::respond(routes.clone(), stranger.clone(), request).map(Ok))
@@ -289,8 +288,7 @@ fn counted(
     caller: Arc<Caller>,
     routes: Routes,
     traffic: Arc<Traffic>,
-) -> impl Service<Request<Incoming>, Response = Response<CountedResponse>, Error = Infallible, Future: Send> + Clone
-{
+) -> impl Service<Request<Incoming>, Response = Response<CountedResponse>, Error = !, Future: Send> + Clone {
     tower::service_fn(move |request: Request<Incoming>| {
         let call = traffic.begin(&request);
         // The gateway and an extension set their own deadlines, because they serve locks and long polls.
@@ -312,14 +310,12 @@ fn counted(
                 Some(permit) => Box::pin(first_frame(response, permit)).await,
                 None => (response, None),
             };
-            Ok::<_, Infallible>(traffic::count_response(response, first, call))
+            Ok::<_, !>(traffic::count_response(response, first, call))
         }
     })
 }
 
-fn with_request_timeout(
-    response: BoxFuture<Response<Body>, Infallible>,
-) -> BoxFuture<Response<Body>, Infallible> {
+fn with_request_timeout(response: BoxFuture<Response<Body>, !>) -> BoxFuture<Response<Body>, !> {
     Box::pin(tokio::time::timeout(HTTP1_REQUEST_TIMEOUT, response).map(|response| {
         let timed_out = (StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request body\n");
         response.unwrap_or_else(|_| Ok(timed_out.into_response().map(Body::new)))

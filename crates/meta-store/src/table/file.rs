@@ -70,7 +70,8 @@ impl Table {
         let (mut offset, count) = (HEADER.len() as u32, directory.len() / ENTRY_BYTES);
         (self.ids, self.offsets) = (Vec::with_capacity(count), Vec::with_capacity(count + 1));
         self.offsets.push(offset);
-        for mut entry in directory.chunks_exact(ENTRY_BYTES) {
+        for entry in directory.as_chunks::<ENTRY_BYTES>().0 {
+            let mut entry = entry.as_slice();
             self.ids.push((entry.get_i64_le(), entry.get_u64_le()));
             offset = offset.saturating_add(entry.get_u32_le()).saturating_add(CHECKSUM_BYTES as u32);
             self.offsets.push(offset);

@@ -36,8 +36,10 @@ impl StaleSectors {
     pub fn zero_stale(self, segment: &mut [u8], from: usize) {
         let first = from.div_ceil(SECTOR_BYTES);
         let (head, records) = segment.split_at_mut(self.end());
-        let sums = head[SEGMENT_HEADER_BYTES..].chunks_exact(4).take(self.sectors as usize).skip(first);
-        let sectors = records.chunks_exact_mut(SECTOR_BYTES).skip(first - self.end() / SECTOR_BYTES);
+        let sums =
+            head[SEGMENT_HEADER_BYTES..].as_chunks::<4>().0.iter().take(self.sectors as usize).skip(first);
+        let sectors =
+            records.as_chunks_mut::<SECTOR_BYTES>().0.iter_mut().skip(first - self.end() / SECTOR_BYTES);
         for (sum, sector) in sums.zip(sectors) {
             if crc32c::crc32c(sector).to_le_bytes() == *sum {
                 sector.fill(0);

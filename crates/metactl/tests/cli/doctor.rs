@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use meta_client::TypedKey as _;
 use meta_types::{Op, Txn, limits::MAX_TXN_OPS};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use records::{
     Scope, View,
     index::{NewestFirst, facets},

@@ -119,7 +119,7 @@ impl Budget {
             self.measured = None;
             let target = usage.map(|usage| usage.used.saturating_sub(excess));
             expired = self.free(kv, excess, target).await?;
-            self.measured = Some(measured).filter(|_| expired.bytes == 0);
+            self.measured = (expired.bytes == 0).then_some(measured);
         }
         Ok(Enforced {
             estimate: estimate.saturating_sub(expired.bytes),

@@ -9,7 +9,7 @@ use meta_api::pb::etcdserverpb as pb;
 use pb::compare::TargetUnion;
 use pb::request_op::Request;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::double_writes;
 use crate::server::{Call, CallResult, Reply};

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use meta_api::pb::authpb::{Permission, UserAddOptions};
 use meta_api::pb::etcdserverpb::{self as pb, request_op::Request};
-use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 use crate::client::{Client, PASSWORD};
 

@@ -16,7 +16,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use rand::RngCore as _;
+use rand::Rng as _;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 

@@ -30,7 +30,7 @@ use crate::state::AppState;
 
 /// The REST API as a tower service. It canonicalizes each path before routing.
 #[doc(alias = "RestEndpoint")]
-pub type RestService = BoxCloneSyncService<Request, Response, std::convert::Infallible>;
+pub type RestService = BoxCloneSyncService<Request, Response, !>;
 
 /// Returns the routes of the REST API. A `gate` decides on every request, including those that match no route.
 pub(crate) fn routes(

@@ -2,7 +2,6 @@
 //!
 //! That router has the same handlers and access control, on a state whose client reads the last known records.
 
-use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ pub(crate) fn service(
     reverse_proxy::wrap(app, RestService::new(service_fn(move |request| serve(routers.clone(), request))))
 }
 
-async fn serve(routers: Arc<Routers>, request: Request) -> Result<Response, Infallible> {
+async fn serve(routers: Arc<Routers>, request: Request) -> Result<Response, !> {
     let (online, contact) = (routers.online.clone(), &routers.contact);
     if is_operation(&request) && contact.outage_ms().is_some() {
         return routers.stale.clone().oneshot(request).await;

@@ -1,6 +1,5 @@
 //! Adapts requests and redirects to a reverse proxy, whether or not it removes its path prefix.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -33,7 +32,7 @@ pub(crate) fn wrap(app: &AppState, router: RestService) -> RestService {
     BoxCloneSyncService::new(service_fn(move |request| serve(urls.clone(), router.clone(), request)))
 }
 
-async fn serve(urls: Arc<Urls>, router: RestService, mut request: Request) -> Result<Response, Infallible> {
+async fn serve(urls: Arc<Urls>, router: RestService, mut request: Request) -> Result<Response, !> {
     let public = urls.configured.clone().unwrap_or_else(|| urls.advertised.forwarded(request.headers()));
     let uri = request.uri().clone();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();

@@ -10,7 +10,6 @@
 mod last_known;
 
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,13 +116,13 @@ impl StoreContact {
     }
 
     /// Probes the store. `replicas` is the client for stale reads.
-    pub async fn watch(&self, kv: &dyn Kv, replicas: &dyn Kv, views: watch::Receiver<View>) -> Infallible {
+    pub async fn watch(&self, kv: &dyn Kv, replicas: &dyn Kv, views: watch::Receiver<View>) -> ! {
         tokio::join!(self.probe_quorum(kv, views), self.probe_replicas(replicas)).0
     }
 
     /// Probes the store while a request waits for a permit. A replica needs this, because its status routes use
     /// the store only during a request, and so do not run [`Self::watch`].
-    pub async fn probe_while_waiting(self: &Arc<Self>, kv: &Arc<dyn Kv>) -> Infallible {
+    pub async fn probe_while_waiting(self: &Arc<Self>, kv: &Arc<dyn Kv>) -> ! {
         loop {
             if self.known().read_at.elapsed() >= OUTAGE_AFTER / 2
                 && let Ok(lock) = self.waiter_probe.clone().try_lock_owned()
@@ -150,7 +149,7 @@ impl StoreContact {
         true
     }
 
-    async fn probe_quorum(&self, kv: &dyn Kv, mut views: watch::Receiver<View>) -> Infallible {
+    async fn probe_quorum(&self, kv: &dyn Kv, mut views: watch::Receiver<View>) -> ! {
         loop {
             if self.probe(kv).await {
                 self.nodes.lock().clear();
@@ -166,7 +165,7 @@ impl StoreContact {
     }
 
     /// Finds a replica before the outage is certain, so that no request waits for a dead one.
-    async fn probe_replicas(&self, replicas: &dyn Kv) -> Infallible {
+    async fn probe_replicas(&self, replicas: &dyn Kv) -> ! {
         loop {
             if self.known().read_at.elapsed() > OUTAGE_AFTER / 2 {
                 let read = RangeRequest { serializable: true, ..RangeRequest::get(NodeKey::PREFIX) };

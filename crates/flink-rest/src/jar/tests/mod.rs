@@ -42,7 +42,7 @@ fn libraries_are_added_below_lib_and_nothing_else_changes() {
     assert!(!combined.metadata().unwrap().permissions().readonly());
     assert_eq!(inspect(File::open(&combined).unwrap()).entry_classes, ["a.B"]);
     let mut archive = ZipArchive::new(File::open(&combined).unwrap()).unwrap();
-    let names: Vec<String> = archive.file_names().map(str::to_owned).collect();
+    let names: Vec<String> = archive.file_names().map(|name| name.unwrap().into_owned()).collect();
     assert_eq!(names, ["META-INF/MANIFEST.MF", "a/B.class", "lib/0-dep.jar", "lib/1-dep.jar"]);
     assert_eq!(io::read_to_string(archive.by_name("lib/1-dep.jar").unwrap()).unwrap(), "dep");
 }

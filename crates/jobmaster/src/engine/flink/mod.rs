@@ -21,7 +21,6 @@ mod start_log;
 pub(crate) mod submission;
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -171,7 +170,7 @@ impl Flink {
 
     /// Like [`Self::poll`]. Without `cancelled`, the cluster is an application's own: no job is cancelled, and the polls
     /// slow down while nothing changes.
-    pub(crate) async fn poll_jobs(&self, mut cancelled: Option<CancelledJobs>) -> Infallible {
+    pub(crate) async fn poll_jobs(&self, mut cancelled: Option<CancelledJobs>) -> ! {
         let mut last_wanted: Option<Instant> = None;
         let mut pace = Pace::default();
         loop {

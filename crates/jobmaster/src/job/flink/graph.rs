@@ -1,7 +1,5 @@
 //! Asks the dispatchers for the slots that the graph of an application's job needs.
 
-use std::convert::Infallible;
-
 use job_guard::spec::AttemptDir;
 use records::applications::report;
 use records::nodes::dispatcher_without;
@@ -26,7 +24,7 @@ pub(super) async fn read_report(owner: &Owner, dir: &AttemptDir) -> GraphReport 
 }
 
 /// Keeps reading, because a script may submit its streaming job after batch jobs.
-pub(super) async fn request_graph_slots(owner: &Owner, dir: &AttemptDir) -> Infallible {
+pub(super) async fn request_graph_slots(owner: &Owner, dir: &AttemptDir) -> ! {
     let mut requested = 0;
     loop {
         let slots = read_report(owner, dir).await.slots;

@@ -1,6 +1,5 @@
 //! Records the size of a TaskManager's local state in its job.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use records::applications;
@@ -21,9 +20,9 @@ fn has_changed(reported: u64, measured: u64) -> bool {
 }
 
 /// Runs while the TaskManager does.
-pub(crate) async fn report_local_state(owner: &Owner, job: &Job) -> Infallible {
+pub(crate) async fn report_local_state(owner: &Owner, job: &Job) -> ! {
     let (Some(node), Some(own)) = (&owner.host.applications, job.task_manager()) else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
     let mut reported = own.local_state_bytes;
     loop {

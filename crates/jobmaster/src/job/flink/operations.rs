@@ -1,6 +1,5 @@
 //! Executes a request of a job's record on the Flink cluster. Each can be interrupted and repeated by the next owner.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use flink_rest::cluster::{ClusterError, Progress, SavepointRequest};
@@ -110,7 +109,7 @@ pub(super) async fn dispose(flink: &Flink, path: &str) -> Result<String, String>
 }
 
 /// Cancels the job until it is dropped, which the job's end causes.
-pub(super) async fn cancel(flink: &Flink, job: &str) -> Infallible {
+pub(super) async fn cancel(flink: &Flink, job: &str) -> ! {
     let started = Instant::now();
     loop {
         if let Err(error) = flink.cluster.cancel(job).await {

@@ -3,8 +3,6 @@
 //! The deployment admits a job only after the record of the last one has ended. But Flink may still run that one: a
 //! JobManager can recover it late, or its submission can arrive late.
 
-use std::convert::Infallible;
-
 use flink_rest::cluster::ClusterError;
 use records::deployments::{Sibling, sibling};
 use records::record::{Job, Membership};
@@ -63,7 +61,7 @@ impl<'a> Siblings<'a> {
     }
 
     /// Cancels each replaced job of the deployment that appears on the cluster.
-    pub async fn cancel_earlier(&self) -> Infallible {
+    pub async fn cancel_earlier(&self) -> ! {
         let mut polls = self.flink.polls();
         loop {
             // The sender lives as long as the node.

@@ -3,7 +3,6 @@
 //!
 //! A JobManager caches a job's statistics. Only a read that begins a cache time after an event is sure to show it.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster_member::now_ms;
@@ -77,7 +76,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     /// Runs while the cluster has the job.
-    pub async fn track(&mut self) -> Infallible {
+    pub async fn track(&mut self) -> ! {
         self.was_created = true;
         let mut views = self.owner.host.views.clone();
         let mut due = Instant::now();

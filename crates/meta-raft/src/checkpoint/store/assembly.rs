@@ -87,7 +87,8 @@ impl Assembly {
     pub(crate) fn select(&mut self, kind: Kind, list: &[u8]) -> Result<Bytes, CheckpointError> {
         self.begin_step(0)?;
         let decode = |mut entry: &[u8]| ((entry.get_i64_le(), entry.get_u64_le()), entry.get_u32_le());
-        let listed: Vec<(RecordId, u32)> = list.chunks_exact(LISTED_BYTES).map(decode).collect();
+        let listed: Vec<(RecordId, u32)> =
+            list.as_chunks::<LISTED_BYTES>().0.iter().map(|entry| decode(entry)).collect();
         let (first, last) = (listed.first().map(|(id, _)| id), listed.last().map(|(id, _)| id));
         let overlaps = |selection: &&mut Selection| {
             let ids = selection.table().ids();

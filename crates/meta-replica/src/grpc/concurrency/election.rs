@@ -1,6 +1,5 @@
 //! Implements the Election service. The first waiter in a queue is the leader, and its key holds the proclaimed value.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 
 use bytes::Bytes;
@@ -72,7 +71,7 @@ async fn observe(
     call: &Call,
     name: &Bytes,
     out: &mpsc::Sender<Result<LeaderResponse, Status>>,
-) -> Result<Infallible, Status> {
+) -> Result<!, Status> {
     let send = async |header, kv| {
         let sent = out.send(Ok(LeaderResponse { header, kv: Some(kv) })).await;
         sent.map_err(|_| Status::cancelled("the observer disconnected"))

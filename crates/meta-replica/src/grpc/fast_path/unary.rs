@@ -53,6 +53,10 @@ impl<M: Message + Unpin + 'static> Chunks for M {
 
 /// Passes a request to `call` if it is one uncompressed message of at most `max_bytes`. Returns any other request as
 /// the error, for tonic to handle.
+#[expect(
+    clippy::result_large_err,
+    reason = "a box would cost an allocation for each request that tonic handles"
+)]
 pub(crate) async fn serve<B: RequestBody, Q: Message + Default, A: Chunks, C>(
     request: Request<B>,
     max_bytes: usize,
@@ -191,7 +195,6 @@ impl<A: Chunks> HttpBody for UnaryBody<A> {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use futures_util::stream;
     use http_body_util::StreamBody;
@@ -205,7 +208,7 @@ mod tests {
 
     /// What was answered, or the bytes that came back for somebody else.
     async fn ask(frames: &[&[u8]]) -> Result<Response<Body>, Bytes> {
-        let data = |bytes: &&[u8]| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(bytes)));
+        let data = |bytes: &&[u8]| Ok::<_, !>(Frame::data(Bytes::copy_from_slice(bytes)));
         let frames: Vec<_> = frames.iter().map(data).collect();
         let request = Request::new(StreamBody::new(stream::iter(frames)));
         let call = async |asked: tonic::Request<PutRequest>| {

@@ -2,6 +2,7 @@
 //!
 //! A writer has only public keys. It recognizes a file that it has already stored by its name, which is a keyed hash
 //! of the content. The key is derived from the recipients, so another set of recipients gets its own files.
+#![expect(deprecated, reason = "the manual promises X25519 keys, which every release of age-keygen writes")]
 
 use std::{
     collections::BTreeMap,

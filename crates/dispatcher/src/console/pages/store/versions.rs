@@ -32,7 +32,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         revision = None;
         match reply.map(|reply| reply.map(|reply| reply.value.kvs.into_iter().next())) {
             Ok(Some(Some(kv))) => {
-                revision = Some(kv.mod_revision - 1).filter(|_| kv.version > 1);
+                revision = (kv.version > 1).then_some(kv.mod_revision - 1);
                 versions.push(kv);
             }
             Ok(Some(None)) => end = Some("The key does not exist."),

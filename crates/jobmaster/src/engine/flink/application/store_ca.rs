@@ -3,7 +3,6 @@
 //! The process may be unable to read the node's own file. A sandbox shares the copy's directory, so the process sees a
 //! replaced copy, and the plugin reloads it.
 
-use std::convert::Infallible;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 use std::time::Duration;
@@ -20,9 +19,9 @@ pub(super) const COPY: &str = "store-ca.pem";
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Refreshes the copy of a running attempt, if it has one.
-pub(crate) async fn keep_current(node: Option<&ApplicationHost>, dir: AttemptDir) -> Infallible {
+pub(crate) async fn keep_current(node: Option<&ApplicationHost>, dir: AttemptDir) -> ! {
     let Some(original) = node.and_then(|node| node.ca_file.as_ref()) else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
     let mut has_warned = false;
     loop {

@@ -5,7 +5,6 @@ mod run;
 mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster_member::now_ms;
@@ -89,7 +88,7 @@ struct Rescaler<'a> {
 }
 
 /// Samples and rescales the job while the cluster has it.
-pub(super) async fn sample_and_rescale(owner: &Owner, flink: &Flink, dir: Option<&AttemptDir>) -> Infallible {
+pub(super) async fn sample_and_rescale(owner: &Owner, flink: &Flink, dir: Option<&AttemptDir>) -> ! {
     let (sender, measurements) = watch::channel(None);
     let (vertices, advisor) = Default::default();
     let rescaler = Rescaler {
@@ -115,7 +114,7 @@ pub(super) fn is_in_progress(owner: &Owner) -> bool {
 }
 
 impl Rescaler<'_> {
-    async fn run(mut self) -> Infallible {
+    async fn run(mut self) -> ! {
         let mut is_classified = false;
         let mut idle_until = Instant::now();
         loop {

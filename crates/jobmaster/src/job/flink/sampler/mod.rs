@@ -4,7 +4,6 @@ mod autoscale;
 mod checkpoints;
 mod failures;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster_member::now_ms;
@@ -53,7 +52,7 @@ pub(super) async fn sample(
     flink: &Flink,
     dir: Option<&AttemptDir>,
     measurements: &watch::Sender<Measurement>,
-) -> Infallible {
+) -> ! {
     let period = owner.host.options.host.flink_sample_interval;
     // A deployment can adopt the job of a run at any time.
     let job = loop {
@@ -65,7 +64,7 @@ pub(super) async fn sample(
     let mut recorded = job.problems();
     if period.is_zero() {
         owner.note(|view| report_problems(view, &owner.id, owner.epoch, &[])).await;
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     let (vertices, checkpoints) = (VertexReader::default(), CheckpointReader::new(job.clone()));
     let mut sampler =

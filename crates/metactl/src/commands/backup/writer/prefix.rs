@@ -111,7 +111,7 @@ impl Prefix {
 fn sample(listed: &BTreeMap<String, Object>) -> BTreeSet<&String> {
     let from = |bytes: u64| listed.iter().filter(move |(_, object)| object.size >= bytes);
     let oldest = |bytes| from(bytes).min_by_key(|(_, object)| object.modified);
-    let random = from(1).choose_multiple(&mut rand::rng(), RANDOM_PROBES).into_iter();
+    let random = from(1).sample(&mut rand::rng(), RANDOM_PROBES).into_iter();
     random.chain(oldest(1)).chain(oldest(128 << 10)).map(|(name, _)| name).collect()
 }
 

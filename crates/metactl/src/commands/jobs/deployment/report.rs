@@ -114,7 +114,7 @@ fn print_details(globals: &Globals, details: &DeploymentDetails) -> CommandResul
             }),
         ),
         ("checkpoint", checkpoint),
-        ("next start from", Some(details.starts_from.clone()).filter(|_| row.engine == "flink")),
+        ("next start from", (row.engine == "flink").then(|| details.starts_from.clone())),
         ("owner", row.owner()),
     ];
     let facts = verdict
