@@ -217,15 +217,17 @@ find_java() {
     printf '%s\n' "$JAVA_HOME/bin/java"
     return
   fi
-  local candidate
-  for candidate in "$(command -v java || true)" "$conda_java" "$cached"; do
+  local candidate installed=()
+  # A host's default Java is often too new for Flink, while an earlier one is installed beside it.
+  [ -z "${needs_flink:-}" ] || installed=("${jvm_dir:-/usr/lib/jvm}"/*/bin/java)
+  for candidate in "$(command -v java || true)" "$conda_java" "$cached" "${installed[@]}"; do
     if [ -n "$candidate" ] && java_is_new_enough "$candidate"; then
       printf '%s\n' "$candidate"
       return
     fi
   done
   if [ "${1:-}" != no-install ]; then
-    install_java_with_apt && { command -v java; return; }
+    install_java_with_apt && (find_java no-install) 2> /dev/null && return
     install_java_with_conda "$conda_prefix" && { printf '%s\n' "$conda_prefix/bin/java"; return; }
     install_java_with_pip && java_is_new_enough "$cached" && { printf '%s\n' "$cached"; return; }
   fi
@@ -242,7 +244,6 @@ install_java_with_apt() {
   { apt-get "${quick[@]}" update && DEBIAN_FRONTEND=noninteractive timeout 300 apt-get "${quick[@]}" satisfy -y \
     --no-install-recommends "openjdk-17-${kind:-jre}-headless | openjdk-21-${kind:-jre}-headless | $(java_package)"; } > /dev/null 2>&1 < /dev/null
   hash -r
-  command -v java > /dev/null && java_is_new_enough "$(command -v java)"
 }
 
 # install_java_with_conda PREFIX: installs conda-forge's openjdk with micromamba or conda, or removes PREFIX and fails.

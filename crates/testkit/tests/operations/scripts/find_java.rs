@@ -132,6 +132,27 @@ fn a_failed_install_is_removed_and_the_wheel_is_used() {
 }
 
 #[test]
+fn flink_gets_an_earlier_java_that_is_installed_beside_the_default() {
+    let checkout = Checkout::new();
+    let script = r#"
+set -euo pipefail
+for version in 17 25; do
+  mkdir -p jvm/$version/bin
+  printf '#!/bin/sh\necho openjdk version \\"%s.0.1\\" >&2\n' $version > jvm/$version/bin/java
+  chmod +x jvm/$version/bin/java
+done
+PATH=jvm/25/bin:$PATH jvm_dir=jvm
+. deploy/lib.sh
+find_java no-install
+needs_flink=yes find_java no-install
+"#;
+    let mut bash = Command::new("bash");
+    let output =
+        bash.args(["-c", script]).current_dir(checkout.0.path()).env_remove("JAVA_HOME").output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "jvm/25/bin/java\njvm/17/bin/java\n", "{output:?}");
+}
+
+#[test]
 fn an_interrupted_install_is_not_used() {
     let checkout = Checkout::new();
     checkout.find_or_install("micromamba");
