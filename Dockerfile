@@ -15,7 +15,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 FROM scratch AS binaries
 COPY --from=build /out/ /
 
-FROM docker.io/library/maven:3-eclipse-temurin-17 AS maven
+FROM docker.io/library/maven:3-eclipse-temurin-25 AS maven
 COPY integrations/flink-ha /src
 RUN --mount=type=cache,target=/root/.m2 \
     mvn --batch-mode --quiet --file /src -Dmaven.test.skip package \

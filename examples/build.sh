@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds hello.jar from Hello.java (a JDK of 17 or newer; the result runs on Java 11). The same source gives the
+# Builds hello.jar from Hello.java (JDK 25; the result runs on Java 11). The same source gives the
 # same bytes: the one date in the archive is fixed. Usage: examples/build.sh [OUT.jar]
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)

@@ -6,12 +6,11 @@ revision=20261021142137-75eb19238e10
 mkdir -p "${1:?usage: get-dex.sh DIR}"
 out=$(cd "$1" && pwd)/dex-${revision#*-}
 [ ! -x "$out/dex" ] || { echo "$out" && exit 0; }
-command -v go > /dev/null || { echo "get-dex.sh: Dex is built from source: install Go" >&2 && exit 1; }
+command -v go > /dev/null || { echo "get-dex.sh: Dex is built from source: install Go 1.27" >&2 && exit 1; }
 
 scratch=$(mktemp -d "$out.XXXXXX")
 trap 'rm -rf "$scratch"' EXIT
 cd "$scratch"
-export GOTOOLCHAIN=go1.27.3
 {
   go mod init dex
   go get "github.com/dexidp/dex/cmd/dex@v0.0.0-$revision" "github.com/dexidp/dex/api/v2@v2.4.1-0.$revision"

@@ -2,8 +2,9 @@
 # check.sh [--airflow [VERSION]]: lints the Python package, builds its wheel, and tests that against real clusters.
 #
 # --airflow also tests the provider in the newest Airflow, which takes about 10 minutes. With a VERSION, the script tests
-# only the provider, in that earlier Airflow. It needs Python 3.11 or newer (3.11 or 3.12 for Airflow 2.11 and 3.0) with pip,
-# and a JDK. It uses the binaries in METASTORE_BIN, or else builds them. Its files are in .cache/python.
+# only the provider, in that earlier Airflow, with the `python3` on PATH (3.11 or 3.12 for Airflow 2.11 and 3.0). Otherwise it
+# needs Python 3.15, the Python of .python-version, which is the newest that Airflow supports, pip and a JDK.
+# It uses the binaries in METASTORE_BIN, or else builds them. Its files are in .cache/python.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 root=$(cd ../.. && pwd)
@@ -38,11 +39,11 @@ install_uv() {
 
 uv() { UV_PYTHON_DOWNLOADS=never "$cache/uv/bin/uv" --quiet "$@"; }
 
-# Runs a job outside the checkout, without Airflow, and with the oldest dependencies that the package allows.
+# Runs a job outside the checkout, without Airflow, and with the oldest dependencies that are built for the newest Python.
 check_wheel() {
   local dispatchers admin=$outside/cluster/secure/users/admin/context.toml
-  uv venv --python python3 "$outside/venv"
-  uv pip install --python "$outside/venv" --resolution lowest-direct --requirements pyproject.toml "$wheel"
+  uv venv --python 3.15 "$outside/venv"
+  uv pip install --python "$outside/venv" --resolution lowest-direct --only-binary :all: --requirements pyproject.toml "$wheel"
   cp tests/installed.py "$root/examples/hello.jar" "$outside"
   dispatchers=$("$root/deploy/local-cluster.sh" start --secure --replicas 1 --dispatchers 1 --jobmasters 0 --dir "$outside/cluster" |
     sed -n 's/^dispatchers=//p')
@@ -69,7 +70,7 @@ if [ -n "$release" ]; then
   exit
 fi
 
-uv venv --allow-existing --python python3 "$cache/venv"
+uv venv --allow-existing --python "$(< "$root/.python-version")" "$cache/venv"
 uv pip install --python "$cache/venv" --group check --reinstall-package metastore-client "${wheel}[airflow]"
 
 "$bin/ruff" check --no-cache

@@ -37,6 +37,8 @@ write_base() {
   cd "$disks/base/root"
   rm -rf etc/systemd/system etc/rc?.d etc/fstab etc/resolv.conf etc/hosts etc/hostname etc/machine-id etc/ssh/ssh_host_* \
     etc/ssh/sshd_config.d etc/apt/sources.list* var/lib/apt/lists usr/sbin/policy-rc.d var/log/journal
+  # The hosts use Debian's Java, which the package recommends. A later one does not start Flink.
+  rm -f usr/local/bin/java
   mkdir -p etc/systemd/system/multi-user.target.wants var/lib/apt/lists/partial home/admin/.ssh
   touch etc/machine-id etc/fstab
   ln -s /lib/systemd/system/ssh.service etc/systemd/system/multi-user.target.wants/

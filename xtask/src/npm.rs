@@ -19,7 +19,7 @@ pub fn script(name: &str) -> anyhow::Result<Command> {
 pub fn install() -> anyhow::Result<()> {
     ensure!(
         tools::on_path("npm"),
-        "npm is needed to check the console's scripts: install Node.js 20.11 or newer"
+        "npm is needed to check the console's scripts: install Node.js 26 or newer"
     );
     let directory = tools::root().join(DIRECTORY);
     let manifest = File::open(directory.join("package.json"))?;

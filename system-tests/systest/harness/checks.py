@@ -1,14 +1,13 @@
 """Asserts and awaits conditions. A failure raises SystemExit, so that the campaign ends with its message."""
 import time
 from collections.abc import Callable
-from typing import Literal, TypeVar
+from typing import Literal
 
-T = TypeVar("T")
 # The default timeout, in seconds.
 WITHIN = 90
 
 
-def until(what: str, probe: Callable[..., T | Literal[False] | None], within: float = WITHIN, every: float = 0.2) -> T:
+def until[T](what: str, probe: Callable[..., T | Literal[False] | None], within: float = WITHIN, every: float = 0.2) -> T:
     """Polls `probe`, and returns its first truthy result. The times are in seconds."""
     deadline = time.monotonic() + within
     while not (result := probe()):

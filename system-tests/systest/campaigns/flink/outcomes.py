@@ -34,7 +34,7 @@ ARGUMENTS = ["two words", "", "-p", "--", "-Da=b", '"quoted"', "a,b", "größe",
 class Forwarder(BaseHTTPRequestHandler):
     """Forwards the requests below the proxy's prefix to Flink."""
 
-    server: "Proxy"
+    server: Proxy
     protocol_version = "HTTP/1.1"
 
     def read_body(self) -> bytes:

@@ -48,7 +48,7 @@ class Configuration:
     state_mib: int = 0
 
     @classmethod
-    def draw(cls, seed: int) -> "Configuration":
+    def draw(cls, seed: int) -> Configuration:
         rng = random.Random(seed)
         steps = STEPS + [f"kill-{victim}" for victim in rng.sample(VICTIMS, 2)]
         steps += [step for step in OPTIONAL_STEPS if rng.random() < 0.5]

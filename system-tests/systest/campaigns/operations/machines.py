@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal, Self
 
-from systest.harness.checks import T, until
+from systest.harness.checks import until
 from systest.harness.own_faults import check_logs, own_faults
 from systest.harness.paths import ROOT
 
@@ -36,7 +36,7 @@ def run(*command: object) -> str:
     return done.stdout
 
 
-def until_on_hosts(what: str, probe: Callable[..., T | Literal[False] | None], every: float = 0.3) -> T:
+def until_on_hosts[T](what: str, probe: Callable[..., T | Literal[False] | None], every: float = 0.3) -> T:
     """Calls `until` with a timeout that allows for the boot of a host."""
     return until(what, probe, WITHIN, every)
 

@@ -53,7 +53,7 @@ class SsoFixture:
         browser = Browser(self.dex.ca, self.cluster.ca)
         return browser, browser.sign_in(f"{self.url}/ui/login/sso", account.address)
 
-    def logged_in(self, account: Account, flow: Flow = "browser") -> "Terminal":
+    def logged_in(self, account: Account, flow: Flow = "browser") -> Terminal:
         terminal = Terminal(self)
         login = terminal.log_in(account, flow)
         check_quietly(f"{account.user_id} logs in with the {flow} flow", login.code == 0, login)

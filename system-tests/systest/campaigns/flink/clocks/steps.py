@@ -18,7 +18,7 @@ class Step:
     action: str
 
     @classmethod
-    def parse(cls, text: str) -> "Step":
+    def parse(cls, text: str) -> Step:
         found = re.fullmatch(rf"({'|'.join(ROLES)})([+-]\d+)([{''.join(UNITS)}]):({'|'.join(ACTIONS)})", text)
         if not found or (found[1], found[4]) == ("all", "restart"):
             raise ValueError(text)

@@ -12,7 +12,7 @@ import java.util.Arrays;
  * for the program's other threads. The first argument is the program's class, and the others are its arguments.
  *
  * <p>Every job's start pays for this class, so it uses no lambda and no method handle. After a change, run these
- * commands in this directory, with JDK 17 or later:
+ * commands in this directory, with JDK 25:
  *
  * <pre>
  * javac --release 8 -g:source Entry.java Caller.java Exit.java
