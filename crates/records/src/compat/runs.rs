@@ -80,6 +80,7 @@ pub fn admit_labeled(
         view,
         &Admission {
             readable_state: Default::default(),
+            started_by: None,
             state_name: None,
             failed_on: Default::default(),
             rights_of: None,

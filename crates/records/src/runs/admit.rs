@@ -52,6 +52,8 @@ pub struct Admission {
     pub options: RunOptions,
     /// The submitter, whom the run and the job record as their creator. Defaults to [`Actor::ANONYMOUS`].
     pub actor: Actor,
+    /// The user who triggered or backfilled a schedule's run. Rights and ownership stay those of `actor`. Defaults to none.
+    pub started_by: Option<String>,
     /// The capabilities that the job requires beyond those of its packages and its configuration. Defaults to none.
     pub requires: Capabilities,
     /// The job's id: the request's, or 128 random bits.
@@ -109,6 +111,7 @@ impl Admission {
             stated,
             options,
             actor,
+            started_by: None,
             requires,
             job,
             spec,
@@ -283,7 +286,8 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     // The run, its job, and its owner. The owner's key expires with the dispatcher's lease, and another one then adopts the run.
     let mut extra = request.actor.stamp();
     extra.extend(options.stated());
-    let run = Run { extra, ..new_run(request) };
+    let mut run = Run { extra, ..new_run(request) };
+    run.set_started_by(request.started_by.as_deref());
     let job = new_job(view, request)?;
     let owner = RunOwner {
         node: dispatcher.node.clone(),
@@ -324,6 +328,7 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
         job.spec.restart = applications::JOB_MANAGER_RESTARTS;
     }
     job.set_accepted_by(Some(&request.dispatcher.node));
+    job.set_started_by(request.started_by.as_deref());
     job.set_membership(request.membership.clone());
     job.set_state_policy(request.state_policy.clone());
     job.set_scaling(request.scaling.clone());

@@ -27,6 +27,7 @@ use crate::admission::template::{JarParameters, SentJar, read_body, run_template
 use crate::admission::warnings::warnings_of;
 use crate::error::{ApiError, bad_request};
 use crate::params::{QueryParameters as _, actor_of, parameters_of};
+use crate::services::created::with_created;
 use crate::services::schedules::{no_schedule, read};
 use crate::services::teams::hand_over_files;
 use crate::services::{jar_deploy, scripts};
@@ -174,7 +175,11 @@ pub(crate) async fn act(
     {
         tracing::warn!(schedule = request.name, %error, "failed to admit a triggered run; the reconciler will retry");
     }
-    Ok(respond::ok(&changed))
+    let response = respond::ok(&changed);
+    Ok(match &changed.trigger_id {
+        Some(trigger) => with_created(response, format!("run {trigger}")),
+        None => response,
+    })
 }
 
 fn action_of(action: &str, request: &Request) -> Result<(ScheduleChange, Query), ApiError> {

@@ -268,6 +268,8 @@ pub struct Job {
 fields!(Job with Creator, Options {
     /// Returns the dispatcher that admitted the job. Earlier releases record it only in the run.
     "accepted_by": Option<&str> => pub accepted_by, pub(crate) set_accepted_by;
+    /// Returns the user who triggered or backfilled the run of a schedule. The job's creator is the schedule's.
+    "started_by": Option<&str> => pub started_by, pub(crate) set_started_by;
     /// Returns what the job's node has found wrong with it, although that did not prevent its start.
     "warning": Option<&str> => pub warning, pub(crate) set_warning;
     /// The capabilities that the job's JAR and packages require.

@@ -153,6 +153,8 @@ pub struct Run {
 }
 
 fields!(Run with Creator, Options {
+    /// Returns the user who triggered or backfilled this run of a schedule. Its creator is the schedule's.
+    "started_by": Option<&str> => pub started_by, pub(crate) set_started_by;
     /// True while the completed run has no lease because its job lives: see [`crate::runs::hold()`].
     "held": bool => pub(crate) is_held, pub(crate) set_held;
 });
