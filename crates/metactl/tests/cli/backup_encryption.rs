@@ -1,4 +1,5 @@
 //! Tests encrypted backups in a local directory, also against the `age` program.
+#![expect(deprecated, reason = "backups are encrypted to X25519 keys")]
 
 use std::{
     fs,
