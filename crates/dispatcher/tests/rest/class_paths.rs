@@ -32,14 +32,14 @@ async fn packages_of(cluster: &Cluster, trigger: &str) -> Value {
 async fn latest_is_resolved_once_at_admission_and_recorded() {
     let cluster = Cluster::with_dispatchers(2).await;
     cluster.add_fake_node("n1", Slots(8)).await;
-    for package in ["lib/1.9.0", "lib/1.10.0", "lib/2.0.0-rc.1", "lib/by-hand", "other/1.0.0"] {
+    for package in ["lib/by-hand", "lib/1.9.0", "lib/1.10.0", "lib/2.0.0-rc.1", "other/1.0.0"] {
         assert_eq!(create(&cluster, package).await.status, 200, "{package}");
     }
     let jar = cluster.upload().await;
     let wanted = json!(["lib:latest", "other"]);
     let accepted = run(&cluster, "T1", &jar, "classPaths", &wanted).await;
     assert_eq!(accepted.status, 200, "{}", accepted.text);
-    // `latest`, or no version, is the highest release by semantic version. Pre-releases and other names do not count.
+    // `latest`, or no version, is the highest release by semantic version. Pre-releases and older names do not count.
     let resolved = json!(["lib:1.10.0", "other:1.0.0"]);
     assert_eq!(packages_of(&cluster, "T1").await, resolved);
     let job = cluster.until_completed(D1, "T1").await.json["operation"]["jobid"].as_str().unwrap().to_owned();

@@ -1,5 +1,6 @@
 //! Resolves a user's `NAME`, `NAME:VERSION` or `NAME:latest` to a package and its operation id.
 
+use meta_types::Revision;
 use semver::Version;
 
 use super::{existing, not_ready};
@@ -14,6 +15,8 @@ use crate::view::View;
 /// Returns the READY package that `text` names. Without a version, or with `latest`, it is the newest SemVer release
 /// that is READY. A job can read its packages, so those that the audience cannot read do not count. Scope: the versions of
 /// the name.
+///
+/// `latest` is rejected if a READY version that is not SemVer may be newer than that release.
 pub fn resolve_for(view: &View, text: &str, audience: &Audience) -> Result<PackageRef, Rejection> {
     let view = &audience.restrict(view.clone(), &View::default());
     let (name, version) = text.split_once(':').unwrap_or((text, LATEST));
@@ -21,17 +24,40 @@ pub fn resolve_for(view: &View, text: &str, audience: &Audience) -> Result<Packa
     if version != LATEST {
         return ready_package(view, &UnitId::new(name, version)?);
     }
-    let mut releases: Vec<(Version, PackageRef)> = Vec::new();
-    for (key, unit) in view.under::<UnitKey>(&versions(name))? {
-        let Ok(version) = Version::parse(&key.unit.version) else { continue };
-        if version.pre.is_empty() && unit.state == UnitState::Ready {
-            releases.push((version, PackageRef { unit: key.unit, op: unit.op.clone() }));
+    let mut ready = view.under::<UnitKey>(&versions(name))?;
+    ready.retain(|(_, unit)| unit.state == UnitState::Ready);
+    let releases = ready.iter().filter_map(|(key, unit)| {
+        let release = Version::parse(&key.unit.version).ok().filter(|version| version.pre.is_empty())?;
+        Some((release, key, unit))
+    });
+    let Some((release, key, unit)) = releases.max_by(|a, b| a.0.cmp(&b.0)) else {
+        return Err(Rejection::not_found(format!(
+            "package {name} has no release that is READY: specify a version"
+        )));
+    };
+    for (other, record) in &ready {
+        let version = &other.unit.version;
+        if Version::parse(version).is_err()
+            && may_be_newer(version, record.create_revision, &release, unit.create_revision)
+        {
+            return Err(Rejection::wrong_state(format!(
+                "{name}:latest is ambiguous: {} may be newer than {}, but is not a semantic version such as 1.2.3; \
+                 specify a version, or remove {0}",
+                other.unit, key.unit
+            )));
         }
     }
-    let newest = releases.into_iter().max_by(|a, b| a.0.cmp(&b.0));
-    newest.map(|(_, package)| package).ok_or_else(|| {
-        Rejection::not_found(format!("package {name} has no release that is READY: specify a version"))
-    })
+    Ok(PackageRef { unit: key.unit.clone(), op: unit.op.clone() })
+}
+
+/// Compares a version that is not SemVer with a release: by its numbers if it is like `1.1` or `v2`, or else by the order
+/// of creation.
+fn may_be_newer(version: &str, created: Revision, release: &Version, released: Revision) -> bool {
+    let parts = version.strip_prefix('v').unwrap_or(version).split('.');
+    match parts.map(str::parse).collect::<Result<Vec<u64>, _>>() {
+        Ok(numbers) => numbers > vec![release.major, release.minor, release.patch],
+        Err(_) => created > released,
+    }
 }
 
 /// Returns a reference to the package, or fails unless it is READY. Scope: the package's key.

@@ -10,7 +10,7 @@ fn latest_is_the_newest_release_that_is_ready() {
     let node = world.server("a");
     // The letter only gives each package its own content.
     for (version, name) in
-        [("1.9.0", "w"), ("1.10.0", "x"), ("1.2.0", "v"), ("2.0.0-rc.1", "y"), ("nightly", "z")]
+        [("nightly", "z"), ("1.9.0", "w"), ("1.10.0", "x"), ("1.2.0", "v"), ("2.0.0-rc.1", "y")]
     {
         world.package(&format!("lib:{version}"), &node, name);
     }
@@ -24,6 +24,32 @@ fn latest_is_the_newest_release_that_is_ready() {
     assert_eq!(resolve(&world.view(), "lib:2.0.0-rc.1").unwrap().unit.version, "2.0.0-rc.1");
     assert!(resolve(&world.view(), "lib:3.0.0").is_err(), "version 3.0.0 is not READY");
     assert!(resolve(&world.view(), "other").is_err());
+}
+
+#[test]
+fn latest_is_rejected_if_a_version_that_is_not_semver_may_be_newer() {
+    // The versions are created in this order.
+    for (versions, is_ambiguous) in [
+        (["1.0.0", "1.1"], true),
+        (["1.1", "1.0.0"], true),
+        (["v2", "1.0.0"], true),
+        (["1.0.0", "1.0.0.1"], true),
+        (["1.0.0", "nightly"], true),
+        (["nightly", "1.0.0"], false),
+        (["1.0.0", "0.9"], false),
+        (["1.0.0", "1.0"], false),
+    ] {
+        let world = World::default();
+        let node = world.server("a");
+        for (version, content) in versions.into_iter().zip(["x", "y"]) {
+            world.package(&format!("lib:{version}"), &node, content);
+        }
+        match resolve(&world.view(), "lib") {
+            Ok(package) => assert!(!is_ambiguous && package.unit.version == "1.0.0", "{versions:?}"),
+            Err(error) => assert!(is_ambiguous && error.text.contains("ambiguous"), "{versions:?}: {error}"),
+        }
+        assert!(resolve(&world.view(), "lib:1.0.0").is_ok());
+    }
 }
 
 fn resolve(view: &records::View, text: &str) -> Result<records::record::PackageRef, records::Rejection> {
