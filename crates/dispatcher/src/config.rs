@@ -151,10 +151,10 @@ process_kit::config! {
         /// time. A shorter lease speeds that up, but expires during shorter outages of the store. The lease of a
         /// process that is killed on a live host is released at once.
         "node.lease" => lease: Duration = Duration::from_secs(15),
-        /// How long a run stays in the store after its job has ended. After that, its status request returns 410 with
-        /// only the result. 0 = forever.
+        /// How long a run stays in the store after its job has ended. After that, lists of runs omit it, and its status
+        /// request returns 410 with only the result. Keep it equal to job.retention. 0 = forever.
         #[cluster_wide(ZeroOrLargest)]
-        "run.retention" => run_retention: Duration = Duration::from_secs(24 * 3600),
+        "run.retention" => run_retention: Duration = Duration::from_secs(7 * 24 * 3600),
         /// How long a run's triggerId stays reserved after its job has ended, so that a retry cannot start it again.
         /// At least run.retention. 0 = forever.
         #[cluster_wide(ZeroOrLargest)]
@@ -204,6 +204,14 @@ impl DispatcherOptions {
                 self.history_max_bytes
             ));
         }
+        let jobs_outlive_runs = self.job_retention.is_zero() || self.run_retention < self.job_retention;
+        if !self.run_retention.is_zero() && jobs_outlive_runs {
+            warnings.push(
+                "run.retention is shorter than job.retention: lists of runs omit older runs whose jobs can still be \
+                 queried, including failed ones; give both keys the same value"
+                    .to_owned(),
+            );
+        }
         if self.icp_grace.is_zero() {
             warnings.push(
                 "icp.grace = 0: an upload may be removed before its run is stored; 0 does not mean forever here, so write \
@@ -234,7 +242,7 @@ impl DispatcherOptions {
         let forgets = !self.token_retention.is_zero();
         if forgets && (self.run_retention.is_zero() || self.token_retention < self.run_retention) {
             return Err("run.token-retention is shorter than run.retention: a triggerId must stay reserved for as long as \
-             its run is kept"
+             its run is kept; raise the former or lower the latter"
             .to_owned());
         }
         Ok(())
@@ -255,5 +263,15 @@ mod tests {
         assert_eq!(with(0, Duration::from_secs(1)).warnings(), [""; 0]);
         let odd = with(2, Duration::ZERO);
         assert_eq!((odd.check(), odd.warnings().len()), (Ok(()), 2));
+    }
+
+    #[test]
+    fn runs_that_expire_before_their_jobs_cause_a_warning() {
+        // 0 means forever.
+        for (run, job, warnings) in [(1, 2, 1), (1, 0, 1), (2, 2, 0), (2, 1, 0), (0, 1, 0), (0, 0, 0)] {
+            let (run_retention, job_retention) = (Duration::from_hours(run), Duration::from_hours(job));
+            let options = DispatcherOptions { run_retention, job_retention, ..Default::default() };
+            assert_eq!(options.warnings().len(), warnings, "{run} {job}");
+        }
     }
 }

@@ -274,14 +274,15 @@ async fn errors(checker: &Checker) {
     checker.call("job_files", &format!("/jobs/{}/attempts/1/files", "a".repeat(32)), 404).await;
 }
 
-/// Advances the store's clock by more than `run.retention` (one day), so that a run's details expire.
+/// Deletes a run's record, as its expiry does. Its token stays.
 async fn expired_run(checker: &Checker) {
     let jar = hello_jar();
     let (form, body) = multipart(&[Part::text("triggerId", "T2"), Part::file("jarfile", "hello.jar", &jar)]);
     checker.call_with("run_submit", "/run-async", 200, &[("content-type", &form)], body).await;
     checker.cluster.until_completed(D1, "T2").await;
     checker.call("run_status", "/run-async/T2?wait=1s", 200).await;
-    checker.cluster.kv.advance(std::time::Duration::from_secs(25 * 3600));
+    let expiry = meta_types::Txn { success: vec![meta_types::Op::delete("/run/T2")], ..Default::default() };
+    checker.cluster.kv.apply_txn(&expiry).unwrap();
     checker.call("run_status", "/run-async/T2", 410).await;
 }
 

@@ -1,10 +1,9 @@
 //! Tests the history routes, how retried requests are recorded, and the output of an attempt whose node is gone.
 
-use std::time::Duration;
-
 use meta_client::testing::faulty::Fault;
 use records::history::with_output;
 use records::jobs::{Ending, ended};
+use records::keys::RunKey;
 use records::record::{Exit, JobState, OutputTail, StreamTail};
 use records::{JobId, Scope, View, commit};
 use serde_json::{Value, json};
@@ -53,10 +52,11 @@ async fn the_timeline_is_served_until_the_job_expires() {
     };
     assert_eq!(cluster.until(repeated).await["node"], "d1");
 
-    // The history outlives the run's details, which expire after 24 hours.
+    // The history outlives the run's details, if those expire first.
     cluster.until_completed(D1, "a%2Fb").await;
     assert_eq!(cluster.get(D1, "/run-async/other/history").await.status, 404);
-    cluster.kv.advance(Duration::from_secs(25 * 3600));
+    let expiry = meta_types::Op::delete(meta_client::TypedKey::encode(&RunKey::new(&"a/b".parse().unwrap())));
+    cluster.kv.apply_txn(&meta_types::Txn { success: vec![expiry], ..Default::default() }).unwrap();
     assert_eq!(cluster.get(D1, "/run-async/a%2Fb").await.status, 410);
     assert_eq!(cluster.get(D1, "/run-async/a%2Fb/history").await.status, 200);
     // The history ends with the job's record. The fake node attaches no lease to that record, so delete it to simulate

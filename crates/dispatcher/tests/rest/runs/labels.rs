@@ -1,7 +1,6 @@
 //! Tests the labels of a run request: its forms, its errors, and the comparison of retries.
 
-use std::time::Duration;
-
+use meta_types::{Op, Txn};
 use serde_json::json;
 
 use crate::support::http::Part;
@@ -36,10 +35,12 @@ async fn every_form_of_labels_is_the_same_request() {
     let history = format!("/jobs/{}/history", synchronous.json["jobid"].as_str().unwrap());
     assert_eq!(cluster.get(D1, &history).await.json["labels"], json!({ "team": "web" }));
 
-    // A retry that omits labels is a different request. That also holds after 24 hours, when the run's record has expired
+    // A retry that omits labels is a different request. That also holds when the run's record has expired
     // and only its token, the record that detects retries, is left.
-    for hours in [0, 25] {
-        cluster.kv.advance(Duration::from_secs(hours * 3600));
+    for has_expired in [false, true] {
+        if has_expired {
+            cluster.kv.apply_txn(&Txn { success: vec![Op::delete("/run/T1")], ..Txn::default() }).unwrap();
+        }
         for query in ["", "&label=team=ads"] {
             let other = cluster.post(D1, &format!("{path}{query}"), NO_BODY).await;
             assert!(other.status == 409 && other.error().ends_with("differ: labels"), "{}", other.text);

@@ -90,9 +90,9 @@ async fn a_run_completed_by_an_earlier_release_is_kept_while_its_job_runs() {
 }
 
 #[test]
-fn details_default_to_a_day_and_tokens_to_a_week_and_tokens_never_expire_first() {
+fn runs_are_kept_as_long_as_their_jobs_by_default_and_tokens_never_expire_first() {
     let options = DispatcherOptions::default();
-    assert_eq!(options.run_retention, 24 * HOUR);
+    assert_eq!(options.run_retention, options.job_retention);
     assert_eq!(options.token_retention, 7 * 24 * HOUR);
     assert_eq!(options.check(), Ok(()));
     // The retentions are in hours, and 0 means forever.
