@@ -49,13 +49,17 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Result<Definition, Failure>>, Failu
     files.retain(|file| seen.insert(real(file)));
     let parse = |path: PathBuf| (read_text(&path, "job").and_then(|text| documents(&path, &text)), path);
     let mut parsed = Vec::from_iter(files.into_iter().map(parse));
-    // A job's own configuration is often YAML too.
+    // A job's own configuration is often YAML too. It is skipped, unless the command line names it.
+    let requested: BTreeSet<_> = paths.iter().map(|path| real(path)).collect();
     let mut inputs = BTreeSet::new();
     for (documents, path) in &parsed {
         let named = documents.iter().flatten().flat_map(|pairs| local_inputs(path, pairs));
         inputs.extend(named.map(|input| real(&input)).filter(|input| !real(path).starts_with(input)));
     }
-    parsed.retain(|(_, path)| !real(path).ancestors().any(|above| inputs.contains(above)));
+    parsed.retain(|(_, path)| {
+        let path = real(path);
+        requested.contains(&path) || !path.ancestors().any(|above| inputs.contains(above))
+    });
 
     let (mut all, mut places) = (Vec::new(), BTreeMap::new());
     for (documents, path) in parsed {
@@ -129,4 +133,26 @@ impl Search {
 
 fn is_yaml(path: &Path) -> bool {
     path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_file_among_the_inputs_of_a_job_is_skipped_unless_it_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let (a, b) = (directory.path().join("a.yaml"), directory.path().join("conf/b.yaml"));
+        let jar = "jar: 00000000-0000-4000-8000-000000000000_a.jar";
+        fs::create_dir(directory.path().join("conf")).unwrap();
+        fs::write(&a, format!("name: a\nrun: {{{jar}, files: [conf]}}")).unwrap();
+        fs::write(&b, format!("name: b\nrun: {{{jar}}}")).unwrap();
+        let titles = |paths: &[PathBuf]| {
+            Vec::from_iter(read(paths).unwrap().into_iter().map(|found| found.unwrap().title()))
+        };
+        assert_eq!(titles(&[directory.path().to_owned()]), ["deployment a"]);
+        assert_eq!(titles(&[a, b]), ["deployment a", "deployment b"]);
+    }
 }
