@@ -33,6 +33,11 @@ def test_the_life_of_a_deployment(client, connect, cluster):
     broken = deployments.apply(name, crashing, **policy)
     with pytest.raises(metastore.JobFailedError, match="generation 2"):
         deployments.wait(name, broken.generation, timeout=LIMIT)
+    # A repeated script must fail too, although the deployment has returned to the working version.
+    until(lambda: deployments.apply(name, crashing, dry_run=True, **policy).earlier_failure)
+    assert deployments.apply(name, crashing, **policy).earlier_failure
+    with pytest.raises(metastore.JobFailedError, match="generation 2"):
+        deployments.wait(name, timeout=LIMIT)
     with pytest.raises(metastore.ConflictError):
         deployments.savepoint(name)
     with pytest.raises(metastore.NotFoundError):

@@ -37,6 +37,8 @@ class AsyncDeployments:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        # The generation of each deployment's last `apply`, until a `wait` has reported it or another change follows.
+        self._applied: dict[str, int] = {}
 
     async def apply(
         self,
@@ -90,7 +92,10 @@ class AsyncDeployments:
         response = await self._session.request(
             "PUT", "/deployments/{name}", name, query=query, body=body, jar=spec.attachment()
         )
-        return parse(DeploymentChange, response)
+        change = parse(DeploymentChange, response)
+        if not (dry_run or plan):
+            self._applied[name] = change.generation
+        return change
 
     async def get(self, name: str) -> Deployment:
         """Returns a deployment with its generations and savepoints."""
@@ -108,11 +113,16 @@ class AsyncDeployments:
         return listed.deployments
 
     async def wait(self, name: str, generation: int | None = None, *, timeout: float | None = None) -> Deployment:
-        """Waits until a generation, by default the desired one, is healthy and runs. A failure raises `JobFailedError`."""
+        """Waits until a generation, by default the desired one, is healthy and runs. A failure raises `JobFailedError`.
+
+        Without `generation`, it also raises if this client's preceding `apply` has failed and was rolled back, or has
+        repeated a version that failed earlier.
+        """
         deadline = Deadline(timeout)
         while True:
             deployment = await self.get(name)
-            generation = deployment.generation if generation is None else generation
+            if generation is None:
+                generation = _awaited_generation(deployment, self._applied.get(name))
             subject = f"generation {generation} of deployment {name}"
             found = next((row for row in deployment.generations if row.number == generation), None)
             if found is None:
@@ -120,6 +130,8 @@ class AsyncDeployments:
             if found.outcome is None:
                 raise ConflictError("the dispatcher is of an earlier release, and cannot be waited on", "WRONG_STATE")
             result, message = found.outcome.result, f"deployment {name} is {deployment.status}: {found.outcome.message}"
+            if result != "pending":
+                self._applied.pop(name, None)
             if result == "succeeded":
                 return deployment
             if result == "failed":
@@ -193,9 +205,11 @@ class AsyncDeployments:
     async def delete(self, name: str, *, force: bool = False) -> None:
         """Deletes a deployment once its job has stopped. `force` cancels the job without a savepoint."""
         await self._session.request("DELETE", "/deployments/{name}", name, query={"force": force})
+        self._applied.pop(name, None)
 
     async def _act(self, name: str, action: str, query: dict[str, object]) -> DeploymentChange:
         response = await self._session.request("POST", "/deployments/{name}/{action}", name, action, query=query)
+        self._applied.pop(name, None)
         return parse(DeploymentChange, response)
 
 
@@ -220,6 +234,14 @@ class Deployments(Blocking[AsyncDeployments]):
     state = blocking(AsyncDeployments.state)
     prune_state = blocking(AsyncDeployments.prune_state)
     delete = blocking(AsyncDeployments.delete)
+
+
+def _awaited_generation(deployment: Deployment, applied: int | None) -> int:
+    """Returns the desired generation, unless the deployment has abandoned the applied one."""
+    for row in deployment.generations:
+        if row.number == applied and (row.verdict == "failed" or row.number > deployment.generation):
+            return row.number
+    return deployment.generation
 
 
 def _query(request_id: str | None, from_savepoint: str | None = None, without_state: bool = False) -> dict[str, object]:
