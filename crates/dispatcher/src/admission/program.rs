@@ -51,7 +51,8 @@ pub(super) fn uploaded_program(stated: &StatedRequest, jar: Option<&Jar>) -> Res
     let Some(jar) = jar else {
         let id = stated.jar_id.as_deref().unwrap_or_default();
         let text = format!(
-            "there is no JAR \"{id}\"; list JARs with GET /jars, or upload one with POST /jars/upload"
+            "there is no JAR \"{id}\"; list JARs with metactl jar list (GET /jars), or upload one with \
+             metactl jar upload (POST /jars/upload)"
         );
         return Err(RestError::new(StatusCode::NOT_FOUND, text));
     };

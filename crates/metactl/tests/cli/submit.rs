@@ -64,6 +64,7 @@ async fn each_flag_reaches_the_job_spec() {
         .exits("run submit /flink-web-upload/nosuch.jar", exit::NOT_FOUND, "there is no JAR \"nosuch.jar\"")
         .await;
     cluster.exits("run submit nosuch.jar", exit::NOT_FOUND, "there is no JAR \"nosuch.jar\"").await;
+    cluster.exits("run submit app:1.0.0", exit::USAGE, "pass -C app:1.0.0 -c CLASS").await;
     cluster.exits(&format!("run submit -p 0 {JAR}"), exit::USAGE, "at least 1").await;
 
     // For a job that has no node, `--force` is the same as a normal cancellation.

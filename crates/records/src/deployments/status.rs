@@ -204,8 +204,14 @@ impl Deployment {
     /// Describes the state that the next job starts from.
     pub fn describe_start(&self) -> String {
         let live = self.job().filter(|_| self.start.is_none() && self.is_stateful());
+        // Such a job is ended without a savepoint.
+        let is_starting = (self.current.as_ref())
+            .is_some_and(|current| !current.phase.is_healthy() && current.activity != Activity::Running);
         match (&self.start, live, self.next_state()) {
             (Some((_, StartFrom::Adopt(job))), ..) => format!("the running job {job}, which is adopted"),
+            (_, Some(job), state) if is_starting => {
+                format!("{}, unless job {job}, which is not running, leaves newer state", state.describe())
+            }
             (_, Some(job), _) if self.current.as_ref().is_some_and(|current| self.is_rescale(current)) => {
                 format!("the state of job {job}, which is rescaled in place if Flink can")
             }

@@ -98,3 +98,14 @@ fn a_corrected_file_does_not_replace_the_start_that_a_request_has_named() {
     model.until_status(Status::Running);
     assert_eq!(model.last_start(), ("v1", state));
 }
+
+#[test]
+fn an_upgrade_promises_a_savepoint_only_of_a_job_that_runs() {
+    let mut model = Model::new();
+    model.apply("v1");
+    model.until(|model| model.job().is_some());
+    let starts_from = model.apply("v2").starts_from;
+    assert!(starts_from.contains("is not running") && !starts_from.contains("savepoint"), "{starts_from}");
+    model.until_status(Status::Running);
+    assert!(model.apply("v3").starts_from.starts_with("the savepoint with which job"));
+}

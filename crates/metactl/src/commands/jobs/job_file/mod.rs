@@ -52,6 +52,11 @@ pub trait Settings: Default {
 
     fn check_name(name: &str) -> Result<(), Rejection>;
 
+    /// Returns advice for an unknown key that asks for a feature which this kind lacks.
+    fn unsupported(_key: &str) -> Option<&'static str> {
+        None
+    }
+
     /// Takes the value of one of its keys.
     fn set(&mut self, entry: &Entry<'_>) -> Result<(), Failure>;
 }
@@ -122,6 +127,9 @@ impl<S: Settings> JobFile<S> {
             }
             "run" => entry.entries()?.iter().try_for_each(|entry| self.set_of_run(entry)),
             key if S::KEYS.contains(&key) => self.settings.set(entry),
+            key if let Some(advice) = S::unsupported(key) => {
+                Err(entry.at_line(format_args!("unknown key {key:?}; {advice}")))
+            }
             _ => Err(entry.unknown(S::KEYS, &RUN_KEYS, "indent it below run")),
         }
     }

@@ -51,6 +51,8 @@ enum Details<'a> {
         completed_at: Option<Timestamp>,
     },
     Gone {
+        completed_at: Option<Timestamp>,
+        /// The end of the job, which is later than the run's completion.
         ended_at: Option<Timestamp>,
     },
 }
@@ -68,7 +70,11 @@ impl<'a> RunSummary<'a> {
                 completed_at: run.completed_at_ms.map(Timestamp),
             },
             None => {
-                Details::Gone { ended_at: state.token.as_ref().map(|token| Timestamp(token.ended_at_ms)) }
+                let completed = state.token.as_ref().filter(|_| !state.is_deleted());
+                Details::Gone {
+                    completed_at: completed.map(|token| Timestamp(token.ended_at_ms)),
+                    ended_at: state.job.as_ref().and_then(|job| job.job.ended_at_ms).map(Timestamp),
+                }
             }
         };
         Self {
@@ -135,5 +141,39 @@ impl<'a> JobSummary<'a> {
             admitted_at: Timestamp(job.admitted_at_ms),
             ended_at: job.ended_at_ms.map(Timestamp),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meta_client::{Kv as _, MemKv};
+    use meta_types::{Op, Txn};
+    use records::record::{RunResult, TokenEnd};
+    use records::{Scope, View};
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_expired_run_ends_when_its_job_does() {
+        let (trigger, id): (TriggerId, JobId) = ("t".parse().unwrap(), "a".repeat(32).parse().unwrap());
+        let package = json!({ "unit": { "name": "app", "version": "1.0" }, "op": "o" });
+        let spec = json!({ "name": "a", "program": package, "jar_file": "a.jar", "parallelism": 1 });
+        let job = json!({
+            "v": 1, "spec": spec, "trigger": "t", "state": "FINISHED", "admitted_at_ms": 1, "ended_at_ms": 60_000,
+        });
+        let end = TokenEnd::Completed(RunResult::Jobid(id.clone()));
+        let token = json!({
+            "v": 1, "stated": {}, "job": id, "end": end, "ended_at_ms": 2000, "accepted_at_ms": 1, "accepted_by": "d1",
+        });
+        let success =
+            vec![Op::put(format!("/job/{id}"), job.to_string()), Op::put("/run-token/t", token.to_string())];
+        let kv = MemKv::new();
+        kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
+        let view = View::load(&kv, Scope::run(&trigger).and_job(&id)).await.unwrap();
+        let state = RunState::read(&view, &id, Some(&trigger), 0).unwrap();
+        let summary = json!(RunSummary::new(&trigger, &state, None));
+        assert_eq!(summary["completedAt"], json!(Timestamp(2000)));
+        assert_eq!(summary["endedAt"], json!(Timestamp(60_000)));
     }
 }

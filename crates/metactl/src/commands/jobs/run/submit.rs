@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::{TriggerId, record::Capability};
+use records::{TriggerId, UnitId, record::Capability};
 use rest_model::RunRequest;
 
 use super::{
@@ -75,7 +75,7 @@ impl Submit {
         }
         let globals = &Globals { retries: Retries::Submission, ..globals.clone() };
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
-        let file = self.program.jar().map(file_of).transpose()?.flatten();
+        let file = self.program.jar().map(jar_file_of).transpose()?.flatten();
         let mut request = self.request(&trigger, file.is_none())?;
         let inputs = self.class_path.iter().map(|text| {
             let path = match Input::class_directory(text, Path::new("")) {
@@ -131,6 +131,17 @@ impl Submit {
         request.options = self.options.parse()?;
         Ok(request)
     }
+}
+
+/// Like [`file_of`], but rejects a package in place of the JAR.
+fn jar_file_of(text: &str) -> Result<Option<PathBuf>, Failure> {
+    let file = file_of(text)?;
+    if file.is_none() && !text.ends_with(".jar") && text.parse::<UnitId>().is_ok() {
+        return Err(Failure::usage(format!(
+            "expected a JAR, found the package name {text}: to run one of its classes, pass -C {text} -c CLASS and omit the JAR"
+        )));
+    }
+    Ok(file)
 }
 
 /// Returns the path if `text` names a local file, or `None` if it is an id.

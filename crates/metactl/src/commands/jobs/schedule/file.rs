@@ -26,6 +26,12 @@ impl Settings for SchedulePolicy {
         records::schedules::check_name(name)
     }
 
+    fn unsupported(key: &str) -> Option<&'static str> {
+        ["after", "before", "depends-on", "depends_on", "needs", "steps"]
+            .contains(&key)
+            .then_some("a schedule has no dependent steps: use Airflow to run one job after another")
+    }
+
     fn set(&mut self, entry: &Entry<'_>) -> Result<(), Failure> {
         let check = |cron: &str, zone: &str| {
             let upcoming = Timetable::parse(cron, zone).and_then(|table| table.upcoming(show::now_ms(), 1));
@@ -77,6 +83,10 @@ mod tests {
             ("cron: 0 0 31 4 *", "s.yaml:3: cron: it is never due"),
             ("time-zone: Berlin", "s.yaml:3: time-zone: expected an IANA name"),
             ("timezone: UTC", "s.yaml:3: unknown key \"timezone\"; did you mean time-zone?"),
+            (
+                "after: daily",
+                "s.yaml:3: unknown key \"after\"; a schedule has no dependent steps: use Airflow",
+            ),
             ("catch-up-window: 1s", "s.yaml:3: catch-up-window: expected 10s to 365d"),
         ] {
             let found = parse(lines).unwrap_err();
