@@ -6,3 +6,4 @@ mod health;
 mod pasted;
 mod recipes;
 mod scripts;
+mod watcher;

@@ -127,7 +127,7 @@ fn getting_started_works_as_pasted() {
 
 #[test]
 fn records_and_protocols_works_as_pasted() {
-    paste_and_check(&["docs/learn/records.md"], &["java", "curl"]);
+    paste_and_check(&["docs/learn/records.md"], &["java", "curl", "python3"]);
 }
 
 #[test]
