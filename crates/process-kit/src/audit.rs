@@ -14,7 +14,7 @@ const MAX_VALUE: usize = 512;
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Audit<'a> {
-    /// The port: `client`, `peer`, `rest` or `node`.
+    /// The port: `client`, `peer`, `rest` or `node`. It is `schedule` for a run that a schedule admits.
     pub listener: &'static str,
     /// The address of the connection, never that of a forwarding header.
     pub peer: Option<SocketAddr>,
@@ -28,12 +28,14 @@ pub struct Audit<'a> {
     pub user: &'a str,
     /// The user's role; empty if there is none.
     pub role: &'a str,
+    /// The names and digests of the code of the run that was admitted, if any.
+    pub code: Option<&'a str>,
 }
 
 impl<'a> Audit<'a> {
     /// A request without an authenticated user.
     pub fn new(listener: &'static str, peer: Option<SocketAddr>, action: &'a str, resource: &'a str) -> Self {
-        Self { listener, peer, process: None, action, resource, user: "", role: "" }
+        Self { listener, peer, process: None, action, resource, user: "", role: "", code: None }
     }
 
     /// Names the authenticated user.
@@ -46,6 +48,12 @@ impl<'a> Audit<'a> {
     #[must_use]
     pub fn with_process(self, process: Option<UCred>) -> Self {
         Self { process, ..self }
+    }
+
+    /// Names the code of an admitted run. It is not shortened, so that every package keeps its digest.
+    #[must_use]
+    pub fn with_code(self, code: Option<&'a str>) -> Self {
+        Self { code, ..self }
     }
 
     /// Logs a permitted change and its result, such as an HTTP status.
@@ -64,7 +72,7 @@ impl<'a> Audit<'a> {
         let (peer_uid, peer_pid) = (self.process.map(|it| it.uid()), self.process.and_then(|it| it.pid()));
         tracing::info!(
             target: "audit", audit = true, listener, peer, peer_uid, peer_pid, user, role, action, resource, detail,
-            "request {decision}"
+            code = self.code, "request {decision}"
         );
     }
 }

@@ -89,7 +89,7 @@ pub struct Export {
 struct Entry {
     /// The record's key in the store.
     key: String,
-    /// The record in its stored format `v`. With `inputs_withheld`, it lacks the run's arguments, configuration and savepoint path.
+    /// The record in its stored format `v`. With `inputs_withheld`, it lacks the run's arguments, configuration, savepoint path and code.
     value: Value,
     /// The revision that created the key.
     #[schema(value_type = i64)]
@@ -199,6 +199,8 @@ fn withhold_inputs(record: &mut Map<String, Value>) {
     // They name the savepoint.
     record.remove("state_check");
     record.remove("readable_state");
+    // A digest would confirm a guess about a script or a local file.
+    record.remove("code");
     if let Some(stated) = record.get_mut("stated") {
         *stated = if stated.is_object() { json!({}) } else { Value::Null };
     }
@@ -235,6 +237,7 @@ mod tests {
             ("/job/1", json!({ "v": 1, "spec": spec }).to_string()),
             ("/job/1", json!({ "v": 1, "spec": "sesame" }).to_string()),
             ("/job/1", json!({ "v": 2, "moved": "sesame" }).to_string()),
+            ("/job/1", json!({ "v": 1, "code": { "jar": { "digest": "sesame" } } }).to_string()),
             ("/run/t", stated.clone()),
             ("/run/t", stated[..stated.len() - 1].to_owned()),
             ("/run-token/t", stated),

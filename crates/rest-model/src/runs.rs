@@ -2,7 +2,7 @@
 
 use records::JobId;
 use records::ownership::Owned;
-use records::record::{FailureCause, Phase, RunOptions, RunResult};
+use records::record::{FailureCause, Phase, RunCode, RunOptions, RunResult};
 use records::runs::{RunState, main_failure};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -49,6 +49,10 @@ pub struct RunFacts {
     pub program: String,
     /// The packages on the class path, as `NAME:VERSION`, with the versions that were resolved at admission.
     pub packages: Vec<String>,
+    /// The names and digests of the JAR and the packages. Absent for a caller who may not see the run's inputs, and if a
+    /// release up to 0.6.0 admitted the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<RunCode>,
     /// The dispatcher that owns the run while it is in progress.
     pub owner: Option<String>,
     /// The job's state, such as RUNNING or FINISHED.
@@ -78,6 +82,9 @@ pub struct RunFacts {
     pub completed_at: Option<u64>,
     /// Where the latest attempt's output can be read.
     pub output: Option<OutputPaths>,
+    /// The user who triggered or backfilled this run of a schedule. Absent for any other run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_by: Option<String>,
     /// The user who created it. Absent if it was created without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
@@ -110,6 +117,7 @@ impl RunStatus {
             revision,
             program: run.program.unit.to_string(),
             packages: run.class_path.iter().map(|package| package.unit.to_string()).collect(),
+            code: run.code(),
             owner,
             job_state: job.and(state.job_state()),
             job_node: job.and_then(|job| job.owner.as_ref()).map(|owner| owner.node.clone()),
@@ -123,6 +131,7 @@ impl RunStatus {
             accepted_by: Some(run.accepted_by.clone()).filter(|name| !name.is_empty()),
             completed_at: run.completed_at_ms,
             output: (attempts > 0).then(|| OutputPaths { stdout: path("stdout"), stderr: path("stderr") }),
+            started_by: run.started_by().map(str::to_owned),
             created_by: run.created_by().map(str::to_owned),
             team: run.team().map(str::to_owned),
         };

@@ -8,6 +8,7 @@ use flink_rest::RestError;
 use http::StatusCode;
 use http::request::Parts;
 use process_kit::audit::Audit;
+use records::record::RunCode;
 use records::tokens::TOKEN_PREFIX;
 
 use super::caller::Caller;
@@ -99,7 +100,10 @@ impl PendingChange {
             Ok(response) => {
                 let created = response.extensions().get::<Created>();
                 let object = created.map(|created| format!(": {}", created.0)).unwrap_or_default();
-                request.line().allowed(&without_tokens(&format!("{}{object}", response.status())));
+                let code =
+                    response.extensions().get::<RunCode>().map(|code| without_tokens(&code.to_string()));
+                let detail = without_tokens(&format!("{}{object}", response.status()));
+                request.line().with_code(code.as_deref()).allowed(&detail);
             }
         }
     }

@@ -28,6 +28,7 @@ pub(super) async fn commit_run(
 ) -> Result<Admitted, ApiError> {
     let Candidate { trigger, stated, .. } = candidate;
     let required_capabilities = validated.settings.requirements(&program);
+    let jar_name = program.file_name.clone();
     let spec = job_spec(stated, program, class_path, validated.settings.clone());
     let job = stated.job_id.clone().unwrap_or_else(|| JobId::from_random(rand::random()));
     let mut scope = Scope::run(trigger)
@@ -44,6 +45,7 @@ pub(super) async fn commit_run(
             Admission::new(trigger.clone(), stated.clone(), job.clone(), spec.clone(), me, lease);
         admission.actor = candidate.actor.clone();
         admission.options = candidate.options.clone();
+        admission.jar_name = Some(jar_name.clone());
         admission.hidden = candidate.hidden;
         admission.requires = required_capabilities.clone();
         admission.readable_state = validated.readable_state.clone();

@@ -3,6 +3,7 @@
 use cluster_member::now_ms;
 use flink_rest::RestError;
 use flink_rest::query::Query;
+use process_kit::audit::Audit;
 use records::deployments::Tick;
 use records::keys::UnitKey;
 use records::record::Capability;
@@ -115,8 +116,13 @@ impl DryRun {
         let scope = Scope::run(&check.trigger).and_job(&check.job).and_nodes();
         let packages = check.spec.class_path.iter().chain([&check.spec.program]);
         let scope = packages.fold(scope, |scope, package| scope.and_key(&UnitKey::new(&package.unit)));
-        app.commit(&scope, &format!("GET /run-async/{}", check.trigger), |view| admit_run(view, &check))
-            .await?;
+        let status_route = format!("GET /run-async/{}", check.trigger);
+        let admitted = app.commit(&scope, &status_route, |view| admit_run(view, &check)).await?;
+        let code = admitted.code.map(|code| code.to_string());
+        Audit::new("rest", None, "PLAN", name)
+            .by(check.actor.name().unwrap_or_default(), "")
+            .with_code(code.as_deref())
+            .allowed(&format!("run {}, job {}", check.trigger, check.job));
         Ok(Findings { check: Some(check.trigger), ..findings })
     }
 }

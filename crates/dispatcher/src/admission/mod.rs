@@ -99,7 +99,9 @@ pub(crate) async fn admit(app: &AppState, request: AdmissionRequest) -> Result<A
             admitted => admitted?,
         };
         let node = &app.options.node_name;
-        tracing::info!(trigger = %candidate.trigger, job = %admitted.job, node, new = admitted.new, "run accepted");
+        // The request has no audit line without `security.enable`, and none with the code if its client has disconnected.
+        let code = admitted.code.as_ref().map(ToString::to_string);
+        tracing::info!(trigger = %candidate.trigger, job = %admitted.job, node, new = admitted.new, code, "run accepted");
         admitted
     };
 

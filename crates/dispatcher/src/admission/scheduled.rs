@@ -3,12 +3,13 @@
 use cluster_member::now_ms;
 use meta_client::TypedKey as _;
 use meta_types::KeyRange;
+use process_kit::audit::Audit;
 use records::deployments::Tick;
 use records::keys::{RunOwnerKey, ScheduleKey};
 use records::nodes::dispatcher_without;
 use records::owner_rights::OwnerRights;
 use records::plan::unless_stale;
-use records::record::{Capability, Schedule};
+use records::record::{Capability, RunCode, Schedule};
 use records::schedules::{Advance, Advanced, advance, advance_scope};
 use records::{Committed, Failure, JobId, Scope, View, quotas};
 
@@ -67,7 +68,12 @@ pub(crate) async fn step(
         };
     }
     let scope = advance_scope(key, record, &request)?;
-    let planner = |view: &View| unless_stale(view, (key, record), || advance(view, key, &request));
+    let planner = |view: &View| {
+        let plan = unless_stale(view, (key, record), || advance(view, key, &request))?;
+        // The scope has the packages only if the step may admit a run.
+        let code = record.run.code(view).ok();
+        Ok(plan.map(|advanced| advanced.map(|advanced| (advanced, code))))
+    };
     // The watch cache has no job that has ended, and does not know the groups of the schedule's owner.
     let is_cached = record.active_jobs().next().is_none()
         && OwnerRights::of_schedule(record).missing_package(&app.mirror.views().borrow()).is_ok();
@@ -77,8 +83,8 @@ pub(crate) async fn step(
         app.commit_plan(&scope, planner).await
     };
     match done {
-        Ok(Committed { result: Some(result), revision, wrote }) => {
-            report(app, &key.name, &result);
+        Ok(Committed { result: Some((result, code)), revision, wrote }) => {
+            report(app, &key.name, &result, actor.name(), code.as_ref());
             if wrote && is_ahead && request.may_rewind {
                 tracing::warn!(
                     schedule = key.name,
@@ -93,13 +99,19 @@ pub(crate) async fn step(
     }
 }
 
-fn report(app: &AppState, schedule: &str, advanced: &Advanced) {
+/// Logs what a step has done. `user` is the user whose rights the schedule has.
+fn report(app: &AppState, schedule: &str, advanced: &Advanced, user: Option<&str>, code: Option<&RunCode>) {
     for entry in &advanced.entries {
         let due = records::time::rfc3339(entry.due);
         match (&entry.trigger_id, &entry.job, entry.reason) {
             (Some(trigger), Some(job), _) => {
                 app.metrics.run("accepted");
                 tracing::info!(schedule, due, %trigger, %job, "admitted a scheduled run");
+                // No request admits this run, so no other audit line has its code.
+                Audit::new("schedule", None, "RUN", &format!("/schedules/{schedule}"))
+                    .by(user.unwrap_or_default(), "")
+                    .with_code(code.map(RunCode::to_string).as_deref())
+                    .allowed(&format!("run {trigger}, job {job}, due {due}"));
             }
             (.., reason) => {
                 let (reason, last_due) =

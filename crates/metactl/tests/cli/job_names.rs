@@ -87,6 +87,10 @@ async fn a_run_is_described_from_the_records_that_are_left() {
     cluster.exits_with("--command-timeout 30s run wait t", exit::JOB_CANCELLED).await;
     // Keep the job's record, to put it back at the end.
     let stored = cluster.ok(&format!("get /job/{job} --print-value-only")).await;
+    let digest = blake3::hash(&std::fs::read(JAR).unwrap()).to_string();
+    let submission = cluster.json("run describe t").await["submission"].take();
+    assert_eq!(submission["code"], serde_json::json!({ "jar": { "name": "hello.jar", "digest": digest } }));
+    assert!(cluster.ok("run describe t").await.contains("\nJAR:            hello.jar (package jar-"));
     let describe = async |name: &str| {
         let text = cluster.ok(&format!("run describe {name}")).await;
         for part in
@@ -94,6 +98,7 @@ async fn a_run_is_described_from_the_records_that_are_left() {
         {
             assert!(text.starts_with("CANCELED: ") && text.contains(part), "{part} in:\n{text}");
         }
+        assert!(text.contains(&format!("\nDigests:        {digest}  ")), "{text}");
         text
     };
     // The timeline has the replayed submission from above.

@@ -81,6 +81,7 @@ pub fn admit_labeled(
         &Admission {
             readable_state: Default::default(),
             started_by: None,
+            jar_name: None,
             state_name: None,
             failed_on: Default::default(),
             rights_of: None,

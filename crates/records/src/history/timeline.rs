@@ -78,7 +78,8 @@ fn accepted(view: &View, id: &JobId, job: &Job) -> Event {
         of_run().or_else(of_token).filter(|(of, name)| of == id && !name.is_empty()).map(|(_, name)| name)
     });
     let by = dispatcher.as_ref().map(|name| format!(" by dispatcher {name}")).unwrap_or_default();
-    let text = format!("accepted{by}{}", from_user(job.created_by()));
+    let started_by = job.started_by().map(|user| format!(", started by user {user}")).unwrap_or_default();
+    let text = format!("accepted{by}{}{started_by}", from_user(job.created_by()));
     Event { node: dispatcher, ..Event::new(job.admitted_at_ms, EventKind::Accepted, text) }
 }
 

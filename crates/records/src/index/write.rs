@@ -23,7 +23,9 @@ pub fn facets(job: &Job) -> BTreeSet<Facet> {
     }
     let mut facets = BTreeSet::from([Facet::All, Facet::state(job.state)]);
     facets.extend(job.labels().into_iter().map(|(name, value)| Facet::Label(name, value)));
-    facets.extend(job.created_by().map(|user| Facet::Submitter(user.to_owned())));
+    facets.extend(
+        job.created_by().into_iter().chain(job.started_by()).map(|user| Facet::Submitter(user.to_owned())),
+    );
     facets.extend(nodes);
     facets.extend((job.role() == JobRole::SessionJob).then(|| Facet::ended_on_flink(job.state)));
     facets

@@ -26,7 +26,7 @@ pub struct Filter {
     pub state: Option<JobState>,
     /// Keys and values of labels.
     pub labels: Vec<(String, String)>,
-    /// The user who submitted the job.
+    /// The user who submitted the job, or who triggered or backfilled a schedule's run.
     pub submitter: Option<String>,
     /// A node on which an attempt ran, or on which an active job is placed.
     pub node: Option<String>,

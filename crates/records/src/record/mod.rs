@@ -70,6 +70,7 @@ pub use packages::copy::{Copy, CopyState, Use};
 pub use packages::manifest::{Manifest, ManifestFile};
 pub use packages::references::{Jar, NameHolder, Pin, Req, ReqOutcome};
 pub use packages::unit::{Policy, Unit, UnitOrigin, UnitState};
+pub use runs::code::{JarCode, PackageCode, RunCode};
 pub use runs::labels::Labels;
 pub use runs::launch_key::ENV_PREFIX;
 pub(crate) use runs::launch_key::LaunchKey;

@@ -9,6 +9,7 @@ use meta_client::Extra;
 use meta_types::LeaseId;
 use meta_types::controls::{Control, active};
 
+use super::code::identify;
 use super::hold::first_request;
 use super::request::differing_fields;
 use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey};
@@ -18,7 +19,7 @@ use crate::packages::{are_same_packages, guard_ready, resembles_deployment};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Application, Capabilities, FailedOn, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef,
-    Phase, Pin, Run, RunOptions, RunOwner, StateCheck, StatePolicy, StatedRequest, TokenEnd,
+    Phase, Pin, Run, RunCode, RunOptions, RunOwner, StateCheck, StatePolicy, StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -60,6 +61,8 @@ pub struct Admission {
     pub job: JobId,
     /// The job's specification, with every default and `latest` resolved.
     pub spec: JobSpec,
+    /// The name of the submitted JAR or script, for display only. Defaults to none.
+    pub jar_name: Option<String>,
     /// The dispatcher that will own the run.
     pub dispatcher: NodeRef,
     /// That dispatcher's lease.
@@ -115,6 +118,7 @@ impl Admission {
             requires,
             job,
             spec,
+            jar_name: None,
             dispatcher,
             lease,
             hidden: false,
@@ -170,6 +174,8 @@ pub struct Admitted {
     /// record ([`crate::record::RunToken`]) is left. If the caller uploaded a different private package for this
     /// request, it lost the race and removes that package.
     pub program: Option<PackageRef>,
+    /// The run's code, or `None` if the run has expired or an earlier release admitted it.
+    pub code: Option<RunCode>,
     /// True if this transaction created the run.
     pub new: bool,
 }
@@ -184,7 +190,12 @@ pub fn find_admitted(view: &View, request: Lookup<'_>) -> Result<Option<Admitted
     if let Some(run) = view.get(&RunKey::new(trigger))? {
         let first = First { stated: &run.stated, at_ms: run.accepted_at_ms, by: &run.accepted_by };
         same_request(trigger, &first, stated, differing_options(&run.options(), options))?;
-        return Ok(Some(Admitted { job: run.job.clone(), program: Some(run.program.clone()), new: false }));
+        return Ok(Some(Admitted {
+            job: run.job.clone(),
+            program: Some(run.program.clone()),
+            code: run.code(),
+            new: false,
+        }));
     }
     let Some(token) = view.get(&RunTokenKey::new(trigger))? else { return Ok(None) };
     if token.end == TokenEnd::Deleted {
@@ -202,7 +213,7 @@ pub fn find_admitted(view: &View, request: Lookup<'_>) -> Result<Option<Admitted
     let mut differing = differing_options(&token.options(), options);
     differing.retain(|name, _| token.extra.contains_key(name));
     same_request(trigger, &first, stated, differing)?;
-    Ok(Some(Admitted { job: token.job.clone(), program: None, new: false }))
+    Ok(Some(Admitted { job: token.job.clone(), program: None, code: None, new: false }))
 }
 
 fn differing_options(first: &RunOptions, second: &RunOptions) -> Extra {
@@ -289,13 +300,18 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     let mut run = Run { extra, ..new_run(request) };
     run.set_started_by(request.started_by.as_deref());
     let job = new_job(view, request)?;
+    run.set_code(job.code());
     let owner = RunOwner {
         node: dispatcher.node.clone(),
         incarnation: dispatcher.incarnation,
         extra: Default::default(),
     };
-    let admitted =
-        Admitted { job: request.job.clone(), program: Some(request.spec.program.clone()), new: true };
+    let admitted = Admitted {
+        job: request.job.clone(),
+        program: Some(request.spec.program.clone()),
+        code: job.code(),
+        new: true,
+    };
     Ok(txn
         .put_new_run(&request.trigger, &run)
         .put_job(&request.job, None, &job)
@@ -329,6 +345,7 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     }
     job.set_accepted_by(Some(&request.dispatcher.node));
     job.set_started_by(request.started_by.as_deref());
+    job.set_code(Some(identify(view, &request.stated, &request.spec, request.jar_name.as_deref())?));
     job.set_membership(request.membership.clone());
     job.set_state_policy(request.state_policy.clone());
     job.set_scaling(request.scaling.clone());

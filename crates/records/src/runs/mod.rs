@@ -13,6 +13,7 @@
 mod admit;
 mod adopt;
 mod advance;
+mod code;
 mod delete;
 mod hold;
 mod list;

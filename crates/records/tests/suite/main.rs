@@ -42,6 +42,7 @@ mod package_campaign;
 mod package_inspection;
 mod placement;
 mod progress;
+mod provenance;
 mod register;
 mod restart;
 mod resume;

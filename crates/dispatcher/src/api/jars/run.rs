@@ -24,7 +24,7 @@ use crate::body::json_body;
 use crate::error::{ApiError, bad_request, has_code};
 use crate::limits::SYNC_RUN_WAIT;
 use crate::params::{actor_of, jar_id_in_path, raw_path};
-use crate::services::created::with_created;
+use crate::services::created::with_admitted;
 use crate::services::wait::wait_until;
 use crate::state::AppState;
 use crate::state::capacity::Caller;
@@ -55,7 +55,7 @@ pub async fn run(
     let accepted =
         admit_detached(&app, request, permit).await.map_err(|error| to_flink_error(error, &jar_id))?;
     let response = respond_when_created(&app, &accepted, &warnings).await.into_response();
-    Ok(with_created(response, format!("job {}", accepted.admitted.job)))
+    Ok(with_admitted(response, format!("job {}", accepted.admitted.job), accepted.admitted.code))
 }
 
 async fn respond_when_created(

@@ -9,7 +9,8 @@ use http::StatusCode;
 use meta_client::TypedKey as _;
 use meta_types::Revision;
 use records::keys::{JobOwnerKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
-use records::record::{Phase, RunResult, RunToken, TokenEnd};
+use records::ownership::Owned as _;
+use records::record::{Phase, Run, RunResult, RunToken, TokenEnd};
 use records::runs::RunState;
 use records::time::rfc3339;
 use records::{JobId, Rejection, Scope, TriggerId, View, live};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use crate::admission::submission::parse_trigger;
 use crate::api::run_async::response::not_found;
 use crate::error::{ApiError, bad_request};
-use crate::params::{Stale, parameters_of, revision_of, stale_of, wait_of};
+use crate::params::{Stale, actor_of, parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
 use crate::services::wait::{wait_until_watching, while_cached_in_progress};
 use crate::state::{AppState, Freshness};
@@ -86,7 +87,12 @@ pub async fn status(
     }
     let owner = view.readable(&RunOwnerKey::new(&trigger))?.map(|owner| owner.value.node);
     match RunStatus::of(&state, owner, view.revision(), public.prefix()) {
-        Some(status) => Ok(respond::ok(&status)),
+        Some(mut status) => {
+            if !app.may_see_inputs(&actor_of(&request), state.run.as_ref().and_then(Run::owned_by)) {
+                status.run.code = None;
+            }
+            Ok(respond::ok(&status))
+        }
         None => of_token(&trigger, state.token.as_ref()),
     }
 }

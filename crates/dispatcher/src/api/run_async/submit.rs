@@ -14,7 +14,7 @@ use crate::admission::{self, admit_detached};
 use crate::api::openapi::inputs::RunForm;
 use crate::error::ApiError;
 use crate::params::parameters_of;
-use crate::services::created::with_created;
+use crate::services::created::with_admitted;
 use crate::state::AppState;
 use crate::state::capacity::Caller;
 
@@ -55,7 +55,8 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
     if !accepted.admitted.new {
         response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
     }
-    Ok(with_created(response, format!("run {}, job {}", accepted.trigger, accepted.admitted.job)))
+    let object = format!("run {}, job {}", accepted.trigger, accepted.admitted.job);
+    Ok(with_admitted(response, object, accepted.admitted.code))
 }
 
 /// Checks a run as `POST /run-async` would, with the same errors, and stores nothing.

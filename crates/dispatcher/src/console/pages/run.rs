@@ -46,6 +46,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
                 p.muted {
                     bdi { (job.spec.name) } " · submitted " (ago(job.admitted_at_ms, context.now_ms))
                     @if let Some(user) = job.created_by() { " by " (user) } @if let Some(team) = job.team() { " for team " (team) }
+                    @if let Some(user) = job.started_by() { " · started by " (user) }
                     @if state.is_terminal() { " · took " (duration(end_ms.saturating_sub(job.admitted_at_ms))) }
                 }
             }
@@ -264,6 +265,9 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
                 (fact("Schedule", html! { a href=(context.schedule_url(name)) { (name) } }))
             }
             (fact("Submitted", utc(job.admitted_at_ms)))
+            @if let Some(code) = job.code().filter(|_| shows_inputs) {
+                (fact("Code", html! { @for (name, digest) in code.digests() { div { bdi { (name) } " " code { (digest) } } } }))
+            }
             (fact("Entry class", spec.entry_class.as_deref().unwrap_or("from the manifest")))
             @if !shows_inputs {
                 (fact("Arguments", html! { span.muted { "shown only to users who may change the run" } }))

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::stream;
@@ -9,7 +10,8 @@ use process_kit::serve::Peer;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::secured::{ANONYMOUS, SecuredCluster};
+use super::secured::{ANONYMOUS, SecuredCluster, TOO_MANY_SLOTS, assert_ok};
+use crate::support::hello_jar;
 
 #[tokio::test]
 async fn each_change_and_each_denial_is_one_line_without_a_token() {
@@ -75,4 +77,55 @@ async fn each_change_and_each_denial_is_one_line_without_a_token() {
     let matches = lines.len() == expected.len()
         && lines.iter().zip(expected).all(|(line, start)| line.starts_with(start));
     assert!(matches, "{lines:#?}");
+}
+
+#[tokio::test]
+async fn the_line_of_a_run_names_its_user_and_its_code() {
+    if !testkit::in_own_process("access::audit::the_line_of_a_run_names_its_user_and_its_code", &[]) {
+        return;
+    }
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let writer = Arc::new(File::options().append(true).open(log.path()).unwrap());
+    tracing_subscriber::fmt().json().with_writer(writer).init();
+    let cluster = SecuredCluster::start().await;
+    let jar = cluster.upload("alice").await;
+    assert_ok(&cluster.send_file("alice", "PUT /icp/lib/1.0.0", "a.txt", b"one").await);
+    let package = cluster.call("alice", "GET /icp/lib/1.0.0").await.json["digest"].take();
+    let code = format!("hello.jar@{}, lib:1.0.0@{}", blake3::hash(&hello_jar()), package.as_str().unwrap());
+
+    // The second request is a retry.
+    for _ in 0..2 {
+        assert_ok(&cluster.submit("alice", "t", &jar, json!({ "packages": ["lib"] })).await);
+    }
+    let run = json!({
+        "jarId": jar, "packages": ["lib"], "parallelism": TOO_MANY_SLOTS, "flinkConfiguration": { "engine": "process" },
+    });
+    assert_ok(
+        &cluster.send_json("alice", "PUT /schedules/a", &json!({ "cron": "@yearly", "run": run })).await,
+    );
+    assert_ok(&cluster.call("admin", "POST /schedules/a/trigger?at=2026-01-01").await);
+
+    let lines = || {
+        let log = fs::read_to_string(log.path()).unwrap();
+        let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let describe = |line: Value| {
+            let fields = ["user", "action", "resource", "code", "detail"];
+            fields.map(|field| line["fields"][field].as_str().unwrap_or("-").to_owned()).join("|")
+        };
+        lines.filter(|line| line["target"] == "audit").map(describe).collect::<Vec<_>>()
+    };
+    for (start, count) in [
+        (format!("alice|POST|/run-async|{code}|200 OK: run t, job "), 2),
+        ("admin|POST|/schedules/a/trigger|-|200 OK: run a-20260101T000000Z".to_owned(), 1),
+        (format!("alice|RUN|/schedules/a|{code}|run a-20260101T000000Z"), 1),
+    ] {
+        // The reconciler may be the one that admits the schedule's run.
+        testkit::eventually_async(Duration::from_secs(60), &start, || async {
+            let lines = lines();
+            let found = lines.iter().filter(|line| line.starts_with(&start)).count();
+            if found == count { Ok(()) } else { Err(lines.join("\n")) }
+        })
+        .await;
+    }
+    cluster.stop().await;
 }

@@ -158,3 +158,22 @@ async fn a_package_and_its_name_belong_to_their_creator() {
     assert_response(&cluster.call("admin", "DELETE /icp/lib/1.0.0?mode=force").await, 200, "PURGING");
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn only_users_who_may_change_a_run_see_its_code() {
+    let cluster = SecuredCluster::start().await;
+    let jar = cluster.upload("alice").await;
+    assert_eq!(cluster.submit("alice", "t", &jar, json!({})).await.status, 200);
+    let digest = blake3::hash(&crate::support::hello_jar()).to_string();
+    let run = cluster.call("alice", "GET /run-async/t").await.json["run"].take();
+    assert_eq!(run["code"], json!({ "jar": { "name": "hello.jar", "digest": digest } }));
+    let job = format!("GET /records?select=/job/{}", run["jobid"].as_str().unwrap());
+    for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
+        for route in ["GET /run-async/t", "GET /ui/runs/t", "GET /records?select=/run/t", &job] {
+            let response = cluster.call(user, route).await;
+            assert_eq!(response.status, 200, "{user} {route}");
+            assert_eq!(response.text.contains(&digest), sees, "{user} {route}");
+        }
+    }
+    cluster.stop().await;
+}

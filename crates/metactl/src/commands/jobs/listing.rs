@@ -32,7 +32,7 @@ pub struct Filters {
     /// Select by label. Repeat the flag to require several labels.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     labels: Vec<(String, String)>,
-    /// Select by the user who submitted the run.
+    /// Select by the user who submitted, triggered or backfilled the run.
     #[arg(long, value_name = "USER", value_parser = parse_name)]
     submitter: Option<String>,
     /// Select by a node on which the job ran or is placed.

@@ -15,7 +15,7 @@ use crate::names::TriggerId;
 use crate::record::fields::{fields, is_default};
 use crate::record::{
     Application, Capabilities, JobRole, JobScaling, Membership, NodeRef, PackageRef, Problem, RestoreMode,
-    Snapshots, StateCheck, StatePolicy, TaskManager, Tracking,
+    RunCode, Snapshots, StateCheck, StatePolicy, TaskManager, Tracking,
 };
 
 /// A job's state, with Flink's names.
@@ -270,6 +270,8 @@ fields!(Job with Creator, Options {
     "accepted_by": Option<&str> => pub accepted_by, pub(crate) set_accepted_by;
     /// Returns the user who triggered or backfilled the run of a schedule. The job's creator is the schedule's.
     "started_by": Option<&str> => pub started_by, pub(crate) set_started_by;
+    /// Returns the code that was admitted. Releases up to 0.6.0 did not record it.
+    "code": Option<RunCode> => pub code, pub(crate) set_code;
     /// Returns what the job's node has found wrong with it, although that did not prevent its start.
     "warning": Option<&str> => pub warning, pub(crate) set_warning;
     /// The capabilities that the job's JAR and packages require.

@@ -1,5 +1,6 @@
 //! Defines the records of runs, and the values that a run request states.
 
+pub(super) mod code;
 pub(super) mod labels;
 pub(super) mod launch_key;
 pub(super) mod options;

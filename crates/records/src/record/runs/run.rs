@@ -7,6 +7,7 @@ use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{JobId, UnitId};
+use crate::record::RunCode;
 use crate::record::fields::{fields, is_default};
 
 /// How a job treats the savepoint it starts from.
@@ -155,6 +156,8 @@ pub struct Run {
 fields!(Run with Creator, Options {
     /// Returns the user who triggered or backfilled this run of a schedule. Its creator is the schedule's.
     "started_by": Option<&str> => pub started_by, pub(crate) set_started_by;
+    /// Returns the code that was admitted. Releases up to 0.6.0 did not record it.
+    "code": Option<RunCode> => pub code, pub(crate) set_code;
     /// True while the completed run has no lease because its job lives: see [`crate::runs::hold()`].
     "held": bool => pub(crate) is_held, pub(crate) set_held;
 });

@@ -152,6 +152,7 @@ impl RunTemplate {
         let mut request = Admission::new(trigger, stated, job, spec, tick.dispatcher.clone(), tick.lease);
         (request.options, request.requires) = (self.options.clone(), self.requires.clone());
         (request.pin_holder, request.now_ms) = (Some(holder), tick.now_ms);
+        request.jar_name = Some(self.jar_name.clone());
         request
     }
 }

@@ -38,6 +38,28 @@ class WorkFiles(Model):
     trimmed: bool
 
 
+class JarCode(Model):
+    """The file name and the BLAKE3 digest of a run's JAR or script."""
+
+    name: str | None = None
+    digest: str
+
+
+class PackageCode(Model):
+    """A package of a run, with the digest that it had at admission."""
+
+    name: str
+    version: str
+    digest: str | None = None
+
+
+class RunCode(Model):
+    """The code of a run. Only users who may change the run get it."""
+
+    jar: JarCode | None = None
+    packages: list[PackageCode] = []
+
+
 class RunDetails(Model):
     """What the store knows about a run until `run.retention` has passed."""
 
@@ -49,6 +71,7 @@ class RunDetails(Model):
     accepted_by: str | None = None
     completed_at: Time | None = None
     created_by: str | None = None
+    started_by: str | None = None
     team: str | None = None
     owner: str | None = None
     job_state: str | None = None
@@ -59,6 +82,7 @@ class RunDetails(Model):
     last_state: str | None = None
     program: str
     packages: list[str]
+    code: RunCode | None = None
     labels: dict[str, str] = {}
 
 

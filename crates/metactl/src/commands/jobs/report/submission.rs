@@ -6,7 +6,7 @@ use records::{
     TriggerId,
     export::are_inputs_withheld,
     ownership::Owned,
-    record::{ENV_PREFIX, Job, PackageRef, RestartStrategy, RunOptions, StatedRequest},
+    record::{ENV_PREFIX, Job, PackageRef, RestartStrategy, RunCode, RunOptions, StatedRequest},
 };
 use serde::Serialize;
 
@@ -21,6 +21,8 @@ use crate::{
 #[serde(rename_all = "camelCase")]
 pub struct Submission {
     created_by: Option<String>,
+    /// The user who triggered or backfilled a schedule's run.
+    started_by: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     team: Option<String>,
     accepted_at: Option<Timestamp>,
@@ -30,6 +32,8 @@ pub struct Submission {
     program: Option<String>,
     entry_class: Option<String>,
     packages: Vec<String>,
+    /// `None` if a dispatcher has withheld the run's inputs, or if no record has a digest.
+    code: Option<RunCode>,
     parallelism: Option<u32>,
     engine: Option<&'static str>,
     restart_strategy: Option<String>,
@@ -47,10 +51,9 @@ impl Submission {
             (None, Some(run), _) => {
                 let program = run.stated.has_jar().then(|| run.program.unit.to_string());
                 let packages = names(&run.class_path);
-                (
-                    Self { program, packages, ..Self::of_request(&run.stated, run, run.accepted_at_ms) },
-                    &run.extra,
-                )
+                let (started_by, code) = (run.started_by().map(str::to_owned), run.code());
+                let of_request = Self::of_request(&run.stated, run, run.accepted_at_ms);
+                (Self { started_by, program, packages, code, ..of_request }, &run.extra)
             }
             (None, None, Some(token)) => {
                 (Self::of_request(&token.stated, token, token.accepted_at_ms), &token.extra)
@@ -58,6 +61,14 @@ impl Submission {
             (None, None, None) => return Self { options: report.options(), ..Self::default() },
         };
         submission.options = report.options();
+        if submission.code.is_none() {
+            let of_run = report.run.as_ref().map(|run| &run.stated);
+            let request = of_run.or(report.token.as_ref().map(|token| &token.stated));
+            submission.code = request.and_then(RunCode::of_request);
+        }
+        if let Some(name) = submission.code.as_ref().and_then(|code| code.jar.as_ref()?.name.clone()) {
+            submission.jar = Some(name);
+        }
         if are_inputs_withheld(extra) {
             submission.arguments = None;
         }
@@ -73,6 +84,7 @@ impl Submission {
         let spec = &job.spec;
         Self {
             created_by: job.created_by().map(str::to_owned),
+            started_by: job.started_by().map(str::to_owned),
             team: job.team().map(str::to_owned),
             accepted_at: Some(Timestamp(job.admitted_at_ms)),
             options: RunOptions::default(),
@@ -80,6 +92,7 @@ impl Submission {
             program: spec.jar_package().map(|package| package.unit.to_string()),
             entry_class: spec.entry_class.clone(),
             packages: names(job.libraries()),
+            code: job.code(),
             parallelism: job.parallelism(),
             engine: Some(spec.engine.as_str()),
             restart_strategy: Some(restart_strategy(&spec.restart)),
@@ -111,7 +124,7 @@ impl Submission {
         let one = |value: Option<String>| Vec::from_iter(value);
         let when = |at: u64| format!("{} ({} ago)", show::time(at), show::age(at));
         let jar = match (&self.jar, &self.program) {
-            // Every uploaded JAR is stored under this name, whatever its file was called.
+            // Every uploaded JAR is stored under this name, which remains if the file's name is not known.
             (Some(jar), Some(program)) if jar == "job.jar" => Some(format!("package {program}")),
             (Some(jar), Some(program)) => Some(format!("{jar} (package {program})")),
             (jar, program) => jar.clone().or_else(|| program.clone()),
@@ -126,12 +139,14 @@ impl Submission {
         let options = &self.options;
         let (variables, configuration): (Vec<_>, Vec<_>) =
             pairs(&self.configuration).into_iter().partition(|pair| pair.starts_with(ENV_PREFIX));
+        let digests = self.code.iter().flat_map(RunCode::digests);
         let fields = [
             ("Trigger id", vec![format!("{trigger}{deleted}")]),
             ("Job id", vec![report.job_id.to_string()]),
             ("Submitted", one(self.accepted_at.map(|at| when(at.0)))),
             ("Ended", one(report.job.as_ref().and_then(|job| job.job.ended_at_ms).map(when))),
             ("User", one(self.created_by.clone())),
+            ("Started by", one(self.started_by.clone())),
             ("Team", one(self.team.clone())),
             ("Labels", pairs(&options.labels)),
             ("JAR", one(jar)),
@@ -139,6 +154,7 @@ impl Submission {
             ("Arguments", one(Some(arguments).filter(|text| !text.is_empty()))),
             ("Class path", self.packages.clone()),
             ("Files", options.files.clone()),
+            ("Digests", digests.map(|(name, digest)| format!("{digest}  {name}")).collect()),
             ("Savepoint", one(self.savepoint.clone())),
             ("Engine", one(self.engine.map(str::to_owned))),
             ("Mode", one(options.mode.map(|mode| mode.as_str().to_owned()))),
