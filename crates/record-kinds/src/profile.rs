@@ -74,6 +74,7 @@ mod tests {
             ("rw", "rw", "/job/ /job-owner/ /job-cancel/ /job-live/ /job-assigned/ /job-index/ /job-output/"),
             ("rw", "rw", "/job-secrets/ /job-secrets/grant/ /job-secrets/sealed/"),
             ("rw", "", "/run-secret/ /run-quota/ /run-deployment/ /run-schedule/ /run-team/ /login/"),
+            ("rw", "", "/run-schedule-deleted/"),
             ("rw", "r", "/node-drain/ /job-index-status/ /flink-leader/"),
             ("rw", "", "/run/ /run-owner/ /run-token/ /run-live/ /run-index/ /job-repeat/ /jar/"),
             ("rw", "", "/flink-job/ /flink-operation/ /flink-disposal/"),

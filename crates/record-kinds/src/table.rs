@@ -129,6 +129,10 @@ macro_rules! rows {
                 State, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, visible: ByOwner,
                 cached_by: [Dispatcher]
             }
+            /// The due times and active runs of a deleted schedule, which a new one of its name continues.
+            DeletedScheduleKey("/run-schedule-deleted/", name: String) => record::DeletedSchedule {
+                Detail, Period, dispatcher: Write, node: Deny, rest: Hidden, visible: NoUser
+            }
             /// A team and its members.
             TeamKey("/run-team/", name: String) => record::Team {
                 Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, visible: Everyone,

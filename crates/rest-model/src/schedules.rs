@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use records::ownership::{Owned as _, team_owner};
-use records::record::{Overlap, Schedule, ScheduleEntry, SchedulePolicy};
-use records::schedules::ScheduleStatus;
+use records::record::{BackfillProgress, Overlap, Schedule, ScheduleEntry, SchedulePolicy};
+use records::schedules::{DueTimes, ScheduleStatus};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -56,6 +56,9 @@ pub struct ScheduleRow {
     pub problem: Option<String>,
     /// The number of its active runs.
     pub active: usize,
+    /// The number of due times that have failed, and were neither repeated with success nor dismissed.
+    #[serde(default)]
+    pub failed_count: u64,
     /// Its latest run among the recent entries.
     pub last_run: Option<ScheduleEntry>,
     /// The user who created it, and who owns it unless a team does. Null if it was created without authentication.
@@ -83,6 +86,7 @@ impl ScheduleRow {
             waiting: record.waits_for(now_ms),
             problem: record.problem(name, now_ms),
             active: record.active_jobs().count(),
+            failed_count: record.failed_count(),
             last_run: record.history.iter().rfind(|entry| entry.job.is_some()).cloned(),
             created_by: record.created_by().map(Into::into),
             team: record.team().map(Into::into),
@@ -116,6 +120,21 @@ pub struct ScheduleDetails {
     pub backfill_to: Option<u64>,
     /// Its active runs, and its last 20 other runs and skips, oldest first.
     pub history: Vec<ScheduleEntry>,
+    /// Its current or last backfill.
+    #[serde(default)]
+    pub last_backfill: Option<BackfillProgress>,
+    /// True until the last run of its backfill has ended.
+    #[serde(default)]
+    pub is_backfilling: bool,
+    /// The latest of the due times that `failed-count` counts, in at most 200 ranges, oldest first.
+    #[serde(default)]
+    pub failed: Vec<DueTimes>,
+    /// The time after which it knows every due time. Null if it knows all.
+    #[serde(default)]
+    pub known_after: Option<u64>,
+    /// The state of each due time from `from` to `to`. Absent without those parameters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_times: Option<Vec<DueTimes>>,
 }
 
 impl ScheduleDetails {
@@ -132,6 +151,11 @@ impl ScheduleDetails {
             backfill_next,
             backfill_to,
             history: record.history.clone(),
+            last_backfill: record.last_backfill.clone(),
+            is_backfilling: record.is_backfilling(),
+            failed: record.failed(),
+            known_after: record.known_after(),
+            due_times: None,
         }
     }
 }

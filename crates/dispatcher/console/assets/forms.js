@@ -273,5 +273,7 @@ async function backfill(form) {
   const route = `/schedules/${form.dataset.schedule}`;
   const changed = await call("POST", `${root}${route}/backfill?${queryOf(form, ["from", "to"])}`);
   form.reset();
-  navigate(`${root}/ui${route}`, `The backfill has started. Due times: ${changed["due-times"]}.`);
+  navigate(`${root}/ui${route}`, changed.backfill
+    ? `The backfill has started. Due times: ${changed.backfill.runs}.`
+    : "Every due time of that range has succeeded already.");
 }

@@ -1,4 +1,4 @@
-//! Advances each schedule when it is due or one of its jobs ends.
+//! Advances each schedule when it is due, or one of its jobs ends or stalls.
 //!
 //! Every dispatcher runs it, and the record's precondition lets one of them succeed. A round costs time only for the records
 //! that have changed and the steps that are due, so idle schedules cost memory alone.
@@ -16,7 +16,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use records::keys::{JobKey, NodeKey, ScheduleKey};
 use records::record::{Capability, Schedule};
-use records::schedules::preferred_dispatcher;
+use records::schedules::{preferred_dispatcher, why_stalled};
 use records::{Changes, JobId, View};
 
 use crate::admission::scheduled::{Capacity, step};
@@ -38,6 +38,8 @@ const UNREADABLE: &str = "unreadable";
 struct Tracked {
     state: &'static str,
     active: Vec<JobId>,
+    /// True if the record says that one of those jobs is stalled.
+    is_stalled: bool,
     wake_ms: Option<u64>,
     /// True if the preferred dispatcher has had its time for the next step.
     is_overdue: bool,
@@ -123,16 +125,20 @@ impl ScheduleReconciler {
         });
         let state = record.as_ref().map_or(UNREADABLE, |record| record.status().as_str());
         let active: Vec<_> = record.iter().flat_map(Schedule::active_jobs).cloned().collect();
-        let has_ended = active.iter().any(|job| !is_live(view, job));
+        let is_stalled = record.as_ref().is_ok_and(Schedule::is_stalled);
+        let has_news = active.iter().any(|job| !is_live(view, job))
+            || is_stalled != active.iter().any(|job| has_stalled(view, job))
+            || record.as_ref().is_ok_and(|record| record.job_to_replace().is_some());
         self.count(state, 1);
         self.schedule_of.extend(active.iter().map(|job| (job.clone(), name.to_owned())));
-        self.tracked.insert(name.to_owned(), Tracked { state, active, wake_ms: None, is_overdue: false });
+        self.tracked
+            .insert(name.to_owned(), Tracked { state, active, is_stalled, wake_ms: None, is_overdue: false });
         match record {
             Ok(record) => {
                 // A time in the future is that of a wrong clock, and would keep the alert firing.
                 let missed = record.missed_at_ms.unwrap_or(0).min(now_ms()) / 1000;
                 self.last_missed.set(self.last_missed.get().max(missed as i64));
-                self.wake(name, if has_ended || is_ahead { Some(0) } else { record.wants_run_at() }, false);
+                self.wake(name, if has_news || is_ahead { Some(0) } else { record.wants_run_at() }, false);
             }
             Err(error) => drop(self.unreadable.insert(name.to_owned(), error)),
         }
@@ -146,7 +152,9 @@ impl ScheduleReconciler {
             self.track(view, &name, record);
         }
         for (JobKey { job }, _) in self.jobs.keys_since(view) {
-            if let Some(name) = self.schedule_of.get(&job).filter(|_| !is_live(view, &job)).cloned() {
+            let Some(name) = self.schedule_of.get(&job).cloned() else { continue };
+            let was_stalled = self.tracked.get(&name).is_some_and(|tracked| tracked.is_stalled);
+            if was_stalled || !is_live(view, &job) || has_stalled(view, &job) {
                 self.wake(&name, Some(0), false);
             }
         }
@@ -191,6 +199,10 @@ impl ScheduleReconciler {
 /// False if the watch cache has dropped the job, or holds it as ended.
 fn is_live(view: &View, job: &JobId) -> bool {
     view.readable(&JobKey::new(job)).ok().flatten().is_some_and(|job| !job.state.is_terminal())
+}
+
+fn has_stalled(view: &View, job: &JobId) -> bool {
+    view.readable(&JobKey::new(job)).ok().flatten().is_some_and(|job| why_stalled(&job).is_some())
 }
 
 impl Reconciler for ScheduleReconciler {

@@ -136,6 +136,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::YIELDING_STANDBYS,
         Capability::REPLACEMENTS,
         Capability::CALENDAR,
+        Capability::LEDGERS,
     ] {
         node.advertise(capability);
     }

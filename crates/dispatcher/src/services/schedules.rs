@@ -22,6 +22,15 @@ pub(crate) fn no_schedule(name: &str) -> ApiError {
     Rejection::not_found(format!("there is no schedule {name}")).into()
 }
 
+/// Reads the parameters `from` and `to`, which come together or not at all.
+pub(crate) fn range_of(get: impl Fn(&str) -> Option<String>) -> Result<Option<(String, String)>, ApiError> {
+    match (get("from"), get("to")) {
+        (Some(from), Some(to)) => Ok(Some((from, to))),
+        (None, None) => Ok(None),
+        _ => Err(bad_request("a range needs both from and to").into()),
+    }
+}
+
 /// Reads a schedule's record, linearizably.
 pub(crate) async fn read(app: &AppState, name: &str) -> Result<Option<Schedule>, ApiError> {
     check_name(name)?;
@@ -74,11 +83,17 @@ fn explain_wait(app: &AppState, row: &mut ScheduleRow, record: &Schedule) {
     }
 }
 
-/// Describes a schedule, with its run only if the actor may see that.
-pub(crate) async fn details(app: &AppState, name: &str, actor: &Actor) -> Result<ScheduleDetails, ApiError> {
+/// Describes a schedule, with its run only if the actor may see that, and with the due times of `range`.
+pub(crate) async fn details(
+    app: &AppState,
+    name: &str,
+    actor: &Actor,
+    range: Option<(String, String)>,
+) -> Result<ScheduleDetails, ApiError> {
     let record = read(app, name).await?.ok_or_else(|| no_schedule(name))?;
     let mut details = ScheduleDetails::new(name, &record, now_ms());
     explain_wait(app, &mut details.row, &record);
+    details.due_times = range.map(|(from, to)| record.due_times(&from, &to, now_ms())).transpose()?;
     if app.may_see_inputs(actor, record.owned_by()) {
         details.run = run_fields(&record.run);
         let script = scripts::shown(app, &record.run.spec).await;

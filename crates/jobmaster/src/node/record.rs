@@ -103,6 +103,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::GRAPHS,
         Capability::YIELDING_STANDBYS,
         Capability::CALENDAR,
+        Capability::LEDGERS,
     ]
     .into_iter()
     .filter(|_| node.is_dispatcher());

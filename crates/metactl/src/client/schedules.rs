@@ -42,7 +42,11 @@ impl Client<'_> {
 
     /// Reads the schedule with a valid name.
     pub async fn schedule(self, name: &str) -> Result<ScheduleDetails, Failure> {
-        self.ask_of_schedules(Method::GET, &format!("/schedules/{name}")).await
+        self.schedule_with(name, &[]).await
+    }
+
+    pub async fn schedule_with(self, name: &str, query: &Parameters<'_>) -> Result<ScheduleDetails, Failure> {
+        self.ask_of_schedules(Method::GET, &with_query(&format!("/schedules/{name}"), query)).await
     }
 
     /// Creates or changes a schedule, with a local `jar` unless the request names one.
@@ -67,9 +71,7 @@ impl Client<'_> {
         self.ask_of_schedules(Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query)).await
     }
 
-    pub async fn delete_schedule(self, name: &str) -> Result<(), Failure> {
-        self.ask_of_schedules::<serde::de::IgnoredAny>(Method::DELETE, &format!("/schedules/{name}"))
-            .await
-            .map(drop)
+    pub async fn delete_schedule(self, name: &str) -> Result<ScheduleChanged, Failure> {
+        self.ask_of_schedules(Method::DELETE, &format!("/schedules/{name}")).await
     }
 }

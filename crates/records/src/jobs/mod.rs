@@ -84,7 +84,8 @@ pub use crate::launch::LaunchSettings;
 pub(crate) use drive::{drive_on, wait_step};
 pub(crate) use lost_package::lost_package;
 pub(crate) use placement::{
-    Fleet, Server, Unplaceable, default_flink_lines, owned_jobs, task_manager_capacity, why_unplaceable,
+    Fleet, Server, Unplaceable, default_flink_lines, is_queued, owned_jobs, task_manager_capacity,
+    why_unplaceable,
 };
 pub(crate) use snapshots::{check_path, check_request_id, send};
 pub(crate) use terminal::terminate;

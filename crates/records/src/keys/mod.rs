@@ -235,6 +235,7 @@ mod tests {
         pinned(SecretGrantKey::new(&job), &format!("/job-secrets/grant/{job_text}"));
         pinned(SealedSecretsKey::new(&job), &format!("/job-secrets/sealed/{job_text}"));
         pinned(ScheduleKey::new(&"a.b".into()), "/run-schedule/a.b");
+        pinned(DeletedScheduleKey::new(&"a.b".into()), "/run-schedule-deleted/a.b");
         pinned(DeploymentKey::new(&"a.b".into()), "/run-deployment/a.b");
         pinned(TeamKey::new(&"a".into()), "/run-team/a");
         pinned(LoginProviderKey::new(&"oidc".into()), "/login/provider/oidc");

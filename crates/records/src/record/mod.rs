@@ -8,6 +8,7 @@ mod deployment;
 pub(crate) mod fields;
 mod flink;
 pub(crate) mod jobs;
+mod ledger;
 mod nodes;
 mod packages;
 pub(crate) mod runs;
@@ -57,6 +58,7 @@ pub(crate) use jobs::root_cause::error_line;
 #[doc(hidden)]
 pub use jobs::root_cause::root_cause;
 pub use jobs::wait_text::display_wait_reason;
+pub(crate) use ledger::{Era, Ledger, Mark, Span};
 pub use nodes::capability::{Capabilities, Capability};
 #[doc(hidden)]
 pub use nodes::fault::{Fault, Runtime};
@@ -83,9 +85,10 @@ pub use runs::run::{
 };
 pub(crate) use runs::template::PinnedRuns;
 pub use runs::template::RunTemplate;
-pub(crate) use schedule::{Backfill, ManualRun, SCHEDULE_VARIABLES};
+pub(crate) use schedule::{Backfill, ManualRun, SCHEDULE_VARIABLES, Stall};
 pub use schedule::{
-    Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SchedulePolicy, SkipReason,
+    BackfillProgress, DeletedSchedule, Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome,
+    SchedulePolicy, SkipReason,
 };
 
 #[doc(hidden)]

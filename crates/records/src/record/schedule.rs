@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use meta_client::Extra;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
-use super::fields::fields;
-use super::{RunTemplate, TimeLimit};
+use super::fields::{fields, is_default};
+use super::{Ledger, RunTemplate, TimeLimit};
 use crate::names::{JobId, TriggerId, UnitId};
 
 /// The environment variables with the schedule's name and the due time.
@@ -114,7 +114,7 @@ pub enum SkipReason {
     Paused,
     /// The store was restored, and it may have run before.
     Restored,
-    /// It was still waiting when the schedule got other due times.
+    /// It was still waiting when the schedule got other due times, or the schedule was deleted.
     Changed,
     /// It has a run already.
     Duplicate,
@@ -147,6 +147,12 @@ pub struct ScheduleEntry {
     pub reason: Option<SkipReason>,
     /// The same, as a message for users.
     pub note: Option<String>,
+    /// The user who asked for it with a trigger or a backfill.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// True for a run by hand that stands for no due time. Absent if false.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_extra: bool,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     #[schema(ignore)]
@@ -167,23 +173,69 @@ impl ScheduleEntry {
 pub(crate) struct ManualRun {
     pub due_ms: u64,
     pub trigger: TriggerId,
+    /// True if it stands for no due time.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_extra: bool,
+    /// True if its due time runs even after a success.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rerun: bool,
+    /// If it replaces a run that could not start, the origin of that run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<RunOrigin>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-/// The rest of a backfill. Both ends are included.
+/// The rest of a backfill: the range of due times that it has reached, and the later ones. A range includes both ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Backfill {
     pub next_ms: u64,
     pub to_ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later: Vec<(u64, u64)>,
+    /// True if a due time runs even after a success.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rerun: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_active: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
+/// How far a backfill has come. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct BackfillProgress {
+    /// The idempotency key of its request.
+    pub request_id: String,
+    /// The first due time that it runs.
+    pub first: u64,
+    /// The last due time that it runs.
+    pub last: u64,
+    /// The number of due times that it runs.
+    pub runs: u64,
+    /// The number of those that have succeeded.
+    pub finished: u64,
+}
+
+/// An active run that no node can start, however long it waits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stall {
+    pub job: JobId,
+    pub trigger: TriggerId,
+    pub reason: String,
+}
+
 /// A run that is admitted at each due time. [`crate::schedules`] describes how.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct Schedule {
     /// Its settings.
@@ -215,10 +267,49 @@ pub struct Schedule {
     pub missed_at_ms: Option<u64>,
     /// Why the cluster does not admit its next run.
     pub(crate) obstacle: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stall: Option<Stall>,
+    /// The active jobs that were admitted before `run` last changed. One that stalls is replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) outdated: Vec<JobId>,
+    /// Its current or last backfill.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backfill: Option<BackfillProgress>,
+    #[serde(default)]
+    pub(crate) ledger: Ledger,
     /// The creator, and fields of newer writers.
     #[serde(flatten)]
     pub extra: Extra,
 }
+
+impl Serialize for Schedule {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Schedule {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut record = Self::deserialize(deserializer)?;
+        record.import_history();
+        Ok(record)
+    }
+}
+
+/// What a deleted schedule leaves for a new one of its name. The fields are those of [`Schedule`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DeletedSchedule {
+    pub(crate) policy: SchedulePolicy,
+    pub(crate) handled_ms: u64,
+    pub(crate) next_ms: Option<u64>,
+    pub(crate) sequence: u32,
+    pub(crate) history: Vec<ScheduleEntry>,
+    pub(crate) ledger: Ledger,
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
+}
+
+fields!(DeletedSchedule with Creator {});
 
 fields!(Schedule with Creator {
     /// Returns the directories with the state that its runs start from.

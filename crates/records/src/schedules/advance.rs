@@ -8,7 +8,7 @@ use crate::names::{JobId, TriggerId};
 use crate::owner_rights::OwnerRights;
 use crate::ownership::Owned as _;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
+use crate::record::{Mark, Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
 use crate::refusal::{Class, Rejection};
 use crate::runs::admit_run;
 use crate::runs::template::Tick;
@@ -17,7 +17,9 @@ use crate::view::{Scope, View};
 /// The most active runs of a schedule. One transaction reads all their jobs.
 const MAX_ACTIVE: usize = 50;
 /// A backfill leaves the other runs to the clock.
-const MAX_ACTIVE_IN_BACKFILL: usize = 10;
+pub(super) const MAX_ACTIVE_IN_BACKFILL: u32 = 40;
+/// The active runs of a backfill under `allow`, unless it states a limit.
+const DEFAULT_ACTIVE_IN_BACKFILL: u32 = 10;
 /// The interval at which an obstacle is checked again.
 const RECHECK_MS: u64 = 1_000;
 /// The same for a schedule that may not be rewound yet.
@@ -57,34 +59,60 @@ pub struct Advanced {
 
 /// A run that is asked for.
 struct Wanted {
+    /// Where it waits. A run that replaces a stalled one waits with those by hand.
+    queue: RunOrigin,
     origin: RunOrigin,
     due_ms: u64,
     trigger: TriggerId,
+    by: Option<String>,
+    is_extra: bool,
+    rerun: bool,
+}
+
+impl Wanted {
+    fn new(origin: RunOrigin, due_ms: u64, trigger: TriggerId) -> Self {
+        Self { queue: origin, origin, due_ms, trigger, by: None, is_extra: false, rerun: false }
+    }
 }
 
 impl Schedule {
-    /// Returns the first run of each origin that is asked for, in the order in which they are admitted.
+    /// Returns the first run of each queue, in the order in which they are admitted.
     fn wanted(&self, name: &str, now_ms: u64) -> Result<Vec<Wanted>, Rejection> {
-        let manual = self.manual.first();
-        let manual = manual.map(|it| Wanted {
-            origin: RunOrigin::Manual,
-            due_ms: it.due_ms,
-            trigger: it.trigger.clone(),
-        });
-        let clock =
-            self.next_due().filter(|due_ms| *due_ms <= now_ms).map(|due_ms| (RunOrigin::Clock, due_ms));
-        let timed =
-            clock.into_iter().chain(self.backfill.as_ref().map(|rest| (RunOrigin::Backfill, rest.next_ms)));
-        let timed = timed
-            .map(|(origin, due_ms)| Ok(Wanted { origin, due_ms, trigger: trigger_id(name, due_ms, None)? }));
-        manual.map(Ok).into_iter().chain(timed).collect()
+        let mut wanted = Vec::from_iter(self.manual.first().map(|run| Wanted {
+            origin: run.origin.unwrap_or(RunOrigin::Manual),
+            by: run.by.clone(),
+            is_extra: run.is_extra,
+            rerun: run.rerun,
+            ..Wanted::new(RunOrigin::Manual, run.due_ms, run.trigger.clone())
+        }));
+        if let Some(due_ms) = self.next_due().filter(|due_ms| *due_ms <= now_ms) {
+            wanted.push(Wanted::new(RunOrigin::Clock, due_ms, trigger_id(name, due_ms, None)?));
+        }
+        if let Some(rest) = &self.backfill {
+            // An earlier run may still have the due time's own trigger id.
+            let mark = self.ledger.mark_of(&self.ledger.tables(), rest.next_ms);
+            let trigger = match mark {
+                Some(Mark::Failed | Mark::Dismissed | Mark::Canceled) => {
+                    self.numbered_id(name, rest.next_ms)?
+                }
+                Some(mark) if rest.rerun && (!mark.is_skip() || mark.is_uncertain()) => {
+                    self.numbered_id(name, rest.next_ms)?
+                }
+                _ => trigger_id(name, rest.next_ms, None)?,
+            };
+            let first = Wanted::new(RunOrigin::Backfill, rest.next_ms, trigger);
+            wanted.push(Wanted { by: rest.by.clone(), rerun: rest.rerun, ..first });
+        }
+        Ok(wanted)
     }
 
-    /// Returns the first run that `replace` has yet to cancel.
-    fn replaceable(&self) -> Option<usize> {
-        self.history
+    /// Returns the first job that `replace` has yet to cancel.
+    fn replaceable(&self) -> Option<&JobId> {
+        let entry = self
+            .history
             .iter()
-            .position(|it| it.outcome == ScheduleOutcome::Active && it.origin != RunOrigin::Backfill)
+            .find(|it| it.outcome == ScheduleOutcome::Active && it.origin != RunOrigin::Backfill);
+        entry?.job.as_ref()
     }
 
     /// Returns the first active run that makes `skip` skip. A due time waits for a backfill's run instead.
@@ -95,12 +123,17 @@ impl Schedule {
     }
 
     pub(super) fn has_capacity(&self, origin: RunOrigin) -> bool {
-        let limit = match (self.policy.overlap, origin) {
-            (Overlap::Allow, RunOrigin::Backfill) => MAX_ACTIVE_IN_BACKFILL,
-            (Overlap::Allow, _) => MAX_ACTIVE,
-            _ => 1,
-        };
-        self.active_jobs().count() < limit
+        let (active, of_backfill) = (self.active_jobs().count(), self.active_of_backfill());
+        let stated = self.backfill.as_ref().and_then(|rest| rest.max_active);
+        let has_room = |default| of_backfill < stated.unwrap_or(default) as usize;
+        match (self.policy.overlap, origin) {
+            (Overlap::Allow, RunOrigin::Backfill) => {
+                active < MAX_ACTIVE && has_room(DEFAULT_ACTIVE_IN_BACKFILL)
+            }
+            (Overlap::Allow, _) => active < MAX_ACTIVE,
+            (_, RunOrigin::Backfill) => active == of_backfill && has_room(1),
+            _ => active == 0,
+        }
     }
 }
 
@@ -109,6 +142,9 @@ pub fn advance_scope(key: &ScheduleKey, record: &Schedule, request: &Advance) ->
     let mut scope = Scope::default().and_key(key);
     scope = record.active_jobs().fold(scope, |scope, job| scope.and_key(&JobKey::new(job)));
     let wanted = record.wanted(&key.name, request.tick.now_ms)?;
+    if let Some(job) = record.job_to_replace().or(record.replaceable().filter(|_| !wanted.is_empty())) {
+        scope = scope.and_key(&JobCancelKey::new(job));
+    }
     if wanted.is_empty() {
         return Ok(scope);
     }
@@ -117,9 +153,6 @@ pub fn advance_scope(key: &ScheduleKey, record: &Schedule, request: &Advance) ->
             .and_key(&RunKey::new(trigger))
             .and_key(&RunOwnerKey::new(trigger))
             .and_key(&RunTokenKey::new(trigger));
-    }
-    if let Some(job) = record.replaceable().and_then(|at| record.history[at].job.as_ref()) {
-        scope = scope.and_key(&JobCancelKey::new(job));
     }
     scope = scope.and_key(&JobKey::new(&request.job)).and_key(&NodeKey::new(&request.tick.dispatcher.node));
     scope = OwnerRights::of_schedule(record).add_memberships(scope);
@@ -132,7 +165,7 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
     let Some(stored) = view.get(key)? else { return Ok(Plan::already(Advanced::default())) };
     let (record, table) = (Schedule { obstacle: None, ..stored.value.clone() }, stored.timetable()?);
     let mut step = Step { view, name: &key.name, request, table, record, entries: Vec::new() };
-    step.record.conclude(view)?;
+    step.record.conclude(view, &step.table)?;
     step.entries.extend(step.record.undo_rewind(&step.table, request.tick.now_ms));
     if request.may_rewind {
         step.record.rewind(&step.table, request.tick.now_ms);
@@ -193,11 +226,38 @@ impl Step<'_> {
 
     /// Returns the writes that admit the first run that is asked for, or that make room for it.
     fn start(&mut self) -> Result<TxnBuilder, Rejection> {
-        for wanted in self.record.wanted(self.name, self.request.tick.now_ms)? {
-            if self.record.has_capacity(wanted.origin) {
+        if let Some(job) = self.record.job_to_replace().cloned() {
+            return self.replace_stalled(&job);
+        }
+        let tables = self.record.ledger.tables();
+        for (turn, wanted) in self.record.wanted(self.name, self.request.tick.now_ms)?.into_iter().enumerate()
+        {
+            // The scope lacks a trigger id that the end of a run has just changed.
+            if !self.view.knows(&RunKey::new(&wanted.trigger)) {
+                break;
+            }
+            if !wanted.is_extra && self.record.has_active_run(&tables, wanted.due_ms) {
+                if wanted.queue == RunOrigin::Clock {
+                    return Ok(self.skip(&wanted, SkipReason::Duplicate, "it has a run already".to_owned()));
+                }
+                // The end of that run decides whether this one is needed.
+                continue;
+            }
+            if !wanted.is_extra
+                && !wanted.rerun
+                && self.record.ledger.mark_of(&tables, wanted.due_ms) == Some(Mark::Finished)
+            {
+                if wanted.origin == RunOrigin::Backfill {
+                    self.record.count_backfilled();
+                }
+                return Ok(self.skip(&wanted, SkipReason::Duplicate, "it has succeeded already".to_owned()));
+            }
+            // A backfill of several runs at once would otherwise keep the others waiting until its end.
+            let must_yield = wanted.queue == RunOrigin::Backfill && turn > 0;
+            if !must_yield && self.record.has_capacity(wanted.queue) {
                 return self.admit(wanted);
             }
-            match (self.record.policy.overlap, wanted.origin, self.record.overlapping()) {
+            match (self.record.policy.overlap, wanted.queue, self.record.overlapping()) {
                 (Overlap::Skip, RunOrigin::Clock, Some(other)) => {
                     let note = format!("run {other} was active");
                     return Ok(self.skip(&wanted, SkipReason::Overlap, note));
@@ -206,7 +266,11 @@ impl Step<'_> {
                     // A due time that has its run already replaces nothing.
                     return match self.conflict(&wanted.trigger)? {
                         Some((reason, note)) => Ok(self.skip(&wanted, reason, note)),
-                        None => self.cancel(),
+                        None => {
+                            let Some(job) = self.record.replaceable().cloned() else { break };
+                            let reason = format!("replaced by a later run of schedule {}", self.name);
+                            Ok(self.cancel(&job, reason)?.map_or_else(TxnBuilder::new, |(txn, _)| txn))
+                        }
                     };
                 }
                 _ => {}
@@ -236,13 +300,21 @@ impl Step<'_> {
             request.actor = self.record.actor();
             request.rights_of = OwnerRights::of_schedule(&self.record).owner().map(Into::into);
             request.readable_state = self.record.readable_state();
+            request.started_by.clone_from(&wanted.by);
             admit_run(view, &request)
         });
         match admitted {
             Ok(plan) => {
                 let entry =
                     ScheduleEntry::new(wanted.due_ms, wanted.origin, ScheduleOutcome::Active, tick.now_ms);
-                self.add(ScheduleEntry { trigger_id: Some(wanted.trigger), job: Some(job.clone()), ..entry });
+                self.add(
+                    &wanted,
+                    ScheduleEntry {
+                        trigger_id: Some(wanted.trigger.clone()),
+                        job: Some(job.clone()),
+                        ..entry
+                    },
+                );
                 Ok(plan.into_builder())
             }
             Err(error) if error.class == Class::BadRequest => {
@@ -272,29 +344,55 @@ impl Step<'_> {
     }
 
     fn skip(&mut self, wanted: &Wanted, reason: SkipReason, note: String) -> TxnBuilder {
-        self.add(ScheduleEntry::skip(wanted.due_ms, wanted.origin, (reason, note), self.request.tick.now_ms));
+        self.add(
+            wanted,
+            ScheduleEntry::skip(wanted.due_ms, wanted.origin, (reason, note), self.request.tick.now_ms),
+        );
         TxnBuilder::new()
     }
 
-    fn add(&mut self, entry: ScheduleEntry) {
+    /// Records the run or the skip of what was asked for, and takes that from its queue.
+    fn add(&mut self, wanted: &Wanted, entry: ScheduleEntry) {
+        let record = &mut self.record;
+        match wanted.queue {
+            RunOrigin::Clock => record.pass(&self.table, wanted.due_ms),
+            RunOrigin::Manual => drop(record.manual.remove(0)),
+            RunOrigin::Backfill => {
+                let is_numbered =
+                    record.numbered_id(self.name, wanted.due_ms).is_ok_and(|id| id == wanted.trigger);
+                record.sequence = record.sequence.wrapping_add(is_numbered.into());
+                record.continue_backfill(&self.table);
+            }
+        }
+        let entry = ScheduleEntry { by: wanted.by.clone(), is_extra: wanted.is_extra, ..entry };
         self.entries.push(entry.clone());
-        self.record.record(&self.table, entry);
+        record.record(&self.table, entry);
     }
 
-    /// Stores a request to cancel one active run. If its job has no owner, the scheduler ends it.
-    fn cancel(&mut self) -> Result<TxnBuilder, Rejection> {
-        let Some(entry) = self.record.replaceable().map(|at| &mut self.record.history[at]) else {
-            return Ok(TxnBuilder::new());
-        };
-        let Some(id) = entry.job.clone() else { return Ok(TxnBuilder::new()) };
-        let (key, job_key) = (JobCancelKey::new(&id), JobKey::new(&id));
-        // The scope lacks the key if the run that was to be cancelled has just ended.
-        if !self.view.knows(&key) {
-            return Ok(TxnBuilder::new());
+    /// Cancels a run that could not start with an earlier `run`, and queues its due time again.
+    fn replace_stalled(&mut self, job: &JobId) -> Result<TxnBuilder, Rejection> {
+        let reason = format!("it could not start, and the run of schedule {} has changed", self.name);
+        let Some((txn, entry)) = self.cancel(job, reason)? else { return Ok(TxnBuilder::new()) };
+        self.record.queue_again(self.name, &entry)?;
+        Ok(txn)
+    }
+
+    /// Stores a request to cancel an active run, and returns its entry. If its job has no owner, the scheduler ends it.
+    fn cancel(
+        &mut self,
+        id: &JobId,
+        reason: String,
+    ) -> Result<Option<(TxnBuilder, ScheduleEntry)>, Rejection> {
+        // The scope lacks the key if this step has just chosen the job. The next step then cancels it.
+        if !self.view.knows(&JobCancelKey::new(id)) {
+            return Ok(None);
         }
-        let Some(job) = self.view.get(&job_key)? else { return Ok(TxnBuilder::new()) };
+        let entry = self.record.history.iter_mut().find(|entry| entry.job.as_ref() == Some(id));
+        let Some((entry, job)) = entry.zip(self.view.get(&JobKey::new(id))?) else { return Ok(None) };
         entry.outcome = ScheduleOutcome::Stopping;
-        let reason = format!("replaced by a later run of schedule {}", self.name);
-        store_cancel_request(self.view, &id, &job, reason, self.request.tick.now_ms)
+        Ok(Some((
+            store_cancel_request(self.view, id, &job, reason, self.request.tick.now_ms)?,
+            entry.clone(),
+        )))
     }
 }

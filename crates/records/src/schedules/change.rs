@@ -4,20 +4,24 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use meta_client::{Kv, TypedKey as _};
+use meta_types::LeaseId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::backfill::BackfillRequest;
 use super::cron_fields;
-use super::run::{check_run, trigger_id};
+use super::deletion::delete;
+use super::run::check_run;
 use super::status::policy_fields;
-use super::timetable::{MAX_COUNTED, Timetable};
+use super::timetable::Timetable;
+use super::trigger::TriggerRequest;
 use crate::jobs::check_request_id;
-use crate::keys::{JobKey, PinKey, ScheduleKey};
+use crate::keys::{DeletedScheduleKey, JobKey, PinKey, ScheduleKey};
 use crate::names::TriggerId;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Failure, Plan, TxnBuilder, commit};
 use crate::record::{
-    Backfill, ManualRun, Overlap, RunTemplate, Schedule, SchedulePolicy, SkipReason, TimeLimit,
+    BackfillProgress, RunOrigin, RunTemplate, Schedule, ScheduleEntry, SchedulePolicy, SkipReason, TimeLimit,
 };
 use crate::refusal::Rejection;
 use crate::runs::check_template_name;
@@ -30,7 +34,7 @@ use crate::view::{Scope, View};
 pub const MAX_SCHEDULES: usize = 20_000;
 const MAX_CATCH_UP_RUNS: u32 = 100;
 /// The most triggered runs that wait, and the number of idempotency keys that are kept.
-const MAX_REQUESTS: usize = 10;
+pub(super) const MAX_REQUESTS: usize = 10;
 
 /// What a user asks of a schedule. Times are text, because a date is in the schedule's time zone.
 #[derive(Debug, Clone)]
@@ -38,14 +42,16 @@ const MAX_REQUESTS: usize = 10;
 pub enum ScheduleChange {
     /// Creates the schedule, or gives it these settings and this run.
     Apply(SchedulePolicy, Box<RunTemplate>),
-    /// Stops the clock from starting runs, and withdraws the backfill and the triggered runs that wait.
+    /// Stops the clock from starting runs, and skips the rest of the backfill and the triggered runs that wait.
     Pause,
     /// Ends a pause, and skips its due times.
     Resume,
-    /// Asks for one run, whose due time is this one or the present.
-    Trigger(Option<String>),
-    /// Asks for a run for each past due time from the first to the second.
-    Backfill(String, String),
+    /// Asks for one run.
+    Trigger(TriggerRequest),
+    /// Asks for runs of past due times.
+    Backfill(BackfillRequest),
+    /// Dismisses the failed due times from one date or time to another, or all.
+    Dismiss(Option<(String, String)>),
     /// Deletes the record. Its active runs go on.
     Delete,
 }
@@ -67,12 +73,14 @@ pub struct ScheduleRequest {
     /// For an apply, the directories of the run's savepoint, which the caller has authorized. Defaults to none.
     #[doc(hidden)]
     pub readable_state: Option<BTreeSet<String>>,
+    /// For a deletion, the lease of what the schedule leaves. Defaults to 0, which keeps it for ever.
+    pub retention: LeaseId,
 }
 
 impl ScheduleRequest {
     /// Creates a request from its fields.
     pub fn new(name: String, change: ScheduleChange, id: String, actor: Actor, now_ms: u64) -> Self {
-        Self { name, change, id, actor, now_ms, readable_state: None }
+        Self { name, change, id, actor, now_ms, readable_state: None, retention: 0 }
     }
 }
 
@@ -87,9 +95,15 @@ pub struct ScheduleChanged {
     pub next_due: Option<u64>,
     /// For a trigger, the trigger id of its run.
     pub trigger_id: Option<TriggerId>,
-    /// For a backfill, the number of its due times.
+    /// For a backfill, the number of due times in its range. For a dismissal, the number that it has dismissed.
     pub due_times: Option<u64>,
-    /// Parts of the request that have no effect, or are probably mistakes.
+    /// For a backfill, what it runs. Absent if it has nothing to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backfill: Option<BackfillProgress>,
+    /// True for the repeat of a backfill's request, if a later backfill has replaced its progress. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_superseded: bool,
+    /// Parts of the request that have no effect or are probably mistakes, and the runs that it has withdrawn.
     pub warnings: Vec<String>,
     /// In a dry run, what would keep the job from starting on this cluster. Absent if there is nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -130,13 +144,16 @@ pub fn change_scope(request: &ScheduleRequest, known: Option<&Schedule>) -> Scop
     match (&request.change, known) {
         (ScheduleChange::Apply(_, run), known) => {
             let holder = Schedule::pin_holder(&request.name);
+            let scope =
+                if known.is_none() { scope.and_key(&DeletedScheduleKey::new(&request.name)) } else { scope };
             known
                 .iter()
                 .fold(run.add_packages(scope, &holder), |scope, known| known.run.add_pins(scope, &holder))
         }
-        (ScheduleChange::Trigger(_), Some(known)) => {
-            known.active_jobs().fold(scope, |scope, job| scope.and_key(&JobKey::new(job)))
-        }
+        (
+            ScheduleChange::Trigger(_) | ScheduleChange::Backfill(_) | ScheduleChange::Dismiss(_),
+            Some(known),
+        ) => known.active_jobs().fold(scope, |scope, job| scope.and_key(&JobKey::new(job))),
         // A damaged record does not name its packages.
         (ScheduleChange::Delete, None) => scope.and_all::<PinKey>(),
         _ => scope,
@@ -171,23 +188,11 @@ pub fn change(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleCha
     {
         txn = txn.delete(&PinKey::new(unit, &holder));
     }
+    let remains = DeletedScheduleKey::new(&request.name);
+    if stored.is_none() && view.created_at(&remains)?.is_some() {
+        txn = txn.if_unchanged_since(view, &remains).delete(&remains);
+    }
     Ok(txn.if_unchanged(&key, stored.as_ref()).put(&key, &record).returning(changed))
-}
-
-fn delete(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleChanged>, Rejection> {
-    let (key, holder) = (ScheduleKey::new(&request.name), Schedule::pin_holder(&request.name));
-    request.actor.check(view, &key)?;
-    let pins: Vec<PinKey> = if view.is_damaged(&key)? {
-        view.keys::<PinKey>()?.into_iter().filter(|pin| pin.job == holder).collect()
-    } else {
-        // After a lost response, the record is gone.
-        let Some(stored) = view.get(&key)? else { return Ok(Plan::already(ScheduleChanged::default())) };
-        stored.pinned().iter().map(|unit| PinKey::new(unit, &holder)).collect()
-    };
-    Ok(pins
-        .iter()
-        .fold(TxnBuilder::new().if_unchanged_since(view, &key).delete(&key), TxnBuilder::delete)
-        .returning(ScheduleChanged::default()))
 }
 
 /// Returns the record after the request.
@@ -199,61 +204,103 @@ fn decide(view: &View, request: &ScheduleRequest) -> Result<(Schedule, ScheduleC
     let (before, mut changed) = (view.get(&key)?.map(|stored| stored.value), ScheduleChanged::default());
     let mut record = match (before, &request.change) {
         (before, ScheduleChange::Apply(policy, run)) => {
-            let (mut record, differences) = apply(view, before, request, policy, run)?;
+            let mut record = apply(view, before, request, (policy, run), &mut changed)?;
             if let Some(directories) = &request.readable_state {
                 record.set_readable_state(directories.clone());
             }
-            changed.differences = differences;
             changed.warnings.extend(cron_fields::warning(&policy.cron));
             record
         }
         (Some(before), _) => before,
         (None, _) => return Err(Rejection::not_found(format!("there is no schedule {name}"))),
     };
+    let (table, active) = (record.timetable()?, record.active_jobs().map(JobKey::new).collect::<Vec<_>>());
+    // A job that the scope lacks was admitted a moment ago, or does not matter to this change.
+    if !active.is_empty() && active.iter().all(|job| view.knows(job)) {
+        record.conclude(view, &table)?;
+    }
     let earlier =
         record.requests.iter().find(|(id, _)| *id == request.id).map(|(_, trigger)| trigger.clone());
     match (&request.change, earlier) {
         (ScheduleChange::Apply(..) | ScheduleChange::Delete, _) => {}
         (ScheduleChange::Pause, _) => {
-            record.withdraw();
+            changed.warnings = record.withdraw(&table, &paused(), now_ms);
             record.paused = true;
         }
-        (ScheduleChange::Resume, _) => record.resume(now_ms)?,
+        (ScheduleChange::Resume, _) => record.resume(&table, now_ms),
         (ScheduleChange::Trigger(_), Some(trigger)) => changed.trigger_id = trigger,
-        (ScheduleChange::Trigger(at), None) => {
-            changed.trigger_id = Some(record.trigger(view, request, at.as_deref())?)
+        (ScheduleChange::Trigger(asked), None) => {
+            changed.trigger_id = Some(record.trigger(request, asked)?);
+            record.remember(request, changed.trigger_id.clone());
         }
-        (ScheduleChange::Backfill(from, to), earlier) => {
-            let (backfill, count) = plan_backfill(&record.timetable()?, from, to, now_ms)?;
-            changed.due_times = Some(count);
-            if earlier.is_none() {
-                record.start_backfill(request, backfill)?;
+        (ScheduleChange::Backfill(asked), _) => record.backfill_once(request, asked, &mut changed)?,
+        (ScheduleChange::Dismiss(range), _) => {
+            let parsed = range.as_ref().map(|(from, to)| table.parse_range(from, to)).transpose()?;
+            let dismissed = record.ledger.dismiss(parsed.unwrap_or((0, u64::MAX)));
+            if record.ledger.failures() == 0 && (dismissed > 0 || range.is_none()) {
+                record.failures = 0;
             }
+            changed.due_times = Some(dismissed);
         }
     }
+    record.seal();
     changed.next_due = record.next_due();
     Ok((record, changed))
 }
 
-/// Returns the record with these settings and this run, and the fields that differ from those `before`.
+/// Returns the record with these settings and this run, and notes the fields that differ from those `before`.
 fn apply(
     view: &View,
     before: Option<Schedule>,
     request: &ScheduleRequest,
-    policy: &SchedulePolicy,
-    run: &RunTemplate,
-) -> Result<(Schedule, Vec<Difference>), Rejection> {
-    let (table, now_ms) = (Timetable::parse(&policy.cron, &policy.time_zone)?, request.now_ms);
-    let next_ms = table.upcoming(now_ms, 1)?.first().copied();
+    (policy, run): (&SchedulePolicy, &RunTemplate),
+    changed: &mut ScheduleChanged,
+) -> Result<Schedule, Rejection> {
+    let table = Timetable::parse(&policy.cron, &policy.time_zone)?;
+    let next_ms = table.upcoming(request.now_ms, 1)?.first().copied();
     policy.check_catch_up()?;
     check_run(&request.name, run, &table)?;
-    let (user, restricted) = (request.actor.name().map(Into::into), request.actor.is_restricted());
     let Some(mut record) = before else {
-        let mut record = Schedule {
+        let mut record = Schedule::new(request, policy, run, next_ms);
+        record.adopt(view, request)?;
+        changed.warnings.extend(record.set_policy(request, policy, &table)?);
+        let fields = run_fields(run).into_iter().chain(policy_fields(policy)).collect();
+        changed.differences = between(&Default::default(), &fields);
+        return Ok(record);
+    };
+    let mut differences =
+        between(&record.run.stored_fields(view, &Schedule::pin_holder(&request.name))?, &run_fields(run));
+    if !differences.is_empty() {
+        record.run = run.clone();
+        record.user = request.actor.name().map(Into::into);
+        record.restricted = request.actor.is_restricted();
+        record.failures = 0;
+        record.outdated = record.active_jobs().cloned().collect();
+    }
+    let policy = SchedulePolicy { extra: record.policy.extra.clone(), ..policy.clone() };
+    differences.extend(between(&policy_fields(&record.policy), &policy_fields(&policy)));
+    changed.warnings.extend(record.set_policy(request, &policy, &table)?);
+    differences.sort_by(|one, other| one.field.cmp(&other.field));
+    changed.differences = differences;
+    Ok(record)
+}
+
+fn paused() -> (SkipReason, String) {
+    (SkipReason::Paused, "the schedule was paused".to_owned())
+}
+
+impl Schedule {
+    fn new(
+        request: &ScheduleRequest,
+        policy: &SchedulePolicy,
+        run: &RunTemplate,
+        next_ms: Option<u64>,
+    ) -> Self {
+        let mut record = Self {
             policy: policy.clone(),
             run: run.clone(),
-            user,
-            restricted,
+            user: request.actor.name().map(Into::into),
+            restricted: request.actor.is_restricted(),
             paused: false,
             handled_ms: 0,
             next_ms,
@@ -265,125 +312,68 @@ fn apply(
             failures: 0,
             missed_at_ms: None,
             obstacle: None,
+            stall: None,
+            outdated: Vec::new(),
+            last_backfill: None,
+            ledger: Default::default(),
             extra: request.actor.stamp(),
         };
+        record.ledger.begin_era(policy);
         if record.owned_by().is_some() {
             record.set_kept_packages(Some(Default::default()));
         }
-        let fields = run_fields(run).into_iter().chain(policy_fields(policy)).collect();
-        return Ok((record, between(&Default::default(), &fields)));
-    };
-    if (&record.policy.cron, &record.policy.time_zone) != (&policy.cron, &policy.time_zone) {
-        if let Ok(old) = record.timetable() {
-            let why = if record.paused {
-                paused()
-            } else {
-                (SkipReason::Changed, "the schedule got other due times".to_owned())
-            };
-            record.skip_until(&old, now_ms, why, now_ms);
-        }
-        record.next_ms = table.after(now_ms.max(record.handled_ms));
-        record.continue_backfill(
-            &table,
-            record.backfill.as_ref().map_or(0, |rest| rest.next_ms.saturating_sub(1)),
-        );
+        record
     }
-    let mut differences =
-        between(&record.run.stored_fields(view, &Schedule::pin_holder(&request.name))?, &run_fields(run));
-    if !differences.is_empty() {
-        record.run = run.clone();
-        record.user = user;
-        record.restricted = restricted;
-        record.failures = 0;
-    }
-    let policy = SchedulePolicy { extra: record.policy.extra.clone(), ..policy.clone() };
-    differences.extend(between(&policy_fields(&record.policy), &policy_fields(&policy)));
-    record.policy = policy;
-    differences.sort_by(|one, other| one.field.cmp(&other.field));
-    Ok((record, differences))
-}
 
-fn paused() -> (SkipReason, String) {
-    (SkipReason::Paused, "the schedule was paused".to_owned())
-}
-
-/// Returns the backfill of a range, and the number of its due times.
-fn plan_backfill(table: &Timetable, from: &str, to: &str, now_ms: u64) -> Result<(Backfill, u64), Rejection> {
-    let (from_ms, to_ms) = (table.parse_time("from", from)?, table.parse_end("to", to)?.min(now_ms));
-    let range = format!("from {} to {}", rfc3339(from_ms), rfc3339(to_ms));
-    let next_ms = table.after(from_ms.saturating_sub(1)).filter(|first| *first <= to_ms);
-    let next_ms = next_ms
-        .ok_or_else(|| Rejection::bad_request(format!("the schedule has no past due time {range}")))?;
-    let count = table.count(next_ms, to_ms).ok_or_else(|| {
-        Rejection::bad_request(format!(
-            "the schedule has more than {MAX_COUNTED} due times {range}: backfill it in parts"
-        ))
-    })?;
-    Ok((Backfill { next_ms, to_ms, extra: Default::default() }, count))
-}
-
-impl Schedule {
     /// Returns the user and the team on whose behalf it admits runs.
     pub fn actor(&self) -> Actor {
         Actor::recorded(self.user.as_ref(), self.restricted).for_team(self.team())
     }
 
-    fn withdraw(&mut self) {
-        (self.manual, self.backfill, self.obstacle) = (Vec::new(), None, None);
-    }
-
-    fn resume(&mut self, now_ms: u64) -> Result<(), Rejection> {
-        let table = self.timetable()?;
-        self.rewind(&table, now_ms);
-        if std::mem::take(&mut self.paused) {
-            self.skip_until(&table, now_ms, paused(), now_ms);
-        }
-        Ok(())
-    }
-
-    fn trigger(
+    /// Gives it a policy whose timetable is `table`. Returns a warning if that skips a due time that was still to come.
+    fn set_policy(
         &mut self,
-        view: &View,
         request: &ScheduleRequest,
-        at: Option<&str>,
-    ) -> Result<TriggerId, Rejection> {
-        let (name, table) = (&request.name, self.timetable()?);
-        let due_ms = at.map_or(Ok(request.now_ms), |at| table.parse_time("at", at))? / 1000 * 1000;
-        // A job that the scope lacks was admitted a moment ago.
-        if self.active_jobs().all(|job| view.knows(&JobKey::new(job))) {
-            self.conclude(view)?;
+        policy: &SchedulePolicy,
+        table: &Timetable,
+    ) -> Result<Option<String>, Rejection> {
+        if (&self.policy.cron, &self.policy.time_zone) == (&policy.cron, &policy.time_zone) {
+            self.policy = policy.clone();
+            return Ok(None);
         }
-        let other = self.overlapping().or(self.manual.first().map(|waiting| &waiting.trigger));
-        if let (Overlap::Skip, Some(other)) = (self.policy.overlap, other) {
+        if self.backfill.is_some() {
             return Err(Rejection::wrong_state(format!(
-                "schedule {name} has overlap skip, and its run {other} is active: wait for it, or cancel it"
+                "cron and time-zone cannot change while schedule {} has a backfill: wait, or pause the schedule to end it",
+                request.name
             )));
         }
-        if self.manual.len() >= MAX_REQUESTS {
-            return Err(Rejection::wrong_state(format!(
-                "schedule {name} has {MAX_REQUESTS} triggered runs that wait"
-            )));
+        let (now_ms, mut passed) = (request.now_ms, None);
+        let why = if self.paused {
+            paused()
+        } else {
+            (SkipReason::Changed, "the schedule got other due times".to_owned())
+        };
+        if let Ok(old) = self.timetable() {
+            self.skip_until(&old, now_ms, why.clone(), now_ms);
+            passed =
+                self.next_ms.and_then(|next_ms| old.counterpart(next_ms, table)).filter(|due| *due <= now_ms);
         }
-        self.sequence = self.sequence.wrapping_add(1);
-        let trigger = trigger_id(name, due_ms, Some(self.sequence))?;
-        self.manual.push(ManualRun { due_ms, trigger: trigger.clone(), extra: Default::default() });
-        self.remember(request, Some(trigger.clone()));
-        Ok(trigger)
+        self.policy = policy.clone();
+        self.ledger.begin_era(policy);
+        self.next_ms = table.after(now_ms.max(self.handled_ms));
+        let Some(due) = passed else { return Ok(None) };
+        self.record(table, ScheduleEntry::skip(due, RunOrigin::Clock, why, now_ms));
+        Ok(Some(format!("the next due time has moved to {}, which has passed, and is skipped", rfc3339(due))))
     }
 
-    fn start_backfill(&mut self, request: &ScheduleRequest, backfill: Backfill) -> Result<(), Rejection> {
-        if let Some(rest) = self.backfill.replace(backfill) {
-            return Err(Rejection::wrong_state(format!(
-                "schedule {} is still backfilling to {}: wait, or pause the schedule to end that backfill",
-                request.name,
-                rfc3339(rest.to_ms)
-            )));
+    pub(super) fn resume(&mut self, table: &Timetable, now_ms: u64) {
+        self.rewind(table, now_ms);
+        if std::mem::take(&mut self.paused) {
+            self.skip_until(table, now_ms, paused(), now_ms);
         }
-        self.remember(request, None);
-        Ok(())
     }
 
-    fn remember(&mut self, request: &ScheduleRequest, trigger: Option<TriggerId>) {
+    pub(super) fn remember(&mut self, request: &ScheduleRequest, trigger: Option<TriggerId>) {
         self.requests.push((request.id.clone(), trigger));
         self.requests.drain(..self.requests.len().saturating_sub(MAX_REQUESTS));
     }
@@ -396,9 +386,9 @@ fn mark_restored(view: &View, key: &ScheduleKey, now_ms: u64) -> Result<Plan<()>
         return Ok(Plan::already(()));
     };
     let mut record = stored.value.clone();
-    record.withdraw();
     let why =
         (SkipReason::Restored, "the store was restored, and it may have run since the snapshot".to_owned());
+    record.withdraw(&table, &why, now_ms);
     record.skip_until(&table, now_ms, why, now_ms);
     Ok(TxnBuilder::new()
         .when(record != stored.value, |txn| txn.if_unchanged(key, &stored).put(key, &record))

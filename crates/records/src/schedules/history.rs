@@ -1,13 +1,14 @@
-//! Records the runs and skips of a schedule, and moves its next due time past them.
+//! Records the runs and skips of a schedule in its history and its ledger.
 
 use super::timetable::Timetable;
 use crate::keys::JobKey;
-use crate::record::{JobState, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
+use crate::record::{JobState, Mark, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
 use crate::refusal::{Class, Rejection};
+use crate::time::rfc3339;
 use crate::view::View;
 
 /// The entries that are kept besides those of active runs.
-const MAX_ENTRIES: usize = 20;
+pub(super) const MAX_ENTRIES: usize = 20;
 
 impl ScheduleEntry {
     pub(super) fn new(due: u64, origin: RunOrigin, outcome: ScheduleOutcome, at: u64) -> Self {
@@ -22,6 +23,8 @@ impl ScheduleEntry {
             job: None,
             reason: None,
             note: None,
+            by: None,
+            is_extra: false,
             extra: Default::default(),
         }
     }
@@ -43,15 +46,35 @@ impl Schedule {
         })
     }
 
-    /// Adds an entry, after which its due times are handled.
+    /// Adds an entry to the ledger and to the history.
     pub(super) fn record(&mut self, table: &Timetable, entry: ScheduleEntry) {
-        match entry.origin {
-            RunOrigin::Clock => {
-                (self.handled_ms, self.next_ms) = (entry.last_due, table.after(entry.last_due))
-            }
-            RunOrigin::Manual => drop(self.manual.remove(0)),
-            RunOrigin::Backfill => self.continue_backfill(table, entry.last_due),
-        }
+        self.note(table, &entry);
+        self.add_to_history(table, entry);
+    }
+
+    /// Adds an entry to the ledger, unless its run is active.
+    pub(super) fn note(&mut self, table: &Timetable, entry: &ScheduleEntry) {
+        let has_finished = || self.ledger.mark_of(&self.ledger.tables(), entry.due) == Some(Mark::Finished);
+        let mark = match (entry.outcome, entry.reason) {
+            _ if entry.is_extra => return,
+            (_, Some(SkipReason::Rejected)) if has_finished() => return,
+            (_, Some(SkipReason::Rejected)) | (ScheduleOutcome::Failed, _) => Mark::Failed,
+            (_, Some(reason)) => return self.ledger.skip(table, (entry.due, entry.last_due), reason),
+            (ScheduleOutcome::Finished, _) => Mark::Finished,
+            (ScheduleOutcome::Canceled, _) => Mark::Canceled,
+            (ScheduleOutcome::Unknown, _) => Mark::Unknown,
+            (ScheduleOutcome::Active | ScheduleOutcome::Stopping | ScheduleOutcome::Skipped, None) => return,
+        };
+        self.ledger.end(entry.due, mark);
+    }
+
+    /// Bounds the ledger, and marks it as current. Every change of the history or of the timetable ends with this.
+    pub(super) fn seal(&mut self) {
+        self.ledger.trim(self.last_backfill.as_ref().map(|it| (it.first, it.last)));
+        self.ledger.history_digest = self.history_digest();
+    }
+
+    fn add_to_history(&mut self, table: &Timetable, entry: ScheduleEntry) {
         match entry.reason {
             Some(SkipReason::Missed) => self.missed_at_ms = Some(entry.at),
             Some(SkipReason::Rejected) => self.failures = self.failures.saturating_add(1),
@@ -59,6 +82,7 @@ impl Schedule {
         }
         let continues = |last: &&mut ScheduleEntry| {
             entry.reason.is_some()
+                && !(entry.is_extra || last.is_extra)
                 && (last.reason, &last.note, last.origin) == (entry.reason, &entry.note, entry.origin)
                 && table.after(last.last_due) == Some(entry.due)
         };
@@ -75,14 +99,41 @@ impl Schedule {
             excess -= usize::from(is_dropped);
             !is_dropped
         });
+        self.seal();
     }
 
-    /// Moves the backfill to its first due time after `ms`, or ends it.
-    pub(super) fn continue_backfill(&mut self, table: &Timetable, ms: u64) {
-        self.backfill = self.backfill.take().and_then(|mut rest| {
-            rest.next_ms = table.after(ms).filter(|next| *next <= rest.to_ms)?;
-            Some(rest)
-        });
+    /// Moves the next due time past `due_ms`.
+    pub(super) fn pass(&mut self, table: &Timetable, due_ms: u64) {
+        (self.handled_ms, self.next_ms) = (due_ms, table.after(due_ms));
+    }
+
+    /// Skips the triggered runs that wait and the rest of the backfill. Returns a sentence about each, for the user.
+    pub(super) fn withdraw(
+        &mut self,
+        table: &Timetable,
+        why: &(SkipReason, String),
+        now_ms: u64,
+    ) -> Vec<String> {
+        let mut told = Vec::new();
+        for run in std::mem::take(&mut self.manual) {
+            let skip =
+                ScheduleEntry::skip(run.due_ms, run.origin.unwrap_or(RunOrigin::Manual), why.clone(), now_ms);
+            self.record(table, ScheduleEntry { by: run.by, is_extra: run.is_extra, ..skip });
+            told.push(format!("the run {} was waiting, and is skipped", run.trigger));
+        }
+        if let Some(rest) = self.backfill.take() {
+            rest.ranges().for_each(|range| self.ledger.skip(table, range, why.0));
+            let count = rest.ranges().map(|(first, last)| table.within(first, last).count() as u64).sum();
+            let last_due = table.at_or_before(rest.end_ms()).unwrap_or(rest.next_ms);
+            let skip = ScheduleEntry::skip(rest.next_ms, RunOrigin::Backfill, why.clone(), now_ms);
+            self.add_to_history(table, ScheduleEntry { last_due, count: Some(count), by: rest.by, ..skip });
+            let (first, last) = (rfc3339(rest.next_ms), rfc3339(last_due));
+            told.push(format!(
+                "the backfill is ended, and its {count} due times from {first} to {last} are skipped"
+            ));
+        }
+        self.obstacle = None;
+        told
     }
 
     /// Skips the due times up to `until_ms`, and returns their entry if there are any.
@@ -98,13 +149,15 @@ impl Schedule {
         let last_due = table.at_or_before(until_ms).map_or(first, |last| last.max(first));
         let skip = ScheduleEntry::skip(first, RunOrigin::Clock, why, now_ms);
         let entry = ScheduleEntry { last_due, count: table.count(first, last_due), ..skip };
+        self.pass(table, last_due);
         self.record(table, entry.clone());
         Some(entry)
     }
 
     /// Records the outcome of each job that has ended. That needs no precondition, because an end is final.
-    pub(super) fn conclude(&mut self, view: &View) -> Result<(), Rejection> {
-        for entry in &mut self.history {
+    pub(super) fn conclude(&mut self, view: &View, table: &Timetable) -> Result<(), Rejection> {
+        for at in 0..self.history.len() {
+            let entry = &mut self.history[at];
             let Some(key) = entry.active_job().map(JobKey::new) else { continue };
             entry.outcome = match view.readable(&key)?.map(|job| job.state) {
                 None if view.created_at(&key)?.is_none() => ScheduleOutcome::Unknown,
@@ -114,12 +167,18 @@ impl Schedule {
                 // A job whose record is unreadable may still be running.
                 _ => continue,
             };
+            let entry = entry.clone();
+            self.note(table, &entry);
+            if (entry.origin, entry.outcome) == (RunOrigin::Backfill, ScheduleOutcome::Finished) {
+                self.count_backfilled();
+            }
             match entry.outcome {
                 ScheduleOutcome::Finished => self.failures = 0,
                 ScheduleOutcome::Failed => self.failures = self.failures.saturating_add(1),
                 _ => {}
             }
         }
-        Ok(())
+        self.seal();
+        self.find_stall(view)
     }
 }

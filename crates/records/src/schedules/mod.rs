@@ -4,25 +4,39 @@
 //! or records the skip, on condition that the record is unchanged. So clocks decide when a due time is handled, and never
 //! how often. A due time that has to wait stays where it is: the queue is the span from it to the present, and the catch-up
 //! limits cut that span from its old end.
+//!
+//! The history has the active runs and the latest others. The ledger has the end of every due time, as spans, back to a horizon.
+//! Backfills and triggers consult it, so that no success is repeated unasked after the runs have expired.
 
 mod advance;
+mod backfill;
 mod change;
 mod cron_fields;
+mod deletion;
+mod due_times;
 mod history;
+mod import;
+mod ledger;
 mod rewind;
 mod run;
+mod stall;
 mod status;
 mod timetable;
+mod trigger;
 
 pub use advance::{Advance, Advanced, advance, advance_scope};
+pub use backfill::{BackfillRequest, Selection};
 #[doc(hidden)]
 pub use change::record_after;
 pub use change::{
     MAX_SCHEDULES, ScheduleChange, ScheduleChanged, ScheduleRequest, change, change_scope, check_name,
     mark_all_restored, preview,
 };
+pub use due_times::{DueState, DueTimes};
 #[doc(hidden)]
 pub use run::trial;
 pub use run::{PLACEHOLDERS, pinned_runs};
+pub use stall::why_stalled;
 pub use status::{ScheduleStatus, policy_fields, preferred_dispatcher};
 pub use timetable::{MAX_PREVIEW, Timetable};
+pub use trigger::TriggerRequest;

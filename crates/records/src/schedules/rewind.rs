@@ -37,6 +37,7 @@ impl Schedule {
         self.set_rewound_from(origins);
         self.handled_ms = self.handled_ms.min(now_ms);
         self.next_ms = table.after(now_ms);
+        self.ledger.rewind(table, now_ms);
         self.missed_at_ms.take_if(|at_ms| *at_ms > now_ms);
     }
 

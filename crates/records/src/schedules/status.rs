@@ -13,6 +13,9 @@ use crate::record::{
 use crate::runs::template::flatten;
 use crate::time::rfc3339;
 
+/// The due times in a row that must be lost to overlaps before that is a problem.
+const MANY_OVERLAPS: u64 = 3;
+
 /// What a schedule is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -22,9 +25,10 @@ pub enum ScheduleStatus {
     Scheduled,
     /// The clock starts no run.
     Paused,
-    /// The cluster does not admit its next run.
+    /// The cluster does not admit its next run, or no node can start its active run.
     Blocked,
-    /// Its last run has failed, or was rejected.
+    /// A due time has failed, and was neither repeated with success nor dismissed. Or its last run has failed, or its
+    /// last runs were all replaced.
     Failing,
 }
 
@@ -98,8 +102,10 @@ impl Schedule {
     pub fn status(&self) -> ScheduleStatus {
         match self {
             Self { paused: true, .. } => ScheduleStatus::Paused,
-            Self { obstacle: Some(_), .. } => ScheduleStatus::Blocked,
-            Self { failures: 1.., .. } => ScheduleStatus::Failing,
+            Self { obstacle: Some(_), .. } | Self { stall: Some(_), .. } => ScheduleStatus::Blocked,
+            _ if self.failures > 0 || self.failed_count() > 0 || self.is_always_replaced() => {
+                ScheduleStatus::Failing
+            }
             _ => ScheduleStatus::Scheduled,
         }
     }
@@ -116,7 +122,7 @@ impl Schedule {
 
     /// Returns the next and the last time of its backfill.
     pub fn backfill(&self) -> Option<(u64, u64)> {
-        self.backfill.as_ref().map(|rest| (rest.next_ms, rest.to_ms))
+        self.backfill.as_ref().map(|rest| (rest.next_ms, rest.end_ms()))
     }
 
     /// Returns what a run that is asked for waits for.
@@ -132,7 +138,37 @@ impl Schedule {
                 _ => format!("waiting for run {trigger} to end"),
             }
         });
-        self.obstacle.clone().or(overlap)
+        self.obstacle.clone().or(overlap.filter(|_| self.stall.is_none()))
+    }
+
+    /// Returns the number of its latest due times in a row that were skipped for a run that is still active.
+    pub fn overlap_skips(&self) -> u64 {
+        let is_active = self.active_jobs().next().is_some();
+        let skips =
+            self.history.iter().rev().take_while(|it| is_active && it.reason == Some(SkipReason::Overlap));
+        skips.map(|entry| entry.count.unwrap_or(MAX_COUNTED)).sum()
+    }
+
+    /// True if `replace` has cancelled each of its last runs.
+    fn is_always_replaced(&self) -> bool {
+        let ended = self.history.iter().rev().filter(|it| it.job.is_some() && it.active_job().is_none());
+        self.policy.overlap == Overlap::Replace
+            && ended.take_while(|it| it.outcome == ScheduleOutcome::Canceled).count() as u64 >= MANY_OVERLAPS
+    }
+
+    fn describe_failed_due_times(&self, name: &str) -> Option<String> {
+        let latest = self.failed().last().map(|it| rfc3339(it.last));
+        let failed = match (self.failed_count(), latest) {
+            (0, _) => return None,
+            (1, Some(due)) => format!("the due time {due} has failed"),
+            (count, Some(due)) => format!("{count} due times have failed, the latest at {due}"),
+            (count, None) => {
+                return Some(format!(
+                    "{count} old due times have failed: run metactl schedule dismiss {name} --all"
+                ));
+            }
+        };
+        Some(format!("{failed}: run metactl schedule backfill {name} --failed, or schedule dismiss"))
     }
 
     /// Returns what an operator should look into.
@@ -142,18 +178,35 @@ impl Schedule {
                 "a clock that was ahead has advanced it: upgrade all dispatchers, or run metactl schedule resume {name}"
             ));
         }
-        if self.paused || self.obstacle.is_some() {
-            return self.obstacle.clone();
+        let stall = self.stall.as_ref().map(|it| format!("run {} cannot start: {}", it.trigger, it.reason));
+        if self.paused || self.obstacle.is_some() || stall.is_some() {
+            return self.obstacle.clone().or(stall).or_else(|| self.describe_failed_due_times(name));
         }
-        let failed = self
+        let last_failed = self
             .history
             .iter()
-            .rfind(|it| it.outcome == ScheduleOutcome::Failed || it.reason == Some(SkipReason::Rejected));
-        let failure = failed.filter(|_| self.failures > 0).and_then(|entry| {
-            entry.note.clone().or_else(|| Some(format!("run {} has failed", entry.trigger_id.as_ref()?)))
-        });
+            .rfind(|it| it.outcome == ScheduleOutcome::Failed || it.reason == Some(SkipReason::Rejected))
+            .filter(|_| self.failures > 0);
+        let last_run = || Some(format!("run {} has failed", last_failed?.trigger_id.as_ref()?));
+        let replaced = || {
+            let text =
+                "its last runs were cancelled before they ended: lengthen its interval, or change overlap";
+            self.is_always_replaced().then(|| text.to_owned())
+        };
+        let overrun = || {
+            let count = Some(self.overlap_skips()).filter(|count| *count >= MANY_OVERLAPS)?;
+            Some(format!(
+                "it has skipped {count} due times, because run {} is still active",
+                self.overlapping()?
+            ))
+        };
         let missed = self.missed_at_ms.filter(|at| now_ms.saturating_sub(*at) < 86_400_000);
-        failure.or_else(|| missed.map(|at| format!("it skipped missed due times at {}", rfc3339(at))))
+        (last_failed.and_then(|entry| entry.note.clone()))
+            .or_else(|| self.describe_failed_due_times(name))
+            .or_else(last_run)
+            .or_else(replaced)
+            .or_else(overrun)
+            .or_else(|| missed.map(|at| format!("it skipped missed due times at {}", rfc3339(at))))
     }
 }
 

@@ -14,6 +14,8 @@ use crate::refusal::Rejection;
 pub const MAX_PREVIEW: usize = 1000;
 /// The most due times that are counted one by one.
 pub(super) const MAX_COUNTED: u64 = 1000;
+/// The most due times of a day that are matched with those of another timetable.
+const MAX_MATCHED: usize = 48;
 const MAX_CRON_BYTES: usize = 256;
 const MAX_INTERVAL_MS: u64 = 366 * 86_400_000;
 /// The start of the year 4000. The cron library searches no further than the year 5000.
@@ -80,6 +82,45 @@ impl Timetable {
         let count =
             self.from(first).take_while(|due| *due <= last).take(MAX_COUNTED as usize + 1).count() as u64;
         (count <= MAX_COUNTED).then_some(count)
+    }
+
+    pub(super) fn is_due(&self, ms: u64) -> bool {
+        self.at_or_before(ms) == Some(ms)
+    }
+
+    /// Iterates over the due times from `from_ms` to `to_ms`.
+    pub(super) fn within(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = u64> {
+        let first = self.after(from_ms.saturating_sub(1));
+        first.into_iter().flat_map(|first| self.from(first)).take_while(move |due| *due <= to_ms)
+    }
+
+    /// Returns the due times of a date, or `None` for more than [`MAX_MATCHED`].
+    pub(super) fn on_date(&self, date: &str) -> Option<Vec<u64>> {
+        let (start, end) = self.parse_range(date, date).ok()?;
+        Some(Vec::from_iter(self.within(start, end).take(MAX_MATCHED + 1)))
+            .filter(|all| all.len() <= MAX_MATCHED)
+    }
+
+    pub(super) fn is_midnight(&self, ms: u64) -> bool {
+        self.parse_time("date", &self.date(ms)).is_ok_and(|start| start == ms)
+    }
+
+    /// Returns the due time of `other` that stands for this timetable's `due`. That is the same time, or else the one with
+    /// the same position on the same date, if both have equally many on that date.
+    pub(super) fn counterpart(&self, due: u64, other: &Self) -> Option<u64> {
+        if other.is_due(due) {
+            return Some(due);
+        }
+        let date = self.date(due);
+        let (own, others) = (self.on_date(&date)?, other.on_date(&date)?);
+        let position = own.iter().position(|it| *it == due).filter(|_| own.len() == others.len())?;
+        // A time that both have stands for itself.
+        Some(others[position]).filter(|other| !self.is_due(*other))
+    }
+
+    /// Parses the ends of a range, which includes the whole of its last date.
+    pub(super) fn parse_range(&self, from: &str, to: &str) -> Result<(u64, u64), Rejection> {
+        Ok((self.parse_time("from", from)?, self.parse_end("to", to)?))
     }
 
     fn from(&self, first: u64) -> impl Iterator<Item = u64> {

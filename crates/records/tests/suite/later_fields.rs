@@ -75,7 +75,7 @@ fn reapplying_a_schedule_keeps_the_fields_of_a_newer_release() {
     assert_eq!(model.record(), later);
 
     // The unknown fields also survive the writes of a manual run and of a policy change.
-    model.request(ScheduleChange::Trigger(None)).unwrap();
+    model.request(ScheduleChange::Trigger(Default::default())).unwrap();
     model.run_at_minute(1);
     model.policy.overlap = Overlap::Queue;
     assert_eq!(model.apply().unwrap().differences.len(), 1);

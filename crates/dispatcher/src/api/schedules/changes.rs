@@ -1,4 +1,4 @@
-//! Creates, changes, pauses, resumes, triggers, backfills and deletes a schedule.
+//! Creates, changes, pauses, resumes, triggers, backfills and deletes a schedule, and dismisses its failures.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -10,9 +10,10 @@ use meta_types::KeyRange;
 use records::keys::ScheduleKey;
 use records::owner_rights::OwnerRights;
 use records::ownership::{Actor, Owned as _};
-use records::record::Schedule;
+use records::record::{Capability, Schedule};
 use records::schedules::{
-    self, MAX_SCHEDULES, ScheduleChange, ScheduleChanged, change_scope, check_name, pinned_runs, preview,
+    self, BackfillRequest, MAX_SCHEDULES, ScheduleChange, ScheduleChanged, Selection, TriggerRequest,
+    change_scope, check_name, pinned_runs, preview,
 };
 use records::{Rejection, Scope};
 use rest_model::{ErrorResponse, ScheduleRequest};
@@ -21,14 +22,15 @@ use utoipa::ToSchema;
 use crate::admission::dry_run::{DryRun, DryRunParameters};
 use crate::admission::scheduled::{Capacity, step};
 use crate::admission::script::set_statements;
+use crate::admission::settings::check_dispatchers;
 use crate::admission::sharing::check_owner_rights;
 use crate::admission::start_state::{Directories, StateReader, start_path};
 use crate::admission::template::{JarParameters, SentJar, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::{ApiError, bad_request};
-use crate::params::{QueryParameters as _, actor_of, parameters_of};
+use crate::params::{QueryParameters as _, above_zero, actor_of, flag_of, parameters_of};
 use crate::services::created::with_created;
-use crate::services::schedules::{no_schedule, read};
+use crate::services::schedules::{no_schedule, range_of, read};
 use crate::services::teams::hand_over_files;
 use crate::services::{jar_deploy, scripts};
 use crate::state::AppState;
@@ -47,7 +49,7 @@ struct ScheduleForm {
 
 /// Creates a schedule, or changes it.
 ///
-/// An equal request changes nothing. Runs that are active keep their JAR and settings.
+/// An equal request changes nothing. Runs that are active keep their JAR and settings, but one that no node can start is replaced.
 #[utoipa::path(put, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
         JarParameters,
@@ -55,7 +57,7 @@ struct ScheduleForm {
     request_body(content((ScheduleRequest = "application/json"), (ScheduleForm = "multipart/form-data"))),
     responses((status = 200, description = "What has changed", body = ScheduleChanged),
         (status = 404, description = "The JAR or a package does not exist", body = ErrorResponse),
-        (status = 409, description = "The cluster has its limit of schedules", body = ErrorResponse)))]
+        (status = 409, description = "The cluster has its limit of schedules, or the due times would change during a backfill", body = ErrorResponse)))]
 pub(crate) async fn apply(
     State(app): State<AppState>,
     Path(name): Path<String>,
@@ -113,9 +115,21 @@ pub(crate) async fn apply(
     } else {
         request.now_ms = now_ms();
         changed = commit(&app, &request, known.as_ref()).await?;
+        // The change is stored, so a failure to look ahead must not fail the request.
+        if has_other_run(&changed) {
+            changed.warnings.extend(Box::pin(obstacles(&app, &request)).await.unwrap_or_default());
+        }
     }
     changed.warnings.extend(warnings);
     Ok(respond::ok(&changed))
+}
+
+/// Returns what would keep the run of an apply from starting on this cluster.
+async fn obstacles(app: &AppState, request: &schedules::ScheduleRequest) -> Result<Vec<String>, ApiError> {
+    let ScheduleChange::Apply(policy, run) = &request.change else { return Ok(Vec::new()) };
+    let trial = schedules::trial(&request.name, (policy, run), &request.actor, &DryRun::tick(app).await?)?;
+    let obstacles = trial.obstacles(&app.fresh(trial.scope()).await?)?;
+    Ok(obstacles.iter().map(|cause| format!("its next job could not start: {cause}")).collect())
 }
 
 fn has_other_run(changed: &ScheduleChanged) -> bool {
@@ -144,27 +158,34 @@ async fn readable_state(
     reader.check_scheduled(path).await.map(Some)
 }
 
-/// Pauses, resumes, triggers or backfills a schedule.
+/// Pauses, resumes, triggers or backfills a schedule, or dismisses its failed due times.
 ///
 /// The response comes once the request is stored. A triggered run exists by then, unless it has to wait.
 #[utoipa::path(post, path = "/schedules/{name}/{action}", tag = "schedules", operation_id = "schedule_action",
     params(("name" = String, Path, description = "The schedule's name"),
-        ("action" = String, Path, description = "`pause`, `resume`, `trigger` or `backfill`"),
+        ("action" = String, Path, description = "`pause`, `resume`, `trigger`, `backfill` or `dismiss`"),
         ("request-id" = Option<String>, Query, description = "An idempotency key of 1 to 64 visible ASCII characters. A retry with it triggers no second run"),
-        ("at" = Option<String>, Query, description = "For `trigger`, the run's due time, as a date or an RFC 3339 time. The default is the present"),
-        ("from" = Option<String>, Query, description = "For `backfill`, the first date or RFC 3339 time"),
-        ("to" = Option<String>, Query, description = "For `backfill`, the last date or RFC 3339 time, which is included")),
+        ("at" = Option<String>, Query, description = "For `trigger`, the run's due time, as an RFC 3339 time or a date that has one due time. The default is the present"),
+        ("from" = Option<String>, Query, description = "For `backfill` and `dismiss`, the first date or RFC 3339 time"),
+        ("to" = Option<String>, Query, description = "For `backfill` and `dismiss`, the last date or RFC 3339 time, which is included"),
+        ("rerun" = Option<bool>, Query, description = "For `trigger` and `backfill`, also run a due time that has succeeded, or may have"),
+        ("failed" = Option<bool>, Query, description = "For `backfill`, run only the failed due times. The range is then optional"),
+        ("max-active" = Option<u32>, Query, description = "For `backfill`, how many of its runs may be active at once, up to 40. The default is 10 under the overlap rule `allow`, and otherwise 1"),
+        ("all" = Option<bool>, Query, description = "For `dismiss`, in place of a range")),
     responses((status = 200, description = "The request is stored", body = ScheduleChanged),
         (status = 404, description = "There is no such schedule or action", body = ErrorResponse),
-        (status = 409, description = "The overlap rule forbids the run, or a backfill is in progress", body = ErrorResponse)))]
+        (status = 409, description = "The overlap rule forbids the run, a backfill is in progress, or a due time needs `rerun`", body = ErrorResponse)))]
 pub(crate) async fn act(
     State(app): State<AppState>,
     Path((name, action)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (change, query) = action_of(&action, &request)?;
-    if !matches!(change, ScheduleChange::Pause) {
+    if !matches!(change, ScheduleChange::Pause | ScheduleChange::Dismiss(_)) {
         app.check_submit_enabled()?;
+    }
+    if matches!(change, ScheduleChange::Backfill(_)) {
+        check_dispatchers(&app, Capability::LEDGERS, "a backfill").await?;
     }
     let request = request_of(name, change, &query, actor_of(&request));
     let known = read(&app, &request.name).await?;
@@ -184,22 +205,41 @@ pub(crate) async fn act(
 
 fn action_of(action: &str, request: &Request) -> Result<(ScheduleChange, Query), ApiError> {
     let parameters = |own: &[&str]| parameters_of(request, &[&["request-id"], own].concat());
+    let range = |query: &Query| range_of(|name| query.get(name).map(Into::into));
     Ok(match action {
         "pause" => (ScheduleChange::Pause, parameters(&[])?),
         "resume" => (ScheduleChange::Resume, parameters(&[])?),
         "trigger" => {
-            let query = parameters(&["at"])?;
-            (ScheduleChange::Trigger(query.get("at").map(Into::into)), query)
+            let query = parameters(&["at", "rerun"])?;
+            let asked =
+                TriggerRequest { at: query.get("at").map(Into::into), rerun: flag_of(&query, "rerun")? };
+            (ScheduleChange::Trigger(asked), query)
         }
         "backfill" => {
-            let query = parameters(&["from", "to"])?;
-            let (from, to) = query
-                .get("from")
-                .zip(query.get("to"))
-                .ok_or_else(|| bad_request("a backfill needs from and to"))?;
-            (ScheduleChange::Backfill(from.into(), to.into()), query)
+            let query = parameters(&["from", "to", "failed", "rerun", "max-active"])?;
+            let selection = match (flag_of(&query, "failed")?, flag_of(&query, "rerun")?) {
+                (false, false) => Selection::Gaps,
+                (true, false) => Selection::Failed,
+                (false, true) => Selection::All,
+                (true, true) => return Err(bad_request("failed and rerun exclude each other").into()),
+            };
+            let (range, max_active) = (range(&query)?, above_zero(&query, "max-active")?);
+            (ScheduleChange::Backfill(BackfillRequest { range, selection, max_active }), query)
         }
-        _ => return Err(Rejection::not_found("the actions are pause, resume, trigger and backfill").into()),
+        "dismiss" => {
+            let query = parameters(&["from", "to", "all"])?;
+            let range = range(&query)?;
+            // An empty value comes from an unset variable, and must not mean all.
+            if range.is_some() == (flag_of(&query, "all")? && query.get("all") != Some("")) {
+                return Err(bad_request("a dismissal needs either from and to, or all=true").into());
+            }
+            (ScheduleChange::Dismiss(range), query)
+        }
+        _ => {
+            return Err(
+                Rejection::not_found("the actions are pause, resume, trigger, backfill and dismiss").into()
+            );
+        }
     })
 }
 
@@ -210,7 +250,8 @@ async fn step_now(app: &AppState, name: &str) -> Result<(), ApiError> {
 
 /// Deletes a schedule, also if its record is damaged.
 ///
-/// Its active runs go on, and the records of its runs stay.
+/// Its active runs go on, and the records of its runs stay. A new schedule of its name continues its record of due times, until
+/// `run.token-retention` has passed.
 #[utoipa::path(delete, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_delete",
     params(("name" = String, Path, description = "The schedule's name")),
     responses((status = 200, description = "The schedule is deleted", body = ScheduleChanged),
@@ -225,7 +266,8 @@ pub(crate) async fn delete(
     let (key, actor) = (ScheduleKey::new(&name), actor_of(&request));
     let view = app.fresh(Scope::default().and_key(&key)).await?;
     view.created_at(&key)?.ok_or_else(|| no_schedule(&name))?;
-    let request = request_of(name, ScheduleChange::Delete, &query, actor);
+    let mut request = request_of(name, ScheduleChange::Delete, &query, actor);
+    request.retention = app.retentions.token.lease(&*app.kv).await?;
     Ok(respond::ok(&commit(&app, &request, view.readable(&key)?.as_deref()).await?))
 }
 

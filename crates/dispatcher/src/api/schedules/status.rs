@@ -28,9 +28,11 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
     ))
 }
 
-/// Describes a schedule with its recent runs and skips.
+/// Describes a schedule with its recent runs and skips, and its failed due times.
 #[utoipa::path(get, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_describe",
-    params(("name" = String, Path, description = "The schedule's name")),
+    params(("name" = String, Path, description = "The schedule's name"),
+        ("from" = Option<String>, Query, description = "With `to`: also return the state of up to 1,000 due times, from this date or RFC 3339 time"),
+        ("to" = Option<String>, Query, description = "The last date or time of that range, which is included")),
     responses((status = 200, description = "The schedule", body = ScheduleDetails),
         (status = 404, description = "There is no such schedule", body = ErrorResponse)))]
 pub(crate) async fn describe(
@@ -38,8 +40,9 @@ pub(crate) async fn describe(
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    parameters_of(&request, &[])?;
-    Ok(respond::ok(&schedules::details(&app, &name, &actor_of(&request)).await?))
+    let query = parameters_of(&request, &["from", "to"])?;
+    let range = schedules::range_of(|name| query.get(name).map(Into::into))?;
+    Ok(respond::ok(&schedules::details(&app, &name, &actor_of(&request), range).await?))
 }
 
 /// Returns the next due times of a cron expression.

@@ -1,4 +1,4 @@
-//! Renders one schedule: its state, its recent runs and skips, its settings, and the form of a backfill.
+//! Renders one schedule: its state, its failed due times, its recent runs and skips, its settings, and the form of a backfill.
 
 use axum::extract::Path;
 use maud::{Markup, html};
@@ -15,7 +15,7 @@ use crate::console::html::{
 use crate::services::schedules;
 
 pub(in crate::console) async fn show(context: Context, Path(name): Path<String>) -> PageResult {
-    let details = schedules::details(&context.app, &name, &context.actor).await?;
+    let details = schedules::details(&context.app, &name, &context.actor, None).await?;
     let (row, all_runs) =
         (&details.row, context.url_with("/ui/runs", &[("label", &format!("schedule={name}"))]));
     let may_change = context.may_change(row.owner().as_deref());
@@ -31,6 +31,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
         } @else if let Some(problem) = &row.problem {
             (callout(Tone::Warning, "The schedule needs attention", html! { p { (problem) } }))
         }
+        @if row.failed_count > 0 { (failed(&context, &details, may_change)) }
         @if !details.history.is_empty() { (card("history", "History", html! { a href=(all_runs) { "All runs" } }, history)) }
         (card("settings", "Details", html! {}, facts(&details)))
         (script(details.script.as_deref(), details.script_error.as_deref()))
@@ -38,7 +39,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
             form #backfill .card.form method="dialog" autocomplete="off" data-keep data-schedule=(name) {
                 h2 { "Backfill" }
                 (field("From", "A date in the schedule's time zone, or an RFC 3339 time.", html! { input name="from" required spellcheck="false"; }))
-                (field("To", "It is included. A due time whose trigger id is still in use is skipped.", html! { input name="to" required spellcheck="false"; }))
+                (field("To", "It is included. A due time that has succeeded does not run again.", html! { input name="to" required spellcheck="false"; }))
                 (upload_footer("Start backfill", &context.schedule_url(&name)))
             }
         }
@@ -46,16 +47,40 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
     Ok(Page::new(Section::Schedules, name, content).render(&context))
 }
 
-fn actions(context: &Context, row: &ScheduleRow) -> Markup {
-    let post = |label, route: &str, confirm: &str| Action {
+fn action(context: &Context, name: &str, label: &'static str, route: &str, confirm: &str) -> Action {
+    Action {
         label,
         method: "POST",
-        url: context.url(&format!("/schedules/{}{route}", row.name)),
-        subject: row.name.clone(),
+        url: context.url(&format!("/schedules/{name}{route}")),
+        subject: name.to_owned(),
         confirm: confirm.to_owned(),
         done: "The request is stored.".to_owned(),
         ..Action::default()
+    }
+}
+
+fn failed(context: &Context, details: &ScheduleDetails, may_change: bool) -> Markup {
+    let post = |label, route: &str, confirm: &str| action(context, &details.row.name, label, route, confirm);
+    let actions = html! {
+        @if may_change {
+            div.actions {
+                (post("Repeat", "/backfill?failed=true", "Each failed due time runs again."))
+                (post("Dismiss", "/dismiss?all=true", "The failed due times no longer need attention."))
+            }
+        }
     };
+    let unlisted = details.row.failed_count - details.failed.iter().map(|it| it.count).sum::<u64>();
+    let rows = html! {
+        @for it in details.failed.iter().rev() {
+            tr { td { (utc(it.first)) @if it.count > 1 { " to " (utc(it.last)) } } td { (it.count) } }
+        }
+        @if unlisted > 0 { tr { td { "Earlier" } td { (unlisted) } } }
+    };
+    card("failed", "Failed due times", actions, table("Failed due times", &["Due", "Count"], rows))
+}
+
+fn actions(context: &Context, row: &ScheduleRow) -> Markup {
+    let post = |label, route: &str, confirm: &str| action(context, &row.name, label, route, confirm);
     let delete = post("Delete", "", "It starts no more runs. Its active runs go on.");
     html! {
         div.actions {
@@ -63,7 +88,7 @@ fn actions(context: &Context, row: &ScheduleRow) -> Markup {
             @if row.status == ScheduleStatus::Paused {
                 (post("Resume", "/resume", ""))
             } @else {
-                (post("Pause", "/pause", "Its due times are skipped until it is resumed, and its backfill ends."))
+                (post("Pause", "/pause", "Its due times are skipped until it is resumed, and so are its backfill and its triggered runs that wait."))
             }
             (Action { method: "DELETE", next: Some(context.url("/ui/schedules")), ..delete })
         }
@@ -75,7 +100,7 @@ fn entry(context: &Context, entry: &ScheduleEntry) -> Markup {
         tr {
             td { (utc(entry.due)) @if entry.last_due != entry.due { " to " (utc(entry.last_due)) } }
             td { (badge(entry.outcome.as_str())) }
-            td.wide { (entry.origin.as_str()) }
+            td.wide { (entry.origin.as_str()) @if let Some(user) = &entry.by { " by " bdi { (user) } } }
             td.name {
                 @if let Some((trigger, job)) = entry.trigger_id.as_ref().zip(entry.job.as_ref()) { a href=(context.job_url(job)) { (trigger) } }
                 (entry.describe_skip().unwrap_or_default())
@@ -91,6 +116,10 @@ fn facts(details: &ScheduleDetails) -> Markup {
             @if let Some((next, to)) = details.backfill_next.zip(details.backfill_to) {
                 (fact("Backfill", html! { (utc(next)) " to " (utc(to)) }))
             }
+            @if let Some(last) = &details.last_backfill {
+                (fact("Backfilled", html! { (last.finished) " of " (last.runs) " due times have succeeded" }))
+            }
+            @if let Some(horizon) = details.known_after { (fact("Due times known after", html! { (utc(horizon)) })) }
             @if let Some(user) = details.row.owner() { (fact("Owner", html! { bdi { (user) } })) }
             (fact("Settings", pairs(&policy_fields(&details.policy))))
             @if !details.run.is_empty() { (fact("Run", pairs(&details.run))) }

@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 
 use records::keys::ScheduleKey;
 use records::ownership::Owned as _;
-use records::record::{Schedule, ScheduleOutcome, SkipReason};
+use records::record::{Schedule, ScheduleOutcome};
 use records::{Changes, View};
 
 use super::lines::{Exposition, Family, Lines, labels_of, seconds};
 
-const FAMILIES: [Family; 6] = [
+const FAMILIES: [Family; 7] = [
     ("metastore_schedule_state", "1 for the current state of a schedule"),
     ("metastore_schedule_failures", "Runs in a row that have failed or were rejected"),
     ("metastore_schedule_active_runs", "Runs that have not ended"),
     ("metastore_schedule_overlap_skips", "Latest due times in a row that were skipped for an active run"),
     ("metastore_schedule_last_success_timestamp_seconds", "When the last run that finished was admitted"),
     ("metastore_schedule_last_missed_timestamp_seconds", "When a due time was last skipped as missed"),
+    (
+        "metastore_schedule_failed_due_times",
+        "Due times that have failed, and were neither repeated with success nor dismissed",
+    ),
 ];
 const STATE: usize = 0;
 const RUN_AGE: Family =
@@ -24,7 +28,7 @@ const RUN_AGE: Family =
 struct Entry {
     label: String,
     team: Option<String>,
-    lines: Lines<6>,
+    lines: Lines<7>,
     active_since_ms: Option<u64>,
 }
 
@@ -67,20 +71,16 @@ impl ScheduleSeries {
     }
 }
 
-fn values(record: &Schedule) -> [Option<f64>; 6] {
+fn values(record: &Schedule) -> [Option<f64>; 7] {
     let active = record.active_jobs().count();
-    let skipped = record
-        .history
-        .iter()
-        .rev()
-        .take_while(|entry| active > 0 && entry.reason == Some(SkipReason::Overlap));
     let finished = record.history.iter().rfind(|entry| entry.outcome == ScheduleOutcome::Finished);
     [
         None,
         Some(record.failures.into()),
         Some(active as f64),
-        Some(skipped.map(|entry| entry.count.unwrap_or(1000)).sum::<u64>() as f64),
+        Some(record.overlap_skips() as f64),
         finished.map(|entry| seconds(entry.at)),
         record.missed_at_ms.map(seconds),
+        Some(record.failed_count() as f64),
     ]
 }

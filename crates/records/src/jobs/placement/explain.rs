@@ -59,6 +59,13 @@ pub(super) fn involves_capabilities(fleet: &Fleet, line: &LineKey, cause: Cause)
         && fleet.servers().iter().any(|server| !server.capabilities.covers(&line.shape.capabilities))
 }
 
+/// True if a wait reason of this module ends once other jobs have ended.
+pub(crate) fn is_queued(reason: &str) -> bool {
+    ["the nodes are busy", "free slots, the freest node", "it caps running jobs"]
+        .iter()
+        .any(|text| reason.contains(text))
+}
+
 /// True if two reasons differ at most in their numbers.
 pub(super) fn has_same_words(one: &str, other: &str) -> bool {
     let is_kept = |byte: &u8| !byte.is_ascii_digit();

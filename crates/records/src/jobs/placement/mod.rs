@@ -29,6 +29,7 @@ mod scheduler;
 mod server;
 mod trial;
 
+pub(crate) use explain::is_queued;
 pub(crate) use fleet::Fleet;
 pub use scheduler::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
 pub(crate) use server::{Server, Shape};

@@ -101,6 +101,8 @@ impl Capability {
     pub const EARLIER_STATE: Self = Self("earlier-state");
     /// Runs a class of a package, for a job that has no JAR of its own.
     pub const PACKAGE_CLASSES: Self = Self("package-classes");
+    /// Of a dispatcher: keeps the ledgers of schedules, and follows them in a backfill.
+    pub const LEDGERS: Self = Self("ledgers");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

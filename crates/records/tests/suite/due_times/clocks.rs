@@ -108,7 +108,7 @@ fn correcting_slow_clocks_starts_no_catch_up_and_cancels_no_run() {
         model.policy.cron = "0 * * * *".into();
         model.apply().unwrap();
         // Start a manual run, which `Overlap::Replace` would cancel if a due time wrongly came up.
-        model.request(ScheduleChange::Trigger(None)).unwrap();
+        model.request(ScheduleChange::Trigger(Default::default())).unwrap();
         model.run_at_minute(10_000);
         let before = (model.live(), model.record().next_due());
         // The clocks fall behind twice, and are then corrected.

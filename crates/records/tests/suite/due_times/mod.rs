@@ -162,7 +162,7 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
     model.run_at_minute(1);
     assert!(
         model
-            .request(ScheduleChange::Trigger(None))
+            .request(ScheduleChange::Trigger(Default::default()))
             .unwrap_err()
             .text
             .contains("s-20270101T000100Z is active")
@@ -182,7 +182,7 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
     for (overlap, expected) in [(Overlap::Queue, "1 active"), (Overlap::Replace, "1 stopping")] {
         let mut model = Model::new(overlap);
         model.run_at_minute(1);
-        model.request(ScheduleChange::Trigger(None)).unwrap();
+        model.request(ScheduleChange::Trigger(Default::default())).unwrap();
         model.run_at_minute(1);
         assert_eq!(model.history(), expected);
         model.end(JobState::Finished);
@@ -316,7 +316,7 @@ fn campaign_each_due_time_is_run_or_skipped_exactly_once_despite_crashes() {
                 match event {
                     Event::TimePasses => model.now_ms += seconds * 1000,
                     Event::RunFinishes => model.end(JobState::Finished),
-                    Event::Trigger => drop(model.request(ScheduleChange::Trigger(None))),
+                    Event::Trigger => drop(model.request(ScheduleChange::Trigger(Default::default()))),
                     Event::DispatcherRestarts => {
                         model.world.kill(&model.dispatcher);
                         model.dispatcher = model.world.dispatcher("d");
@@ -338,7 +338,7 @@ fn campaign_each_due_time_is_run_or_skipped_exactly_once_despite_crashes() {
 fn the_stored_form_is_pinned() {
     let mut model = Model::new(Overlap::Queue);
     model.run_at_minute(12);
-    model.request(ScheduleChange::Trigger(None)).unwrap();
+    model.request(ScheduleChange::Trigger(Default::default())).unwrap();
     model.request(backfill("2027-01-01", "2027-01-01")).unwrap();
     let stored = include_str!("../../../testdata/schedule.json").trim_end();
     let record: Schedule = from_bytes(stored.as_bytes()).unwrap();

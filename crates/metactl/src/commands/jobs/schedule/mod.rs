@@ -1,5 +1,6 @@
 //! Implements `metactl schedule`: starts a run at each due time.
 
+mod backfill;
 mod file;
 mod report;
 
@@ -26,7 +27,8 @@ const EXAMPLES: &str = "Examples:
   metactl schedule preview --cron '30 2 * * *' --time-zone Europe/Berlin
   metactl schedule apply -f nightly.yaml
   metactl schedule describe nightly
-  metactl schedule backfill nightly --from 2026-01-01 --to 2026-01-31
+  metactl schedule backfill nightly --from 2026-01-01 --to 2026-01-31 --wait
+  metactl schedule backfill nightly --failed
 
 nightly.yaml:
   name: nightly
@@ -48,9 +50,14 @@ pub enum Schedule {
     },
     /// List the schedules.
     List,
-    /// Show a schedule's state, settings, and recent runs and skips.
-    Describe(Name),
-    /// Skip the due times until the schedule is resumed, and end its backfill. Active runs go on.
+    /// Show a schedule's state, settings, failed due times, and recent runs and skips.
+    Describe {
+        #[command(flatten)]
+        name: Name,
+        #[command(flatten)]
+        range: Range,
+    },
+    /// Skip the due times until the schedule is resumed, the rest of its backfill, and the triggered runs that wait. Active runs go on.
     Pause(Name),
     /// Continue a paused schedule with its next due time.
     Resume(Name),
@@ -58,20 +65,24 @@ pub enum Schedule {
     Trigger {
         #[command(flatten)]
         action: Action,
-        /// The run's due time, as a date or an RFC 3339 time. Use it to repeat a failed run [default: now]
+        /// The run's due time, as an RFC 3339 time or a date that has one due time [default: now]
         #[arg(long, value_name = "TIME")]
         at: Option<String>,
+        /// Run that due time even if it has succeeded.
+        #[arg(long, requires = "at")]
+        rerun: bool,
     },
-    /// Start a run for each past due time of a range, unless its trigger id is still in use.
-    Backfill {
+    /// Start a run for each past due time of a range that has not succeeded.
+    Backfill(backfill::Backfill),
+    /// Stop reporting failed due times, without running them again.
+    Dismiss {
         #[command(flatten)]
-        action: Action,
-        /// The first date, in the schedule's time zone, or an RFC 3339 time.
-        #[arg(long, value_name = "TIME")]
-        from: String,
-        /// The last date or time, which is included.
-        #[arg(long, value_name = "TIME")]
-        to: String,
+        name: Name,
+        #[command(flatten)]
+        range: Range,
+        /// Dismiss every failed due time.
+        #[arg(long, conflicts_with = "from", required_unless_present = "from")]
+        all: bool,
     },
     /// Delete a schedule. Its active runs go on.
     Delete(Name),
@@ -99,6 +110,28 @@ pub struct Name {
     name: String,
 }
 
+/// A range of due times.
+#[derive(Debug, Args)]
+pub struct Range {
+    /// The first due time to include: a date in the schedule's time zone, or an RFC 3339 time.
+    #[arg(long, value_name = "TIME", requires = "to")]
+    from: Option<String>,
+    /// The last date or time to include.
+    #[arg(long, value_name = "TIME", requires = "from")]
+    to: Option<String>,
+}
+
+impl Range {
+    fn query(self) -> Vec<(&'static str, Option<String>)> {
+        vec![("from", self.from), ("to", self.to)]
+    }
+}
+
+/// Returns the query parameter of a flag, which is left out unless the flag is set.
+fn flag(name: &'static str, is_set: bool) -> (&'static str, Option<String>) {
+    (name, is_set.then(|| "true".to_owned()))
+}
+
 /// The arguments of an action that starts runs.
 #[derive(Debug, Args)]
 pub struct Action {
@@ -113,8 +146,8 @@ impl Schedule {
         match self {
             Self::Apply { file, checks } => Box::pin(apply(globals, &file, &checks)).await,
             Self::List => report::list(globals, &globals.client().schedules().await?),
-            Self::Describe(Name { name }) => {
-                report::describe(globals, &globals.client().schedule(&name).await?)
+            Self::Describe { name: Name { name }, range } => {
+                report::describe(globals, &globals.client().schedule_with(&name, &range.query()).await?)
             }
             Self::Pause(Name { name }) => show::result(
                 globals,
@@ -129,9 +162,10 @@ impl Schedule {
                     format_args!("resumed schedule {name}; {}", next_due(&changed)),
                 )
             }
-            Self::Trigger { action: Action { name: Name { name }, request_id }, at } => {
-                let changed =
-                    act(globals, &name, "trigger", request_id.add_to(vec![("at", at)], &"trigger")).await?;
+            Self::Trigger { action: Action { name: Name { name }, request_id }, at, rerun } => {
+                let mut query = vec![("at", at)];
+                query.extend(rerun.then(|| flag("rerun", true)));
+                let changed = act(globals, &name, "trigger", request_id.add_to(query, &"trigger")).await?;
                 report::if_waiting(globals, &name, changed.trigger_id.as_ref()).await;
                 show::result(
                     globals,
@@ -139,23 +173,15 @@ impl Schedule {
                     changed.trigger_id.as_ref().map_or("", |trigger| trigger.as_str()),
                 )
             }
-            Self::Backfill { action: Action { name: Name { name }, request_id }, from, to } => {
-                let changed = act(
-                    globals,
-                    &name,
-                    "backfill",
-                    request_id.add_to(vec![("from", Some(from)), ("to", Some(to))], &"backfill"),
-                )
-                .await?;
+            Self::Backfill(backfill) => Box::pin(backfill.run(globals)).await,
+            Self::Dismiss { name: Name { name }, range, all } => {
+                let changed =
+                    act(globals, &name, "dismiss", [range.query(), vec![flag("all", all)]].concat()).await?;
                 let count = changed.due_times.unwrap_or_default();
-                show::result(
-                    globals,
-                    &changed,
-                    format_args!("backfilling {count} due times; see metactl schedule describe {name}"),
-                )
+                show::result(globals, &changed, format_args!("dismissed {count} failed due times"))
             }
             Self::Delete(Name { name }) => {
-                globals.client().delete_schedule(&name).await.map_err(with_check(&name))?;
+                print_warnings(&globals.client().delete_schedule(&name).await.map_err(with_check(&name))?);
                 show::done(globals, format!("deleted schedule {name}"))
             }
             Self::Preview { cron, time_zone, from, count } => {
@@ -184,7 +210,16 @@ async fn act(
     action: &str,
     query: Vec<(&str, Option<String>)>,
 ) -> Result<ScheduleChanged, Failure> {
-    globals.client().act_on_schedule(name, action, &query).await.map_err(with_check(name))
+    globals
+        .client()
+        .act_on_schedule(name, action, &query)
+        .await
+        .map_err(with_check(name))
+        .inspect(print_warnings)
+}
+
+fn print_warnings(changed: &ScheduleChanged) {
+    changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
 }
 
 async fn apply(globals: &Globals, path: &Path, checks: &Checks) -> CommandResult {
@@ -202,7 +237,7 @@ pub fn print_change(
     changed: &ScheduleChanged,
     dry_run: bool,
 ) -> io::Result<()> {
-    changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
+    print_warnings(changed);
     if globals.json() {
         return show::json_line(changed);
     }
