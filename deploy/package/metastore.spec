@@ -27,6 +27,7 @@ the plugins for Flink. It starts no service by itself.
 %install
 cp -a "%{tree}/." "%{buildroot}"
 mv "%{buildroot}/usr/share/zsh/vendor-completions" "%{buildroot}/usr/share/zsh/site-functions"
+rm -r "%{buildroot}/usr/share/lintian"
 
 %post -f %{scripts}/postinst
 

@@ -12,6 +12,11 @@ use crate::tools;
 
 pub const PROGRAMS: [&str; 5] = ["dpkg-deb", "lintian", "rpmbuild", "readelf", "strip"];
 
+const LINTIAN_OVERRIDES: &str =
+    "# The YAML parser is written in Rust, and shares an error message with libyaml.
+metastore: embedded-library libyaml *
+";
+
 /// The newest glibc that the binaries may need. RHEL 9 has it; Ubuntu 22.04 and Debian 12 have newer ones.
 const MAX_GLIBC: (u32, u32) = (2, 34);
 /// The only shared libraries that the binaries may need.
@@ -80,6 +85,7 @@ fn stage(source: &Source, archive: &Path) -> anyhow::Result<TempDir> {
     copy(&source.root.join("deploy/package/before-removal.sh"), &scripts.join("prerm"))?;
     write_file(&tree.join("usr/share/doc/metastore/changelog"), &render("changelog")?)?;
     write_file(&tree.join("usr/share/doc/metastore/copyright"), &render("copyright")?)?;
+    write_file(&tree.join("usr/share/lintian/overrides/metastore"), LINTIAN_OVERRIDES)?;
     write_file(&scratch.path().join("metastore.spec"), &render("metastore.spec")?)?;
     let finish = "gzip -9n tree/usr/share/doc/metastore/changelog && cd tree &&
         find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum > ../DEBIAN/md5sums && chmod -R u=rwX,go=rX ..";
