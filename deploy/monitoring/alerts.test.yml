@@ -605,6 +605,15 @@ tests:
               summary: "bad: the runs of schedule prices fail, or cannot start"
               runbook: docs/operate/alerts.md#metastoreschedulefailing
 
+  - name: MetastoreScheduleFailing during a pause
+    interval: 1m
+    input_series:
+      - { series: 'metastore_schedule_failed_due_times{metastore_cluster="bad", schedule="prices"}', values: '1x20 0x70' }
+      - { series: 'metastore_schedule_failed_due_times{metastore_cluster="good", schedule="prices"}', values: '0x90' }
+    promql_expr_test:
+      - { eval_time: 11m, exp_samples: *bad, expr: *MetastoreScheduleFailing }
+      - { eval_time: 80m, exp_samples: [], expr: *MetastoreScheduleFailing }
+
   - name: MetastoreScheduleOverrunning
     interval: 1m
     input_series:

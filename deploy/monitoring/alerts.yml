@@ -332,7 +332,9 @@ groups:
 
       - alert: MetastoreScheduleFailing
         expr: |
-          group by (metastore_cluster, team, schedule) (metastore_schedule_state{state=~"failing|blocked|unreadable"})
+          group by (metastore_cluster, team, schedule) (
+            metastore_schedule_state{state=~"failing|blocked|unreadable"} or metastore_schedule_failed_due_times > 0
+          )
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -56,6 +56,22 @@ def test_a_backfill_runs_the_due_times_of_its_days(client):
     client.schedules.delete(name)
 
 
+def test_a_failed_day_is_reported_until_it_is_dismissed(client):
+    name, day = unique(), date(2024, 2, 29)
+    client.schedules.apply(name, RunSpec(jar=HELLO, args=[0, 0, 3]), cron=RARELY)
+    client.schedules.trigger(name, at=day)
+    until(lambda: client.schedules.get(name).failed_count == 1)
+    assert client.schedules.backfill(name, failed=True, max_active=2).backfill.runs == 1
+    until(lambda: not client.schedules.get(name).is_backfilling)
+    schedule = client.schedules.get(name)
+    assert (schedule.status, schedule.last_backfill.finished, schedule.failed[0].first.date()) == ("failing", 0, day)
+    with pytest.raises(metastore.InvalidRequestError, match="all=true"):
+        client.schedules.dismiss(name)
+    assert client.schedules.dismiss(name, all=True).due_times == 1
+    assert [each.state for each in client.schedules.get(name, first=day, last=day).due_times] == ["dismissed"]
+    client.schedules.delete(name)
+
+
 def test_a_list_follows_pages(client, monkeypatch):
     monkeypatch.setattr(schedules, "_PAGE_ROWS", 2)
     names = sorted(unique() for _ in range(5))

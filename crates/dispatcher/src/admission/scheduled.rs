@@ -109,7 +109,7 @@ fn report(app: &AppState, schedule: &str, advanced: &Advanced, user: Option<&str
                 tracing::info!(schedule, due, %trigger, %job, "admitted a scheduled run");
                 // No request admits this run, so no other audit line has its code.
                 Audit::new("schedule", None, "RUN", &format!("/schedules/{schedule}"))
-                    .by(user.unwrap_or_default(), "")
+                    .by(entry.by.as_deref().or(user).unwrap_or_default(), "")
                     .with_code(code.map(RunCode::to_string).as_deref())
                     .allowed(&format!("run {trigger}, job {job}, due {due}"));
             }

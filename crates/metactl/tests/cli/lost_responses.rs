@@ -16,7 +16,7 @@ const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar
 
 /// The commands, in order: each needs the effects of those before it. The runs require a label that no node has, so they
 /// stay active. `prepare` expands `JAR`, `UPLOADED` and `DIR`.
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 26] = [
     // The last word is an argument of the program. It must not be mistaken for the flag `--trigger-id`.
     "run submit --require gpu=yes JAR --trigger-id-of-the-program",
     "run submit --trigger-id first --require gpu=yes JAR",
@@ -28,6 +28,7 @@ const COMMANDS: [&str; 25] = [
     "schedule resume nightly",
     "schedule trigger nightly",
     "schedule backfill nightly --from 2020-01-01 --to 2020-01-01",
+    "schedule dismiss nightly --all",
     "schedule delete nightly",
     "apply -f DIR/deployment.yaml",
     "deployment restart service",

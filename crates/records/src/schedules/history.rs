@@ -57,6 +57,12 @@ impl Schedule {
         let has_finished = || self.ledger.mark_of(&self.ledger.tables(), entry.due) == Some(Mark::Finished);
         let mark = match (entry.outcome, entry.reason) {
             _ if entry.is_extra => return,
+            // The other run's end is recorded instead.
+            (_, Some(SkipReason::Duplicate))
+                if entry.due == entry.last_due && self.has_active_run(&self.ledger.tables(), entry.due) =>
+            {
+                return;
+            }
             (_, Some(SkipReason::Rejected)) if has_finished() => return,
             (_, Some(SkipReason::Rejected)) | (ScheduleOutcome::Failed, _) => Mark::Failed,
             (_, Some(reason)) => return self.ledger.skip(table, (entry.due, entry.last_due), reason),

@@ -238,3 +238,41 @@ impl Ledger {
         self.forgotten_failures += span.failures;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: u64 = 60_000;
+
+    /// Records the ends of the due times with these numbers. Every tenth fails.
+    fn run(ledger: &mut Ledger, numbers: std::ops::Range<u64>, recent: Option<(u64, u64)>) {
+        for number in numbers {
+            ledger.end(number * MINUTE, if number % 10 == 0 { Mark::Failed } else { Mark::Finished });
+            ledger.trim(recent);
+        }
+    }
+
+    #[test]
+    fn the_ledger_stays_bounded_and_counts_every_failure() {
+        let mut ledger = Ledger::default();
+        ledger.begin_era(&SchedulePolicy { cron: "@every 1m".into(), ..Default::default() });
+        let size = |ledger: &Ledger| serde_json::to_vec(ledger).unwrap().len();
+        run(&mut ledger, 20_000_000..20_003_000, None);
+        let full = size(&ledger);
+        run(&mut ledger, 20_003_000..20_010_000, None);
+        assert_eq!((ledger.failures(), ledger.spans().count()), (1000, 2 * MAX_SPANS));
+        assert!(size(&ledger) <= full + 2 && full < 20_000, "{full}");
+        let mark = |ledger: &Ledger, number| ledger.mark_of(&ledger.tables(), number * MINUTE);
+        let marks = [20_000_001, 20_009_990, 20_009_999, 20_010_000].map(|number| mark(&ledger, number));
+        assert_eq!(marks, [Some(Mark::Unknown), Some(Mark::Failed), Some(Mark::Finished), None]);
+
+        // The results of a backfill stay, although its range is older than every span.
+        run(&mut ledger, 100..200, Some((100 * MINUTE, 199 * MINUTE)));
+        assert_eq!(
+            [100, 101].map(|number| mark(&ledger, number)),
+            [Some(Mark::Failed), Some(Mark::Finished)]
+        );
+        assert_eq!((ledger.dismiss((0, u64::MAX)), ledger.failures()), (1010, 0));
+    }
+}

@@ -131,6 +131,11 @@ fn records_and_protocols_works_as_pasted() {
 }
 
 #[test]
+fn the_walk_through_for_batch_work_works_as_pasted() {
+    paste_and_check(&["docs/jobs/batch.md"], &["javac", "curl"]);
+}
+
+#[test]
 fn the_pages_on_the_store_work_as_pasted() {
     let pages =
         ["data-model", "transactions", "watches", "leases"].map(|page| format!("docs/store/{page}.md"));

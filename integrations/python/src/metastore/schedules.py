@@ -57,9 +57,10 @@ class AsyncSchedules:
         )
         return parse(ScheduleChange, response)
 
-    async def get(self, name: str) -> Schedule:
-        """Returns a schedule with its recent runs and skips."""
-        return parse(Schedule, await self._session.request("GET", "/schedules/{name}", name))
+    async def get(self, name: str, *, first: date | None = None, last: date | None = None) -> Schedule:
+        """Returns a schedule with its recent runs and skips. With a range, `due_times` has the state of each due time."""
+        query = {"from": first, "to": last}
+        return parse(Schedule, await self._session.request("GET", "/schedules/{name}", name, query=query))
 
     async def list(self) -> AsyncIterator[ScheduleRow]:
         """Yields the schedules by name, and logs a warning for each whose record is damaged."""
@@ -75,26 +76,47 @@ class AsyncSchedules:
                 return
 
     async def pause(self, name: str) -> ScheduleChange:
-        """Skips the due times until `resume`, and ends a backfill. Active runs continue."""
+        """Skips the due times until `resume`, the rest of a backfill, and the triggers that wait. Active runs continue."""
         return await self._act(name, "pause", {})
 
     async def resume(self, name: str) -> ScheduleChange:
         """Continues with the next due time."""
         return await self._act(name, "resume", {})
 
-    async def trigger(self, name: str, *, at: date | None = None, request_id: str | None = None) -> str:
+    async def trigger(self, name: str, *, at: date | None = None, rerun: bool = False, request_id: str | None = None) -> str:
         """Requests one run, due now or `at`, and returns its trigger id.
 
         The run exists only once the overlap rule admits it. A repeated call with the same `request_id` has no effect.
+        A due time that has succeeded needs `rerun`.
         """
-        trigger_id = (await self._act(name, "trigger", {"at": at} | _key(request_id))).trigger_id
+        trigger_id = (await self._act(name, "trigger", {"at": at, "rerun": rerun or None} | _key(request_id))).trigger_id
         if trigger_id is None:
             raise MetastoreError(f"the response to the trigger of schedule {name} has no trigger id")
         return trigger_id
 
-    async def backfill(self, name: str, first: date, last: date, *, request_id: str | None = None) -> ScheduleChange:
-        """Runs the due times from `first` to `last`, both included, that have no run."""
-        return await self._act(name, "backfill", {"from": first, "to": last} | _key(request_id))
+    async def backfill(
+        self,
+        name: str,
+        first: date | None = None,
+        last: date | None = None,
+        *,
+        failed: bool = False,
+        rerun: bool = False,
+        max_active: int | None = None,
+        request_id: str | None = None,
+    ) -> ScheduleChange:
+        """Runs the due times from `first` to `last`, both included, that have not succeeded.
+
+        `failed` selects only those that have failed, and needs no range. `rerun` selects all.
+        """
+        query = {"from": first, "to": last, "failed": failed or None, "rerun": rerun or None, "max-active": max_active}
+        return await self._act(name, "backfill", {**query, **_key(request_id)})
+
+    async def dismiss(
+        self, name: str, first: date | None = None, last: date | None = None, *, all: bool = False
+    ) -> ScheduleChange:
+        """Stops reporting the failed due times from `first` to `last`, or `all` of them."""
+        return await self._act(name, "dismiss", {"from": first, "to": last, "all": all or None})
 
     async def delete(self, name: str) -> None:
         """Deletes a schedule. Its active runs continue."""
@@ -122,6 +144,7 @@ class Schedules(Blocking[AsyncSchedules]):
     resume = blocking(AsyncSchedules.resume)
     trigger = blocking(AsyncSchedules.trigger)
     backfill = blocking(AsyncSchedules.backfill)
+    dismiss = blocking(AsyncSchedules.dismiss)
     delete = blocking(AsyncSchedules.delete)
     preview = blocking(AsyncSchedules.preview)
 

@@ -117,7 +117,7 @@ async fn the_line_of_a_run_names_its_user_and_its_code() {
     for (start, count) in [
         (format!("alice|POST|/run-async|{code}|200 OK: run t, job "), 2),
         ("admin|POST|/schedules/a/trigger|-|200 OK: run a-20260101T000000Z".to_owned(), 1),
-        (format!("alice|RUN|/schedules/a|{code}|run a-20260101T000000Z"), 1),
+        (format!("admin|RUN|/schedules/a|{code}|run a-20260101T000000Z"), 1),
     ] {
         // The reconciler may be the one that admits the schedule's run.
         testkit::eventually_async(Duration::from_secs(60), &start, || async {

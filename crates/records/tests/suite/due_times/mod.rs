@@ -5,7 +5,9 @@
 //! to 3 were skipped because of an overlap.
 
 mod clocks;
+mod ledger;
 pub mod model;
+mod naive;
 
 use meta_client::TypedKey as _;
 use meta_client::record::{from_bytes, to_bytes};
@@ -22,7 +24,7 @@ use self::model::{MINUTE, Model, START, key};
 use crate::world::FullChecks;
 
 fn backfill(from: &str, to: &str) -> ScheduleChange {
-    ScheduleChange::Backfill(from.into(), to.into())
+    ledger::backfill(from, to, Default::default(), None)
 }
 
 #[test]
@@ -170,9 +172,7 @@ fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
     model.end(JobState::Failed);
     // Send the same request id twice, as after a lost response. It reruns the due time that has just failed.
     for _ in 0..2 {
-        let changed = model
-            .request_with_id("again", ScheduleChange::Trigger(Some("2027-01-01T00:01:00Z".into())))
-            .unwrap();
+        let changed = model.request_with_id("again", ledger::trigger("2027-01-01T00:01:00Z", false)).unwrap();
         // The suffix `-m1` marks the first manual run.
         assert_eq!(changed.trigger_id.unwrap().as_str(), "s-20270101T000100Z-m1");
         model.run_at_minute(1);
@@ -214,7 +214,7 @@ fn a_backfill_runs_only_the_gaps_and_skips_no_regular_due_time() {
         model.run_at_minute(4);
         model.end(JobState::Finished);
     }
-    assert_eq!(model.history(), "1 finished, 2-3 paused, 1 duplicate, 2 finished, 4 finished, 3 finished");
+    assert_eq!(model.history(), "1 finished, 2-3 paused, 2 finished, 4 finished, 3 finished");
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn the_stored_form_is_pinned() {
     model.run_at_minute(12);
     model.request(ScheduleChange::Trigger(Default::default())).unwrap();
     model.request(backfill("2027-01-01", "2027-01-01")).unwrap();
-    let stored = include_str!("../../../testdata/schedule.json").trim_end();
+    let stored = include_str!("../../../testdata/schedule-with-ledger.json").trim_end();
     let record: Schedule = from_bytes(stored.as_bytes()).unwrap();
     assert_eq!(&record, &model.record());
     assert_eq!(to_bytes(&record), stored);

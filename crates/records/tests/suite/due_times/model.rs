@@ -1,5 +1,6 @@
 //! Runs the planners of one schedule on an in-memory store, with a clock that the test sets.
 
+use meta_types::{DeleteRangeRequest, KeyRange, Op, Txn};
 use records::deployments::Tick;
 use records::jobs::{self, Ending};
 use records::keys::{JobCancelKey, JobKey, ScheduleKey};
@@ -40,13 +41,17 @@ pub fn key() -> ScheduleKey {
 impl Model {
     /// Returns a schedule that is due every minute, from one minute after [`START`].
     pub fn new(overlap: Overlap) -> Self {
+        Self::with_cron(overlap, "* * * * *")
+    }
+
+    pub fn with_cron(overlap: Overlap, cron: &str) -> Self {
         let world = World { full_checks: FullChecks::EveryNthRevision(8), ..World::default() };
         let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
         let mut record = crate::world::node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", node.lease));
         record.advertise(Capability::ENVIRONMENT);
         world.must(|view| nodes::update(view, &node.me, &record));
         let (program, mut policy) = (world.package("p:1", &node, "x"), SchedulePolicy::default());
-        policy.cron = "* * * * *".into();
+        policy.cron = cron.into();
         policy.overlap = overlap;
         let spec = spec(&program, 1, RestartStrategy::OnContainerLoss);
         let run =
@@ -107,6 +112,11 @@ impl Model {
     /// Sets the clock to some minutes after [`START`], and takes every step that is due.
     pub fn run_at_minute(&mut self, minutes: u64) {
         self.now_ms = START + minutes * MINUTE;
+        self.settle();
+    }
+
+    /// Takes every step that is due.
+    pub fn settle(&mut self) {
         for _ in 0..200 {
             let plan = self.plan(self.now_ms);
             if plan.is_empty() {
@@ -138,14 +148,33 @@ impl Model {
     pub fn end(&self, state: JobState) {
         let Some((id, _)) = self.live().into_iter().next() else { return };
         if self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some() {
-            let request = jobs::Cancel { job: id, reason: String::new(), retention: 0, now_ms: self.now_ms };
-            self.world.must(|view| jobs::cancel_by_force(view, &request));
-            return;
+            return self.cancel(&id);
         }
         let epoch = self.launch(&id);
         let ending =
             Ending { state, exit: Exit::default(), created: true, retention: 0, now_ms: self.now_ms };
         self.world.on(&self.node).must(|view| jobs::ended(view, &id, epoch, &ending));
+    }
+
+    pub fn cancel(&self, job: &JobId) {
+        let request =
+            jobs::Cancel { job: job.clone(), reason: String::new(), retention: 0, now_ms: self.now_ms };
+        self.world.must(|view| jobs::cancel_by_force(view, &request));
+    }
+
+    /// Deletes the records of all runs and jobs, as their retentions do, unless a job is live.
+    pub fn expire_runs(&self) {
+        let prefixes =
+            "/job/ /job-cancel/ /job-index/ /job-live/ /run/ /run-index/ /run-live/ /run-owner/ /run-token/"
+                .split(' ');
+        let delete =
+            |prefix| Op::DeleteRange(DeleteRangeRequest { range: KeyRange::prefix(prefix), prev_kv: false });
+        if self.live().is_empty() {
+            self.world
+                .kv
+                .apply_txn(&Txn { success: prefixes.map(delete).collect(), ..Txn::default() })
+                .unwrap();
+        }
     }
 
     /// Summarizes the history, with due times in minutes after [`START`].

@@ -23,6 +23,30 @@ class ScheduleEntry(Model):
     job_id: str | None = Field(default=None, validation_alias="job")
     reason: str | None = None
     note: str | None = None
+    by: str | None = None
+    """The user who asked for it with a trigger or a backfill."""
+    is_extra: bool = False
+    """True for a run by hand that stands for no due time."""
+
+
+class DueTimes(Model):
+    """`count` consecutive due times in one `state`, such as finished, failed, skipped or pending."""
+
+    first: Time
+    last: Time
+    count: int
+    state: str
+    reason: str | None = None
+
+
+class BackfillProgress(Model):
+    """A backfill of `runs` due times, of which `finished` have succeeded."""
+
+    request_id: str
+    first: Time
+    last: Time
+    runs: int
+    finished: int
 
 
 class ScheduleRow(Model):
@@ -37,6 +61,7 @@ class ScheduleRow(Model):
     waiting: str | None = None
     problem: str | None = None
     active: int
+    failed_count: int = 0
     last_run: ScheduleEntry | None = None
     created_by: str | None = None
     team: str | None = None
@@ -72,15 +97,23 @@ class Schedule(ScheduleRow):
     backfill_next: Time | None = None
     backfill_to: Time | None = None
     history: list[ScheduleEntry]
+    last_backfill: BackfillProgress | None = None
+    is_backfilling: bool = False
+    failed: list[DueTimes] = []
+    known_after: Time | None = None
+    due_times: list[DueTimes] | None = None
 
 
 class ScheduleChange(Model):
-    """What a request has changed. A trigger sets `trigger_id`, and a backfill `due_times`."""
+    """What a request has changed. A trigger sets `trigger_id`, and a backfill or a dismissal `due_times`."""
 
     differences: list[Difference]
     next_due: Time | None = None
     trigger_id: str | None = None
     due_times: int | None = None
+    backfill: BackfillProgress | None = None
+    """What a backfill runs. None if it has nothing to run."""
+    is_superseded: bool = False
     warnings: list[str]
     obstacles: list[str] = []
     """In a dry run, what would keep the job from starting."""
