@@ -220,7 +220,7 @@ find_java() {
   local candidate installed=()
   # A host's default Java is often too new for Flink, while an earlier one is installed beside it.
   [ -z "${needs_flink:-}" ] || installed=("${jvm_dir:-/usr/lib/jvm}"/*/bin/java)
-  for candidate in "$(command -v java || true)" "$conda_java" "$cached" "${installed[@]}"; do
+  for candidate in "$(command -v java || true)" "${installed[@]}" "$conda_java" "$cached"; do
     if [ -n "$candidate" ] && java_is_new_enough "$candidate"; then
       printf '%s\n' "$candidate"
       return
