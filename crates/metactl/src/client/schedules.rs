@@ -71,7 +71,15 @@ impl Client<'_> {
         self.ask_of_schedules(Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query)).await
     }
 
-    pub async fn delete_schedule(self, name: &str) -> Result<ScheduleChanged, Failure> {
-        self.ask_of_schedules(Method::DELETE, &format!("/schedules/{name}")).await
+    /// Returns the warnings of the deletion.
+    pub async fn delete_schedule(self, name: &str) -> Result<Vec<String>, Failure> {
+        /// After a lost response, the body is the error of a schedule that is gone.
+        #[derive(serde::Deserialize)]
+        struct Deleted {
+            #[serde(default)]
+            warnings: Vec<String>,
+        }
+        let deleted: Deleted = self.ask_of_schedules(Method::DELETE, &format!("/schedules/{name}")).await?;
+        Ok(deleted.warnings)
     }
 }

@@ -50,14 +50,14 @@ pub fn resolve_for(view: &View, text: &str, audience: &Audience) -> Result<Packa
     Ok(PackageRef { unit: key.unit.clone(), op: unit.op.clone() })
 }
 
-/// Compares a version that is not SemVer with a release: by its numbers if it is like `1.1` or `v2`, or else by the order
-/// of creation.
+/// Compares a version that is not SemVer with a release. It may be newer if it starts with higher numbers, like `1.1`, `v2` or
+/// `2.0-final`, or if it is more than numbers and was created later.
 fn may_be_newer(version: &str, created: Revision, release: &Version, released: Revision) -> bool {
-    let parts = version.strip_prefix('v').unwrap_or(version).split('.');
-    match parts.map(str::parse).collect::<Result<Vec<u64>, _>>() {
-        Ok(numbers) => numbers > vec![release.major, release.minor, release.patch],
-        Err(_) => created > released,
-    }
+    let version = version.strip_prefix('v').unwrap_or(version);
+    let start = version.split(['-', '+', '_']).next().unwrap_or_default();
+    let numbers: Vec<u64> = start.split('.').map_while(|part| part.parse().ok()).collect();
+    let is_numeric = version.split('.').all(|part| part.parse::<u64>().is_ok());
+    numbers > vec![release.major, release.minor, release.patch] || (!is_numeric && created > released)
 }
 
 /// Returns a reference to the package, or fails unless it is READY. Scope: the package's key.

@@ -195,7 +195,7 @@ pub(crate) struct Backfill {
     pub next_ms: u64,
     pub to_ms: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub later: Vec<(u64, u64)>,
+    pub later_ranges: Vec<(u64, u64)>,
     /// True if a due time runs even after a success.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rerun: bool,

@@ -165,7 +165,7 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
     let Some(stored) = view.get(key)? else { return Ok(Plan::already(Advanced::default())) };
     let (record, table) = (Schedule { obstacle: None, ..stored.value.clone() }, stored.timetable()?);
     let mut step = Step { view, name: &key.name, request, table, record, entries: Vec::new() };
-    step.record.conclude(view, &step.table)?;
+    step.record.conclude(view)?;
     step.entries.extend(step.record.undo_rewind(&step.table, request.tick.now_ms));
     if request.may_rewind {
         step.record.rewind(&step.table, request.tick.now_ms);
@@ -173,6 +173,7 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
     step.limit_catch_up(&stored);
     // After a catch-up the first due time is another, which the scope lacks.
     let txn = if step.entries.is_empty() { step.start()? } else { TxnBuilder::new() };
+    step.record.seal();
     let Step { record, table, entries, .. } = step;
     let now_ms = request.tick.now_ms;
     let due_ms = match record.next_due() {

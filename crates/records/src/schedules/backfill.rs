@@ -36,6 +36,8 @@ struct Chosen {
     in_range: u64,
     /// Those that it runs, in order.
     to_run: Vec<u64>,
+    /// The failed due times that it is asked for, and cannot run.
+    left_out: u64,
     warnings: Vec<String>,
 }
 
@@ -82,6 +84,7 @@ impl Schedule {
             )));
         }
         changed.backfill = self.start_backfill(&table, request, asked, &chosen.to_run);
+        changed.left_out = Some(chosen.left_out).filter(|count| *count > 0);
         (changed.due_times, changed.warnings) = (Some(chosen.in_range), chosen.warnings);
         Ok(())
     }
@@ -123,11 +126,18 @@ impl Schedule {
             )));
         }
         let mut warnings = Vec::new();
-        let remaining = self.ledger.failures().saturating_sub(to_run.len() as u64);
-        if asked.range.is_none() && remaining > 0 {
+        let left_out = match (asked.selection, &asked.range) {
+            (Selection::Failed, None) => self.ledger.failures().saturating_sub(to_run.len() as u64),
+            (Selection::Failed, Some(_)) => {
+                let unknown = marked.iter().filter(|(_, mark)| *mark == Some(Mark::Unknown));
+                self.ledger.forgotten_failures.min(unknown.count() as u64)
+            }
+            _ => 0,
+        };
+        if left_out > 0 {
             warnings.push(format!(
-                "{remaining} failed due times are left out: a backfill has at most {MAX_COUNTED}, and only those that are listed \
-                 and that the current cron has"
+                "up to {left_out} failed due times are left out: a backfill runs at most {MAX_COUNTED}, and only those that describe \
+                 lists and the current cron has; repeat the others with trigger --at TIME, or dismiss them"
             ));
         }
         let new = Vec::from_iter(marked.iter().filter(|(_, mark)| mark.is_none()).map(|(due, _)| *due));
@@ -139,7 +149,7 @@ impl Schedule {
             warnings
                 .push("the schedule had other due times in this range, whose runs have finished".to_owned());
         }
-        Ok(Chosen { in_range: due_times.len() as u64, to_run, warnings })
+        Ok(Chosen { in_range: due_times.len() as u64, to_run, left_out, warnings })
     }
 
     /// Returns the oldest failed due times, as the current timetable has them.
@@ -170,7 +180,7 @@ impl Schedule {
         self.backfill = Some(Backfill {
             next_ms,
             to_ms,
-            later: ranges.collect(),
+            later_ranges: ranges.collect(),
             rerun: asked.selection == Selection::All,
             max_active: asked.max_active,
             by: request.actor.name().map(Into::into),
@@ -210,8 +220,8 @@ impl Schedule {
         self.backfill = self.backfill.take().and_then(|mut rest| {
             match table.after(rest.next_ms).filter(|next| *next <= rest.to_ms) {
                 Some(next_ms) => rest.next_ms = next_ms,
-                None if rest.later.is_empty() => return None,
-                None => (rest.next_ms, rest.to_ms) = rest.later.remove(0),
+                None if rest.later_ranges.is_empty() => return None,
+                None => (rest.next_ms, rest.to_ms) = rest.later_ranges.remove(0),
             }
             Some(rest)
         });
@@ -221,11 +231,11 @@ impl Schedule {
 impl Backfill {
     /// Iterates over the ranges that it has yet to run.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (u64, u64)> {
-        [(self.next_ms, self.to_ms)].into_iter().chain(self.later.iter().copied())
+        [(self.next_ms, self.to_ms)].into_iter().chain(self.later_ranges.iter().copied())
     }
 
     pub(super) fn end_ms(&self) -> u64 {
-        self.later.last().map_or(self.to_ms, |(_, last)| *last)
+        self.later_ranges.last().map_or(self.to_ms, |(_, last)| *last)
     }
 }
 

@@ -100,6 +100,9 @@ pub struct ScheduleChanged {
     /// For a backfill, what it runs. Absent if it has nothing to run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backfill: Option<BackfillProgress>,
+    /// For a backfill of the failed due times, the number of those that it cannot run. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_out: Option<u64>,
     /// True for the repeat of a backfill's request, if a later backfill has replaced its progress. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_superseded: bool,
@@ -217,7 +220,7 @@ fn decide(view: &View, request: &ScheduleRequest) -> Result<(Schedule, ScheduleC
     let (table, active) = (record.timetable()?, record.active_jobs().map(JobKey::new).collect::<Vec<_>>());
     // A job that the scope lacks was admitted a moment ago, or does not matter to this change.
     if !active.is_empty() && active.iter().all(|job| view.knows(job)) {
-        record.conclude(view, &table)?;
+        record.conclude(view)?;
     }
     let earlier =
         record.requests.iter().find(|(id, _)| *id == request.id).map(|(_, trigger)| trigger.clone());
@@ -330,16 +333,16 @@ impl Schedule {
         Actor::recorded(self.user.as_ref(), self.restricted).for_team(self.team())
     }
 
-    /// Gives it a policy whose timetable is `table`. Returns a warning if that skips a due time that was still to come.
+    /// Gives it a policy whose timetable is `table`. Returns a warning for each coming due time that this skips.
     fn set_policy(
         &mut self,
         request: &ScheduleRequest,
         policy: &SchedulePolicy,
         table: &Timetable,
-    ) -> Result<Option<String>, Rejection> {
+    ) -> Result<Vec<String>, Rejection> {
         if (&self.policy.cron, &self.policy.time_zone) == (&policy.cron, &policy.time_zone) {
             self.policy = policy.clone();
-            return Ok(None);
+            return Ok(Vec::new());
         }
         if self.backfill.is_some() {
             return Err(Rejection::wrong_state(format!(
@@ -347,7 +350,7 @@ impl Schedule {
                 request.name
             )));
         }
-        let (now_ms, mut passed) = (request.now_ms, None);
+        let (now_ms, mut passed) = (request.now_ms, Vec::new());
         let why = if self.paused {
             paused()
         } else {
@@ -355,15 +358,19 @@ impl Schedule {
         };
         if let Ok(old) = self.timetable() {
             self.skip_until(&old, now_ms, why.clone(), now_ms);
-            passed =
-                self.next_ms.and_then(|next_ms| old.counterpart(next_ms, table)).filter(|due| *due <= now_ms);
+            let coming = self.next_ms.into_iter().flat_map(|next_ms| old.within(next_ms, u64::MAX));
+            passed.extend(coming.map_while(|due| old.counterpart(due, table).filter(|due| *due <= now_ms)));
         }
         self.policy = policy.clone();
         self.ledger.begin_era(policy);
         self.next_ms = table.after(now_ms.max(self.handled_ms));
-        let Some(due) = passed else { return Ok(None) };
-        self.record(table, ScheduleEntry::skip(due, RunOrigin::Clock, why, now_ms));
-        Ok(Some(format!("the next due time has moved to {}, which has passed, and is skipped", rfc3339(due))))
+        for due in &passed {
+            self.record(table, ScheduleEntry::skip(*due, RunOrigin::Clock, why.clone(), now_ms));
+        }
+        Ok(passed
+            .into_iter()
+            .map(|due| format!("a due time has moved to {}, which has passed, and is skipped", rfc3339(due)))
+            .collect())
     }
 
     pub(super) fn resume(&mut self, table: &Timetable, now_ms: u64) {

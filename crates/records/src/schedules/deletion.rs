@@ -38,10 +38,10 @@ pub(super) fn delete(view: &View, request: &ScheduleRequest) -> Result<Plan<Sche
 }
 
 impl Schedule {
-    /// Makes a new schedule continue a deleted one, if its user could have changed that one. The caller then sets its policy.
+    /// Makes a new schedule continue a deleted one, if both have the same owner. The caller then sets its policy.
     pub(super) fn adopt(&mut self, view: &View, request: &ScheduleRequest) -> Result<(), Rejection> {
         let remains = view.readable(&DeletedScheduleKey::new(&request.name))?;
-        let Some(remains) = remains.filter(|it| request.actor.may_change(it.owned_by())) else {
+        let Some(remains) = remains.filter(|it| it.owned_by() == self.owned_by()) else {
             return Ok(());
         };
         let DeletedSchedule { policy, handled_ms, next_ms, sequence, history, ledger, .. } = remains.value;

@@ -129,7 +129,9 @@ impl Schedule {
             None if is_unhandled && self.paused && due <= now_ms => {
                 return (DueState::Skipped, Some(SkipReason::Paused));
             }
-            None | Some(Mark::Skipped(_)) if is_unhandled && (!self.paused || due > now_ms) => {
+            None | Some(Mark::Skipped(_) | Mark::Unknown)
+                if is_unhandled && (!self.paused || due > now_ms) =>
+            {
                 DueState::Pending
             }
             Some(Mark::Canceled) => DueState::Canceled,

@@ -48,12 +48,12 @@ impl Schedule {
 
     /// Adds an entry to the ledger and to the history.
     pub(super) fn record(&mut self, table: &Timetable, entry: ScheduleEntry) {
-        self.note(table, &entry);
+        self.note(&entry);
         self.add_to_history(table, entry);
     }
 
     /// Adds an entry to the ledger, unless its run is active.
-    pub(super) fn note(&mut self, table: &Timetable, entry: &ScheduleEntry) {
+    pub(super) fn note(&mut self, entry: &ScheduleEntry) {
         let has_finished = || self.ledger.mark_of(&self.ledger.tables(), entry.due) == Some(Mark::Finished);
         let mark = match (entry.outcome, entry.reason) {
             _ if entry.is_extra => return,
@@ -65,7 +65,7 @@ impl Schedule {
             }
             (_, Some(SkipReason::Rejected)) if has_finished() => return,
             (_, Some(SkipReason::Rejected)) | (ScheduleOutcome::Failed, _) => Mark::Failed,
-            (_, Some(reason)) => return self.ledger.skip(table, (entry.due, entry.last_due), reason),
+            (_, Some(reason)) => return self.ledger.skip((entry.due, entry.last_due), reason),
             (ScheduleOutcome::Finished, _) => Mark::Finished,
             (ScheduleOutcome::Canceled, _) => Mark::Canceled,
             (ScheduleOutcome::Unknown, _) => Mark::Unknown,
@@ -128,7 +128,7 @@ impl Schedule {
             told.push(format!("the run {} was waiting, and is skipped", run.trigger));
         }
         if let Some(rest) = self.backfill.take() {
-            rest.ranges().for_each(|range| self.ledger.skip(table, range, why.0));
+            rest.ranges().for_each(|range| self.ledger.skip(range, why.0));
             let count = rest.ranges().map(|(first, last)| table.within(first, last).count() as u64).sum();
             let last_due = table.at_or_before(rest.end_ms()).unwrap_or(rest.next_ms);
             let skip = ScheduleEntry::skip(rest.next_ms, RunOrigin::Backfill, why.clone(), now_ms);
@@ -161,7 +161,7 @@ impl Schedule {
     }
 
     /// Records the outcome of each job that has ended. That needs no precondition, because an end is final.
-    pub(super) fn conclude(&mut self, view: &View, table: &Timetable) -> Result<(), Rejection> {
+    pub(super) fn conclude(&mut self, view: &View) -> Result<(), Rejection> {
         for at in 0..self.history.len() {
             let entry = &mut self.history[at];
             let Some(key) = entry.active_job().map(JobKey::new) else { continue };
@@ -174,7 +174,7 @@ impl Schedule {
                 _ => continue,
             };
             let entry = entry.clone();
-            self.note(table, &entry);
+            self.note(&entry);
             if (entry.origin, entry.outcome) == (RunOrigin::Backfill, ScheduleOutcome::Finished) {
                 self.count_backfilled();
             }

@@ -1,13 +1,15 @@
 //! Completes the ledger of a schedule that 0.6.0 has written, from its history. Every read of the record calls this.
 
 use super::history::MAX_ENTRIES;
-use crate::record::{Mark, RunOrigin, Schedule, ScheduleOutcome};
+use super::timetable::{MAX_COUNTED, Timetable};
+use crate::record::{Mark, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
 
 impl Schedule {
-    /// Returns a digest of what the ledger follows: the timetable, and the runs and skips of the history.
+    /// Returns a digest of what the ledger follows: the timetable, the triggered runs that wait, and the history.
     pub(super) fn history_digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.policy.cron.as_bytes()).update(self.policy.time_zone.as_bytes());
+        hasher.update(&(self.manual.len() as u64).to_le_bytes());
         for entry in &self.history {
             hasher.update(&entry.last_due.to_le_bytes()).update(&entry.at.to_le_bytes());
             hasher.update(&[u8::from(entry.active_job().is_some())]);
@@ -23,28 +25,73 @@ impl Schedule {
         }
         let Ok(table) = self.timetable() else { return };
         self.ledger.begin_era(&self.policy);
-        let ended = self.history.iter().filter(|entry| entry.active_job().is_none());
-        if ended.clone().count() >= MAX_ENTRIES {
-            self.ledger.horizon_ms =
-                self.ledger.horizon_ms.max(self.history.iter().map(|entry| entry.at).max());
+        if self.history.len() - self.active_jobs().count() >= MAX_ENTRIES {
+            let latest = self.history.iter().map(|entry| entry.at).max();
+            self.ledger.horizon_ms = self.ledger.horizon_ms.max(latest);
         }
-        for mut entry in ended.cloned().collect::<Vec<_>>() {
-            if !table.is_due(entry.due) && entry.job.is_some() && !entry.is_extra {
-                // The timetable was another, or a run by hand has named a date, which meant its midnight.
-                match table.on_date(&table.date(entry.due)).as_deref() {
-                    Some(&[due]) if entry.origin != RunOrigin::Manual || table.is_midnight(entry.due) => {
-                        entry.due = due
-                    }
-                    _ if entry.origin == RunOrigin::Manual => continue,
-                    _ => self.ledger.horizon_ms = self.ledger.horizon_ms.max(Some(entry.at)),
+        let tables = self.ledger.tables();
+        for run in self.manual.iter_mut().filter(|run| !run.is_extra && !tables.has(run.due_ms)) {
+            let due = due_of_date(&table, run.due_ms);
+            (run.due_ms, run.is_extra) = (due.unwrap_or(run.due_ms), due.is_none());
+        }
+        for at in 0..self.history.len() {
+            let mut entry = self.history[at].clone();
+            if entry.job.is_some() && !entry.is_extra && !tables.has(entry.due) {
+                match self.due_time_meant(&table, &entry) {
+                    Some(due) => (entry.due, entry.last_due) = (due, due),
+                    None if entry.origin == RunOrigin::Manual => entry.is_extra = true,
+                    None => self.ledger.horizon_ms = self.ledger.horizon_ms.max(Some(entry.at)),
                 }
             }
-            // A dismissal is newer than the history.
-            let is_dismissed = self.ledger.mark_of(&self.ledger.tables(), entry.due) == Some(Mark::Dismissed);
-            if entry.outcome == ScheduleOutcome::Finished || !is_dismissed {
-                self.note(&table, &entry);
+            if entry.active_job().is_some() {
+                self.history[at] = entry;
+            } else {
+                self.import_end(&table, entry);
             }
         }
         self.seal();
     }
+
+    /// Returns the due time for which a run stands whose own time is none of the timetable.
+    fn due_time_meant(&self, table: &Timetable, run: &ScheduleEntry) -> Option<u64> {
+        if run.origin == RunOrigin::Manual {
+            return due_of_date(table, run.due);
+        }
+        // The timetable was another, which is not known. It is taken to be daily unless the history shows otherwise.
+        let date = table.date(run.due);
+        let is_sibling = |other: &ScheduleEntry| {
+            other.origin != RunOrigin::Manual
+                && other.due != run.due
+                && !table.is_due(other.due)
+                && table.date(other.due) == date
+        };
+        only_due_time(table, &date).filter(|_| !self.history.iter().any(is_sibling))
+    }
+
+    fn import_end(&mut self, table: &Timetable, entry: ScheduleEntry) {
+        // The history joins consecutive rejections, each of which is a failure.
+        let due_times = match entry.reason {
+            Some(SkipReason::Rejected) => {
+                table.within(entry.due, entry.last_due).take(MAX_COUNTED as usize).collect()
+            }
+            _ => vec![entry.due],
+        };
+        for due in due_times {
+            // A dismissal is newer than the history.
+            let is_dismissed = self.ledger.mark_of(&self.ledger.tables(), due) == Some(Mark::Dismissed);
+            if entry.outcome == ScheduleOutcome::Finished || !is_dismissed {
+                self.note(&ScheduleEntry { due, ..entry.clone() });
+            }
+        }
+    }
+}
+
+/// Returns the due time of a run by hand that has named a date, which 0.6.0 took to mean its midnight.
+fn due_of_date(table: &Timetable, ms: u64) -> Option<u64> {
+    only_due_time(table, &table.date(ms)).filter(|_| table.is_midnight(ms))
+}
+
+fn only_due_time(table: &Timetable, date: &str) -> Option<u64> {
+    let [due] = table.on_date(date)?[..] else { return None };
+    Some(due)
 }

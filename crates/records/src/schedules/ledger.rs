@@ -8,6 +8,8 @@ use crate::record::{Era, Ledger, Mark, SchedulePolicy, SkipReason, Span};
 
 /// The limit on the spans of failures, and separately on all others, so that neither pushes the other out.
 pub(super) const MAX_SPANS: usize = 200;
+/// The latest spans of each kind, which those of a backfill cannot push out.
+const KEPT_SPANS: usize = 50;
 const MAX_ERAS: usize = 8;
 /// A due time and its counterpart have the same date, in zones that are at most 26 hours apart.
 const MAX_SHIFT_MS: u64 = 3 * 86_400_000;
@@ -109,12 +111,19 @@ impl Ledger {
 
     /// Makes the policy's timetable the current one.
     pub(super) fn begin_era(&mut self, SchedulePolicy { cron, time_zone, .. }: &SchedulePolicy) {
+        let before = self.eras.last().and_then(Era::table);
         let earlier = self.eras.extract_if(.., |era| (&era.cron, &era.time_zone) == (cron, time_zone)).next();
         let new = || Era { cron: cron.clone(), time_zone: time_zone.clone(), spans: Vec::new() };
         self.eras.push(earlier.unwrap_or_else(new));
+        if let Some((table, horizon)) = before.zip(self.horizon_ms) {
+            self.forget_until(&table, horizon);
+        }
         if self.eras.len() > MAX_ERAS {
-            let unused = self.eras[..MAX_ERAS - 1].iter().position(|era| era.spans.is_empty());
-            self.eras.remove(unused.unwrap_or(0)).spans.into_iter().for_each(|span| self.forget(span));
+            let oldest = self.eras[..MAX_ERAS - 1].iter().position(|era| era.spans.is_empty()).unwrap_or(0);
+            for at in (0..self.eras[oldest].spans.len()).rev() {
+                self.forget(oldest, at);
+            }
+            self.eras.remove(oldest);
         }
     }
 
@@ -153,12 +162,15 @@ impl Ledger {
         self.eras[home].put(table, due, due, mark);
     }
 
-    /// Records a skip for those of the current timetable's due times from `first` to `last` that cannot have had a run.
-    pub(super) fn skip(&mut self, table: &Timetable, (first, last): (u64, u64), reason: SkipReason) {
-        let Some(era) = self.eras.last_mut() else { return };
+    /// Records a skip for those of the due times from `first` to `last` that cannot have had a run.
+    pub(super) fn skip(&mut self, (first, last): (u64, u64), reason: SkipReason) {
+        // A triggered run may have waited since an earlier era.
+        let tables = self.tables();
+        let Some((era, table)) = tables.home(first).or_else(|| tables.parsed().next_back()) else { return };
+        let era = &mut self.eras[era];
         let stays =
             |span: &&Span| span.overlaps(first, last) && (!span.mark.is_skip() || span.mark.is_uncertain());
-        let (mut gaps, mut next) = (Vec::new(), Some(first).filter(|first| table.is_due(*first)));
+        let (mut gaps, mut next) = (Vec::new(), table.within(first, last).next());
         for span in era.spans.iter().filter(stays) {
             gaps.extend(next.zip(table.at_or_before(span.first.saturating_sub(1))));
             next = table.after(span.last);
@@ -214,28 +226,35 @@ impl Ledger {
         for is_failure in [true, false] {
             let is_counted = |span: &Span| (span.mark == Mark::Failed) == is_failure;
             for _ in MAX_SPANS..self.spans().filter(|span| is_counted(span)).count() {
+                let is_recent = |span: &Span| recent.is_some_and(|(first, last)| span.overlaps(first, last));
+                let is_spared = self.spans().filter(|span| is_counted(span) && is_recent(span)).count()
+                    + KEPT_SPANS
+                    <= MAX_SPANS;
                 let all = self.eras.iter().enumerate();
                 let all = all
                     .flat_map(|(era, it)| it.spans.iter().enumerate().map(move |(at, span)| (era, at, span)));
-                let oldest = all.filter(|(.., span)| is_counted(span)).min_by_key(|(.., span)| {
-                    (recent.is_some_and(|(first, last)| span.overlaps(first, last)), span.first)
-                });
+                let counted = all.filter(|(.., span)| is_counted(span));
+                let oldest = counted.min_by_key(|(.., span)| (is_spared && is_recent(span), span.first));
                 let Some((era, at, _)) = oldest else { break };
-                let span = self.eras[era].spans.remove(at);
-                self.forget(span);
+                self.forget(era, at);
             }
         }
     }
 
-    fn forget(&mut self, span: Span) {
-        // The span's last due time may have a later counterpart, which must not look like a gap.
-        let (current, own) = (self.eras.last().and_then(Era::table), self.tables());
-        let counterpart = own
-            .home(span.last)
-            .zip(current)
-            .and_then(|((_, own), current)| own.counterpart(span.last, &current));
-        self.horizon_ms = self.horizon_ms.max(Some(span.last)).max(counterpart);
+    /// Drops the span with this index from an era.
+    fn forget(&mut self, era: usize, at: usize) {
+        let span = self.eras[era].spans.remove(at);
         self.forgotten_failures += span.failures;
+        match self.eras[era].table() {
+            Some(table) => self.forget_until(&table, span.last),
+            None => self.horizon_ms = self.horizon_ms.max(Some(span.last)),
+        }
+    }
+
+    /// Moves the horizon to a time of `table`. A due time up to then may have a later counterpart, which must not look like a gap.
+    fn forget_until(&mut self, table: &Timetable, ms: u64) {
+        let counterpart = || table.counterpart(table.at_or_before(ms)?, &self.eras.last()?.table()?);
+        self.horizon_ms = self.horizon_ms.max(Some(ms)).max(counterpart());
     }
 }
 
@@ -274,5 +293,29 @@ mod tests {
             [Some(Mark::Failed), Some(Mark::Finished)]
         );
         assert_eq!((ledger.dismiss((0, u64::MAX)), ledger.failures()), (1010, 0));
+    }
+
+    #[test]
+    fn a_large_backfill_does_not_push_out_the_latest_results() {
+        let (mut ledger, recent) = (Ledger::default(), Some((MINUTE, 3000 * MINUTE)));
+        ledger.begin_era(&SchedulePolicy { cron: "@every 1m".into(), ..Default::default() });
+        run(&mut ledger, 1..3000, recent);
+        run(&mut ledger, 5000..5002, recent);
+        let marks = [5000, 5001].map(|number| ledger.mark_of(&ledger.tables(), number * MINUTE));
+        assert_eq!(marks, [Some(Mark::Failed), Some(Mark::Finished)]);
+    }
+
+    #[test]
+    fn a_forgotten_day_is_no_gap_at_a_later_hour() {
+        let at = |hour: u64| SchedulePolicy { cron: format!("0 {hour} * * *"), ..Default::default() };
+        let mut ledger = Ledger::default();
+        // Each hour has one day. The ninth era pushes out the first, and each later one moves the hour again.
+        for number in 0..=MAX_ERAS as u64 + 1 {
+            ledger.begin_era(&at(number));
+            ledger.end((24 * (number + 1) + number) * 60 * MINUTE, Mark::Finished);
+        }
+        ledger.begin_era(&at(23));
+        let marks = [3, 4, 11].map(|day| ledger.mark_of(&ledger.tables(), (24 * day + 23) * 60 * MINUTE));
+        assert_eq!(marks, [Some(Mark::Unknown), Some(Mark::Finished), None]);
     }
 }

@@ -32,6 +32,8 @@ fn latest_is_rejected_if_a_version_that_is_not_semver_may_be_newer() {
     for (versions, is_ambiguous) in [
         (["1.0.0", "1.1"], true),
         (["1.1", "1.0.0"], true),
+        (["2.0-final", "1.0.0"], true),
+        (["9f3a", "1.0.0"], false),
         (["v2", "1.0.0"], true),
         (["1.0.0", "1.0.0.1"], true),
         (["1.0.0", "nightly"], true),

@@ -4,6 +4,9 @@ use std::time::{Duration, Instant};
 
 use meta_client::record::from_bytes;
 use records::jobs;
+use records::keys::DeletedScheduleKey;
+use records::ownership::Transferable as _;
+use records::plan::TxnBuilder;
 use records::record::{JobState, Overlap, Schedule};
 use records::schedules::{
     BackfillRequest, ScheduleChange, ScheduleStatus, Selection, TriggerRequest, mark_all_restored,
@@ -136,6 +139,44 @@ fn a_new_hour_neither_drops_nor_doubles_the_day() {
 }
 
 #[test]
+fn every_due_time_that_an_edit_moves_into_the_past_is_skipped() {
+    let mut model = Model::with_cron(Overlap::Skip, "0 10,12 * * *");
+    model.run_at_minute(100);
+    model.policy.cron = "10,20 0 * * *".into();
+    assert_eq!(model.apply().unwrap().warnings.len(), 2);
+    assert_eq!(states(&model, "2027-01-01", "2027-01-02"), "2 skipped changed, 2 pending");
+}
+
+#[test]
+fn a_backfill_counts_the_failures_that_it_cannot_run() {
+    let mut model = Model::with_cron(Overlap::Skip, "30 2 * * mon");
+    model.request(trigger("2026-12-07", false)).unwrap();
+    end_runs(&mut model, &[JobState::Failed]);
+    model.policy.cron = "30 2 * * tue".into();
+    model.apply().unwrap();
+    let failed = BackfillRequest { selection: Selection::Failed, ..Default::default() };
+    assert_eq!(model.request(ScheduleChange::Backfill(failed)).unwrap().left_out, Some(1));
+    model.request(trigger("2026-12-07T02:30", false)).unwrap();
+    end_runs(&mut model, &[JobState::Finished]);
+    assert_eq!(model.record().failed_count(), 0);
+}
+
+#[test]
+fn another_owner_does_not_continue_a_deleted_schedule() {
+    let mut model = nightly(Overlap::Skip);
+    model.run_at_minute(150);
+    model.request(ScheduleChange::Delete).unwrap();
+    let key = DeletedScheduleKey::new(&key().name);
+    let mut remains = model.world.view().get(&key).unwrap().unwrap().value;
+    remains.set_owner("team:pay");
+    model
+        .world
+        .must(|view| Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &remains).returning(())));
+    model.apply().unwrap();
+    assert_eq!(model.history(), "");
+}
+
+#[test]
 fn a_date_must_have_one_due_time() {
     for (cron, cause) in
         [("0 2,14 * * *", "several due times on 2026-12-05"), ("0 2 * * mon", "no due time on 2026-12-05")]
@@ -226,12 +267,43 @@ fn a_schedule_that_loses_its_due_times_to_overlaps_has_a_problem() {
     }
 }
 
-/// Removes the ledger, as if 0.6.0 had written the record.
-fn as_of_the_last_release(model: &Model) -> String {
-    let mut stored: serde_json::Value =
-        serde_json::from_slice(&meta_client::record::to_bytes(&model.record())).unwrap();
+/// Stores the schedule as 0.6.0 would have, after `edit`.
+fn store_as_the_last_release(model: &Model, edit: impl Fn(&mut serde_json::Value)) {
+    let text = String::from_utf8_lossy(&meta_client::record::to_bytes(&model.record())).into_owned();
+    let mut stored = serde_json::from_str::<serde_json::Value>(&text).unwrap();
     stored.as_object_mut().unwrap().remove("ledger").unwrap();
-    stored.to_string()
+    for entry in stored["history"].as_array_mut().unwrap() {
+        entry.as_object_mut().unwrap().remove("is-extra");
+    }
+    edit(&mut stored);
+    let put = meta_types::Op::put(meta_client::TypedKey::encode(&key()), stored.to_string());
+    model.world.kv.apply_txn(&meta_types::Txn { success: vec![put], ..Default::default() }).unwrap();
+}
+
+#[test]
+fn the_history_of_the_last_release_is_read_as_its_users_meant_it() {
+    // A run by hand has named a date, and is active at the upgrade.
+    let mut model = nightly(Overlap::Skip);
+    model.request(trigger("2026-12-02T00:00", false)).unwrap();
+    model.settle();
+    store_as_the_last_release(&model, |_| {});
+    end_runs(&mut model, &[JobState::Finished]);
+    assert_eq!(states(&model, "2026-12-02", "2026-12-02"), "1 finished");
+
+    // The runs of a trial every minute do not stand for the night.
+    let mut model = Model::new(Overlap::Allow);
+    model.run_at_minute(2);
+    end_runs(&mut model, &[JobState::Finished; 2]);
+    model.policy.cron = "0 22 * * *".into();
+    model.apply().unwrap();
+    store_as_the_last_release(&model, |_| {});
+    assert_eq!(states(&model, "2027-01-01", "2027-01-01"), "1 pending");
+
+    // One entry has several rejections.
+    let mut model = nightly(Overlap::Skip);
+    model.run_at_minute(3 * DAY + 150);
+    store_as_the_last_release(&model, |stored| stored["history"][0]["reason"] = "rejected".into());
+    assert_eq!(states(&model, "2027-01-01", "2027-01-04"), "3 failed, 1 active");
 }
 
 #[test]
@@ -245,9 +317,7 @@ fn a_schedule_of_the_last_release_repeats_nothing() {
         }
         // The last run has left 20 others in the history.
         model.run_at_minute(days * DAY + 150);
-        let stored = as_of_the_last_release(&model);
-        let put = meta_types::Op::put(meta_client::TypedKey::encode(&key()), stored);
-        model.world.kv.apply_txn(&meta_types::Txn { success: vec![put], ..Default::default() }).unwrap();
+        store_as_the_last_release(&model, |_| {});
         let last = format!("2027-01-{days:02}");
         assert_eq!(states(&model, "2027-01-01", &last), expected);
         let runs = model
@@ -262,10 +332,10 @@ fn a_schedule_of_the_last_release_repeats_nothing() {
     assert_eq!(Vec::from_iter(skipped.iter().map(|it| it.state.as_str())), ["pending", "active"]);
 }
 
-/// With `ROUNDS=100000` and `--nocapture`, this prints the cost of a due time as the schedule ages.
+/// With `DUE_TIMES=100000` and `--nocapture`, this prints the cost of a due time as the schedule ages.
 #[test]
 fn a_schedule_counts_its_failures_in_a_bounded_record() {
-    let rounds = std::env::var("ROUNDS").map_or(100, |rounds| rounds.parse::<u64>().unwrap());
+    let rounds = std::env::var("DUE_TIMES").map_or(100, |rounds| rounds.parse::<u64>().unwrap());
     let mut model = Model::new(Overlap::Skip);
     model.world.full_checks = FullChecks::EveryNthRevision(1009);
     let mut planning = Duration::ZERO;

@@ -113,6 +113,8 @@ class ScheduleChange(Model):
     due_times: int | None = None
     backfill: BackfillProgress | None = None
     """What a backfill runs. None if it has nothing to run."""
+    left_out: int | None = None
+    """The failed due times that a backfill with `failed` cannot run."""
     is_superseded: bool = False
     warnings: list[str]
     obstacles: list[str] = []

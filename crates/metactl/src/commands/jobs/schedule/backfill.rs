@@ -42,14 +42,15 @@ impl Backfill {
         let mut query = self.range.query();
         query.extend(options.into_iter().filter(|(_, value)| value.is_some()));
         let mut changed = act(globals, &name, "backfill", request_id.add_to(query, &"backfill")).await?;
+        let code = if self.wait && changed.left_out.is_some() { exit::JOB_FAILED } else { exit::OK };
         let Some(started) = changed.backfill.clone() else {
             let text = match (changed.is_superseded, self.failed) {
                 (true, _) if self.wait => return Err(superseded(&name)),
                 (true, _) => "this backfill has ended already",
-                (false, true) => "there is no failed due time to run",
+                (false, true) => "there is no failed due time that a backfill can run",
                 (false, false) => "every due time of the range has succeeded already",
             };
-            return show::result(globals, &changed, text);
+            return show::result(globals, &changed, text).map(|_| code);
         };
         let others = match changed.due_times.unwrap_or_default().saturating_sub(started.runs) {
             count @ 1.. if !self.failed => format!(", because {count} have succeeded already"),
@@ -74,7 +75,7 @@ impl Backfill {
             &changed,
             format_args!("{finished} of {runs} due times have succeeded{advice}"),
         )?;
-        Ok(if finished < runs { exit::JOB_FAILED } else { exit::OK })
+        Ok(if finished < runs { exit::JOB_FAILED } else { code })
     }
 }
 

@@ -215,11 +215,11 @@ async fn act(
         .act_on_schedule(name, action, &query)
         .await
         .map_err(with_check(name))
-        .inspect(print_warnings)
+        .inspect(|changed| print_warnings(&changed.warnings))
 }
 
-fn print_warnings(changed: &ScheduleChanged) {
-    changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
+fn print_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
 }
 
 async fn apply(globals: &Globals, path: &Path, checks: &Checks) -> CommandResult {
@@ -237,7 +237,7 @@ pub fn print_change(
     changed: &ScheduleChanged,
     dry_run: bool,
 ) -> io::Result<()> {
-    print_warnings(changed);
+    print_warnings(&changed.warnings);
     if globals.json() {
         return show::json_line(changed);
     }
