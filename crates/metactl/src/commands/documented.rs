@@ -13,7 +13,7 @@ use clap::error::{ContextKind, ErrorKind};
 use super::Cli;
 
 /// Values for the placeholders whose arguments have a syntax of their own, or must exist as files.
-const PLACEHOLDERS: [(&str, &str); 11] = [
+const PLACEHOLDERS: [(&str, &str); 12] = [
     ("JOB", "0123456789abcdef0123456789abcdef"),
     ("JOB_ID", "0123456789abcdef0123456789abcdef"),
     ("conf", "src"),
