@@ -19,10 +19,19 @@ impl Client<'_> {
         self.upgraded_dispatchers(Capability::SCHEDULES, "schedules").await
     }
 
-    /// Sends a request without a body. It is retried on other dispatchers, so a POST needs a request id.
     async fn ask_of_schedules<T: DeserializeOwned>(self, method: Method, path: &str) -> Result<T, Failure> {
+        self.ask_among(&self.scheduling_dispatchers().await?, method, path).await
+    }
+
+    /// Sends a request without a body. It is retried on other dispatchers, so a POST needs a request id.
+    async fn ask_among<T: DeserializeOwned>(
+        self,
+        dispatchers: &Dispatchers,
+        method: Method,
+        path: &str,
+    ) -> Result<T, Failure> {
         let with_timeout = async |request: RequestBuilder| Ok(request.timeout(self.timeout()));
-        parse(self.scheduling_dispatchers().await?.call(method, path, true, with_timeout).await?).await
+        parse(dispatchers.call(method, path, true, with_timeout).await?).await
     }
 
     /// Reads every page of the list.
@@ -68,7 +77,13 @@ impl Client<'_> {
         action: &str,
         query: &Parameters<'_>,
     ) -> Result<ScheduleChanged, Failure> {
-        self.ask_of_schedules(Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query)).await
+        let dispatchers = match action {
+            // An earlier dispatcher would repeat successes, and its response would look as if there was nothing to run.
+            "backfill" => self.upgraded_dispatchers(Capability::LEDGERS, "backfills").await?,
+            _ => self.scheduling_dispatchers().await?,
+        };
+        self.ask_among(&dispatchers, Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query))
+            .await
     }
 
     /// Returns the warnings of the deletion.

@@ -23,7 +23,7 @@ const PLACEHOLDERS: [(&str, &str); 12] = [
     ("TIME", "2027-03-27T02:30:00Z"),
     ("$created", "4"),
     ("$next", "5"),
-    ("$version", "1.0.0"),
+    ("report:$version", "report:1.0.0"),
     ("$lease", "1654d18cb24b9069"),
     ("$first", "1654d18cb24b9069"),
 ];
