@@ -16,7 +16,6 @@
 
 pub mod accounts;
 pub mod body;
-#[doc(hidden)]
 pub mod clock;
 mod compat;
 pub mod flink_leader;
@@ -26,7 +25,6 @@ pub mod port;
 pub mod reconciler;
 pub mod retention;
 pub mod session;
-#[doc(hidden)]
 pub mod settings;
 pub mod watch_cache;
 

@@ -12,7 +12,6 @@ use tls_kit::{Acceptor, Role};
 pub const MEMBER_ROLES: &[Role] = &[Role::Dispatcher, Role::Node];
 
 /// The protections of one HTTP port.
-#[non_exhaustive]
 pub struct PortSecurity {
     /// The process's security settings.
     pub security: Security,

@@ -45,7 +45,6 @@ pub trait Reconciler: Send + 'static {
 
 /// Times one round and collects what it did. Loops with their own triggers use it without [`run`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Round {
     started: Instant,
     /// The work done and the records skipped so far.
@@ -117,7 +116,6 @@ pub async fn run<R: Reconciler>(
 }
 
 /// Runs one round of a loop with its own triggers, and records and logs it as [`run`] does. Returns `None` if it failed.
-#[doc(hidden)]
 pub async fn recorded<T>(
     rounds: &Rounds,
     name: &'static str,

@@ -40,7 +40,6 @@ impl Retention {
     }
 
     /// Creates a retention that follows the cluster's most cautious value of `key`. This process has the value `own`.
-    #[doc(hidden)]
     pub fn of_setting(settings: &CautiousSettings, key: &'static str, own: Duration) -> Self {
         Self { setting: Some((key, settings.clone())), ..Self::new(own) }
     }

@@ -48,7 +48,6 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 
 /// Like [`resolve`], but a name that was deleted from DNS is no error.
 #[deprecated(note = "use `resolve`")]
-#[doc(hidden)]
 pub async fn resolve_existing(host: &str) -> io::Result<Vec<SocketAddr>> {
     resolve(host, 0).await.or_else(|error| if is_deleted(&error) { Ok(Vec::new()) } else { Err(error) })
 }

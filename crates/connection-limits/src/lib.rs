@@ -16,7 +16,6 @@
 //! | `dns`, `socket_owner` | resolves the host names of outgoing connections; asks the kernel who owns a socket |
 
 mod descriptors;
-#[doc(hidden)]
 pub mod dns;
 mod limiter;
 mod listener;

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ListenerKind {
     /// A replica's client port.
     Client,
@@ -71,7 +70,6 @@ impl Counters {
 
 /// The connection counts of all listeners of one kind in this process.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Stats {
     /// The kind of listener.
     pub kind: ListenerKind,

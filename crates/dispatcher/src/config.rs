@@ -194,7 +194,6 @@ impl DispatcherOptions {
     }
 
     /// Describes the values that are valid, but delete more than their author is likely to want.
-    #[doc(hidden)]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if (1..SMALL_BUDGET.0).contains(&self.history_max_bytes.0) {

@@ -20,7 +20,6 @@
 
 mod access;
 // Public only because earlier releases exported this path.
-#[doc(hidden)]
 pub mod admission;
 mod api;
 mod body;
@@ -40,9 +39,7 @@ mod services;
 mod state;
 
 pub use api::router::{RestService, openapi_json};
-#[doc(hidden)]
 pub use compat::schemas::{FileList, ListedFile};
-#[doc(hidden)]
 pub use compat::*;
 pub use config::{DispatcherOptions, JobDefaults};
 pub use server::status::StatusService;

@@ -6,7 +6,5 @@ mod congestion;
 mod gate;
 mod queue;
 
-#[doc(hidden)]
 pub use self::gate::{Gate, Overloaded, Permit, Wait};
-#[doc(hidden)]
 pub use self::queue::{FairQueue, Flow, Ticket};

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::{QueueStatus, failure_cause, trigger_response};
 

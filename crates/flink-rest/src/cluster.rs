@@ -30,13 +30,11 @@ use tls_kit::Tls;
 
 use self::address::Address;
 use self::election::Election;
-#[doc(hidden)]
 pub use self::reads::required;
 use self::reads::typed;
 pub use self::snapshots::{CheckpointSettings, Completed, Execution, Progress, SavepointRequest, Statistics};
 use self::stack_trace::{class_of, without_envelope};
 pub use self::stack_trace::{is_failed_submission, summarize_trace};
-#[doc(hidden)]
 pub use crate::compat::root_cause;
 use crate::responses::{Errors, WebConfig};
 
@@ -93,7 +91,6 @@ impl About {
     }
 
     /// True if the cluster reads keys such as `execution.checkpointing.dir`, which were renamed in Flink 1.20.
-    #[doc(hidden)]
     pub fn has_renamed_checkpoint_keys(&self) -> bool {
         version_of(&self.version).is_none_or(|version| version >= (1, 20))
     }

@@ -47,7 +47,6 @@ pub fn entry_classes_of_manifest(manifest: &str) -> Vec<String> {
 }
 
 impl RestError {
-    #[doc(hidden)]
     #[deprecated(note = "responses have no CORS header of their own")]
     pub fn without_cors(self) -> Self {
         self
@@ -60,7 +59,6 @@ impl crate::cluster::Cluster {
         Ok(self.job_states().await?.into_iter().map(|(id, state)| (id, state.to_string())).collect())
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "use `request_savepoint`")]
     pub async fn trigger_savepoint(
         &self,

@@ -23,7 +23,6 @@ pub mod mask;
 pub mod path;
 pub mod query;
 pub mod respond;
-#[doc(hidden)]
 #[allow(missing_docs, reason = "the fields have the names of Flink's REST API")]
 pub mod responses;
 mod run_query;

@@ -359,7 +359,6 @@ pub(crate) fn reject_unknown<'a>(
 const NAME_CHARS: usize = 100;
 
 /// Returns the error for a field or a parameter (`kind`) that is not `known`.
-#[doc(hidden)]
 pub fn unknown_name(kind: &str, name: &str, known: &[&str]) -> String {
     let mut shown: String = name.chars().take(NAME_CHARS).collect();
     if shown.len() < name.len() {

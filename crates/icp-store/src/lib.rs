@@ -32,7 +32,6 @@ mod transfer;
 
 pub use adopt::Disposal;
 pub use adopt::inspect::{Finding, InspectError, Inspection};
-#[doc(hidden)]
 pub use compat::*;
 pub use disk::descriptor::Descriptor;
 pub use disk::layout::{Layout, check_id};

@@ -5,7 +5,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The environment variable with the path of the FIFO that is the guard's stdin. With it, the guard outlives its parent.
-#[doc(hidden)]
 pub const CONTROL_ENV: &str = "JOB_GUARD_CONTROL";
 
 /// Returns the wall-clock time in Unix milliseconds. No deadline depends on it.
@@ -38,13 +37,11 @@ impl Boottime {
     }
 
     /// Creates a point from milliseconds since boot.
-    #[doc(hidden)]
     pub fn from_ms(ms: u64) -> Self {
         Self(ms.saturating_mul(1_000_000))
     }
 
     /// Returns the whole milliseconds since boot.
-    #[doc(hidden)]
     pub fn as_ms(self) -> u64 {
         self.0 / 1_000_000
     }

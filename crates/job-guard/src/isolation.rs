@@ -36,7 +36,6 @@ impl Outside {
 
 impl Isolation {
     /// Every isolation, strongest first.
-    #[doc(hidden)]
     pub const ALL: [Self; 3] = [Self::Namespace, Self::UserNamespace, Self::Subreaper];
 
     /// Returns the name that `engine.process.isolation` uses.

@@ -37,15 +37,12 @@ pub mod copies;
 mod deadline;
 mod earlier_attempts;
 mod events;
-#[doc(hidden)]
 pub mod extras;
 mod init;
 mod isolation;
 pub mod logs;
 mod memory;
-#[doc(hidden)]
 pub mod remove;
-#[doc(hidden)]
 pub mod sandbox;
 pub mod spec;
 mod sys;
@@ -84,14 +81,11 @@ const OUTPUT_GRACE: Duration = Duration::from_secs(2);
 const KILL_PAUSE: Duration = Duration::from_millis(5);
 
 /// Removes from the pending output what can be written, and returns it with secrets masked. The flag marks the stream's end.
-#[doc(hidden)]
 pub type Mask = Box<dyn Fn(&mut Vec<u8>, bool) -> Vec<u8>>;
 /// Creates the mask that [`extras::Extras::hidden`] describes.
-#[doc(hidden)]
 pub type NewMask = fn(&str) -> Mask;
 
 /// Runs `guard ATTEMPT_DIR DEADLINE_NS`. `args` excludes the program name. The process must be single-threaded.
-#[doc(hidden)]
 pub fn main(args: impl IntoIterator<Item = OsString>, new_mask: NewMask) -> ExitCode {
     let args: Vec<_> = args.into_iter().collect();
     let deadline = args.get(1).and_then(|ns| ns.to_str()?.parse().ok()).map(Boottime::from_ns);

@@ -69,11 +69,9 @@ pub enum Isolation {
 }
 
 /// Environment variable that gives the guard the soft descriptor limit that the node had before it raised its own.
-#[doc(hidden)]
 pub const SOFT_OPEN_FILES_ENV: &str = "JOB_GUARD_SOFT_OPEN_FILES";
 
 /// Environment variable that names the only isolation that the guard may use.
-#[doc(hidden)]
 pub const ISOLATION_ENV: &str = "JOB_GUARD_ISOLATION";
 
 /// Resource limits of an attempt. `None` keeps the limit that the node was started with.
@@ -204,7 +202,6 @@ impl ExitRecord {
 }
 
 /// What the processes of an attempt have used, as far as that is known.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Usage {
@@ -258,32 +255,27 @@ impl AttemptDir {
     }
 
     /// Directory of the files that the program needs only while it runs.
-    #[doc(hidden)]
     pub fn launch_dir(&self) -> PathBuf {
         self.path.join("launch")
     }
 
     /// A sandboxed program's temporary directory. It stays as long as the working directory, except for the entries whose
     /// name starts with `metastore-`. The node directs there what must end with the attempt, such as unmasked logs.
-    #[doc(hidden)]
     pub fn tmp_dir(&self) -> PathBuf {
         self.path.join("tmp")
     }
 
     /// The directory of a sandboxed program's created file. It cannot write to the attempt's directory itself.
-    #[doc(hidden)]
     pub fn signal_dir(&self) -> PathBuf {
         self.path.join("signal")
     }
 
     /// The mount point on which a sandbox's root file system is assembled.
-    #[doc(hidden)]
     pub fn root_dir(&self) -> PathBuf {
         self.path.join("root")
     }
 
     /// Records temporary directories outside this one. Call it before they are created.
-    #[doc(hidden)]
     pub fn note_external_dirs(&self, dirs: &BTreeSet<PathBuf>) -> io::Result<()> {
         if dirs.is_empty() { Ok(()) } else { self.write_unsynced(EXTERNAL_DIRS, dirs) }
     }
@@ -295,7 +287,6 @@ impl AttemptDir {
 
     /// Deletes [`Self::launch_dir`] and the temporary files. What is left inside this directory after a failure is
     /// deleted with the attempt's output.
-    #[doc(hidden)]
     pub fn remove_launch_files(&self) {
         let _ = remove_tree(&self.launch_dir());
         // Releases up to 0.5.0 wrote the merged JAR beside the output.
@@ -344,7 +335,6 @@ impl AttemptDir {
     }
 
     /// Replaces the spec for later readers. A running guard keeps the one that it has read.
-    #[doc(hidden)]
     pub fn replace_spec(&self, spec: &Spec) -> io::Result<()> {
         self.write_unsynced(SPEC, spec)
     }
@@ -369,7 +359,6 @@ impl AttemptDir {
     }
 
     /// Like [`Self::lock`], without naming this process as the holder, which needs disk space.
-    #[doc(hidden)]
     pub fn lock_without_pid(&self) -> io::Result<File> {
         let file = open_to_write(&self.path.join("lock"))?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
@@ -382,7 +371,6 @@ impl AttemptDir {
     }
 
     /// Returns the PID of the guard that holds the lock. It is trusted only if that process guards this directory.
-    #[doc(hidden)]
     pub fn running_guard(&self) -> Option<Pid> {
         Pid::from_raw(self.holder()?).filter(|pid| is_guard_of(*pid, self))
     }
@@ -393,7 +381,6 @@ impl AttemptDir {
     }
 
     /// Not synced: only the guard that is about to start reads it.
-    #[doc(hidden)]
     pub fn write_sandbox(&self, plan: &Plan) -> io::Result<()> {
         fs::write(self.path.join(SANDBOX), serde_json::to_vec(plan)?)
     }
@@ -408,7 +395,6 @@ impl AttemptDir {
     }
 
     /// Like [`Self::read_exit`], with what the attempt has used.
-    #[doc(hidden)]
     pub fn read_end(&self) -> Result<Option<(ExitRecord, Usage)>, String> {
         Ok(self.read(EXIT)?.map(|ExitFile { exit, usage }| (exit, usage)))
     }
@@ -431,7 +417,6 @@ impl AttemptDir {
     }
 
     /// True once the guard has started the program. On a full disk, its note is left under the temporary name.
-    #[doc(hidden)]
     pub fn has_started(&self) -> bool {
         self.temporary(GUARD).exists() || self.path.join(GUARD).exists()
     }
@@ -441,7 +426,6 @@ impl AttemptDir {
     }
 
     /// Returns what has kept the guard from starting the program, unless it has started it since.
-    #[doc(hidden)]
     pub fn wait_reason(&self) -> Option<String> {
         self.read(WAITING).ok().flatten().filter(|_| !self.has_started())
     }

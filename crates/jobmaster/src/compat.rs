@@ -2,44 +2,37 @@
 
 #![allow(deprecated, missing_docs)]
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod adoption {
     pub use crate::supervisor::orphans::adopt_orphans;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod attempt {
     pub use crate::supervisor::attempt::Attempt;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod blob_api {
     pub use crate::api::blobs::blob;
     pub use crate::transfer::fan_out::FanOut as Given;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod changes {
     pub use cluster_member::watch_cache::change_after;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod claims {
     pub use crate::job::claims::Claims;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod container_runner {
     pub use crate::node::Node;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod deploy_coordinator {
     use std::sync::Arc;
@@ -69,7 +62,6 @@ pub mod deploy_coordinator {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod engines {
     pub use crate::engine::failure;
@@ -96,26 +88,22 @@ pub mod engines {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod error {
     pub use crate::node_error::NodeError;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod gates {
     pub use crate::state::locks::OperationLocks as Turns;
     pub use crate::state::usage::{PendingUse as Waiting, UsageCounts as Gates, UsageGuard as Hold};
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod halt {
     pub use crate::job::stop_reason::StopReason as Halt;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod host {
     use records::{Plan, Rejection, Scope, View};
@@ -126,7 +114,6 @@ pub mod host {
     pub use crate::state::Host;
 
     impl Host {
-        #[doc(hidden)]
         pub async fn insist<T: Send>(
             &self,
             tenure: &super::session::Tenure,
@@ -138,7 +125,6 @@ pub mod host {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod job_master {
     pub struct JobMaster {
@@ -160,20 +146,17 @@ pub mod job_master {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod kept {
     pub use crate::job::running::right_to_run;
     pub use crate::state::kept::{KeptAttempts as Kept, RunningAttempt as Running};
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod leftovers {
     pub use crate::packages::gc::run;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod limits {
     pub use crate::config::limits::{
@@ -194,13 +177,11 @@ pub mod limits {
     pub const UNREADABLE_RETRY: std::time::Duration = retry_policy::Policy::BACKGROUND.cap();
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod metrics {
     pub use crate::state::metrics::{End, NodeMetrics};
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod mirror {
     pub async fn run(
@@ -227,7 +208,6 @@ pub mod mirror {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod node_api {
     pub use crate::api::create_query::PutQuery;
@@ -236,7 +216,6 @@ pub mod node_api {
     pub use cluster_member::node_api::{LOG_OFFSET, LOG_SIZE};
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod operation {
     use records::{Plan, Rejection, Scope, View};
@@ -245,7 +224,6 @@ pub mod operation {
     use crate::packages::retry::{RetryOn, retry};
     use crate::transfer::error::CreateError;
 
-    #[doc(hidden)]
     impl Operation {
         #[deprecated = "internal to the node"]
         pub async fn write<T: Send>(
@@ -279,20 +257,17 @@ pub mod operation {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod options {
     pub use crate::config::NodeOptions;
     pub use cluster_member::CreatedBy;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_agent {
     pub use crate::packages::agent::PackageAgent;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_copy {
     pub use crate::packages::copy::{
@@ -302,14 +277,12 @@ pub mod package_copy {
     pub use cluster_member::node_api::sources;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_handlers {
     pub use crate::api::maintenance::{PullQuery, VerifyQuery, pull, verify};
     pub use cluster_member::node_api::{Repair, Verified, VerifiedFile, WHOLE};
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_repair {
     pub use crate::packages::repair::{describe_damage as in_words, mark_corrupt as condemn};
@@ -334,13 +307,11 @@ pub mod package_repair {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_tasks {
     pub use crate::packages::agent::tasks::{Outcome, Task, execute as carry};
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod receive {
     pub use crate::transfer::multipart::ReceiveError;
@@ -354,7 +325,6 @@ pub mod receive {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod register_coordinator {
     use std::sync::Arc;
@@ -370,7 +340,6 @@ pub mod register_coordinator {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod register_report {
     pub use crate::packages::register::report::{
@@ -378,7 +347,6 @@ pub mod register_report {
     };
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod register_target {
     pub use crate::packages::register::target::{adopt_late, confirm, is_due, register_roots, take_part};
@@ -399,13 +367,11 @@ pub mod register_target {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod registration {
     pub use cluster_member::session::until_free;
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod session {
     pub use crate::node::registrar::{LeaseTiming as Pace, Registrar};
@@ -413,7 +379,6 @@ pub mod session {
     pub use cluster_member::session::{ActiveSession as Tenure, Session, until_drained};
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod take_over {
     use crate::node_error::NodeError;
@@ -436,7 +401,6 @@ pub mod take_over {
     }
 }
 
-#[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod upload_api {
     pub use crate::api::uploads::{UploadQuery, begin, have, missing, put_file};
@@ -447,7 +411,6 @@ pub mod upload_api {
 pub(crate) mod guard_paths {
     pub use job_guard::{TAKE_OVER_WITHIN, cgroup, control, spec, tree};
 
-    #[doc(hidden)]
     pub mod logs {
         pub use job_guard::logs::{LogChunk as LogPiece, *};
     }
@@ -473,7 +436,6 @@ fn the_package_adapters_keep_their_signatures() {
 }
 
 impl crate::state::kept::KeptAttempts {
-    #[doc(hidden)]
     #[deprecated = "a node does this by itself"]
     pub async fn mind(
         &self,

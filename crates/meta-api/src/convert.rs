@@ -19,7 +19,6 @@ use thiserror::Error;
 
 use crate::pb::etcdserverpb::ResponseHeader;
 
-#[doc(hidden)]
 pub use crate::compat::BadAnswer;
 
 /// The reason that a client's request cannot be converted.

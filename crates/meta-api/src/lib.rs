@@ -16,7 +16,6 @@ pub mod status;
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Starts the user agent of Metastore's own clients. They repeat a rejected write on another replica, which etcd's do not.
-#[doc(hidden)]
 pub const USER_AGENT: &str = "metastore";
 
 /// Generated messages, clients and servers.

@@ -78,7 +78,6 @@ pub enum SnapshotError {
 /// A [`SnapshotError`] with its position in the file.
 #[derive(Debug, Error)]
 #[error("offset {offset}: {error}")]
-#[non_exhaustive]
 pub struct LocatedError {
     /// The start of the header, record or checksum that is invalid, in bytes.
     pub offset: u64,

@@ -18,7 +18,6 @@ pub struct SocketUrl {
 
 /// Why a `unix:` or `unixs:` URL names no socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum SocketUrlError {
     /// The path is empty or ends with a slash.
     #[error("the socket's file name is missing; use unix:///DIRECTORY/NAME")]

@@ -185,7 +185,6 @@ pub fn member_problem(errors: &[String], cluster_serves: bool) -> Option<String>
 }
 
 /// The metadata of a status response that lists the kinds of requests that an overloaded replica is rejecting.
-#[doc(hidden)]
 pub const OVERLOADED_HEADER: &str = "metastore-overloaded";
 
 /// Starts the error of a status response that describes unrepaired damage.

@@ -47,7 +47,6 @@ pub async fn commit(kv: &dyn Kv, txn: &Txn, read_at: Revision) -> Result<Commit,
 }
 
 /// Like [`commit`], and sets `had_unknown_outcome` if a send got no response. A conflict may then hide an applied send.
-#[doc(hidden)]
 pub async fn commit_noting_unknown(
     kv: &dyn Kv,
     txn: &Txn,

@@ -22,7 +22,6 @@ pub trait Inspect: Send + Sync {
     /// Returns the ids of all leases. A secured store denies this to dispatchers and nodes.
     async fn leases(&self) -> Result<Vec<LeaseId>, KvError>;
     /// Compares a clock with the cluster's. Returns `None` if the store does not do that.
-    #[doc(hidden)]
     async fn compare_clocks(&self, _query: Query) -> Result<Option<Verdict>, KvError> {
         Ok(None)
     }
@@ -30,7 +29,6 @@ pub trait Inspect: Send + Sync {
 
 /// One member of the store.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Member {
     /// The member id.
     pub id: u64,
@@ -46,7 +44,6 @@ pub struct Member {
 
 /// What a member reports about itself.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct MemberStatus {
     /// The id of the leader that it knows.
     pub leader: Option<u64>,
@@ -65,10 +62,8 @@ pub struct MemberStatus {
     /// How it protects its ports, as JSON. etcd does not report that.
     pub security: Option<String>,
     /// Its values of the config keys that act on the whole cluster, as JSON.
-    #[doc(hidden)]
     pub settings: Option<String>,
     /// The kinds of requests that it is rejecting, while it is overloaded.
-    #[doc(hidden)]
     pub rejected_work: Option<String>,
 }
 
@@ -86,7 +81,6 @@ impl MemberStatus {
 
 /// An active alarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Alarm {
     /// The id of the member that raised it.
     pub member: u64,

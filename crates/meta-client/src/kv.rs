@@ -52,7 +52,6 @@ pub enum KvError {
 
 impl KvError {
     /// True if the store rejected the request for lack of capacity, and applied nothing.
-    #[doc(hidden)]
     pub fn is_overload(&self) -> bool {
         matches!(self, Self::NotSent(reason) if reason.contains(meta_api::status::TOO_MANY_REQUESTS))
     }
@@ -80,7 +79,6 @@ pub struct LeaseGranted {
 
 /// How much of its quota a replica uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Usage {
     /// The bytes of the current keys and values.
     pub used: u64,

@@ -1,7 +1,6 @@
 //! Provides the client of the store: the trait [`Kv`] with a network and an in-memory implementation, typed keys,
 //! guarded transactions, and watches that resume.
 
-#[doc(hidden)]
 pub use crate::compat::*;
 
 mod batch;
@@ -21,7 +20,6 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use batch::Batched;
 pub use commit::{Commit, commit};
 pub use etcd::{EtcdKv, EtcdOptions};

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::kv::{Kv, KvError, Progress, WatchBatch, WatchRequest};
 use crate::snapshot::Snapshot;
 
-#[doc(hidden)]
 pub use crate::compat::Mirrored;
 
 /// A watch that delivers nothing for this long is abandoned, because its replica may have stopped responding.

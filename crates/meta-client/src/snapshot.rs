@@ -144,7 +144,6 @@ impl Snapshot {
     }
 
     /// Makes the keys that `is_kept` rejects appear absent.
-    #[doc(hidden)]
     pub fn filtered(&self, is_kept: impl Fn(&KeyValue) -> bool) -> Self {
         let mut filtered = self.clone();
         self.iter().filter(|kv| !is_kept(kv)).for_each(|kv| filtered.keys.remove(&kv.key));

@@ -39,7 +39,6 @@ pub(crate) struct Journal {
 
 /// What the next incremental checkpoint has to write and can free, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Unsaved {
     /// True if it continues an earlier one. Otherwise it has all versions, and only `recent` applies.
     pub is_increment: bool,
@@ -114,7 +113,6 @@ enum Scope {
 }
 
 /// The difference between the versions of two checkpoints. Both lists are sorted by id.
-#[non_exhaustive]
 pub struct Delta {
     /// True if `added` has all versions, and replaces those of the previous checkpoint.
     pub is_complete: bool,

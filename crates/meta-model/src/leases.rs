@@ -7,7 +7,6 @@ use meta_types::{LeaseId, Rejection};
 
 /// A lease that was granted, and has been neither revoked nor expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Lease {
     /// The granted TTL in seconds.
     pub ttl_s: i64,

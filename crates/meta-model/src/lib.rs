@@ -40,7 +40,6 @@ pub struct Model {
 
 /// The result of one command of a batch. A duplicate command has none.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct CommandResult {
     /// The command's sequence number.
     pub seq: u64,

@@ -17,7 +17,6 @@ use crate::{
 };
 
 /// Former name of [`DiskSpace`].
-#[doc(hidden)]
 #[deprecated(note = "renamed to `DiskSpace`")]
 pub type DiskRoom = DiskSpace;
 
@@ -31,7 +30,6 @@ impl RaftHandle {
     }
 
     /// Former name of [`RaftHandle::disk_space`].
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `disk_space`")]
     pub async fn disk_room(&self) -> Option<DiskSpace> {
         self.disk_space().await

@@ -43,7 +43,6 @@ pub enum ReadError {
 
 /// The reason why a defragmentation is incomplete. No data is lost, and it can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum DefragmentError {
     /// The disk cannot hold the files that replace the old ones.
     #[error("not enough disk space: {0}; free space, or delete and compact more keys")]

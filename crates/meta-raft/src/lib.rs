@@ -72,5 +72,4 @@ pub use types::member::{
 pub use types::metrics::{LatencyReport, PeerReport};
 pub use types::status::{MemberStatus, RaftStatus};
 
-#[doc(hidden)]
 pub use crate::compat::ChangeRefusal;

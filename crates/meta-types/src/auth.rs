@@ -5,7 +5,6 @@ use thiserror::Error;
 
 use crate::kv::KeyRange;
 
-#[doc(hidden)]
 pub use crate::compat::AuthRefusal;
 
 /// The name of both the superuser and the role that grants full access.

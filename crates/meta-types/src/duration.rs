@@ -9,7 +9,6 @@ use humantime::DurationError as Humantime;
 
 /// Why a text is not a duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DurationError {
     /// A number or a unit is missing or malformed.
     #[error("expected a number and a unit (ms, s, m, h, d), such as 500ms, 5s, 1h30m or 7d")]

@@ -29,5 +29,4 @@ pub use kv::{
 pub use refusal::Rejection;
 pub use txn::{Compare, CompareResult, CompareTarget, Leaf, Op, OpReply, Txn, TxnReply};
 
-#[doc(hidden)]
 pub use crate::compat::{AuthRefusal, Refusal};

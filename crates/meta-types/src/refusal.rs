@@ -6,7 +6,6 @@ use thiserror::Error;
 
 use crate::auth::AuthRejection;
 
-#[doc(hidden)]
 pub use crate::compat::Refusal;
 
 /// A definite rejection: the request changed nothing.

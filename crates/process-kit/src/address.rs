@@ -6,7 +6,6 @@ use thiserror::Error;
 
 /// Why a text is not an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum AddressError {
     /// The URL has the scheme `https`, but TLS is selected by the config, not by the address.
     #[error("write HOST:PORT without https://; tls.cert-file and tls.mode select TLS")]

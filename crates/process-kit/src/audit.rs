@@ -12,7 +12,6 @@ const MAX_VALUE: usize = 512;
 
 /// A request and its sender.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Audit<'a> {
     /// The port: `client`, `peer`, `rest` or `node`. It is `schedule` for a run that a schedule admits.
     pub listener: &'static str,

@@ -37,7 +37,6 @@ pub struct BrowserGuard {
 
 /// The decision on a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// Serve it.
     Allow,

@@ -20,7 +20,6 @@ mod http_activity;
 pub mod metrics;
 pub mod net;
 mod outgoing;
-#[doc(hidden)]
 pub mod overload;
 mod process;
 mod redact;
@@ -34,9 +33,7 @@ pub mod shutdown;
 pub mod telemetry;
 pub mod text;
 mod tls_metrics;
-#[doc(hidden)]
 pub mod version;
-#[doc(hidden)]
 pub mod yaml;
 
 pub use boot::BootArgs;
@@ -48,6 +45,5 @@ pub use rounds::{LastResult, RoundReport, Rounds};
 pub use seams::{SystemClock, SystemRng};
 pub use shutdown::Shutdown;
 
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::{Did, bind};

@@ -43,7 +43,6 @@ impl Metrics {
     }
 
     /// Returns the count of the requests that this process rejects for lack of capacity.
-    #[doc(hidden)]
     pub fn overload(&self) -> &Overload {
         &self.overload
     }

@@ -5,7 +5,6 @@ use std::{io, net::SocketAddr};
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpSocket};
 
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::{bind, bind_protected, bind_range, bind_range_protected, bind_reusing};
 
@@ -78,7 +77,6 @@ impl Listen {
 
 /// A request to bind a port.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Binding {
     listen: Listen,
     last_port: u16,

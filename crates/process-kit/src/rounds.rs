@@ -13,7 +13,6 @@ use utoipa::ToSchema;
 
 use crate::seams::now_ms;
 
-#[doc(hidden)]
 pub use crate::compat::{Did, RoundsOf};
 
 /// Maximum length of a recorded error, in bytes. The text is only displayed.
@@ -50,7 +49,6 @@ impl RoundReport {
     }
 
     /// Like [`Self::leave_aside`], and makes the round count as failed.
-    #[doc(hidden)]
     pub fn note_failure(&mut self, record: impl Into<String>, why: impl ToString) {
         let record = record.into();
         self.failed.insert(record.clone());
@@ -58,7 +56,6 @@ impl RoundReport {
     }
 
     /// True after [`Self::note_failure`].
-    #[doc(hidden)]
     pub fn has_failure(&self) -> bool {
         !self.failed.is_empty()
     }
@@ -175,7 +172,6 @@ impl Rounds {
     }
 
     /// Returns for each reconciler how many rounds have failed since it last recovered.
-    #[doc(hidden)]
     pub fn failures(&self) -> BTreeMap<String, u64> {
         self.0.lock().iter().map(|status| (status.result.name.clone(), status.failures())).collect()
     }
@@ -208,7 +204,6 @@ impl RoundRecorder {
     }
 
     /// Records that another process now does the reconciler's work, so that earlier failures no longer count.
-    #[doc(hidden)]
     pub fn stand_by(&self) {
         self.change(|status| status.failures = 0);
     }

@@ -11,7 +11,6 @@ use crate::config::{ConfigError, ConfigValue};
 
 /// How a process that has a certificate uses TLS. A running cluster passes through the modes in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub enum TlsMode {
     /// Ports accept TLS and plain text. Outgoing connections are plain.
     Allow,

@@ -65,7 +65,6 @@ pub async fn serve_with<S>(
 
 /// The other side of a connection.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Peer {
     /// Its address, if the transport has one.
     pub address: Option<SocketAddr>,

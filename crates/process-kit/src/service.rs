@@ -22,13 +22,11 @@ pub fn ready() {
 }
 
 /// True if the service manager is to be notified once the process has its ports and directories, without a quorum.
-#[doc(hidden)]
 pub fn reports_start() -> bool {
     std::env::var_os("METASTORE_NOTIFY").is_some_and(|value| value == "started")
 }
 
 /// Reports that the process now waits only for other processes, if [`reports_start`].
-#[doc(hidden)]
 pub fn started() {
     if reports_start() {
         ready();
@@ -37,7 +35,6 @@ pub fn started() {
 
 /// Makes SIGHUP reload the TLS files. It would otherwise end the process, which systemd counts as a clean exit. A process
 /// in the foreground still stops when its terminal hangs up.
-#[doc(hidden)]
 pub fn reload_on_hangup() -> io::Result<()> {
     let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
     let ends_with_terminal = has_terminal() && !ignores_hangup();
@@ -71,7 +68,6 @@ pub(crate) fn stderr_priority(level: Level) -> &'static str {
 }
 
 /// The prefix that makes a line of stderr an error in the journal. Empty unless stderr is the journal.
-#[doc(hidden)]
 pub fn error_priority() -> &'static str {
     stderr_priority(Level::ERROR)
 }

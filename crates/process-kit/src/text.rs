@@ -7,7 +7,6 @@ use thiserror::Error;
 /// The bytes are not valid in the encoding that they appear to have.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("line {line} is not valid {encoding}; save the text as UTF-8")]
-#[non_exhaustive]
 pub struct DecodeError {
     /// The line of the first invalid byte, from 1.
     pub line: usize,

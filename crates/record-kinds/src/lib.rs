@@ -5,9 +5,7 @@
 //!
 //! Items that are hidden from this documentation are not offered to other programs.
 
-#[doc(hidden)]
 pub mod node_identity;
-#[doc(hidden)]
 pub mod profile;
 pub mod protection;
 mod table;
@@ -17,7 +15,6 @@ pub const FLINK_HA: &str = "/flink-ha/";
 
 /// The properties of one kind of record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Kind {
     /// The start of every key of this kind. It ends with `/`.
     pub prefix: &'static str,
@@ -28,7 +25,6 @@ pub struct Kind {
     /// What the users of the REST API can see.
     pub rest: Exposure,
     /// Which of the records a user sees who is outside a private team.
-    #[doc(hidden)]
     pub visibility: Visibility,
     dispatcher: Permission,
     node: Permission,
@@ -59,7 +55,6 @@ impl Kind {
 
 /// A client of the store that has a role of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Process {
     /// A dispatcher. It can host a node, so it has at least a node's permissions.
     Dispatcher,
@@ -69,7 +64,6 @@ pub enum Process {
 
 /// A role's access to a kind. Each level includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Permission {
     /// Reads and writes are rejected, and watches omit the events.
     Deny,
@@ -81,7 +75,6 @@ pub enum Permission {
 
 /// Decides how `metactl doctor` checks a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Class {
     /// Invariants relate it to other kinds, so all are read at one revision.
     State,
@@ -95,7 +88,6 @@ pub enum Class {
 
 /// What removes the records of a kind. The planner that writes a record attaches the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Retention {
     /// A planner deletes it.
     UntilDeleted,
@@ -111,7 +103,6 @@ pub enum Retention {
 
 /// What every user of the REST API can see of a kind. Each level includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Exposure {
     /// No status route shows it.
     Hidden,
@@ -124,7 +115,6 @@ pub enum Exposure {
 }
 
 /// Which records of a kind stay in the views of a user who is outside a private team. `records::audience` applies it.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visibility {
     /// All of them: no team owns such a record.

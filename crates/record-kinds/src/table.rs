@@ -6,7 +6,6 @@
 //! watch caches that hold the whole kind.
 
 /// Calls the macro `$consumer` with all rows. Only this crate and `records` may use it.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! rows {
     ($consumer:ident) => {

@@ -55,7 +55,6 @@ pub fn may_have_started(job: &Job) -> bool {
 
 /// True for the application of a deployment. Its JobManager would recover the job from the snapshot's checkpoint, so the
 /// job ends, and the deployment starts another.
-#[doc(hidden)]
 pub fn is_replaced(job: &Job) -> bool {
     job.is_application() && job.membership().is_some()
 }

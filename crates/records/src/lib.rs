@@ -24,14 +24,12 @@
 //! | values | `names`, `refusal`, `time`, `rank` |
 
 pub mod applications;
-#[doc(hidden)]
 pub mod audience;
 pub mod budget;
 mod compat;
 pub mod damaged;
 pub mod deployments;
 pub mod export;
-#[doc(hidden)]
 pub mod fencing;
 pub mod frozen;
 pub mod health;
@@ -44,17 +42,14 @@ pub mod keys;
 mod launch;
 pub mod listing;
 pub mod live;
-#[doc(hidden)]
 pub mod logins;
 pub mod names;
 pub mod nodes;
-#[doc(hidden)]
 pub mod owner_rights;
 pub mod ownership;
 pub mod packages;
 pub mod parsed;
 pub mod plan;
-#[doc(hidden)]
 pub mod private_files;
 pub mod progress;
 pub mod pruning;
@@ -63,22 +58,17 @@ mod rank;
 mod reader;
 pub mod record;
 pub mod refusal;
-#[doc(hidden)]
 pub mod rights;
 pub mod runs;
-#[doc(hidden)]
 pub mod scaling;
 mod scan;
 pub mod schedules;
 pub mod secrets;
-#[doc(hidden)]
 pub mod teams;
 #[cfg(feature = "testing")]
-#[doc(hidden)]
 pub mod testing;
 pub mod time;
 pub mod tokens;
-#[doc(hidden)]
 pub mod users;
 pub mod view;
 
@@ -91,8 +81,6 @@ pub use record_kinds as kinds;
 pub use refusal::{Class, Rejection};
 pub use view::{Scope, View};
 
-#[doc(hidden)]
 pub use crate::compat::Refusal;
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::plan::{Carried, Executed, Steps, carry_out, carry_out_from, commit_guess};

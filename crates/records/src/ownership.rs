@@ -96,7 +96,6 @@ pub struct Actor {
 }
 
 /// What the teams allow an authenticated user.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TeamRights {
     /// The user's role in each team that has them as a member.
@@ -129,7 +128,6 @@ impl Actor {
     }
 
     /// Adds what the teams allow the user.
-    #[doc(hidden)]
     pub fn with_rights(self, rights: TeamRights) -> Self {
         Self { rights: Some(Arc::new(rights)), ..self }
     }
@@ -171,13 +169,11 @@ impl Actor {
     }
 
     /// Returns what the actor may read.
-    #[doc(hidden)]
     pub fn audience(&self) -> Audience {
         self.rights.as_ref().map(|rights| rights.audience.clone()).unwrap_or_default()
     }
 
     /// True if the actor works for a private team.
-    #[doc(hidden)]
     pub fn works_in_private(&self) -> bool {
         self.rights.as_ref().is_some_and(|rights| rights.outsiders.hides_owner(self.team.as_deref()))
     }

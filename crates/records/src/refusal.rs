@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-#[doc(hidden)]
 pub use crate::compat::Refusal;
 
 /// The class of a rejection. Its code is stable, and callers map it to an HTTP status or an exit code.

@@ -1,7 +1,6 @@
 //! Formats and parses RFC 3339 timestamps. Records hold Unix time in milliseconds; this module reads no clock.
 
 use chrono::{DateTime, Datelike as _};
-#[doc(hidden)]
 pub use cluster_clock::{Deadline, Now};
 
 /// Seconds in 400 years, after which the Gregorian calendar repeats.

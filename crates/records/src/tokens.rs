@@ -72,7 +72,6 @@ fn is_hex(text: &str, digits: usize) -> bool {
 
 /// A request to create a token.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct NewToken {
     /// The token.
     pub secret: Secret,
@@ -128,7 +127,6 @@ pub fn check_user_name(name: &str) -> Result<(), Rejection> {
 }
 
 /// Validates a team's name.
-#[doc(hidden)]
 pub fn check_team_name(name: &str) -> Result<(), Rejection> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
     if name.len() <= MAX_TEAM_BYTES && name.bytes().all(is_allowed) && name.starts_with(char::is_alphanumeric)

@@ -127,7 +127,6 @@ impl View {
     }
 
     /// True if some key has the prefix. Unlike [`Self::count`], it does not visit them all.
-    #[doc(hidden)]
     pub fn has_any(&self, prefix: &str) -> Result<bool, Rejection> {
         self.covered(prefix)?;
         Ok(self.snapshot.scan(prefix.as_bytes()).next().is_some())
@@ -198,32 +197,27 @@ impl Scope {
     }
 
     /// Adds [`Self::package`] without the nodes.
-    #[doc(hidden)]
     pub fn and_package_records(self, unit: &UnitId) -> Self {
         self.and_versions(&unit.name).and_copies(unit).and_references(unit).and_key(&NameKey::of(&unit.name))
     }
 
     /// Selects [`Self::package`] without the other versions, which only [`crate::packages::finish`] reads. Each changed
     /// file of a job is a version, so a name can have as many as there are waiting runs.
-    #[doc(hidden)]
     pub fn version(unit: &UnitId) -> Self {
         Self::operation(unit).and_references(unit)
     }
 
     /// Selects the input of the steps of a create or a register: [`Self::version`] without the pins and the uses.
-    #[doc(hidden)]
     pub fn operation(unit: &UnitId) -> Self {
         Self::nodes().and_version(unit)
     }
 
     /// Adds a package's record, its copies and its name.
-    #[doc(hidden)]
     pub fn and_version(self, unit: &UnitId) -> Self {
         self.and_key(&UnitKey::new(unit)).and_copies(unit).and_key(&NameKey::of(&unit.name))
     }
 
     /// Adds the pins and the uses of a package.
-    #[doc(hidden)]
     pub fn and_references(self, unit: &UnitId) -> Self {
         self.and_prefix(&below(UseKey::PREFIX, unit)).and_prefix(&below(PinKey::PREFIX, unit))
     }
@@ -237,7 +231,6 @@ impl Scope {
     }
 
     /// Selects the part of [`Self::packages`] that concerns the versions of one name.
-    #[doc(hidden)]
     pub fn packages_named(name: &str) -> Self {
         let prefixes = [UnitKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX];
         let with = |scope: Self, prefix| scope.and_prefix(&format!("{prefix}{}/", encode_segment(name)));
@@ -315,7 +308,6 @@ impl Scope {
     }
 
     /// Selects the input of [`crate::packages::dropped`]: [`Self::copy_on`], the package's pins and its uses on the node.
-    #[doc(hidden)]
     pub fn drop_on(unit: &UnitId, node: &str) -> Self {
         let scope = Self::copy_on(unit, node, None);
         scope.and_prefix(&below(PinKey::PREFIX, unit)).and_prefix(&uses_on(unit, node))

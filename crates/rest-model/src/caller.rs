@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 /// The caller of a request. Every field is null if the dispatcher does not authenticate its callers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct WhoAmI {
     /// The name under which the caller owns runs, jobs and packages.
     pub user: Option<String>,

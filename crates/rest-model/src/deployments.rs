@@ -17,7 +17,6 @@ use crate::RunRequest;
 
 /// What a deployment is to run, and how it is upgraded.
 #[derive(Debug, Default, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeploymentRequest {
     /// The settings, which all have defaults.
     #[serde(flatten)]
@@ -28,7 +27,6 @@ pub struct DeploymentRequest {
 
 /// The deployments, ordered by name.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Deployments {
     /// One row for each readable deployment.
     pub deployments: Vec<DeploymentRow>,
@@ -39,7 +37,6 @@ pub struct Deployments {
 /// What a deployment is doing.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentRow {
     /// Its name.
     pub name: String,
@@ -114,7 +111,6 @@ impl DeploymentRow {
 /// The measurements of a deployment's Flink job.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentMetrics {
     /// What the deployment is doing.
     pub deployment: DeploymentRow,
@@ -135,7 +131,6 @@ impl DeploymentMetrics {
 /// A deployment with its settings, state and history.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentDetails {
     /// What it is doing.
     #[serde(flatten)]
@@ -216,7 +211,6 @@ impl DeploymentDetails {
 /// One version of a deployment's job.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct GenerationRow {
     /// Counts the generations, from 1.
     pub number: u32,
@@ -247,7 +241,6 @@ pub struct GenerationRow {
 /// Whether a wait for a generation is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum GenerationResult {
     /// It is not over.
     Pending,
@@ -265,7 +258,6 @@ pub enum GenerationResult {
 
 /// What has become of a generation.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct GenerationOutcome {
     /// The result, for programs.
     pub result: GenerationResult,
@@ -275,7 +267,6 @@ pub struct GenerationOutcome {
 
 impl GenerationOutcome {
     /// Decides what has become of one generation of a deployment.
-    #[doc(hidden)]
     pub fn of(row: &DeploymentRow, generation: &GenerationRow) -> Self {
         use GenerationResult::{Blocked, Failed, Pending, Succeeded, Superseded, Suspended};
         let (number, desired, state) = (generation.number, row.generation, row.status.as_str());

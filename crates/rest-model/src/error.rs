@@ -9,7 +9,6 @@ use crate::FileRow;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schema(as = Refused)]
-#[non_exhaustive]
 pub struct ErrorResponse {
     /// The error messages. Show the first one to the user.
     pub errors: Vec<String>,
@@ -33,7 +32,6 @@ impl ErrorResponse {
 
 /// The error codes of a dispatcher that are not a planner's [`records::Class`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ErrorCode {
     /// The node that coordinates a package operation did not respond, so the outcome is unknown.
     CoordinatorLost,

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 
 /// The Flink clusters that have a leader.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct FlinkClusters {
     /// One row for each cluster, ordered by id.
     pub clusters: Vec<FlinkClusterRow>,
@@ -16,7 +15,6 @@ pub struct FlinkClusters {
 /// The leading JobManager of one cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct FlinkClusterRow {
     /// The cluster's `high-availability.cluster-id`.
     pub id: String,

@@ -14,7 +14,6 @@ use crate::QueueStatus;
 /// A run in the list of runs.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct RunRow {
     /// The run's trigger id.
     #[schema(value_type = String)]
@@ -36,7 +35,6 @@ pub struct RunRow {
 /// The fields that a filtered list adds to a run.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct RunSummary {
     /// ACCEPTED, STAGING, LAUNCHING, SUBMITTED or COMPLETED.
     #[schema(value_type = String, required = false)]
@@ -56,7 +54,6 @@ pub struct RunSummary {
 /// The fields that a filtered list adds to a run or a job.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct JobSummary {
     /// The job's name.
     pub name: Option<String>,
@@ -120,7 +117,6 @@ impl JobSummary {
 
 /// The outcome of a wait for a change.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RecordChanges {
     /// True if a selected record may have changed; false if the wait timed out.
     pub changed: bool,
@@ -134,7 +130,6 @@ impl From<bool> for RecordChanges {
 
 /// The jobs whose id has a prefix.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct MatchingJobIds {
     /// The lowest ten ids, in ascending order.
     pub jobids: Vec<JobId>,

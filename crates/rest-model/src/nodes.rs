@@ -11,7 +11,6 @@ use utoipa::ToSchema;
 
 /// A list of dispatchers and nodes.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Nodes {
     /// The processes that hold a lease.
     pub nodes: Vec<NodeRow>,
@@ -26,7 +25,6 @@ impl From<Vec<NodeRow>> for Nodes {
 /// A live dispatcher or node.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct NodeRow {
     /// The process's `node.name`.
     pub node: String,
@@ -112,7 +110,6 @@ impl NodeRow {
 /// The packages of a node, from the store's records and from the node's disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct NodePackages {
     /// The node's name.
     pub node: String,
@@ -126,7 +123,6 @@ pub struct NodePackages {
 
 /// The recent activity of the reconcilers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Reconcilers {
     /// One row for each reconciler of each process.
     pub reconcilers: Vec<ReconcilerRow>,
@@ -153,7 +149,6 @@ impl Reconcilers {
     }
 
     /// Returns the last error of each reconciler that has had one, by the names of its process and of the reconciler.
-    #[doc(hidden)]
     pub fn last_errors(&self) -> BTreeMap<(String, String), String> {
         let error = |ReconcilerRow { node, result }: &ReconcilerRow| {
             Some(((node.clone()?, result.name.clone()), result.last_error.as_ref()?.text.clone()))
@@ -189,7 +184,6 @@ impl Reconcilers {
 
 /// The status of one reconciler in one process.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ReconcilerRow {
     /// The name of the process. Absent with `local`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -201,7 +195,6 @@ pub struct ReconcilerRow {
 
 /// A process that did not respond.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Unreachable {
     /// The name of the process.
     pub node: String,

@@ -14,7 +14,6 @@ pub const STALE_HEADER: &str = "x-metastore-stale-ms";
 /// The jobs that are running, as their nodes report them.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct OutageReport {
     /// For how long the dispatcher has not read the store, in milliseconds. Null while the store is available.
     pub stale_ms: Option<u64>,
@@ -65,7 +64,6 @@ impl OutageReport {
 /// The running processes of one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct NodeJobs {
     /// The node's name.
     pub node: String,
@@ -94,7 +92,6 @@ impl NodeJobs {
 /// A running attempt of a job, or of one of its TaskManagers.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct RunningJob {
     /// The job's id. A TaskManager has that of its application.
     pub job: JobId,
@@ -119,7 +116,6 @@ impl RunningJob {
 
 /// The outcome of declaring a node dead.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeclaredDead {
     /// The jobs that have lost their owner, and start elsewhere if their restart strategy allows it.
     pub released: Vec<JobId>,

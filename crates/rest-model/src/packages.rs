@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 /// A package's status and its creator.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Package {
     /// The package in the cluster.
     #[serde(flatten)]
@@ -38,7 +37,6 @@ impl Package {
 
 /// A list of packages.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Packages {
     /// The packages, ordered by name and version.
     pub packages: Vec<Package>,
@@ -52,7 +50,6 @@ impl From<Vec<Package>> for Packages {
 
 /// A registered package, with the findings of each node.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Registered {
     /// The package's status.
     #[serde(flatten)]
@@ -70,7 +67,6 @@ impl Registered {
 
 /// The finding for one file on one node.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct FileRow {
     /// The node's name.
     pub node: String,
@@ -97,7 +93,6 @@ impl FileRow {
 
 /// The result of verifying every copy of a package.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Checked {
     /// The package's name.
     pub name: String,
@@ -131,7 +126,6 @@ impl Checked {
 
 /// The repair status of a damaged copy.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RepairRow {
     /// The node that holds the copy.
     pub node: String,
@@ -150,7 +144,6 @@ impl RepairRow {
 
 /// A package that was pulled to a node.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Pulled {
     /// The package's name.
     pub name: String,
@@ -179,7 +172,6 @@ impl Pulled {
 /// The status of a removal or, with `dry-run`, its preview.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(untagged)]
-#[non_exhaustive]
 pub enum Removed {
     /// The removal has started or was already in progress.
     Begun(Removal),
@@ -189,7 +181,6 @@ pub enum Removed {
 
 /// A removal in progress.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Removal {
     /// The package's name.
     pub name: String,

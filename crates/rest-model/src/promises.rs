@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// A node's request that a dispatcher not move its jobs.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct PromiseRequest {
     /// The leases under which the jobs run, at most 64.
     pub leases: Vec<i64>,
@@ -29,7 +28,6 @@ impl PromiseRequest {
 
 /// A dispatcher's promises.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Promised {
     /// The id of the dispatcher that has promised.
     pub witness: String,

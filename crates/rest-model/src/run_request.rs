@@ -14,7 +14,6 @@ use utoipa::ToSchema;
 /// `entry-class`, `program-args` and `programArg` (a comma-separated list) are also accepted.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RunRequest {
     /// The run's idempotency key: 1 to 64 visible ASCII characters. It can also be sent as the header
     /// `Idempotency-Key`. The server generates one if it is absent.
@@ -73,7 +72,6 @@ fn stated<S: Serializer>(options: &RunOptions, serializer: S) -> Result<S::Ok, S
 /// The response to an accepted run request.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Triggered {
     /// The run's trigger id.
     #[schema(value_type = String)]

@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 
 /// The status of a run, in Flink's format for asynchronous operations.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct QueueStatus {
     /// IN_PROGRESS or COMPLETED.
     pub id: &'static str,
@@ -23,7 +22,6 @@ impl From<Phase> for QueueStatus {
 
 /// The status and result of a run.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct RunStatus {
     /// Whether the run has completed.
     pub status: QueueStatus,
@@ -36,7 +34,6 @@ pub struct RunStatus {
 /// The details of a run and its job.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct RunFacts {
     /// ACCEPTED, STAGING, LAUNCHING, SUBMITTED or COMPLETED.
     #[schema(value_type = String)]
@@ -95,7 +92,6 @@ pub struct RunFacts {
 
 /// The routes that serve an attempt's output.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct OutputPaths {
     /// The path of its standard output.
     pub stdout: String,
@@ -141,7 +137,6 @@ impl RunStatus {
 
 /// A completed run whose details have expired (`run.retention`).
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct RunGone {
     /// A message with the run's result and completion time.
     pub errors: Vec<String>,
@@ -156,7 +151,6 @@ pub struct RunGone {
 /// What is known about a run after its details have expired.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct ExpiredRun {
     /// Always COMPLETED.
     #[schema(value_type = String)]
@@ -185,7 +179,6 @@ impl RunGone {
 
 /// A deleted run whose job is still being cancelled.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Cancelling {
     /// Always `cancelling`.
     pub status: &'static str,
@@ -202,7 +195,6 @@ impl From<JobId> for Cancelling {
 /// A job and its creator.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct JobCreator {
     /// The job id.
     pub jobid: JobId,

@@ -12,7 +12,6 @@ use crate::RunRequest;
 
 /// What a schedule is to run, and when.
 #[derive(Debug, Default, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct ScheduleRequest {
     /// The settings. All but `cron` have defaults.
     #[serde(flatten)]
@@ -23,7 +22,6 @@ pub struct ScheduleRequest {
 
 /// One page of the schedules, ordered by name.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Schedules {
     /// One row for each readable schedule.
     pub schedules: Vec<ScheduleRow>,
@@ -36,7 +34,6 @@ pub struct Schedules {
 /// What a schedule is doing. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct ScheduleRow {
     /// Its name.
     pub name: String,
@@ -97,7 +94,6 @@ impl ScheduleRow {
 /// A schedule with its settings and its recent runs and skips.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct ScheduleDetails {
     /// What it is doing.
     #[serde(flatten)]
@@ -162,7 +158,6 @@ impl ScheduleDetails {
 
 /// The next due times of a cron expression.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SchedulePreview {
     /// The due times, in RFC 3339 and UTC.
     pub times: Vec<String>,

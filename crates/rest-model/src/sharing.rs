@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 
 /// The quotas, and what counts against them.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Quotas {
     /// One row for each quota, and for each user with live jobs under the default quota, ordered by user.
     pub quotas: Vec<QuotaRow>,
@@ -16,7 +15,6 @@ pub struct Quotas {
 /// One user's caps and use.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct QuotaRow {
     /// The user, `team:NAME`, or `*` for the default quota. Runs without authentication count under `*`.
     pub user: String,
@@ -33,7 +31,6 @@ pub struct QuotaRow {
 /// The secrets, without their values.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Secrets {
     /// The secrets, ordered by name.
     pub secrets: Vec<SecretRow>,
@@ -44,7 +41,6 @@ pub struct Secrets {
 /// A secret, without its value.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct SecretRow {
     /// The name by which runs refer to it.
     pub name: String,
@@ -86,7 +82,6 @@ impl SecretRow {
 /// The result of encrypting the secrets under the newest key.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Reencrypted {
     /// The id of the newest key.
     pub key_id: String,

@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 
 /// Whose signed tokens can be exchanged for a session.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SsoSettings {
     /// The provider that people sign in with.
     pub provider: Option<ProviderSettings>,
@@ -19,7 +18,6 @@ pub struct SsoSettings {
 /// A request to start a login.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct LoginRequest {
     /// The URL on a loopback address at which the client awaits the browser. Null selects the device flow.
     pub redirect_uri: Option<String>,
@@ -28,7 +26,6 @@ pub struct LoginRequest {
 /// A login that the user has yet to approve.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct LoginStarted {
     /// The provider's page that the user must open.
     pub url: String,
@@ -45,7 +42,6 @@ pub struct LoginStarted {
 /// What shows that a client has started a login, and that the user has approved it.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct LoginProof {
     /// The secret that ties the steps of one login together.
     pub ticket: String,
@@ -60,7 +56,6 @@ pub struct LoginProof {
 /// The response to a request to finish a login.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct LoginProgress {
     /// The session. Null while the user has not approved a login in the device flow.
     pub session: Option<SessionToken>,
@@ -71,7 +66,6 @@ pub struct LoginProgress {
 /// A request to exchange the signed token of a CI system.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Exchange {
     /// The user whose rule accepts the token.
     pub user: String,
@@ -82,7 +76,6 @@ pub struct Exchange {
 /// A new session.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct SessionToken {
     /// The bearer token.
     pub token: String,
@@ -94,7 +87,6 @@ pub struct SessionToken {
 
 /// The sessions that give access.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Sessions {
     /// The sessions, ordered by user and age.
     pub sessions: Vec<SessionRow>,
@@ -103,7 +95,6 @@ pub struct Sessions {
 /// A session, without its token.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct SessionRow {
     /// The user's name.
     pub user: String,
@@ -134,7 +125,6 @@ impl From<records::record::Token> for SessionRow {
 
 /// The people who have signed in, or whom an admin has linked.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct People {
     /// The people, ordered by name.
     pub people: Vec<PersonRow>,
@@ -143,7 +133,6 @@ pub struct People {
 /// A user's name, and the account that it is tied to.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PersonRow {
     /// The user's name.
     pub user: String,

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 /// The content of `engine.flink.state-dir`, and what needs it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct StateReport {
     /// The URL of the state directory.
     pub directory: String,

@@ -12,7 +12,6 @@ use utoipa::ToSchema;
 
 /// The store's members as a dispatcher reaches them, and the active alarms.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StoreMembers {
     /// The members, ordered by name.
     pub members: Vec<StoreMember>,
@@ -26,7 +25,6 @@ pub struct StoreMembers {
 /// The cluster's time, and the processes whose clocks differ from it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct StoreClocks {
     /// The time on which most hosts agree, in milliseconds since the Unix epoch.
     pub now: u64,
@@ -43,7 +41,6 @@ pub struct StoreClocks {
 /// A process whose clock differs from the cluster's time.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct ClockOffset {
     /// `replica`, `dispatcher` or `node`.
     #[schema(value_type = String)]
@@ -54,7 +51,6 @@ pub struct ClockOffset {
     pub offset_ms: i64,
 }
 
-#[doc(hidden)]
 impl StoreClocks {
     pub fn new(Agreement { is_split, wrong, unlisted, members }: Agreement, now: u64) -> Self {
         let row =
@@ -77,7 +73,6 @@ impl StoreClocks {
 /// One member of the store. If it has an `error`, the fields after that one have no meaning.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct StoreMember {
     /// The member's id.
     pub id: u64,
@@ -115,7 +110,6 @@ pub struct StoreMember {
 
 /// An active alarm.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StoreAlarm {
     /// The id of the member that has raised it.
     pub member: u64,
@@ -125,7 +119,6 @@ pub struct StoreAlarm {
 
 /// Key ranges to read in one transaction.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StoreRanges {
     /// At most 128 ranges.
     pub ranges: Vec<StoreRange>,
@@ -171,7 +164,6 @@ impl TryFrom<StoreRange> for RangeRequest {
 
 /// The result of each range.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StorePages {
     /// The store's current revision.
     pub revision: i64,

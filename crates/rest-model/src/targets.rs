@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 
 /// One process that Prometheus scrapes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ScrapeTarget {
     /// The one `HOST[:PORT]` to connect to.
     pub targets: Vec<String>,

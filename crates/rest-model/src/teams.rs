@@ -11,7 +11,6 @@ pub const TEAM_HEADER: &str = "x-metastore-team";
 
 /// The teams.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TeamList {
     /// The teams, ordered by name.
     pub teams: Vec<TeamRow>,
@@ -19,7 +18,6 @@ pub struct TeamList {
 
 /// A team, as the caller may see it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TeamRow {
     /// The team's name.
     pub name: String,
@@ -33,7 +31,6 @@ pub struct TeamRow {
 
 /// What a transfer has handed to a team.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Transferred {
     /// The number of records of each kind, such as `deployments`. Kinds without any are absent.
     pub moved: BTreeMap<String, u64>,

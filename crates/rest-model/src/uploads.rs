@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 /// The manifest of a package, which is sent before its files.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct FileList {
     /// The package's files: 1 to 4096.
     pub files: Vec<ListedFile>,
@@ -20,7 +19,6 @@ pub struct FileList {
 
 /// A file in a package's manifest.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ListedFile {
     /// The file's relative path in the package, with `/` as the separator.
     #[schema(example = "lib/a.jar")]
@@ -44,7 +42,6 @@ impl ListedFile {
 
 /// A package that is reserved and waits for its files.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Begun {
     /// The package's name.
     pub name: String,
@@ -78,7 +75,6 @@ impl Begun {
 
 /// The progress of a package upload.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Missing {
     /// The operation id of the create. Pass it as `op` when you upload files.
     pub op: String,
@@ -108,7 +104,6 @@ pub struct MissingFile {
 
 /// The progress of a file upload.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Received {
     /// The file's BLAKE3 hash.
     #[schema(value_type = String)]

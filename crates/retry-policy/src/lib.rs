@@ -24,7 +24,6 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 
 /// The first nominal delay and the cap of a backoff. Prefer a preset to [`Policy::new`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Policy {
     first: Duration,
     cap: Duration,
@@ -38,7 +37,6 @@ impl Policy {
     /// 20 ms to 500 ms. For a client's call or watch: quick during an election, light during an outage.
     pub const CLIENT: Self = Self::millis(20, 500);
     /// 100 ms to 2 s. For a request that an overloaded server has rejected: quick retries would add to its load.
-    #[doc(hidden)]
     pub const OVERLOAD: Self = Self::millis(100, 2_000);
     /// 200 ms to 300 ms. For an operation that repeats while the store or another service is unavailable.
     pub const UNAVAILABLE: Self = Self::millis(200, 300);
@@ -93,7 +91,6 @@ impl Policy {
 
 /// The state of one retry loop: an endless sequence of delays.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Backoff {
     policy: Policy,
     seed: u64,

@@ -10,7 +10,6 @@ const LIST: &str = "METASTORE_TEST_SKIPS";
 
 /// Why a test cannot run.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum Missing<'a> {
     /// A program. It fails the test in CI, where `.ci/install` must provide it.
     Program(&'a str),

@@ -29,7 +29,6 @@ const LINGER: Duration = Duration::from_millis(500);
 
 /// Whether clients present certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ClientAuth {
     /// No certificate is requested.
     None,
@@ -41,7 +40,6 @@ pub enum ClientAuth {
 
 /// What a listener accepts.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct AcceptPolicy {
     /// The listener's name in logs.
     pub listener: &'static str,
@@ -80,7 +78,6 @@ impl AcceptPolicy {
 
     /// Completes the handshake of a client whose certificate is revoked, so that the listener can tell it why it is
     /// rejected. The listener must check [`Accepted::is_revoked`].
-    #[doc(hidden)]
     #[must_use]
     pub fn admitting_revoked(self) -> Self {
         Self { admits_revoked: true, ..self }
@@ -88,14 +85,12 @@ impl AcceptPolicy {
 }
 
 /// A connection whose handshake is complete.
-#[non_exhaustive]
 pub struct Accepted<S> {
     /// The connection.
     pub stream: Stream<S>,
     /// The holder of the client's verified certificate.
     pub identity: Option<Arc<Identity>>,
     /// True only with [`AcceptPolicy::admitting_revoked`].
-    #[doc(hidden)]
     pub is_revoked: bool,
 }
 

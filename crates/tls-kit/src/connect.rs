@@ -33,7 +33,6 @@ impl Connector {
     }
 
     /// A connector without a certificate that trusts only these certificates, which may be the server's own.
-    #[doc(hidden)]
     pub fn trusting(pem: &str) -> Result<Self, String> {
         let trust = Some(Arc::new(Trust::parse(pem.as_bytes())?));
         Ok(Tls::in_memory(Material { trust, ..Material::default() }).connector())

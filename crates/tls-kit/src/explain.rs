@@ -9,7 +9,6 @@ use crate::error::TlsError;
 
 /// What a client can do about a TLS failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Remedy {
     /// Trust the server's CA.
     CaFile,

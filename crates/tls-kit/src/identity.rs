@@ -19,7 +19,6 @@ pub(crate) const ROLE_PREFIX: &str = "metastore:";
 
 /// What the holder of a certificate is in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Role {
     /// A replica of the store.
     Replica,
@@ -88,7 +87,6 @@ pub(crate) fn revocation_id(der: &[u8]) -> Option<RevocationId> {
 
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Identity {
     /// The subject's common name; empty if there is none.
     pub common_name: String,

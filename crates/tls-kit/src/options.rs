@@ -9,7 +9,6 @@ use crate::protocol::Protocol;
 
 /// A file and the flag or config key that names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Setting {
     /// The flag or config key, for error messages.
     pub name: String,
@@ -35,7 +34,6 @@ impl Setting {
 
 /// The settings of one TLS endpoint. By default, no file is set.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct TlsOptions {
     /// The certificate, followed by any intermediate CAs. Listeners need it; clients present it if it is set.
     pub cert: Setting,

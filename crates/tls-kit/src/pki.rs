@@ -23,7 +23,6 @@ const LATEST: Duration = Duration::from_secs(253_402_300_799);
 
 /// The algorithm of a new key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub enum KeyKind {
     /// ECDSA with P-256.
     #[default]
@@ -34,7 +33,6 @@ pub enum KeyKind {
 
 /// A certificate to issue.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Request {
     /// The common name.
     pub name: String,
@@ -111,7 +109,6 @@ impl Request {
 
 /// A certificate and its private key.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Issued {
     /// The certificate.
     pub cert_pem: String,
@@ -211,7 +208,6 @@ pub fn inspect(bundle: &[u8]) -> Result<Vec<Identity>, TlsError> {
 }
 
 /// Returns the first and the last second, in Unix time, at which the first certificate of a file is valid.
-#[doc(hidden)]
 pub fn validity(bundle: &[u8]) -> Result<(i64, i64), TlsError> {
     let all = certificates(bundle).map_err(TlsError)?;
     let leaf = parse_certificate(&all[0]).map_err(TlsError)?;
@@ -219,7 +215,6 @@ pub fn validity(bundle: &[u8]) -> Result<(i64, i64), TlsError> {
 }
 
 /// Returns the [`Identity::serial`] numbers that the content of a CRL file revokes.
-#[doc(hidden)]
 pub fn revoked_serials(lists: &[u8]) -> Result<Vec<Vec<u8>>, TlsError> {
     let entries = material::Revoked::entries(lists).map_err(TlsError)?;
     Ok(entries.into_iter().map(|(_, serial)| serial).collect())

@@ -9,7 +9,6 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 /// A TLS version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Version {
     /// TLS 1.2.
     Tls12,

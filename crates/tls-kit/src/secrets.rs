@@ -23,7 +23,6 @@ const HPKE_INFO: &[u8] = b"metastore job secrets v1";
 
 /// Why a key file is invalid, or a value cannot be encrypted or decrypted. It never quotes a key or a value.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum SecretError {
     /// A line of a key file is malformed. Lines count from 1.
     #[error("line {0} is not a key: expected 32 bytes in Base64")]
@@ -101,7 +100,6 @@ impl KeyRing {
     }
 
     /// Appends the keys of `other` whose ids `is_wanted` accepts, unless this ring has them. Returns their ids.
-    #[doc(hidden)]
     pub fn copy_from(&mut self, other: &Self, is_wanted: impl Fn(&String) -> bool) -> Vec<String> {
         let mut copied = Vec::new();
         for key in &other.0 {

@@ -56,7 +56,6 @@ impl Material {
 
 /// Short hashes of public content. They ignore a file's formatting, and a CRL's dates and signature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Fingerprints {
     /// Of the endpoint's own certificate.
     pub certificate: String,
@@ -207,7 +206,6 @@ impl Tls {
 
     /// True if a replica has rejected this endpoint's certificate as revoked within `window`, and no file has changed
     /// since. The endpoint's own CRLs may be too old to know.
-    #[doc(hidden)]
     pub fn is_reported_revoked(&self, window: Duration) -> bool {
         let reported = *self.0.reported_revoked.lock();
         reported.is_some_and(|(at, generation)| at.elapsed() < window && generation == self.generation())
@@ -245,7 +243,6 @@ impl Tls {
 
     /// Identifies the certificate, the CAs and the revocations that are in service. `None` without a certificate. All are
     /// empty while another endpoint of this process has other content of the same files.
-    #[doc(hidden)]
     pub fn fingerprints(&self) -> Option<Fingerprints> {
         let paths = |tls: &Self| {
             [&tls.options().cert, &tls.options().ca, &tls.options().crl].map(|it| it.path.clone())
@@ -281,7 +278,6 @@ fn watch() {
 }
 
 /// Reads the files of every endpoint of this process now.
-#[doc(hidden)]
 pub fn reload_all() {
     all().iter().for_each(Tls::reload);
 }
@@ -292,7 +288,6 @@ fn all() -> Vec<Tls> {
 
 /// The end of a certificate's validity.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Expiry {
     /// The file that holds the certificate.
     pub file: PathBuf,

@@ -138,7 +138,6 @@ impl NodeClient {
     }
 
     /// Names the calling process in the errors of connections, which may be its fault and not the node's.
-    #[doc(hidden)]
     pub fn called_by(self, caller: &str) -> Self {
         Self { caller: Some(caller.into()), ..self }
     }
@@ -151,7 +150,6 @@ impl NodeClient {
     }
 
     /// Returns the URL of a path on a node's port, with the scheme that this client uses.
-    #[doc(hidden)]
     pub fn url(&self, address: &str, path: &str) -> String {
         self.transport.url(address, path)
     }

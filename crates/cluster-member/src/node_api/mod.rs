@@ -28,9 +28,7 @@ pub const LOG_SIZE: &str = "x-log-size";
 /// that part of the output was dropped.
 pub const LOG_OFFSET: &str = "x-log-offset";
 /// The maximum size of the metrics report of a JobManager or TaskManager, in bytes.
-#[doc(hidden)]
 pub const MAX_FLINK_METRICS_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum size of a package's file list as JSON, in bytes.
 pub const MAX_FILE_LIST_BYTES: usize = 4 * 1024 * 1024;
-#[doc(hidden)]
 pub use samples::{JobSample, JobSamples};

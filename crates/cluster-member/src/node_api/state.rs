@@ -7,7 +7,6 @@ use records::pruning::StateEntry;
 use serde::{Deserialize, Serialize};
 
 /// The response of `POST /state/list`.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StateListing {
     /// The node's `engine.flink.state-dir`, as a URL.
@@ -17,7 +16,6 @@ pub struct StateListing {
 }
 
 /// The request of `POST /state/delete`.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StateDeletion {
@@ -30,11 +28,9 @@ pub struct StateDeletion {
 }
 
 /// The response of `POST /state/delete`: the error for each entry that was not deleted.
-#[doc(hidden)]
 pub type StateFailures = BTreeMap<String, String>;
 
 /// The request of `POST /state/occupied`, whose response is true if the directory has any file.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]
 pub struct OccupancyQuery {
     /// The directory of a deployment or a run, relative to the state directory.
@@ -72,7 +68,6 @@ pub struct NewestSnapshot {
 }
 
 /// The request of `POST /state/start`.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StartQuery {
     /// A savepoint or checkpoint, with the scheme `file` or none.
@@ -80,7 +75,6 @@ pub struct StartQuery {
 }
 
 /// The response of `POST /state/start`. A directory is relative to the state directory if it is inside.
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StartReport {
@@ -93,7 +87,6 @@ pub struct StartReport {
 }
 
 /// Why no job on a node can start from a path.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StartProblem {

@@ -11,7 +11,6 @@ use super::LEASE_NOT_FOUND;
 
 /// The schedule on which a lease is renewed. Set the optional fields after [`KeepAlive::every`].
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct KeepAlive {
     interval: Duration,
     /// The backoff after a failed renewal. Defaults to [`Policy::SESSION`].

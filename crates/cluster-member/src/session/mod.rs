@@ -25,7 +25,6 @@ use records::{Scope, View, commit};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-#[doc(hidden)]
 pub use self::failure_report::report_failures;
 pub use self::keep_alive::KeepAlive;
 pub use self::registration::{Registered, Registration, UnusedLease, until_free};

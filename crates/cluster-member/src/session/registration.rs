@@ -21,7 +21,6 @@ const RESERVATION_POLL: Duration = Duration::from_millis(500);
 
 /// What happens to the lease of a registration attempt that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum UnusedLease {
     /// The next attempt renews it and uses it, unless it has expired.
     Reuse,
@@ -30,7 +29,6 @@ pub enum UnusedLease {
 }
 
 /// A request to register. Set the optional fields after [`Registration::new`].
-#[non_exhaustive]
 pub struct Registration<'a> {
     kv: &'a dyn Kv,
     name: &'a str,
@@ -47,7 +45,6 @@ pub struct Registration<'a> {
 
 /// A successful registration.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Registered<T> {
     /// The new session.
     pub session: Session,

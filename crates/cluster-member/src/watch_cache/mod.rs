@@ -21,7 +21,6 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 pub use self::changes::change_after;
-#[doc(hidden)]
 pub use self::known_nodes::with_known_nodes;
 use self::waiters::Waiters;
 
@@ -34,7 +33,6 @@ const PROGRESS_REQUESTS: u32 = 5;
 
 /// Selects what a [`WatchCache`] holds and when it wakes its readers.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct CacheOptions {
     /// The ranges to cache. Defaults to [`Scope::everything`].
     pub kept: Vec<KeyRange>,
@@ -72,7 +70,6 @@ fn watched_range() -> KeyRange {
 
 /// A handle to the cached records. Clones share the cache.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct WatchCache {
     views: watch::Receiver<View>,
     reached: watch::Receiver<Revision>,

@@ -49,7 +49,6 @@ pub async fn admit_run(app: &AppState, submission: Submission, hidden: bool) -> 
 }
 
 impl Submission {
-    #[doc(hidden)]
     #[deprecated(note = "internal to the dispatcher")]
     pub async fn of_run_async(spool: &Spool, request: Request) -> Result<Self, RestError> {
         let request = AdmissionRequest::of_run_async(spool, request).await?;

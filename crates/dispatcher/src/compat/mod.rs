@@ -7,32 +7,27 @@
 pub(crate) mod adapters;
 pub(crate) mod schemas;
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod api_error {
     pub use crate::error::{ApiError, no_server_node, of_refusal, of_store, outcome_unknown, retry_later};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod checkpoint_handlers {
     pub use crate::api::jobs::checkpoints::{checkpoints, config, details};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod cluster_handlers {
     pub use crate::api::cluster::overview::{config, nodes, overview, task_managers};
     pub use crate::api::cluster::version::{COMMIT, VERSION};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod delete_jar_run_async_handler {
     pub use crate::api::run_async::delete::delete;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod deploy {
     pub use super::adapters::deploy_jar;
@@ -41,85 +36,72 @@ pub mod deploy {
     };
 }
 
-#[doc(hidden)]
 #[deprecated(note = "import it from the crate root")]
 pub mod dispatcher {
     pub use crate::server::{Dispatcher, StartError};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_disposal {
     pub use crate::flink_proxy::disposal::{begin, read};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_front {
     pub use super::adapters::merge_job_list as with_flinks;
     pub use crate::flink_proxy::{fallback, merge_overview as with_flinks_overview, refused, route};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_notes {
     pub use super::adapters::whole_request;
     pub use crate::flink_proxy::journal::{in_progress, kept, note, noted, put, repeat, whole_answer};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_operations {
     pub use crate::flink_proxy::operations::Operation;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_routes {
     pub use crate::api::flink_routes::routes;
     pub use crate::error::needs_flink;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod front {
     pub use crate::state::{AppState as Front, Freshness};
     pub use cluster_member::now_ms;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_check_handler {
     pub use crate::api::packages::check::check;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_handlers {
     pub use crate::api::packages::coordinator::{created, reachable_server};
     pub use crate::api::packages::lifecycle::{create, list, remove, status, versions};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_node_handlers {
     pub use crate::api::packages::copies::{on_node, pull, refs};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_register_handler {
     pub use crate::api::packages::register::register;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_upload {
     pub use crate::api::packages::coordinator::{begin, path_of, unknown};
     pub use crate::api::packages::upload::{missing, put_file};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod jar_handlers {
     pub use crate::api::jars::lifecycle::{delete, list, plan, upload};
@@ -127,14 +109,12 @@ pub mod jar_handlers {
     pub use crate::services::jar_deploy::inspect;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod jar_run_handler {
     pub use crate::api::jars::errors::missing_jar;
     pub use crate::api::jars::run::run;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_detail_handlers {
     pub use crate::api::jobs::details::{
@@ -143,7 +123,6 @@ pub mod job_detail_handlers {
     pub use crate::api::settings::pairs;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_handlers {
     pub use crate::api::jobs::lifecycle::{cancel, details, execution_result, status, stop};
@@ -151,62 +130,52 @@ pub mod job_handlers {
     pub use crate::api::jobs::lookup::facts;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_manager_handlers {
     pub use crate::api::cluster::job_manager::{config, datasets, environment, logs, no_log};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_master_dispatcher {
     pub use super::adapters::start;
     pub use crate::server::hosting::{Hosting, node_options};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_master_primary_dispatcher {
     pub use crate::reconcilers::placement::PlacementReconciler as JobMasterPrimaryDispatcher;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod known_jobs {
     pub use crate::state::job_cache::{JobCache as LastJobs, JobSnapshot as KnownJobs};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod list_jar_run_async_handler {
     pub use crate::api::run_async::list::list;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod log_handlers {
     pub use crate::api::jobs::output::output;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod log_stream {
     pub use crate::services::output::stream::whole;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod metrics {
     pub use crate::state::metrics::{DispatcherMetrics as FrontMetrics, Outcome, Reconciler};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod mirror {
     pub use cluster_member::watch_cache::WatchCache as Mirror;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod node_client {
     pub use cluster_member::node_api::{
@@ -214,7 +183,6 @@ pub mod node_client {
     };
 }
 
-#[doc(hidden)]
 #[deprecated(note = "use `dispatcher::openapi_json`")]
 pub mod openapi {
     pub use crate::api::openapi::finish;
@@ -240,25 +208,21 @@ pub mod openapi {
     }
 }
 
-#[doc(hidden)]
 #[deprecated(note = "import the options from the crate root")]
 pub mod options {
     pub use crate::config::{DispatcherOptions, JobDefaults, engine};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod package_reconciler {
     pub use crate::reconcilers::packages::PackageReconciler;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod queue {
     pub use crate::state::run_queue::{Permit as Place, RunCount as Counted, RunQueue as Queue};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod receive {
     pub use cluster_member::body::{Spool, SpooledFile, form_error as broken, is_multipart};
@@ -266,7 +230,6 @@ pub mod receive {
     pub use crate::body::{json_body, text_part};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod reconcile {
     #![allow(missing_docs)]
@@ -343,13 +306,11 @@ pub mod reconcile {
     }
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod reconciler_handlers {
     pub use crate::api::cluster::reconcilers::reconcilers;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod request {
     pub use super::adapters::header_of;
@@ -359,25 +320,21 @@ pub mod request {
     };
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod retention {
     pub use crate::state::retention::{Retention, Retentions};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod run_reconciler {
     pub use crate::reconcilers::runs::RunReconciler;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod run_submission {
     pub use crate::admission::submission::{IDEMPOTENCY_KEY, Submission, parse_trigger, stated_of};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod session {
     pub use cluster_member::session::{LEASE_NOT_FOUND as NOT_FOUND, Session};
@@ -385,7 +342,6 @@ pub mod session {
     pub use crate::server::registrar::Registrar;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod status_jar_run_async_handler {
     pub use super::adapters::queue_status;
@@ -393,32 +349,27 @@ pub mod status_jar_run_async_handler {
     pub use crate::api::run_async::status::status;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod submit_jar_run_async_handler {
     pub use crate::api::run_async::submit::{IDEMPOTENCY_REPLAYED, submit};
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod task_manager_handlers {
     pub use crate::api::cluster::task_manager::details;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod wait {
     pub use crate::services::wait::wait_until;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod warning {
     pub use super::adapters::{holders_in, holders_of};
     pub use crate::services::holders::warn_if_under_replicated as if_few_hold;
 }
 
-#[doc(hidden)]
 #[deprecated(note = "use `dispatcher::RestService` and `dispatcher::openapi_json`")]
 pub mod web_submission_extension {
     pub use super::adapters::service;

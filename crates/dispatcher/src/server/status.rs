@@ -36,7 +36,6 @@ impl StatusService {
     }
 
     /// Like [`Self::new`], and counts the requests that it rejects in the process's `overload`.
-    #[doc(hidden)]
     pub fn counting_in(
         overload: Overload,
         kv: Arc<dyn Kv>,

@@ -118,7 +118,6 @@ pub struct AppState {
     /// Bounds the submissions, uploads and lists in flight.
     pub(crate) capacity: Arc<Capacity>,
     /// Unused. Earlier releases exported it.
-    #[doc(hidden)]
     pub submits: Arc<Semaphore>,
     /// Cancelled at shutdown, which makes long polls return the current state.
     pub ending: CancellationToken,

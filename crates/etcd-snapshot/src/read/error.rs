@@ -7,7 +7,6 @@ use thiserror::Error;
 
 /// The reason that a snapshot or a data directory cannot be used. Offsets are in bytes from the start of the file.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum ReadError {
     /// The database is truncated or corrupt.
     #[error("offset {offset}: the snapshot is damaged: {cause}")]

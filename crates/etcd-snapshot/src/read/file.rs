@@ -20,7 +20,6 @@ const HASH_STEP_BYTES: u64 = 1 << 20;
 
 /// Whether a file must end with a SHA-256. One that is present is always verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Checksum {
     /// As for a file from `etcdctl snapshot save`.
     Required,

@@ -11,7 +11,6 @@ use crate::record::Header;
 
 /// The description of a verified snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Status {
     /// Its revisions and authentication settings.
     pub header: Header,

@@ -48,7 +48,6 @@ pub trait Source {
 
 /// The reason that a state cannot be written in etcd's format.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum WriteError {
     /// A user's or a role's name is empty, or longer than bbolt allows.
     #[error("a name in {bucket} has {bytes} bytes, but etcd stores only names of 1 to {MAX_KEY_BYTES} bytes")]

@@ -23,7 +23,6 @@ pub(super) fn typed<T: DeserializeOwned>(response: Value) -> Result<T, ClusterEr
 }
 
 /// Returns a field without which a response is of no use.
-#[doc(hidden)]
 pub fn required<T>(field: Option<T>, name: &str) -> Result<T, ClusterError> {
     field.ok_or_else(|| ClusterError::Silent(format!("its response has no {name}")))
 }
@@ -32,7 +31,6 @@ fn list(items: &[impl AsRef<str>]) -> String {
     Vec::from_iter(items.iter().map(|item| utf8_percent_encode(item.as_ref(), ESCAPED).to_string())).join(",")
 }
 
-#[doc(hidden)]
 impl Cluster {
     pub(super) async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClusterError> {
         typed(self.get(path).await?)

@@ -38,20 +38,17 @@ impl Cluster {
 
     /// True if [`Self::rescale`] gives every operator the parallelism that it would get in a new job. `None` until the
     /// job has a plan.
-    #[doc(hidden)]
     pub async fn can_rescale(&self, job: &str) -> Result<Option<bool>, ClusterError> {
         Ok(is_scalable(&self.job_details(job).await?))
     }
 
     /// Returns the parallelism that the adaptive scheduler aims at, by the id of the vertex. Other schedulers reject this.
-    #[doc(hidden)]
     pub async fn parallelism_bounds(&self, job: &str) -> Result<BTreeMap<String, u32>, ClusterError> {
         let all = self.requirements(job).await?.into_iter();
         all.map(|(id, vertex)| Ok((id, required(vertex.parallelism.upper_bound, "upper bound")?))).collect()
     }
 
     /// Replaces the result of [`Self::parallelism_bounds`]. It must have every vertex.
-    #[doc(hidden)]
     pub async fn set_parallelism_bounds(
         &self,
         job: &str,

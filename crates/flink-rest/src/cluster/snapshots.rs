@@ -20,7 +20,6 @@ const MAX_PATH_BYTES: usize = 2048;
 
 /// How a job takes checkpoints.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CheckpointSettings {
     /// The interval, or 0 without checkpointing.
     pub interval_ms: u64,
@@ -39,9 +38,7 @@ pub struct CheckpointSettings {
 }
 
 /// What a JobManager knows of a job's tasks.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Execution {
     /// False if it has only the job's result.
     pub has_tasks: bool,
@@ -54,7 +51,6 @@ pub struct Execution {
 }
 
 /// A request for a savepoint.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct SavepointRequest<'a> {
     /// The id under which the operation can be found again.
@@ -69,7 +65,6 @@ pub struct SavepointRequest<'a> {
 
 /// A completed checkpoint or savepoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Completed {
     /// Flink's checkpoint id.
     pub id: u64,
@@ -83,7 +78,6 @@ pub struct Completed {
 
 /// The recent snapshots of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Statistics {
     /// The latest checkpoint.
     pub checkpoint: Option<Completed>,
@@ -97,7 +91,6 @@ pub struct Statistics {
 
 /// The state of an asynchronous operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Progress {
     /// The JobManager does not know it: it was never triggered, has expired, or was lost in a failover.
     Unknown,
@@ -172,7 +165,6 @@ impl Cluster {
     }
 
     /// Returns what the JobManager knows of a job's tasks, as it was up to [`Self::cache_time`] ago.
-    #[doc(hidden)]
     pub async fn execution(&self, job: &str) -> Result<Execution, ClusterError> {
         let details: JobDetails = self.find(&format!("/jobs/{job}")).await?.unwrap_or_default();
         let has_ended = details.state.is_terminal();
@@ -197,7 +189,6 @@ impl Cluster {
     }
 
     /// Triggers a savepoint. A stop does not drain the job, which would fire all its event-time timers.
-    #[doc(hidden)]
     pub async fn request_savepoint(
         &self,
         job: &str,
@@ -222,13 +213,11 @@ impl Cluster {
     }
 
     /// Triggers a checkpoint, and returns the trigger id that Flink has chosen.
-    #[doc(hidden)]
     pub async fn trigger_checkpoint(&self, job: &str) -> Result<String, ClusterError> {
         trigger_of(self.send_any(Method::POST, &format!("/jobs/{job}/checkpoints"), Some(&json!({}))).await?)
     }
 
     /// Returns the state of such a checkpoint.
-    #[doc(hidden)]
     pub async fn checkpoint_progress(&self, job: &str, trigger: &str) -> Result<Progress, ClusterError> {
         self.progress(&format!("/jobs/{job}/checkpoints/{trigger}")).await
     }

@@ -96,7 +96,6 @@ impl<R: Read + Seek> Archive<R> {
     }
 
     /// Opens the content of an entry. The caller must limit how much it reads.
-    #[doc(hidden)]
     pub fn read(&mut self, path: &str) -> io::Result<impl Read + use<'_, R>> {
         let mut found = None;
         self.directory.scan(&mut self.file, |name, entry| {

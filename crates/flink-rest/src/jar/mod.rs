@@ -13,15 +13,12 @@ mod write;
 use std::io::{Read, Seek};
 
 pub use archive::{Archive, MAX_NESTED_JARS, NestedJar, class_file};
-#[doc(hidden)]
 pub use content::content_digest;
 pub use manifest::Manifest;
 pub use script::Script;
-#[doc(hidden)]
 pub use write::write_resources;
 pub use write::{with_libraries, write_manifest_only};
 
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::entry_classes_of_manifest;
 

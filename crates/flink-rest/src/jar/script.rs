@@ -11,7 +11,6 @@ use super::write::stored;
 
 /// A kind of script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Script {
     /// Statements in Flink SQL.
     Sql,

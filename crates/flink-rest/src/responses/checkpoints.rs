@@ -9,7 +9,6 @@ use super::responses;
 /// The state of a checkpoint, or of an asynchronous operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[non_exhaustive]
 pub enum Completion {
     InProgress,
     /// An operation is also completed if it has failed.

@@ -10,7 +10,6 @@ use super::{Throwable, responses};
 /// Flink's state of a job or an application.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-#[non_exhaustive]
 pub enum JobStatus {
     Initializing,
     Created,
@@ -62,13 +61,11 @@ impl TaskStatus {
 
 /// `GET /jobs`. Its fields are required, because a job that is not listed counts as gone.
 #[derive(Debug, Deserialize)]
-#[non_exhaustive]
 pub struct JobList {
     pub jobs: Vec<ListedJob>,
 }
 
 #[derive(Debug, Deserialize)]
-#[non_exhaustive]
 pub struct ListedJob {
     pub id: String,
     pub status: JobStatus,

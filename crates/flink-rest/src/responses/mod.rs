@@ -25,7 +25,6 @@ macro_rules! responses {
         #[derive(Debug, Clone, Default, PartialEq, serde::Deserialize)]
         #[serde(default)]
         $(#[$meta])*
-        #[non_exhaustive]
         pub struct $name {
             $($(#[$field_meta])* #[serde(deserialize_with = "super::or_unknown")] pub $field: $type,)*
         }

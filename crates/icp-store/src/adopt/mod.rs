@@ -49,7 +49,6 @@ use crate::package::error::StoreError;
 use crate::store::PackageStore;
 use crate::store::staging::Sealed;
 
-#[doc(hidden)]
 pub use crate::compat::GivenUp;
 
 /// The write permission bits of owner, group and others.

@@ -10,65 +10,54 @@ pub use crate::transfer::fetch::FetchRequest as Wanted;
 #[deprecated(note = "renamed to `Disposal`")]
 pub use crate::adopt::Disposal as GivenUp;
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod descriptor {
     pub use crate::disk::descriptor::{Adopted, DESCRIPTOR_VERSION, Descriptor, Kept, TENTATIVE_VERSION};
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod digest {
     pub use crate::package::digest::Digest;
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod error {
     pub use crate::package::error::StoreError;
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod inspect {
     pub use crate::adopt::inspect::{Finding, InspectError, Inspection};
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod layout {
     pub use crate::disk::layout::{Layout, MARKER, check_id, marked_op};
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod manifest {
     pub use crate::package::manifest::{FileEntry, Manifest};
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod paths {
     pub use crate::package::paths::{PathError, Tree, check_part, check_path, check_tree};
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod publish {}
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod staging {
     pub use crate::store::staging::{FileWriter, PartWriter, Sealed, Staging};
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod sweep {
     pub use crate::store::sweep::SweepReport;
 }
 
-#[doc(hidden)]
 #[deprecated = "use the crate root"]
 pub mod verify {
     pub use crate::store::verify::{FileState, VerifyReport};

@@ -9,7 +9,6 @@ pub(crate) const OWNER_EXECUTE: u32 = 0o100;
 
 /// The executable files and the empty directories of a package, by path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Modes {
     /// Files that are published with mode 0555 instead of 0444.
     pub executables: BTreeSet<String>,

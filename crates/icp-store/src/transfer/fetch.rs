@@ -22,11 +22,9 @@ use crate::store::PackageStore;
 use crate::store::staging::{Sealed, Staging};
 use crate::transfer::peer::{Peer, PeerError, Peers};
 
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::transfer::download_part;
 
-#[doc(hidden)]
 pub use crate::compat::Wanted;
 
 /// How many times each source is tried for one file.

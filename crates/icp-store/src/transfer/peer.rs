@@ -12,7 +12,6 @@ use crate::adopt::inspect::Finding;
 use crate::package::digest::Digest;
 use crate::transfer::transport::{Transport, describe};
 
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::transfer::client_of;
 

@@ -12,9 +12,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
 pub use self::delegation::{disable_controllers, enable_controllers};
-#[doc(hidden)]
 pub use self::hierarchy::ceilings;
 use self::hierarchy::{Hierarchy, Version, own_hierarchies};
 use super::spec::{Limits, Usage};
@@ -216,7 +214,6 @@ impl Drop for Group {
 }
 
 /// Finds out how the limits on memory and on CPUs are enforced, by creating a group with limits.
-#[doc(hidden)]
 pub fn enforcement() -> (String, String) {
     let limits = Limits { memory_bytes: Some(1 << 30), ..Limits::default() };
     let group = Group::with_cpus(&format!("probe-{:016x}", rand::random::<u64>()), limits, Some(10));

@@ -15,14 +15,12 @@ mod segments;
 mod times;
 mod writer;
 
-#[doc(hidden)]
 pub use reader::offset_since;
 pub use reader::{LogChunk, last_lines, read};
 pub use segments::keep_end;
 pub use writer::LogWriter;
 
 /// The optional directory, beside a stream's files, that gets a hard link to each of them.
-#[doc(hidden)]
 pub const SHIPPED: &str = "shipped";
 /// Default bytes kept of a stream.
 pub const STREAM_LIMIT_BYTES: u64 = 64 * 1024 * 1024;

@@ -32,7 +32,6 @@ const SLOW_PAUSE: Duration = Duration::from_millis(200);
 const MAX_LISTINGS: usize = 8;
 
 /// A process that keeps a scan from succeeding.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Obstacle {
     pid: Pid,
@@ -163,7 +162,6 @@ pub fn kill_marked(mark: &str, within: Duration) -> bool {
 
 /// Like [`kill_marked`], but spares the processes whose marker is one of `spared`. The error is a killed process only if
 /// all that remain are.
-#[doc(hidden)]
 pub fn kill_marked_except(mark: &str, spared: &[String], within: Duration) -> Result<(), Obstacle> {
     kill_all(&Selector::new(MARK, mark, spared), within, |_| ())
 }
@@ -183,7 +181,6 @@ pub(crate) fn kill_of_job_reporting(
 }
 
 /// Like [`kill_of_job`], but spares the processes whose marker is `spared`, and kills nothing after `within`.
-#[doc(hidden)]
 pub fn kill_of_job_except(mark: &str, spared: &str, within: Duration) -> bool {
     kill_all(&Selector::new(JOB_MARK, mark, &[spared.to_owned()]), within, |_| ()).is_ok()
 }

@@ -16,7 +16,6 @@ use rustix::process::{Pid, WaitOptions, wait};
 
 use self::bounded::read_each;
 pub(super) use self::marked::kill_of_job_reporting;
-#[doc(hidden)]
 pub use self::marked::{Obstacle, kill_marked_except, kill_of_job_except};
 pub use self::marked::{kill_marked, kill_of_job};
 use super::spec::AttemptDir;
@@ -28,7 +27,6 @@ pub const JOB_MARK: &str = "METASTORE_JOB";
 
 /// The group ids of attempts that run as another user without a mount namespace. Distributions and systemd assign none
 /// of them.
-#[doc(hidden)]
 pub const ATTEMPT_GROUPS: Range<u32> = 0x7000_0000..0x7F00_0000;
 
 /// The `oom_score_adj` of every process of an attempt. It also marks those whose environment cannot be read.
@@ -53,7 +51,6 @@ fn parent(pid: Pid) -> Option<Pid> {
 }
 
 /// Returns the attempt directory of each running guard whose attempt is below `jobs`.
-#[doc(hidden)]
 pub fn guarded_below(jobs: &Path) -> Vec<AttemptDir> {
     let mut attempts = guarded_by(&Vec::from_iter(all_pids()));
     attempts.retain(|dir| jobs_dir_of(dir) == Some(jobs) && dir.path().is_dir());

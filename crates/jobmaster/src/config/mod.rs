@@ -218,7 +218,6 @@ pub struct NodeOptions {
     /// `jobmanager.jobmaster.single.enable`, for a dispatcher.
     pub single_enable: Option<bool>,
     /// The cluster-wide settings of a dispatcher, which are published with the node's own.
-    #[doc(hidden)]
     pub dispatcher_settings: Settings,
     /// The job guard's program and leading arguments; empty = this executable with the argument `guard`.
     pub guard: Vec<OsString>,

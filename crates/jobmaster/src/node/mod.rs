@@ -223,13 +223,11 @@ impl Node {
     }
 
     /// Returns the witness id of the dispatcher that hosts this node.
-    #[doc(hidden)]
     pub fn witness_id(&self) -> String {
         NodeRecord::witness_id_of(&self.host.options.name, &self.host.work_dir_id)
     }
 
     /// Returns the clock, which the dispatcher that hosts this node shares.
-    #[doc(hidden)]
     pub fn clock(&self) -> MemberClock {
         self.host.clock.clone()
     }

@@ -48,7 +48,6 @@ const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
 
 /// Why a lease was not released.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum ReleaseError {
     /// A process runs on the work directory: the lease's holder, or a successor that revokes it.
     #[error("a running process{0} uses the work directory")]
@@ -91,13 +90,11 @@ impl From<Rejection> for ReleaseError {
 }
 
 /// True if job guards are running on `work_dir`.
-#[doc(hidden)]
 pub fn has_running_attempts(work_dir: &Path) -> bool {
     !live_guards(work_dir).is_empty()
 }
 
 /// Returns true if attempts are running on `work_dir`, and lets systemd start their next node in this unit.
-#[doc(hidden)]
 pub fn prepare_unit_for_successor(work_dir: &Path) -> bool {
     let has_attempts = has_running_attempts(work_dir);
     if has_attempts && let Err(error) = cgroup::disable_controllers() {
@@ -108,7 +105,6 @@ pub fn prepare_unit_for_successor(work_dir: &Path) -> bool {
 
 /// Waits for the next process on `work_dir`, while the dead one's attempts are running and for at most `within`. Returns
 /// true if one has started. Meanwhile it ends the dead one's registration, so that its other work moves at once.
-#[doc(hidden)]
 pub async fn await_successor(kv: Option<&dyn Kv>, name: &str, work_dir: &Path, within: Duration) -> bool {
     if live_guards(work_dir).is_empty() {
         return false;
@@ -177,7 +173,6 @@ pub async fn release_lease(
 }
 
 /// Kills the attempts of a dead process without the store. Their jobs move once the lease has expired.
-#[doc(hidden)]
 pub async fn kill_left_attempts(work_dir: &Path) -> Result<(), NodeError> {
     let path = work_dir.canonicalize().map_err(|source| NodeError::Io { path: work_dir.into(), source })?;
     blocking(move || Vacant::lock(&path)?.kill_attempts(&[])).await

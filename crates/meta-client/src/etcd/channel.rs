@@ -87,7 +87,6 @@ async fn connect(uri: &Uri, default_port: u16) -> io::Result<TcpStream> {
 }
 
 /// Opens plain connections for tonic's `Endpoint::connect_with_connector`. Unlike tonic's own, it tolerates slow DNS.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct TcpDialer;
 

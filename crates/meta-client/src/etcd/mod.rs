@@ -72,7 +72,6 @@ impl EtcdKv {
     }
 
     /// Repeats a call that the store rejects for overload only for `timeout`, and not for the whole call timeout.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_overload_timeout(self, timeout: Duration) -> Self {
         self.connections.overload_timeout.get_or_init(|| timeout);

@@ -124,13 +124,11 @@ impl Faulty {
     }
 
     /// Delays the response of each later read by `time`, so that it misses the writes of that time.
-    #[doc(hidden)]
     pub fn delay_read_responses(&self, time: Duration) {
         *self.read_time.lock() = time;
     }
 
     /// Makes each later [`Fault::NotSent`] a rejection for overload.
-    #[doc(hidden)]
     pub fn report_overload(&self) {
         *self.not_sent_reason.lock() = meta_api::status::TOO_MANY_REQUESTS;
     }
@@ -144,7 +142,6 @@ impl Faulty {
     }
 
     /// Returns the transactions and range reads since the last call. The first call starts to record them.
-    #[doc(hidden)]
     pub fn take_requests(&self) -> Vec<Txn> {
         self.requests.lock().replace(Vec::new()).unwrap_or_default()
     }

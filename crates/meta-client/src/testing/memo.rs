@@ -16,7 +16,6 @@ thread_local! {
 }
 
 /// Returns the result of `work`, and how many records it has decoded or recalled on this thread.
-#[doc(hidden)]
 pub fn count_decodes<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = READS.get();
     (work(), READS.get() - before)

@@ -3,7 +3,6 @@
 
 pub mod faulty;
 #[cfg(feature = "testing")]
-#[doc(hidden)]
 pub mod memo;
 pub mod server;
 pub mod suite;

@@ -45,7 +45,6 @@ pub type Store<'a> = dyn FnMut(Version) -> Version + 'a;
 
 /// How a value is being read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Access {
     /// Alone or with a few others, so it is worth caching.
     Random,
@@ -55,7 +54,6 @@ pub enum Access {
 
 /// The reason why stored values could not be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum LoadError {
     /// The source failed, for this reason.
     #[error("failed to read a value: {0}")]

@@ -13,7 +13,6 @@ const NAMED_KEY_BYTES: usize = 200;
 
 /// Damage to a replica's files, in records. The directory of a table counts as one record, and so does the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DamageReport {
     /// Records that were found damaged since startup.
     pub found: u64,

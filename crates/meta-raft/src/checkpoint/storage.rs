@@ -38,7 +38,6 @@ pub(crate) fn selections(sets: &TableSets) -> impl Iterator<Item = &Selection> {
 
 /// The space that a replica's keys and values take outside its state, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TableUsage {
     /// Records of the newest checkpoint.
     pub live: u64,

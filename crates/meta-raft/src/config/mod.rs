@@ -73,7 +73,6 @@ impl RaftOptions {
 
 /// How a replica forms and rejoins its cluster: see [`start_with`](crate::start_with). By default all are off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JoinOptions {
     /// Form a new cluster once a majority of [`RaftOptions::initial`] is present. The risk: a wiped member and one that
     /// never started can form a second cluster while the others are unreachable.

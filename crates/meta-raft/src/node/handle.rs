@@ -111,7 +111,6 @@ impl RaftHandle {
 
     /// Like [`Self::propose`], but shares the capacity fairly between flows. A command without a flow is the replica's own:
     /// it goes first, and is never rejected as overload.
-    #[doc(hidden)]
     pub fn propose_in<'a>(
         &'a self,
         flow: Option<Flow>,
@@ -127,7 +126,6 @@ impl RaftHandle {
     }
 
     /// Compares a clock with the cluster's, through the leader. Returns `None` if the leader's release cannot do that.
-    #[doc(hidden)]
     pub async fn compare_clocks(&self, query: Query) -> Result<Option<Verdict>, ReadError> {
         self.inner.clocks.compare(query).await
     }
@@ -169,7 +167,6 @@ impl RaftHandle {
     }
 
     /// Returns for how long the current write or sync of the log has run; zero if there is none.
-    #[doc(hidden)]
     pub fn sync_pending_for(&self) -> Duration {
         self.inner.flush_times.pending_for(&*self.inner.clock)
     }

@@ -67,7 +67,6 @@ impl RaftHandle {
     }
 
     /// Returns the last entry that this leader counts as stored on `member`. Only the simulator may use it.
-    #[doc(hidden)]
     pub fn matched_index(&self, member: u64) -> Option<u64> {
         self.inner.raft.metrics().borrow_watched().replication.as_ref()?.get(&member)?.map(|id| id.index)
     }

@@ -90,7 +90,6 @@ impl Tasks {
 }
 
 /// The inputs of [`start_member`].
-#[non_exhaustive]
 pub struct Startup {
     pub(crate) options: RaftOptions,
     pub(crate) seams: Seams,

@@ -102,7 +102,6 @@ impl Listener for TcpPort {
 }
 
 /// An accepted connection, before any handshake.
-#[non_exhaustive]
 pub struct Incoming {
     /// The raw stream.
     pub stream: Box<dyn Connection>,
@@ -124,7 +123,6 @@ impl Incoming {
 }
 
 /// A connection after its handshake.
-#[non_exhaustive]
 pub struct Secured {
     /// The stream that carries the peer protocol.
     pub stream: Box<dyn Connection>,

@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 
 /// A histogram of latencies since startup.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct LatencyReport {
     /// Number of samples.
     pub count: u64,
@@ -18,7 +17,6 @@ pub struct LatencyReport {
 
 /// This replica's traffic with another member since startup.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct PeerReport {
     /// The other member's id.
     pub id: u64,

@@ -4,7 +4,6 @@ use process_kit::config::ConfigValue;
 
 /// A file format of `Maintenance.Snapshot`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SnapshotFormat {
     /// Metastore's own format, which also records the cluster's identity and the remaining time of leases.
     Native,

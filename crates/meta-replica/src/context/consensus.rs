@@ -24,7 +24,6 @@ pub trait Consensus: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Outcome, ProposeError>>;
     /// Like [`Self::propose`], in a client's flow. A command without a flow is the replica's own, and goes first.
-    #[doc(hidden)]
     fn propose_in<'a>(
         &'a self,
         _flow: Option<Flow>,
@@ -56,7 +55,6 @@ pub trait Consensus: Send + Sync + 'static {
     /// Returns the latency histogram of the log's syncs.
     fn flush_report(&self) -> FlushReport;
     /// Returns for how long the current write or sync of the log has run; zero if there is none.
-    #[doc(hidden)]
     fn sync_pending_for(&self) -> Duration {
         Duration::ZERO
     }
@@ -89,7 +87,6 @@ pub trait Consensus: Send + Sync + 'static {
         DamageReport::default()
     }
     /// Compares a clock with the cluster's, through the leader. Returns `None` if the leader's release cannot do that.
-    #[doc(hidden)]
     fn compare_clocks(&self, _query: Query) -> BoxFuture<'_, Result<Option<Verdict>, ReadError>> {
         Box::pin(async { Ok(None) })
     }

@@ -56,7 +56,6 @@ impl LocalStore {
     }
 
     /// Returns the replica's count of requests that were rejected for lack of capacity.
-    #[doc(hidden)]
     pub fn overload(&self) -> &Overload {
         &self.context.overload
     }

@@ -18,7 +18,6 @@ use crate::error::StartError;
 
 /// Where etcd's data is.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum EtcdSource<'a> {
     /// A snapshot, which ends with a checksum.
     Snapshot(&'a Path),
@@ -49,7 +48,6 @@ impl<'a> EtcdSource<'a> {
 
 /// The reason why etcd's data could not be loaded.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum LoadError {
     /// The source is unreadable, invalid or in use.
     #[error(transparent)]

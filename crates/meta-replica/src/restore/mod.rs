@@ -105,7 +105,6 @@ impl Beginning<'_> {
     }
 
     /// Returns the keys with this prefix whose value `test` accepts, or cannot be read.
-    #[doc(hidden)]
     pub fn keys_where(&self, prefix: &str, test: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
         let all = RangeRequest { keys_only: true, ..RangeRequest::prefix(prefix.to_owned()) };
         let kvs = self.core.range(&all).map(|reply| reply.kvs).unwrap_or_default();

@@ -31,7 +31,6 @@ impl Salvage {
     }
 
     /// The Raft term of the last log entry in the state.
-    #[doc(hidden)]
     pub fn term(&self) -> u64 {
         self.0.core.applied().map_or(0, |last| last.term)
     }
@@ -42,7 +41,6 @@ impl Salvage {
     }
 
     /// The revision of the state.
-    #[doc(hidden)]
     pub fn revision(&self) -> meta_types::Revision {
         self.0.core.revision()
     }

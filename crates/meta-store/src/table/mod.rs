@@ -78,7 +78,6 @@ impl std::fmt::Display for TableName {
 
 /// A failure to read or write a table.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum TableError {
     /// The file is missing, corrupt or on a failing disk.
     #[error("{} is damaged: {what}", path.display())]

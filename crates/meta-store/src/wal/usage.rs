@@ -2,7 +2,6 @@
 
 /// The log's disk usage at one moment, in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WalUsage {
     /// Files of purged segments that are kept for reuse.
     pub spare_bytes: u64,

@@ -25,7 +25,6 @@ const FIELDS_OFFSET: usize = MAGIC.len() + 4;
 
 /// States that the log may lack entries that this replica has acknowledged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Refill {
     /// The log is known to have reached this entry. It may have reached further.
     pub reached: Option<Position>,
@@ -189,7 +188,6 @@ impl Wal {
 
     /// Makes a saved vote durable in the watermark, concurrently with the sync of the log, which would otherwise do so
     /// afterwards. An error is permanent.
-    #[doc(hidden)]
     pub fn mark_vote(&self, vote: Vote) -> Result<(), WalError> {
         let marked = match self.watermark.lock().as_mut() {
             Some(watermark) => watermark.advance(watermark.mark.end, Some(vote), watermark.mark.last),

@@ -4,7 +4,6 @@
 //! loader, `--print-config` and the annotated files in `conf/` are all generated from that definition. A TOML file may
 //! use tables, dotted keys or quoted dotted keys; all are flattened first.
 
-#[doc(hidden)]
 pub mod cluster_wide;
 mod error;
 mod load;
@@ -20,7 +19,6 @@ pub(crate) use path::warn_if_literal;
 pub use render::{ConfFile, render};
 pub use value::{ByteSize, ConfigValue};
 
-#[doc(hidden)]
 pub use crate::compat::Shown;
 
 /// The definition of one config key: its name, default and description.
@@ -45,10 +43,8 @@ pub trait Config: Sized {
     /// Returns every key with its current value, as plain text.
     fn settings(&self) -> Vec<(&'static str, String)>;
     /// Adds the values of the keys that act on the whole cluster.
-    #[doc(hidden)]
     fn add_cluster_wide(&self, _published: &mut cluster_wide::ClusterWide) {}
     /// Returns the values of the keys that act on the whole cluster.
-    #[doc(hidden)]
     fn cluster_wide(&self) -> cluster_wide::ClusterWide {
         let mut published = cluster_wide::ClusterWide::default();
         self.add_cluster_wide(&mut published);

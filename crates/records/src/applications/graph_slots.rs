@@ -13,7 +13,6 @@ use crate::record::{Application, Job, JobRole, display_wait_reason};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-#[doc(hidden)]
 impl Job {
     /// True if its application has fewer slots than its graph needs. The slots of a scaled job follow its rescales.
     pub fn lacks_graph_slots(&self) -> bool {

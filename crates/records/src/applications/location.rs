@@ -77,7 +77,6 @@ pub fn move_scope(id: &JobId, job: &Job) -> Scope {
     TaskManagerRow::scope(id, job).and_all::<NodeDrainKey>()
 }
 
-#[doc(hidden)]
 impl Job {
     /// True if the application's JobManager or one of its TaskManagers is on a node that it must leave now. The standby
     /// JobManager does not count, because it moves without a restart of the job.

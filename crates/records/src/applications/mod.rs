@@ -25,24 +25,17 @@ mod task_managers;
 mod tracker;
 
 pub use crate::jobs::task_manager::MAX_TASK_MANAGERS;
-#[doc(hidden)]
 pub use crate::jobs::task_manager::TASK_MANAGERS_PER_TRANSACTION;
 pub(crate) use graph_slots::FEWER_SLOTS;
-#[doc(hidden)]
 pub use graph_slots::grant_graph_slots;
-#[doc(hidden)]
 pub use location::move_scope;
-#[doc(hidden)]
 pub use ports::{fixed_port, jvm_port};
-#[doc(hidden)]
 pub use replacements::{Readiness, Replacement, has_replacements, replace};
 pub use size::size;
 pub(crate) use size::{JOB_MANAGER_RESTARTS, check_count};
-#[doc(hidden)]
 pub use start_failure::start_failure;
 pub use status::TaskManagerRow;
 pub use steps::{Credential, Preparation, clean_up, prepare, prepare_scope, report, resize, resize_scope};
-#[doc(hidden)]
 pub use steps::{clean_up_scope, release, report_local_state};
 pub use task_managers::{job_manager_process, task_manager_process};
 pub use tracker::{Due, Tracker};

@@ -34,7 +34,6 @@ use crate::record::{Application, Capability, IndexEntry, Job, JobState, Leaving,
 use crate::refusal::Rejection;
 use crate::view::View;
 
-#[doc(hidden)]
 impl Job {
     /// True for an application whose processes wait for their replacements before they leave a node. The reactive mode
     /// would rescale onto a replacement.

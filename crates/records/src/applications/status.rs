@@ -12,7 +12,6 @@ const MAX_FAILURE_CHARS: usize = 500;
 
 /// One TaskManager.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct TaskManagerRow {
     /// `taskmanager-N`, which is also its id in Flink.
     pub name: String,
@@ -58,7 +57,6 @@ impl TaskManagerRow {
     }
 
     /// Describes the standby JobManager in the same way. It is RUNNING once it can take over.
-    #[doc(hidden)]
     pub fn standby_job_manager(view: &View, id: &JobId, application: &Job) -> Option<Self> {
         Self::read(view, "standby".into(), application.standby_job(id)?)
     }

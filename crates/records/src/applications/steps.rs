@@ -20,7 +20,6 @@ use crate::view::{Scope, View};
 
 /// The credentials of an application in a secured cluster.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Credential {
     secret: Encrypted,
     token_hash: String,
@@ -35,7 +34,6 @@ impl Credential {
 
 /// The random inputs of [`prepare`].
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Preparation {
     ui_key: String,
     credential: Option<Credential>,
@@ -190,7 +188,6 @@ pub fn report_local_state(
 }
 
 /// Selects the records that [`clean_up`] reads.
-#[doc(hidden)]
 pub fn clean_up_scope(id: &JobId) -> Scope {
     let leader = FlinkLeaderKey { cluster: id.to_string() };
     Scope::default().and_key(&JobKey::new(id)).and_key(&FlinkApplicationKey::new(id)).and_key(&leader)

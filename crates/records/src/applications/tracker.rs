@@ -126,7 +126,6 @@ impl Tracker {
     }
 
     /// Returns the jobs for which [`super::release`] is due (P9), in a view like that of [`Self::due`].
-    #[doc(hidden)]
     pub fn releasable(&mut self, view: &View) -> Result<Vec<JobId>, Rejection> {
         self.update(view);
         let mut due = Vec::new();
@@ -141,7 +140,6 @@ impl Tracker {
     }
 
     /// Returns the jobs for which [`super::replace`] is due, in a view like that of [`Self::due`] with the nodes.
-    #[doc(hidden)]
     pub fn replacements(&mut self, view: &View) -> Result<Vec<(JobId, Replacement)>, Rejection> {
         self.update(view);
         let mut members: BTreeMap<&JobId, BTreeMap<u32, &Location>> = BTreeMap::new();
@@ -176,7 +174,6 @@ impl Tracker {
     }
 
     /// Returns the jobs for which [`super::grant_graph_slots`] is due, as of the last call of [`Self::due`].
-    #[doc(hidden)]
     pub fn lacking_slots(&self) -> &BTreeSet<JobId> {
         &self.lacking_slots
     }

@@ -27,7 +27,6 @@ const SHORTENED: &str = "\n[truncated]";
 
 /// What an expiry removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Expired {
     /// The number of deleted jobs.
     pub jobs: u64,

@@ -17,7 +17,6 @@ use meta_types::Revision;
 use self::expire::{Candidate, expire, trim_tokens};
 pub use self::expire::{Expired, TOKEN_TEXT_BYTES};
 use self::oldest::Oldest;
-#[doc(hidden)]
 pub use self::quota::with_majority_quota;
 use crate::keys::{FrozenKey, JobKey, RunKey, RunTokenKey};
 use crate::plan::{Failure, commit};
@@ -34,7 +33,6 @@ const PRESSURE_TARGET: u64 = 75;
 
 /// The result of [`Budget::enforce`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Enforced {
     /// The estimated size of the history after the call, in bytes.
     pub estimate: u64,
@@ -45,7 +43,6 @@ pub struct Enforced {
     /// What the call removed.
     pub expired: Expired,
     /// True if one replica's quota asks for more expiry, and too few of the others have reported theirs.
-    #[doc(hidden)]
     pub is_quota_in_doubt: bool,
 }
 

@@ -6,7 +6,6 @@ use crate::health::{FLINK_PROBE, Observed};
 
 impl Observed {
     /// Takes the failed Flink probes from the rows of a dispatcher's `GET /reconcilers`.
-    #[doc(hidden)]
     #[deprecated(note = "set `flink_errors` from `rest_model::Reconcilers::flink_errors`")]
     pub fn add_reconcilers(&mut self, rows: &[Value]) {
         // The last error stays in a row after later rounds have succeeded.

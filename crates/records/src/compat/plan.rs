@@ -11,61 +11,51 @@ use crate::{Committed, Failure, Plan, Rejection, Scope, TxnBuilder, View};
 pub use crate::TxnBuilder as Steps;
 
 impl TxnBuilder {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_absent`")]
     pub fn absent<K: TypedKey>(self, key: &K) -> Self {
         self.if_absent(key)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_unchanged`")]
     pub fn unchanged<K: TypedKey>(self, key: &K, read: &Stored<K::Value>) -> Self {
         self.if_unchanged(key, read)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_unchanged`")]
     pub fn as_read<K: TypedKey>(self, key: &K, read: Option<&Stored<K::Value>>) -> Self {
         self.if_unchanged(key, read)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_unchanged_since`")]
     pub fn as_in<K: TypedKey>(self, view: &View, key: &K) -> Self {
         self.if_unchanged_since(view, key)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_created_at`")]
     pub fn stands<K: TypedKey>(self, key: &K, revision: Revision) -> Self {
         self.if_created_at(key, revision)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_not_created_at`")]
     pub fn gone<K: TypedKey>(self, key: &K, revision: Revision) -> Self {
         self.if_not_created_at(key, revision)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_prefix_empty`")]
     pub fn empty(self, prefix: &str) -> Self {
         self.if_prefix_empty(prefix)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `if_prefix_empty_except`")]
     pub fn empty_except(self, prefix: &str, except: &str) -> Self {
         self.if_prefix_empty_except(prefix, except)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `returning`")]
     pub fn answer<T: Send + 'static>(self, result: T) -> Plan<T> {
         self.returning(result)
     }
 
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `returning_with_revision`")]
     pub fn answer_at<T>(self, result: impl FnOnce(Revision) -> T + Send + 'static) -> Plan<T> {
         self.returning_with_revision(result)
@@ -73,7 +63,6 @@ impl TxnBuilder {
 }
 
 impl<T> Plan<T> {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `into_result`")]
     pub fn answer(self, revision: Revision) -> T {
         self.into_result(revision)
@@ -81,7 +70,6 @@ impl<T> Plan<T> {
 }
 
 impl Fences {
-    #[doc(hidden)]
     #[deprecated(note = "renamed to `txn`")]
     pub fn steps(&self, view: &View, key: &QuotaKey) -> TxnBuilder {
         self.txn(view, key)

@@ -31,7 +31,6 @@ const MAX_PINS: usize = 96;
 
 /// What a user asks of a deployment.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 #[expect(clippy::large_enum_variant, reason = "the variants are released, and a request has one")]
 pub enum Change {
     /// Creates the deployment, or gives it these settings and this run.
@@ -54,7 +53,6 @@ pub enum Change {
 
 /// A user's request.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ChangeRequest {
     /// The deployment's name.
     pub name: String,
@@ -71,19 +69,15 @@ pub struct ChangeRequest {
     /// The wall-clock time.
     pub now_ms: u64,
     /// The path from [`state_to_check`], with the directories that the caller has authorized for it. Defaults to none.
-    #[doc(hidden)]
     pub grant: Option<(String, BTreeSet<String>)>,
     /// True if the directory of the deployment's name has files before its first application. Defaults to false.
-    #[doc(hidden)]
     pub is_directory_taken: bool,
     /// What earlier deployments of this name have left, which matters if the request creates one. Defaults to nothing.
     pub earlier_state: EarlierState,
     /// Whether a run that equals a failed generation is tried again. Defaults to `None`: as a new generation, but not
     /// before the backoff of one that is being retried.
-    #[doc(hidden)]
     pub retries: Option<bool>,
     /// True if the run's script is known to enable checkpoints. Defaults to false.
-    #[doc(hidden)]
     pub script_has_checkpoints: bool,
 }
 
@@ -110,7 +104,6 @@ impl ChangeRequest {
 /// What a request to a deployment has changed, or would change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Changed {
     /// The generation that is to run.
     pub generation: u32,
@@ -173,7 +166,6 @@ pub fn preview(view: &View, request: &ChangeRequest) -> Result<Changed, Rejectio
 
 /// Returns the record that [`change`] would store, and the state of its next application, unless that is known to be
 /// readable. Scope: [`change_scope`] and the deployment's job.
-#[doc(hidden)]
 pub fn state_to_check(
     view: &View,
     request: &ChangeRequest,
@@ -184,7 +176,6 @@ pub fn state_to_check(
 }
 
 /// Returns the record that [`change`] would store. Scope: [`change_scope`].
-#[doc(hidden)]
 pub fn record_after(view: &View, request: &ChangeRequest) -> Result<Deployment, Rejection> {
     Ok(decide(view, request)?.0)
 }

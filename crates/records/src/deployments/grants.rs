@@ -14,7 +14,6 @@ use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The state that an application is to start from, which a dispatcher checks before it stores the request.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NextState {
     /// The savepoint or checkpoint that the request names.
@@ -32,7 +31,6 @@ pub(super) fn run_directory(job: &JobId) -> String {
 
 impl Deployment {
     /// Returns the directories that its jobs may read without a further check of their owner.
-    #[doc(hidden)]
     pub fn granted_directories(&self) -> BTreeSet<String> {
         self.state_grants().into_values().flatten().chain(self.adopted_directories()).collect()
     }

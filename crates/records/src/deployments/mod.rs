@@ -45,20 +45,16 @@ mod timers;
 mod validate;
 
 pub use change::{Change, ChangeRequest, Changed, change, change_scope, preview};
-#[doc(hidden)]
 pub use change::{record_after, state_to_check};
 pub use difference::policy_fields;
 pub use first_start::EarlierState;
-#[doc(hidden)]
 pub use grants::NextState;
-#[doc(hidden)]
 pub use held::trial;
 pub use reconcile::{Stepped, reconcile_scope, step};
 pub use restore::mark_restored;
 pub use status::{DeploymentHealth, Status};
 pub use validate::{MAX_DEPLOYMENTS, check_name};
 
-#[doc(hidden)]
 pub use crate::compat::deployments::*;
 pub use crate::jobs::sibling::{Sibling, sibling};
 pub use crate::runs::template::{Difference, Tick, run_fields};

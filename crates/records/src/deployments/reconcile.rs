@@ -20,14 +20,12 @@ const MAX_DECISIONS: usize = 3;
 
 /// The result of a step.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Stepped {
     /// When another step is due, by the date of its [`Tick`], even if neither the deployment nor its job changes.
     pub due_ms: Option<u64>,
     /// What the step has done or observed.
     pub events: Vec<DeploymentEvent>,
     /// What the step has decided to wait for.
-    #[doc(hidden)]
     pub waits_for: Option<&'static str>,
 }
 

@@ -28,7 +28,6 @@ pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Pl
 
 impl Deployment {
     /// Says how the deployment goes on after a restore.
-    #[doc(hidden)]
     pub fn describe_restore(&self) -> &'static str {
         let last = self.current.as_ref().map(|current| current.generation).or(self.stable);
         match self.job() {

@@ -13,7 +13,6 @@ use crate::record::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 #[schema(as = DeploymentState)]
-#[non_exhaustive]
 pub enum Status {
     /// Its first job, or the one after a suspension, is not healthy yet.
     Starting,
@@ -72,7 +71,6 @@ impl Status {
 /// Whether a deployment makes progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum DeploymentHealth {
     /// Its job runs, and has no problem.
     Healthy,
@@ -152,7 +150,6 @@ impl Deployment {
     }
 
     /// True while it is between two steady states, which it leaves only through a dispatcher's reconcilers.
-    #[doc(hidden)]
     pub fn awaits_step(&self) -> bool {
         !matches!(self.status(), Status::Running | Status::Suspended | Status::Blocked | Status::Finished)
     }
@@ -262,7 +259,6 @@ impl SavedState {
 
 impl Job {
     /// Returns what the job waits for. While its next attempt starts, that is the failure of the last one.
-    #[doc(hidden)]
     pub fn wait_or_failure(&self) -> Option<&str> {
         if self.waiting.is_some() || self.state == JobState::Running || self.was_interrupted() {
             return self.waiting.as_deref();

@@ -6,7 +6,6 @@
 use crate::record::{Node, Witness};
 
 /// The most witnesses of a fence.
-#[doc(hidden)]
 pub const MAX_WITNESSES: usize = 9;
 /// Their ids and URLs must fit into this, so that three fences fit into the page of a handover file.
 const MAX_WITNESS_BYTES: usize = 1000;

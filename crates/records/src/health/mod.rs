@@ -13,14 +13,10 @@ mod settings;
 use serde::Serialize;
 
 pub use self::observed::{Alarm, EVICTIONS, FLINK_PROBE, Observed, Replica, WITNESS_PROBE};
-#[doc(hidden)]
 pub use self::odd_hosts::odd_hosts;
-#[doc(hidden)]
 pub use self::overload::overloaded;
 pub use self::quorum::Quorum;
-#[doc(hidden)]
 pub use self::reasons::of_clocks;
-#[doc(hidden)]
 pub use crate::compat::health::{Health, Verdict};
 use crate::keys::{FrozenKey, NodeSeenKey};
 use crate::refusal::Rejection;
@@ -32,7 +28,6 @@ pub const MAX_REASONS_PER_KIND: usize = 10;
 /// The health of a cluster in one word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(into = "&'static str")]
-#[non_exhaustive]
 pub enum ClusterVerdict {
     /// Nothing needs attention.
     Healthy,
@@ -65,7 +60,6 @@ impl From<ClusterVerdict> for &'static str {
 /// What a [`Reason`] is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ReasonKind {
     /// Not every voting member responds, or the store serves no read.
     Quorum,
@@ -107,7 +101,6 @@ pub enum ReasonKind {
 
 /// One cause of a verdict other than healthy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Reason {
     /// What it is about.
     pub kind: ReasonKind,
@@ -119,7 +112,6 @@ pub struct Reason {
 
 /// A verdict and its reasons, those of the store first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct ClusterHealth {
     /// The verdict.
     pub verdict: ClusterVerdict,

@@ -16,7 +16,6 @@ pub const EVICTIONS: &str = "evictions";
 
 /// What the replicas and the nodes report.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Observed {
     /// Every member of the store.
     pub replicas: Vec<Replica>,
@@ -31,13 +30,11 @@ pub struct Observed {
     /// The replaced replicas that any member has heard from, as `NAME on HOST`.
     pub replaced_hosts: BTreeSet<String>,
     /// The clocks that differ from the cluster's time.
-    #[doc(hidden)]
     pub clocks: Agreement,
 }
 
 /// One member of the store.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Replica {
     /// The member's name.
     pub name: String,
@@ -50,10 +47,8 @@ pub struct Replica {
     /// The damage on its disk that it has not repaired.
     pub damage: Option<String>,
     /// Its values of the config keys that act on the whole cluster.
-    #[doc(hidden)]
     pub settings: Settings,
     /// The kinds of requests that it is rejecting, while it is overloaded.
-    #[doc(hidden)]
     pub rejected_work: Option<String>,
 }
 
@@ -84,14 +79,12 @@ impl Replica {
     }
 
     /// Sets the kinds of requests that it is rejecting.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_rejected_work(self, rejected_work: Option<String>) -> Self {
         Self { rejected_work, ..self }
     }
 
     /// Sets the settings from the member's status. An earlier release reports only its `quota`, and 0 stands for none.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_settings(self, mut settings: Settings, quota: u64) -> Self {
         if quota > 0 {
@@ -108,7 +101,6 @@ impl Replica {
 
 /// An alarm of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Alarm {
     /// A disk is full, or the quota is reached.
     NoSpace,

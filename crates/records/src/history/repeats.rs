@@ -12,7 +12,6 @@ use crate::view::View;
 
 /// A request that was answered with an earlier admission.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct RepeatedRequest {
     /// The run's trigger id.
     pub trigger: TriggerId,

@@ -11,7 +11,6 @@ use crate::record::{JobState, Usage};
 
 /// What happened to a run and its job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Timeline {
     /// The job id.
     #[serde(rename = "jobid")]
@@ -40,7 +39,6 @@ pub struct Timeline {
 /// One event of a timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = HistoryEvent)]
-#[non_exhaustive]
 pub struct Event {
     /// The time, in milliseconds since the Unix epoch. It is never before that of the previous event.
     pub at: u64,
@@ -59,7 +57,6 @@ pub struct Event {
 /// The kind of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum EventKind {
     /// A dispatcher admitted the run.
     Accepted,
@@ -111,7 +108,6 @@ impl EventKind {
 /// Where an attempt ran, and how it ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct AttemptSummary {
     /// The attempt number, starting at 1.
     pub number: u32,
@@ -143,7 +139,6 @@ pub struct AttemptSummary {
 /// Why a job or its run failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct JobFailure {
     /// A code for programs, such as `MAIN_FAILED` or `OWNER_LOST`.
     pub class: String,

@@ -45,7 +45,6 @@ const KINDS: [[&str; 3]; 2] = [
 
 /// The result of [`Indexer::check`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Checked {
     /// The number of jobs and runs in the store.
     pub records: u64,

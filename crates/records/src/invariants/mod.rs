@@ -55,7 +55,6 @@ use meta_client::TypedKey;
 
 use crate::view::View;
 
-#[doc(hidden)]
 pub use screen::{Screen, Suspects};
 pub use shape::{unreadable, unreadable_under};
 pub use step::step_violations;

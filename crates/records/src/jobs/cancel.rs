@@ -15,7 +15,6 @@ use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The reason of a job that `job kill` has ended.
-#[doc(hidden)]
 pub const KILLED_BY_ADMIN: &str = "killed by an admin during an outage of the store";
 
 /// A request to cancel a job.

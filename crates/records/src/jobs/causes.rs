@@ -15,7 +15,6 @@ const NO_METADATA: &str = "Cannot find meta data file";
 
 /// What a job waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WaitCause {
     /// Its tasks take long to start.
     Restore,
@@ -52,7 +51,6 @@ impl WaitCause {
 
 impl Job {
     /// Returns the kind of its wait reason, or `None` if it does not wait.
-    #[doc(hidden)]
     pub fn wait_cause(&self) -> Option<WaitCause> {
         self.waiting.as_deref().map(WaitCause::of)
     }

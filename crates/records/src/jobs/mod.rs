@@ -46,18 +46,14 @@ mod wait_reason;
 pub use cancel::{Cancel, CancelResponse, KILLED_BY_ADMIN, request_cancel};
 pub(crate) use cancel::{cancel_live, store_cancel_request};
 pub(crate) use causes::MissingSnapshot;
-#[doc(hidden)]
 pub use causes::WaitCause;
 pub use claim::{claim, claim_within, claimable, is_claimable, taken};
-#[doc(hidden)]
 pub use continuity::{Continuation, NEWEST_STATE, Restart, continuation};
 pub use drive::{Drive, Driven, Step, drive, ownerless};
-#[doc(hidden)]
 pub use flink::report_problems;
 pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
-#[doc(hidden)]
 pub use killed::may_restart_unstarted;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub use orphan::Orphan;
@@ -68,17 +64,14 @@ pub use owner::{
 pub(crate) use owner::{owned, update};
 pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
 pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
-#[doc(hidden)]
 pub use restart_settings::duration_ms as flink_duration_ms;
 pub use restart_settings::{STRATEGY_TYPE, check_restart_keys, restart_strategy};
 pub use slots::{NodeLoad, NodeSlots, count_load, count_slots, free_slots};
 pub use snapshots::{TakeSavepoint, request_savepoint};
 pub use start::start_with_uses;
 pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
-#[doc(hidden)]
 pub use tracking::{Checkpointing, Observed, Report, Restored, observe};
 
-#[doc(hidden)]
 pub use crate::compat::{CancelAnswer, jobs::*};
 pub use crate::launch::LaunchSettings;
 pub(crate) use drive::{drive_on, wait_step};

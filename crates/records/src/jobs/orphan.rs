@@ -36,7 +36,6 @@ impl Orphan {
     }
 
     /// Returns a stranded job as it is shown: restarting, with its wait reason. Returns `None` for any other job.
-    #[doc(hidden)]
     pub fn as_waiting(view: &View, id: &JobId, job: &Job, now_ms: Option<u64>) -> Option<Job> {
         let orphan = Self::of(view, id).ok()?.filter(|orphan| orphan.fence.moves_at_ms.is_some())?;
         let state = if job.state == JobState::Running { JobState::Restarting } else { job.state };
@@ -49,7 +48,6 @@ impl Orphan {
     }
 
     /// Returns the wait reason. With `now_ms`, it has the time that is left.
-    #[doc(hidden)]
     pub fn describe(&self, now_ms: Option<u64>) -> String {
         let Self { node, fence, has_witness, is_replaced } = self;
         let cause = match is_replaced {

@@ -211,7 +211,6 @@ pub fn ended_using(
 
 /// An owner's request to release its job.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Release<'a> {
     job: &'a JobId,
     epoch: Revision,

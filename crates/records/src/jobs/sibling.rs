@@ -4,7 +4,6 @@ use crate::names::JobId;
 
 /// How another job of the same deployment relates to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Sibling {
     /// It has been replaced.
     Earlier,

@@ -47,7 +47,6 @@ pub fn count_slots<'a>(
 
 /// A live node's capacity, and what its jobs take of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeLoad {
     /// What its jobs may take together.
     pub capacity: Resources,

@@ -16,7 +16,6 @@ const MAX_ID_BYTES: usize = 64;
 
 /// A user's request for a savepoint.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct TakeSavepoint {
     /// The job.
     pub job: JobId,

@@ -118,7 +118,6 @@ pub fn observe(
     Ok(plan.map(|()| changed))
 }
 
-#[doc(hidden)]
 impl Job {
     /// Applies an observation to the record of the job with this id.
     pub fn observe(&mut self, id: &JobId, seen: &Observed) {

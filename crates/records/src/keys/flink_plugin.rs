@@ -13,7 +13,6 @@ fn application_of(key: &str, suffix: &str) -> Option<JobId> {
 }
 
 /// The newest state of an application.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NewestStateKey(pub JobId);
 

@@ -7,7 +7,6 @@ use crate::record::JobState;
 
 /// A property by which ended jobs can be listed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub enum Facet {
     /// Every ended job.
     All,

@@ -32,7 +32,6 @@ const RESERVED_BY_FLINK: [&str; 2] = ["FLINK_CONF_DIR", "JVM_ARGS"];
 
 /// What a run sets for the JVM that runs its main(). It has no `Debug`, because values may be secrets.
 #[derive(Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LaunchSettings {
     /// The JVM options in command-line order, one argument each.
     pub jvm_options: Vec<String>,

@@ -20,7 +20,6 @@ const STATES: [JobState; 7] = [
 /// The conditions that a row must all meet. The first four are conditions on the job, also in a list of runs, so a run
 /// whose job has expired meets none of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Filter {
     /// The job's state, as [`JobView::state`] shows it.
     pub state: Option<JobState>,
@@ -39,10 +38,8 @@ pub struct Filter {
     /// The team that owns the run or the job.
     pub team: Option<String>,
     /// What the caller may read. It is no parameter: a dispatcher sets it.
-    #[doc(hidden)]
     pub audience: Audience,
     /// Whether to leave out the TaskManagers and the standby JobManagers of applications. It is no parameter either.
-    #[doc(hidden)]
     pub omits_processes: bool,
 }
 

@@ -30,5 +30,4 @@ pub use page::{ExportedPage, Page};
 pub use query::{Kind, MAX_EXAMINED, MAX_ROWS, Order, Query};
 pub use row::Row;
 pub use search::page;
-#[doc(hidden)]
 pub use search::page_with_live;

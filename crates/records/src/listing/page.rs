@@ -18,7 +18,6 @@ use crate::view::View;
 
 /// One page of a list.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Page {
     /// The rows, in the list's order. A page that is not the last may be short, or even empty.
     pub rows: Vec<Row>,

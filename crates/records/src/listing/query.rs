@@ -19,7 +19,6 @@ const MAX_LABELS: usize = 16;
 
 /// What a list contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Kind {
     /// Runs with their jobs, without the hidden runs of synchronous requests.
     Runs,
@@ -54,7 +53,6 @@ impl Kind {
 
 /// The order of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Order {
     /// By admission time, newest first.
     Newest,
@@ -76,7 +74,6 @@ impl Order {
 
 /// A request for one page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Query {
     /// Runs or jobs.
     pub kind: Kind,

@@ -25,7 +25,6 @@ const MAX_REASON_CHARS: usize = 200;
 
 /// A run with its job, or a job.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Row {
     /// The run's trigger id.
     pub trigger: TriggerId,

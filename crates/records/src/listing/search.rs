@@ -19,7 +19,6 @@ pub async fn page<R: Reader>(reader: &R, query: &Query) -> Result<Page, R::Error
 
 /// Like [`page`], and does not read all live work if the caller has it. `live` is a view of [`crate::live`] work that is at
 /// least as recent as the request.
-#[doc(hidden)]
 pub async fn page_with_live<R: Reader>(
     reader: &R,
     query: &Query,

@@ -12,7 +12,6 @@ use crate::view::Scope;
 
 /// The number of stored records, live or finished.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct Totals {
     /// All runs, including those of synchronous requests.
     pub runs: u64,
@@ -28,7 +27,6 @@ pub async fn totals<R: Reader>(reader: &R) -> Result<Totals, R::Error> {
 
 /// The number of jobs in each state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct JobCounts {
     active: u64,
     /// In the order of [`ENDED`], as is the next field.

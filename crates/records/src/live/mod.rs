@@ -18,6 +18,5 @@ mod status;
 mod work;
 
 pub use counts::{JobCounts, Totals, count_jobs, totals};
-#[doc(hidden)]
 pub use status::job_of_run;
 pub use work::{LiveWork, load, scope};

@@ -20,7 +20,6 @@ pub fn drain_until(view: &View, node: &str, now_ms: u64, deadline_ms: u64) -> Re
 }
 
 /// Like [`drain_until`], with a deadline that no wall clock moves.
-#[doc(hidden)]
 pub fn drain_within(view: &View, node: &str, now: Now, duration_ms: u64) -> Result<Plan<()>, Rejection> {
     let mut record = NodeDrain { since_ms: now.date_ms, ..NodeDrain::default() };
     let deadline = now.after(duration_ms);
@@ -39,7 +38,6 @@ pub fn cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejectio
 }
 
 /// Like [`cordon`], but ends a drain.
-#[doc(hidden)]
 pub fn only_cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
     let mut record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
     record.set_cordon(true);
@@ -103,7 +101,6 @@ pub fn is_cordoned(view: &View, node: &str) -> Result<bool, Rejection> {
 }
 
 /// Returns from when a started job must leave the node, or `None` if it may stay. An unreadable request counts as a drain.
-#[doc(hidden)]
 pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<Deadline>, Rejection> {
     if !is_draining(view, node)? {
         return Ok(None);
@@ -116,7 +113,6 @@ pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<Deadline>,
 }
 
 /// True if a started job must leave the node now.
-#[doc(hidden)]
 pub fn must_leave(view: &View, node: &str, job: &Job, now: Now) -> bool {
     let Ok(Some(mut deadline)) = leaves_at(view, node, job) else { return false };
     let drain = view.readable(&NodeDrainKey { node: node.into() }).ok().flatten();

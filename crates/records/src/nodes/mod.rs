@@ -2,9 +2,7 @@
 
 mod departures;
 mod drain;
-#[doc(hidden)]
 pub mod failing;
-#[doc(hidden)]
 pub mod faults;
 pub(crate) mod freeze;
 mod register;
@@ -25,7 +23,6 @@ pub use drain::{
     only_cordon,
 };
 pub use register::{Register, end_registration, register, say_stopping, update};
-#[doc(hidden)]
 pub use register::{register_unless_reserved, report_overload, reserve_name, reserving_lease};
 
 /// True if this incarnation of the node is still registered.
@@ -71,7 +68,6 @@ pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejecti
 }
 
 /// Returns the name of a registered dispatcher that lacks a capability. Scope: the nodes.
-#[doc(hidden)]
 pub fn dispatcher_without(view: &View, capability: Capability) -> Result<Option<String>, Rejection> {
     let lacks = |node: &Node| node.is_dispatcher() && !node.capabilities().contains(capability);
     Ok(live(view)?.into_iter().find(|(_, node)| lacks(node)).map(|(id, _)| id.node))

@@ -123,7 +123,6 @@ pub fn report_overload(view: &View, me: &NodeRef, work: Option<&str>) -> Result<
 /// Ends the registration of a process that has left attempts running, without revoking the lease that they depend on.
 /// The runs that it drives lose their owner too. Returns true if more remains than fits into one transaction.
 /// Scope: the node and, for a dispatcher, the owners of runs.
-#[doc(hidden)]
 pub fn end_registration(view: &View, me: &NodeRef) -> Result<Plan<bool>, Rejection> {
     let Ok(held) = registration(view, me) else { return Ok(Plan::already(false)) };
     let key = NodeKey::new(&me.node);

@@ -11,7 +11,6 @@ use crate::view::View;
 
 /// Returns what cannot start its next job or attempt, such as `deployment billing`, by the owner who lacks the right.
 /// Scope: a dispatcher's watch cache.
-#[doc(hidden)]
 pub fn denied_a_secret(
     view: &View,
     name: &str,

@@ -9,7 +9,6 @@ pub mod state;
 
 use std::collections::BTreeSet;
 
-#[doc(hidden)]
 pub use self::denied::denied_a_secret;
 pub use self::migration::{Migrated, migrate, migration_scope};
 use crate::audience::Audience;

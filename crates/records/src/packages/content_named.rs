@@ -26,7 +26,6 @@ pub fn content_version(path: &str, hash: &str) -> String {
 }
 
 /// Returns the version for any content. For one file that is not executable, that is its [`content_version`].
-#[doc(hidden)]
 pub fn tree_version(files: &[ManifestFile], empty_directories: &[String]) -> String {
     if let ([file @ ManifestFile { executable: false, .. }], []) = (files, empty_directories) {
         return content_version(&file.path, &file.hash);

@@ -13,7 +13,6 @@ use crate::view::View;
 
 /// The packages that depend on one drained node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NeededCopies {
     /// The packages that other nodes have yet to fetch. The drain is finished when there is none.
     pub awaited: Vec<UnitId>,

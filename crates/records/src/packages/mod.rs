@@ -40,19 +40,16 @@ mod uses;
 
 pub(crate) use content_named::are_same_packages;
 pub use content_named::content_version;
-#[doc(hidden)]
 pub use content_named::{
     is_content_named, is_named_after, is_named_for, owned_names, renew_file, tree_version,
 };
 pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, failed, fetching, present};
-#[doc(hidden)]
 pub use drained::{NeededCopies, needed_copies_by_node};
 pub use finish::finish;
 pub(crate) use held::resembles_deployment;
 pub use held::{HolderKind, PackageHolder, cancel_removal, held_by};
 pub use jars::{AddJar, add_jar, delete_jar, jars};
 pub use lost::{coordinator_lost, dead_copy, is_stranded, stranded, sweep_private, take_over};
-#[doc(hidden)]
 pub use notices::{
     drop_notices, has_tombstone, notice_key, noticed_package, notices_scope, shared_notice_key, tombstone_key,
 };
@@ -62,10 +59,8 @@ pub use orphan_manifest::{collect_manifest, manifest_scope, unreferenced_manifes
 pub use publish::{Progress, abort, announce, progress, ready};
 pub use refs::{JobHold, NodeHold, Refs, UseHold, refs};
 pub use register::{Inspections, adopted, inspected, inspections, was_ready};
-#[doc(hidden)]
 pub use remove::remove_as;
 pub use remove::{Preview, Removal, Remove, check_abortable, check_unheld, force_remove_as, preview, remove};
-#[doc(hidden)]
 pub use replicate::{ASSIGNED, assign_copies, lacking_holders};
 pub use replicate::{stand_in, substitutes};
 pub use reserve::{Reservation, Reserve, Reserved, Targets, check_create, reserve_package};
@@ -73,7 +68,6 @@ pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve_for};
 pub use resume::{is_coordinated, is_repeated, resume, stalled, standby};
 pub use shared_jar::{RecordedCopies, shared_jar};
-#[doc(hidden)]
 pub use spread::{Sites, needed_copies};
 pub use standing::{Availability, NodeSelector, standing, unknown_nodes};
 pub use status::{CopyStatus, PackageStatus, package_status, packages, versions_status};
@@ -88,7 +82,6 @@ use crate::record::{Manifest, Unit, UnitState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
-#[doc(hidden)]
 pub use crate::compat::{Standing, Wanted, packages::*};
 
 /// Reads the package's record. Fails with `Fenced` unless it has the operation id `op`.

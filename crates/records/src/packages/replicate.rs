@@ -16,7 +16,6 @@ use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The incarnation in a copy record that a dispatcher has written for the node.
-#[doc(hidden)]
 pub const ASSIGNED: Revision = 0;
 
 /// Returns the additional nodes that should fetch the package. Every process computes the same result.
@@ -59,7 +58,6 @@ impl Sites {
 
 /// Makes the [`substitutes`] fetch a READY package, by recording their copies as FETCHING. With `has_new_source`, the nodes
 /// that have failed to fetch it try again at once. Scope: [`crate::Scope::package`].
-#[doc(hidden)]
 pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
     let found = view.get(&key)?.filter(|found| found.state == UnitState::Ready);
@@ -94,7 +92,6 @@ pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result
 
 /// Returns the nodes that must join `holders` before a further submission may rely on a package, which then needs `copies`.
 /// Those that have `failed` are skipped. Scope: the package's key and the nodes.
-#[doc(hidden)]
 pub fn lacking_holders(
     view: &View,
     unit: &UnitId,

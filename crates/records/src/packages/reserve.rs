@@ -92,7 +92,6 @@ pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rej
 
 /// A [`Reserve`] with its optional inputs. Released programs build that struct with a literal, so it cannot gain fields.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Reservation<'a> {
     request: &'a Reserve,
     actor: &'a Actor,

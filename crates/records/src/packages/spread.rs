@@ -33,7 +33,6 @@ const KEPT_COPIES: usize = 4;
 const NEEDED_ZONES: usize = 2;
 
 /// Returns the number of copies that a submission needs before it is acknowledged, if the store has this many voters.
-#[doc(hidden)]
 pub fn needed_copies(voters: usize) -> u32 {
     let tolerated_failures = voters.saturating_sub(1) / 2;
     u32::try_from(tolerated_failures + 1).unwrap_or(u32::MAX).max(2)
@@ -113,7 +112,6 @@ impl Site {
 }
 
 /// The live nodes by name, parsed once for any number of packages.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Sites(BTreeMap<String, Site>);
 

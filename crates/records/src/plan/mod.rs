@@ -18,7 +18,6 @@ pub use self::guess::{commit_from_guess, try_commit_on_guess};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
-#[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::plan::{Carried, Executed, Steps, carry_out, carry_out_from, commit_guess};
 
@@ -107,7 +106,6 @@ impl Plan<()> {
 
 /// Runs a planner whose scope was selected from the record `known`. The result is `None` if the planner read outside that
 /// scope because the record has changed since. With an unchanged record, such a read is a bug and remains an error.
-#[doc(hidden)]
 pub fn unless_stale<K: TypedKey<Value: PartialEq>, T: Send + 'static>(
     view: &View,
     (key, known): (&K, &K::Value),

@@ -13,10 +13,7 @@ mod reading;
 mod sample;
 
 pub(crate) use judge::BLOCKED;
-#[doc(hidden)]
 pub use judge::Judge;
-#[doc(hidden)]
 pub use meter::Meter;
-#[doc(hidden)]
 pub use reading::{CheckpointReading, Reading, VertexReading};
 pub use sample::{OperatorSample, Sample, Totals};

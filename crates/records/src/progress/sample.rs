@@ -6,7 +6,6 @@ use utoipa::ToSchema;
 /// One measurement of a Flink job.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct Sample {
     /// The values of the whole job.
     pub totals: Totals,
@@ -20,7 +19,6 @@ pub struct Sample {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
 #[schema(as = SampleTotals)]
-#[non_exhaustive]
 pub struct Totals {
     /// When it was measured, in milliseconds since the Unix epoch.
     pub at: u64,
@@ -55,7 +53,6 @@ pub struct Totals {
 /// The values of one vertex of a job's graph, which is a chain of Flink's operators.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct OperatorSample {
     /// Flink's id of the vertex.
     pub id: String,

@@ -22,7 +22,6 @@ const CHECKPOINT_DIR_KEYS: [&str; 2] = ["execution.checkpointing.dir", "state.ch
 /// Whether an entry may be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum StateStatus {
     /// A job, a deployment, a schedule or another entry uses it.
     Needed,
@@ -41,7 +40,6 @@ pub enum StateStatus {
 /// One entry of the state directory: a job's checkpoints or high availability files, a savepoint, or an index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct StateRow {
     /// Its path, relative to the state directory.
     pub path: String,
@@ -61,7 +59,6 @@ pub struct StateRow {
 
 /// What a listing shows and a prune may delete.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Selection {
     /// The deployments, each with the age below which an entry is kept.
     pub deployments: BTreeMap<String, TimeLimit>,

@@ -21,7 +21,6 @@ pub const METADATA: &str = "_metadata";
 
 /// What a node has found at one [`Place`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StateEntry {
     /// Its path, relative to the state directory.
     pub path: String,

@@ -32,7 +32,6 @@ pub trait Owned {
 }
 
 /// A record that can be handed to a team.
-#[doc(hidden)]
 pub trait Transferable: Owned + Clone {
     /// Replaces the owner, and keeps the creator.
     fn set_owner(&mut self, owner: &str);

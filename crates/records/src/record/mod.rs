@@ -20,16 +20,13 @@ pub use access::quota::{Caps, Quota};
 pub use access::secret::{Encrypted, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, secret_reference};
 pub use access::team::{GROUP_PREFIX, Team};
 pub use access::token::{Token, UserRole};
-#[doc(hidden)]
 pub use access::user::{Attested, LoginUser, Person};
 pub use deployment::phase::DeploymentEvent;
 pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, NextJob, Phase as JobPhase, SavedState};
 pub use deployment::policy::{DeploymentPolicy, UpgradeMode};
 pub use deployment::problem::{Problem, ProblemKind};
-#[doc(hidden)]
 pub use deployment::restarts::RecentRestarts;
 pub use deployment::scaling::{Autoscale, AutoscaleMode, ScalingAdvice, ScalingDecision, ScalingStatus};
-#[doc(hidden)]
 pub use deployment::scaling::{Baseline, JobScaling, RescaleRequest};
 pub use deployment::{Deployment, DeploymentSavepoint, Generation, GenerationVerdict, Membership, StartFrom};
 pub(crate) use deployment::{JobEnds, RESTORED};
@@ -40,33 +37,26 @@ pub(crate) use flink::snapshots::keep_last;
 pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
 pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tracking};
 pub(crate) use flink::tracking::{JobStart, TaskStart};
-#[doc(hidden)]
 pub use jobs::exit_class::ExitClass;
 pub(crate) use jobs::failed_on::FailedOn;
-#[doc(hidden)]
 pub use jobs::failed_on::QUICK_FAILURE_MS;
-#[doc(hidden)]
 pub use jobs::fence::{Fence, Witness};
 pub use jobs::history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use jobs::index::{IndexEntry, IndexStatus};
 pub use jobs::job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
 pub use jobs::resources::{Enforcement, Offer, Resources, Usage};
 pub use jobs::restart::{Backoff, OnLostStore, Restart, RestartStrategy};
-#[doc(hidden)]
 pub use jobs::role::JobRole;
 pub(crate) use jobs::root_cause::error_line;
-#[doc(hidden)]
 pub use jobs::root_cause::root_cause;
 pub use jobs::wait_text::display_wait_reason;
 pub(crate) use ledger::{Era, Ledger, Mark, Span};
 pub use nodes::capability::{Capabilities, Capability};
-#[doc(hidden)]
 pub use nodes::fault::{Fault, Runtime};
 pub use nodes::frozen::Frozen;
 pub use nodes::node::{Node, NodeDrain, NodeRef, Role};
 pub use nodes::security::SecurityStatus;
 pub use nodes::seen::NodeSeen;
-#[doc(hidden)]
 pub use nodes::settings::Settings;
 pub use packages::copy::{Copy, CopyState, Use};
 pub use packages::manifest::{Manifest, ManifestFile};
@@ -77,7 +67,6 @@ pub use runs::labels::Labels;
 pub use runs::launch_key::ENV_PREFIX;
 pub(crate) use runs::launch_key::LaunchKey;
 pub use runs::options::RunOptions;
-#[doc(hidden)]
 pub use runs::quantity::approximate_size;
 pub use runs::quantity::{Cpus, Memory, TimeLimit, Utilization};
 pub use runs::run::{
@@ -91,5 +80,4 @@ pub use schedule::{
     SchedulePolicy, SkipReason,
 };
 
-#[doc(hidden)]
 pub use crate::compat::Verdict;

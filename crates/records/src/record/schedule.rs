@@ -17,7 +17,6 @@ pub(crate) const SCHEDULE_VARIABLES: [&str; 2] = ["JOB_SCHEDULE", "JOB_SCHEDULED
 /// What happens to a due time while an earlier run of the schedule is active.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Overlap {
     /// It is skipped.
     #[default]
@@ -33,7 +32,6 @@ pub enum Overlap {
 /// When a schedule is due, and what it does with a due time that cannot start on time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct SchedulePolicy {
     /// Five cron fields, a name such as `@daily`, or an interval such as `@every 10m`. It has no default.
     pub cron: String,
@@ -70,7 +68,6 @@ impl Default for SchedulePolicy {
 /// What asked for a run of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum RunOrigin {
     /// Its time came.
     Clock,
@@ -83,7 +80,6 @@ pub enum RunOrigin {
 /// What became of a due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ScheduleOutcome {
     /// Its job is waiting, running or restarting.
     Active,
@@ -104,7 +100,6 @@ pub enum ScheduleOutcome {
 /// Why a due time got no run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum SkipReason {
     /// An earlier run was active.
     Overlap,
@@ -125,7 +120,6 @@ pub enum SkipReason {
 /// One run of a schedule, or consecutive due times that were skipped for one reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct ScheduleEntry {
     /// The first due time, in milliseconds since the Unix epoch.
     pub due: u64,
@@ -211,7 +205,6 @@ pub(crate) struct Backfill {
 /// How far a backfill has come. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct BackfillProgress {
     /// The idempotency key of its request.
     pub request_id: String,
@@ -236,7 +229,6 @@ pub(crate) struct Stall {
 /// A run that is admitted at each due time. [`crate::schedules`] describes how.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub struct Schedule {
     /// Its settings.
     pub policy: SchedulePolicy,
@@ -313,7 +305,6 @@ fields!(DeletedSchedule with Creator {});
 
 fields!(Schedule with Creator {
     /// Returns the directories with the state that its runs start from.
-    #[doc(hidden)]
     "readable_state": BTreeSet<String> => pub readable_state, pub(crate) set_readable_state;
     /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
     "kept_packages": Option<BTreeSet<super::PackageRef>> => pub(crate) kept_packages, pub(crate) set_kept_packages;

@@ -30,7 +30,6 @@ use crate::{applications, nodes, secrets};
 pub const MAX_PACKAGES: usize = 32;
 
 /// Fails if a run has too many different packages besides its JAR.
-#[doc(hidden)]
 pub fn check_package_count(count: usize) -> Result<(), Rejection> {
     if count < MAX_PACKAGES {
         return Ok(());
@@ -43,7 +42,6 @@ pub fn check_package_count(count: usize) -> Result<(), Rejection> {
 
 /// A request to create a run and its job.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Admission {
     /// The run's trigger id.
     pub trigger: TriggerId,
@@ -72,7 +70,6 @@ pub struct Admission {
     /// The wall-clock time, for display only. Defaults to 0.
     pub now_ms: u64,
     /// The value of [`Job::readable_state`], which the caller has authorized. Defaults to none.
-    #[doc(hidden)]
     pub readable_state: BTreeSet<String>,
     /// The value of [`Job::state_name`].
     pub(crate) state_name: Option<String>,
@@ -141,7 +138,6 @@ impl Admission {
 
 /// The part of an [`Admission`] that decides whether it repeats an earlier one.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Lookup<'a> {
     /// The run's trigger id.
     pub trigger: &'a TriggerId,

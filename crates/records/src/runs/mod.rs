@@ -24,7 +24,6 @@ mod trial;
 
 pub(crate) use admit::new_job;
 pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
-#[doc(hidden)]
 pub use admit::{MAX_PACKAGES, check_package_count};
 pub use adopt::{adopt, mine, orphans};
 pub use advance::{Advance, Advanced, advance, main_failure, shown_phase, would_complete};
@@ -34,10 +33,8 @@ pub use list::{RunView, run, runs};
 pub use request::differing_fields;
 pub use state::{RunState, job_of};
 pub(crate) use template::check_template_name;
-#[doc(hidden)]
 pub use trial::Trial;
 pub(crate) use trial::{graph_too_large, missing_secret};
 
-#[doc(hidden)]
 pub use crate::compat::runs::*;
 pub use crate::record::runs::template::PinnedRuns;

@@ -15,7 +15,6 @@ use super::{main_failure, shown_phase};
 
 /// A run and its job at one revision. Each record may be missing, because they expire at different times.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct RunState {
     /// The id of the run's job.
     pub job_id: JobId,
@@ -64,14 +63,12 @@ impl RunState {
     }
 
     /// Joins a run that is already parsed with its job. It reads neither the token nor the nodes. Scope: the job.
-    #[doc(hidden)]
     pub fn of_run(view: &View, run: Run, now_ms: u64) -> Result<Self, Rejection> {
         let id = run.job.clone();
         Ok(Self::join(view, &id, Some(run), readable_job(view, &id)?, now_ms))
     }
 
     /// Returns the dispatchers' reconcilers that must take the next step.
-    #[doc(hidden)]
     pub fn awaited_reconcilers(&self) -> &'static [&'static str] {
         let is_in_progress = self.run.as_ref().is_some_and(|run| run.phase != Phase::Completed);
         let Some(JobView { job, owner, .. }) = &self.job else {

@@ -27,7 +27,6 @@ const RECHECK_REWIND_MS: u64 = 10_000;
 
 /// The inputs of a step besides the view.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Advance {
     /// The dispatcher and its time.
     pub tick: Tick,
@@ -36,7 +35,6 @@ pub struct Advance {
     /// Why the cluster admits no run of this schedule now. Defaults to `None`.
     pub obstacle: Option<String>,
     /// False while a dispatcher of an earlier release may advance the schedule again by its own clock. Defaults to true.
-    #[doc(hidden)]
     pub may_rewind: bool,
 }
 
@@ -49,7 +47,6 @@ impl Advance {
 
 /// The result of a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Advanced {
     /// The run and the skips that the step has recorded.
     pub entries: Vec<ScheduleEntry>,

@@ -38,7 +38,6 @@ pub(super) const MAX_REQUESTS: usize = 10;
 
 /// What a user asks of a schedule. Times are text, because a date is in the schedule's time zone.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum ScheduleChange {
     /// Creates the schedule, or gives it these settings and this run.
     Apply(SchedulePolicy, Box<RunTemplate>),
@@ -58,7 +57,6 @@ pub enum ScheduleChange {
 
 /// A user's request.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct ScheduleRequest {
     /// The schedule's name.
     pub name: String,
@@ -71,7 +69,6 @@ pub struct ScheduleRequest {
     /// The wall-clock time.
     pub now_ms: u64,
     /// For an apply, the directories of the run's savepoint, which the caller has authorized. Defaults to none.
-    #[doc(hidden)]
     pub readable_state: Option<BTreeSet<String>>,
     /// For a deletion, the lease of what the schedule leaves. Defaults to 0, which keeps it for ever.
     pub retention: LeaseId,
@@ -87,7 +84,6 @@ impl ScheduleRequest {
 /// What a request to a schedule has changed, or would change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct ScheduleChanged {
     /// The fields that differ from those before.
     pub differences: Vec<Difference>,

@@ -10,7 +10,6 @@ use crate::refusal::Rejection;
 /// What has become of a due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum DueState {
     /// Its run is still to come.
     Pending,
@@ -52,7 +51,6 @@ impl DueState {
 /// Consecutive due times in one state. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DueTimes {
     /// The first due time.
     pub first: u64,

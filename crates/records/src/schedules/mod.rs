@@ -26,14 +26,12 @@ mod trigger;
 
 pub use advance::{Advance, Advanced, advance, advance_scope};
 pub use backfill::{BackfillRequest, Selection};
-#[doc(hidden)]
 pub use change::record_after;
 pub use change::{
     MAX_SCHEDULES, ScheduleChange, ScheduleChanged, ScheduleRequest, change, change_scope, check_name,
     mark_all_restored, preview,
 };
 pub use due_times::{DueState, DueTimes};
-#[doc(hidden)]
 pub use run::trial;
 pub use run::{PLACEHOLDERS, pinned_runs};
 pub use stall::why_stalled;

@@ -20,7 +20,6 @@ fn passes_over(table: &Timetable, next_ms: u64, now_ms: u64) -> bool {
 
 impl Schedule {
     /// True if it was last advanced by a later date than `now_ms`, so that it would start no run for a while.
-    #[doc(hidden)]
     pub fn is_ahead(&self, table: &Timetable, now_ms: u64) -> bool {
         self.handled_ms > now_ms.saturating_add(SLACK_MS)
             || passes_over(table, self.next_ms.unwrap_or(u64::MAX), now_ms)

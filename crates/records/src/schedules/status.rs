@@ -19,7 +19,6 @@ const MANY_OVERLAPS: u64 = 3;
 /// What a schedule is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ScheduleStatus {
     /// It starts its runs.
     Scheduled,

@@ -316,7 +316,6 @@ pub(crate) fn seal(
 
 /// A request to create or replace a secret.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct PutSecret {
     /// The secret's name.
     pub name: String,

@@ -8,7 +8,6 @@ use meta_types::Revision;
 
 /// One thing that a salvaged state lacks. It is displayed as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Loss {
     /// A key was deleted, because its value is unreadable.
     Value {

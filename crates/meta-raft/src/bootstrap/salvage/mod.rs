@@ -39,7 +39,6 @@ use crate::types::metrics::Latencies;
 const LOST_VALUE: &[u8] = b"\0\xff\0metastore: lost value\0\xff\0";
 
 /// The state that a damaged data directory still yields.
-#[non_exhaustive]
 pub struct Salvaged {
     /// The live keys, the leases and the users. It reads large values from the directory.
     pub core: Core,

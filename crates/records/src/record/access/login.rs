@@ -12,7 +12,6 @@ use crate::record::{TimeLimit, UserRole};
 /// The OpenID Connect provider that people sign in with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct ProviderSettings {
     /// The provider's issuer URL, exactly as its tokens have it.
     pub issuer: String,
@@ -65,7 +64,6 @@ impl Default for ProviderSettings {
 /// The signed tokens of a CI system that can be exchanged for a session of one user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct RuleSettings {
     /// The CI system's issuer URL, exactly as its tokens have it.
     pub issuer: String,
@@ -108,7 +106,6 @@ impl Default for RuleSettings {
 
 /// The record of the provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LoginProvider {
     /// What an admin has set.
     pub settings: ProviderSettings,
@@ -121,7 +118,6 @@ impl Record for LoginProvider {}
 
 /// The record of a rule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LoginRule {
     /// What an admin has set.
     pub settings: RuleSettings,

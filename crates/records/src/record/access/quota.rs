@@ -8,7 +8,6 @@ use crate::record::{Cpus, Memory, Resources};
 /// The caps on one user's runs. An absent one does not apply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Caps {
     /// The memory of the user's running jobs together. With it, each run of engine `process` must state its memory.
     pub memory: Option<Memory>,
@@ -49,7 +48,6 @@ impl Caps {
 
 /// The record of a user's caps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Quota {
     /// What an admin has set.
     pub caps: Caps,

@@ -10,7 +10,6 @@ use crate::record::{Job, JobRole, RunOptions};
 
 /// A value that is encrypted under one of the dispatchers' keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Encrypted {
     /// The id of the key.
     pub key_id: String,
@@ -27,7 +26,6 @@ impl Encrypted {
 
 /// `/run-secret/<name>`: a value that runs refer to by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Secret {
     /// The current value.
     pub value: Encrypted,
@@ -45,7 +43,6 @@ fields!(Secret with Creator {});
 
 /// `/job-secrets/grant/<job>`: what a job was admitted with. Its node can change the job's record, but not this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SecretGrant {
     /// The names of the secrets that the run refers to.
     pub names: BTreeSet<String>,
@@ -60,7 +57,6 @@ impl Record for SecretGrant {}
 
 /// `/job-secrets/sealed/<job>`: the values for one placement. It is attached to the node's lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SealedSecrets {
     /// Each value by its secret's name, encrypted for the node's public key, in Base64.
     pub values: BTreeMap<String, String>,

@@ -12,7 +12,6 @@ pub const GROUP_PREFIX: &str = "group:";
 
 /// The users who own runs, deployments, schedules, packages, secrets and a quota together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Team {
     /// Whether only its members and the cluster's admins can read what it owns.
     pub private: bool,

@@ -13,7 +13,6 @@ use crate::refusal::Rejection;
 /// What a user of the REST API may do. Each role includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum UserRole {
     /// May only read.
     Viewer,
@@ -52,7 +51,6 @@ impl FromStr for UserRole {
 
 /// A token's hash and what it grants. The token itself is never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Token {
     /// The user. Ownership follows this name, whichever credential presents it.
     pub name: String,
@@ -78,7 +76,6 @@ fields!(Token {
     /// The user's groups at the login, as far as teams had them as members then.
     "groups": Vec<String> => pub groups, pub(crate) set_groups;
     /// What the rights of a session are derived from. A session that version 0.2.0 has created lacks it.
-    #[doc(hidden)]
     "attested": Option<Attested> => pub attested, pub(crate) set_attested;
 });
 

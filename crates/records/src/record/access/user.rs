@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// The holders of a user's name. Objects and memberships belong to the name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct LoginUser {
     /// The only account at a provider that signs in under the name.
     pub person: Option<Person>,
@@ -25,7 +24,6 @@ impl Record for LoginUser {}
 
 /// An account at a provider, as of its latest login.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Person {
     /// The user's name. Unlike the record's key, it can be an address with capitals.
     pub name: String,
@@ -44,7 +42,6 @@ pub struct Person {
 
 /// What an issuer has said at the login that created a session.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Attested {
     /// True if a rule for a CI system has accepted the token, and false if a person has signed in.
     pub is_pipeline: bool,

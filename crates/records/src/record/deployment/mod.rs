@@ -33,7 +33,6 @@ const MAX_EVENT_CHARS: usize = 400;
 /// Whether a generation has proved to work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum GenerationVerdict {
     /// That is not known yet.
     Pending,
@@ -45,7 +44,6 @@ pub enum GenerationVerdict {
 
 /// One version of a deployment's job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Generation {
     /// Counts the deployment's generations, from 1.
     pub number: u32,
@@ -83,7 +81,6 @@ impl Generation {
 /// Where a user tells a deployment to take its state from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum StartFrom {
     /// Nowhere: the job starts empty.
     Empty,
@@ -96,7 +93,6 @@ pub enum StartFrom {
 /// A savepoint of a deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentSavepoint {
     /// The savepoint's path.
     pub path: String,
@@ -126,7 +122,6 @@ pub(crate) struct JobEnds {
 /// A job that is kept running. [`crate::deployments`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "StoredDeployment", into = "StoredDeployment")]
-#[non_exhaustive]
 pub struct Deployment {
     /// 16 random hexadecimal digits, with which the ids of its jobs end.
     pub(crate) uid: String,
@@ -231,25 +226,21 @@ impl Deployment {
     }
 
     /// Returns the name of its directory below `deployments/` in the state directory: `NAME`, or `NAME@UID`.
-    #[doc(hidden)]
     pub fn state_name(&self, name: &str) -> String {
         if self.has_separate_state() { format!("{name}@{}", self.uid) } else { name.to_owned() }
     }
 
     /// Returns the name of the deployment that a [`Self::state_name`] is from.
-    #[doc(hidden)]
     pub fn name_in(state_name: &str) -> &str {
         state_name.split_once('@').map_or(state_name, |(name, _)| name)
     }
 
     /// True if one of its generations is an application. Only those use the state directory.
-    #[doc(hidden)]
     pub fn has_application(&self) -> bool {
         self.generations.iter().any(|generation| generation.run.options.is_application())
     }
 
     /// True if the directory is this deployment's, and not that of a deleted one of its name.
-    #[doc(hidden)]
     pub fn keeps_state_in(&self, state_name: &str) -> bool {
         self.has_application() && self.state_name(Self::name_in(state_name)) == state_name
     }
@@ -288,12 +279,10 @@ impl Deployment {
     }
 
     /// True if its jobs run on Flink.
-    #[doc(hidden)]
     pub fn is_on_flink(&self) -> bool {
         self.generations.iter().any(|generation| !generation.run.spec.engine.is_process())
     }
 
-    #[doc(hidden)]
     pub fn is_stateful(&self) -> bool {
         self.is_on_flink() && self.policy.upgrade_mode != UpgradeMode::Stateless
     }
@@ -302,7 +291,6 @@ impl Deployment {
 /// Ties a job to its deployment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Membership {
     /// The deployment's name.
     pub deployment: String,

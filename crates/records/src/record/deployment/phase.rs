@@ -121,7 +121,6 @@ pub(crate) struct NextJob {
 /// Something that a deployment has done or observed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentEvent {
     /// Counts the deployment's events, from 1.
     pub number: u64,

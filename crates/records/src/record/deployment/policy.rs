@@ -15,7 +15,6 @@ const DEFAULT_RESTORE_TIMEOUT_MS: u64 = 3_600_000;
 /// How the state of a Flink job passes from one generation to the next.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum UpgradeMode {
     /// The job is stopped with a savepoint.
     #[default]
@@ -29,7 +28,6 @@ pub enum UpgradeMode {
 /// How a deployment upgrades its job and takes savepoints. A change of these settings restarts nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct DeploymentPolicy {
     /// How the state passes to the next generation. A job of engine process has none.
     pub upgrade_mode: UpgradeMode,

@@ -16,7 +16,6 @@ const MAX_CAUSE_CHARS: usize = 400;
 /// A way in which a deployment makes no progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ProblemKind {
     /// Its job completes no checkpoints.
     StalledCheckpoints,
@@ -62,7 +61,6 @@ impl ProblemKind {
 /// One reason why a deployment is unhealthy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Problem {
     /// What is wrong.
     pub kind: ProblemKind,

@@ -14,7 +14,6 @@ use crate::record::runs::quantity::Utilization;
 /// What the autoscaler does with its result.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum AutoscaleMode {
     /// It rescales the job.
     #[default]
@@ -26,7 +25,6 @@ pub enum AutoscaleMode {
 /// How the parallelism of a deployment's operators follows their load.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct Autoscale {
     /// The highest parallelism of an operator. It is required.
     pub max_parallelism: u32,
@@ -66,7 +64,6 @@ impl Default for Autoscale {
 /// A rescale by the autoscaler, or the result of a user's request for one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct ScalingDecision {
     /// Counts the deployment's decisions, from 1.
     pub number: u32,
@@ -89,7 +86,6 @@ pub struct ScalingDecision {
 /// What the autoscaler would do, but does not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct ScalingAdvice {
     /// The recommendation or the limit, as a message for users.
     pub text: String,
@@ -104,7 +100,6 @@ pub struct ScalingAdvice {
 /// The result of a deployment's rescales.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct ScalingStatus {
     /// The parallelism that replaces the program's, by the id of the operator.
     pub parallelism: BTreeMap<String, u32>,
@@ -145,7 +140,6 @@ pub(crate) struct DeploymentScaling {
 }
 
 /// A user's request for a rescale.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RescaleRequest {
@@ -158,7 +152,6 @@ pub struct RescaleRequest {
 }
 
 /// An operator's throughput before it last grew, against which the growth is judged.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Baseline {
@@ -182,10 +175,8 @@ pub struct Baseline {
 }
 
 /// The state of a job's rescales, which [`crate::scaling`] describes.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobScaling {
     /// The deployment's settings, except while the job is being replaced.
     pub policy: Option<Autoscale>,

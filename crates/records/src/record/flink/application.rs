@@ -16,7 +16,6 @@ use crate::record::{Exit, Job, JobState, Resources};
 /// Where a job of engine `flink` runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Mode {
     /// On the Flink cluster that the nodes are configured with.
     Session,
@@ -46,10 +45,8 @@ impl FromStr for Mode {
 }
 
 /// How far an application has come whose job is held back until its deployment's previous job has ended.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Hold {
     /// Its processes are starting.
     Starting,
@@ -62,7 +59,6 @@ pub enum Hold {
 /// The size and the progress of an application, in the record of its job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
-#[non_exhaustive]
 pub struct Application {
     /// What the JobManager takes of its node.
     pub job_manager: Resources,
@@ -102,25 +98,21 @@ pub struct Application {
     #[serde(skip_serializing_if = "is_default")]
     pub slots: u32,
     /// Set until its job may start, if its processes were started early.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub hold: Option<Hold>,
     /// True if it has no TaskManager, and ends as soon as its JobManager has reported on the job that it holds back.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_check: bool,
     /// The slots that the job's graph needs, if they are more than the run's parallelism, or 0.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub graph_slots: u32,
     /// Why it cannot have those.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) shortage: Option<String>,
     /// What a user should know of a held job that may start, such as the state that it drops.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub warnings: Vec<String>,
     /// True if the JobManager of a held job cannot read the checkpoints of the job that it is to replace.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub needs_savepoint: bool,
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
@@ -151,7 +143,6 @@ impl Leaving {
 
 impl Application {
     /// Returns the slots that it has at a parallelism, without those of its standbys.
-    #[doc(hidden)]
     pub fn slots_for(&self, parallelism: u32) -> u32 {
         if self.slots > 0 { self.slots } else { parallelism }
     }
@@ -166,13 +157,11 @@ impl Application {
     }
 
     /// Returns how many of its TaskManagers must be registered for its job to run.
-    #[doc(hidden)]
     pub fn needed_task_managers(&self) -> usize {
         self.task_managers.len().saturating_sub(self.standby as usize + self.leaving.len())
     }
 
     /// True while a drain replaces one of its TaskManagers.
-    #[doc(hidden)]
     pub fn has_leaving_task_manager(&self) -> bool {
         !self.leaving.is_empty()
     }
@@ -185,10 +174,8 @@ impl Application {
 }
 
 /// The state with which a JobManager compares the job that it holds back.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StateCheck {
     /// A checkpoint or savepoint, or `None` if the state has none yet.
     pub path: Option<String>,
@@ -200,7 +187,6 @@ pub struct StateCheck {
 
 /// Makes a job one TaskManager of an application, or its standby JobManager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TaskManager {
     /// The application's job.
     pub application: JobId,
@@ -231,11 +217,9 @@ pub struct TaskManager {
 
 impl TaskManager {
     /// After more failures in a row, its node or its local state may be the cause, so it starts without either.
-    #[doc(hidden)]
     pub const MAX_FAILURES_IN_PLACE: u32 = 3;
 
     /// Returns its number in the labels of its metrics, whose series continue after a drain.
-    #[doc(hidden)]
     pub fn series_number(&self) -> u32 {
         self.inherited_number.unwrap_or(self.number)
     }
@@ -249,7 +233,6 @@ impl TaskManager {
 
 /// `/job-application/<jobId>`: exists from before an application's first process until its keys are deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FlinkApplication {
     /// A random key that signs the links to its web UI.
     pub ui_key: String,
@@ -293,7 +276,6 @@ impl FlinkApplication {
 
 impl Job {
     /// Returns why the job of an application may not start yet, although its processes may run.
-    #[doc(hidden)]
     pub fn hold(&self) -> Option<Hold> {
         self.application()?.hold
     }
@@ -303,13 +285,11 @@ impl Job {
     }
 
     /// Returns the deployment in whose directory an application keeps its state. An adopted one stays in its run's.
-    #[doc(hidden)]
     pub fn state_deployment(&self) -> Option<String> {
         self.membership().filter(|member| !member.adopted).map(|member| member.deployment)
     }
 
     /// Returns the job of an application's standby JobManager. `id` is this job's.
-    #[doc(hidden)]
     pub fn standby_job(&self, id: &JobId) -> Option<JobId> {
         Some(TaskManager::job_id(id, self.application()?.standby_job_manager?))
     }

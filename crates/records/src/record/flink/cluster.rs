@@ -33,7 +33,6 @@ impl Record for FlinkOperation {}
 
 /// `/flink-job/<jobId>`: the creator of a job that was sent to a Flink cluster with `POST /jobs` and so has no run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FlinkJob {
     /// When Flink accepted the job.
     pub submitted_at_ms: u64,
@@ -53,7 +52,6 @@ impl FlinkJob {
 
 /// `/flink-leader/<clusterId>`: the JobManager that leads a Flink cluster. `integrations/flink-ha` writes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FlinkLeader {
     /// Flink's leader session id, which changes with each election.
     pub session: String,
@@ -73,13 +71,11 @@ impl Record for FlinkLeader {}
 
 impl FlinkLeader {
     /// Returns the epoch in which its node has started the JobManager of an application.
-    #[doc(hidden)]
     pub fn epoch(&self) -> Option<i64> {
         self.extra.get("epoch")?.as_i64()
     }
 
     /// True once the JobManager of an application has done all that it may do while its job is held back.
-    #[doc(hidden)]
     pub fn awaits_release(&self) -> bool {
         self.extra.get("awaits_release").is_some_and(|value| value == true)
     }

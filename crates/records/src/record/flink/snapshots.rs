@@ -11,7 +11,6 @@ const MAX_REQUESTS: usize = 5;
 /// A completed Flink checkpoint or savepoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct StateSnapshot {
     /// Flink's checkpoint id, which orders a job's checkpoints and savepoints.
     pub id: u64,
@@ -35,7 +34,6 @@ impl StateSnapshot {
 /// What the owner of a job does on the Flink cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum SnapshotAction {
     /// Takes a savepoint.
     Savepoint,
@@ -50,7 +48,6 @@ pub enum SnapshotAction {
 /// A request to a job's owner, and its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct SnapshotRequest {
     /// Counts the job's requests, from 1.
     pub number: u32,
@@ -89,7 +86,6 @@ impl SnapshotRequest {
 /// The checkpoints and savepoints of a job on a Flink cluster, as its owner has observed them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
 pub struct Snapshots {
     /// The checkpoint interval, or 0 without checkpointing. Null until the job has run.
     pub interval_ms: Option<u64>,

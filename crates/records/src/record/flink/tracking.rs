@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 /// The format of a savepoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum SavepointFormat {
     /// Every state backend reads it. Writing and restoring it visits every key.
     Canonical,
@@ -17,10 +16,8 @@ pub enum SavepointFormat {
 }
 
 /// The settings of a deployment that the owner of its job acts on. The deployment keeps them current.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StatePolicy {
     /// True if the job must never continue from less than its newest state (P9).
     pub is_stateful: bool,
@@ -36,7 +33,6 @@ pub struct StatePolicy {
 }
 
 /// How a job takes checkpoints, beyond what [`super::snapshots::Snapshots`] has.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Backend {
@@ -60,10 +56,8 @@ impl Backend {
 }
 
 /// What the owner of a Flink job has found out about the state that the job runs on.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Tracking {
     /// `None` until the job has run on a node that verifies its state.
     pub backend: Option<Backend>,
@@ -102,7 +96,6 @@ pub(crate) struct TaskStart {
 
 /// `/flink-ha/<jobId>/state`: the newest state of a deployment's application. Flink's plugin writes it before the job
 /// commits output for that state.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NewestState {

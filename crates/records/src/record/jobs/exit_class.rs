@@ -11,7 +11,6 @@ use crate::record::Exit;
 /// A value of [`Exit::class`]. Its stored text is derived from the variant's name, so no variant may be renamed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[non_exhaustive]
 pub enum ExitClass {
     /// A setting of the run is invalid.
     BadConfiguration,
@@ -89,7 +88,6 @@ impl std::fmt::Display for ExitClass {
 
 impl Exit {
     /// Returns its class, if that is one of Metastore's own.
-    #[doc(hidden)]
     pub fn known_class(&self) -> Option<ExitClass> {
         ExitClass::parse(self.class.as_deref()?)
     }

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 /// The terms on which an attempt runs. [`crate::fencing`] describes the protocol.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Fence {
     /// The lease of the owner's node.
     pub lease: LeaseId,
@@ -36,7 +35,6 @@ impl Fence {
 
 /// A dispatcher that may evict a job, and so must promise not to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Witness {
     /// The value of [`crate::record::Node::witness_id`].
     pub id: String,

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 /// `/job-repeat/<jobId>`: the first requests that repeated the job's submission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Repeats {
     /// The create revision of the job's record, which tells it from an earlier job with the same id.
     pub job_revision: Revision,
@@ -32,7 +31,6 @@ impl Repeats {
 
 /// One repeated request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Repeat {
     /// A random number, which tells two requests in one millisecond from one that is planned again.
     pub id: u32,
@@ -54,7 +52,6 @@ impl Repeat {
 
 /// `/job-output/<jobId>/<slot>`: the end of a failed attempt's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OutputTail {
     /// The attempt's epoch, which identifies it among the attempts of all jobs with this id.
     pub epoch: Revision,

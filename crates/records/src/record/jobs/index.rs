@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// The value of an index key, whose information is all in the key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct IndexEntry {
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
@@ -17,7 +16,6 @@ impl Record for IndexEntry {}
 
 /// `/job-index-status/v1`: exists while every job and run has its index entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct IndexStatus {
     /// The revision up to which a dispatcher has compared the entries with the records.
     pub verified: Revision,

@@ -172,7 +172,6 @@ impl JobSpec {
     }
 
     /// True if the configuration chooses the scheduler that rescales a job in place.
-    #[doc(hidden)]
     pub fn has_adaptive_scheduler(&self) -> bool {
         self.configuration
             .get(Self::SCHEDULER)
@@ -291,16 +290,12 @@ fields!(Job with Creator, Options {
     /// Returns the checkpoints and savepoints of a job on a Flink cluster.
     "snapshots": Snapshots => pub snapshots, pub(crate) set_snapshots;
     /// Returns what the owner has found out about the state that the job runs on.
-    #[doc(hidden)]
     "tracking": Tracking => pub tracking, pub(crate) set_tracking;
     /// Returns the settings of the job's deployment that its owner acts on.
-    #[doc(hidden)]
     "state_policy": StatePolicy => pub state_policy, pub(crate) set_state_policy;
     /// Returns what the owner's samples show to be wrong with the Flink job of a deployment.
-    #[doc(hidden)]
     "problems": Vec<Problem> => pub problems, pub(crate) set_problems;
     /// Returns the state of the rescales of a deployment's Flink job.
-    #[doc(hidden)]
     "scaling": JobScaling => pub scaling, pub(crate) set_scaling;
     /// Returns the job's tie to its deployment, if it has one.
     "deployment": Option<Membership> => pub membership, pub(crate) set_membership;
@@ -308,13 +303,10 @@ fields!(Job with Creator, Options {
     "application": Option<Application> => pub application, pub(crate) set_application;
     /// Returns the directories with the state that an application starts from, which its sandbox shows read-only. Each
     /// is absolute, or relative to the state directory.
-    #[doc(hidden)]
     "readable_state": BTreeSet<String> => pub readable_state, pub(crate) set_readable_state;
     /// The name of its deployment's directory in the state directory, if that is not the deployment's own name.
-    #[doc(hidden)]
     "state_name": Option<String> => pub state_name, pub(crate) set_state_name;
     /// Returns the state with which the graph of a held application is compared.
-    #[doc(hidden)]
     "state_check": Option<StateCheck> => pub state_check, pub(crate) set_state_check;
     /// The nodes on which it, or its deployment's previous job, has just failed.
     "failed_on": FailedOn => pub(crate) failed_on, pub(crate) set_failed_on;
@@ -381,14 +373,12 @@ impl Job {
     }
 
     /// Returns the packages on the class path.
-    #[doc(hidden)]
     pub fn libraries(&self) -> &[PackageRef] {
         let all = &self.spec.class_path;
         &all[..all.len().saturating_sub(self.options().files.len())]
     }
 
     /// Returns the packages whose files are in the working directory.
-    #[doc(hidden)]
     pub fn file_packages(&self) -> &[PackageRef] {
         &self.spec.class_path[self.libraries().len()..]
     }
@@ -424,7 +414,6 @@ fields!(JobOwner {
     /// The thousandths of a CPU that the job takes.
     "cpu_millis": u64 => pub(in crate::record) cpu_millis, pub(in crate::record) set_cpu_millis;
     /// Returns the terms on which the attempt outlives the lease, if it has any.
-    #[doc(hidden)]
     "fence": Option<Fence> => pub fence, pub(crate) set_fence;
 });
 

@@ -77,7 +77,6 @@ pub(crate) struct AttemptEnd {
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum AttemptOutcome {
     /// It has not ended.
     Running,

@@ -14,7 +14,6 @@ use crate::record::{Cpus, Memory, Node};
 /// Amounts of slots, memory and CPU.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Resources {
     /// The number of slots.
     pub slots: u64,
@@ -79,7 +78,6 @@ impl fmt::Display for Resources {
 /// What a node offers to jobs besides its slots. A node of an earlier release offers nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Offer {
     /// The memory of all jobs together.
     pub memory_bytes: u64,
@@ -95,7 +93,6 @@ pub struct Offer {
 /// How a node enforces the limits of a job. Both are empty for a node of an earlier release.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Enforcement {
     /// `cgroup-v2`, `cgroup-v1` or `sampling`.
     pub memory: String,
@@ -113,7 +110,6 @@ impl fmt::Display for Enforcement {
 /// What the processes of one attempt have used.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Usage {
     /// The most memory at one time, in bytes. Absent if it is unknown.
     #[serde(skip_serializing_if = "is_default")]
@@ -169,7 +165,6 @@ impl Job {
 
     /// Returns the end of the job's time limit, once main() has started. A limit whose stored end cannot be right
     /// starts again `now`.
-    #[doc(hidden)]
     pub fn time_limit(&self, now: Now) -> Option<Deadline> {
         let stored = Deadline { date_ms: self.deadline_ms()?, steady_ms: self.steady_deadline_ms() };
         let (Some(limit), Some(_)) = (self.options().time_limit, now.steady_ms) else { return Some(stored) };

@@ -51,7 +51,6 @@ impl JobRole {
 
 impl Job {
     /// Returns what the job runs.
-    #[doc(hidden)]
     pub fn role(&self) -> JobRole {
         // The scheduler and the lists ask for every job's role, so this looks at single fields instead of parsing all.
         if let Some(application) = self.extra.get("application") {

@@ -62,40 +62,28 @@ impl Capability {
     pub const TEAMS: Self = Self("teams");
     /// Lets an application read the state of another job, and keeps it out of the directory of a deleted deployment.
     /// A dispatcher with it passes both on to the jobs.
-    #[doc(hidden)]
     pub const START_STATE: Self = Self("start-state");
     /// Of a dispatcher: ties people to their accounts, derives the rights of sessions, and checks a run before its uploads.
-    #[doc(hidden)]
     pub const IDENTITIES: Self = Self("identities");
     /// Puts the files of a run into its working directory. A dispatcher with it passes them on to TaskManagers.
-    #[doc(hidden)]
     pub const FILES: Self = Self("files");
     /// Checks an application without starting its job: each installation of Flink has a plugin for that.
-    #[doc(hidden)]
     pub const CHECKS: Self = Self("checks");
     /// Of a dispatcher: admits such checks, and gives an application the slots of its graph.
-    #[doc(hidden)]
     pub const GRAPHS: Self = Self("graphs");
     /// Knows the processes of an application that are started before those which they replace.
-    #[doc(hidden)]
     pub const REPLACEMENTS: Self = Self("replacements");
     /// As a dispatcher, takes due times from the calendar of the majority, and not from its own clock.
-    #[doc(hidden)]
     pub const CALENDAR: Self = Self("calendar");
     /// Runs standby JobManagers: each installation of Flink has a plugin for that, and no fixed port.
-    #[doc(hidden)]
     pub const STANDBY_JOB_MANAGERS: Self = Self("standby-jobmanagers");
     /// Of a dispatcher: leaves it to the scheduler whether a standby JobManager keeps its capacity.
-    #[doc(hidden)]
     pub const YIELDING_STANDBYS: Self = Self("yielding-standbys");
     /// Keeps the ports of Flink applications within `engine.flink.listen-range`. No job requires it.
-    #[doc(hidden)]
     pub const PORT_RANGE: Self = Self("port-range");
     /// Spreads the copies of what a submission brings over hosts and zones.
-    #[doc(hidden)]
     pub const SPREAD_COPIES: Self = Self("spread-copies");
     /// Notifies the nodes of each package that it changes. A dispatcher with it also assigns the replacements of lost copies.
-    #[doc(hidden)]
     pub const PACKAGE_NOTICES: Self = Self("package-notices");
     /// Searches the state directory for what earlier deployments of a name have left.
     pub const EARLIER_STATE: Self = Self("earlier-state");

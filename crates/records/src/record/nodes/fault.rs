@@ -48,7 +48,6 @@ impl fmt::Display for Fault {
 
 /// The program of a node with which a job starts. A node tests each, and takes no jobs for one that has failed its test.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Runtime {
     /// `engine.process.java`.
     Java,
@@ -74,7 +73,6 @@ impl Runtime {
 
 impl Job {
     /// True if Flink's scripts start the job with the run's `JAVA_HOME`, which may work where the node's test fails.
-    #[doc(hidden)]
     pub fn has_own_java(&self) -> bool {
         let is_java_home =
             |key: &String| LaunchKey::of(key, Engine::Process) == Some(LaunchKey::Variable("JAVA_HOME"));
@@ -82,7 +80,6 @@ impl Job {
     }
 
     /// Returns what the job's next attempt starts with, or `None` if the node's tests say nothing about that attempt.
-    #[doc(hidden)]
     pub fn runtime(&self) -> Option<Runtime> {
         match self.role() {
             JobRole::Process => Some(Runtime::Java),
@@ -99,7 +96,6 @@ impl Job {
 
 impl Node {
     /// Returns the cause and the remedy of a fault, if the process reports it.
-    #[doc(hidden)]
     pub fn fault(&self, fault: &Fault) -> Option<String> {
         self.faults().remove(fault.as_str())
     }
@@ -119,7 +115,6 @@ impl Node {
 
     /// Records a fault with one line that has its cause and its remedy, or clears it. The line continues a sentence whose
     /// subject is the process, as in "cannot start Java: ...". Every viewer can read it.
-    #[doc(hidden)]
     pub fn set_fault(&mut self, fault: &Fault, text: Option<&str>) {
         let mut faults = self.faults();
         match text {

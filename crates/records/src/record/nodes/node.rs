@@ -98,19 +98,14 @@ fields!(Node {
     /// Returns the public key for which dispatchers encrypt the secrets of the node's jobs.
     "sealing_key": Option<&str> => pub sealing_key, pub set_sealing_key;
     /// Returns the id under which a dispatcher promises not to evict jobs. Only one process at a time has it.
-    #[doc(hidden)]
     "witness_id": Option<&str> => pub witness_id, pub set_witness_id;
     /// Returns the process's reconcilers that keep failing, each with the time at which that began.
-    #[doc(hidden)]
     "failing_reconcilers": BTreeMap<String, u64> => pub failing_reconcilers, pub(crate) set_failing_reconcilers(&BTreeMap<String, u64>);
     /// Returns the kinds of requests that an overloaded dispatcher is rejecting, such as `submissions, lists`.
-    #[doc(hidden)]
     "rejected_work": Option<&str> => pub rejected_work, pub(crate) set_rejected_work;
     /// Returns what the process has found wrong with itself: a line for each [`super::fault::Fault`].
-    #[doc(hidden)]
     "faults": BTreeMap<String, String> => pub faults, pub set_faults(&BTreeMap<String, String>);
     /// Returns the process's values of the config keys that act on the whole cluster.
-    #[doc(hidden)]
     "settings": Settings => pub settings, pub set_settings(&Settings);
     /// `https` if the REST API uses TLS. Earlier releases prepend `http://` to `rest_address`, so it has no scheme.
     "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
@@ -121,7 +116,6 @@ impl Node {
     pub(crate) const ZONE_LABEL: &str = "zone";
 
     /// Returns the witness id of a dispatcher. `instance` is the id of its locked directory, or else its boot id.
-    #[doc(hidden)]
     pub fn witness_id_of(name: &str, instance: &str) -> String {
         format!("{name}/{instance}")
     }

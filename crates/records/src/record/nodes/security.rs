@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// status. The default describes a process without TLS.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SecurityStatus {
     /// The value of `security.enable`.
     pub secured: bool,

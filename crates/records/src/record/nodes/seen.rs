@@ -10,7 +10,6 @@ use crate::record::fields::fields;
 
 /// The last registration under a node name. [`crate::nodes::departed`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NodeSeen {
     /// The process's roles.
     pub roles: Vec<Role>,
@@ -53,7 +52,6 @@ pub(crate) struct Reservation {
 
 fields!(NodeSeen {
     /// Returns the process's settings that decide what is deleted. They stay in effect while it restarts.
-    #[doc(hidden)]
     "settings": Settings => pub settings, set_settings(&Settings);
 });
 

@@ -121,7 +121,6 @@ fields!(Unit with Creator {
     /// a package from a source without that information: a multipart body, or an older client or node.
     "records_modes": bool => pub records_modes, pub(crate) set_records_modes;
     /// True for a job's local file that more than one submission has sent.
-    #[doc(hidden)]
     "reused": bool => pub is_reused, pub(crate) set_reused;
     /// True if the targets were the nodes that were alive, and not a user's choice. Releases up to 0.5.0 did not record it.
     "for_all_nodes": bool => pub(crate) is_for_all_nodes, pub(crate) set_for_all_nodes;

@@ -22,7 +22,6 @@ use crate::refusal::Rejection;
 // Every user of the REST API can read these fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct RunOptions {
     /// The run's labels: at most 16, with keys and values of 1 to 63 bytes.
     pub labels: BTreeMap<String, String>,
@@ -107,7 +106,6 @@ impl RunOptions {
     }
 
     /// Returns all packages that a run names, in the order of [`crate::record::JobSpec::class_path`].
-    #[doc(hidden)]
     pub fn packages_with(&self, stated: &StatedRequest) -> Vec<String> {
         stated.packages.iter().flatten().chain(&self.files).cloned().collect()
     }

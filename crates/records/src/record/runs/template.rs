@@ -11,7 +11,6 @@ use crate::record::{Capabilities, JobSpec, PackageRef, RunOptions, StatedRequest
 /// A validated run request, from which runs are admitted later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub struct RunTemplate {
     /// The request as the client sent it, with the JAR's digest.
     pub stated: StatedRequest,
@@ -24,7 +23,6 @@ pub struct RunTemplate {
     /// The JAR's file name, or the entry class of a run without a JAR.
     pub jar_name: String,
     /// The digest of an attached JAR's entries, by which another build of the same sources is recognized.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jar_content: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.

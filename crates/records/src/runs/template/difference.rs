@@ -56,7 +56,6 @@ const DIGEST_DIGITS: usize = 32;
 
 /// A field that a change sets, replaces or removes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Difference {
     /// The field, as the file of the deployment or schedule names it, such as `run.args`.
     pub field: String,

@@ -39,7 +39,6 @@ pub(crate) fn check_template_name(kind: &str, name: &str) -> Result<(), Rejectio
 
 /// The inputs of a deployment's or a schedule's step besides the view.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Tick {
     /// The dispatcher, which owns the run that the step admits.
     pub dispatcher: NodeRef,
@@ -48,7 +47,6 @@ pub struct Tick {
     /// The date, for records and due times.
     pub now_ms: u64,
     /// Steady time, which measures delays and timeouts. Defaults to `None`, with which the date does.
-    #[doc(hidden)]
     pub steady_ms: Option<u64>,
 }
 

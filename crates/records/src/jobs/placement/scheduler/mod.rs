@@ -61,7 +61,6 @@ fn millis(duration: Duration) -> u64 {
 
 /// The inputs of a round besides the view.
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub struct Round<'a> {
     /// The name of the dispatcher.
     pub dispatcher: &'a str,
@@ -70,14 +69,12 @@ pub struct Round<'a> {
     /// The date, for records and for estimates.
     pub now_ms: u64,
     /// Steady time, which ends time limits. Defaults to `None`, with which the date does.
-    #[doc(hidden)]
     pub steady_ms: Option<u64>,
     /// The retention lease for the jobs that the round ends. Defaults to 0, which keeps them forever.
     pub retention: LeaseId,
     /// The dispatcher's keys. Call [`Scheduler::recheck_secrets`] when they change.
     pub cipher: &'a dyn Cipher,
     /// The jobs that the process has parsed already, which the scheduler then shares. Defaults to `None`.
-    #[doc(hidden)]
     pub parsed: Option<&'a Parsed<JobKey>>,
 }
 
@@ -94,7 +91,6 @@ impl<'a> Round<'a> {
 
 /// One job's step.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Planned {
     /// The job's id.
     pub id: JobId,
@@ -108,7 +104,6 @@ pub struct Planned {
 
 /// The result of a round.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Scheduled {
     /// The steps, in the order in which to commit them.
     pub steps: Vec<Planned>,
