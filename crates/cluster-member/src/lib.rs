@@ -17,7 +17,6 @@
 pub mod accounts;
 pub mod body;
 pub mod clock;
-mod compat;
 pub mod flink_leader;
 mod job_settings;
 pub mod node_api;

@@ -46,12 +46,6 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
-/// Like [`resolve`], but a name that was deleted from DNS is no error.
-#[deprecated(note = "use `resolve`")]
-pub async fn resolve_existing(host: &str) -> io::Result<Vec<SocketAddr>> {
-    resolve(host, 0).await.or_else(|error| if is_deleted(&error) { Ok(Vec::new()) } else { Err(error) })
-}
-
 /// True for a definite response that the name has no address. The standard library reports `EAI_NONAME` and `EAI_NODATA`
 /// only as the texts of glibc and musl.
 fn is_deleted(error: &io::Error) -> bool {

@@ -19,11 +19,9 @@
 //! | `config`, `error`, `limits`, `public_url` | configuration, error responses, limits, the URL that clients see |
 
 mod access;
-// Public only because earlier releases exported this path.
-pub mod admission;
+mod admission;
 mod api;
 mod body;
-mod compat;
 mod config;
 mod console;
 mod error;
@@ -38,9 +36,7 @@ mod server;
 mod services;
 mod state;
 
-pub use api::router::{RestService, openapi_json};
-pub use compat::schemas::{FileList, ListedFile};
-pub use compat::*;
+pub use api::router::{RestService, flink_routes_debug, openapi_json};
 pub use config::{DispatcherOptions, JobDefaults};
 pub use server::status::StatusService;
 pub use server::{Dispatcher, StartError};

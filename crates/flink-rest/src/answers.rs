@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-#[allow(deprecated)]
-pub use crate::compat::{QueueStatus, failure_cause, trigger_response};
-
 /// The states of a Flink job, in the order of Flink's enum.
 pub const JOB_STATES: [&str; 11] = [
     "INITIALIZING",

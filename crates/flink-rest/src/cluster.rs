@@ -35,7 +35,6 @@ use self::reads::typed;
 pub use self::snapshots::{CheckpointSettings, Completed, Execution, Progress, SavepointRequest, Statistics};
 use self::stack_trace::{class_of, without_envelope};
 pub use self::stack_trace::{is_failed_submission, summarize_trace};
-pub use crate::compat::root_cause;
 use crate::responses::{Errors, WebConfig};
 
 /// The timeout of one request. It allows for a JobManager that is starting or collecting garbage.

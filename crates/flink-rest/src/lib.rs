@@ -12,7 +12,6 @@ pub mod args;
 pub mod checkpoints;
 pub mod cluster;
 pub mod coerce;
-mod compat;
 pub mod error;
 pub mod exceptions;
 pub mod jar;

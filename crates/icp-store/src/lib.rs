@@ -24,7 +24,6 @@
 //! This crate does not know the cluster's state. `jobmaster` decides which packages a node should have.
 
 pub mod adopt;
-mod compat;
 mod disk;
 mod package;
 pub mod store;
@@ -32,7 +31,6 @@ mod transfer;
 
 pub use adopt::Disposal;
 pub use adopt::inspect::{Finding, InspectError, Inspection};
-pub use compat::*;
 pub use disk::descriptor::Descriptor;
 pub use disk::layout::{Layout, check_id};
 pub use package::digest::Digest;

@@ -5,8 +5,6 @@ use std::process::ExitCode;
 
 use crate::engine::hidden::Hidden;
 
-pub use crate::compat::guard_paths::*;
-
 /// Runs `guard ATTEMPT_DIR DEADLINE_NS`. `args` excludes the program name. The process must be single-threaded.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     job_guard::main(args, |hidden| {

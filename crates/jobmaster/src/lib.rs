@@ -23,7 +23,6 @@
 
 mod api;
 mod blocking;
-mod compat;
 mod config;
 mod engine;
 mod flink_state;
@@ -43,7 +42,6 @@ mod transfer;
 
 pub use cluster_member::CreatedBy;
 pub use cluster_member::session::Session;
-pub use compat::*;
 pub use config::flink::FlinkTlsOptions;
 pub use config::limits::{CAUSE_BYTES, RELEASE_PAUSE};
 pub use config::resources::{CpuCount, ResourceConfig};

@@ -19,8 +19,6 @@ use thiserror::Error;
 
 use crate::pb::etcdserverpb::ResponseHeader;
 
-pub use crate::compat::BadAnswer;
-
 /// The reason that a client's request cannot be converted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WireError {

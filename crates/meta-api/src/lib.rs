@@ -6,7 +6,6 @@
 //! * [`status`] maps rejections to gRPC statuses, and tells a client what a status implies about its request.
 
 pub mod codec;
-mod compat;
 pub mod convert;
 pub mod snapshot;
 pub mod socket_url;

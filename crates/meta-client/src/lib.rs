@@ -1,11 +1,8 @@
 //! Provides the client of the store: the trait [`Kv`] with a network and an in-memory implementation, typed keys,
 //! guarded transactions, and watches that resume.
 
-pub use crate::compat::*;
-
 mod batch;
 pub mod commit;
-mod compat;
 pub mod etcd;
 pub mod inspect;
 pub mod key;

@@ -12,8 +12,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::kv::{Kv, KvError, Progress, WatchBatch, WatchRequest};
 use crate::snapshot::Snapshot;
 
-pub use crate::compat::Mirrored;
-
 /// A watch that delivers nothing for this long is abandoned, because its replica may have stopped responding.
 pub const MAX_SILENCE: Duration = Duration::from_secs(30);
 

@@ -34,7 +34,6 @@ mod apply;
 mod auth;
 mod builder;
 mod checkpoint;
-mod compat;
 mod core;
 mod dedup;
 mod found;

@@ -28,7 +28,6 @@
 mod adapter;
 mod bootstrap;
 mod checkpoint;
-mod compat;
 mod config;
 mod error;
 mod leader;
@@ -50,8 +49,6 @@ pub use bootstrap::staging::Staging;
 pub use bootstrap::wal_dir::restore::RestoreWalDir;
 pub use checkpoint::damage::DamageReport;
 pub use checkpoint::storage::TableUsage;
-#[allow(deprecated)]
-pub use compat::{DiskRoom, start, start_with, start_with_wal_dir};
 pub use config::{
     CheckpointKind, CheckpointOptions, InitialMember, JoinOptions, ProposerOptions, RaftOptions, Seams,
     Timing,
@@ -71,5 +68,3 @@ pub use types::member::{
 };
 pub use types::metrics::{LatencyReport, PeerReport};
 pub use types::status::{MemberStatus, RaftStatus};
-
-pub use crate::compat::ChangeRefusal;

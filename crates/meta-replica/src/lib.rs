@@ -24,7 +24,6 @@
 //! | `rpc`, `error` | deadlines, message framing, the response memory budget; startup errors |
 
 mod auth;
-mod compat;
 mod config;
 mod context;
 mod discovery;
@@ -44,8 +43,6 @@ pub mod watch;
 pub use self::http::extension::HttpExtension;
 pub use self::http::local_store::{Admission, LocalStore};
 pub use auth::options::AuthOptions;
-#[allow(deprecated)]
-pub use compat::{answer_room, consensus, options, replica};
 pub use config::{ConnectionOptions, PortTlsOptions, ReplicaOptions, SnapshotFormat};
 pub use error::StartError;
 pub use node::Replica;

@@ -5,8 +5,6 @@ use thiserror::Error;
 
 use crate::kv::KeyRange;
 
-pub use crate::compat::AuthRefusal;
-
 /// The name of both the superuser and the role that grants full access.
 pub const ROOT: &str = "root";
 

@@ -7,7 +7,6 @@ pub mod alarm;
 pub mod auth;
 pub mod codec;
 pub mod command;
-mod compat;
 pub mod controls;
 pub mod duration;
 pub mod event;
@@ -28,5 +27,3 @@ pub use kv::{
 };
 pub use refusal::Rejection;
 pub use txn::{Compare, CompareResult, CompareTarget, Leaf, Op, OpReply, Txn, TxnReply};
-
-pub use crate::compat::{AuthRefusal, Refusal};

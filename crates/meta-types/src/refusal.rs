@@ -6,8 +6,6 @@ use thiserror::Error;
 
 use crate::auth::AuthRejection;
 
-pub use crate::compat::Refusal;
-
 /// A definite rejection: the request changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Rejection {

@@ -12,7 +12,6 @@ pub mod audit;
 pub mod boot;
 pub mod browser;
 mod clock_metrics;
-mod compat;
 pub mod config;
 mod connection_metrics;
 pub mod form;
@@ -44,6 +43,3 @@ pub use net::BindError;
 pub use rounds::{LastResult, RoundReport, Rounds};
 pub use seams::{SystemClock, SystemRng};
 pub use shutdown::Shutdown;
-
-#[allow(deprecated)]
-pub use crate::compat::{Did, bind};

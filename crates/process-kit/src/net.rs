@@ -5,9 +5,6 @@ use std::{io, net::SocketAddr};
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpSocket};
 
-#[allow(deprecated)]
-pub use crate::compat::{bind, bind_protected, bind_range, bind_range_protected, bind_reusing};
-
 /// Length of the listen backlog of a shared port.
 const BACKLOG: u32 = 1024;
 

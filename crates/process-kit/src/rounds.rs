@@ -13,8 +13,6 @@ use utoipa::ToSchema;
 
 use crate::seams::now_ms;
 
-pub use crate::compat::{Did, RoundsOf};
-
 /// Maximum length of a recorded error, in bytes. The text is only displayed.
 const ERROR_BYTES: usize = 1024;
 

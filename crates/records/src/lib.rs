@@ -26,7 +26,6 @@
 pub mod applications;
 pub mod audience;
 pub mod budget;
-mod compat;
 pub mod damaged;
 pub mod deployments;
 pub mod export;
@@ -80,7 +79,3 @@ pub use reader::Reader;
 pub use record_kinds as kinds;
 pub use refusal::{Class, Rejection};
 pub use view::{Scope, View};
-
-pub use crate::compat::Refusal;
-#[allow(deprecated)]
-pub use crate::compat::plan::{Carried, Executed, Steps, carry_out, carry_out_from, commit_guess};

@@ -1,7 +1,7 @@
 //! Rejects import cycles between the top-level modules of each crate in `CRATES`.
 //!
 //! A module depends on another if its code names a path into it that starts with `crate`, `super` or `self`, directly
-//! or through a re-export in `lib.rs`. Test code and `compat.rs` are ignored.
+//! or through a re-export in `lib.rs`. Test code is ignored.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,7 +22,7 @@ const CRATES: &[&str] = &[
     "records",
 ];
 /// Top-level modules that are not part of the layering.
-const IGNORED: &[&str] = &["bin", "compat", "main"];
+const IGNORED: &[&str] = &["bin", "main"];
 
 /// For each module, the modules that it depends on, with the `file:line` of the first reference.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
@@ -135,13 +135,12 @@ mod tests {
     /// Whether adding this file closes a cycle in a small crate, in which the module `high` depends on the module `low`.
     fn has_cycle(file: &str, text: &str) -> bool {
         let root = "mod high; mod low; pub use high::{Thing, Other as Renamed}; pub use self::high::all::*;\n\
-                    pub use compat::*; pub struct Error;";
+                    pub struct Error;";
         let files = [
             ("lib.rs", root),
             ("high/mod.rs", "use crate::low::Base;"),
             ("high/all.rs", "pub const fn globbed() {} pub use other::{Passed}; fn private() {}"),
             ("low/mod.rs", "#[cfg(test)]\nmod checks;"),
-            ("compat.rs", "pub use crate::high::Thing as Old;"),
             (file, text),
         ];
         !cycles_in(&files).is_empty()
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_strings_tests_compat_and_unrelated_paths_are_not_edges() {
+    fn comments_strings_tests_and_unrelated_paths_are_not_edges() {
         for text in [
             "/// [`crate::high`]\n/* /* nested */ crate::high */ fn f() {}",
             "const S: [&str; 2] = [\"\\\" crate::high\", r#\"\" crate::high\"#];",
@@ -204,7 +203,6 @@ mod tests {
             "#![cfg(test)] use crate::high;",
             "use super::high; use other::high::Thing;",
             "mod inner { use super::super::high; }",
-            "use crate::compat::Old;",
         ] {
             assert!(!has_cycle("low/x.rs", text), "{text}");
         }

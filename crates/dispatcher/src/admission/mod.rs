@@ -47,8 +47,6 @@ use self::program::{Program, attached_program, uploaded_program};
 use self::sharing::Submitter;
 use self::submission::AdmissionRequest;
 use self::validate::{Validated, validate};
-#[allow(deprecated)]
-pub use crate::compat::adapters::admit_run;
 use crate::error::{ApiError, has_code};
 use crate::services::jar_deploy::{deploy_jar, find_shared};
 use crate::state::AppState;

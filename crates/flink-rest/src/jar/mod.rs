@@ -19,9 +19,6 @@ pub use script::Script;
 pub use write::write_resources;
 pub use write::{with_libraries, write_manifest_only};
 
-#[allow(deprecated)]
-pub use crate::compat::entry_classes_of_manifest;
-
 /// The result of inspecting an uploaded file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JarInfo {

@@ -49,8 +49,6 @@ use crate::package::error::StoreError;
 use crate::store::PackageStore;
 use crate::store::staging::Sealed;
 
-pub use crate::compat::GivenUp;
-
 /// The write permission bits of owner, group and others.
 const WRITE: u32 = 0o222;
 

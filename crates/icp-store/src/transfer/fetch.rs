@@ -22,11 +22,6 @@ use crate::store::PackageStore;
 use crate::store::staging::{Sealed, Staging};
 use crate::transfer::peer::{Peer, PeerError, Peers};
 
-#[allow(deprecated)]
-pub use crate::compat::transfer::download_part;
-
-pub use crate::compat::Wanted;
-
 /// How many times each source is tried for one file.
 const ROUNDS: usize = 2;
 /// Delay before the next source is tried when one is busy. It does not grow, because a job may be waiting for the

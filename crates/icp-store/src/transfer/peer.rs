@@ -12,9 +12,6 @@ use crate::adopt::inspect::Finding;
 use crate::package::digest::Digest;
 use crate::transfer::transport::{Transport, describe};
 
-#[allow(deprecated)]
-pub use crate::compat::transfer::client_of;
-
 /// How long a peer may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum wait for a response, and between two chunks of its body.

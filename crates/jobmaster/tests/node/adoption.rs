@@ -6,10 +6,10 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use job_guard::spec::Isolation;
+use job_guard::tree::{children, descendants};
 use jobmaster::NodeOptions;
 use jobmaster::adopt_orphans;
-use jobmaster::guard::spec::Isolation;
-use jobmaster::guard::tree::{children, descendants};
 use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use testkit::eventually_async;

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use job_guard::control::Boottime;
+use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Isolation, Limits, Spec};
+use job_guard::tree::{JOB_MARK, MARK, children, descendants};
 use jobmaster::NodeOptions;
-use jobmaster::guard::control::Boottime;
-use jobmaster::guard::spec::{ATTEMPT_VERSION, AttemptDir, Isolation, Limits, Spec};
-use jobmaster::guard::tree::{JOB_MARK, MARK, children, descendants};
 use records::JobId;
 use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, kill_process};

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use job_guard::logs::{self, LogWriter};
+use job_guard::spec::{AttemptDir, Cause};
 use jobmaster::NodeOptions;
-use jobmaster::guard::logs::{self, LogWriter};
-use jobmaster::guard::spec::{AttemptDir, Cause};
 use meta_client::testing::faulty::{Fault, Faulty};
 use meta_types::{Op, Txn};
 use records::keys::NodeKey;

@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use job_guard::spec::Isolation;
+use job_guard::tree::descendants;
 use jobmaster::NodeOptions;
-use jobmaster::guard::spec::Isolation;
-use jobmaster::guard::tree::descendants;
 use process_kit::ByteSize;
 use records::record::JobState;
 use rustix::fs::{CWD, FileType, Mode, mknodat};

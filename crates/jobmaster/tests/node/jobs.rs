@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use job_guard::control::Boottime;
+use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
 use jobmaster::find_program;
-use jobmaster::guard::control::Boottime;
-use jobmaster::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
 use meta_client::TypedKey;
 use records::jobs::{claim, start_attempt};
 use records::keys::{JobKey, JobOwnerKey, PinKey, UseKey, below};

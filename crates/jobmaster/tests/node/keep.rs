@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use job_guard::spec::Cause;
 use jobmaster::NodeOptions;
-use jobmaster::guard::spec::Cause;
 use records::jobs::{Cancel, cancel_by_force};
 use records::keys::{JobOwnerKey, NodeKey};
 use records::record::{JobState, OnLostStore};

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use jobmaster::guard::logs::{self, LogWriter};
+use job_guard::logs::{self, LogWriter};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use records::history::{output_scope, stored_output};

@@ -74,7 +74,6 @@ async fn a_node_without_disk_space_fails_the_create_which_is_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(deprecated, reason = "only tests upload a package as a form to a node")]
 async fn invalid_uploads_are_rejected_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
@@ -94,11 +93,9 @@ async fn invalid_uploads_are_rejected_and_leave_nothing() {
         let (status, _) = a.put(&app, query, &[("x", b"1")]).await;
         assert_eq!(status, 400, "{query}");
     }
-    let peer = icp_store::peer::Peer::new(icp_store::peer::client(), a.node.address().to_string());
-    let no_files: Vec<(String, futures_util::stream::Empty<Result<bytes::Bytes, std::io::Error>>)> =
-        Vec::new();
-    let (escaping_name, version) = ("..%2F..", "1");
-    let (status, _) = peer.put_package(escaping_name, version, NO_QUERY, no_files, TIMEOUT).await.unwrap();
+    let escaping_name = a.url("/packages/..%2F../1");
+    let (status, _) =
+        crate::common::put_form(&icp_store::peer::client(), &escaping_name, &[], TIMEOUT).await.unwrap();
     assert_eq!(status, 400);
     assert_eq!(a.get_status("/blobs/../../etc/passwd").await, 404);
     assert_eq!(a.get_status("/blobs/xyz").await, 400);

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use cluster_member::session::until_free;
 use futures_util::StreamExt;
+use job_guard::spec::{AttemptDir, Cause, ExitRecord};
 use jobmaster::NodeOptions;
 use jobmaster::RELEASE_PAUSE;
-use jobmaster::guard::spec::{AttemptDir, Cause, ExitRecord};
 use meta_client::record::from_bytes;
 use meta_client::{Kv, TypedKey, WatchRequest};
 use meta_types::KeyRange;

@@ -109,33 +109,3 @@ async fn force_new_cluster_lets_the_last_member_serve_alone_and_add_members() {
     assert_eq!(again.cluster_id, status.cluster_id);
     cluster.stop().await;
 }
-
-/// The deprecated functions are `Restore::run` and `meta_raft::start`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(deprecated)]
-async fn the_deprecated_adapters_restore_and_start_a_replica() {
-    use meta_raft::{Net as _, NoHook, TcpNet};
-
-    let mut old = Cluster::start(1, default_options).await;
-    let records = old.at(0).core().read().freeze().step(usize::MAX);
-    old.stop().await;
-    let mut options = old.nodes[0].options.clone();
-    let seams = old.nodes[0].seams.clone();
-    let dir = tempfile::tempdir().unwrap();
-    options.data_dir = dir.path().join("restored");
-    let restore = Restore {
-        data_dir: options.data_dir.clone(),
-        cluster_name: options.cluster_name.clone(),
-        me: options.initial[0].clone(),
-        client_addr: options.client_addr.clone(),
-        others: Vec::new(),
-        revision_bump: REVISION_BUMP,
-    };
-    let restored = restore.run(&*seams.rng, records.into_iter(), |_, _| vec![]).unwrap();
-    let port = TcpNet.bind("127.0.0.1:0").await.unwrap();
-    let starting = meta_raft::start(options, seams, port, std::sync::Arc::new(NoHook));
-    let handle = tokio::time::timeout(TIMEOUT, starting).await.unwrap().unwrap();
-    write(&handle, "k", "v").await;
-    assert_eq!(handle.core().read().revision(), restored.revision + 1);
-    handle.shutdown().await;
-}

@@ -25,7 +25,6 @@ fn put(key: &str, value: &str) -> PutRequest {
 }
 
 #[tokio::test]
-#[allow(deprecated)] // For `is_safe_to_resend`.
 async fn calls_skip_dead_endpoints_and_are_safe_to_resend_without_a_leader() {
     let store = MemKv::new();
     let (mut a, b) = (TestServer::start(store.clone()), TestServer::start(store.clone()));
@@ -41,7 +40,6 @@ async fn calls_skip_dead_endpoints_and_are_safe_to_resend_without_a_leader() {
     let client = EtcdKv::connect([a.address.to_string(), b.address.to_string()], short_timeout).unwrap();
     let error = client.put(put("/a", "x")).await.unwrap_err();
     assert!(matches!(error, KvError::NotSent(_)), "{error:?}");
-    assert!(error.is_safe_to_resend());
 }
 
 /// Relays connections to `server`. Responses flow at 16 KiB per 20 ms, and stall after `stall_after_bytes`.

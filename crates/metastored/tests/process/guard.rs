@@ -3,8 +3,8 @@
 
 use std::process::Stdio;
 
-use jobmaster::guard::control::Boottime;
-use jobmaster::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Isolation, Limits, Spec};
+use job_guard::control::Boottime;
+use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Isolation, Limits, Spec};
 
 use crate::support::{TIMEOUT, metastored};
 

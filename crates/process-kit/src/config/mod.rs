@@ -19,8 +19,6 @@ pub(crate) use path::warn_if_literal;
 pub use render::{ConfFile, render};
 pub use value::{ByteSize, ConfigValue};
 
-pub use crate::compat::Shown;
-
 /// The definition of one config key: its name, default and description.
 #[derive(Debug, Clone)]
 pub struct Row {

@@ -55,6 +55,5 @@ pub use restore::mark_restored;
 pub use status::{DeploymentHealth, Status};
 pub use validate::{MAX_DEPLOYMENTS, check_name};
 
-pub use crate::compat::deployments::*;
 pub use crate::jobs::sibling::{Sibling, sibling};
 pub use crate::runs::template::{Difference, Tick, run_fields};

@@ -17,7 +17,6 @@ pub use self::odd_hosts::odd_hosts;
 pub use self::overload::overloaded;
 pub use self::quorum::Quorum;
 pub use self::reasons::of_clocks;
-pub use crate::compat::health::{Health, Verdict};
 use crate::keys::{FrozenKey, NodeSeenKey};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};

@@ -72,7 +72,6 @@ pub use start::start_with_uses;
 pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
 pub use tracking::{Checkpointing, Observed, Report, Restored, observe};
 
-pub use crate::compat::{CancelAnswer, jobs::*};
 pub use crate::launch::LaunchSettings;
 pub(crate) use drive::{drive_on, wait_step};
 pub(crate) use lost_package::lost_package;

@@ -82,8 +82,6 @@ use crate::record::{Manifest, Unit, UnitState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
-pub use crate::compat::{Standing, Wanted, packages::*};
-
 /// Reads the package's record. Fails with `Fenced` unless it has the operation id `op`.
 fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<Unit>), Rejection> {
     let key = UnitKey::new(unit);

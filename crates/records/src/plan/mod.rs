@@ -18,9 +18,6 @@ pub use self::guess::{commit_from_guess, try_commit_on_guess};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
-#[allow(deprecated)]
-pub use crate::compat::plan::{Carried, Executed, Steps, carry_out, carry_out_from, commit_guess};
-
 /// The number of planning attempts after which [`commit`] gives up on failing preconditions.
 pub const MAX_REPLANS: u32 = 32;
 

@@ -79,5 +79,3 @@ pub use schedule::{
     BackfillProgress, DeletedSchedule, Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome,
     SchedulePolicy, SkipReason,
 };
-
-pub use crate::compat::Verdict;

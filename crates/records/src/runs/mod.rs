@@ -36,5 +36,4 @@ pub(crate) use template::check_template_name;
 pub use trial::Trial;
 pub(crate) use trial::{graph_too_large, missing_secret};
 
-pub use crate::compat::runs::*;
 pub use crate::record::runs::template::PinnedRuns;

@@ -206,22 +206,16 @@ fn lost_nodes_and_packages_degrade_a_cluster_and_a_clean_stop_does_not() {
 }
 
 #[test]
-fn only_a_current_failure_of_the_flink_probe_is_a_reason() {
+fn the_failed_probes_of_one_flink_cluster_are_one_reason() {
     let world = World::default();
-    let mut rows = Vec::new();
-    // The probe of node c has succeeded since its last error.
-    let last_run = 9;
-    for (name, failed_at) in [("a", last_run), ("b", last_run), ("c", last_run - 1)] {
+    for name in ["a", "b", "c"] {
         let me = world.server(name).me;
         let mut record = world.view().get(&NodeKey::new(&me.node)).unwrap().unwrap().value;
         record.flink = Some("flink:8081".into());
         world.must(|view| nodes::update(view, &me, &record));
-        let error = json!({ "at": failed_at, "text": "refused" });
-        rows.push(json!({ "node": name, "name": "flink-probe", "last-run": last_run, "last-error": error }));
     }
     let mut observed = with_replicas_up(3);
-    #[allow(deprecated)]
-    observed.add_reconcilers(&rows);
+    observed.flink_errors.extend(["a", "b"].map(|node| (node.to_owned(), "refused".to_owned())));
     let reasons = assess(&observed, Some(&world.view())).unwrap().reasons;
     let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
     assert_eq!(texts, ["the Flink cluster at flink:8081 is unreachable from node a and 1 more: refused"]);

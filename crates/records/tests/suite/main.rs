@@ -7,7 +7,6 @@
 mod budget;
 mod cancel;
 mod capabilities;
-mod compat;
 mod copies;
 mod counterexamples;
 mod deployments;

@@ -162,3 +162,9 @@ async fn reject_unroutable(request: Request, next: Next) -> Response {
     }
     next.run(request).await
 }
+
+/// Returns the `Debug` output of the router of Flink's routes, because axum has no other way to list them. A test checks
+/// that each has an access rule.
+pub fn flink_routes_debug() -> String {
+    format!("{:?}", flink_routes::routes())
+}

@@ -34,12 +34,11 @@ fn required_levels() -> BTreeMap<String, usize> {
     include_str!("routes.txt").lines().filter(|line| !line.starts_with('#')).map(row).collect()
 }
 
-/// Reads Flink's routes from the router's `Debug` output, because axum has no other way to list them.
-#[allow(deprecated)]
+/// Returns Flink's routes, each as its method and path.
 fn flink_routes() -> BTreeSet<String> {
     // The output has two entries for each route: `RouteId(N): "PATH"`, and `RouteId(N): HANDLER`, which lists the
     // methods as `allow_header: Bytes(b"GET,HEAD")`.
-    let text = format!("{:?}", dispatcher::flink_routes::routes());
+    let text = dispatcher::flink_routes_debug();
     let entries: Vec<_> = text.split("fallback_router").next().unwrap().split("RouteId(").skip(1).collect();
     let entries: Vec<_> = entries.iter().map(|entry| entry.split_once("): ").unwrap()).collect();
     let (paths, handlers): (BTreeMap<_, _>, BTreeMap<_, _>) =

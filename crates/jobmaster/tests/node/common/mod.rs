@@ -14,9 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use icp_store::peer::{self, Peer};
-use jobmaster::guard::spec::AttemptDir;
+use icp_store::peer;
+use job_guard::spec::AttemptDir;
 use jobmaster::{HostConfig, Node, NodeError, NodeOptions};
 use meta_client::{Kv, MemKv, Stored};
 use meta_types::PutRequest;
@@ -35,6 +34,8 @@ use tokio::time::{Instant, sleep};
 // Not every test runs jobs.
 #[allow(unused_imports)]
 pub use requests::spec;
+
+pub use crate::crashes::client::put_form;
 
 /// The time limit of every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(40);
@@ -282,14 +283,9 @@ impl TestNode {
     }
 
     /// Creates a package by uploading `files` to this node. Returns the response's status and body.
-    #[allow(deprecated, reason = "only tests upload a package as a form to a node")]
     pub async fn put(&self, unit: &UnitId, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
-        let files = files.iter().map(|(path, bytes)| {
-            let chunk = Ok::<_, std::io::Error>(Bytes::copy_from_slice(bytes));
-            ((*path).to_owned(), futures_util::stream::iter([chunk]))
-        });
-        let peer = Peer::new(peer::client(), self.node.address().to_string());
-        peer.put_package(&unit.name, &unit.version, query, files.collect(), TIMEOUT).await.unwrap()
+        let url = self.url(&format!("/packages/{}/{}?{query}", unit.name, unit.version));
+        put_form(&peer::client(), &url, files, TIMEOUT).await.unwrap()
     }
 
     pub async fn get(&self, path: &str) -> (u16, String) {

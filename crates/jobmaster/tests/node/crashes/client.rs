@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::stream::iter;
 use icp_store::Digest;
-use icp_store::peer::Peers;
 use icp_store::transport::Transport;
 use records::UnitId;
 use serde_json::{Value, json};
@@ -32,12 +30,10 @@ impl Target {
 }
 
 /// Creates the package on `nodes`. Returns the response's status, or `None` if the request failed.
-#[allow(deprecated, reason = "only tests upload a package as a form to a node")]
 pub async fn create_on(unit: UnitId, node: Target, nodes: &str) -> Option<u16> {
-    let files = FILES
-        .map(|(path, bytes)| (path.to_owned(), iter([Ok::<_, std::io::Error>(bytes::Bytes::from(bytes))])));
-    let (peer, query) = (Peers::new(node.transport).at(node.address), format!("nodes={nodes}"));
-    let sent = peer.put_package(&unit.name, &unit.version, &query, files.into(), TIMEOUT).await;
+    let files = FILES.map(|(path, text)| (path, text.as_bytes()));
+    let url = format!("{}?nodes={nodes}", node.url(&unit, ""));
+    let sent = put_form(&node.client(), &url, &files, TIMEOUT).await;
     sent.ok().map(|(status, _)| status)
 }
 
@@ -83,4 +79,24 @@ pub async fn create_again(unit: &UnitId, node: &Target) -> Result<(), String> {
         }
     };
     timeout(TIMEOUT, retries).await.map_err(|_| "the retry timed out".to_owned())?
+}
+
+/// Uploads a package to a node as a form, with each file's path and content. Returns the response's status and body.
+pub async fn put_form(
+    client: &reqwest::Client,
+    url: &str,
+    files: &[(&str, &[u8])],
+    timeout: Duration,
+) -> reqwest::Result<(u16, Value)> {
+    let mut form = reqwest::multipart::Form::new();
+    for (path, bytes) in files {
+        // A stream has no declared length, so the node learns the size only by reading.
+        let chunks = futures_util::stream::iter([Ok::<_, std::io::Error>(bytes.to_vec())]);
+        let part = reqwest::multipart::Part::stream(reqwest::Body::wrap_stream(chunks));
+        form = form.part("file", part.file_name((*path).to_owned()));
+    }
+    let response = client.put(url).timeout(timeout).multipart(form).send().await?;
+    let status = response.status().as_u16();
+    let text = response.text().await?;
+    Ok((status, serde_json::from_str(&text).unwrap_or(text.into())))
 }

@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use job_guard::logs;
 use jobmaster::NodeOptions;
-use jobmaster::guard::logs;
 use records::record::{JobState, PackageRef};
 use records::{JobId, Scope};
 use rustix::io::{FdFlags, fcntl_setfd};
