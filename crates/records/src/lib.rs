@@ -21,7 +21,7 @@
 //! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `users`, `launch`, `history`, `index`, `ownership`, `audience` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
-//! | values | `names`, `refusal`, `time`, `rank` |
+//! | values | `names`, `refusal`, `time`, `rank`, `version` |
 
 pub mod applications;
 pub mod audience;
@@ -69,6 +69,7 @@ pub mod testing;
 pub mod time;
 pub mod tokens;
 pub mod users;
+pub mod version;
 pub mod view;
 
 pub use invariants::{Violation, invariants, step_violations};

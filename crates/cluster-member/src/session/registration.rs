@@ -1,13 +1,15 @@
-//! Writes a process's node record under a lease. Nothing is granted or written while the cluster is frozen or another
-//! process holds or has reserved the name.
+//! Writes a process's node record under a lease. Nothing is granted or written while the cluster is frozen, has a process
+//! that is too old, or another process holds or has reserved the name.
 
 use std::time::Duration;
 
+use meta_client::inspect::Inspect;
 use meta_client::{Kv, KvError};
 use meta_types::LeaseId;
 use records::keys::{NodeKey, NodeSeenKey};
 use records::nodes::{Register, register_unless_reserved, reserving_lease};
 use records::record::Node;
+use records::version::too_old;
 use records::{Failure, Scope, View, commit};
 use retry_policy::Policy;
 
@@ -18,6 +20,10 @@ use crate::watch_cache::change_after;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the lease of a reservation is checked, whose end changes no record.
 const RESERVATION_POLL: Duration = Duration::from_millis(500);
+/// How long a replica has to report its version. One that is down delays each registration by that time.
+const VERSION_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a replica that is too old is asked again. Its upgrade changes no record.
+const OLD_REPLICA_POLL: Duration = Duration::from_secs(2);
 
 /// What happens to the lease of a registration attempt that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -155,13 +161,95 @@ async fn wait_for_name(
             Some(lease) if kv.lease_time_to_live(lease).await?.is_some() => (None, RESERVATION_POLL),
             ended => (ended, POLL_INTERVAL),
         };
-        let Err(rejection) = register_unless_reserved(&view, &request, ended) else { return Ok(ended) };
-        let reason = rejection.to_string();
+        let (reason, poll) = match register_unless_reserved(&view, &request, ended) {
+            Err(rejection) => (rejection.to_string(), poll),
+            Ok(_) => match old_replica(kv.inspect()).await {
+                Some(problem) => (problem, OLD_REPLICA_POLL),
+                None => return Ok(ended),
+            },
+        };
         waiting(&reason);
         if logged != reason {
             tracing::warn!(node = name, reason, "cannot register the node yet; waiting");
             logged = reason;
         }
         let _ = tokio::time::timeout(poll, change_after(kv, &scope, view.revision())).await;
+    }
+}
+
+/// Describes a replica that is too old. One that does not respond passes, because it must not keep the cluster from starting.
+async fn old_replica(store: Option<&dyn Inspect>) -> Option<String> {
+    let members = store?.members(VERSION_TIMEOUT).await.ok()?;
+    members.iter().find_map(|member| too_old("replica", &member.name, &member.status.as_ref().ok()?.version))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use meta_client::inspect::{Alarm, Member, MemberStatus};
+    use meta_client::{MemKv, Usage};
+    use serde_json::json;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(15);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_says_why_it_waits_for_an_old_one_and_registers_when_that_lease_ends() {
+        let kv = MemKv::new();
+        let [old, new]: [Node; 2] = ["0.5.0", "0.7.0"].map(|version| {
+            serde_json::from_value(json!({ "roles": ["jobmaster"], "version": version, "boot": version }))
+                .unwrap()
+        });
+        let old = Registration::new(&kv, "old", &old, TTL).register(|| (), |_| ()).await.session;
+        let registration = Registration::new(&kv, "new", &new, TTL);
+        let waiting = |reason: &str| assert!(reason.contains("node old has version 0.5.0"), "{reason}");
+        let mut registering = pin!(registration.register(|| (), waiting));
+        timeout(TTL / 2, &mut registering).await.unwrap_err();
+        assert!(kv.revoke(old.lease));
+        timeout(Duration::from_secs(1), registering).await.unwrap();
+    }
+
+    /// The version of each replica, or `None` for one that is down.
+    struct Replicas([Option<&'static str>; 2]);
+
+    #[async_trait::async_trait]
+    impl Inspect for Replicas {
+        async fn members(&self, _: Duration) -> Result<Vec<Member>, KvError> {
+            let status = |version: &str| MemberStatus {
+                version: version.to_owned(),
+                leader: None,
+                applied: 0,
+                usage: Usage::new(0, 0),
+                errors: Vec::new(),
+                term: 0,
+                feature_level: 0,
+                security: None,
+                settings: None,
+                rejected_work: None,
+            };
+            let member = |(id, version): (u64, Option<&str>)| {
+                let status = version.map(status).ok_or_else(|| "down".to_owned());
+                Member { id, name: format!("r{id}"), url: None, is_voter: true, status }
+            };
+            Ok((1..).zip(self.0).map(member).collect())
+        }
+
+        async fn alarms(&self) -> Result<Vec<Alarm>, KvError> {
+            Ok(Vec::new())
+        }
+
+        async fn leases(&self) -> Result<Vec<LeaseId>, KvError> {
+            Ok(Vec::new())
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_replica_that_reports_an_old_version_delays_a_registration() {
+        assert_eq!(old_replica(Some(&Replicas([None, Some("0.6.0+0df8c452")]))).await, None);
+        let problem = old_replica(Some(&Replicas([None, Some("0.5.0")]))).await.unwrap();
+        assert!(problem.starts_with("replica r2 has version 0.5.0,"), "{problem}");
     }
 }

@@ -39,7 +39,7 @@ async fn a_table_fits_a_terminal_and_is_complete_in_a_pipe() {
     with_replica(|store| {
         // Each character of this version is two columns wide.
         add_node(store, "n1", "日本語の版");
-        add_node(store, "n2", "0.1.0");
+        add_node(store, "n2", "0.7.0");
         let list = |variables: &str, columns| {
             Session::on_terminal(&format!("{variables} {store} node list"), Size { columns, rows: 24 })
                 .until_line_with("n2")

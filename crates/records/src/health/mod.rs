@@ -88,7 +88,7 @@ pub enum ReasonKind {
     ReplacedHost,
     /// The clock of a replica, a dispatcher or a node differs from that of most hosts.
     WrongClock,
-    /// A node cannot start Java or Flink, or has an old plugin, or a dispatcher reaches no node.
+    /// A process is too old, a node cannot start Java or Flink or has an old plugin, or a dispatcher reaches no node.
     HostFault,
     /// A process has another value than the others for a setting that acts on the whole cluster.
     SettingDiffers,

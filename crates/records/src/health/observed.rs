@@ -40,6 +40,8 @@ pub struct Replica {
     pub name: String,
     /// False for a learner.
     pub is_voter: bool,
+    /// The version of its binary. Empty if it has not responded.
+    pub version: String,
     /// Why the member is considered down, or `None` if it responds.
     pub error: Option<String>,
     /// Why a member that responds cannot serve or catch up.
@@ -58,12 +60,19 @@ impl Replica {
         Self {
             name: name.into(),
             is_voter,
+            version: String::new(),
             error,
             problem: None,
             damage: None,
             settings: Settings::default(),
             rejected_work: None,
         }
+    }
+
+    /// Sets [`Replica::version`].
+    #[must_use]
+    pub fn with_version(self, version: &str) -> Self {
+        Self { version: version.to_owned(), ..self }
     }
 
     /// Sets [`Replica::problem`].

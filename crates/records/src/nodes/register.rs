@@ -16,6 +16,7 @@ use crate::names::check_node;
 use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::record::{Node, NodeRef, NodeSeen};
 use crate::refusal::{Class, Rejection};
+use crate::version::too_old;
 use crate::view::View;
 
 /// A request to register a process.
@@ -29,17 +30,19 @@ pub struct Register {
     pub lease: LeaseId,
 }
 
-/// Registers a process and returns its incarnation. Fails with [`Class::NotYet`] while another process holds the name,
-/// and with [`Class::Frozen`] in a frozen cluster. Scope: [`crate::Scope::registration`].
+/// Registers a process and returns its incarnation. Fails with [`Class::NotYet`] while another process holds the name
+/// or is [too old](crate::version), and with [`Class::Frozen`] in a frozen cluster. Scope: [`crate::Scope::registration`].
 pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Rejection> {
     check_node(&request.name)?;
     refuse_if_frozen(view)?;
     let key = NodeKey::new(&request.name);
     let name = request.name.clone();
-    match view.get(&key)? {
-        Some(held) if held.boot == request.node.boot => {
-            Ok(Plan::already(NodeRef { node: name, incarnation: held.create_revision }))
-        }
+    let held = view.get(&key)?;
+    if let Some(own) = held.as_ref().filter(|held| held.boot == request.node.boot) {
+        return Ok(Plan::already(NodeRef { node: name, incarnation: own.create_revision }));
+    }
+    refuse_if_any_too_old(view)?;
+    match held {
         Some(_) => Err(Rejection::new(
             Class::NotYet,
             format!(
@@ -53,6 +56,17 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
             .put_leased(&key, &request.node, request.lease)
             .put(&NodeSeenKey::new(&request.name), &NodeSeen::of(&request.node))
             .returning_with_revision(move |incarnation| NodeRef { node: name, incarnation })),
+    }
+}
+
+/// A record without a lease is ignored: it belongs to no process, and would never expire.
+fn refuse_if_any_too_old(view: &View) -> Result<(), Rejection> {
+    let mut leased = view.all::<NodeKey>()?.into_iter().filter(|(_, node)| node.lease != 0);
+    match leased.find_map(|(key, node)| too_old(node.noun(), &key.node, &node.version)) {
+        Some(problem) => Err(Rejection::not_yet(format!(
+            "{problem}; if that process has stopped, this one registers once its lease has expired"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -36,6 +36,7 @@ mod listing;
 mod live;
 mod manifests;
 mod many;
+mod old_versions;
 mod ownership;
 mod package_campaign;
 mod package_inspection;

@@ -95,6 +95,7 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
                 .with_settings(settings.unwrap_or_default(), status.map_or(0, |status| status.usage.quota))
                 .with_rejected_work(status.and_then(|status| status.rejected_work.clone()))
                 .with_problem(problem)
+                .with_version(status.map_or("", |status| &status.version))
                 .with_damage(it.status.as_ref().ok().and_then(|status| status.damage()))
         })
         .collect();

@@ -149,6 +149,7 @@ impl Census {
                 .with_settings(self.settings.get(&member.id).cloned().unwrap_or_default(), quota)
                 .with_rejected_work(self.rejected_work.get(&member.id).cloned())
                 .with_problem(problem)
+                .with_version(status.as_ref().map_or("", |status| &status.program_version))
                 .with_damage(status.as_ref().ok().and_then(|status| member_damage(&status.errors)))
         };
         self.members.iter().map(replica).collect()

@@ -12,6 +12,7 @@ use crate::nodes;
 use crate::rank::rank;
 use crate::record::{Fault, Job, Node, NodeRef, TaskManager};
 use crate::refusal::Rejection;
+use crate::version::is_too_old;
 use crate::view::View;
 
 /// Among the nodes with equally many free slots, a hash of job and node chooses one of this many.
@@ -62,7 +63,8 @@ impl Fleet {
         let is_open = |id: &NodeRef, node: &Node| {
             // A node that reports the fault is closed only to the jobs that need this Java.
             let has_no_java = java_is_needed && node.java.is_none() && node.fault(&Fault::JAVA).is_none();
-            Ok::<_, Rejection>(!(node.stopping || has_no_java || nodes::is_draining(view, &id.node)?))
+            let is_unfit = has_no_java || is_too_old(&node.version);
+            Ok::<_, Rejection>(!(node.stopping || is_unfit || nodes::is_draining(view, &id.node)?))
         };
         let mut servers = Vec::new();
         for (id, node) in &live {

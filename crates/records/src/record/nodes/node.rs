@@ -129,6 +129,11 @@ impl Node {
         self.roles.contains(&Role::Dispatcher)
     }
 
+    /// Returns what messages call the process: `dispatcher` or `node`.
+    pub fn noun(&self) -> &'static str {
+        if self.is_dispatcher() { "dispatcher" } else { "node" }
+    }
+
     /// Returns the base URL of a dispatcher's REST API, `http[s]://HOST:PORT[/PREFIX]`.
     pub fn rest_url(&self) -> Option<String> {
         let scheme = self.rest_scheme().filter(|scheme| *scheme == "https").unwrap_or("http");

@@ -140,6 +140,16 @@ fn a_broken_node_claims_no_job_that_is_placed_on_it() {
 }
 
 #[test]
+fn a_node_that_is_too_old_gets_no_job() {
+    let mut cluster = with_slots(&[9, 1]);
+    let mut record = cluster.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
+    record.version = "0.5.0".to_owned();
+    cluster.world.must(|view| nodes::update(view, &cluster.nodes["0"].me, &record));
+    let id = cluster.submit("u", Slots(1), json!({}));
+    assert_eq!(next_node(&mut cluster, &id), "1");
+}
+
+#[test]
 fn missing_java_is_reported_only_if_another_node_has_java() {
     let mut cluster = with_slots(&[9, 1]);
     let reported = |cluster: &Cluster| {

@@ -6,7 +6,7 @@
 //! effect is missing. So the same command continues after it was killed at any point.
 //!
 //! The commands know the processes of the cluster directory, the store's members, and the nodes of the last 24 hours.
-//! The hosts may run any released version. A change of the replicas updates `cluster.initial`, from which a restore takes
+//! The hosts may run the previous release. A change of the replicas updates `cluster.initial`, from which a restore takes
 //! the members. It also restarts each process that could lose all replicas that it knows while the store has a quorum.
 
 mod configure;

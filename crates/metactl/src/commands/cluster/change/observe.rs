@@ -29,6 +29,8 @@ pub struct Member {
     pub endpoint: Option<String>,
     pub is_voter: bool,
     pub is_leader: bool,
+    /// Empty unless it serves.
+    pub version: String,
     /// Why it does not serve linearizable reads. One that does has caught up.
     pub problem: Option<String>,
 }
@@ -39,6 +41,7 @@ pub struct Node {
     /// `None` if it advertises no address.
     pub process: Option<Process>,
     pub state: NodeState,
+    pub version: String,
     pub runs_jobs: bool,
     pub is_draining: bool,
     /// True if its jobs outlive a restart of its process.
@@ -66,6 +69,7 @@ impl Node {
             reattaches,
             process: address.map(|(host, port)| Process { name: row.node, kind, host, port, second_port }),
             state: row.state,
+            version: row.version,
             runs_jobs: row.roles.iter().any(|role| *role != Role::Dispatcher),
             is_draining: row.draining,
         }
@@ -176,7 +180,7 @@ async fn examine(globals: &Globals, member: &pb::Member) -> Member {
         };
         problem.map_or(Ok(()), |problem| Err(Failure::unavailable(problem)))?;
         store.call("", store.cluster().member_list(pb::MemberListRequest { linearizable: true })).await?;
-        Ok::<_, Failure>(status.leader == member.id)
+        Ok::<_, Failure>((status.leader == member.id, status.program_version))
     };
     let checked = check.await;
     Member {
@@ -185,7 +189,8 @@ async fn examine(globals: &Globals, member: &pb::Member) -> Member {
         peer: member.peer_ur_ls.first().map_or("", |url| without_scheme(url)).to_owned(),
         endpoint,
         is_voter: !member.is_learner,
-        is_leader: matches!(checked, Ok(true)),
+        is_leader: matches!(checked, Ok((true, _))),
+        version: checked.as_ref().map(|(_, version)| version.clone()).unwrap_or_default(),
         problem: checked.err().map(|failure| failure.to_string()),
     }
 }

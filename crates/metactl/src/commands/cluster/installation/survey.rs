@@ -117,7 +117,7 @@ pub struct Host {
     pub is_installed: bool,
     /// Whether the units run the package's binary, and not an archive's.
     pub has_package: bool,
-    /// The version and the size of the binary. Earlier releases all report one version.
+    /// What the binary prints for `--version`, and its size.
     pub binary: String,
     /// The digests of the release that `cluster upgrade` has installed, and of one that it has only copied.
     pub release: Option<String>,
@@ -210,6 +210,11 @@ impl Host {
             _ => {}
         }
     }
+}
+
+/// Returns the version in the output of `metastored --version`, or in a [`Host::binary`].
+pub fn version_in(printed: &str) -> &str {
+    printed.split([' ', ',', '\n']).nth(1).unwrap_or_default()
 }
 
 fn decode_file(encoded: &str) -> Option<String> {

@@ -3,8 +3,11 @@
 use std::io::{self, Write};
 use std::process::Stdio;
 
+use records::version::{OLDEST_SUPPORTED, is_too_old};
+
 use super::{Release, Script, Site, warn};
-use crate::commands::cluster::installation::{ConfigFile, Input, Terminal, survey::Host};
+use crate::commands::cluster::installation::survey::{Host, version_in};
+use crate::commands::cluster::installation::{ConfigFile, Input, Terminal};
 use crate::commands::cluster::setup::Process;
 use crate::exit::Failure;
 use crate::show::one_line;
@@ -17,14 +20,22 @@ impl Site {
                 "the start scripts need an archive; if systemd runs the cluster, pass --systemd",
             ));
         }
-        self.receive(host, release.is_package, &|to| release.pack(to))?;
+        let printed = self.receive(host, release.is_package, &|to| release.pack(to))?;
+        let version = version_in(&printed);
+        if is_too_old(version) {
+            return Err(Failure::usage(format!(
+                "{} has version {version}: this metactl installs only {OLDEST_SUPPORTED} and newer",
+                release.path.display()
+            )));
+        }
         processes.iter().try_for_each(|process| self.check_config(process, true))?;
         self.run(host, Script::Software, &["staged", &release.digest])
     }
 
-    fn receive(&self, host: &str, is_package: bool, files: Input) -> Result<(), Failure> {
+    /// Returns what the received binary prints for `--version`.
+    fn receive(&self, host: &str, is_package: bool, files: Input) -> Result<String, Failure> {
         let operation = if is_package { "stage_package" } else { "stage_archive" };
-        self.operate(host, Script::Software, &[operation], Some(files)).map(drop)
+        self.operate(host, Script::Software, &[operation], Some(files))
     }
 
     /// Replaces a host's software with the staged release, and restarts nothing.

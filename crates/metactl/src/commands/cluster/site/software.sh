@@ -13,10 +13,12 @@ shipped_unit() { sed "s|/opt/metastore|$(printf %s "$home" | sed 's/[|&\\]/\\&/g
 # is_unedited FILE NAME
 is_unedited() { cmp -s "$1" "$home/systemd/$2" || shipped_unit "$home" "$2" | cmp -s - "$1"; }
 
+# This operation and the next print the version of the staged release.
 stage_archive() {
   [ -z "${METASTORE_UNITS:-}" ] || rm -rf "$cache/staged"
   unpack "$home/.staged"
   [ -z "${METASTORE_UNITS:-}" ] || chmod -R go+rX,go-w "$home/.staged"
+  "$home/.staged/bin/metastored" --version 2> /dev/null || true
 }
 
 stage_package() {
@@ -37,7 +39,7 @@ stage_package() {
     command -v rpm2archive > /dev/null || die 'this host cannot install an .rpm'
     rpm2archive - < package.rpm | tar -xz --strip-components 2 ./usr/bin/metastored
   fi
-  bin/metastored --version > /dev/null
+  bin/metastored --version
 }
 
 # staged DIGEST: marks the staged release as complete.

@@ -6,11 +6,14 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use records::version::too_old;
+
 pub use self::step::{Action, Step};
 use super::intent::Intent;
 use super::observe::{Cluster, Member};
 use crate::client::NodeState;
-use crate::commands::cluster::installation::{same_host, survey::Survey};
+use crate::commands::cluster::installation::same_host;
+use crate::commands::cluster::installation::survey::{Survey, version_in};
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::show::one_line;
 
@@ -203,8 +206,14 @@ impl Planner<'_> {
         steps
     }
 
-    /// Returns why `steps` must not begin: a host that they need cannot be used, or one would cost the quorum.
+    /// Returns why `steps` must not begin: the cluster is too old for an upgrade, a host that they need cannot be used, or
+    /// one would cost the quorum.
     pub fn objection(&self, steps: &[Step]) -> Option<String> {
+        if self.intent.release.is_some()
+            && let Some(problem) = self.old_version()
+        {
+            return Some(problem);
+        }
         // A leaving node could not hand over its packages.
         if self.intent.add.iter().chain(&self.intent.remove).any(|process| self.cluster.holds_back(process)) {
             return Some("the cluster is frozen, so no dispatcher or node can join or leave: run metactl cluster unfreeze first".to_owned());
@@ -219,6 +228,17 @@ impl Planner<'_> {
             })
         });
         unusable.or_else(|| self.refusing_host()).or_else(|| self.quorum_objection(steps))
+    }
+
+    /// Describes a host or a process that is too old. A process may be older than the binary that its host has now.
+    fn old_version(&self) -> Option<String> {
+        let hosts = self.intent.keep.iter().filter_map(|process| {
+            Some(("host", &process.host, version_in(&self.survey.host(&process.host)?.binary)))
+        });
+        let replicas = self.cluster.members.iter().map(|it| ("replica", &it.name, it.version.as_str()));
+        let nodes = self.cluster.nodes.iter().filter(|(_, node)| node.is_registered());
+        let nodes = nodes.map(|(name, node)| ("process", name, node.version.as_str()));
+        hosts.chain(replicas).chain(nodes).find_map(|(kind, name, version)| too_old(kind, name, version))
     }
 
     /// A leaving host that lets the user in is not dead, even if it cannot be read.

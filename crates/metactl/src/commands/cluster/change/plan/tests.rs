@@ -102,7 +102,14 @@ impl Model {
             let state = if serves { NodeState::Alive } else { NodeState::Lost };
             self.cluster.nodes.insert(
                 process.name.clone(),
-                Node { process: None, state, runs_jobs: true, is_draining, reattaches: false },
+                Node {
+                    process: None,
+                    state,
+                    version: String::new(),
+                    runs_jobs: true,
+                    is_draining,
+                    reattaches: false,
+                },
             );
         }
     }
@@ -327,4 +334,33 @@ fn a_client_restarts_only_if_a_tolerated_failure_could_cut_it_off() {
         &model,
         "AddMember replica-2, Restart jobmaster-1, RemoveMember replica-1, Retire replica-1",
     );
+}
+
+#[test]
+fn an_upgrade_is_refused_while_a_host_or_a_process_is_too_old() {
+    let upgrade = || Model::new(THREE_HOSTS).restart(Some("new"));
+    let mut model = upgrade();
+    model.host("b").binary = "metastored 0.6.0+0df8c452, 1000 bytes".to_owned();
+    assert_eq!(model.objection(), "");
+    model.host("b").binary = "metastored 0.1.0, 1000 bytes".to_owned();
+    let objection = model.objection();
+    assert!(objection.starts_with("host b has version 0.1.0,"), "{objection}");
+    assert!(objection.ends_with("docs/operate/upgrades.md#older-clusters"), "{objection}");
+    // An upgrade of other hosts would mix the versions too.
+    model.intent.restart.retain(|name, _| name == "replica-1");
+    assert_eq!(model.objection(), objection);
+    // The old host can still be removed.
+    model.intent.release = None;
+    model.intent.restart.clear();
+    assert_eq!(model.change("jobmaster-2", "").objection(), "");
+
+    // The package manager has replaced the binaries, but the old processes still run.
+    let mut model = upgrade();
+    model.cluster.members[2].version = "0.5.0+02ca7f2b".to_owned();
+    assert!(model.objection().starts_with("replica replica-3 has version 0.5.0+02ca7f2b,"));
+    let mut model = upgrade();
+    model.cluster.nodes.get_mut("jobmaster-1").unwrap().version = "0.5.0".to_owned();
+    assert!(model.objection().starts_with("process jobmaster-1 has version 0.5.0,"));
+    model.cluster.nodes.get_mut("jobmaster-1").unwrap().state = NodeState::Stopped;
+    assert_eq!(model.objection(), "");
 }
