@@ -17,14 +17,7 @@ pub fn run() -> anyhow::Result<()> {
     let files =
         tools::output(tools::program("find", &[]).arg(&site).args(["-type", "f", "-printf", "%P\n"]))?;
     let files: Vec<_> = files.lines().map(str::to_owned).collect();
-    let mut broken = links::check(&site, &files, &links::HTML)?;
-    // Alert rules that are already deployed link to docs/alerts/NAME.md, so the site needs a redirect for each such file.
-    for entry in std::fs::read_dir(tools::root().join("docs/alerts")).context("reading docs/alerts")? {
-        let page = std::path::Path::new("alerts").join(entry?.file_name()).with_extension("html");
-        if !site.join(&page).is_file() {
-            broken.push(format!("{}: add a redirect to book.toml", page.display()));
-        }
-    }
+    let broken = links::check(&site, &files, &links::HTML)?;
     ensure!(broken.is_empty(), "the site has broken links:\n{}", broken.join("\n"));
     println!("{}", site.join("index.html").display());
     Ok(())

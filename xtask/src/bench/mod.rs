@@ -96,9 +96,6 @@ pub struct Bench {
     /// replaces the build of the latest release, and needs metactl too.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["scenes", "growth"])]
     baseline: Option<PathBuf>,
-    /// Accepted for compatibility; there is only one optimized build.
-    #[arg(long, hide = true)]
-    untrained: bool,
     /// The directory for the results.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,

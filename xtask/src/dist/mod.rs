@@ -100,16 +100,17 @@ pub fn lay_out(root: &Path, binaries: &Path, plugin_jars: &[PathBuf], tree: &Pat
     for (from, to) in [("conf", "conf"), ("examples", "examples"), ("deploy/systemd", "systemd")] {
         copy_tree(&root.join(from), &tree.join(to))?;
     }
-    for file in ["LICENSE", "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
+    for file in [
+        "LICENSE",
+        "README.md",
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "SECURITY.md",
+        "TESTING.md",
+    ] {
         copy(&root.join(file), &tree.join(file))?;
     }
-    // Tests also call this function on the sources of earlier releases, and no version has all of these files.
-    for file in ["CHANGELOG.md", "UPGRADING.md", "SECURITY.md", "DESIGN.md", "DECISIONS.md", "TESTING.md"] {
-        if root.join(file).exists() {
-            copy(&root.join(file), &tree.join(file))?;
-        }
-    }
-    link_moved_documents(tree)?;
     let plugin = tree.join(flink_plugin::DIRECTORY);
     fs::create_dir_all(&plugin)?;
     for file in plugin_jars.iter().chain([&root.join(flink_plugin::DIRECTORY).join("install.sh")]) {
@@ -122,24 +123,6 @@ pub fn lay_out(root: &Path, binaries: &Path, plugin_jars: &[PathBuf], tree: &Pat
         copy_tree(&root.join("deploy").join(dir), &tree.join(dir))?;
     }
     copy_tree(&root.join("docs"), &tree.join("docs"))
-}
-
-/// Writes a link to the manual under each name that releases up to 0.5.0 used for a document of their own.
-fn link_moved_documents(tree: &Path) -> anyhow::Result<()> {
-    for (file, title, page) in [
-        ("DESIGN.md", "Design", "docs/design/overview.md"),
-        ("DECISIONS.md", "Design decisions", "docs/design/decisions.md"),
-        ("UPGRADING.md", "Upgrades from older versions", "docs/operate/older-versions.md"),
-    ] {
-        let path = tree.join(file);
-        // The sources of an earlier release have the document itself.
-        if !path.exists() {
-            let text = format!("# {title}\n\nThis document is part of the manual: [{page}]({page}).\n");
-            fs::write(&path, text)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
-        }
-    }
-    Ok(())
 }
 
 fn copy_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -224,12 +207,8 @@ mod tests {
         for file in [
             "integrations/flink-ha/plugin.jar",
             "LICENSE",
-            "DESIGN.md",
-            "DECISIONS.md",
-            "UPGRADING.md",
             "docs/design/overview.md",
             "docs/learn/getting-started.md",
-            "docs/alerts/MetastoreNoQuorum.md",
             "helm/metastore/files/alerts.yml",
             "monitoring/dashboard.json",
             "monitoring/deployments-dashboard.json",

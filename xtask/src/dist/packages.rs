@@ -27,16 +27,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "fish/vendor_completions.d/metactl.fish"),
     ("zsh", "zsh/vendor-completions/_metactl"),
 ];
-const DOCUMENTS: [&str; 8] = [
-    "docs",
-    "README.md",
-    "CHANGELOG.md",
-    "UPGRADING.md",
-    "SECURITY.md",
-    "DESIGN.md",
-    "DECISIONS.md",
-    "TESTING.md",
-];
+const DOCUMENTS: [&str; 5] = ["docs", "README.md", "CHANGELOG.md", "SECURITY.md", "TESTING.md"];
 const NEEDRESTART_CONF: &str = "etc/needrestart/conf.d/metastore.conf";
 
 #[derive(Clone, Copy)]
