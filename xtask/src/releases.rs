@@ -1,4 +1,4 @@
-//! Lists Metastore's releases, and builds earlier versions for upgrade tests and benchmarks, each in its own git worktree.
+//! Names the releases that tests and benchmarks run, and builds each in its own git worktree.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,38 +7,20 @@ use anyhow::{Context as _, ensure};
 
 use crate::{shipped, tools};
 
-/// A version that users may be running. The commit identifies it, because several releases share a version number.
+/// A released version.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Release {
     pub commit: &'static str,
     pub version: &'static str,
-    /// The features that are new in this release. Only those that an upgrade test depends on are listed.
-    adds: &'static [&'static str],
 }
 
-/// The releases, oldest first. Add each new one here and to `CHANGELOG.md`.
-const ALL: [Release; 8] = [
-    Release { commit: "9d2e4f7bda43ecd7c965da79a520eab6f80984ad", version: "0.1.0", adds: &[] },
-    Release { commit: "13e6cbc0af34af4ca339386a03a5fe604aa24f4a", version: "0.1.0", adds: &[] },
-    Release { commit: "d537caa93bfb20c34f4f089cbb1dbea83d607692", version: "0.1.0", adds: &[DEPLOYMENTS] },
-    Release {
-        commit: "58bc8d12fa40d50f3d828ec9d5527eb55f2c4da0",
-        version: "0.2.0",
-        adds: &[PACKAGE, "reattach", "autoscaling", "teams"],
-    },
-    Release { commit: "d1166607ad7b92d906f080d87ead96ded9b6e6d3", version: "0.3.0", adds: &[] },
-    Release { commit: "6ab235f0ca09fcf898be479c40c5767a90d07100", version: "0.4.0", adds: &[] },
-    Release { commit: "02ca7f2bad50131852ee1422d602d6843da844bc", version: "0.5.0", adds: &[] },
-    Release { commit: "0df8c452a92e178c20b5bb22539ec20069e5677a", version: "0.6.0", adds: &[] },
-];
-pub const FIRST: &Release = &ALL[0];
-pub const FIRST_WITH_CHART: &Release = &ALL[1]; // The Helm chart.
-pub const LATEST: &Release = &ALL[ALL.len() - 1];
-
-/// A feature in `Release::adds`: Flink applications, deployments and schedules.
-pub const DEPLOYMENTS: &str = "deployments";
-/// A feature in `Release::adds`: the Debian package, and `metactl cluster install`.
-pub const PACKAGE: &str = "package";
+/// The only release that can run beside this version, so every test of mixed versions starts from it.
+pub const LATEST: &Release =
+    &Release { commit: "0df8c452a92e178c20b5bb22539ec20069e5677a", version: "0.6.0" };
+/// Has fencing bugs, which the checker of `conformance fencing` must find.
+const FENCING_CONTROL: &Release =
+    &Release { commit: "58bc8d12fa40d50f3d828ec9d5527eb55f2c4da0", version: "0.2.0" };
+const ALL: [&Release; 2] = [FENCING_CONTROL, LATEST];
 
 /// Git abbreviates a commit to at least this many digits.
 const SHORT_LEN: usize = 7;
@@ -51,16 +33,10 @@ impl Release {
     /// Finds a release by its commit, which may be abbreviated.
     pub fn parse(commit: &str) -> Result<&'static Self, String> {
         let is_match = |release: &&Self| commit.len() >= SHORT_LEN && release.commit.starts_with(commit);
-        ALL.iter().find(is_match).ok_or_else(|| {
-            let known = ALL.each_ref().map(|release| short(release.commit));
+        ALL.into_iter().find(is_match).ok_or_else(|| {
+            let known = ALL.map(|release| short(release.commit));
             format!("expected the commit of a release: {}", known.join(", "))
         })
-    }
-
-    /// Returns the features that this release and all earlier releases have added.
-    pub fn features(&self) -> Vec<&'static str> {
-        let until_this = ALL.iter().rev().skip_while(|release| *release != self);
-        until_this.flat_map(|release| release.adds).copied().collect()
     }
 
     /// Fails if a binary in `dir` is missing, or was built from other code.
@@ -79,7 +55,7 @@ impl Release {
     }
 
     /// Whether `version`, as `VERSION` or `VERSION+COMMIT`, is a build of this release. A different commit matches only if it
-    /// has the same code. Builds before 0.2.0, and builds outside a repository, print no commit.
+    /// has the same code. A build outside a repository prints no commit.
     fn matches_version(&self, version: &str) -> bool {
         let (version, commit) = version.split_once('+').unwrap_or((version, ""));
         let diff_args = ["diff", "--quiet", self.commit, commit, "--", "crates", "Cargo.toml", "Cargo.lock"];
@@ -122,11 +98,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_found_by_its_commit_and_has_the_features_of_earlier_ones() {
-        assert_eq!(Release::parse("d537caa").unwrap().features(), [DEPLOYMENTS]);
-        assert!(Release::parse(LATEST.commit).unwrap().features().contains(&DEPLOYMENTS));
-        for commit in ["", "d5", "d537cab", "HEAD"] {
-            assert!(Release::parse(commit).unwrap_err().contains("9d2e4f7, 13e6cbc"), "{commit}");
+    fn a_release_is_found_by_its_abbreviated_commit() {
+        assert_eq!(Release::parse("58bc8d1"), Ok(FENCING_CONTROL));
+        assert_eq!(Release::parse(LATEST.commit), Ok(LATEST));
+        for commit in ["", "58", "58bc8d2", "HEAD"] {
+            assert!(Release::parse(commit).unwrap_err().contains("58bc8d1"), "{commit}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::ensure;
 use clap::Args;
 
 use super::output_dir;
@@ -10,9 +11,8 @@ use crate::releases::{self, Release};
 /// Selects the earlier release.
 #[derive(Debug, Args)]
 pub(super) struct EarlierFlags {
-    /// The earlier release for `upgrade`, `operations` and `submissions` [default: the latest]. `mixed` then upgrades from this
-    /// release only. `fencing` runs on it, and expects its checker to find two copies of a job. With this flag or the next,
-    /// `flink-clocks` runs one dispatcher of the release.
+    /// The earlier release [default: the latest]. `fencing` runs on it, and expects its checker to find two copies of a job.
+    /// The other parts take only the latest. With this flag or the next, `flink-clocks` runs one dispatcher of the release.
     #[arg(long, value_name = "COMMIT", value_parser = Release::parse, conflicts_with = "short")]
     from: Option<&'static Release>,
     /// Use the earlier release's metastored and metactl from this directory instead of building them.
@@ -29,7 +29,7 @@ pub(super) struct Earlier {
 pub(super) type EarlierOrSkip = Result<Earlier, String>;
 
 impl EarlierFlags {
-    pub fn release(&self) -> &'static Release {
+    fn release(&self) -> &'static Release {
         self.from.unwrap_or(releases::LATEST)
     }
 
@@ -37,27 +37,29 @@ impl EarlierFlags {
         self.from.is_some() || self.from_binaries.is_some()
     }
 
-    /// Checks out the release, and builds it unless `--from-binaries` is given.
+    /// Prepares the latest release, for a test that runs it beside this version.
     pub fn prepare(&self) -> anyhow::Result<EarlierOrSkip> {
+        let version = self.release().version;
+        ensure!(self.release() == releases::LATEST, "{version} cannot run beside this version: omit --from");
+        self.prepare_any()
+    }
+
+    /// Checks out the selected release, and builds it unless `--from-binaries` is given.
+    pub fn prepare_any(&self) -> anyhow::Result<EarlierOrSkip> {
         let release = self.release();
-        let Some(binaries) = &self.from_binaries else { return build(release.commit) };
-        let (binaries, dir) = (std::path::absolute(binaries)?, directory(release.commit));
-        release.check_binaries(&binaries)?;
-        Ok(releases::check_out(&dir, release.commit)
-            .map(|()| Earlier { source: dir.join("source"), binaries }))
+        // All conformance suites share the worktree and the build.
+        let dir = output_dir().join("releases").join(releases::short(release.commit));
+        if let Err(skip_reason) = releases::check_out(&dir, release.commit) {
+            return Ok(Err(skip_reason));
+        }
+        let binaries = match &self.from_binaries {
+            Some(binaries) => {
+                let binaries = std::path::absolute(binaries)?;
+                release.check_binaries(&binaries)?;
+                binaries
+            }
+            None => releases::build(&dir, false)?,
+        };
+        Ok(Ok(Earlier { source: dir.join("source"), binaries }))
     }
-}
-
-/// Checks out a commit, and makes a debug build of it.
-pub(super) fn build(commit: &str) -> anyhow::Result<EarlierOrSkip> {
-    let dir = directory(commit);
-    if let Err(skip_reason) = releases::check_out(&dir, commit) {
-        return Ok(Err(skip_reason));
-    }
-    Ok(Ok(Earlier { source: dir.join("source"), binaries: releases::build(&dir, false)? }))
-}
-
-/// Returns the directory of a commit's worktree and build, which all conformance suites share.
-fn directory(commit: &str) -> PathBuf {
-    output_dir().join("releases").join(releases::short(commit))
 }

@@ -17,7 +17,7 @@ pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcom
     }
     let mut script = python_module("campaigns.fencing");
     if flags.is_set() {
-        match flags.prepare()? {
+        match flags.prepare_any()? {
             Ok(earlier) => script.arg(earlier.binaries).arg("--expect-overlaps"),
             Err(reason) => return Ok(Outcome::Skipped(reason)),
         };

@@ -6,19 +6,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::ensure;
-
 use super::earlier::{Earlier, EarlierFlags};
 use super::flink::{VERSIONS, fetch};
 use super::{Outcome, clean_up, on_path, output_dir, python_module};
 use crate::dist::{self, packages};
-use crate::releases::{self, Release};
 use crate::shipped::prebuilt_or_debug;
-use crate::{flink_plugin, tools};
+use crate::{flink_plugin, releases, tools};
 
-/// Installs clusters from this version's package and, unless `is_short`, from an earlier release.
+/// Installs clusters from this version's package and, unless `is_short`, from the latest release.
 pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
-    check_has_deployments(flags.release())?;
     if let Some(reason) = skip_reason(&[&["/usr/sbin/needrestart"], &packages::PROGRAMS[..]].concat())? {
         return Ok(Outcome::Skipped(reason));
     }
@@ -37,15 +33,13 @@ pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcom
     Ok(Outcome::Passed)
 }
 
-/// Upgrades a secured cluster of an earlier release to this version's package, while it runs jobs.
+/// Upgrades a secured cluster of the latest release to this version's package, and rolls it back once, while it runs jobs.
 pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     if is_short {
         return Ok(Outcome::Skipped(
             "it has no short form; that of operations upgrades to the same package".into(),
         ));
     }
-    let from = flags.release();
-    check_has_deployments(from)?;
     if let Some(reason) = skip_reason(&["openssl", "jar", "dpkg-deb", "readelf", "strip"])? {
         return Ok(Outcome::Skipped(reason));
     }
@@ -53,16 +47,14 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ou
         Ok(earlier) => earlier,
         Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
-    let campaign = Campaign::new(&format!("upgrade-from-{}", releases::short(from.commit)))?;
+    let campaign = Campaign::new("upgrade")?;
     let current = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
     packages::write_unchecked_deb(&packages::Source::current(), &current.join(ARCHIVE), &current)?;
     let old = campaign.write_archive("old", &source, &old_binaries)?;
-    if from.features().contains(&releases::PACKAGE) {
-        let source = packages::Source { root: source, version: from.version };
-        packages::write_unchecked_deb(&source, &old.join(ARCHIVE), &old)?;
-    }
+    let source = packages::Source { root: source, version: releases::LATEST.version };
+    packages::write_unchecked_deb(&source, &old.join(ARCHIVE), &old)?;
     let mut script = campaign.script("campaigns.operations.upgrade", &current);
-    tools::run(script.arg("--old").arg(old).arg("--old-features").args(from.features()))?;
+    tools::run(script.arg("--old").arg(old))?;
     clean_up(&campaign.scratch);
     Ok(Outcome::Passed)
 }
@@ -83,15 +75,6 @@ pub(super) fn disasters(is_short: bool) -> anyhow::Result<Outcome> {
     tools::run(&mut campaign.script("campaigns.operations.disasters", &current))?;
     clean_up(&campaign.scratch);
     Ok(Outcome::Passed)
-}
-
-fn check_has_deployments(release: &Release) -> anyhow::Result<()> {
-    let name = releases::short(release.commit);
-    ensure!(
-        release.features().contains(&releases::DEPLOYMENTS),
-        "release {name} has no deployments, which this part needs: run cargo xtask conformance mixed --from {name}"
-    );
-    Ok(())
 }
 
 /// Names what this machine lacks: one of `programs`, or a prerequisite of the containers, which `hosts.sh lacking` lists.

@@ -1,4 +1,4 @@
-//! Tests a rolling upgrade of three replicas, from an older release to this version, while a client writes.
+//! Tests a rolling upgrade of three replicas, from the latest release to this version, while a client writes.
 //!
 //! Usage: `mixed OLD NEW DIR`. OLD and NEW are the directories with each version's binaries. DIR is emptied, and then
 //! holds the data and logs. `cargo xtask conformance mixed` builds both versions and runs this test.
@@ -6,8 +6,6 @@
 //! After each replica's upgrade, all replicas must hold the same keys. The cluster's *feature level*, the version of
 //! its formats and commands, must not rise until the last old replica is gone. If it rises then, the old version must
 //! reject the newer data. No acknowledged write may be lost, and a lease that the client renews must survive.
-//!
-//! The replicas are not secured, because the old version may be the first release, which has no TLS.
 
 mod replica;
 mod store;
@@ -26,8 +24,6 @@ use writer::Writer;
 const REPLICAS: usize = 3;
 /// Longer than the 5 s between a leader's checks whether all members support a newer feature level.
 const LEVEL_CHECK_WAIT: Duration = Duration::from_secs(7);
-/// A stopping leader picks one of two successors, so 20 handovers all miss a new replica once in a million runs.
-const MAX_HANDOVERS: usize = 20;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -45,8 +41,7 @@ async fn main() -> anyhow::Result<()> {
     let writer = Writer::start(&store).await?;
     let mut written = store.check_consistency(&writer).await?;
     store.check_metactl(new)?; // The new CLI must work with old replicas.
-    // A replica of feature level 1 reports its level as 0, and has no `MoveLeader`.
-    let old_level = store.highest_level_within(REPLICAS, Duration::from_secs(1)).await?.max(1);
+    let old_level = store.highest_level_within(REPLICAS, Duration::from_secs(1)).await?;
     println!("{REPLICAS} old replicas: {written} keys, the same everywhere");
 
     for upgraded in 1..=REPLICAS {
@@ -60,17 +55,11 @@ async fn main() -> anyhow::Result<()> {
         println!("{upgraded} of {REPLICAS} replaced: {written} keys, the same everywhere");
         if upgraded < REPLICAS {
             // Only an upgraded leader could raise the feature level too early, so make one the leader.
-            if old_level > 1 {
-                store.move_leader(0).await?; // Replica 0 is upgraded first.
-            } else {
-                elect_upgraded_leader(&store, &mut replicas, upgraded, old).await?;
-            }
+            store.move_leader(0).await?; // Replica 0 is upgraded first.
             let level = store.highest_level_within(upgraded, LEVEL_CHECK_WAIT).await?;
             ensure!(level == old_level, "feature level {level} with {} old replicas", REPLICAS - upgraded);
-            if old_level > 1 {
-                let binaries = |replica| if replica < upgraded { new } else { old }.as_path();
-                rotate_and_kill_leaders(&store, &mut replicas, &writer, binaries).await?;
-            }
+            let binaries = |replica| if replica < upgraded { new } else { old }.as_path();
+            rotate_and_kill_leaders(&store, &mut replicas, &writer, binaries).await?;
         }
     }
     store.wait_for_level(FEATURE_LEVEL).await?;
@@ -115,24 +104,4 @@ async fn rotate_and_kill_leaders<'a>(
     writer.allow_retries(false);
     println!("each replica was made leader, killed and restarted");
     Ok(())
-}
-
-/// Restarts old leaders until an upgraded replica leads. Feature level 1 has no `MoveLeader`: a leader hands over only
-/// when it stops, to a successor of its own choice.
-async fn elect_upgraded_leader(
-    store: &Store,
-    replicas: &mut [Replica],
-    upgraded: usize,
-    old: &Path,
-) -> anyhow::Result<()> {
-    for _ in 0..MAX_HANDOVERS {
-        let leader = store.leader().await?;
-        if leader < upgraded {
-            return Ok(());
-        }
-        replicas[leader].stop().await?;
-        replicas[leader].start(old)?;
-        store.wait_until_all_serve(replicas).await?;
-    }
-    bail!("no upgraded replica leads after {MAX_HANDOVERS} handovers")
 }

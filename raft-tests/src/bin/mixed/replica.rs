@@ -1,4 +1,4 @@
-//! Runs one replica of the rolling-upgrade test, with an older release's binaries or with this version's. The replica
+//! Runs one replica of the rolling-upgrade test, with the latest release's binaries or with this version's. The replica
 //! keeps its data directory and ports across restarts.
 
 use std::fs::File;

@@ -84,7 +84,7 @@ impl Store {
     }
 
     /// Waits until the first replica knows a leader, and returns the leader's position in the list of replicas.
-    pub async fn leader(&self) -> anyhow::Result<usize> {
+    async fn leader(&self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             let first = self.status(0).await?;

@@ -1,4 +1,4 @@
-//! Runs a local cluster, and restarts its processes with an older release's binaries or with this version's.
+//! Runs a local cluster, and restarts its processes with the latest release's binaries or with this version's.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,30 +26,19 @@ pub struct Processes {
     old: PathBuf,
     new: PathBuf,
     versions: BTreeMap<String, Version>,
-    /// Whether the old version maintains the job indexes: keys in the store by which dispatchers filter and sort jobs.
-    old_has_indexes: bool,
     _java: tempfile::TempDir, // Holds the fake `java` script.
 }
 
 impl Processes {
     /// Starts every process with the old version.
-    pub fn start(old: &Path, new: &Path) -> anyhow::Result<Self> {
+    pub fn start(old: &Path, new: &Path) -> Self {
         let java = testkit::sandbox::readable_directory();
-        let options = options_for(old)?
+        let options = ClusterOptions::new(1, DISPATCHERS.len(), NODES.len())
             .set("engine.process.java", testkit::fake_java::write(java.path()).display().to_string())
             .set("node.slots", "8");
         let cluster = Cluster::start_from(old, &options);
         let versions = cluster.pids.keys().map(|name| (name.clone(), Version::Old)).collect();
-        let mut processes =
-            Self { cluster, old: old.into(), new: new.into(), versions, old_has_indexes: false, _java: java };
-        // Each process lists its capabilities in its registration.
-        processes.old_has_indexes =
-            processes.ctl(Version::New, &["-o", "json", "node", "list"]).contains("\"indexes\"");
-        Ok(processes)
-    }
-
-    pub fn has_indexes(&self, name: &str) -> bool {
-        self.old_has_indexes || self.versions[name] == Version::New
+        Self { cluster, old: old.into(), new: new.into(), versions, _java: java }
     }
 
     fn binaries(&self, version: Version) -> &Path {
@@ -83,7 +72,7 @@ impl Processes {
         }
     }
 
-    pub fn run_ctl(&self, version: Version, arguments: &[&str]) -> Result<String, String> {
+    fn run_ctl(&self, version: Version, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new(self.binaries(version).join("metactl"));
         command.args(["--endpoints", &self.cluster.endpoints.join(",")]).args(arguments);
         command.env("METACTL_CONTEXT", self.cluster.context());
@@ -96,31 +85,14 @@ impl Processes {
         self.run_ctl(version, arguments).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Waits until the index status, a key that marks the job indexes as complete, exists if and only if every process
-    /// maintains the indexes. Then waits until `metactl doctor` finds no problem.
+    /// Waits until the job indexes are marked as complete, and `metactl doctor` finds no problem.
     pub fn check_indexes(&self) {
-        // Only a dispatcher that maintains the indexes writes or deletes the status.
-        if DISPATCHERS.iter().any(|name| self.has_indexes(name)) {
-            let is_complete = self.versions.keys().all(|name| self.has_indexes(name));
-            eventually(TIMEOUT, "the status exists exactly if every process has indexes", || {
-                let status = self.run_ctl(Version::New, &["get", "/job-index-status/", "--prefix"])?;
-                if status.contains("verified") == is_complete {
-                    Ok(())
-                } else {
-                    Err(format!("{self}: {status}"))
-                }
-            });
-        }
+        eventually(TIMEOUT, "the indexes are complete", || {
+            let status = self.run_ctl(Version::New, &["get", "/job-index-status/", "--prefix"])?;
+            if status.contains("verified") { Ok(()) } else { Err(format!("{self}: {status}")) }
+        });
         eventually(TIMEOUT, "doctor finds nothing", || self.run_ctl(Version::New, &["doctor"]));
     }
-}
-
-/// Returns the cluster's options, with TLS if the old version supports it.
-fn options_for(old: &Path) -> anyhow::Result<ClusterOptions> {
-    let options = ClusterOptions::new(1, DISPATCHERS.len(), NODES.len());
-    let has_init =
-        Command::new(old.join("metactl")).args(["cluster", "init", "--help"]).output()?.status.success();
-    Ok(if has_init { options } else { options.unsecured("the first release has no TLS") })
 }
 
 impl fmt::Display for Processes {

@@ -47,7 +47,7 @@ impl Workload {
         self.running_job = Some(self.submit(&dispatchers[1], "Forever", "RUNNING").await);
     }
 
-    pub async fn cancel_running(&mut self, rest: &Rest) {
+    async fn cancel_running(&mut self, rest: &Rest) {
         if let Some(job) = self.running_job.take() {
             assert_eq!(rest.patch(&format!("/jobs/{job}")).await.expect("a response").0, 202);
             self.expected_states.insert(job, "CANCELED");
@@ -83,7 +83,7 @@ impl Workload {
         .await;
     }
 
-    /// Checks the lists of every dispatcher. A version that has the job indexes must also filter and sort them correctly.
+    /// Checks the lists of every dispatcher, also filtered and sorted.
     pub async fn check_lists(&self, processes: &Processes) {
         for (index, name) in DISPATCHERS.into_iter().enumerate() {
             let rest = processes.cluster.rest(index);
@@ -100,19 +100,15 @@ impl Workload {
                 let ids = self.expected_states.iter().rev().filter(|(_, expected)| **expected == state);
                 let newest_first: Vec<&str> = ids.map(|(id, _)| id.as_str()).collect();
                 assert_eq!(overview[field], newest_first.len(), "{name}: {overview}");
-                if processes.has_indexes(name) {
-                    let page = rest.get_ok(&format!("/jobs?order=newest&state={state}")).await;
-                    let rows = page["jobs"].as_array().into_iter().flatten();
-                    assert_eq!(
-                        rows.map(|row| text(&row["id"])).collect::<Vec<_>>(),
-                        newest_first,
-                        "{name}: {state}"
-                    );
-                }
+                let page = rest.get_ok(&format!("/jobs?order=newest&state={state}")).await;
+                let rows = page["jobs"].as_array().into_iter().flatten();
+                assert_eq!(
+                    rows.map(|row| text(&row["id"])).collect::<Vec<_>>(),
+                    newest_first,
+                    "{name}: {state}"
+                );
             }
-            if processes.has_indexes(name) {
-                assert_eq!(rest.page("/run-async?order=newest").await.expect("a response").0, runs, "{name}");
-            }
+            assert_eq!(rest.page("/run-async?order=newest").await.expect("a response").0, runs, "{name}");
         }
     }
 }

@@ -1,7 +1,7 @@
 """Starts a cluster on three of the machines from an archive: with the start scripts, or with units installed by hand."""
 import json
 import subprocess
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from systest.campaigns.operations.machines import ADMIN, FIRST, ROLES, Machines, attempt, run, until_on_hosts
@@ -49,15 +49,11 @@ class Client:
 
 
 class InstalledCluster(Client):
-    """A cluster whose three hosts each run a replica, a dispatcher and a JobMaster process.
+    """A cluster whose three hosts each run a replica, a dispatcher and a JobMaster process."""
 
-    Under systemd, `nodes` has the settings of each host's JobMaster process. It may add hosts that run only that process.
-    """
-
-    def __init__(self, machines: Machines, archive: str, is_secured: bool, is_systemd: bool, nodes: Mapping[str, Settings] | None = None) -> None:
+    def __init__(self, machines: Machines, archive: str, is_secured: bool, is_systemd: bool) -> None:
         super().__init__(machines, "/srv/release/archive/bin/metactl")
         self.is_secured, self.is_systemd = is_secured, is_systemd
-        self.nodes = nodes or dict.fromkeys(FIRST, WITH_FAKE_JAVA)
         self.home = "/opt/metastore" if is_systemd else "/home/admin/metastore"
         self.directory = "/home/admin/secure" if is_systemd else f"{self.home}/secure"
         self.env = {} if is_systemd else {"METASTORE_HOME": self.home}
@@ -72,7 +68,7 @@ class InstalledCluster(Client):
             "jobmaster": shared | WITH_FAKE_JAVA,
         }
         # The other hosts are empty.
-        for address in [ADMIN, *self.nodes]:
+        for address in [ADMIN, *FIRST]:
             machines.on(address, 'cp -R "$1" "$2"', archive, self.home, user="root" if is_systemd else "admin")
         self.set_endpoints([f"{address}:2379" for address in FIRST])
         if is_systemd:
@@ -95,23 +91,22 @@ class InstalledCluster(Client):
         self.machines.on(ADMIN, f"cd {self.home}; {'bin/metactl cluster init' if self.is_secured else ':'}; bin/start-cluster.sh")
 
     def start_units(self) -> None:
-        """Follows the instructions of the releases before 0.2.0."""
+        """Installs the archive's units by hand."""
         if self.is_secured:
-            self.machines.on(ADMIN, f"{self.home}/bin/metactl cluster init --dir secure {layout_flags(self.nodes)}")
-        for number, address in enumerate(self.nodes, 1):
-            roles = ROLES if address in FIRST else ["jobmaster"]
+            self.machines.on(ADMIN, f"{self.home}/bin/metactl cluster init --dir secure {layout_flags(FIRST)}")
+        for number, address in enumerate(FIRST, 1):
             self.machines.on(address, "useradd --system metastore; install -d /etc/metastore/secrets; "
                                       f"cp {self.home}/systemd/*.service /etc/systemd/system")
-            for role in roles:
+            for role in ROLES:
                 self.configure_unit(address, role, f"{role}-{number}")
-            self.machines.on(address, "systemctl enable --now " + " ".join(f"metastore-{role}" for role in roles))
-        until_on_hosts("the cluster has formed", lambda: self.attempt("node", "list").stdout.count("alive") == len(FIRST) + len(self.nodes))
+            self.machines.on(address, "systemctl enable --now " + " ".join(f"metastore-{role}" for role in ROLES))
+        until_on_hosts("the cluster has formed", lambda: self.attempt("node", "list").stdout.count("alive") == 2 * len(FIRST))
 
     def configure_unit(self, address: str, role: str, name: str) -> None:
         if self.is_secured:
             self.machines.on(ADMIN, f"tar -C secure/processes -c {name} | ssh {address} sudo tar -xC /etc/metastore/secrets")
             self.machines.on(address, f"cd /etc/metastore; chown -R metastore: secrets/{name}; ln -s secrets/{name}/config.toml {role}.toml; "
-                                      f'echo "$1" >> {role}.toml', toml(self.nodes[address]) if role == "jobmaster" else "")
+                                      f'echo "$1" >> {role}.toml', toml(WITH_FAKE_JAVA) if role == "jobmaster" else "")
             return
         data = f"/var/lib/metastore/{name}"
         client = {"store.endpoints": [f"{host}:2379" for host in FIRST], "work-dir": f"{data}/work"}

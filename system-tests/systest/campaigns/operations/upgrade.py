@@ -1,4 +1,4 @@
-"""Upgrades a secured cluster of an earlier release to this version's package in stages, while it runs jobs.
+"""Upgrades a secured cluster of the latest release to this version's package in stages, while it runs jobs, and rolls it back once.
 
 Each mixed stage is held for longer than a lease, and then checked. Three hosts run a replica, a dispatcher and a node each.
 Two more run only a node, so that one can be cut off without disturbing the other jobs.
@@ -7,15 +7,14 @@ import argparse
 import shutil
 import time
 from functools import partial
-from itertools import pairwise
 from pathlib import Path
 
-from systest.campaigns.operations.installation import Client, InstalledCluster, layout_flags, toml
+from systest.campaigns.operations.installation import Client, layout_flags, toml
 from systest.campaigns.operations.machines import ADDRESSES, ADMIN, DISPATCHERS, FIRST, OLD, ROLES, Machines, mounts_of, until_on_hosts
 from systest.campaigns.operations.packaged import MOUNT, package_file
 from systest.campaigns.operations.people import People
 from systest.campaigns.operations.workloads import ON_HOSTS, Application, Schedule, Service, attempts_of, build_jars
-from systest.harness.checks import check, skip
+from systest.harness.checks import check, check_quietly
 
 SPARE = ADDRESSES[3:5]
 STATE = "/mnt/shared/flink"
@@ -28,12 +27,21 @@ HOSTS = {f"{role}-{number}": host for role in ROLES for number, host in enumerat
 # The leases of nodes and JobManagers last 15 s.
 HOLD_SECONDS = 20
 AUTOSCALE = {"max-parallelism": 2, "window": "30s"}
+# The optional settings, which a process of one version could drop when it rewrites the other's record. None causes a restart here.
+SETTINGS = {
+    "savepoint_format": "native", "restore_timeout": "2h", "prune_state_after": "1d", "stall_timeout": "15m",
+    "restart_after_stall": "30m", "start_early": False,
+}
+
+
+def old_package_file(machines: Machines) -> str:
+    return machines.on(ADMIN, "ls /srv/old/*.deb")
 
 
 def install_package(machines: Machines) -> tuple[Client, str]:
     """Follows the manual's page on installing. Returns the administrator and the cluster directory."""
     admin, directory = Client(machines, "metactl"), "/home/admin/.local/share/metastore/cluster"
-    package = machines.on(ADMIN, "ls /srv/old/*.deb")
+    package = old_package_file(machines)
     machines.on(ADMIN, f"sudo apt-get install --yes {package}; metactl cluster init {layout_flags(NODES)}")
     for number, settings in enumerate(NODES.values(), 1):
         machines.on(ADMIN, f'echo "$1" >> {directory}/processes/jobmaster-{number}/config.toml', toml(settings))
@@ -43,61 +51,39 @@ def install_package(machines: Machines) -> tuple[Client, str]:
     return admin, directory
 
 
-def install_archive(machines: Machines) -> InstalledCluster:
-    """Follows the manual of the releases before the package."""
-    machines.on(FIRST[0], f"install -d -m 777 {STATE}")
-    for host in FIRST:
-        machines.on(host, f"mkdir /opt/flink; cp -R /srv/flink/{{bin,conf,lib}} /opt/flink; {OLD}/integrations/flink-ha/install.sh /opt/flink")
-    flink = {"engine.flink.home": "/opt/flink", "engine.flink.state-dir": STATE}
-    cluster = InstalledCluster(machines, OLD, is_secured=True, is_systemd=True, nodes=NODES | {host: NODES[host] | flink for host in FIRST})
-    cluster.metactl = f"{cluster.home}/bin/metactl"
-    return cluster
-
-
 class UpgradeCampaign:
-    """The cluster of a release that has `features`, with its jobs."""
+    """The cluster of the latest release, with its jobs."""
 
-    def __init__(self, machines: Machines, features: list[str]) -> None:
-        self.machines, self.features = machines, features
+    def __init__(self, machines: Machines) -> None:
+        self.machines = machines
         self.upgraded: set[str] = set()
-        if self.has("package", "cluster install (the archive and its units are installed by hand)"):
-            self.admin, self.directory = install_package(machines)
-            self.flags: list[str] = []
-        else:
-            self.admin = cluster = install_archive(machines)
-            self.directory, self.flags = cluster.directory, cluster.flags
+        self.admin, self.directory = install_package(machines)
         status = self.admin.run("cluster", "status", "--check")
         check("the earlier release runs as a secured cluster", "security: secured" in status, status)
         self.of_old_release = machines.lines_of_processes()
         self.start_jobs()
         self.settle()
 
-    def has(self, feature: str, needed_for: str) -> bool:
-        if feature not in self.features:
-            skip(needed_for, f"the earlier release lacks the feature {feature}")
-        return feature in self.features
-
     def start_jobs(self) -> None:
-        self.people = People(self.admin, self.directory) if self.has("teams", "the private team and the sessions") else None
-        self.ledger = Application(self.people.member if self.people else self.admin, "ledger", "main")
+        self.people = People(self.admin, self.directory)
+        self.ledger = Application(self.people.member, "ledger", "main")
         self.ledger.apply("v1")
-        self.scaled = Application(self.admin, "scaled", "main") if self.has("autoscaling", "the autoscaled deployment") else None
-        if self.scaled:
-            self.scaled.apply("wide-1", autoscale=AUTOSCALE)
+        self.scaled = Application(self.admin, "scaled", "main")
+        self.scaled.apply("wide-1", autoscale=AUTOSCALE, **SETTINGS)
         self.service, self.fenced = Service(self.admin, "service", "main"), Service(self.admin, "fenced", "spare")
-        self.applications = [application for application in (self.ledger, self.scaled) if application]
+        self.applications = [self.ledger, self.scaled]
 
     def settle(self) -> None:
         """Waits until every job runs, and notes the state that the upgrade must keep."""
         for application in self.applications:
             application.await_running()
-        if self.scaled:
-            self.scaled.ok("deployment", "scale", self.scaled.name, "2", "--wait")
-            self.scaled.checkpoints_again()
+        self.scaled.ok("deployment", "scale", self.scaled.name, "2", "--wait")
+        self.scaled.checkpoints_again()
         self.schedule = Schedule(self.admin, f"{OLD}/examples/hello.jar", "main")
-        self.keeps_jobs = self.has("reattach", "jobs that outlive their node's process (they must move with their state instead)")
         self.jobs = [*(job for application in self.applications for job in application.jobs()), self.service.job]
-        self.before = self.observe()
+        self.before, self.settings = self.observe(), self.read_settings(DISPATCHERS[0])
+        policy = self.scaled.describe()["policy"]
+        check("the deployment has every optional setting", all(policy[key.replace("_", "-")] is not None for key in ["autoscale", *SETTINGS]), policy)
 
     def observe(self) -> dict[str, object]:
         """Returns what a restart of a job would change."""
@@ -110,12 +96,42 @@ class UpgradeCampaign:
             "starts of tasks": [application.starts() for application in self.applications],
         }
 
+    def only_at(self, url: str) -> list[str]:
+        """Returns the flags with which the administrator uses one dispatcher."""
+        return ["--context", f"{self.directory}/users/admin/context.toml", "--dispatcher", url]
+
+    def read_settings(self, url: str) -> list[object]:
+        """Returns the settings, the run and the team of each deployment and of the schedule, as one dispatcher reports them."""
+        subjects = [*(("deployment", application.name) for application in self.applications), ("schedule", Schedule.NAME)]
+        described = [self.admin.json(*self.only_at(url), kind, "describe", name) for kind, name in subjects]
+        return [(details["policy"], details["run"], details.get("team")) for details in described]
+
+    def check_settings(self) -> None:
+        """Each dispatcher rewrites a deployment's record by taking a savepoint, and the next one reads it."""
+        for writer, reader in zip(DISPATCHERS, [*DISPATCHERS[1:], DISPATCHERS[0]]):
+            self.admin.run(*self.only_at(writer), "deployment", "savepoint", self.scaled.name)
+            found = self.read_settings(reader)
+            check_quietly(f"{reader} reads the settings that {writer} has written", found == self.settings, (self.settings, found))
+        scaling = self.scaled.describe()["scaling"]
+        check("no setting is lost, and the autoscaled deployment has kept its slots", scaling["slots"] == 2, scaling)
+
     def upgrade(self, *names: str) -> None:
-        """Upgrades these processes, or else all others, and checks which binary each process runs."""
+        """Upgrades these processes, or else all others."""
         print(f"== upgrade {', '.join(names) or 'the other processes'}", flush=True)
-        self.admin.run("cluster", "upgrade", package_file(self.machines), *names, *self.flags)
-        self.upgraded_at = time.monotonic()
+        self.admin.run("cluster", "upgrade", package_file(self.machines), *names)
         self.upgraded |= set(names or HOSTS)
+        self.check_binaries()
+
+    def roll_back(self) -> None:
+        print("== roll back", flush=True)
+        self.admin.run("cluster", "upgrade", old_package_file(self.machines), *sorted(self.upgraded))
+        self.upgraded.clear()
+        self.check_binaries()
+        self.of_old_release += self.machines.lines_of_processes()
+
+    def check_binaries(self) -> None:
+        """Begins a stage: checks which binary each process runs."""
+        self.stage_began = time.monotonic()
         new = self.machines.on(ADMIN, "cksum < /usr/bin/metastored")
         script = 'cksum < /proc/$(systemctl show --value -p MainPID "metastore-$1")/exe'
         found = {name for name, host in HOSTS.items() if self.machines.on(host, script, name.split("-")[0]) == new}
@@ -137,49 +153,40 @@ class UpgradeCampaign:
         for application in self.applications:
             application.checkpoints_again(within=180)
         self.ledger.ok("deployment", "savepoint", self.ledger.name)
-        if self.people and self.scaled:
-            self.people.check(self.ledger.name, self.jobs[0], self.scaled.name)
-            for url in DISPATCHERS:
-                top = partial(self.people.member.run, "--dispatcher", url, "deployment", "top", self.scaled.name)
-                until_on_hosts(f"{url} has a node's sample of the job", lambda top=top: "Filter" in top(), every=1)
+        self.check_settings()
+        self.people.check(self.ledger.name, self.jobs[0], self.scaled.name)
+        for url in DISPATCHERS:
+            top = partial(self.people.member.run, "--dispatcher", url, "deployment", "top", self.scaled.name)
+            until_on_hosts(f"{url} has a node's sample of the job", lambda top=top: "Filter" in top(), every=1)
         self.schedule.check()
-        time.sleep(max(0, self.upgraded_at + HOLD_SECONDS - time.monotonic()))
+        time.sleep(max(0, self.stage_began + HOLD_SECONDS - time.monotonic()))
         self.service.await_beats()
         self.fenced.await_beats()
         for application in self.applications:
             application.checkpoints_again()
             application.check_recoveries()
-        if self.keeps_jobs or not any(HOSTS[name] in FIRST for name in self.upgraded if name.startswith("jobmaster")):
-            now = self.observe()
-            check("no job has restarted", now == self.before, (self.before, now))
-        else:
-            self.check_moves()
-
-    def check_moves(self) -> None:
-        """A drained job prefers an upgraded node, so it moves twice only if it was on the first node to be upgraded."""
-        check("the deployment has kept its jobs and its state", self.ledger.jobs() == self.jobs[:-1], self.ledger.jobs())
-        for job in self.jobs:
-            nodes = attempts_of(self.admin, job)
-            moves, allowed = sum(one != other for one, other in pairwise(nodes)), 2 if nodes[0] == self.first_node else 1
-            check(f"job {job} has made {moves} of at most {allowed} moves", moves <= allowed, nodes)
+        now = self.observe()
+        check("no job has restarted", now == self.before, (self.before, now))
 
     def roll(self) -> None:
         """The replicas go first, as the manual requires."""
         self.machines.on(ADMIN, f"sudo apt-get install --yes --reinstall {package_file(self.machines)}")
-        self.admin.metactl = "metactl"
-        self.first_node = attempts_of(self.admin, self.jobs[0])[-1]
+        first_node = attempts_of(self.admin, self.jobs[0])[-1]
         idle = next(name for name, host in HOSTS.items() if host in SPARE and name != self.fenced.node())
 
         self.upgrade("replica-1")
         self.admin.run("move-leader", "replica-1")
         self.hold()
 
-        self.upgrade("replica-2", "replica-3", "dispatcher-1", self.first_node, idle)
+        self.upgrade("replica-2", "replica-3", "dispatcher-1", first_node, idle)
         self.fence("the earlier release")
         self.fence("this version")
         self.hold()
 
-        self.upgrade("dispatcher-2", "dispatcher-3")
+        self.roll_back()
+        self.hold()
+
+        self.upgrade(*(name for name in HOSTS if not name.startswith("jobmaster")))
         self.fence("the earlier release")
         self.hold()
 
@@ -192,19 +199,15 @@ class UpgradeCampaign:
         print("== after the upgrade", flush=True)
         self.schedule.end()
         shrinking = AUTOSCALE | {"scale-down-after": "30s"}
-        if self.scaled:
-            scaling = self.scaled.describe()["scaling"]
-            check("the autoscaled deployment has kept its slots", scaling["slots"] == 2, scaling)
-            self.scaled.apply("wide-1", autoscale=shrinking)
+        scaled = self.scaled
+        scaled.apply("wide-1", autoscale=shrinking)
         self.ledger.check_upgrade("v2")
-        if scaled := self.scaled:
-            until_on_hosts("the autoscaler has removed a TaskManager", lambda: len(scaled.jobs()) == 2, every=2)
-            scaled.checkpoints_again()
-            scaled.check_recoveries()
-            check("the autoscaler has shrunk the earlier release's job in place", scaled.jobs()[0] in self.jobs, scaled.jobs())
-            scaled.check_upgrade("wide-2", autoscale=shrinking)
-        if self.people and self.scaled:
-            self.people.check(self.ledger.name, self.ledger.jobs()[0], self.scaled.name)
+        until_on_hosts("the autoscaler has removed a TaskManager", lambda: len(scaled.jobs()) == 2, every=2)
+        scaled.checkpoints_again()
+        scaled.check_recoveries()
+        check("the autoscaler has shrunk the earlier release's job in place", scaled.jobs()[0] in self.jobs, scaled.jobs())
+        scaled.check_upgrade("wide-2", autoscale=shrinking)
+        self.people.check(self.ledger.name, self.ledger.jobs()[0], scaled.name)
         for command in (("cluster", "status", "--check"), ("doctor",)):
             done = self.admin.attempt(*command)
             check(f"{' '.join(command)} finds no problem", done.returncode == 0, done.stdout + done.stderr)
@@ -223,7 +226,6 @@ def main() -> None:
     parser.add_argument("scratch", type=Path)
     parser.add_argument("--release", type=Path, required=True, help="directory with the package, and the unpacked archive in archive/")
     parser.add_argument("--old", type=Path, required=True, help="the same directory of the earlier release")
-    parser.add_argument("--old-features", nargs="+", required=True, help="its features, as xtask/src/releases.rs lists them")
     parser.add_argument("--flink", type=Path, required=True, help="installation of Flink")
     args = parser.parse_args()
     scratch = args.scratch.resolve() / "hosts"
@@ -233,7 +235,7 @@ def main() -> None:
         for host in NODES:
             machines.on(host, MOUNT)
         build_jars(machines, args.flink)
-        campaign = UpgradeCampaign(machines, args.old_features)
+        campaign = UpgradeCampaign(machines)
         campaign.roll()
         campaign.use_the_new_version()
         campaign.check_logs()

@@ -74,10 +74,10 @@ class OddCluster:
         self.restart(name)
 
     def small_quota(self) -> AbstractContextManager[None]:
-        """The store holds twice that quota, unless a dispatcher of the earlier release would delete the history by it."""
+        """The store holds twice that quota."""
         for number in range(20):
             self.tally.ok("put", f"ballast/{number}", "x" * 100_000)
-        return self.setting(REPLICA, {"quota": "64MiB" if self.cluster.programs else "1MiB"})
+        return self.setting(REPLICA, {"quota": "1MiB"})
 
     def broken_java(self) -> AbstractContextManager[None]:
         return replaced(self.cluster.java(NODE), b"#!/bin/sh\necho 'Error: missing server JVM' >&2\nexit 4\n")

@@ -16,10 +16,9 @@ use crate::conformance::deployment::containers::SUBNET;
 use crate::conformance::deployment::control_plane::{ControlPlane, PORT, path};
 use crate::conformance::deployment::manifests::{CHART, RELEASE};
 use crate::conformance::deployment::{eventually, items, text};
+use crate::releases::LATEST;
 use crate::tools::{self, step};
 
-/// The first published chart. Its StatefulSets use `RollingUpdate`, which `rollout.sh` switches to `OnDelete`.
-const FIRST_CHART_COMMIT: &str = crate::releases::FIRST_WITH_CHART.commit;
 const APPS_API: &str = "apis/apps/v1";
 /// The pods that `rollout.sh` replaces, in its order.
 const SERVERS: [&str; 5] = ["replica-2", "replica-1", "replica-0", "dispatcher-1", "dispatcher-0"];
@@ -34,7 +33,9 @@ type EnvVars<'a> = &'a [(&'a str, &'a str)];
 /// Runs the scenarios on one release, each from the state that the previous one left.
 pub fn run(binaries: &Path) -> anyhow::Result<()> {
     let mut release = Release { plane: ControlPlane::start(binaries)?, uids: BTreeMap::new() };
-    step("an upgrade of the released chart while a replica is down", || upgrade_first_chart(&mut release))?;
+    step("an upgrade of the released chart while a replica is down", || {
+        upgrade_released_chart(&mut release)
+    })?;
     step("a broken revision and its rollback", || roll_back_broken(&mut release))?;
     step("an upgrade repairs replicas that cannot start", || repair(&mut release))?;
     step("back to Kubernetes' rolling update", || return_to_rolling_update(&release.plane))?;
@@ -43,14 +44,17 @@ pub fn run(binaries: &Path) -> anyhow::Result<()> {
 }
 
 /// The script must replace the unready replica first, and then each other pod only after the previous one is ready.
-fn upgrade_first_chart(release: &mut Release) -> anyhow::Result<()> {
+fn upgrade_released_chart(release: &mut Release) -> anyhow::Result<()> {
     let dir = release.plane.dir.display();
-    let unpack = format!("git archive {FIRST_CHART_COMMIT} deploy/helm deploy/monitoring | tar -xC '{dir}'");
+    let unpack = format!("git archive {} deploy/helm deploy/monitoring | tar -xC '{dir}'", LATEST.commit);
     tools::output(&mut tools::program("sh", &["-c", &unpack]))?;
-    release.plane.helm("install", &[&format!("{dir}/{CHART}"), "--set", "tls.source=none"])?;
+    // Without the script, the StatefulSets use `RollingUpdate`, so the script must also switch them to `OnDelete`.
+    release
+        .plane
+        .helm("install", &[&format!("{dir}/{CHART}"), "--set", "tls.source=none,rollout.enabled=false"])?;
     release.replaced_pods()?; // Records the first uids.
     SERVERS.iter().try_for_each(|pod| release.set_ready(pod, *pod != "replica-0"))?;
-    release.upgrade("image.tag=next")?;
+    release.upgrade("image.tag=next,rollout.enabled=true")?;
     release.expect_replaced(&[], "replica-0")?;
     release.expect_no_change(&[], "the new replica is not ready")?;
     release.set_ready("replica-0", true)?;
@@ -95,7 +99,7 @@ fn repair(release: &mut Release) -> anyhow::Result<()> {
     release.expect_complete()
 }
 
-/// A rollback to the first chart, or `rollout.enabled=false`, removes the script, so each must restore `RollingUpdate`.
+/// A rollback to the first revision, or `rollout.enabled=false`, removes the script, so each must restore `RollingUpdate`.
 fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
     let expect_rolling = || {
         for set in plane.list(APPS_API, "statefulsets")? {
@@ -107,7 +111,7 @@ fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
     };
     plane.helm("rollback", &["1"])?;
     expect_rolling()?;
-    plane.helm("upgrade", &[CHART, "--reuse-values"])?;
+    plane.helm("upgrade", &[CHART, "--reuse-values", "--set", "rollout.enabled=true"])?;
     eventually("the strategy is OnDelete", || {
         run_pass(plane, &[])?;
         let set = plane.get(&path(APPS_API, &format!("statefulsets/{RELEASE}-replica")))?;
