@@ -18,6 +18,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -25,7 +26,7 @@ T = TypeVar("T")
 WITHIN = 300
 # The files of the work directory whose content the next version reads. Those in launch/ may hold credentials.
 CONTENT = re.compile(
-    r"id|boots|flink-local/\w+/dirs\.json|jobs/\w+/\d+/(spec\.json|exit\.json|lock|external-dirs\.json|cwd/script-status)"
+    r"id|boots|flink-local/\w+/dirs\.json|jobs/\w+/\d+/(spec\.json|exit\.json|lock|external-dirs\.json|cwd/script-status|cwd/graph-report)"
 )
 OUTPUT = re.compile(r"jobs/\w+/\d+/(times\.stdout|stdout(\.\d+)?)")
 
@@ -117,7 +118,7 @@ class Recording:
                 guard.wait(WITHIN)
 
     def copy_work_dir(self) -> None:
-        paths = sorted(str(path.relative_to(self.work)) for path in self.work.rglob("*"))
+        paths = sorted(str(path.relative_to(self.work)) for path in self.work.rglob("*") if path != self.work / "origin")
         # Flink's own files, and the store of packages, are no part of the handover.
         own = re.compile(r"[^/]+|(guards|resolver|logs)/[^/]+|flink-local/\w+(/[^/]+)?|jobs/\w+(/\d+(/[^/]+|/(launch|signal|cwd)/[^/]+|/tmp/metastore-.*json)?)?")
         lines = []
@@ -147,7 +148,9 @@ class Recording:
                 orders += os.read(pipe, 4096)
         finally:
             signal.alarm(0)
-            os.kill(guard, signal.SIGCONT)
+            # The kernel kills a stopped guard at its deadline.
+            with suppress(ProcessLookupError):
+                os.kill(guard, signal.SIGCONT)
             os.write(pipe, orders)
             os.close(pipe)
         write(self.out / "orders.txt", orders)

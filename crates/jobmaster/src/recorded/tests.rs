@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tls_kit::ApplicationCredential;
 
 use super::{Recording, assert_keeps_fields, lost_field};
+use crate::engine::flink::application::graph::GraphReport;
 use crate::engine::flink::application::metrics;
 use crate::engine::flink::script;
 use crate::supervisor::handover::Handover;
@@ -150,6 +151,14 @@ fn the_flink_plugins_reports_of_each_release_are_found() {
         assert_eq!(script::status(&recording.attempt("jobmanager")), Some(script::Status::Finished));
         assert!(metrics::read(&recording.attempt("taskmanager")).unwrap().is_some());
     }
+}
+
+#[test]
+fn the_previous_release_is_recorded_with_its_report_of_the_graph() {
+    let previous = Recording::all().into_iter().find(|recording| recording.source.ends_with("0df8c45"));
+    let previous = previous.expect("testdata has a recording of 0.6.0");
+    // A missing or unreadable report would give a warning.
+    assert_eq!(GraphReport::read(&previous.attempt("jobmanager")).verdict(None, true), Ok(Vec::new()));
 }
 
 /// A guard ignores a command that it does not know, so a changed encoding would fail silently.
