@@ -117,7 +117,7 @@ impl Parts {
 }
 
 /// Returns the `Idempotency-Key` header, without the quotes that the standard puts around it.
-fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RestError> {
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RestError> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.any(|other| other != value) {

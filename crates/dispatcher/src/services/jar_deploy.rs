@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use cluster_member::body::SpooledFile;
 use cluster_member::node_api::{Deploy, NodeError, NodeResponse};
 use flink_rest::startable::check_class_name;
@@ -27,6 +28,8 @@ use crate::state::{AppState, Freshness};
 pub const JAR_PATH: &str = "job.jar";
 /// The version of every package that is created from a JAR.
 pub const JAR_VERSION: &str = "1";
+/// The first four groups of a UUID, which have 74 variable bits. The last group has 48.
+const STEM_CHARS: usize = 24;
 /// How long to poll the store for the outcome of a deploy whose node did not respond, before the next node is tried.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(2);
 /// The interval between two polls.
@@ -45,9 +48,23 @@ pub struct JarPackage {
 
 /// Returns a random (version 4) UUID.
 pub fn random_uuid() -> String {
-    let bits = (rand::random::<u128>() & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
+    format_uuid(rand::random())
+}
+
+fn format_uuid(bits: u128) -> String {
+    let bits = (bits & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
     let hex = format!("{bits:032x}");
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+/// Returns the start of the UUID that all attempts of one upload share. The rest is random, so that each attempt has its own
+/// package and need not wait for the rollback of another.
+pub(crate) fn upload_stem(key: &str, file: &SpooledFile, actor: &Actor) -> String {
+    let upload = serde_json::json!([key, actor.name(), actor.team(), file.name, file.digest]);
+    let hash = digest(&SHA256, upload.to_string().as_bytes());
+    let mut uuid = format_uuid(hash.as_ref().iter().fold(0, |bits, byte| (bits << 8) | u128::from(*byte)));
+    uuid.truncate(STEM_CHARS);
+    uuid
 }
 
 /// Returns the id of the package that stores a JAR.
@@ -86,7 +103,7 @@ pub(crate) async fn keep_stored(
         && ready_package(&view, unit).is_ok()
     {
         // A damaged copy is not replaced under a running job. A new package then lets an upgrade proceed.
-        let sent = Box::pin(send_jar(app, "private", file, actor, Some(uuid))).await;
+        let sent = Box::pin(send_jar(app, "private", file, actor, Target::Stored(uuid))).await;
         if let Err(error) = &sent {
             tracing::warn!(package = %unit, %error, "failed to restore the copies of a JAR; storing it again");
         }
@@ -122,17 +139,35 @@ pub(crate) async fn deploy_jar(
     file: &SpooledFile,
     actor: &Actor,
 ) -> Result<JarPackage, ApiError> {
-    send_jar(app, origin, file, actor, None).await
+    send_jar(app, origin, file, actor, Target::New { stem: "" }).await
 }
 
-/// Sends a JAR to a new package, or to the `stored` one with this UUID, whose copies the node then repairs and completes.
-/// Nodes are tried in random order.
+/// Deploys an uploaded JAR as a package whose UUID starts with `stem`.
+pub(crate) async fn deploy_upload(
+    app: &AppState,
+    file: &SpooledFile,
+    actor: &Actor,
+    stem: &str,
+) -> Result<JarPackage, ApiError> {
+    send_jar(app, "jar", file, actor, Target::New { stem }).await
+}
+
+/// The package that a JAR is sent to.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    /// A new one, whose UUID is random after `stem`.
+    New { stem: &'a str },
+    /// The one with this UUID, whose copies the node then repairs and completes.
+    Stored(&'a str),
+}
+
+/// Sends a JAR to a package. Nodes are tried in random order.
 async fn send_jar(
     app: &AppState,
     origin: &'static str,
     file: &SpooledFile,
     actor: &Actor,
-    stored: Option<&str>,
+    target: Target<'_>,
 ) -> Result<JarPackage, ApiError> {
     let (mut last, mut tried) = (error::no_server_node(), HashSet::new());
     loop {
@@ -143,7 +178,10 @@ async fn send_jar(
             return Err(last.into());
         };
         let Some(address) = node.value.node_address.as_deref() else { continue };
-        let uuid = stored.map_or_else(random_uuid, str::to_owned);
+        let uuid = match target {
+            Target::New { stem } => format!("{stem}{}", &random_uuid()[stem.len()..]),
+            Target::Stored(uuid) => uuid.to_owned(),
+        };
         let unit = jar_unit(&uuid)?;
         match app.nodes.put_file_as(address, &unit, &deploy, file, JAR_PATH, actor).await {
             Ok(response) if response.status.is_success() => {
@@ -159,7 +197,7 @@ async fn send_jar(
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
             Err(error @ NodeError::Lost { .. }) => {
                 // A stored package is READY whatever has become of this request.
-                if stored.is_none()
+                if matches!(target, Target::New { .. })
                     && let Some(jar) = await_ready(app, &uuid, &unit).await
                 {
                     return Ok(jar);

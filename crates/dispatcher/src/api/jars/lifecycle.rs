@@ -9,14 +9,16 @@ use cluster_member::now_ms;
 use flink_rest::answers::{JarEntry, JarFile, JarList, JarUploaded};
 use flink_rest::{RestError, respond, upload};
 use http::{HeaderMap, StatusCode};
+use meta_client::TypedKey as _;
 use process_kit::{Form, FormError};
-use records::keys::JarKey;
-use records::packages::{AddJar, add_jar, delete_jar, jars};
+use records::keys::{JarKey, UnitKey};
+use records::packages::{AddJar, add_jar, delete_jar, jars, ready_package};
 use records::record::Jar;
-use records::{Failure, Scope, View, damaged};
+use records::{Failure, Plan, Rejection, Scope, TxnBuilder, View, damaged};
 use rest_model::{ErrorCode, ErrorResponse};
 use utoipa::ToSchema;
 
+use crate::admission::submission::idempotency_key;
 use crate::api::jars::errors::missing_jar;
 use crate::body::json_body;
 use crate::error::{ApiError, needs_flink, of_failure, with_code};
@@ -55,6 +57,7 @@ struct UploadedJar {
 /// The response comes once the JAR is on enough hosts to survive as many failures as the store does, and on two at least.
 /// It has a `Warning` header if only one node could store the JAR.
 #[utoipa::path(post, path = "/jars/upload", tag = "runs", operation_id = "jar_upload",
+    params(("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key, user, team and file gets the id of the first upload, as long as that JAR exists")),
     request_body(content = JarForm, content_type = "multipart/form-data"),
     responses((status = 200, description = "The JAR is stored", body = UploadedJar),
         (status = 400, description = "The form does not consist of exactly one file whose name ends with `.jar`", body = ErrorResponse),
@@ -62,10 +65,18 @@ struct UploadedJar {
 pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let actor = actor_of(&request);
+    let key = idempotency_key(request.headers())?.filter(|key| !key.is_empty());
     let _permit = app.upload_permit(Caller::of(&request)).await?;
     let file = receive_jar(&app, request).await?;
+    let stem = key.map(|key| jar_deploy::upload_stem(&key, &file, &actor));
+    if let Some(stem) = &stem
+        && let Some(id) = earlier_upload(&app.fresh(Scope::default().and_all::<JarKey>()).await?, stem)?
+    {
+        return Ok(respond::ok(&JarUploaded::of(&id)));
+    }
     let (info, requires) = jar_deploy::examine(&file).await?;
-    let JarPackage { uuid, package, holders } = jar_deploy::deploy_jar(&app, "jar", &file, &actor).await?;
+    let JarPackage { uuid, package, holders } =
+        jar_deploy::deploy_upload(&app, &file, &actor, stem.as_deref().unwrap_or_default()).await?;
     let id = format!("{uuid}_{}", file.name);
     let mut jar = Jar {
         unit: package.unit.clone(),
@@ -77,13 +88,40 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
         extra: actor.stamp(),
     };
     jar.require(requires);
-    let intent = AddJar { id: id.clone(), jar };
-    let scope = Scope::version(&package.unit).and_key(&JarKey { jar: id.clone() });
-    app.commit_only_write(&scope, "GET /jars", |view| add_jar(view, &intent)).await?;
+    let intent = AddJar { id, jar };
+    let id = store_id(&app, &intent, stem.as_deref()).await?;
     app.metrics.uploads.inc();
     tracing::info!(jar = id, package = %package.unit, bytes = file.bytes, "JAR uploaded");
     let response = warn_if_under_replicated(respond::ok(&JarUploaded::of(&id)), &id, &holders);
     Ok(with_created(response, format!("JAR {id}")))
+}
+
+/// Returns the id that an attempt of the upload with this stem has stored. Scope: all JARs.
+fn earlier_upload(view: &View, stem: &str) -> Result<Option<String>, Rejection> {
+    let found = view.under::<JarKey>(&format!("{}{stem}", JarKey::PREFIX))?;
+    Ok(found.into_iter().next().map(|(key, _)| key.jar))
+}
+
+/// Stores the JAR's id and returns it. If a concurrent attempt with the same stem has won, it returns the id of that one, and
+/// the package reconciler removes this attempt's package.
+async fn store_id(app: &AppState, intent: &AddJar, stem: Option<&str>) -> Result<String, ApiError> {
+    let (key, scope) = (JarKey { jar: intent.id.clone() }, Scope::version(&intent.jar.unit));
+    let Some(stem) = stem else {
+        app.commit_only_write(&scope.and_key(&key), "GET /jars", |view| add_jar(view, intent)).await?;
+        return Ok(key.jar);
+    };
+    let planner = |view: &View| {
+        if let Some(id) = earlier_upload(view, stem)? {
+            return Ok(Plan::already(id));
+        }
+        ready_package(view, &intent.jar.unit)?;
+        Ok(TxnBuilder::new()
+            .if_prefix_empty(&format!("{}{stem}", JarKey::PREFIX))
+            .if_unchanged_since(view, &UnitKey::new(&intent.jar.unit))
+            .put(&key, &intent.jar)
+            .returning(intent.id.clone()))
+    };
+    app.commit_only_write(&scope.and_all::<JarKey>(), "GET /jars", planner).await
 }
 
 async fn receive_jar(app: &AppState, request: Request) -> Result<SpooledFile, RestError> {
