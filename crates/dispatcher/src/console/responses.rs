@@ -92,7 +92,12 @@ pub(super) async fn render_errors(context: Context, request: Request, next: Next
         Ok(error) => error.errors.into_iter().next().unwrap_or_default(),
         Err(_) => String::from_utf8_lossy(&body).into_owned(),
     };
-    let page = error_page(&context, status, title, &message);
+    // Only a page that was shown polls, so its object has been deleted since.
+    let page = if is_poll && status == StatusCode::NOT_FOUND {
+        removed_page(&context)
+    } else {
+        error_page(&context, status, title, &message)
+    };
     if !is_poll {
         return (status, page).into_response();
     }
@@ -108,6 +113,15 @@ fn title_of(status: StatusCode) -> &'static str {
         _ if status.is_client_error() => "Invalid request",
         _ => "The request failed",
     }
+}
+
+fn removed_page(context: &Context) -> Response {
+    let content = html! {
+        header.page-head { h1 { "Removed" } }
+        (callout(Tone::Neutral, "What this page showed no longer exists", html! { p { "It was deleted, or it has expired." } }))
+        p { a href=(context.url("/ui/")) { "Go to the overview" } }
+    };
+    Page::new(Section::Error, "Removed", content).without_refresh().render(context)
 }
 
 fn error_page(context: &Context, status: StatusCode, title: &str, message: &str) -> Response {
