@@ -1,24 +1,43 @@
 // Runs the buttons that call the REST API. Their data attributes describe the request.
 
+import { OutcomeUnknown, change, noticeOf, unknownChange } from "./changes.js";
 import { closest, find, messageOf, navigate, notify, showDialog } from "./dom.js";
-import { call } from "./http.js";
+import { exchange } from "./http.js";
 import { refresh } from "./live.js";
 
 /** @typedef {{node: string, file: string, state: string, detail?: string}} Finding */
 /** @typedef {{clean: boolean, rows: Finding[], repair?: {node: string, state: string}[]}} CheckResult */
 
+/** The usual interval of a double click. Touch screens and keyboards do not count clicks. */
+const DOUBLE_PRESS_MS = 500;
+const RESENT = "The outcome of your earlier request is unknown, so this sends that request again, and not a new one.";
+
+/** When a button that needs no confirmation was last pressed. */
+let pressedAt = -Infinity;
+
 export function startActions() {
+  // The second click of a double click may land on what the first has put there: Uncordon, or a dialog's button.
+  const dropSecondClick = (/** @type {MouseEvent} */ event) => {
+    if (event.detail < 2 || !closest(event, "button[data-method], form button")) return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
+  document.addEventListener("click", dropSecondClick, { capture: true });
   document.addEventListener("click", async (event) => {
     const href = closest(event, "[data-href]")?.getAttribute("data-href");
     if (href) location.assign(href);
     const button = closest(event, "button[data-method]");
     if (!(button instanceof HTMLElement) || button.ariaBusy) return;
+    if (!button.dataset.confirm) {
+      if (event.timeStamp - pressedAt < DOUBLE_PRESS_MS) return;
+      pressedAt = event.timeStamp;
+    }
     const title = button.ariaLabel ?? "";
     button.ariaBusy = "true";
     try {
       await run(button, title);
     } catch (error) {
-      showDialog({ title, text: `The request failed. ${messageOf(error)}` });
+      showDialog({ title, text: error instanceof OutcomeUnknown ? error.message : `The request failed. ${messageOf(error)}` });
     } finally {
       button.ariaBusy = null;
     }
@@ -34,13 +53,14 @@ async function run(button, title) {
   const label = button.textContent ?? "";
   if (confirm) {
     const killed = report === "forced-removal" ? await jobsKilledBy(url) : [];
-    const text = killed.length > 0 ? `${confirm} This kills the following jobs:` : confirm;
+    let text = killed.length > 0 ? `${confirm} This kills the following jobs:` : confirm;
+    if (unknownChange(`${method} ${url}`)?.isKeyed) text = RESENT;
     if (!(await showDialog({ title, text, items: killed, confirm: label }))) return;
   }
-  const response = await call(method, url);
-  if (next) return navigate(next, done);
-  if (report === "check") showDialog({ title, ...describeCheck(response) });
-  else notify(done);
+  const outcome = await change({ title, method, url });
+  if (next) return navigate(next, noticeOf(done, outcome));
+  if (report === "check") showDialog({ title, ...describeCheck(outcome.json) });
+  else notify(noticeOf(done, outcome));
   await refresh();
   if (!button.isConnected) find("main").focus({ preventScroll: true });
 }
@@ -50,9 +70,13 @@ async function run(button, title) {
  * @param {string} url
  */
 async function jobsKilledBy(url) {
-  /** @type {{refs: {jobs: {job: string, run: string}[]}}} */
-  const preview = await call("DELETE", `${url}&dry-run=true`);
-  return preview.refs.jobs.map(({ job, run }) => `${run} (job ${job})`);
+  const { status, json, error } = await exchange("DELETE", `${url}&dry-run=true`, {});
+  // An earlier press may have removed the package.
+  if (status === 404) return [];
+  if (status !== 200) throw new Error(error);
+  /** @type {{job: string, run: string}[]} */
+  const jobs = json.refs.jobs;
+  return jobs.map(({ job, run }) => `${run} (job ${job})`);
 }
 
 /** @param {CheckResult} result */

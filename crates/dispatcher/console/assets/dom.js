@@ -64,10 +64,10 @@ export function showCarriedNotice() {
 
 /**
  * Shows a modal dialog. With `confirm`, it has a second button with that label.
- * @param {{title: string, text: string, items?: string[], confirm?: string}} content
+ * @param {{title: string, text: string, items?: string[], confirm?: string, isRisky?: boolean}} content
  * @returns {Promise<boolean>} Whether the user confirmed.
  */
-export function showDialog({ title, text, items = [], confirm = "" }) {
+export function showDialog({ title, text, items = [], confirm = "", isRisky = true }) {
   const dialog = /** @type {HTMLDialogElement} */ (find("#dialog"));
   const listed = items.length > MAX_ITEMS ? [...items.slice(0, MAX_ITEMS), `and ${items.length - MAX_ITEMS} more`] : items;
   find("#dialog-title").textContent = title;
@@ -75,8 +75,8 @@ export function showDialog({ title, text, items = [], confirm = "" }) {
   find("#dialog-items").replaceChildren(
     ...listed.map((item) => Object.assign(document.createElement("li"), { textContent: item })),
   );
-  find("#dialog-close").textContent = confirm ? "Go back" : "Close";
-  Object.assign(find("#dialog-confirm"), { textContent: confirm, hidden: !confirm });
+  find("#dialog-close").textContent = confirm && isRisky ? "Go back" : "Close";
+  Object.assign(find("#dialog-confirm"), { textContent: confirm, hidden: !confirm, className: isRisky ? "danger" : "primary" });
   dialog.returnValue = "";
   dialog.showModal();
   return new Promise((resolve) => {

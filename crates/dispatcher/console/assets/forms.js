@@ -1,8 +1,12 @@
 // Sends the forms that submit a run, create a package, put a secret, set a quota, and create or backfill a schedule.
 
 import { parsePairs, splitArguments } from "./arguments.js";
-import { closest, find, formatBytes, messageOf, navigate } from "./dom.js";
-import { Rejected, call, root } from "./http.js";
+import { Rejected, change, noticeOf, settle, unknownChange } from "./changes.js";
+import { closest, find, formatBytes, messageOf, navigate, notify, showDialog } from "./dom.js";
+import { poll, read, root } from "./http.js";
+
+/** The name of a submission among the unsettled changes. The upload of its JAR shares it, and its id is the trigger id. */
+const SUBMISSION = "submit-run";
 
 /**
  * The id of each file that was uploaded, so that a retry does not upload it again.
@@ -42,6 +46,28 @@ export function startForms() {
     for (const [name] of fields) event.formData.delete(name);
     for (const [name, value] of fields) if (value !== "") event.formData.append(name, value);
   });
+}
+
+/** Tells of a submission whose response did not arrive, if its run exists. Otherwise the form keeps its trigger id. */
+export async function resumeSubmission() {
+  const earlier = unknownChange(SUBMISSION);
+  if (!earlier) return;
+  const field = document.querySelector("#submit-run [name=triggerId]");
+  // The user may submit before the run is looked up.
+  if (field instanceof HTMLInputElement) field.value = earlier.id;
+  const { status } = await poll(runUrl(earlier.id), "document");
+  if (status !== 200 || document.querySelector("#submit-run [aria-busy]")) return;
+  settle(SUBMISSION);
+  const accepted = `Run ${earlier.id} was accepted, although its response did not arrive.`;
+  if (!(field instanceof HTMLInputElement)) return notify(accepted);
+  if (field.value === earlier.id) field.value = field.defaultValue;
+  const text = `${accepted} This form starts another run.`;
+  if (await showDialog({ title: "The run is submitted", text, confirm: "Open the run", isRisky: false })) location.assign(runUrl(earlier.id));
+}
+
+/** @param {string} triggerId */
+function runUrl(triggerId) {
+  return `${root}/ui/runs/${encodeURIComponent(triggerId)}`;
 }
 
 /**
@@ -151,36 +177,43 @@ async function submitRun(form) {
   if (file && file.size > Number(form.dataset.maxBytes)) {
     throw new Error(`The JAR is larger than ${formatBytes(Number(form.dataset.maxBytes))} (web.upload.max-bytes).`);
   }
+  const submission = { title: `Submit: run ${request.triggerId}`, method: "POST", name: SUBMISSION, id: request.triggerId };
   // A script is stored only with its run.
-  if (file && control(form, "keep").checked && !/\.(sql|py)$/i.test(file.name)) jarId = await uploadJar(file);
+  if (file && control(form, "keep").checked && !/\.(sql|py)$/i.test(file.name)) jarId = await uploadJar(file, submission);
   else if (file) body.append("jarfile", file);
   body.append("request", JSON.stringify({ ...request, jarId }));
-  const submitted = call("POST", `${root}/run-async`, body, jarId ? undefined : showProgress).catch(async (error) => {
-    if (file && error instanceof Rejected) await discardJar(file);
+  const onUpload = jarId ? undefined : showProgress;
+  const { json } = await change({ ...submission, url: `${root}/run-async`, body, onUpload }).catch(async (error) => {
+    // The run that has this trigger id may have the same upload.
+    if (file && error instanceof Rejected && error.code !== "DIFFERENT") await discardJar(file);
     throw error;
   });
-  /** @type {{warnings?: string[]}} */
-  const { warnings = [] } = await submitted;
-  navigate(`${root}/ui/runs/${encodeURIComponent(request.triggerId)}`, ["The run is submitted.", ...warnings].join(" "));
+  navigate(runUrl(request.triggerId), ["The run is submitted.", ...(json.warnings ?? [])].join(" "));
 }
 
-/** @param {File} file */
-async function uploadJar(file) {
+/**
+ * @param {File} file
+ * @param {Omit<import("./changes.js").Change, "url">} submission
+ */
+async function uploadJar(file, submission) {
   if (!uploadedJars.has(file)) {
     const body = new FormData();
     body.append("jarfile", file);
-    uploadedJars.set(file, (await call("POST", `${root}/jars/upload`, body, showProgress)).filename);
+    const { json } = await change({ ...submission, url: `${root}/jars/upload`, body, onUpload: showProgress });
+    uploadedJars.set(file, json.filename);
   }
   return uploadedJars.get(file);
 }
 
 /**
- * Deletes the upload of a run that was rejected. If that fails, the JAR stays in the list and is used for the next try.
+ * Deletes the upload of a run that was rejected. If that fails, the next try uploads the JAR again, and gets the same id if it
+ * is still there.
  * @param {File} file
  */
 async function discardJar(file) {
   const id = uploadedJars.get(file)?.split("/").pop();
-  if (id) await call("DELETE", `${root}/jars/${encodeURIComponent(id)}`).then(() => uploadedJars.delete(file), () => {});
+  uploadedJars.delete(file);
+  if (id) await change({ title: `Delete: ${file.name}`, method: "DELETE", url: `${root}/jars/${encodeURIComponent(id)}` }).catch(() => {});
 }
 
 /** @param {HTMLFormElement} form */
@@ -196,7 +229,8 @@ async function createPackage(form) {
   }
   const id = ["name", "version"].map((name) => encodeURIComponent(control(form, name).value.trim())).join("/");
   if (/(^|\/)\.{0,2}(\/|$)/.test(id)) throw new Error("The name and the version need a letter or a digit.");
-  await call("PUT", `${root}/icp/${id}?nodes=${control(form, "nodes").value}`, body, showProgress);
+  const url = `${root}/icp/${id}?nodes=${control(form, "nodes").value}`;
+  await change({ title: `Create: package ${decodeURIComponent(id).replace("/", ":")}`, method: "PUT", url, body, onUpload: showProgress });
   navigate(`${root}/ui/packages/${id}`, "The package is ready.");
 }
 
@@ -215,7 +249,8 @@ function segment(form, name) {
 async function putSecret(form) {
   const allow = control(form, "allow").value.trim();
   const query = allow && `?allow=${encodeURIComponent(allow)}`;
-  await call("PUT", `${root}/secrets/${segment(form, "name")}${query}`, control(form, "value").value);
+  const url = `${root}/secrets/${segment(form, "name")}${query}`;
+  await change({ title: `Store secret: ${control(form, "name").value}`, method: "PUT", url, body: control(form, "value").value });
   form.reset();
   navigate(`${root}/ui/secrets`, "The secret is stored.");
 }
@@ -224,7 +259,8 @@ async function putSecret(form) {
 async function setQuota(form) {
   const text = (/** @type {string} */ name) => control(form, name).value.trim() || undefined;
   const caps = { memory: text("memory"), cpus: text("cpus"), waiting: text("waiting") && Number(text("waiting")) };
-  await call("PUT", `${root}/quotas/${segment(form, "user")}`, JSON.stringify(caps));
+  const url = `${root}/quotas/${segment(form, "user")}`;
+  await change({ title: `Set quota: ${text("user")}`, method: "PUT", url, body: JSON.stringify(caps) });
   navigate(`${root}/ui/quotas`, "The quota is set.");
 }
 
@@ -242,7 +278,7 @@ async function showDueTimes(form) {
   if (!control(form, "cron").value) return;
   const query = () => String(queryOf(form, ["cron", "time-zone"]));
   const asked = query();
-  const text = await call("GET", `${root}/schedule-preview?count=3&${asked}`).then(({ times }) => `Due at ${times.join(", ")}`, messageOf);
+  const text = await read("GET", `${root}/schedule-preview?count=3&${asked}`).then(({ times }) => `Due at ${times.join(", ")}`, messageOf);
   if (asked === query()) find("#due-times").textContent = text;
 }
 
@@ -259,21 +295,25 @@ async function createSchedule(form) {
   const body = JSON.stringify({ ...Object.fromEntries(queryOf(form, ["cron", "time-zone", "overlap"])), run });
   // The form lacks most fields of a run, so it must not replace a schedule. Only a new one has no earlier overlap rule.
   /** @type {{differences: {field: string, old: string | null}[]}} */
-  const { differences } = await call("PUT", `${root}${route}?dry-run`, body);
-  if (!differences.some(({ field, old }) => field === "overlap" && old === null)) {
+  const { differences } = await read("PUT", `${root}${route}?dry-run=true`, body);
+  const isNew = differences.some(({ field, old }) => field === "overlap" && old === null);
+  // An equal schedule may be that of an earlier press whose response was lost.
+  if (!isNew && differences.length > 0) {
     throw new Error("A schedule has this name. Change it with metactl schedule apply.");
   }
-  await call("PUT", `${root}${route}`, body);
+  await change({ title: `Create: schedule ${text("name")}`, method: "PUT", url: `${root}${route}`, body });
   form.reset();
-  navigate(`${root}/ui${route}`, "The schedule is created.");
+  navigate(`${root}/ui${route}`, isNew ? "The schedule is created." : "The schedule exists with these settings.");
 }
 
 /** @param {HTMLFormElement} form */
 async function backfill(form) {
   const route = `/schedules/${form.dataset.schedule}`;
-  const changed = await call("POST", `${root}${route}/backfill?${queryOf(form, ["from", "to"])}`);
+  const url = `${root}${route}/backfill?${queryOf(form, ["from", "to"])}`;
+  const outcome = await change({ title: `Start backfill: ${form.dataset.schedule}`, method: "POST", url });
+  let done = "Every due time of that range has succeeded already.";
+  if (outcome.json.backfill) done = `The backfill has started. Due times: ${outcome.json.backfill.runs}.`;
+  if (outcome.json["is-superseded"]) done = "The backfill has ended, and another has started since.";
   form.reset();
-  navigate(`${root}/ui${route}`, changed.backfill
-    ? `The backfill has started. Due times: ${changed.backfill.runs}.`
-    : "Every due time of that range has succeeded already.");
+  navigate(`${root}/ui${route}`, noticeOf(done, outcome));
 }

@@ -83,7 +83,8 @@ function patch(shown, fresh) {
  * @param {Node} node
  */
 function keyOf(node) {
-  return node instanceof Element ? `${node.nodeName} ${node.id || (node.getAttribute("data-url") ?? "")}` : node.nodeName;
+  if (!(node instanceof Element)) return node.nodeName;
+  return `${node.nodeName} ${node.id || `${node.getAttribute("data-method")} ${node.getAttribute("data-url")}`}`;
 }
 
 /**

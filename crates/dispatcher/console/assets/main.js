@@ -1,8 +1,9 @@
 // Starts the console's scripts. Pages are complete without them, except for job output, uploads and buttons.
 
 import { startActions } from "./actions.js";
+import { reportInterrupted } from "./changes.js";
 import { showCarriedNotice } from "./dom.js";
-import { startForms } from "./forms.js";
+import { resumeSubmission, startForms } from "./forms.js";
 import { startRefresh } from "./live.js";
 import { startOutput } from "./output.js";
 
@@ -11,3 +12,4 @@ startActions();
 startForms();
 startOutput();
 startRefresh();
+resumeSubmission().then(reportInterrupted);

@@ -127,12 +127,12 @@ step("a form that is sent twice makes one job, whose output is followed", async 
   assert.equal(await cluster.metactl("get", "--prefix", "/jar/"), "", "a rejected run leaves no upload");
   await field("packages").fill("lib");
 
-  // The first response is lost after the dispatcher has accepted the run.
+  // The dispatcher accepts the run, and the responses to all attempts of the first press are lost.
   const loseResponse = async (route) => {
     await route.fetch({ headers: { ...route.request().headers(), authorization: `Bearer ${tokens.root}` } });
     await route.abort();
   };
-  await page.route("**/run-async", loseResponse, { times: 1 });
+  await page.route("**/run-async", loseResponse, { times: 3 });
   await button("Submit").dblclick();
   await see("#form-error", "outcome is unknown");
   assert.match(problems.splice(0).join(), /ERR_FAILED/);

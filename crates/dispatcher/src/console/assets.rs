@@ -15,6 +15,7 @@ macro_rules! embed {
 const FILES: &[(&str, &str)] = embed![
     "actions.js",
     "arguments.js",
+    "changes.js",
     "console.css",
     "dom.js",
     "forms.js",

@@ -1,4 +1,6 @@
 //! Renders a button that calls the REST API. `actions.js` sends the request that its attributes describe.
+//!
+//! A new route needs a rule in `changes.js`, and a new button an entry in `console/tests/controls.js`.
 
 use maud::{Markup, Render, html};
 

@@ -48,7 +48,7 @@ fn row(context: &Context, node: &NodeJobs, job: &RunningJob, may_kill: bool) -> 
         subject: job.name.clone(),
         confirm: "All processes of the job are killed. It is cancelled when the store is back, and a deployment then starts \
                   its next job.".to_owned(),
-        done: format!("The job of {} was killed.", job.name),
+        done: format!("The job of {} no longer runs.", job.name),
         ..Action::default()
     };
     html! {

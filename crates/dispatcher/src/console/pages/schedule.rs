@@ -90,7 +90,7 @@ fn actions(context: &Context, row: &ScheduleRow) -> Markup {
             } @else {
                 (post("Pause", "/pause", "Its due times are skipped until it is resumed, and so are its backfill and its triggered runs that wait."))
             }
-            (Action { method: "DELETE", next: Some(context.url("/ui/schedules")), ..delete })
+            (Action { method: "DELETE", done: "The schedule is deleted.".to_owned(), next: Some(context.url("/ui/schedules")), ..delete })
         }
     }
 }

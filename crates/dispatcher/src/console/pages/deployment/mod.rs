@@ -95,7 +95,7 @@ fn actions(context: &Context, details: &DeploymentDetails) -> Markup {
             (post("Restart", "/restart", "The job stops as for an upgrade, and starts again."))
             (post("Suspend", "/suspend", "The job stops as for an upgrade, until the deployment is resumed."))
         }
-        (Action { method: "DELETE", next: Some(context.url("/ui/deployments")), ..delete })
+        (Action { method: "DELETE", done: "The deployment is deleted once its job has stopped.".to_owned(), next: Some(context.url("/ui/deployments")), ..delete })
     }
 }
 
