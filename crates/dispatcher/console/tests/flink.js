@@ -51,6 +51,10 @@ function respond(jobs, graphs, method, url, body) {
   }
   if (first === "jars") return { filename: "/tmp/job.jar" };
   const job = first === "jobs" ? jobs.get(second) : undefined;
+  if (job && method === "POST" && ["savepoints", "stop"].includes(rest[0])) {
+    if (rest[0] === "stop") job.state = "FINISHED";
+    return { "request-id": JSON.parse(body).triggerId };
+  }
   if (job && method === "PATCH") job.state = "CANCELED";
   return job && describe(job, rest.join("/"), url.searchParams.has("get"));
 }
@@ -61,6 +65,7 @@ function describe(job, route, wantsValues) {
   if (route === "metrics") return [{ id: "numRestarts", value: "2" }];
   if (route === "exceptions") return { exceptionHistory: { entries: [] } };
   if (route === "checkpoints/config") return { interval: CHECKPOINT_INTERVAL_MS, min_pause: 0, timeout: 600000 };
+  if (route.startsWith("savepoints/")) return { status: { id: "COMPLETED" }, operation: { location: `file:/${route}` } };
   if (route === "checkpoints") return checkpoints(job);
   const vertex = job.vertices.find((_, index) => route === `vertices/${idOf(index)}/subtasks/metrics`);
   if (!vertex) return undefined;
