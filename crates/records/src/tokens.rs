@@ -190,8 +190,8 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
     Ok(expired.iter().fold(txn, |txn, (key, _)| txn.delete(key)).put(&key, &token).returning(()))
 }
 
-/// Deletes the token with the id `id`, or all tokens and sessions of the user, and returns their ids. The list is empty if there
-/// are none.
+/// Deletes the token with the id `id` and its logins to the console, or all tokens and sessions of the user, and returns their
+/// ids. The list is empty if there are none.
 pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<String>>, Rejection> {
     let mut tokens = of_user(view, name)?;
     tokens.retain(|(key, _)| id.is_none_or(|id| id == key.id));
@@ -201,8 +201,12 @@ pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<Stri
     let txn = tokens.iter().fold(txn, |txn, (key, token)| txn.if_unchanged(key, token).delete(key));
     // A caller may have loaded only the tokens.
     let mut sessions = view.all::<SessionKey>().unwrap_or_default();
-    sessions.retain(|(key, session)| session.name == name && id.is_none_or(|id| id == key.id));
+    sessions.retain(|(key, session)| {
+        session.name == name && id.is_none_or(|id| id == key.id || session.token_id().as_deref() == Some(id))
+    });
     let txn = sessions.iter().fold(txn, |txn, (key, session)| txn.if_unchanged(key, session).delete(key));
+    // A login with a token is no further credential of the user.
+    sessions.retain(|(_, session)| session.token_id().is_none());
     let ids = tokens.into_iter().map(|(key, _)| key.id).chain(sessions.into_iter().map(|(key, _)| key.id));
     Ok(txn.returning(ids.collect()))
 }

@@ -24,6 +24,8 @@ pub(super) struct Caller {
     pub groups: Vec<String>,
     /// True for a person whose groups have no role, and who is a viewer only as the member of a team.
     pub needs_team: bool,
+    /// True if the credential is a login to the console that stands for a token. `kind` is then that of the token.
+    pub is_token_login: bool,
 }
 
 /// What has authenticated a caller.
@@ -36,7 +38,15 @@ pub(super) enum CallerKind {
 
 impl Caller {
     fn new(name: &str, role: Option<Role>, kind: CallerKind) -> Self {
-        Self { name: name.to_owned(), role, expires_at_ms: None, kind, groups: Vec::new(), needs_team: false }
+        Self {
+            name: name.to_owned(),
+            role,
+            expires_at_ms: None,
+            kind,
+            groups: Vec::new(),
+            needs_team: false,
+            is_token_login: false,
+        }
     }
 
     pub fn of_token(token: &Token) -> Self {
@@ -52,6 +62,12 @@ impl Caller {
             needs_team: rights.role.is_none(),
             ..Self::new(name, role, CallerKind::Session)
         }
+    }
+
+    /// Returns the caller of a session that this caller has created by logging in with their token.
+    pub fn logged_in(&self, session: &Token) -> Self {
+        let expires_at_ms = self.expires_at_ms.into_iter().chain(session.expires_at_ms).min();
+        Self { expires_at_ms, is_token_login: true, ..self.clone() }
     }
 
     /// A certificate without a common name gets no role, because all such users would share their objects. Nor does

@@ -1,7 +1,9 @@
-//! Keeps a browser's token in a cookie, and decides which requests that cookie may authenticate.
+//! Keeps a browser's session in a cookie, and decides which requests that cookie may authenticate.
 //!
 //! A browser attaches the cookie by itself, so a change also needs `Sec-Fetch-Site: same-origin`, which no page can
 //! forge. `SameSite=Lax` alone would trust other ports and sibling hosts, and Flink has routes that change state by GET.
+
+use std::time::Duration;
 
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderValue};
@@ -15,11 +17,11 @@ const NAME: &str = "metastore-token";
 const PENDING: &str = "__Host-metastore-login";
 const PENDING_SECONDS: u32 = 30 * 60;
 /// How long a browser keeps the cookie.
-const MAX_AGE_SECONDS: u32 = 12 * 3600;
+pub(super) const MAX_AGE: Duration = Duration::from_secs(12 * 3600);
 
-/// Returns the `Set-Cookie` value that stores a token, or deletes the cookie.
+/// Returns the `Set-Cookie` value that stores the token of a session, or deletes the cookie.
 pub(crate) fn set(secret: Option<&Secret>, public: &PublicUrl) -> String {
-    let (value, max_age) = secret.map_or(("", 0), |secret| (secret.expose(), MAX_AGE_SECONDS));
+    let (value, max_age) = secret.map_or(("", 0), |secret| (secret.expose(), MAX_AGE.as_secs()));
     format!("{NAME}={value}; Path={}/; Max-Age={max_age}; HttpOnly; Secure; SameSite=Lax", public.prefix())
 }
 

@@ -16,6 +16,7 @@ mod target;
 mod teams;
 mod throttle;
 mod tickets;
+mod token_logins;
 mod tokens;
 
 use std::net::Ipv4Addr;
@@ -45,10 +46,11 @@ use self::in_flight::{Bearer, InFlight};
 use self::policy::{Access, Rule};
 use self::target::{Target, route_of};
 use self::throttle::Throttle;
+use self::token_logins::TokenLogins;
 use self::tokens::TokenCache;
 use crate::error::{ApiError, bad_request, unavailable};
 use crate::flink_proxy;
-use crate::services::logins::{self, LoggedIn};
+use crate::services::logins::LoggedIn;
 use crate::state::AppState;
 
 /// The delay of a failed authentication from an address that is over its limit.
@@ -59,6 +61,7 @@ const THROTTLE_DELAY: Duration = Duration::from_millis(500);
 pub(crate) struct Gate {
     app: AppState,
     tokens: Arc<TokenCache>,
+    logins: Arc<TokenLogins>,
     throttle: Arc<Throttle>,
     certificate_names: Arc<CertificateNames>,
     /// The files of the REST port, whose CRLs also end tickets.
@@ -108,9 +111,10 @@ impl Gate {
             let expiring = flink_proxy::owners::expire_finished(app.clone(), flink);
             shutdown.spawn("owners of Flink jobs", shutdown.token().run_until_cancelled_owned(expiring));
         }
-        let tokens = Arc::new(TokenCache::new(app.kv.clone()));
+        let logins = Arc::new(TokenLogins::new());
         Self {
-            tokens,
+            tokens: Arc::new(TokenCache::new(app.kv.clone(), logins.clone())),
+            logins,
             throttle: Arc::new(Throttle::new(app.options.auth_max_failures)),
             certificate_names: Arc::default(),
             tls,
@@ -120,10 +124,10 @@ impl Gate {
 
     /// Returns the gate of the routes that read the last known records. `tokens` has the tokens of the same time.
     pub fn for_outage(&self, app: AppState, tokens: Arc<dyn meta_client::Kv>) -> Self {
-        Self { app, tokens: Arc::new(TokenCache::new(tokens)), ..self.clone() }
+        Self { app, tokens: Arc::new(TokenCache::new(tokens, self.logins.clone())), ..self.clone() }
     }
 
-    /// Verifies the token of a login to the console. Failures are audited and throttled like those of any request.
+    /// Exchanges a token for a session of the console. Failures are audited and throttled like those of any request.
     pub async fn log_in(&self, head: &Parts, token: &str) -> Result<Secret, RestError> {
         let peer: Peer = head.extensions.get().cloned().unwrap_or_default();
         let mut audit = AuditedRequest::new(head, peer.address);
@@ -132,13 +136,15 @@ impl Gate {
             let (caller, secret) = self
                 .authenticate(Some(Secret::parse(token).ok_or_else(Denial::invalid_token)), &peer)
                 .await?;
-            Ok((caller, secret.ok_or_else(Denial::invalid_token)?))
+            // A login with the value of a cookie would make a chain of sessions, which every request has to read.
+            let secret = secret.filter(|_| !caller.is_token_login).ok_or_else(Denial::invalid_token)?;
+            Ok((caller, secret))
         };
         match verified.await {
             Ok((caller, secret)) => {
-                audit.caller = Some(caller);
+                audit.caller = Some(caller.clone());
                 audit.allowed("logged in to the console");
-                Ok(secret)
+                Ok(Box::pin(self.logins.create(&self.app, &secret.key(), &caller)).await)
             }
             Err(denial) => {
                 audit.denied(&denial);
@@ -319,9 +325,11 @@ impl Gate {
         }
     }
 
-    /// Ends the session in a request's cookie, if it has one. A token that an admin has created stays valid.
+    /// Ends the session in a request's cookie, if it has one. The token that the user has logged in with stays valid.
     pub async fn log_out(&self, headers: &mut http::HeaderMap) -> Result<(), ApiError> {
         let Some(Ok(secret)) = cookie::take(headers) else { return Ok(()) };
-        logins::end(&self.app, &SessionKey { id: secret.key().id }).await
+        self.logins.end(&self.app, &SessionKey { id: secret.key().id }).await?;
+        self.tokens.clear();
+        Ok(())
     }
 }

@@ -1,5 +1,5 @@
 //! Verifies bearer tokens, including those of sessions, against their records in the store, and derives the rights of
-//! a session from the current settings.
+//! a session from the current settings, or from the token that it was created with.
 //!
 //! A valid token is cached for [`RIGHTS_MAX_AGE`] from the start of a linearizable read, which bounds the delay of a
 //! revocation or a withdrawn role even if the store is unreachable. A miss is never cached, so a new token works at once.
@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::caller::Caller;
 use super::denial::Denial;
+use super::token_logins::TokenLogins;
 use crate::error::of_refusal;
 use crate::limits::RIGHTS_MAX_AGE;
 
@@ -37,12 +38,13 @@ struct Known {
 /// The tokens that are in use on this dispatcher.
 pub(super) struct TokenCache {
     kv: Arc<dyn Kv>,
+    logins: Arc<TokenLogins>,
     entries: Mutex<HashMap<TokenKey, Entry>>,
 }
 
 impl TokenCache {
-    pub fn new(kv: Arc<dyn Kv>) -> Self {
-        Self { kv, entries: Mutex::default() }
+    pub fn new(kv: Arc<dyn Kv>, logins: Arc<TokenLogins>) -> Self {
+        Self { kv, logins, entries: Mutex::default() }
     }
 
     /// Returns the caller of a token that is valid now.
@@ -106,7 +108,16 @@ impl TokenCache {
             };
             return Ok(Some(Known { token: token.value, caller }));
         }
-        let Ok(Some(session)) = view.readable(&session_key) else { return Ok(None) };
+        let stored = view.readable(&session_key).ok().flatten();
+        let record =
+            stored.as_ref().map(|it| it.value.clone()).or_else(|| self.logins.unstored(&session_key));
+        if let Some((id, session)) = record.and_then(|session| Some((session.token_id()?, session))) {
+            // The token is read again, because the age of a cached one would add to that of this entry.
+            let Some(token) = Box::pin(self.load(&TokenKey { id })).await? else { return Ok(None) };
+            let caller = token.caller.map(|caller| Arc::new(caller.logged_in(&session)));
+            return Ok(Some(Known { token: session, caller }));
+        }
+        let Some(session) = stored else { return Ok(None) };
         // A restore ends all sessions, but a dispatcher of 0.6.0 creates new ones from the restored rules.
         if let Err(rejection) = frozen::refuse_if_frozen(&view) {
             return Ok(Some(Known { token: session.value, caller: Err(of_refusal(&rejection).into()) }));

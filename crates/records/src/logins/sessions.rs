@@ -1,10 +1,12 @@
 //! Creates and ends sessions, and derives their rights from the current settings.
 
+use std::ops::Range;
+
 use meta_client::Stored;
 use meta_types::LeaseId;
 
 use super::settings::provider_key;
-use crate::keys::{LoginRuleKey, SessionKey};
+use crate::keys::{LoginRuleKey, SessionKey, TokenKey};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attested, LoginUser, RuleSettings, TimeLimit, Token, UserRole};
 use crate::refusal::{Class, Rejection};
@@ -64,18 +66,7 @@ pub fn sessions(view: &View) -> Result<Found<SessionKey>, Rejection> {
 
 /// Stores a session. Concurrent logins do not conflict, so together they can exceed a limit. Scope: [`sessions_scope`].
 pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rejection> {
-    let (key, Identity { user, role, groups, attested }) =
-        (SessionKey { id: request.secret.key().id }, &request.identity);
-    if view.created_at(&key)?.is_some() {
-        return Ok(Plan::already(()));
-    }
-    let all = sessions(view)?;
-    let own: Vec<_> = all.iter().filter(|(_, session)| session.name == *user).map(|(key, _)| key).collect();
-    let excess = (own.len() + 1).saturating_sub(MAX_SESSIONS_PER_USER).min(MAX_SESSIONS_PER_USER);
-    if all.len() - excess >= MAX_SESSIONS {
-        let text = format!("the cluster has its limit of {MAX_SESSIONS} sessions: shorten session-ttl");
-        return Err(Rejection::new(Class::WrongState, text));
-    }
+    let Identity { user, role, groups, attested } = &request.identity;
     let mut token = Token {
         name: user.clone(),
         role: *role,
@@ -88,8 +79,54 @@ pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rej
     token.set_session(true);
     token.set_groups(groups.clone());
     token.set_attested(Some(attested.clone()));
+    store_session(view, &request.secret, &token, request.lease)
+}
+
+/// Returns the record of a session that a login with a token creates. It has the rights of that token while the token is valid.
+///
+/// No issuer has its `created_by`, so [`rights_of`] rejects it. A dispatcher of 0.6.0, which would not check the token, therefore
+/// asks for a new login.
+pub fn session_of_token(
+    secret: &Secret,
+    token: &TokenKey,
+    (user, role): (&str, UserRole),
+    validity_ms: Range<u64>,
+) -> Token {
+    let mut session = Token {
+        name: user.to_owned(),
+        role,
+        hash: secret.hash().to_hex().to_string(),
+        created_at_ms: validity_ms.start,
+        created_by: format!("token {}", token.id),
+        expires_at_ms: Some(validity_ms.end),
+        extra: Default::default(),
+    };
+    session.set_session(true);
+    session.set_token_id(Some(token.id.clone()));
+    session
+}
+
+/// Like [`create_session`], for a given record. `lease` must last until the session expires.
+pub fn store_session(
+    view: &View,
+    secret: &Secret,
+    session: &Token,
+    lease: LeaseId,
+) -> Result<Plan<()>, Rejection> {
+    let key = SessionKey { id: secret.key().id };
+    if view.created_at(&key)?.is_some() {
+        return Ok(Plan::already(()));
+    }
+    let all = sessions(view)?;
+    let own: Vec<_> =
+        all.iter().filter(|(_, other)| other.name == session.name).map(|(key, _)| key).collect();
+    let excess = (own.len() + 1).saturating_sub(MAX_SESSIONS_PER_USER).min(MAX_SESSIONS_PER_USER);
+    if all.len() - excess >= MAX_SESSIONS {
+        let text = format!("the cluster has its limit of {MAX_SESSIONS} sessions: shorten session-ttl");
+        return Err(Rejection::new(Class::WrongState, text));
+    }
     let txn = own[..excess].iter().fold(TxnBuilder::new().if_absent(&key), |txn, old| txn.delete(*old));
-    Ok(txn.put_leased(&key, &token, request.lease).returning(()))
+    Ok(txn.put_leased(&key, session, lease).returning(()))
 }
 
 /// Deletes sessions of a user. Plan again until nothing is left. Scope: [`sessions_scope`].

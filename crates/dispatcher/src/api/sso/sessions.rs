@@ -34,7 +34,8 @@ pub(super) async fn end_all(app: &AppState, user: &str) -> Result<(), ApiError> 
 pub(super) async fn delete_ended(app: &AppState) -> Result<(), ApiError> {
     let now = now_ms();
     let mut sessions = logins::sessions(&app.fresh(logins::sessions_scope()).await?)?;
-    sessions.retain(|(_, session)| !session.is_expired(now));
+    // A login with a token depends only on that token.
+    sessions.retain(|(_, session)| !session.is_expired(now) && session.token_id().is_none());
     for batch in sessions.chunks(SESSIONS_PER_READ) {
         let settings =
             app.fresh(logins::rights_scope(batch.iter().map(|(_, session)| &session.name))).await?;

@@ -105,12 +105,16 @@ async fn or_form(context: &Context, outcome: Result<Response, ApiError>) -> Resp
 }
 
 pub(in crate::console) async fn log_out(context: Context, mut headers: HeaderMap) -> Response {
+    let cookie = [(SET_COOKIE, cookie::set(None, &context.public))];
     if let Some(gate) = &context.gate
         && let Err(error) = gate.log_out(&mut headers).await
     {
         tracing::warn!(%error, "failed to end a session at its logout; it stays valid until it expires");
+        let text = "This browser is logged out, but the store did not end its session. A copy of its cookie may work until \
+                    the session expires, or until an admin runs metactl sso revoke.";
+        return (StatusCode::SERVICE_UNAVAILABLE, cookie, form(&context, Some(text)).await).into_response();
     }
-    ([(SET_COOKIE, cookie::set(None, &context.public))], Redirect::to("/ui/login")).into_response()
+    (cookie, Redirect::to("/ui/login")).into_response()
 }
 
 /// Returns the page to open after the login. A link must not be able to choose another site or a route of the API.

@@ -80,6 +80,8 @@ fields!(Token {
     /// What the rights of a session are derived from. A session that version 0.2.0 has created lacks it.
     #[doc(hidden)]
     "attested": Option<Attested> => pub attested, pub(crate) set_attested;
+    /// The id of the token with which the user has logged in to the console. The session has that token's rights.
+    "token_id": Option<String> => pub token_id, pub(crate) set_token_id;
 });
 
 impl Token {
