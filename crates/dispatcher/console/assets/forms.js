@@ -10,6 +10,9 @@ import { Rejected, call, root } from "./http.js";
  */
 const uploadedJars = new WeakMap();
 
+/** The choice of a JAR that is stored only with the run that the form repeats. */
+const EARLIER_JAR = "earlier";
+
 export function startForms() {
   document.addEventListener("submit", ({ target: form }) => {
     if (!(form instanceof HTMLFormElement)) return;
@@ -33,6 +36,13 @@ export function startForms() {
     if (field instanceof HTMLSelectElement) proposeTeam([...field.selectedOptions]);
     if (field instanceof HTMLInputElement) proposeTeam(packagesIn(field.value));
   });
+  document.addEventListener("change", (event) => {
+    const field = closest(event, "#put-secret [name=name]");
+    if (!(field instanceof HTMLInputElement)) return;
+    proposeTeam([...(field.list?.options ?? [])].filter(({ value }) => value === field.value.trim()));
+  });
+  document.addEventListener("input", (event) => closest(event, "[name=arguments]") && showArguments());
+  showArguments();
   // After the back button, filters must show what the URL has, and not what was typed last.
   addEventListener("pageshow", () => document.querySelector("[data-filters]")?.closest("form")?.reset());
   // Keeps empty fields out of the URL.
@@ -45,7 +55,7 @@ export function startForms() {
 }
 
 /**
- * Selects the team that owns one of the chosen JARs or packages, if the user works for it. It never clears the team, because
+ * Selects the team that owns one of the chosen JARs, packages or secrets, if the user works for it. It never clears the team, because
  * every viewer reads the output of a personal run.
  * @param {HTMLOptionElement[]} chosen
  */
@@ -54,6 +64,20 @@ function proposeTeam(chosen) {
   if (!(select instanceof HTMLSelectElement)) return;
   const team = [...select.options].find(({ value }) => chosen.some(({ dataset }) => dataset.team === value));
   if (team) team.selected = true;
+}
+
+/** Lists the arguments as they are split, because a stray pair of quotes joins words without an error. */
+function showArguments() {
+  const field = document.querySelector("[name=arguments]");
+  if (!(field instanceof HTMLTextAreaElement)) return;
+  /** @type {string[]} */
+  let words = [];
+  try {
+    words = splitArguments(field.value);
+  } catch {
+    // A quote is open while the user types. Sending the form reports it.
+  }
+  find("#argument-list").replaceChildren(...words.map((word) => Object.assign(document.createElement("li"), { textContent: word })));
 }
 
 /**
@@ -142,12 +166,27 @@ function runRequest(form) {
   };
 }
 
+/**
+ * Returns the JAR or script of the run that the form repeats. It has no id, so the request attaches it again.
+ * @param {HTMLFormElement} form
+ */
+async function earlierJar(form) {
+  /** @type {{name: string, url?: string, text?: string}} */
+  const { name, url, text = "" } = JSON.parse(form.dataset.original ?? "{}").jar;
+  if (!url) return new File([text], name);
+  const content = await fetch(url).then((response) => (response.ok ? response.blob() : null)).catch(() => null);
+  if (!content) throw new Error(`Failed to download ${name}. Reload the page to see whether it is still stored.`);
+  return new File([content], name);
+}
+
 /** @param {HTMLFormElement} form */
 async function submitRun(form) {
   const request = runRequest(form);
-  let jarId = control(form, "jarId")?.value || undefined;
-  const file = jarId ? undefined : control(form, "jarfile").files?.[0];
+  const choice = control(form, "jarId")?.value || undefined;
+  let jarId = choice === EARLIER_JAR ? undefined : choice;
+  const file = choice ? undefined : control(form, "jarfile").files?.[0];
   const body = new FormData();
+  if (choice === EARLIER_JAR) body.append("jarfile", await earlierJar(form));
   if (file && file.size > Number(form.dataset.maxBytes)) {
     throw new Error(`The JAR is larger than ${formatBytes(Number(form.dataset.maxBytes))} (web.upload.max-bytes).`);
   }

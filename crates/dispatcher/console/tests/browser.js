@@ -36,7 +36,7 @@ export async function logIn(page, url, token) {
 
 /**
  * Checks the page in light at desktop width and in dark at phone width: no markup of a user became an element, nothing
- * overflows, and axe-core has no serious finding. CONSOLE_SCREENSHOTS names a directory for a picture of each.
+ * overflows, no button is hidden, and axe-core has no serious finding. CONSOLE_SCREENSHOTS names a directory for a picture of each.
  */
 export async function audit(page, name) {
   assert.equal(await page.locator("main img, main script, main iframe, dialog img, #notice img").count(), 0, name);
@@ -52,5 +52,7 @@ export async function audit(page, name) {
     }
     assert.deepEqual(findings, [], `${name}, ${colorScheme}`);
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, `${name} overflows`);
+    // The page of each node has the buttons of its row.
+    assert.deepEqual(await page.locator("button[data-method]:not(:visible, #live *)").allTextContents(), [], `${name} hides buttons`);
   }
 }

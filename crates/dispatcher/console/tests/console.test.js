@@ -89,6 +89,12 @@ step("a browser is sent to the login, and a token logs it in", async () => {
   await logIn(page, cluster.url, ` ${tokens.root} `);
   const [cookie] = await page.context().cookies();
   assert.deepEqual([cookie.httpOnly, cookie.secure, cookie.sameSite], [true, true, "Lax"]);
+  await button("Log out").click();
+  await page.getByLabel("Token").waitFor();
+  await page.context().addCookies([cookie]);
+  await open("runs");
+  await see("h1", "Log in");
+  await logIn(page, cluster.url, tokens.root);
   await see("#callout", "healthy");
   assert.equal(await page.locator("#replicas .badge", { hasText: "follower" }).count(), 2);
   await open("runs");
@@ -119,6 +125,8 @@ step("a form that is sent twice makes one job, whose output is followed", async 
   await button("Submit").click();
   await see("#form-error", "not closed");
   await audit(page, "submit");
+  await field("arguments").fill("--title Bob's --owner Ann's");
+  assert.deepEqual(await page.locator("#argument-list li").allTextContents(), ["--title", "Bobs --owner Anns"]);
   await field("arguments").fill(`tick "${MARKUP}"`);
   await field("packages").fill("missing:1");
   await button("Submit").click();
@@ -216,7 +224,9 @@ step("the job is cancelled, run again, and deleted", async () => {
   await confirm("Cancel job");
   await see(".title", "canceled");
   const cancelled = page.url();
+  await cluster.metactl("icp", "create", "lib:2.0.0", `${cluster.directory}/chatty.jar`);
   await link("Run again").click();
+  await audit(page, "run-again");
   await field("triggerId").fill("again");
   await button("Submit").click();
   await see("#output-text", `attempt 1 got [tick|${MARKUP}]`);
@@ -406,13 +416,59 @@ step("a schedule is created, triggered, backfilled, paused and deleted", async (
   await audit(page, "schedule");
   await confirm("Pause");
   await see(".title", "paused");
+  await see("#settings", "none while it is paused");
   await confirm("Delete");
   await see(".empty", "There is no schedule");
 });
 
-step("a node is drained", async () => {
-  await open("nodes/jobmaster-1");
+step("a scheduled run is repeated with its code and its due time, whatever becomes of its schedule", async () => {
+  const [file, jarFile] = [`${cluster.directory}/nightly.yaml`, `${cluster.directory}/nightly.jar`];
+  // The comment of the archive makes it differ from the uploaded JAR.
+  await writeFile(jarFile, Buffer.concat([jar.subarray(0, -2), Buffer.from([1, 0, 33])]));
+  const apply = async (word) => {
+    await writeFile(file, `name: nightly\ncron: "@yearly"\nrun: {jar: nightly.jar, args: [fail, "${word} \${date}"]}\n`);
+    await cluster.metactl("schedule", "apply", "-f", file);
+  };
+  const runAgain = async () => {
+    await open("runs/nightly-20250101T000000Z-m1");
+    await see(".title", "failed");
+    await link("Run again").click();
+  };
+  await apply("first");
+  await cluster.metactl("schedule", "trigger", "nightly", "--at", "2025-01-01");
+  await open("schedules/nightly");
+  await see("#failed", "2025-01-01");
+  await runAgain();
+  await audit(page, "run-again-due-time");
+  await button("Repeat due time").click();
+  await link("nightly-20250101T000000Z-m2").click();
+  await see("#output-text", "got [fail|first 2025-01-01]");
+  await see(".title", "failed");
+
+  await apply("second");
+  await runAgain();
+  await see("#due-time", "has changed since this run, in run.args");
+  await audit(page, "run-again-changed");
+  await field("triggerId").fill("copy");
+  await button("Submit").click();
+  await see("h1", "copy");
+  await see("#output-text", "got [fail|first 2025-01-01]");
+
+  await cluster.metactl("schedule", "delete", "nightly");
+  await runAgain();
+  await see("#due-time", "was deleted");
+  await audit(page, "run-again-deleted");
+});
+
+step("a node is drained once its job that cannot move has ended", async () => {
+  await submit({ triggerId: "staying", arguments: "tick", configuration: "restart-strategy.type=none" });
+  await see("#output-text", "tick 1");
+  await page.locator("#attempts a[href*='/ui/nodes/']").click();
   await confirm("Drain");
+  await see("#callout", "restart strategy none: 1");
+  await see("#jobs", "stays");
+  await audit(page, "node-draining");
+  await cluster.metactl("run", "cancel", "staying");
   await see(".title", "drained");
   await audit(page, "node");
   await button("Cancel drain").click();
@@ -453,7 +509,7 @@ step("it works below a proxy's prefix", async (t) => {
   assert.deepEqual(alice.problems, []);
 });
 
-step("choosing a team's JAR or package proposes that team", async () => {
+step("choosing a team's JAR, package or secret proposes that team", async () => {
   for (const team of ["payments", "search"]) await cluster.metactl("team", "create", team, "--private");
   const file = `${cluster.directory}/chatty.jar`;
   await cluster.metactl("--team", "payments", "jar", "upload", file);
@@ -465,6 +521,15 @@ step("choosing a team's JAR or package proposes that team", async () => {
   await field("packages").fill("ranking");
   await field("packages").blur();
   assert.equal(await field("team").inputValue(), "search");
+
+  await open("secrets");
+  for (const team of ["payments", undefined]) {
+    await field("name").fill("card");
+    await field("value").fill("1234");
+    if (team) await field("team").selectOption(team);
+    assert.equal(await field("team").inputValue(), "payments");
+    await Promise.all([page.waitForEvent("load"), button("Store secret").click()]);
+  }
 });
 
 step("a lost replica, quorum or dispatcher is reported until it is back", async () => {
@@ -478,6 +543,9 @@ step("a lost replica, quorum or dispatcher is reported until it is back", async 
   await page.locator("#stale a").click();
   await see("h1", "Running jobs");
   await audit(page, "running-jobs");
+  const guest = await openPage(browser, cluster.url);
+  await logIn(guest.page, `${cluster.url}/ui/login`, tokens.guest);
+  await guest.page.close();
   await open("");
   await Promise.all([cluster.start("replica-1"), cluster.start("replica-2")]);
   await recovered();

@@ -143,7 +143,7 @@ pub(super) async fn choose(app: &AppState, actor: Actor, head: &mut Parts) -> Re
             if all.get(&team).is_some_and(|it| it.private) =>
         {
             return Err(bad_request(format!(
-                "{name} belongs to the private team {team}: pass --team {team}"
+                "{name} belongs to the private team {team}: choose that team in the console, or pass --team {team} to metactl"
             ))
             .into());
         }
@@ -155,7 +155,8 @@ pub(super) async fn choose(app: &AppState, actor: Actor, head: &mut Parts) -> Re
         return Err(forbidden(match team {
             Some(team) => format!("working for team {team} requires the role submitter in it"),
             None => format!(
-                "working outside a team requires the role submitter: pass --team with one of {}",
+                "working outside a team requires the role submitter: choose a team in the console, or give metactl \
+                 --team with one of {}",
                 own.join(", ")
             ),
         }));

@@ -35,7 +35,7 @@ pub use change::{
 pub use due_times::{DueState, DueTimes};
 #[doc(hidden)]
 pub use run::trial;
-pub use run::{PLACEHOLDERS, pinned_runs};
+pub use run::{PLACEHOLDERS, due_time_of, pinned_runs, run_at};
 pub use stall::why_stalled;
 pub use status::{ScheduleStatus, policy_fields, preferred_dispatcher};
 pub use timetable::{MAX_PREVIEW, Timetable};

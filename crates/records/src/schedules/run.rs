@@ -3,11 +3,11 @@
 use super::timetable::Timetable;
 use crate::names::TriggerId;
 use crate::ownership::Actor;
-use crate::record::{ENV_PREFIX, RunTemplate, SCHEDULE_VARIABLES, Schedule, SchedulePolicy};
+use crate::record::{ENV_PREFIX, JobSpec, RunTemplate, SCHEDULE_VARIABLES, Schedule, SchedulePolicy};
 use crate::refusal::Rejection;
 use crate::runs::template::Tick;
 use crate::runs::{PinnedRuns, Trial};
-use crate::time::rfc3339;
+use crate::time::{parse_rfc3339, rfc3339};
 
 /// The names that stand for a due time in `${NAME}`.
 pub const PLACEHOLDERS: [&str; 3] = ["date", "time", "timestamp"];
@@ -65,6 +65,18 @@ pub(super) fn at(
         run.spec.configuration.insert(key, value);
     }
     Ok(run)
+}
+
+/// Returns the run that the schedule with this name would start for a due time.
+pub fn run_at(name: &str, record: &Schedule, due_ms: u64) -> Result<RunTemplate, Rejection> {
+    at(name, &record.run, &record.timetable()?, due_ms)
+}
+
+/// Returns the name of the schedule and the due time that a job's environment has.
+pub fn due_time_of(spec: &JobSpec) -> Option<(&str, u64)> {
+    let [name, due] =
+        SCHEDULE_VARIABLES.map(|variable| spec.configuration.get(&format!("{ENV_PREFIX}{variable}")));
+    Some((name?.as_str(), parse_rfc3339(due?)?))
 }
 
 /// Returns the run that a schedule with these settings would start now.

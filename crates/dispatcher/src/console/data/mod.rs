@@ -3,6 +3,7 @@
 pub(super) mod cluster_report;
 pub(super) mod nodes;
 pub(super) mod processes;
+pub(super) mod repeat;
 pub(super) mod run_counts;
 pub(super) mod run_details;
 pub(super) mod search;

@@ -27,12 +27,6 @@ pub(in crate::console) const PERIODS: [Period; 3] = [
     Period { id: "7d", name: "7 days", bucket_ms: 6 * 3_600_000, buckets: 28 },
 ];
 
-impl Period {
-    pub fn length_ms(&self) -> u64 {
-        self.bucket_ms * self.buckets
-    }
-}
-
 /// The runs that were submitted from `since_ms` to before `until_ms`.
 pub(in crate::console) struct Bucket {
     pub since_ms: u64,

@@ -9,6 +9,7 @@ pub(super) mod node_parts;
 pub(super) mod operators;
 pub(super) mod package_parts;
 mod paging;
+pub(super) mod repeat_parts;
 mod state;
 mod widgets;
 
@@ -17,5 +18,6 @@ pub(super) use layout::{Page, Section};
 pub(super) use paging::{PAGE_ROWS, Paging, cursor_links};
 pub(super) use state::{Tone, badge, callout};
 pub(super) use widgets::{
-    card, empty, fact, field, labels, meter, pairs, script, table, tabs, team_field, upload_footer,
+    arguments_field, card, empty, fact, field, labels, meter, pairs, script, table, tabs, team_field,
+    upload_footer,
 };

@@ -88,6 +88,16 @@ pub(in crate::console) fn field(label: &str, hint: &str, control: Markup) -> Mar
     html! { label.field { span { (label) } (control) @if !hint.is_empty() { small { (hint) } } } }
 }
 
+/// Renders the field of a run's arguments. `forms.js` shows below it how they are split.
+pub(in crate::console) fn arguments_field(hint: &str, text: &str) -> Markup {
+    html! {
+        div.field {
+            (field("Arguments", hint, html! { textarea name="arguments" rows="2" spellcheck="false" { (text) } }))
+            ol #argument-list aria-label="What main() gets" {}
+        }
+    }
+}
+
 /// Renders the choice of the team that gets what a form creates, or nothing if the user can work for none.
 pub(in crate::console) fn team_field(context: &Context, chosen: Option<&str>) -> Markup {
     let all = context.app.cached_teams().filter(|_| context.user.is_some()).unwrap_or_default();

@@ -31,9 +31,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
                     div.title { h1 { (name) } (badge(node.state())) }
                     div.actions { (node_parts::drain_button(&context, node)) }
                 }
-                @if node.awaited_packages > 0 {
-                    p { "Packages that other nodes have yet to copy: " (node.awaited_packages) }
-                }
+                @if node.state() == "draining" { (drain_progress(node)) }
                 @for fault in node.record.faults().values() {
                     (callout(Tone::of("degraded"), "The process reports a fault", html! { p { (name) " " (fault) } }))
                 }
@@ -52,6 +50,28 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
         }
     };
     Ok(Page::new(Section::Nodes, name, content).render(&context))
+}
+
+/// Says what a drain waits for. Jobs are only counted, because some may belong to private teams.
+fn drain_progress(node: &LiveNode) -> Markup {
+    let staying = node.jobs.iter().filter(|job| !job.job.spec.may_move()).count();
+    let moving = node.jobs.len() - staying;
+    callout(
+        Tone::Waiting,
+        "The drain is waiting",
+        html! {
+            @if staying > 0 {
+                p {
+                    "Jobs with the restart strategy none: " (staying) ". "
+                    "Such a job cannot start again on another node, so it stays until it ends or is cancelled."
+                }
+            }
+            @if moving > 0 {
+                p { "Jobs that have yet to move: " (moving) ". If the drain has a deadline, a batch job may stay until then." }
+            }
+            @if node.awaited_packages > 0 { p { "Packages that other nodes have yet to copy: " (node.awaited_packages) } }
+        },
+    )
 }
 
 async fn departure(context: &Context, name: &String) -> Result<Markup, ApiError> {
@@ -103,7 +123,13 @@ fn jobs(context: &Context, node: &LiveNode) -> Markup {
     let (paging, hidden) = (Paging::of(context, "jobs", &shown), node.jobs.len() - shown.len());
     html! {
         @if node.jobs.is_empty() { (empty("No job is on this node.", "")) }
-        ul.items { @for job in paging.rows { li { a href=(context.job_url(&job.id)) { (job.job.trigger) } (badge(job.state().as_str())) } } }
+        ul.items { @for job in paging.rows { li {
+            div {
+                a href=(context.job_url(&job.id)) { (job.job.trigger) }
+                @if node.state() == "draining" && !job.job.spec.may_move() { p { "stays: restart strategy none" } }
+            }
+            (badge(job.state().as_str()))
+        } } }
         @if hidden > 0 { p.muted { "Jobs of private teams: " (hidden) } }
         (paging.links)
     }

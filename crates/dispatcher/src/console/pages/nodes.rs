@@ -40,9 +40,10 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         "~Version",
         "~Started",
     ];
+    // On a narrow screen, these buttons are on the page of the node.
     columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
-    let mut left_columns = vec!["Node", "State", "Left", "~Version"];
-    left_columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
+    let mut left_columns = vec!["Node", "State", "~Left", "~Version"];
+    left_columns.extend(context.has_role(UserRole::Admin).then_some("Actions"));
     let nodes = live.iter().filter(|node| node.record.is_server()).count();
     let dispatchers = live.iter().filter(|node| node.record.is_dispatcher()).count();
     let content = html! {
@@ -104,10 +105,10 @@ fn departed_row(context: &Context, name: &str, seen: &NodeSeen) -> Markup {
         tr {
             td.name.nowrap { a href=(context.node_url(name)) { (name) } small { (node_parts::roles(&seen.roles)) } }
             td { (badge(if seen.stopped { "stopped" } else { "lost" })) }
-            td.nowrap { @if let Some(at) = seen.left_at_ms { (ago(at, context.now_ms)) } }
+            td.wide.nowrap { @if let Some(at) = seen.left_at_ms { (ago(at, context.now_ms)) } }
             td.wide { (seen.version) }
             @if context.has_role(UserRole::Admin) {
-                td.wide { @if seen.roles.contains(&Role::Jobmaster) { (node_parts::dead_button(context, name)) } }
+                td { @if seen.roles.contains(&Role::Jobmaster) { (node_parts::dead_button(context, name)) } }
             }
         }
     }

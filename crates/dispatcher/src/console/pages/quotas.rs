@@ -24,7 +24,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             @if quotas.is_empty() {
                 (empty("No quota limits any user. Try:", "metactl quota set --default --cpus 8 --waiting 1000"))
             } @else {
-                (table("Quotas", &["User", "Memory", "CPUs", "~Waiting runs", "~Actions"], rows))
+                (table("Quotas", &["User", "Memory", "CPUs", "~Waiting runs", "Actions"], rows))
                 (paging.links)
             }
         }
@@ -72,7 +72,7 @@ fn row(context: &Context, QuotaRow { user, inherited, caps, used, waiting, .. }:
                 Some(cap) => (meter("Waiting runs", *waiting, cap, &format!("{waiting} of {cap}"))),
                 None => (waiting),
             } }
-            td.wide { @if context.has_role(UserRole::Admin) && !inherited { (delete) } }
+            td { @if context.has_role(UserRole::Admin) && !inherited { (delete) } }
         }
     }
 }

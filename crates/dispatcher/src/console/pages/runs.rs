@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use records::applications::TaskManagerRow;
 use records::listing::{Kind, Order, Query, Row};
 use records::ownership::Owned as _;
+use records::record::TimeLimit;
 use records::{JobId, View};
 
 use super::PageResult;
@@ -39,13 +40,19 @@ fn is_filtered(context: &Context) -> bool {
     FILTERS.iter().any(|name| context.params.text(name).is_some())
 }
 
+/// Parses a duration such as `2h`. A number alone is a time in milliseconds.
+fn age_ms(text: &str) -> Option<u64> {
+    let has_unit = text.ends_with(char::is_alphabetic);
+    text.parse::<TimeLimit>().ok().filter(|_| has_unit).map(|age| age.millis())
+}
+
 fn query(context: &Context) -> Result<Query, ApiError> {
     let mut query = Query::new(Kind::Jobs, Order::Newest);
     query.limit = PAGE_ROWS;
     for name in ["state", "node", "submitter", "team", "since", "until", "cursor"] {
         let value = context.params.text(name).unwrap_or_default();
-        match PERIODS.iter().find(|period| name == "since" && period.id == value) {
-            Some(period) => query.filter.since_ms = Some(context.now_ms.saturating_sub(period.length_ms())),
+        match age_ms(&value).filter(|_| matches!(name, "since" | "until")) {
+            Some(age_ms) => query.set(name, &context.now_ms.saturating_sub(age_ms).to_string())?,
             None => query.set(name, &value)?,
         }
     }
@@ -140,7 +147,7 @@ fn filters(context: &Context) -> Markup {
                     option value="" { "any time" }
                     @for period in &PERIODS { option value=(period.id) selected[period.id == since] { "last " (period.name) } }
                     @if !since.is_empty() && PERIODS.iter().all(|period| period.id != since) {
-                        option value=(since) selected { "since " (since) }
+                        option value=(since) selected { @if age_ms(&since).is_some() { "last " } @else { "since " } (since) }
                     }
                 }
             }))

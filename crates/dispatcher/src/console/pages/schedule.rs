@@ -112,7 +112,13 @@ fn entry(context: &Context, entry: &ScheduleEntry) -> Markup {
 fn facts(details: &ScheduleDetails) -> Markup {
     html! {
         dl.facts {
-            (fact("Next due times", html! { @for due in &details.upcoming { div { (utc(*due)) } } }))
+            (fact("Next due times", html! {
+                @if details.row.status == ScheduleStatus::Paused {
+                    span.muted { "none while it is paused" }
+                } @else {
+                    @for due in &details.upcoming { div { (utc(*due)) } }
+                }
+            }))
             @if let Some((next, to)) = details.backfill_next.zip(details.backfill_to) {
                 (fact("Backfill", html! { (utc(next)) " to " (utc(to)) }))
             }

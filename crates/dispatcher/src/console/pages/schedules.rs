@@ -12,7 +12,8 @@ use super::submit::package_names;
 use crate::console::context::Context;
 use crate::console::html::format::utc;
 use crate::console::html::{
-    Page, Section, Tone, badge, callout, cursor_links, empty, field, table, team_field, upload_footer,
+    Page, Section, Tone, arguments_field, badge, callout, cursor_links, empty, field, table, team_field,
+    upload_footer,
 };
 use crate::services::schedules;
 use crate::state::Freshness;
@@ -81,7 +82,7 @@ fn form(context: &Context, jars: &[(JarKey, Stored<Jar>)], package_names: &Marku
             }))
             (package_names)
             (field("Entry class", "Required without a JAR.", html! { input name="entryClass" spellcheck="false"; }))
-            (field("Arguments", "They can have ${date}, ${time} and ${timestamp}.", html! { input name="arguments" spellcheck="false"; }))
+            (arguments_field("They can have ${date}, ${time} and ${timestamp}.", ""))
             (team_field(context, jars.first().and_then(|(_, jar)| jar.team())))
             (upload_footer("Create schedule", &context.url("/ui/schedules")))
         }

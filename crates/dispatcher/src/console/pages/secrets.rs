@@ -27,7 +27,12 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         @if context.may_create() {
             form #put-secret .card.form method="dialog" autocomplete="off" data-keep {
                 h2 { "Create or replace a secret" }
-                (field("Name", "", html! { input name="name" required maxlength="128" spellcheck="false"; }))
+                (field("Name", "", html! { input name="name" list="secret-names" required maxlength="128" spellcheck="false"; }))
+                datalist #secret-names {
+                    @for secret in secrets.iter().filter(|secret| context.may_change(secret.owner().as_deref())) {
+                        option value=(secret.name) data-team=[&secret.team] {}
+                    }
+                }
                 (field("Value", "It cannot be shown again. For a file, use metactl secret put.", html! {
                     input name="value" type="password" required autocomplete="new-password";
                 }))

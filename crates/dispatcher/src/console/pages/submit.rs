@@ -1,4 +1,4 @@
-//! Renders the form that submits a run. With `from`, it is filled with the request of an earlier job.
+//! Renders the form that submits a run. With `from`, it repeats an earlier job, with the package versions that ran.
 //!
 //! The trigger id is chosen when the form opens, so sending the form twice creates one job.
 
@@ -11,20 +11,24 @@ use maud::{Markup, html};
 use meta_client::Stored;
 use records::keys::{JarKey, UnitKey};
 use records::ownership::Owned as _;
-use records::record::{Jar, Job, Mode, RunOptions, StatedRequest, UnitOrigin, UnitState};
+use records::record::{Jar, Mode, PackageRef, RunOptions, StatedRequest, UnitOrigin, UnitState};
 use records::{Rejection, View};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::PageResult;
 use crate::console::context::Context;
+use crate::console::data::repeat::{self, JarSource, Repeat};
 use crate::console::data::run_details;
 use crate::console::html::format::{quoted, utc};
-use crate::console::html::{Page, Section, field, team_field, upload_footer};
+use crate::console::html::{Page, Section, arguments_field, field, repeat_parts, team_field, upload_footer};
 use crate::error::ApiError;
 use crate::state::Freshness;
 
 /// The most uploaded JARs, and the most packages, that the form suggests.
 const MAX_CHOICES: usize = 100;
+
+/// The value of the choice of a JAR that is stored only with the earlier run. `forms.js` attaches that JAR again.
+const EARLIER_JAR: &str = "earlier";
 
 /// The values that the form opens with.
 #[derive(Default)]
@@ -32,19 +36,36 @@ struct Draft {
     stated: StatedRequest,
     options: RunOptions,
     /// The run that is repeated.
-    source: Option<Job>,
+    source: Option<Repeat>,
 }
 
 impl Draft {
-    fn runs(&self, key: &JarKey, jar: &Jar) -> bool {
-        self.stated.jar_id.as_ref() == Some(&key.jar)
-            || self.source.as_ref().is_some_and(|job| job.spec.program.unit == jar.unit)
+    fn of(repeat: Repeat) -> Self {
+        let versions = |packages: &[PackageRef]| packages.iter().map(|it| it.unit.to_string()).collect();
+        let (mut stated, mut options) = (repeat.stated.clone(), repeat.job.options());
+        stated.jar_id = if let JarSource::Uploaded(key) = &repeat.jar { Some(key.jar.clone()) } else { None };
+        stated.packages = Some(versions(repeat.job.libraries()));
+        options.files = versions(repeat.job.file_packages());
+        Self { stated, options, source: Some(repeat) }
+    }
+
+    /// Describes the JAR or script that `forms.js` attaches for [`EARLIER_JAR`].
+    fn earlier_jar(&self, context: &Context) -> Option<Value> {
+        let repeat = self.source.as_ref()?;
+        match &repeat.jar {
+            JarSource::Attached { name, digest } => {
+                let package = context.package_url("/icp", &repeat.job.spec.program.unit);
+                Some(json!({ "name": name, "url": format!("{package}/files/{digest}") }))
+            }
+            JarSource::Script { name, text } => Some(json!({ "name": name, "text": text })),
+            JarSource::Package | JarSource::Uploaded(_) | JarSource::Missing(_) => None,
+        }
     }
 
     /// Returns the team to propose. A personal run stays personal, unless it would publish the output of a private team's code.
     fn team(&self, context: &Context, view: &View, jar: Option<&Jar>) -> Result<Option<String>, Rejection> {
         let of_jar = jar.and_then(Jar::team);
-        let Some(source) = &self.source else { return Ok(of_jar.map(str::to_owned)) };
+        let Some(Repeat { job: source, .. }) = &self.source else { return Ok(of_jar.map(str::to_owned)) };
         let mut packages = view.all::<UnitKey>()?;
         packages.retain(|(key, _)| source.libraries().iter().any(|library| library.unit == key.unit));
         let mut of_code = of_jar.into_iter().chain(packages.iter().filter_map(|(_, package)| package.team()));
@@ -56,24 +77,37 @@ impl Draft {
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     context.app.check_submit_enabled()?;
-    let (draft, view) =
-        (draft(&context).await?, context.app.packages_and_nodes(Freshness::Linearizable).await?);
+    let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
+    let draft = Box::pin(draft(&context, &view)).await?;
+    let title =
+        draft.source.as_ref().map_or("Submit a run".to_owned(), |it| format!("Run {} again", it.job.trigger));
+    let page = |content: Markup| {
+        let content = html! { header.page-head { h1 { (title) } } (content) };
+        Page::new(Section::Runs, "Submit a run", content).without_refresh().render(&context)
+    };
+    if context.params.text("copy").is_none()
+        && let Some(offer) = draft.source.as_ref().and_then(|it| repeat_parts::through_schedule(&context, it))
+    {
+        return Ok(page(offer));
+    }
     let (stated, jars) = (&draft.stated, view.all::<JarKey>()?);
-    let jar = jars.iter().find(|(key, jar)| draft.runs(key, jar));
+    let jar = jars.iter().find(|(key, _)| stated.jar_id.as_ref() == Some(&key.jar));
     let team = draft.team(&context, &view, jar.map(|(_, jar)| &jar.value))?;
     // Text fields lose details such as line breaks in values, so the script sends these for unchanged fields.
     let original = json!({
         "programArgsList": stated.program_args, "flinkConfiguration": stated.flink_configuration, "labels": draft.options.labels,
         "restoreMode": stated.restore_mode, "allowNonRestoredState": stated.allow_non_restored_state,
+        "jar": draft.earlier_jar(&context),
     });
     let content = html! {
-        header.page-head { h1 { @if let Some(job) = &draft.source { "Run " (job.trigger) " again" } @else { "Submit a run" } } }
+        @if let Some(repeat) = &draft.source { (repeat_parts::missing(repeat)) (repeat_parts::outside_schedule(&context, repeat)) }
         form #submit-run .card.form method="dialog" autocomplete="off" data-original=(original.to_string())
             data-max-bytes=(context.app.options.upload_max_bytes.0) {
             (jar_fields(&context, &draft, &jars, jar.map(|(key, _)| key)))
-            (field("Arguments", "Separated by spaces. Put quotes around an argument that contains spaces.", html! {
-                textarea name="arguments" rows="2" spellcheck="false" { (quoted(stated.program_args.as_deref().unwrap_or_default())) }
-            }))
+            (arguments_field(
+                "Separated by spaces. Put quotes around an argument that contains spaces or quotes.",
+                &quoted(stated.program_args.as_deref().unwrap_or_default()),
+            ))
             (field("Packages", "For the class path: NAME:VERSION, or NAME for the latest version. Separated by commas.", html! {
                 input name="packages" list="package-names" value=(stated.packages.as_deref().unwrap_or_default().join(", "));
             }))
@@ -88,35 +122,21 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             (upload_footer("Submit", &context.url("/ui/runs")))
         }
     };
-    Ok(Page::new(Section::Runs, "Submit a run", content).without_refresh().render(&context))
+    Ok(page(content))
 }
 
-async fn draft(context: &Context) -> Result<Draft, ApiError> {
+async fn draft(context: &Context, view: &View) -> Result<Draft, ApiError> {
     let Some(from) = context.params.text("from") else {
         let stated = StatedRequest { jar_id: context.params.text("jar"), ..StatedRequest::default() };
         return Ok(Draft { stated, ..Draft::default() });
     };
     let run = run_details::read(&context.app, &from.parse()?, context.now_ms).await?;
-    let job = run.job.job.value.clone();
-    if !context.may_see_inputs(job.owned_by()) {
+    if !context.may_see_inputs(run.job.job.owned_by()) {
         let text =
             format!("job {from} belongs to another user or team: running it again requires the role admin");
         return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
     }
-    let spec = job.spec.clone();
-    // After the trigger id has expired, the job still has the request with its defaults applied.
-    let stated = run.stated.unwrap_or_else(|| StatedRequest {
-        entry_class: spec.entry_class,
-        program_args: Some(spec.args),
-        parallelism: job.parallelism(),
-        savepoint_path: spec.savepoint_path,
-        restore_mode: spec.restore_mode,
-        allow_non_restored_state: Some(spec.allow_non_restored_state),
-        flink_configuration: Some(spec.configuration),
-        packages: Some(job.libraries().iter().map(|package| package.unit.to_string()).collect()),
-        ..StatedRequest::default()
-    });
-    Ok(Draft { stated, options: job.options(), source: Some(job) })
+    Ok(Draft::of(repeat::read(context, run, view).await?))
 }
 
 fn jar_fields(
@@ -127,17 +147,23 @@ fn jar_fields(
 ) -> Markup {
     let mut jars = Vec::from_iter(jars);
     jars.sort_by_key(|(key, jar)| Reverse((Some(key) == chosen, jar.uploaded_at_ms)));
-    let hint = match (&draft.source, chosen) {
-        (Some(job), None) if job.spec.has_jar() => {
-            "The JAR of the earlier run is no longer stored. Choose its file again."
-        }
-        _ => "To run a class of a package, choose no file, and fill in Packages and Entry class.",
+    let source = draft.source.as_ref().map(|repeat| &repeat.jar);
+    let earlier = match source {
+        Some(JarSource::Attached { name, .. } | JarSource::Script { name, .. }) => Some(name),
+        _ => None,
+    };
+    let needs_file = source.is_some_and(|source| !matches!(source, JarSource::Package));
+    let hint = if needs_file {
+        ""
+    } else {
+        "To run a class of a package, choose no file, and fill in Packages and Entry class."
     };
     html! {
-        @if !jars.is_empty() {
+        @if !jars.is_empty() || earlier.is_some() {
             (field("JAR", "", html! {
                 select name="jarId" {
                     option value="" { "Upload a file" }
+                    @if let Some(name) = earlier { option value=(EARLIER_JAR) selected { (name) ", as it ran" } }
                     @for (key, jar) in jars.iter().take(MAX_CHOICES) {
                         option value=(key.jar) data-team=[jar.team()] selected[Some(key) == chosen] {
                             (jar.file_name) ", uploaded " (utc(jar.uploaded_at_ms))
@@ -147,8 +173,8 @@ fn jar_fields(
                 }
             }))
         }
-        fieldset #new-jar disabled[chosen.is_some()] {
-            (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar,.sql,.py" required[draft.source.as_ref().is_some_and(|job| job.spec.has_jar())]; }))
+        fieldset #new-jar disabled[chosen.is_some() || earlier.is_some()] {
+            (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar,.sql,.py" required[needs_file]; }))
             label.check { input name="keep" type="checkbox" checked; "Keep the JAR, so that it can be run again" }
         }
     }

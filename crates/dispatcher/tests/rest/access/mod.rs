@@ -3,6 +3,7 @@
 mod applications;
 mod audit;
 mod console;
+mod console_sessions;
 mod credentials;
 mod deployments;
 mod frozen;
@@ -14,6 +15,7 @@ pub mod provider;
 mod provider_quirks;
 mod revocation;
 mod routes;
+mod run_again;
 mod schedules;
 pub mod secured;
 mod sharing;
