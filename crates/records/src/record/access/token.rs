@@ -77,6 +77,8 @@ fields!(Token {
     "groups": Vec<String> => pub groups, pub(crate) set_groups;
     /// What the rights of a session are derived from. A session that version 0.2.0 has created lacks it.
     "attested": Option<Attested> => pub attested, pub(crate) set_attested;
+    /// The id of the token with which the user has logged in to the console. The session has that token's rights.
+    "token_id": Option<String> => pub token_id, pub(crate) set_token_id;
 });
 
 impl Token {
