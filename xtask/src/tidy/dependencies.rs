@@ -57,6 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("records", &["cluster-clock", "meta-types", "meta-client", "record-kinds"]),
     ("icp-store", &["records", "connection-limits", "retry-policy", "tls-kit"]),
     ("flink-rest", &["connection-limits", "retry-policy", "tls-kit"]),
+    ("s3-client", &["process-kit"]),
     ("rest-model", &["cluster-clock", "meta-types", "records", "icp-store", "process-kit"]),
     ("process-kit", &["cluster-clock", "meta-types", "connection-limits", "retry-policy", "tls-kit"]),
     (
@@ -89,6 +90,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "process-kit",
             "connection-limits",
             "retry-policy",
+            "s3-client",
             "tls-kit",
         ],
     ),
@@ -142,6 +144,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "process-kit",
             "connection-limits",
             "retry-policy",
+            "s3-client",
             "tls-kit",
         ],
     ),

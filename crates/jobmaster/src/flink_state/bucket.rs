@@ -43,7 +43,7 @@ impl Bucket {
             let text = "s3.entropy.key spreads its files over random paths";
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         }
-        let client = builder(flink)?.with_bucket_name(bucket).build().map_err(describe)?;
+        let client = s3_client::connect(builder(flink)?, bucket).map_err(describe)?;
         let prefix =
             prefix.split('/').filter(|part| !part.is_empty()).map(|part| format!("{part}/")).collect();
         Ok(Self { client, prefix, runtime: Handle::current(), end })
@@ -70,7 +70,8 @@ fn setting<'a>(flink: &'a BTreeMap<String, String>, names: &[&str]) -> Option<&'
 fn builder(flink: &BTreeMap<String, String>) -> io::Result<AmazonS3Builder> {
     let invalid = |text: &str| Err(io::Error::other(format!("in Flink's configuration, {text}")));
     let keys = (setting(flink, &["access-key", "access.key"]), setting(flink, &["secret-key", "secret.key"]));
-    let mut builder = AmazonS3Builder::from_env();
+    let variables = s3_client::variables();
+    let mut builder = s3_client::configure(AmazonS3Builder::new(), &variables);
     match keys {
         (Some(id), Some(secret)) => {
             // A session token or an endpoint in the environment belongs to other keys.
@@ -98,14 +99,14 @@ fn builder(flink: &BTreeMap<String, String>) -> io::Result<AmazonS3Builder> {
         builder =
             builder.with_allow_http(url.scheme() == "http").with_endpoint(url.as_str().trim_end_matches('/'));
     }
-    // object_store panics on a value that a header cannot hold.
+    // These values are sent in headers.
     let in_headers = [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::Token, AmazonS3ConfigKey::Region];
     let mut values = in_headers.iter().filter_map(|key| builder.get_config_value(key));
     if !values.all(|value| value.bytes().all(|byte| byte.is_ascii_graphic())) {
         return invalid("the access key, the session token and the region must each be one word of ASCII");
     }
     let has_no_service =
-        std::env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|it| it.eq_ignore_ascii_case("true"));
+        variables.get("ec2_metadata_disabled").is_some_and(|it| it.eq_ignore_ascii_case("true"));
     if has_no_service && CREDENTIALS.iter().all(|key| builder.get_config_value(key).is_none()) {
         return invalid("s3.access-key is not set, and the node's environment has no AWS credentials");
     }
@@ -119,10 +120,10 @@ fn describe(error: Error) -> io::Error {
         Error::PermissionDenied { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
     };
-    let text = error.to_string();
-    let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    let short = element("Code").zip(element("Message")).map(|(code, message)| format!("{code}: {message}"));
-    io::Error::new(kind, short.unwrap_or(text))
+    match s3_client::server_error(&error) {
+        Some((code, message)) => io::Error::new(kind, format!("{code}: {message}")),
+        None => io::Error::new(kind, error.to_string()),
+    }
 }
 
 impl Storage for Bucket {

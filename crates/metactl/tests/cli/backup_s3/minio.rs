@@ -20,6 +20,8 @@ use testkit::{eventually, pki::TestPki};
 use crate::{test_cluster::TIMEOUT, user::closed_port};
 
 pub const BUCKET: &str = "backups";
+/// `metactl` is not told this region, so it has to find it, and MinIO verifies the signatures that it makes for it.
+const REGION: &str = "eu-west-1";
 const USER: &str = "operator";
 const PASSWORD: &str = "not-a-real-secret";
 
@@ -64,11 +66,11 @@ impl Minio {
             .current_dir(&dir);
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("HOME", dir.path());
         command.envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)]);
-        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
+        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off"), ("MINIO_SITE_REGION", REGION)]);
         let process = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         let client =
             AmazonS3Builder::new().with_client_options(options).with_endpoint(url).with_bucket_name(BUCKET);
-        let settings = client.with_access_key_id(USER).with_secret_access_key(PASSWORD);
+        let settings = client.with_region(REGION).with_access_key_id(USER).with_secret_access_key(PASSWORD);
         let client = settings.clone().build().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let log = dir.path().join("log");

@@ -38,11 +38,7 @@ const CHECKSUMS: &str = "request_checksum_calculation";
 type Settings = BTreeMap<String, String>;
 
 pub fn client(bucket: &str) -> Result<AmazonS3, Failure> {
-    let variables = std::env::vars_os().filter_map(|(name, value)| {
-        let name = name.to_str()?.strip_prefix("AWS_")?.to_ascii_lowercase();
-        Some((name, value.to_str()?.trim().to_owned())).filter(|(_, value)| !value.is_empty())
-    });
-    let settings = with_profile(variables.collect(), std::env::var_os("HOME").map(PathBuf::from))?;
+    let settings = with_profile(s3_client::variables(), std::env::var_os("HOME").map(PathBuf::from))?;
     validate(&settings)?;
     let endpoint =
         ["endpoint_url_s3", "endpoint_url", "endpoint"].iter().find_map(|name| settings.get(*name));
@@ -62,14 +58,7 @@ pub fn client(bucket: &str) -> Result<AmazonS3, Failure> {
     if !settings.get(CHECKSUMS).is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
-    for (name, value) in &settings {
-        let name = if name == "ec2_metadata_service_endpoint" { "metadata_endpoint" } else { name };
-        if let Ok(key) = format!("aws_{name}").parse() {
-            builder = builder.with_config(key, value);
-        }
-    }
-    let built = builder.with_bucket_name(bucket).build();
-    built
+    s3_client::connect(s3_client::configure(builder, &settings), bucket)
         .map_err(|error| Failure::usage(format!("invalid AWS settings: {}", crate::store::innermost(&error))))
 }
 
@@ -85,7 +74,7 @@ fn with_profile(mut settings: Settings, home: Option<PathBuf>) -> Result<Setting
     {
         let path = settings.get(variable).map(PathBuf::from).or_else(|| Some(home.as_ref()?.join(file)));
         let Some(path) = path else { continue };
-        match fs::read_to_string(&path) {
+        match process_kit::text::read(&path) {
             Ok(text) => profile.extend(section(&text, &name)),
             // A service may inherit a home directory that it cannot enter.
             Err(error) if error.kind() == io::ErrorKind::NotFound || !path.exists() => {}
@@ -186,7 +175,7 @@ mod tests {
         let config =
             "[default]\nregion = a\n[profile ops]\nregion=b\n# region = c\n[profile sso]\nsso_session = x";
         let credentials =
-            "[ops]\r\naws_access_key_id = id\r\naws_secret_access_key = a=b\r\naws_session_token = t";
+            "\u{feff}[ops]\r\naws_access_key_id = id\r\naws_secret_access_key = a=b\r\naws_session_token = t";
         fs::write(home.path().join(".aws/config"), config).unwrap();
         fs::write(home.path().join(".aws/credentials"), credentials).unwrap();
         let resolve = |given| with_profile(settings(given), Some(home.path().to_owned()));

@@ -140,13 +140,8 @@ pub(super) fn below(prefix: &Key, name: &str) -> Key {
 
 /// Shortens an error to the server's error code and message, or to the cause of a failed connection.
 fn describe(url: &str, error: &Error) -> Failure {
-    let text = error.to_string();
-    let element = |name: &str| {
-        let (_, rest) = text.split_once(&format!("<{name}>"))?;
-        rest.split_once('<').map(|(content, _)| content)
-    };
-    if let Some((code, message)) = element("Code").zip(element("Message")) {
-        let advice = match code {
+    if let Some((code, message)) = s3_client::server_error(error) {
+        let advice = match code.as_str() {
             "InvalidObjectState" => {
                 "; it is in an archive tier: restore it, and exempt the backups from that transition"
             }
@@ -154,6 +149,7 @@ fn describe(url: &str, error: &Error) -> Failure {
         };
         return failure(url, format!("{code}: {message}{advice}"));
     }
+    let text = error.to_string();
     if !std::iter::successors(error.source(), |cause| (*cause).source()).any(|cause| cause.is::<HttpError>())
     {
         return failure(url, text);
