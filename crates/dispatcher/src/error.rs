@@ -102,6 +102,14 @@ pub fn of_store(error: &KvError) -> RestError {
             "the metastore is unavailable ({reason}); check with metactl endpoint health that a majority of \
              its replicas is running, and try again"
         )),
+        // A 500 would tell the client that the outcome is unknown.
+        KvError::Rejected { message, .. } if *message == meta_types::Rejection::NoSpace.to_string() => {
+            let text = format!(
+                "the metastore is full, and has rejected the write ({message}); see metactl alarm list, and free space \
+                 on the replicas' disks or raise their quota"
+            );
+            RestError::new(StatusCode::INSUFFICIENT_STORAGE, text)
+        }
         KvError::Rejected { .. } | KvError::Compacted { .. } => {
             RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
         }

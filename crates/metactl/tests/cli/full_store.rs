@@ -11,8 +11,8 @@ use meta_types::{Op, RangeRequest, Txn, limits::MAX_TXN_OPS};
 use process_kit::{ByteSize, Shutdown};
 use serde_json::json;
 
-use crate::lone;
-use crate::test_cluster::{TIMEOUT, TestCluster};
+use crate::test_cluster::{CommandResult, TIMEOUT, TestCluster};
+use crate::{exit, lone};
 
 const QUOTA_BYTES: u64 = 512 << 10;
 
@@ -94,6 +94,30 @@ async fn a_nearly_full_store_rejects_new_runs_but_accepts_other_writes() {
         submit().await.status(),
         404,
         "the request now passes the space check, and fails on the missing JAR"
+    );
+    shutdown.finish(TIMEOUT).await;
+    replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_a_full_store_rejects_has_a_known_outcome() {
+    let (dir, replica) = lone::replica_with(|options| options.quota = ByteSize(QUOTA_BYTES)).await;
+    let kv = Arc::new(EtcdKv::connect([replica.client_addr().to_string()], Default::default()).unwrap());
+    let shutdown = Shutdown::new();
+    let dispatcher = start_dispatcher(kv.clone(), dir.path(), &shutdown).await;
+    let mut session = dispatcher.session.clone();
+    tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+    // Halving the size of the values leaves no space even for a small record.
+    for size in (0..19).rev().map(|power| 1 << power) {
+        let _ = commit(&*kv, vec![Op::put(format!("other-{size}"), "x".repeat(size))]).await;
+    }
+    let line = format!("--dispatcher http://{} quota set bob --waiting 5", dispatcher.rest_address);
+    let output = tokio::process::Command::new(env!("CARGO_BIN_EXE_metactl")).args(line.split(' ')).output();
+    let result = CommandResult::from(output.await.unwrap());
+    assert_eq!(result.code, exit::FAILED, "{result:?}");
+    assert!(
+        result.stderr.contains("the metastore is full") && !result.stderr.contains("unknown"),
+        "{result:?}"
     );
     shutdown.finish(TIMEOUT).await;
     replica.shutdown().await;
