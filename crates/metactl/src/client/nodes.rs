@@ -122,13 +122,14 @@ impl Client<'_> {
 
     /// Deletes the record of a node that has left, and its drain.
     pub async fn forget_node(self, name: &str) -> Result<(), Failure> {
-        let forget = |view: &View| nodes::forget(view, name);
-        match self.commit(&nodes::departures_scope(), "node list --all", forget).await? {
-            true => Ok(()),
-            false => Err(Failure::not_found(format!(
+        // `commit` recognizes its own deletion after a lost response only if the planner then rejects it as not found.
+        let forget = |view: &View| match nodes::forget(view, name)? {
+            plan if plan.is_empty() => Err(Rejection::not_found(format!(
                 "no node named {name} has left the cluster: see metactl node list --all"
             ))),
-        }
+            plan => Ok(plan),
+        };
+        self.commit(&nodes::departures_scope(), "node list --all", forget).await.map(drop)
     }
 
     /// Stops placements on a node.
@@ -147,11 +148,12 @@ impl Client<'_> {
         .await
     }
 
-    /// Moves the jobs that wait for a lost node.
+    /// Moves the jobs that wait for a lost node. A repeated request finds that none waits.
     pub async fn declare_dead(self, node: &str) -> Result<DeclaredDead, Failure> {
-        self.fetch(Method::POST, &format!("/nodes/{}/dead", encode_segment(node)))
-            .await
-            .map_err(|failure| failure.with_check_command("job list"))
+        let (dispatchers, path) =
+            (self.dispatchers().await?, format!("/nodes/{}/dead", encode_segment(node)));
+        let sent = dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(self.timeout())));
+        super::rest::parse(sent.await.map_err(|failure| failure.with_check_command("job list"))?).await
     }
 
     /// Asks the nodes, through a dispatcher, which jobs they run. It needs no quorum.

@@ -114,7 +114,8 @@ impl Client<'_> {
 
     async fn call_for_people(self, method: Method, path: &str) -> Result<Response, Failure> {
         let dispatchers = self.upgraded_dispatchers(Capability::IDENTITIES, "the accounts of people").await?;
-        dispatchers.simple(method, &format!("/sso/people{path}"), self.timeout()).await
+        let with_timeout = async |request: reqwest::RequestBuilder| Ok(request.timeout(self.timeout()));
+        dispatchers.call(method, &format!("/sso/people{path}"), true, with_timeout).await
     }
 
     /// Returns the people who have signed in.

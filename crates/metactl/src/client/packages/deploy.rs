@@ -22,7 +22,7 @@ use super::{
     request::{End, Listed, Request, status_hint},
     restore::restore,
 };
-use crate::{client::Client, exit::Failure, show, signals::Signals};
+use crate::{client::Client, client::rest::key_of, exit::Failure, show, signals::Signals};
 
 /// How long the response to the list of a job's local file may take, without the time to verify its bytes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(45);
@@ -43,6 +43,8 @@ pub struct Deployment {
     pub waits: bool,
     /// Whether the package is removed once no job needs it.
     pub is_private: bool,
+    /// The id from `--request-id`, with which a repeated command resumes this create.
+    pub request_id: Option<String>,
 }
 
 /// The result of a deployment.
@@ -78,7 +80,7 @@ impl Deployment {
             files: &self.content.files,
             list: modes::file_list(client, &self.unit, &self.content, &self.nodes).await?,
             query: format!("nodes={nodes}&private={}", self.is_private),
-            id: format!("{:032x}", rand::random::<u128>()),
+            id: self.request_id.clone().unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())),
             list_timeout: self.list_timeout() + client.timeout(),
             deadline: Instant::now() + self.timeout,
             progress: match self.is_private {
@@ -121,7 +123,12 @@ impl Deployment {
     /// Runs the request to its end. Sets `op` as soon as the package is reserved.
     async fn create(&self, request: &mut Request<'_>, op: &mut Option<String>) -> Result<Deployed, Failure> {
         let (unit, client) = (&self.unit, request.client);
-        let begun = match request.begin().await? {
+        // Under another id, a repeated command would be rejected until the reservation has expired.
+        let listed = request.begin().await.map_err(|failure| match &self.request_id {
+            Some(id) => failure.repeated_with("--request-id", &key_of(id)),
+            None => failure,
+        });
+        let begun = match listed? {
             Listed::Begun(begun) => begun,
             Listed::Exists(status) => return Ok(existing(status)),
             Listed::Lost => {

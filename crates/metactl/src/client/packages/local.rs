@@ -181,6 +181,7 @@ impl RunPackages {
             timeout: (TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)).min(MAX_TIMEOUT),
             waits: true,
             is_private: true,
+            request_id: None,
         };
         self.files.push(LocalFile { path: path.to_owned(), deployment, is_ready });
         Ok(package)

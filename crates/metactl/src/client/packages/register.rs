@@ -8,7 +8,11 @@ use rest_model::{ErrorResponse, Registered};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{failover::CoordinatorWatch, path_of, progress::Progress};
-use crate::{client::Client, client::rest::Reply, exit::Failure};
+use crate::{
+    client::Client,
+    client::rest::Reply,
+    exit::{Failure, UNAVAILABLE},
+};
 
 /// Added to the request timeout, so that the dispatcher can report the timeout itself.
 const RESPONSE_GRACE: Duration = Duration::from_secs(30);
@@ -40,7 +44,11 @@ impl Registration {
     pub async fn send(&self, client: Client<'_>) -> Result<Outcome, Failure> {
         let (unit, deadline) = (&self.unit, Instant::now() + self.timeout);
         let (mut watch, mut progress) = (CoordinatorWatch::new(client, unit), Progress::new(unit));
-        let check = format!("icp status {unit}");
+        // An earlier request may have been applied, whatever has become of the last one.
+        let unknown = |failure: Failure| {
+            let failure = if failure.is_unknown() { failure } else { failure.with_unknown_outcome() };
+            failure.with_check_command(&format!("icp status {unit}")).safe_to_repeat()
+        };
         let (mut left, mut repeats) = (self.timeout, 0);
         loop {
             let failure = match watch.unless_lost(self.send_once(client, left)).await {
@@ -50,24 +58,25 @@ impl Registration {
                     // The dispatcher may have resumed the first request meanwhile.
                     let is_resumed = repeats > 0 && failure.has_code(Class::InProgress.code());
                     if !is_resumed && !failure.is_node_lost() {
+                        if repeats > 0 && failure.code == UNAVAILABLE {
+                            return Err(unknown(failure));
+                        }
                         return Ok(Err((failure, reply.parse().ok())));
                     }
                     failure
                 }
                 Ok(Err(failure)) if failure.is_unknown() => failure,
-                Ok(Err(failure)) if repeats > 0 => {
-                    return Err(failure.with_note(&format!("check with metactl {check}")));
-                }
+                Ok(Err(failure)) if repeats > 0 => return Err(unknown(failure)),
                 Ok(Err(failure)) => return Err(failure),
                 Err(lost) => Failure::unknown(format!("coordinator {} was lost", lost.node)),
             };
             repeats += 1;
             if repeats > MAX_REPEATS {
-                return Err(failure.with_check_command(&check));
+                return Err(unknown(failure));
             }
             progress.retrying(&failure);
             if !matches!(timeout_at(deadline, self.until_uncoordinated(client)).await, Ok(Ok(()))) {
-                return Err(failure.with_check_command(&check));
+                return Err(unknown(failure));
             }
             left = deadline.saturating_duration_since(Instant::now());
         }

@@ -24,6 +24,7 @@ use reqwest::{
 
 pub use self::{
     download::{PackageFile, Sink},
+    outcome::key_of,
     reply::{Reply, parse, success},
     upload::JarUpload,
 };

@@ -9,6 +9,6 @@ mod listing;
 pub mod logs;
 pub(super) mod outage;
 pub(super) mod report;
-mod request_id;
+pub(super) mod request_id;
 pub mod run;
 pub mod schedule;

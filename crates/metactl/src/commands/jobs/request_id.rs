@@ -1,4 +1,4 @@
-//! The idempotency key of a change to a deployment, a schedule or a job.
+//! The idempotency key of a change to a deployment, a schedule, a job or a package.
 
 use clap::Args;
 use serde::Serialize;
@@ -6,7 +6,7 @@ use serde::Serialize;
 /// The flag `--request-id`.
 #[derive(Debug, Clone, Args)]
 pub struct RequestId {
-    /// Idempotency key: the same command with the same key starts no second job or savepoint [default: random]
+    /// Idempotency key: the same command with the same key takes effect only once [default: random]
     #[arg(long, value_name = "ID", value_parser = parse)]
     request_id: Option<String>,
     #[arg(skip = format!("{:032x}", rand::random::<u128>()))]

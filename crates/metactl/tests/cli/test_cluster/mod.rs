@@ -68,6 +68,11 @@ impl From<Output> for CommandResult {
 
 impl TestCluster {
     pub async fn start() -> Self {
+        Self::start_with(|_| ()).await
+    }
+
+    /// Like [`Self::start`], but `change` edits the dispatcher's options first.
+    pub async fn start_with(change: impl FnOnce(&mut DispatcherOptions)) -> Self {
         let (pki, log) = (TestPki::new(), Log::start());
         // Permits the log line about the disabled sandbox. The string only documents the reason.
         log.faults.runs_without_sandbox("this binary cannot act as a job guard");
@@ -87,7 +92,7 @@ impl TestCluster {
         let dispatcher_kv = connect_as(&dispatcher_cert);
         let host = HostConfig { security: security(&pki, &dispatcher_cert), ..HostConfig::default() };
         let shutdown = Shutdown::new();
-        let options = DispatcherOptions {
+        let mut options = DispatcherOptions {
             node_name: "d1".into(),
             listen_rest: ANY_PORT,
             web_tmpdir: dir.path().join("spool"),
@@ -97,6 +102,7 @@ impl TestCluster {
             icp_grace: Duration::from_secs(600),
             ..DispatcherOptions::default()
         };
+        change(&mut options);
         let dispatcher = Dispatcher::start(dispatcher_kv, options, host, shutdown.clone()).await.unwrap();
         // The dispatcher has a session once it has registered in the store.
         let mut session = dispatcher.session.clone();
@@ -160,6 +166,12 @@ impl TestCluster {
     /// The administrator's HTTP client.
     pub fn http(&self) -> reqwest::Client {
         self.pki.http_client(Some(&self.admin))
+    }
+
+    /// The administrator's gRPC connection to the replica.
+    pub fn channel(&self) -> tonic::transport::Channel {
+        let url = format!("https://{}", self.replica.client_addr());
+        meta_client::etcd::channel(&url, &Default::default(), &self.pki.connector(Some(&self.admin))).unwrap()
     }
 
     /// The administrator's client of the dispatcher.

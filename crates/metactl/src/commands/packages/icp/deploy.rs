@@ -8,6 +8,7 @@ use records::UnitId;
 use crate::{
     cli::{Globals, duration},
     client::packages::{Content, Deployment},
+    commands::jobs::request_id::RequestId,
     exit::CommandResult,
     show,
 };
@@ -27,15 +28,19 @@ pub struct DeployOptions {
     /// Store the files without their executable bits, and omit empty directories.
     #[arg(long)]
     ignore_modes: bool,
+    #[command(flatten)]
+    request_id: RequestId,
 }
 
 impl DeployOptions {
     /// Deploys a package and prints its status.
     pub async fn run(self, globals: &Globals, unit: UnitId, content: Content) -> CommandResult {
         let content = if self.ignore_modes { content.without_modes() } else { content };
+        let files: Vec<_> = content.files.iter().map(|file| (&file.path, &file.blake3)).collect();
+        let request_id = Some(self.request_id.of(&(unit.to_string(), files)));
         let Self { nodes, timeout, .. } = self;
         let deployment =
-            Deployment { unit, content, nodes, timeout, waits: !self.no_wait, is_private: false };
+            Deployment { unit, content, nodes, timeout, waits: !self.no_wait, is_private: false, request_id };
         let deployed = deployment.deploy(globals.client()).await?;
         show::result(globals, &deployed, format!("{} {}", deployment.unit, deployed.status()))
     }
