@@ -138,6 +138,10 @@ def test_bad_input_gets_a_clear_error(client, monkeypatch):
         list(client.runs.list(labels={"release": 1.10}))
     with pytest.raises(metastore.InvalidRequestError, match="in quotes"):
         client.packages.get("lib", 1.10)
+    with pytest.raises(metastore.InvalidRequestError, match="in quotes"):
+        list(client.runs.list(labels={"final": True}))
+    with pytest.raises(metastore.InvalidRequestError, match=r"request-id.*in quotes"):
+        client.deployments.restart("prices", request_id=1.10)
     for trigger_id in ("", ".", ".."):
         with pytest.raises(metastore.InvalidRequestError):
             client.runs.get(trigger_id)

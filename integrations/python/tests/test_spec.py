@@ -1,6 +1,7 @@
 """Tests how a RunSpec turns Python's values into text."""
 
 from datetime import timedelta
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -16,17 +17,27 @@ from metastore import RunSpec
         {"require": {"flink": 1.20}},
         {"packages": [1.10]},
         {"secret_env": {"KEY": 1.10}},
+        {"args": [1.10]},
+        {"env": {"MONTH": 2027.10}},
+        {"env": {1.10: "a"}},
+        {"config": {"release": 1.10}},
+        {"config": {"releases": [1.10]}},
+        {"savepoint_path": 1.10},
+        {"jar": 1.10},
+        {"args": [True]},
+        {"env": {"DEBUG": True}},
+        {"labels": {"final": False}},
     ],
 )
-def test_a_float_is_no_name_or_version(fields):
+def test_a_value_that_has_lost_its_text_is_rejected(fields):
     with pytest.raises(ValueError, match=rf"(?s){next(iter(fields))}.*put it in quotes"):
-        RunSpec(jar="a", **fields)
+        RunSpec(**{"jar": "a"} | fields)
 
 
-def test_numbers_remain_arguments_and_variables():
-    body = RunSpec(jar="a", args=[1, 0.5], env={"RATE": 0.5}, labels={"shard": 3}).body()
-    assert (body["programArgsList"], body["labels"]) == (["1", "0.5"], {"shard": "3"})
-    assert body["flinkConfiguration"] == {"containerized.master.env.RATE": "0.5"}
+def test_integers_and_decimals_keep_their_digits():
+    body = RunSpec(jar="a", args=[1, Decimal("1.10")], env={"RATE": Decimal("0.50")}, labels={"shard": 3}).body()
+    assert (body["programArgsList"], body["labels"]) == (["1", "1.10"], {"shard": "3"})
+    assert body["flinkConfiguration"] == {"containerized.master.env.RATE": "0.50"}
 
 
 @pytest.mark.parametrize(
@@ -35,7 +46,7 @@ def test_numbers_remain_arguments_and_variables():
         (True, "true"),
         (False, "false"),
         (0, "0"),
-        (0.25, "0.25"),
+        (Decimal("0.250"), "0.250"),
         (timedelta(minutes=1), "60000ms"),
         (Path("/data"), "/data"),
         ("a;'b'", "a;'b'"),

@@ -178,6 +178,8 @@ def _path(route: str, segments: tuple[str, ...]) -> str:
 
 def _parameters(query: Mapping[str, object]) -> dict[str, Any]:
     """Leaves out None and False, which are the defaults."""
+    if floats := [name for name, value in query.items() if isinstance(value, float)]:
+        raise InvalidRequestError(f"{floats[0]} is a float; pass an integer, or put text in quotes", "BAD_REQUEST")
     given = {name: value for name, value in query.items() if value is not None and value is not False}
     return {name: _rfc3339(value) if isinstance(value, datetime) else value for name, value in given.items()}
 

@@ -80,8 +80,8 @@ class AsyncRuns:
         """Yields the runs that meet all filters, newest first, and fetches pages as needed."""
         if limit is not None and limit < 1:
             raise InvalidRequestError(f"limit must be at least 1, not {limit}", "BAD_REQUEST")
-        if floats := [key for key, value in (labels or {}).items() if isinstance(value, float)]:
-            raise InvalidRequestError(f"label {floats[0]} is a number, which loses zeros; put it in quotes", "BAD_REQUEST")
+        if keys := [key for key, value in (labels or {}).items() if isinstance(value, float | bool)]:
+            raise InvalidRequestError(f"label {keys[0]} is a float or a boolean; put it in quotes", "BAD_REQUEST")
         label = [f"{key}={value}" for key, value in (labels or {}).items()]
         filters = {"state": state, "label": label, "submitter": submitter, "node": node, "since": since, "until": until}
         query = filters | {"team": team, "order": "newest", "limit": min(limit or _PAGE_ROWS, _PAGE_ROWS)}

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from enum import Enum
-from numbers import Number
+from numbers import Integral, Number, Real
 from pathlib import Path, PurePath
 from typing import Annotated, Any, Literal, Self
 
@@ -26,10 +26,15 @@ def duration_text(value: Duration | None) -> str | None:
     return f"{value // timedelta(milliseconds=1)}ms" if isinstance(value, timedelta) else value
 
 
-def _reject_float(value: object) -> object:
-    """Guards a name or a version, whose trailing zeros a float has lost."""
-    if isinstance(value, float):
-        raise ValueError(f"expected text, found the number {value}; put it in quotes, because the number 1.20 is 1.2")
+def _require_text(value: object) -> object:
+    """Rejects a value that has lost its spelling. An integer or a Decimal still has its digits."""
+    advice = 'put it in quotes, or end a template\'s expression with "| string"'
+    if isinstance(value, Enum):
+        return _require_text(value.value)
+    if isinstance(value, bool):
+        raise ValueError(f"expected text, found a boolean, which could be true or True; {advice}")
+    if isinstance(value, Real) and not isinstance(value, Integral):
+        raise ValueError(f"expected text, found a float, which turns 1.20 into 1.2; {advice}")
     return value
 
 
@@ -41,11 +46,11 @@ def _scalar_text(value: object) -> object:
     if isinstance(value, timedelta):
         return duration_text(value)
     if isinstance(value, Number | PurePath):
-        return str(value)
+        return str(_require_text(value))
     if isinstance(value, str | bytes):
         return value
     raise ValueError(
-        f"expected text, a number, a boolean, a timedelta, a path or a list of those, found {type(value).__name__}"
+        f"expected text, an integer, a boolean, a timedelta, a path or a list of those, found {type(value).__name__}"
     )
 
 
@@ -60,8 +65,8 @@ def _setting_text(value: object) -> object:
     return ";".join("'" + item.replace("'", "''") + "'" if _NEEDS_QUOTES.search(item) else item for item in value)
 
 
-_Name = Annotated[str, BeforeValidator(_reject_float)]
-_Scalar = str | bool | int | float | timedelta | Path
+_Text = Annotated[str, BeforeValidator(_require_text)]
+_Scalar = str | bool | int | timedelta | Path
 _Setting = Annotated[_Scalar | Sequence[_Scalar], BeforeValidator(_setting)]
 
 
@@ -70,41 +75,41 @@ class RunSpec(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", coerce_numbers_to_str=True, hide_input_in_errors=True)
 
-    jar: str | Path | None = None
+    jar: Annotated[str | Path | None, BeforeValidator(_require_text)] = None
     """A local JAR, which is sent with the request."""
-    jar_id: _Name | None = None
+    jar_id: _Text | None = None
     """The id of an uploaded JAR, instead of `jar`."""
-    args: Sequence[str] = Field(default=(), serialization_alias="programArgsList")
-    entry_class: str | None = None
+    args: Sequence[_Text] = Field(default=(), serialization_alias="programArgsList")
+    entry_class: _Text | None = None
     """The class whose main() is run. Without `jar` and `jar_id`, it is a class of one of the `packages`."""
-    packages: Sequence[_Name] = ()
+    packages: Sequence[_Text] = ()
     """The packages on the class path, as NAME:VERSION, or as NAME for the latest version."""
-    files: Sequence[_Name] = ()
+    files: Sequence[_Text] = ()
     """The packages whose files are in the working directory of each process, named like `packages`."""
     parallelism: int | None = None
     engine: Literal["process", "flink"] | None = None
     mode: Literal["session", "application"] | None = None
-    flink_version: _Name | None = None
+    flink_version: _Text | None = None
     standby: int | None = None
     """The spare TaskManagers of an application."""
-    config: Mapping[str, _Setting] = Field(default={}, serialization_alias="flinkConfiguration", repr=False)
+    config: Mapping[_Text, _Setting] = Field(default={}, serialization_alias="flinkConfiguration", repr=False)
     """Settings. A list is sent in Flink's syntax, as "a;b". Under engine "process", your keys are system properties."""
-    env: Mapping[str, str] = Field(default={}, repr=False)
-    labels: Mapping[str, _Name] = {}
-    memory: str | None = None
+    env: Mapping[_Text, _Text] = Field(default={}, repr=False)
+    labels: Mapping[_Text, _Text] = {}
+    memory: _Text | None = None
     """A size such as "2GiB"."""
     cpus: float | None = None
     time_limit: Duration | None = None
     priority: int | None = None
-    require: Mapping[str, _Name] = {}
+    require: Mapping[_Text, _Text] = {}
     """The labels that the job's node must have."""
-    secret_env: Mapping[str, _Name] = {}
+    secret_env: Mapping[_Text, _Text] = {}
     """Variables, each with the name of the secret that has its value."""
-    secret_files: Mapping[str, _Name] = {}
-    savepoint_path: str | None = None
+    secret_files: Mapping[_Text, _Text] = {}
+    savepoint_path: _Text | None = None
     restore_mode: Literal["CLAIM", "NO_CLAIM", "LEGACY"] | None = None
     allow_non_restored_state: bool | None = None
-    job_id: str | None = None
+    job_id: _Text | None = None
 
     @model_validator(mode="after")
     def _has_one_jar(self) -> Self:
