@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import ipaddress
+import re
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -100,10 +103,31 @@ def _extra_of(connection: Connection) -> Extra:
 
 
 def _arguments(connection: Connection) -> dict[str, Any]:
-    extra, host = _extra_of(connection), connection.host or ""
-    if not host and not extra.context:
+    extra, dispatchers = _extra_of(connection), _dispatchers(connection)
+    if not dispatchers and not extra.context:
         raise SettingsError(f"connection {connection.conn_id} has no dispatchers: set its host, or context in its extra")
-    # Airflow splits the port off a connection that is given as a URI.
-    dispatchers = [f"{item.strip()}:{connection.port}" for item in host.split(",")] if host and connection.port else host
     arguments = extra.model_dump(exclude={"console_url", "namespace"})
     return arguments | {"dispatchers": dispatchers, "token": connection.password or None}
+
+
+def _dispatchers(connection: Connection) -> list[str]:
+    """Reassembles the addresses. From a URI, Airflow takes the port, the path as the schema, and an IPv6 host's brackets."""
+    # By the convention of Airflow's HTTP connections, the schema can also be a protocol.
+    common_path = "" if connection.schema in (None, "", "http", "https") else f"/{connection.schema}"
+    addresses, ports = [], set()
+    for item in filter(None, map(str.strip, (connection.host or "").split(","))):
+        scheme, separator, rest = item.partition("://") if "://" in item else ("", "", item)
+        host, _, path = rest.partition("/")
+        with suppress(ValueError):
+            host = f"[{ipaddress.IPv6Address(host)}]"
+        if own_port := re.search(r":(\d+)$", host):
+            ports.add(int(own_port[1]))
+        elif connection.port:
+            ports.add(connection.port)
+            host = f"{host}:{connection.port}"
+        addresses.append(f"{scheme}{separator}{host}{f'/{path}' if path else common_path}")
+    if addresses and connection.port and connection.port not in ports:
+        raise SettingsError(
+            f"connection {connection.conn_id} has port {connection.port}, and another in its host: remove one"
+        )
+    return addresses
