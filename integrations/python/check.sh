@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # check.sh [--airflow [VERSION]]: lints the Python package, builds its wheel, and tests that against real clusters.
 #
-# --airflow also tests the provider in the newest Airflow, which takes about 10 minutes. With a VERSION, the script tests
-# only the provider, in that earlier Airflow, with the `python3` on PATH (3.11 or 3.12 for Airflow 2.11 and 3.0). Otherwise it
+# --airflow also tests the provider in the newest Airflow, which takes about 15 minutes. With a VERSION, the script tests
+# only the provider, in that Airflow, with the `python3` on PATH (3.11 or 3.12 for Airflow 2.11 and 3.0). Otherwise it
 # needs Python 3.15, the Python of .python-version, which is the newest that Airflow supports, pip and a JDK.
 # It uses the binaries in METASTORE_BIN, or else builds them. Its files are in .cache/python.
 set -euo pipefail
@@ -11,14 +11,17 @@ root=$(cd ../.. && pwd)
 cache=$root/.cache/python
 bin=$cache/venv/bin
 
-# An earlier Airflow does not limit all of its dependencies, so it gets those of the days after its release.
+# Airflow does not limit all of its dependencies, so a VERSION gets those of the days after its release.
+# The list has each minor version that pyproject.toml admits, and starts with the oldest release.
 case $* in
   '' | --airflow) release= ;;
-  '--airflow 2.11') release=2.11.2 day=2026-03-20 ;;
+  '--airflow 2.11') release=2.11.0 day=2025-05-27 ;;
   '--airflow 3.0') release=3.0.6 day=2025-09-01 ;;
   '--airflow 3.1') release=3.1.8 day=2026-03-15 ;;
   '--airflow 3.2') release=3.2.2 day=2026-06-05 ;;
-  *) echo "usage: check.sh [--airflow [2.11|3.0|3.1|3.2]]" >&2 && exit 2 ;;
+  '--airflow 3.3') release=3.3.2 day=2026-09-24 ;;
+  '--airflow 3.4') release=3.4.1 day=2026-12-18 ;;
+  *) echo "usage: check.sh [--airflow [2.11|3.0|3.1|3.2|3.3|3.4]]" >&2 && exit 2 ;;
 esac
 
 outside=$(mktemp -d)
@@ -39,6 +42,9 @@ install_uv() {
 
 uv() { UV_PYTHON_DOWNLOADS=never "$cache/uv/bin/uv" --quiet "$@"; }
 
+# test_operator.py imports Airflow, which has deprecation warnings of its own.
+test_operator() { "$1/pytest" --quiet -W ignore tests/provider/test_operator.py; }
+
 # Runs a job outside the checkout, without Airflow, and with the oldest dependencies that are built for the newest Python.
 check_wheel() {
   local dispatchers admin=$outside/cluster/secure/users/admin/context.toml
@@ -55,7 +61,7 @@ check_wheel() {
 
 # shellcheck disable=SC2016 # The inner shell expands $0.
 METASTORE_BIN=$(cd "$OLDPWD" && bash -euc '. "$0" && bin_dir debug' "$root/deploy/lib.sh")
-export METASTORE_BIN PYTHONPYCACHEPREFIX=$cache/bytecode
+export METASTORE_BIN PYTHONPYCACHEPREFIX=$cache/bytecode AIRFLOW_HOME=$outside/airflow
 
 install_uv
 uv build --wheel --python python3 --out-dir "$outside"
@@ -66,6 +72,7 @@ if [ -n "$release" ]; then
   uv venv --allow-existing --python python3 "$venv"
   uv pip install --python "$venv" --exclude-newer "$day" --reinstall-package metastore-client \
     "${wheel}[airflow]" "apache-airflow==$release" jsonschema pytest
+  test_operator "$venv/bin"
   "$venv/bin/pytest" --verbose tests/provider/test_airflow.py
   exit
 fi
@@ -78,4 +85,5 @@ uv pip install --python "$cache/venv" --group check --reinstall-package metastor
 "$bin/mypy" --cache-dir "$cache/mypy"
 check_wheel
 "$bin/pytest" --quiet
+test_operator "$bin"
 [ $# = 0 ] || "$bin/pytest" --verbose tests/provider/test_airflow.py

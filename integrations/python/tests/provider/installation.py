@@ -10,10 +10,12 @@ import sys
 from contextlib import closing, suppress
 from importlib.metadata import version
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import httpx
 import psutil
+import pytest
 from support.cluster import LIMIT, run, unique, until
 from support.servers import reserved_port
 
@@ -21,6 +23,8 @@ AIRFLOW = Path(sys.executable).with_name("airflow")
 VERSION = tuple(int(part) for part in version("apache-airflow").split(".")[:2])
 IS_2 = VERSION < (3, 0)
 SERVER = "webserver" if IS_2 else "api-server"
+
+needs_loops = pytest.mark.skipif(VERSION < (3, 4), reason="Airflow has loops from 3.4")
 
 
 class Airflow:
@@ -175,8 +179,22 @@ class Task:
         body = {"dry_run": False, "only_failed": False, "dag_run_id": self.run_id, "task_ids": ["job"]}
         self.airflow.call("POST", f"/dags/{self.dag}/clearTaskInstances", body)
 
-    def processes(self):
+    def in_loop(self, iteration: int, task_id: str = "body.job") -> dict[str, Any]:
+        """Returns a task instance of the DAG's loop, or an empty dict if it does not exist."""
+        instances = self.airflow.call("GET", f"{self.run_path}/taskInstances")["task_instances"]
+        return next((each for each in instances if (each["task_id"], each["region_index"]) == (task_id, iteration)), {})
+
+    def mark_in_loop(self, iteration: int, state: str) -> None:
+        body = {"new_state": state, "region_id": self.in_loop(iteration)["region_id"], "region_index": iteration}
+        self.airflow.call("PATCH", f"{self.run_path}/taskInstances/body.job", body)
+
+    def clear_in_loop(self, iteration: int, task_id: str = "body.job") -> None:
+        ids = [self.in_loop(iteration, task_id)["id"]]
+        body = {"dry_run": False, "only_failed": False, "dag_run_id": self.run_id, "task_instance_ids": ids}
+        self.airflow.call("POST", f"/dags/{self.dag}/clearTaskInstances", body)
+
+    def processes(self, pid=None):
         """Returns the worker and the task's process, which are descendants of our scheduler."""
-        pid, scheduler = self.get()["pid"], psutil.Process(self.airflow.processes["scheduler"].pid)
+        pid, scheduler = pid or self.get()["pid"], psutil.Process(self.airflow.processes["scheduler"].pid)
         (task,) = [process for process in scheduler.children(recursive=True) if process.pid == pid]
         return task.parent(), task

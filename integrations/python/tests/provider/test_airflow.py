@@ -8,11 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from installation import IS_2, VERSION, Airflow
+from installation import IS_2, VERSION, Airflow, Task, needs_loops
 from support.cluster import run, started, until
 from support.servers import serving
 
 from metastore import Client
+from metastore.models.runs import RunRow
 
 both_modes = pytest.mark.parametrize("mode", ["worker", "deferred"])
 WAITING = {"worker": "running", "deferred": "deferred"}
@@ -42,8 +43,24 @@ class World:
             task.await_worker_exit(try_number)
         return row
 
+    def await_iteration(self, task: Task, iteration: int, number: int) -> RunRow:
+        """Returns a loop's run once a try follows its output."""
+        row = until(lambda: self.runs(task)[number - 1 : number])[0]
+        assert row.labels["iteration"] == str(iteration)
+        logs = self.airflow.home / f"logs/dag_id={task.dag}/run_id={task.run_id}"
+        until(lambda: any(f"gate is closed for {row.job_id}" in path.read_text() for path in logs.rglob("*.log")))
+        return row
+
     def end(self, row, exit_code=0):
         self.exit_codes[row.job_id] = str(exit_code)
+
+    def finish(self, task: Task, count: int) -> list[RunRow]:
+        """Ends each job of a DAG run, which must then succeed with exactly `count` runs."""
+        for number in range(count):
+            self.end(until(lambda number=number: self.runs(task)[number : number + 1])[0])
+        task.await_dag_run("success")
+        assert self.states(task) == ["FINISHED"] * count
+        return self.runs(task)
 
 
 @pytest.fixture(scope="module")
@@ -251,3 +268,55 @@ def test_each_mapped_task_has_its_own_run(world, mode):
     (index,) = [index for index in (0, 1) if task.get(f"/{index}")["state"] != "success"]
     task.mark("failed", f"/{index}")
     until(lambda: world.states(task) == ["FINISHED", "CANCELED"])
+
+
+def test_native_templates_keep_text(world: World) -> None:
+    task = world.airflow.trigger("native")
+    for row in world.finish(task, 2):
+        assert (row.labels["written"], row.labels["rendered"]) == ("1.10", "2027.10")
+
+
+@needs_loops
+def test_each_mapped_task_and_group_in_a_loop_has_its_own_run(world: World) -> None:
+    rows = world.finish(world.airflow.trigger("mapped-loop"), 8)
+    assert [row.labels["iteration"] for row in rows] == ["1"] * 4 + ["2"] * 4
+
+
+@needs_loops
+@both_modes
+def test_clearing_a_gate_replaces_the_runs_of_later_iterations(world: World, mode: str) -> None:
+    task = world.airflow.trigger(f"{mode}-loop")
+    world.end(world.await_iteration(task, 1, number=1))
+    world.await_iteration(task, 2, number=2)
+    task.clear_in_loop(1, "body.__loop_gate")
+    world.end(world.await_iteration(task, 2, number=3))
+    task.await_dag_run("success")
+    assert world.states(task) == ["FINISHED", "CANCELED", "FINISHED"]
+
+
+@needs_loops
+@both_modes
+def test_stopping_an_iteration_cancels_its_run_while_a_later_one_runs(world: World, mode: str) -> None:
+    task = world.airflow.trigger(f"{mode}-loop")
+    world.end(world.await_iteration(task, 1, number=1))
+    world.await_iteration(task, 2, number=2)
+    task.clear_in_loop(1)
+    world.await_iteration(task, 1, number=3)
+    task.mark_in_loop(1, "success")
+    until(lambda: world.states(task) == ["FINISHED", "RUNNING", "CANCELED"])
+    task.mark_in_loop(2, "failed")
+    until(lambda: world.states(task) == ["FINISHED", "CANCELED", "CANCELED"])
+
+
+@needs_loops
+def test_a_retry_of_an_earlier_iteration_attaches_to_its_run(world: World) -> None:
+    task = world.airflow.trigger("worker-loop")
+    world.finish(task, 2)
+    task.clear_in_loop(1)
+    row = world.await_iteration(task, 1, number=3)
+    worker, _ = task.processes(task.in_loop(1)["pid"])
+    worker.terminate()
+    until(lambda: task.in_loop(1)["try_number"] == 3)
+    world.end(row)
+    task.await_dag_run("success")
+    assert world.states(task) == ["FINISHED"] * 3

@@ -7,15 +7,30 @@ import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import airflow
 from asgiref.sync import sync_to_async
+from packaging.specifiers import SpecifierSet
 
 if TYPE_CHECKING:
+    from airflow.api_fastapi.execution_api.datamodels.taskinstance import TaskInstance as TriggerTaskInstance
     from airflow.sdk import Connection, Context
+    from airflow.sdk.types import RuntimeTaskInstanceProtocol
+
+    TaskCoordinates = RuntimeTaskInstanceProtocol | TriggerTaskInstance
 
 __all__ = ["BaseHook", "BaseOperator", "BaseOperatorLink", "TaskDeferralTimeout", "XCom", "conf", "exceptions"]
+
+# The same range as in pyproject.toml, which pip applies only to an installation with the extra. An untested version may
+# tell task instances apart in a new way, and a task would then succeed with the run of another.
+SUPPORTED = SpecifierSet(">=2.11,!=3.0.0,!=3.0.1,!=3.0.2,!=3.0.3,!=3.4.0,<3.5")
+
+if not SUPPORTED.contains(airflow.__version__, prereleases=True):
+    raise ImportError(
+        f"metastore-client does not support Airflow {airflow.__version__}: "
+        f"install a version of Airflow that matches {SUPPORTED}, or a newer metastore-client"
+    )
 
 _VERSION = tuple(int(part) for part in airflow.__version__.split(".")[:2])
 
@@ -57,8 +72,36 @@ async def aget_connection(hook: BaseHook, conn_id: str) -> Connection:
     return await sync_to_async(hook.get_connection)(conn_id)
 
 
-def task_states(dag_id: str, run_id: str, task_id: str, map_index: int | None) -> list[str | None]:
-    """Returns the stored state of a task instance, or an empty list if it was deleted."""
+class Iteration(NamedTuple):
+    """Where a task instance is in a loop. Airflow does not nest loops."""
+
+    number: int
+    """Counts from 1."""
+    region: str
+    """Changes when a clear of an earlier iteration's gate replaces this iteration."""
+
+
+def iteration_of(context: Context) -> Iteration | None:
+    """Returns the iteration of a task in a loop, which Airflow has from 3.4."""
+    task = context["ti"]
+    if _VERSION < (3, 4) or task.loop is None:
+        return None
+    return Iteration(task.loop.index, str(task.region_id))
+
+
+def has_ended_in_loop(task: TaskCoordinates) -> bool:
+    """Returns whether this iteration's task instance has a final state. A triggerer cannot make this request."""
+    own = (task.task_id, str(task.region_id), task.region_index)
+    ended = RuntimeTaskInstance.get_task_breadcrumbs(task.dag_id, task.run_id)
+    return any((each["task_id"], str(each.get("region_id")), each.get("region_index")) == own for each in ended)
+
+
+def task_states(task: TaskCoordinates) -> list[str | None]:
+    """Returns the stored state of a task instance, or an empty list if it was deleted.
+
+    For a task in a loop, Airflow returns the state in the latest iteration.
+    """
+    dag_id, run_id, task_id, map_index = task.dag_id, task.run_id, task.task_id, task.map_index
     if TYPE_CHECKING or _VERSION >= (3, 0):
         by_run = RuntimeTaskInstance.get_task_states(dag_id, map_index, task_ids=[task_id], run_ids=[run_id])
         return list(by_run.get(run_id, {}).values())

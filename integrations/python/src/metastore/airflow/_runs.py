@@ -2,11 +2,12 @@
 
 A trigger id is `airflow-INSTANCE-SERIES-N`:
 
-- INSTANCE identifies the task instance, and is also a label of its runs.
-- SERIES changes when a user clears the task, and not on a retry.
+- INSTANCE identifies the task instance, with its map index and loop iteration, and is also a label of its runs.
+- SERIES changes when a user clears the task or an earlier iteration of its loop, and not on a retry.
 - N counts the runs of a series. Run N + 1 is submitted only after run N has failed.
 
-A try therefore finds the run of a dead predecessor, and two tries that race submit the same id.
+A try therefore finds the run of a dead predecessor, and two tries that race submit the same id. The ids must not
+change between releases, or a retry after an upgrade repeats its job.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from ..client import Client
 from ..errors import ConflictError, NotFoundError
 from ..models.runs import ENDED_STATES, Run, RunRow
 from ..models.spec import RunSpec
+from ._compat import iteration_of
 
 if TYPE_CHECKING:
     from airflow.sdk import Context
@@ -44,13 +46,19 @@ class TaskRuns:
     def of(cls, context: Context, namespace: str) -> TaskRuns:
         """Derives the ids from a task's context."""
         task, started = context["ti"], context["dag_run"].start_date
-        instance = _digest(24, namespace, task.dag_id, task.task_id, task.run_id, task.map_index)
+        instance: list[object] = [namespace, task.dag_id, task.task_id, task.run_id, task.map_index]
         # Clearing a task raises its max_tries. The start date tells a DAG run from a deleted one with the same id.
         # Before Airflow 3.1, clearing a running task does not. Its worker cancels the run, so the next try starts run N + 1.
-        series = _digest(12, task.max_tries, started.timestamp() if started else None)
+        series: list[object] = [task.max_tries, started.timestamp() if started else None]
+        # Airflow never replaces the first iteration, so it has the ids of a task outside a loop.
+        if (iteration := iteration_of(context)) and iteration.number > 1:
+            instance.append(iteration.number)
+            # A replacement starts with the original max_tries. It keeps INSTANCE, so that it cancels the replaced run.
+            series.append(iteration.region)
         names = {"airflow.dag": task.dag_id, "airflow.task": task.task_id, "airflow.run": task.run_id}
         labels = {key: _label_value(name) for key, name in names.items()}
-        return cls(instance, series, labels | {_INSTANCE_LABEL: instance})
+        instance_id = _digest(24, *instance)
+        return cls(instance_id, _digest(12, *series), labels | {_INSTANCE_LABEL: instance_id})
 
     def attach_or_submit(self, client: Client, spec: RunSpec, log: Logger) -> str:
         """Returns the trigger id of the series' active or successful run, or else of a new one."""

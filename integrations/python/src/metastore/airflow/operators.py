@@ -4,22 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from ..client import Client
 from ..models.spec import RunSpec
-from ._compat import BaseOperator, BaseOperatorLink, TaskDeferralTimeout, XCom, conf, context_of_deferral_timeout, exceptions
+from ._compat import (
+    BaseOperator,
+    BaseOperatorLink,
+    TaskDeferralTimeout,
+    XCom,
+    conf,
+    context_of_deferral_timeout,
+    exceptions,
+    iteration_of,
+)
 from ._runs import TaskRuns
 from ._stops import task_continues
+from ._templates import render_unparsed
 from .hooks import DEFAULT_CONN_ID, MetastoreHook
 from .triggers import MetastoreRunTrigger
 
 if TYPE_CHECKING:
     from airflow.sdk import Context
     from airflow.sdk.types import TaskInstanceKey
+    from jinja2 import Environment
 
 _CONSOLE_KEY = "console_url"
+_COLLECTION_FIELDS = {name for name, field in RunSpec.model_fields.items() if isinstance(field.default, tuple | dict)}
 
 
 class ConsoleLink(BaseOperatorLink):
@@ -75,6 +87,37 @@ class MetastoreRunOperator(BaseOperator):
         """The hook of the rendered `conn_id`."""
         return MetastoreHook(self.conn_id)
 
+    def render_template(
+        self, content: Any, context: Context, jinja_env: Environment | None = None, seen_oids: set[int] | None = None
+    ) -> Any:
+        """Keeps text as text, also with `render_template_as_native_obj`. Airflow calls this for each nested value too.
+
+        Airflow still parses a template that stands for the whole spec, or for one of its lists or mappings.
+        """
+        environment = jinja_env or self.get_template_env()
+        render_as_airflow = partial(super().render_template, context=context, jinja_env=environment, seen_oids=seen_oids)
+
+        def render_value(value: object) -> object:
+            if isinstance(value, str) and not value.endswith(tuple(self.template_ext)):
+                return render_unparsed(value, context, environment)
+            return render_as_airflow(value)
+
+        def render_field(name: str, value: object) -> object:
+            if name in _COLLECTION_FIELDS:
+                return render_as_airflow(value)
+            rendered = render_value(value)
+            # A native template without output is None, which leaves the field unset.
+            return render_as_airflow(value) if rendered == "" and value else rendered
+
+        # Airflow lists the values that it has expanded a task over, which are not templates.
+        if id(content) in (seen_oids or ()):
+            return content
+        if content is not self.spec:
+            return render_value(content)
+        if isinstance(content, dict):
+            return {name: render_field(name, value) for name, value in content.items()}
+        return render_as_airflow(content)
+
     def execute(self, context: Context) -> dict[str, str]:
         """Finds or submits the run, and waits for it here or in the triggerer."""
         spec = self.spec if isinstance(self.spec, RunSpec) else RunSpec.model_validate(self.spec)
@@ -85,7 +128,7 @@ class MetastoreRunOperator(BaseOperator):
             self._publish_link(context, client, trigger_id)
             with self._interruptible():
                 if self.deferrable:
-                    self._defer(trigger_id)
+                    self._defer(context, trigger_id)
                 for line in client.runs.follow(trigger_id, poll_interval=self.poll_interval):
                     self.log.info("[%s] %s", line.stream, line.text)
             return self._outcome(client, trigger_id)
@@ -95,7 +138,7 @@ class MetastoreRunOperator(BaseOperator):
         with self.hook.get_conn() as client:
             # SQLite reuses the ids of triggers, so the event can be that of a try before a clear.
             if not client.runs.get(trigger_id).has_ended:
-                self._defer(trigger_id)
+                self._defer(context, trigger_id)
             return self._outcome(client, trigger_id)
 
     def resume_execution(self, next_method: str, next_kwargs: dict[str, Any] | None, context: Context) -> Any:
@@ -133,14 +176,15 @@ class MetastoreRunOperator(BaseOperator):
         except (_Killed, exceptions.AirflowTaskTerminated):
             task = context["ti"]
             has_retries = task.try_number <= task.max_tries
-            if has_retries and task_continues(task.dag_id, task.run_id, task.task_id, task.map_index, self.log):
+            if has_retries and task_continues(task, self.log, in_loop=iteration_of(context) is not None):
                 raise exceptions.AirflowException("the worker was stopped; the next try attaches to the run") from None
             self._cancel(context)
             raise exceptions.AirflowException("the task was stopped, and its run is cancelled") from None
 
-    def _defer(self, trigger_id: str) -> NoReturn:
+    def _defer(self, context: Context, trigger_id: str) -> NoReturn:
+        in_loop = iteration_of(context) is not None
         self.defer(
-            trigger=MetastoreRunTrigger(trigger_id, self.conn_id, self.poll_interval),
+            trigger=MetastoreRunTrigger(trigger_id, self.conn_id, self.poll_interval, in_loop=in_loop),
             method_name="execute_complete",
             kwargs={"trigger_id": trigger_id},
             timeout=self.execution_timeout,

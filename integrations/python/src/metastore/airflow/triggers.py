@@ -21,17 +21,18 @@ class MetastoreRunTrigger(BaseTrigger):
     It only reads, so it can run twice. A trigger that starts again logs the output from the beginning.
     """
 
-    def __init__(self, run: str, conn_id: str = DEFAULT_CONN_ID, poll_interval: float = 2.0) -> None:
+    def __init__(self, run: str, conn_id: str = DEFAULT_CONN_ID, poll_interval: float = 2.0, in_loop: bool = False) -> None:
         super().__init__()  # type: ignore[no-untyped-call,unused-ignore]
         # Airflow has its own `trigger_id`, and `run` is a method.
         self.run_trigger_id = run
         self.conn_id = conn_id
         self.poll_interval = poll_interval
+        self.in_loop = in_loop
 
     def serialize(self) -> tuple[str, dict[str, Any]]:
         """Returns what Airflow stores, which includes no credential."""
         arguments = {"run": self.run_trigger_id, "conn_id": self.conn_id, "poll_interval": self.poll_interval}
-        return f"{type(self).__module__}.{type(self).__qualname__}", arguments
+        return f"{type(self).__module__}.{type(self).__qualname__}", arguments | ({"in_loop": True} if self.in_loop else {})
 
     async def run(self) -> AsyncIterator[TriggerEvent]:
         """Follows the run to its end."""
@@ -54,7 +55,9 @@ class MetastoreRunTrigger(BaseTrigger):
 
     async def _cancel_unless_continued(self) -> None:
         task = self.task_instance
-        if task and await sync_to_async(task_continues)(task.dag_id, task.run_id, task.task_id, task.map_index, self.log):
+        # A triggerer can read only the state of a loop's latest iteration. It need not ask: an Airflow that has loops
+        # does not call on_kill for a trigger that has moved.
+        if task and not self.in_loop and await sync_to_async(task_continues)(task, self.log):
             return
         self.log.info("Cancelling run %s", self.run_trigger_id)
         async with await MetastoreHook(self.conn_id).aget_conn() as client:
