@@ -15,6 +15,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `inheritance`, `private_files`, `logins`, `teams` |
+//! | old forms | `migrations` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
 //! | jobs | `scaling`, `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
@@ -42,6 +43,7 @@ mod launch;
 pub mod listing;
 pub mod live;
 pub mod logins;
+pub mod migrations;
 pub mod names;
 pub mod nodes;
 pub mod owner_rights;

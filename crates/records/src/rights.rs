@@ -1,15 +1,13 @@
 //! Lists the rights that the store grants, for the review after a restore, and finds those that miss their target.
 
-use std::collections::BTreeSet;
-
 use serde::Serialize;
 
 use crate::keys::{
-    DeploymentKey, LoginRuleKey, LoginUserKey, QuotaKey, ScheduleKey, SecretKey, SessionKey, TeamKey,
-    TokenKey, UnitKey,
+    DeploymentKey, LoginRuleKey, LoginUserKey, QuotaKey, ScheduleKey, SecretKey, TeamKey, TokenKey, UnitKey,
 };
 use crate::logins::{self, provider_key, provider_mistake, rule_mistake};
-use crate::owner_rights::{Migrated as _, OwnerRights};
+use crate::migrations::Migrated as _;
+use crate::owner_rights::OwnerRights;
 use crate::ownership::{TEAM_PREFIX, team_owner};
 use crate::record::GROUP_PREFIX;
 use crate::refusal::Rejection;
@@ -36,7 +34,6 @@ pub fn scope() -> Scope {
         .and_all::<QuotaKey>()
         .and_all::<DeploymentKey>()
         .and_all::<ScheduleKey>()
-        .and_all::<SessionKey>()
         .and_all::<UnitKey>()
 }
 
@@ -233,19 +230,6 @@ pub fn warnings(view: &View) -> Result<Vec<String>, Rejection> {
         }
         Ok(())
     })?;
-    // Version 0.2.0 has let a person sign in under the name of a token.
-    let sessions = view.all::<SessionKey>()?.into_iter().map(|(_, session)| session.value);
-    let of_people = sessions.filter(|session| {
-        session.attested().is_none()
-            && provider.as_ref().is_some_and(|provider| provider.issuer == session.created_by)
-    });
-    for name in of_people.map(|session| session.name).collect::<BTreeSet<_>>() {
-        if names.with_token.contains(&name)
-            && !view.readable(&users::key(&name))?.is_some_and(|user| user.linked)
-        {
-            add(&format!("user {name}"), Some(name_conflict(users::Credential::Token.as_str())));
-        }
-    }
     let mut of_other_issuers = Vec::new();
     for (key, user) in view.all::<LoginUserKey>()? {
         let Some(person) = &user.person else { continue };

@@ -113,7 +113,7 @@ pub struct SessionRow {
 impl From<records::record::Token> for SessionRow {
     fn from(token: records::record::Token) -> Self {
         Self {
-            groups: token.groups(),
+            groups: Vec::new(),
             user: token.name,
             role: token.role,
             issuer: token.created_by,

@@ -72,7 +72,7 @@ pub(crate) async fn put(
     let private = query.get("private").map(|_| flag_of(&query, "private")).transpose()?;
     check_supported(&app, actor_of(&request), "a team").await?;
     teams::check_name(&name)?;
-    // Version 0.2.0 has deleted teams without these steps.
+    // A new team inherits nothing that is left under its name.
     if Teams::of(&app.fresh(teams::scope()).await?)?.get(&name).is_none() {
         // A team that still owns something was not deleted. Its record was lost, and this repairs it.
         if Box::pin(service::first_owned(&app, &name, false)).await?.is_none() {

@@ -1,5 +1,5 @@
 //! Runs the background loops that drive runs, deployments, schedules, applications, placement, evictions, package cleanup,
-//! indexing and expiry.
+//! indexing, expiry and migrations.
 
 pub(crate) mod applications;
 mod deferred;
@@ -8,6 +8,7 @@ pub(crate) mod deployments;
 pub(crate) mod evictions;
 pub(crate) mod history_budget;
 pub(crate) mod indexer;
+pub(crate) mod migrations;
 pub(crate) mod node_probe;
 pub(crate) mod overload_report;
 pub(crate) mod packages;

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_member::now_ms;
 use cluster_member::reconciler::recorded;
 use futures_util::{StreamExt as _, stream};
 use meta_types::Revision;
@@ -104,7 +103,7 @@ fn is_in_progress(view: &View, trigger: &TriggerId) -> bool {
 async fn update(app: &AppState, trigger: &TriggerId, live_job: Option<JobId>) -> Result<bool, ApiError> {
     let scope = |job| Scope::run(trigger).and_key(&JobKey::new(job));
     let done = if let Some(job) = &live_job {
-        app.commit_plan(&scope(job), |view| hold(view, job, now_ms())).await
+        app.commit_plan(&scope(job), |view| hold(view, job)).await
     } else {
         let key = RunTokenKey::new(trigger);
         let Some(token) = app.fresh(Scope::default().and_key(&key)).await?.get(&key)? else {

@@ -13,14 +13,19 @@ use crate::state::metrics::Reconciler as Label;
 /// Skips the record if `error` concerns only that record, so that the round continues. Returns any other error, which
 /// the next record would run into as well. After an internal error, or a rejection by the store, the round counts as failed.
 pub fn skip_record(report: &mut RoundReport, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
+    skip_key(report, key.encode(), error)
+}
+
+/// Like [`skip_record`], for a key of any kind.
+pub fn skip_key(report: &mut RoundReport, key: String, error: ApiError) -> Result<(), ApiError> {
     if !error.is_of_its_records() {
         return Err(error);
     }
     let is_internal = matches!(&error, ApiError::Refused(rejection) if rejection.class == Class::Internal);
     if is_internal || matches!(error, ApiError::Store(_)) {
-        report.note_failure(key.encode(), error);
+        report.note_failure(key, error);
     } else {
-        report.leave_aside(key.encode(), error);
+        report.leave_aside(key, error);
     }
     Ok(())
 }

@@ -36,6 +36,7 @@ use crate::reconcilers::applications::ApplicationReconciler;
 use crate::reconcilers::departures;
 use crate::reconcilers::deployments::DeploymentReconciler;
 use crate::reconcilers::evictions::Evictor;
+use crate::reconcilers::migrations::Migrator;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::pruning::StatePruner;
@@ -345,6 +346,8 @@ fn spawn_reconcilers(app: &AppState, is_secured: bool, metrics: &Metrics, shutdo
         "secret sweeper",
         runner::run(app.clone(), SecretSweeper::new(app.clone()), views.clone(), shutdown.clone()),
     );
+    let migrator = Migrator::new(app.clone());
+    shutdown.spawn("migrations", runner::run(app.clone(), migrator, views.clone(), shutdown.clone()));
     let packages = PackageReconciler::new(app.clone());
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));
 }

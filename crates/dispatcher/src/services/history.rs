@@ -2,7 +2,7 @@
 
 use records::history::{self, Timeline, timeline};
 use records::keys::JobKey;
-use records::{JobId, Scope, TriggerId};
+use records::{JobId, Scope, TriggerId, migrations};
 
 use crate::error::ApiError;
 use crate::state::{AppState, Freshness};
@@ -15,8 +15,7 @@ pub(crate) async fn of_job(
 ) -> Result<Option<Timeline>, ApiError> {
     let view = app.view(history::scope(job), freshness).await?;
     match view.get(&JobKey::new(job))? {
-        // An earlier release admitted the job, and named the dispatcher only in the run.
-        Some(found) if found.accepted_by().is_none() => of_run(app, &found.trigger, job, freshness).await,
+        Some(found) if migrations::needs_its_run(&found) => of_run(app, &found.trigger, job, freshness).await,
         _ => Ok(timeline(&view, job)?),
     }
 }

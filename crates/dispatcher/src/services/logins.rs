@@ -113,9 +113,6 @@ pub(crate) async fn of_person(app: &AppState, client: &Client, person: &SignedIn
     let scope = logins::login_scope(&account.name);
     let outcome =
         app.commit(&scope, "a new login", |view| logins::record_login(view, settings, &account)).await?;
-    if outcome.is_err() {
-        Box::pin(end_of_earlier_release(app, &account.name, &settings.issuer)).await?;
-    }
     create(app, outcome.map_err(rejected)?, &settings.issuer, settings.session_ttl).await
 }
 
@@ -193,19 +190,6 @@ pub(crate) async fn end_each(app: &AppState, keys: &[&SessionKey]) -> Result<(),
         Ok(txn.returning(()))
     })
     .await
-}
-
-/// Ends a person's sessions of version 0.2.0. They have stored their role, so a rejected login cannot lower it.
-async fn end_of_earlier_release(app: &AppState, name: &str, issuer: &str) -> Result<(), ApiError> {
-    for (key, session) in logins::sessions(&app.fresh(logins::sessions_scope()).await?)? {
-        if session.attested().is_none()
-            && session.created_by == issuer
-            && users::key(&session.name) == users::key(name)
-        {
-            end(app, &key).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Lists the people who have signed in or are linked.

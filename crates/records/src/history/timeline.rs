@@ -2,7 +2,7 @@
 
 use super::repeats::repeats_of;
 use super::{AttemptOutcome, AttemptSummary, Event, EventKind, JobFailure, Timeline};
-use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, RunKey, RunTokenKey};
+use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey};
 use crate::names::JobId;
 use crate::ownership::Owned as _;
 use crate::record::jobs::log::{AttemptEnd, Entry, Log};
@@ -16,13 +16,11 @@ pub fn scope(job: &JobId) -> Scope {
 }
 
 /// Returns a job's timeline, or `None` if the job does not exist. Scope: [`scope`].
-///
-/// A job that an earlier release admitted does not name its dispatcher. The timeline has that name if the view also
-/// holds the job's run ([`Scope::run`]).
 pub fn timeline(view: &View, id: &JobId) -> Result<Option<Timeline>, Rejection> {
-    let Some(job) = view.get(&JobKey::new(id))? else { return Ok(None) };
+    let Some(mut job) = view.get(&JobKey::new(id))? else { return Ok(None) };
+    job.value.complete_from_run(view, id);
     let log = Log::of(&job);
-    let mut events = vec![accepted(view, id, &job)];
+    let mut events = vec![accepted(&job)];
     for entry in &log.entries {
         push_entry(&mut events, &job, entry);
     }
@@ -65,18 +63,8 @@ impl Event {
     }
 }
 
-fn accepted(view: &View, id: &JobId, job: &Job) -> Event {
-    // These records are optional, so it is no error if they are outside the view.
-    let of_run =
-        || view.readable(&RunKey::new(&job.trigger)).ok()?.map(|run| (run.value.job, run.value.accepted_by));
-    let of_token = || {
-        view.readable(&RunTokenKey::new(&job.trigger))
-            .ok()?
-            .map(|token| (token.value.job, token.value.accepted_by))
-    };
-    let dispatcher = job.accepted_by().map(str::to_owned).or_else(|| {
-        of_run().or_else(of_token).filter(|(of, name)| of == id && !name.is_empty()).map(|(_, name)| name)
-    });
+fn accepted(job: &Job) -> Event {
+    let dispatcher = job.accepted_by().map(str::to_owned);
     let by = dispatcher.as_ref().map(|name| format!(" by dispatcher {name}")).unwrap_or_default();
     let started_by = job.started_by().map(|user| format!(", started by user {user}")).unwrap_or_default();
     let text = format!("accepted{by}{}{started_by}", from_user(job.created_by()));

@@ -142,5 +142,5 @@ pub fn identify_by_rule(user: &str, settings: &RuleSettings, claims: &Claims) ->
         })?;
         attested.claims.insert(name.clone(), value.clone());
     }
-    Ok(Identity { user: user.to_owned(), role: settings.role, groups: Vec::new(), attested })
+    Ok(Identity { user: user.to_owned(), role: settings.role, attested })
 }

@@ -22,8 +22,8 @@ pub const MAX_PEOPLE: i64 = 50_000;
 /// Of a person whose groups are larger, only those are kept that have a role or are in a team.
 const MAX_GROUPS_BYTES: usize = 64 << 10;
 
-/// Returns the name of a person who signs in for the first time. An address is in lower case, unless a user of version
-/// 0.2.0 has rights or objects under the provider's spelling. Scope: a dispatcher's watch cache.
+/// Returns the name of a person who signs in for the first time. An address is in lower case, unless there are already
+/// rights or objects under the provider's spelling. Scope: a dispatcher's watch cache.
 pub fn first_spelling(cache: &View, name: &str) -> Result<String, Rejection> {
     fn owns<K: OwnedKey>(cache: &View, name: &str) -> Result<bool, Rejection> {
         Ok(cache.all::<K>()?.iter().any(|(_, record)| record.value.owned_by() == Some(name)))
@@ -74,7 +74,7 @@ pub fn record_login(
     let outcome = match teams.role_of(name, &groups, settings.role_of(&groups)) {
         None if before.person.is_none() => return Ok(Plan::already(Err(no_role(settings, account)))),
         None => Err(no_role(settings, account)),
-        Some(role) => Ok(identity(settings, account, role, &teams)),
+        Some(role) => Ok(identity(settings, account, role)),
     };
     let person = Person {
         name: name.clone(),
@@ -92,16 +92,14 @@ pub fn record_login(
     Ok(TxnBuilder::new().when(user != before, write).returning(outcome))
 }
 
-fn identity(settings: &ProviderSettings, account: &Account, role: UserRole, teams: &Teams) -> Identity {
+fn identity(settings: &ProviderSettings, account: &Account, role: UserRole) -> Identity {
     let attested = Attested {
         is_pipeline: false,
         subject: account.subject.clone(),
         audience: settings.client_id.clone(),
         claims: [(settings.user_claim.clone(), account.name.clone())].into(),
     };
-    let in_teams = teams.groups();
-    let groups = account.groups.iter().filter(|group| in_teams.contains(group.as_str())).cloned().collect();
-    Identity { user: account.name.clone(), role, groups, attested }
+    Identity { user: account.name.clone(), role, attested }
 }
 
 /// Returns why the account may not have the name.

@@ -20,15 +20,13 @@ const MAX_SESSIONS: usize = 20_000;
 const PROVIDER_CHANGED: &str = "the identity provider was removed or changed";
 const RULE_CHANGED: &str = "the user's rule was deleted, or no longer accepts the pipeline";
 
-/// Whom a login authenticates. Dispatchers and replicas of version 0.2.0 apply `role` and `groups` as they are stored.
+/// Whom a login authenticates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The user's name.
     pub user: String,
     /// The user's role in the cluster at the login.
     pub role: UserRole,
-    /// Those of the user's groups that are members of a team at the login.
-    pub groups: Vec<String>,
     /// What the issuer has said.
     pub attested: Attested,
 }
@@ -64,7 +62,7 @@ pub fn sessions(view: &View) -> Result<Found<SessionKey>, Rejection> {
 
 /// Stores a session. Concurrent logins do not conflict, so together they can exceed a limit. Scope: [`sessions_scope`].
 pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rejection> {
-    let (key, Identity { user, role, groups, attested }) =
+    let (key, Identity { user, role, attested }) =
         (SessionKey { id: request.secret.key().id }, &request.identity);
     if view.created_at(&key)?.is_some() {
         return Ok(Plan::already(()));
@@ -86,7 +84,6 @@ pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rej
         extra: Default::default(),
     };
     token.set_session(true);
-    token.set_groups(groups.clone());
     token.set_attested(Some(attested.clone()));
     let txn = own[..excess].iter().fold(TxnBuilder::new().if_absent(&key), |txn, old| txn.delete(*old));
     Ok(txn.put_leased(&key, &token, request.lease).returning(()))
@@ -131,9 +128,7 @@ pub fn rights_of(view: &View, session: &Stored<Token>) -> Result<SessionRights, 
     match session.attested() {
         Some(attested) if attested.is_pipeline => of_pipeline(view, session, &attested).ok_or(RULE_CHANGED),
         Some(attested) => of_person(view, session, &attested),
-        None => {
-            of_earlier_release(view, session).ok_or("the settings or the groups of its login have changed")
-        }
+        None => Err("it does not record what its rights were derived from"),
     }
 }
 
@@ -177,23 +172,4 @@ fn of_person(
         return Err(PROVIDER_CHANGED);
     }
     Ok(SessionRights::new(session, settings.session_ttl, settings.role_of(&person.groups), person.groups))
-}
-
-/// Such a session has only the outcome of its login, which holds until one of the inputs changes.
-fn of_earlier_release(view: &View, session: &Stored<Token>) -> Option<SessionRights> {
-    let rule = view.readable(&LoginRuleKey::new(&session.name)).ok()?;
-    if let Some(rule) = rule.filter(|rule| rule.settings.issuer == session.created_by) {
-        let role = session.role.min(rule.settings.role);
-        return (rule.mod_revision < session.create_revision)
-            .then(|| SessionRights::new(session, rule.settings.session_ttl, Some(role), Vec::new()));
-    }
-    let provider = view.readable(&provider_key()).ok()??;
-    let user = view.get(&users::key(&session.name)).ok()?;
-    let is_unchanged = provider.mod_revision < session.create_revision
-        && user
-            .is_none_or(|user| user.mod_revision < session.create_revision && user.reserved_by().is_none());
-    // A role that no group has is that of a team's member.
-    let role = provider.settings.roles.values().copied().find(|role| *role == session.role);
-    (is_unchanged && provider.settings.issuer == session.created_by)
-        .then(|| SessionRights::new(session, provider.settings.session_ttl, role, session.groups()))
 }

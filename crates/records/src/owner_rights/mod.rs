@@ -4,13 +4,11 @@
 //! is not recorded, and a person's groups are those of their last login. Only the reserved user `admin` never loses it.
 
 mod denied;
-mod migration;
 pub mod state;
 
 use std::collections::BTreeSet;
 
 pub use self::denied::denied_a_secret;
-pub use self::migration::{Migrated, migrate, migration_scope};
 use crate::audience::Audience;
 use crate::keys::{SecretKey, TeamKey, UnitKey};
 use crate::logins::provider_key;
@@ -26,7 +24,7 @@ pub struct OwnerRights<'a> {
     /// A user or `team:NAME`. `None` has every right.
     owner: Option<&'a str>,
     run: &'a RunTemplate,
-    /// The packages that the [`migration`] has left it.
+    /// The private packages that it may use beyond its owner's rights.
     kept: BTreeSet<PackageRef>,
 }
 
@@ -92,7 +90,7 @@ impl<'a> OwnerRights<'a> {
         }))
     }
 
-    /// Returns the packages of the run that only the migration allows it.
+    /// Returns the packages that the run uses beyond its owner's rights.
     pub(crate) fn kept_packages(&self) -> Vec<&'a PackageRef> {
         self.run.packages().into_iter().filter(|package| self.kept.contains(package)).collect()
     }
@@ -115,7 +113,7 @@ impl<'a> OwnerRights<'a> {
     }
 
     /// Reads the memberships only if another team owns a package, because a dispatcher's watch cache has no people.
-    fn hidden_packages(&self, view: &View) -> Result<Vec<&'a PackageRef>, Rejection> {
+    pub(crate) fn hidden_packages(&self, view: &View) -> Result<Vec<&'a PackageRef>, Rejection> {
         let mut foreign = Vec::new();
         for package in self.run.packages() {
             if let Some(unit) = view.readable(&UnitKey::new(&package.unit))?

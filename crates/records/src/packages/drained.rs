@@ -42,7 +42,7 @@ pub fn needed_copies_by_node(view: &View) -> Result<BTreeMap<String, NeededCopie
         let staying: Vec<&str> = staying.map(|(key, _)| key.node.as_str()).collect();
         let has_failed =
             |node: &str| rows.iter().any(|(key, copy)| key.node == node && copy.state == CopyState::Failed);
-        let goal = Goal::needed(&key.unit, &found).kept(&found);
+        let goal = Goal::needed(&found).kept(&found);
         let can_gain_a_copy =
             sites.additions(&found, goal, &staying, |node| stays(node) && !has_failed(node)).next().is_some();
         // While submissions arrive, some new package always lacks a copy, and the drain would never finish.

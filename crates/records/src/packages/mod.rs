@@ -68,6 +68,7 @@ pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve_for};
 pub use resume::{is_coordinated, is_repeated, resume, stalled, standby};
 pub use shared_jar::{RecordedCopies, shared_jar};
+pub(crate) use spread::KEPT_COPIES;
 pub use spread::{Sites, needed_copies};
 pub use standing::{Availability, NodeSelector, standing, unknown_nodes};
 pub use status::{CopyStatus, PackageStatus, package_status, packages, versions_status};

@@ -90,7 +90,7 @@ fn judge(view: &View, unit: &UnitId, found: &Unit, states: &TargetStates) -> Res
         return Ok(Progress::NobodyLeft);
     }
     if matches!(found.policy, Policy::Copies(_)) {
-        return Ok(judge_copies(&Sites::of(view)?, found, Goal::needed(unit, found), states));
+        return Ok(judge_copies(&Sites::of(view)?, found, Goal::needed(found), states));
     }
     if states.present.len() >= required(found.policy, states.live) {
         return Ok(Progress::Enough);

@@ -100,7 +100,7 @@ pub fn check_unheld(view: &View, shown: &View, request: &Remove) -> Result<(), R
     Ok(())
 }
 
-/// Like [`remove`], for a user. Earlier releases have shared the package of a local file between all users with that file, and
+/// Like [`remove`], for a user. The jobs of several users can have the package of one local file, and
 /// its removal would keep the others from changing their jobs. `shown` is as for [`check_unheld`].
 pub fn remove_as(
     view: &View,

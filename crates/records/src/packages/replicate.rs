@@ -46,7 +46,7 @@ impl Sites {
         let starting = found.targets.iter().filter(|node| self.is_alive(node) && !has_row(node));
         let holding = rows.iter().filter(|(_, copy)| counts(copy.state)).map(|(key, _)| &key.node);
         let mut holders: Vec<&str> = holding.chain(starting).map(String::as_str).collect();
-        let goal = Goal::needed(unit, found).kept(found);
+        let goal = Goal::needed(found).kept(found);
         let staying: Vec<&str> = holders.iter().copied().filter(|node| !self.is_drained(node)).collect();
         let may_stay = |node: &str| !has_row(node) && !self.is_drained(node);
         let mut added: Vec<&str> = self.additions(found, goal, &staying, may_stay).collect();
@@ -114,8 +114,7 @@ pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan
     }
     let (sites, states) = (Sites::of(view)?, target_states(view, unit, &found)?);
     let is_new = |node: &str| !found.targets.iter().any(|target| target == node);
-    let Some(next) = sites.additions(&found, Goal::needed(unit, &found), &states.usable(), is_new).next()
-    else {
+    let Some(next) = sites.additions(&found, Goal::needed(&found), &states.usable(), is_new).next() else {
         // The caller may have seen the failure in an older view.
         let continues = matches!(progress(view, unit, op)?, Progress::Waiting { .. } | Progress::Enough);
         return Ok(Plan::already(continues));

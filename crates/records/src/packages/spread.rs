@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, HashMap};
 
 use meta_types::Revision;
 
-use super::content_named::is_content_named;
 use crate::keys::NodeDrainKey;
 use crate::names::UnitId;
 use crate::nodes;
@@ -28,7 +27,7 @@ use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The number of nodes that keep what a submission has brought. A deployment outlives many failures of hosts.
-const KEPT_COPIES: usize = 4;
+pub(crate) const KEPT_COPIES: usize = 4;
 /// The number of zones that survives the loss of one.
 const NEEDED_ZONES: usize = 2;
 
@@ -48,15 +47,10 @@ pub(super) struct Goal {
 
 impl Goal {
     /// Returns the copies with which a package is READY, and not DEGRADED.
-    pub(super) fn needed(unit: &UnitId, found: &Unit) -> Self {
-        let targets = found.targets.len();
+    pub(super) fn needed(found: &Unit) -> Self {
         match found.policy {
             Policy::Copies(copies) => Self { copies: (copies as usize).max(1), spreads: true },
-            // Releases up to 0.4.0 have put a job's local file on all nodes.
-            Policy::All if found.origin == UnitOrigin::Private && is_content_named(unit) => {
-                Self { copies: targets.clamp(1, KEPT_COPIES), spreads: true }
-            }
-            policy => Self { copies: required(policy, targets), spreads: false },
+            policy => Self { copies: required(policy, found.targets.len()), spreads: false },
         }
     }
 
@@ -238,7 +232,7 @@ mod tests {
     fn only_a_stored_package_that_says_it_is_for_all_nodes_gains_copies() {
         let mut package: Unit =
             from_bytes(include_bytes!("../../testdata/package-for-all-nodes.json")).unwrap();
-        let kept = |package: &Unit| Goal::needed(&"lib:1".parse().unwrap(), package).kept(package).copies;
+        let kept = |package: &Unit| Goal::needed(package).kept(package).copies;
         assert_eq!(kept(&package), KEPT_COPIES);
         package.extra.clear();
         assert_eq!(kept(&package), 1);

@@ -145,7 +145,7 @@ fn join(view: &View, sites: &Sites, unit: &UnitId, found: &Stored<Unit>) -> Resu
     let holders: Vec<&str> = present.map(|copy| copy.node.as_str()).collect();
     let has_space = |node: &str| !rows.get(node).is_some_and(|row| row.disk_full);
     let lacks_a_possible_copy =
-        || sites.additions(found, Goal::needed(unit, found), &holders, has_space).next().is_some();
+        || sites.additions(found, Goal::needed(found), &holders, has_space).next().is_some();
     let status = match found.state {
         UnitState::Ready if holders.is_empty() => "LOST",
         UnitState::Ready if lacks_a_possible_copy() => "DEGRADED",

@@ -2,39 +2,31 @@
 //!
 //! Such records are *held*: they have no lease, and a mark in `extra`. A run is held when it completes. A node
 //! may not write runs, so a dispatcher calls [`release`] after the job's end, which starts the retention. [`hold`] covers
-//! the records that were written with a lease, as earlier releases do.
+//! the records that were written with a lease, such as the tombstone of a run that is deleted while its job is stopping.
 
 use meta_client::{Kv, KvError, Stored, TypedKey as _};
 use meta_types::{LeaseId, Revision};
 
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
-use crate::ownership::inherit;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Job, Phase, Run, RunResult, RunToken, StatedRequest, TokenEnd};
+use crate::record::{Phase, Run, RunToken, StatedRequest};
 use crate::refusal::Rejection;
 use crate::scan::KeyScan;
 use crate::view::View;
 
-/// Holds the run and the token of a live job, and returns true if they are held afterwards. A token that has expired is
-/// rebuilt. Scope: [`crate::Scope::run`] and the job.
-pub fn hold(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<bool>, Rejection> {
-    let job_key = JobKey::new(id);
-    let Some(job) = view.get(&job_key)?.filter(|job| !job.state.is_terminal() && !job.role().is_auxiliary())
-    else {
+/// Holds the run and the token of a live job, and returns true if they are held afterwards.
+/// Scope: [`crate::Scope::run`] and the job.
+pub fn hold(view: &View, id: &JobId) -> Result<Plan<bool>, Rejection> {
+    let job = view.get(&JobKey::new(id))?;
+    let Some(job) = job.filter(|job| !job.state.is_terminal() && !job.role().is_auxiliary()) else {
         return Ok(Plan::already(false));
     };
-    let (run_key, token_key) = (RunKey::new(&job.trigger), RunTokenKey::new(&job.trigger));
-    let (run, token) = (view.get(&run_key)?, view.get(&token_key)?);
-    Ok(match (run, token) {
-        (_, Some(token)) if token.lease == 0 && token.is_held() => Plan::already(true),
-        (run, Some(token)) => rewrite(&job.trigger, run.as_ref(), &token, None).returning(true),
-        (Some(_), None) => Plan::already(false),
-        (None, None) => {
-            let txn =
-                TxnBuilder::new().if_absent(&run_key).if_absent(&token_key).if_unchanged(&job_key, &job);
-            txn.put(&token_key, &rebuilt_token(id, &job, now_ms)).returning(true)
-        }
+    let run = view.get(&RunKey::new(&job.trigger))?;
+    Ok(match view.get(&RunTokenKey::new(&job.trigger))? {
+        Some(token) if token.lease == 0 && token.is_held() => Plan::already(true),
+        Some(token) => rewrite(&job.trigger, run.as_ref(), &token, None).returning(true),
+        None => Plan::already(false),
     })
 }
 
@@ -73,32 +65,6 @@ fn rewrite(
     let mut record = run.value.clone();
     record.set_held(leases.is_none());
     txn.put_completed_run(trigger, &record, run_lease)
-}
-
-fn rebuilt_token(id: &JobId, job: &Job, now_ms: u64) -> RunToken {
-    let stated = StatedRequest {
-        program_args: Some(job.spec.args.clone()),
-        savepoint_path: job.spec.savepoint_path.clone(),
-        flink_configuration: Some(job.spec.configuration.clone()),
-        ..StatedRequest::default()
-    };
-    let mut token = RunToken {
-        stated,
-        job: id.clone(),
-        // Only a delete ends a run before its job is created.
-        end: if job.is_created() {
-            TokenEnd::Completed(RunResult::Jobid(id.clone()))
-        } else {
-            TokenEnd::Deleted
-        },
-        ended_at_ms: job.created_at_ms.unwrap_or(now_ms),
-        accepted_at_ms: job.admitted_at_ms,
-        accepted_by: String::new(),
-        extra: inherit(job, job.options().stated()),
-    };
-    token.set_rebuilt(true);
-    token.set_held(true);
-    token
 }
 
 /// Returns the request that `retry` must equal. The fields that a rebuilt token lacks are taken from `retry`.

@@ -8,7 +8,7 @@ use crate::time::rfc3339;
 use crate::view::View;
 
 /// The entries that are kept besides those of active runs.
-pub(super) const MAX_ENTRIES: usize = 20;
+pub(crate) const MAX_ENTRIES: usize = 20;
 
 impl ScheduleEntry {
     pub(super) fn new(due: u64, origin: RunOrigin, outcome: ScheduleOutcome, at: u64) -> Self {
@@ -53,7 +53,7 @@ impl Schedule {
     }
 
     /// Adds an entry to the ledger, unless its run is active.
-    pub(super) fn note(&mut self, entry: &ScheduleEntry) {
+    pub(crate) fn note(&mut self, entry: &ScheduleEntry) {
         let has_finished = || self.ledger.mark_of(&self.ledger.tables(), entry.due) == Some(Mark::Finished);
         let mark = match (entry.outcome, entry.reason) {
             _ if entry.is_extra => return,
@@ -75,7 +75,7 @@ impl Schedule {
     }
 
     /// Bounds the ledger, and marks it as current. Every change of the history or of the timetable ends with this.
-    pub(super) fn seal(&mut self) {
+    pub(crate) fn seal(&mut self) {
         self.ledger.trim(self.last_backfill.as_ref().map(|it| (it.first, it.last)));
         self.ledger.history_digest = self.history_digest();
     }

@@ -79,7 +79,7 @@ impl Era {
 }
 
 /// The parsed timetables of a ledger's eras.
-pub(super) struct Tables(Vec<Option<Timetable>>);
+pub(crate) struct Tables(Vec<Option<Timetable>>);
 
 impl Tables {
     /// Returns the latest era that has this due time, and its timetable.
@@ -105,12 +105,12 @@ impl Tables {
 }
 
 impl Ledger {
-    pub(super) fn tables(&self) -> Tables {
+    pub(crate) fn tables(&self) -> Tables {
         Tables(self.eras.iter().map(Era::table).collect())
     }
 
     /// Makes the policy's timetable the current one.
-    pub(super) fn begin_era(&mut self, SchedulePolicy { cron, time_zone, .. }: &SchedulePolicy) {
+    pub(crate) fn begin_era(&mut self, SchedulePolicy { cron, time_zone, .. }: &SchedulePolicy) {
         let before = self.eras.last().and_then(Era::table);
         let earlier = self.eras.extract_if(.., |era| (&era.cron, &era.time_zone) == (cron, time_zone)).next();
         let new = || Era { cron: cron.clone(), time_zone: time_zone.clone(), spans: Vec::new() };
@@ -138,7 +138,7 @@ impl Ledger {
     }
 
     /// Returns the end of a due time, or `None` if it has had neither a run nor a skip.
-    pub(super) fn mark_of(&self, tables: &Tables, due: u64) -> Option<Mark> {
+    pub(crate) fn mark_of(&self, tables: &Tables, due: u64) -> Option<Mark> {
         let marks =
             self.places(tables, due).into_iter().filter_map(|(era, _, due)| self.eras[era].mark_of(due));
         let mark = marks.min_by_key(|mark| (mark.is_skip(), !mark.is_uncertain()));

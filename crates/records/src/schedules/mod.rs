@@ -15,7 +15,6 @@ mod cron_fields;
 mod deletion;
 mod due_times;
 mod history;
-mod import;
 mod ledger;
 mod rewind;
 mod run;
@@ -32,9 +31,11 @@ pub use change::{
     mark_all_restored, preview,
 };
 pub use due_times::{DueState, DueTimes};
+pub(crate) use history::MAX_ENTRIES;
 pub use run::trial;
 pub use run::{PLACEHOLDERS, pinned_runs};
 pub use stall::why_stalled;
 pub use status::{ScheduleStatus, policy_fields, preferred_dispatcher};
+pub(crate) use timetable::MAX_COUNTED;
 pub use timetable::{MAX_PREVIEW, Timetable};
 pub use trigger::TriggerRequest;

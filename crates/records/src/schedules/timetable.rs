@@ -13,7 +13,7 @@ use crate::refusal::Rejection;
 /// The most due times of one preview.
 pub const MAX_PREVIEW: usize = 1000;
 /// The most due times that are counted one by one.
-pub(super) const MAX_COUNTED: u64 = 1000;
+pub(crate) const MAX_COUNTED: u64 = 1000;
 /// The most due times of a day that are matched with those of another timetable.
 const MAX_MATCHED: usize = 48;
 const MAX_CRON_BYTES: usize = 256;
@@ -84,24 +84,24 @@ impl Timetable {
         (count <= MAX_COUNTED).then_some(count)
     }
 
-    pub(super) fn is_due(&self, ms: u64) -> bool {
+    pub(crate) fn is_due(&self, ms: u64) -> bool {
         self.at_or_before(ms) == Some(ms)
     }
 
     /// Iterates over the due times from `from_ms` to `to_ms`.
-    pub(super) fn within(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = u64> {
+    pub(crate) fn within(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = u64> {
         let first = self.after(from_ms.saturating_sub(1));
         first.into_iter().flat_map(|first| self.from(first)).take_while(move |due| *due <= to_ms)
     }
 
     /// Returns the due times of a date, or `None` for more than [`MAX_MATCHED`].
-    pub(super) fn on_date(&self, date: &str) -> Option<Vec<u64>> {
+    pub(crate) fn on_date(&self, date: &str) -> Option<Vec<u64>> {
         let (start, end) = self.parse_range(date, date).ok()?;
         Some(Vec::from_iter(self.within(start, end).take(MAX_MATCHED + 1)))
             .filter(|all| all.len() <= MAX_MATCHED)
     }
 
-    pub(super) fn is_midnight(&self, ms: u64) -> bool {
+    pub(crate) fn is_midnight(&self, ms: u64) -> bool {
         self.parse_time("date", &self.date(ms)).is_ok_and(|start| start == ms)
     }
 
@@ -153,7 +153,7 @@ impl Timetable {
     }
 
     /// Returns the date of a time in the time zone, as `YYYY-MM-DD`.
-    pub(super) fn date(&self, ms: u64) -> String {
+    pub(crate) fn date(&self, ms: u64) -> String {
         self.zoned(ms).map(|time| time.date().to_string()).unwrap_or_default()
     }
 

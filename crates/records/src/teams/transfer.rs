@@ -202,7 +202,7 @@ impl Transfer {
         job.owned_by() != Some(&self.to) && follows.copied().unwrap_or_else(|| self.takes(job))
     }
 
-    /// Earlier releases gave a job's local files and its JAR to the user who first uploaded them. Such a package follows
+    /// A job's local files and its JAR can belong to the user who uploaded them, and not to the job's owner. Such a package follows
     /// the job, and stays while another owner's job has it too.
     pub fn takes_package(&self, unit: &UnitId, record: &Unit) -> bool {
         if record.origin != UnitOrigin::Private || record.team().is_some() {

@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use meta_client::record::{from_bytes, to_bytes};
-use records::keys::{RunKey, RunOwnerKey, RunTokenKey};
+use records::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use records::record::{RunToken, StatedRequest};
-use records::runs::{Advance, advance, hold, release};
+use records::runs::{Advance, advance, release};
 use records::{Class, TxnBuilder, jobs};
 
+use crate::migrations::migrate;
 use crate::world::*;
 
 /// The time in `run-token-rebuilt.json`.
@@ -56,8 +57,17 @@ fn a_run_expires_only_after_its_job_has_ended() {
     assert!(!is_used(&world, &stated("d")));
 }
 
-#[test]
-fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
+/// Rewrites the job as an earlier release would have admitted it, and rebuilds its token.
+async fn rebuild_token(world: &World) {
+    let key = JobKey::new(&job(1));
+    let mut record = world.view().get(&key).unwrap().unwrap().value;
+    record.extra.remove("code").unwrap();
+    world.kv.apply_txn(TxnBuilder::new().put(&key, &record).returning(()).txn()).unwrap();
+    assert_eq!(migrate(world, REBUILT_AT_MS).await, 1);
+}
+
+#[tokio::test]
+async fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
     let world = World::default();
     completed(&world);
     let (run, token) = (RunKey::new(&trigger("t")), RunTokenKey::new(&trigger("t")));
@@ -68,7 +78,7 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
         .delete(&token)
         .delete_prefix("/run-index/");
     world.commit(expire.returning(()));
-    assert!(world.must(|view| hold(view, &job(1), REBUILT_AT_MS)));
+    rebuild_token(&world).await;
     assert!(is_used(&world, &stated("d")));
     let other = StatedRequest { program_args: Some(vec!["other".into()]), ..stated("d") };
     assert_eq!(
@@ -80,8 +90,8 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
     assert_eq!(to_bytes(&world.view().get(&token).unwrap().unwrap().value), to_bytes(&stored));
 }
 
-#[test]
-fn a_rebuilt_token_has_the_options_of_its_job() {
+#[tokio::test]
+async fn a_rebuilt_token_has_the_options_of_its_job() {
     let world = World::default();
     let package = world.package("p:1", &world.server("n"), "x");
     let mut request = crate::world::admit_request("t", job(1), &package, &world.dispatcher("d"));
@@ -95,10 +105,10 @@ fn a_rebuilt_token_has_the_options_of_its_job() {
         world.rejection_of(|view| records::runs::admit_run(view, &other)).text.ends_with("differ: labels")
     );
 
-    // Delete the run, so that `hold` has only the job to rebuild the token from.
+    // Delete the run, so that the migration has only the job to rebuild the token from.
     let expire = TxnBuilder::new().delete(&run).delete(&owner).returning(());
     world.kv.apply_txn(expire.txn()).unwrap();
-    world.kv.apply_txn(hold(&world.view(), &job(1), REBUILT_AT_MS).unwrap().txn()).unwrap();
+    rebuild_token(&world).await;
     let token = world.view().get(&RunTokenKey::new(&trigger("t"))).unwrap().unwrap();
     assert_eq!(token.options(), request.options);
 }

@@ -36,6 +36,7 @@ mod listing;
 mod live;
 mod manifests;
 mod many;
+mod migrations;
 mod ownership;
 mod package_campaign;
 mod package_inspection;

@@ -126,7 +126,7 @@ fn teams_and_logins_keep_their_stored_form() {
     assert_eq!(read::<Team>(TEAM).members["group:payments"], UserRole::Submitter);
     assert_eq!(read::<LoginProvider>(PROVIDER).settings.roles["ops"], UserRole::Admin);
     assert_eq!(read::<LoginRule>(RULE).settings.session_ttl.millis(), 900_000);
-    assert_eq!(read::<Token>(OLD_SESSION).groups(), ["payments"]);
+    assert!(read::<Token>(OLD_SESSION).is_session());
     assert_eq!(read::<NameHolder>(NAME_HOLDER).team(), Some("payments"));
     assert!(read::<LoginRule>(RULE_WITH_KEYS).settings.keys.is_some());
 
@@ -151,12 +151,9 @@ fn teams_and_logins_keep_their_stored_form() {
     assert!(
         read::<records::record::LoginUser>(USER).linked && read::<Token>(NEW_SESSION).attested().is_some()
     );
-    // The provider maps no group to the old session's role, so the session has only its groups and no cluster role.
-    assert_eq!(rights(&old), Ok((None, vec!["payments".to_owned()])));
-    // The old session is from release 0.2.0. It does not record what its role was derived from, so any rewrite of the
-    // provider invalidates it.
-    put_provider();
+    // The old session is from release 0.2.0. It does not record what its role was derived from, so it has ended.
     assert!(rights(&old).is_err());
+    put_provider();
     assert_eq!(rights(&new), Ok((Some(UserRole::Admin), vec!["ops".to_owned()])));
 }
 
@@ -168,12 +165,7 @@ fn a_login_over_the_limit_ends_the_oldest_session_of_its_user() {
     // Bob logs in at time 0. Alice logs in at the times 1 to 65, which is once more than her limit of 64 sessions.
     for number in 0..=65 {
         let user = if number == 0 { "bob" } else { "alice" };
-        let identity = Identity {
-            user: user.into(),
-            role: UserRole::Viewer,
-            groups: Vec::new(),
-            attested: Default::default(),
-        };
+        let identity = Identity { user: user.into(), role: UserRole::Viewer, attested: Default::default() };
         let (secret, issuer) = (Secret::from_random([number; 32]), String::new());
         let login =
             NewSession { secret, identity, issuer, now_ms: number.into(), expires_at_ms: 99, lease: 0 };

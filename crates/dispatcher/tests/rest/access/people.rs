@@ -203,18 +203,14 @@ async fn an_object_has_the_rights_of_its_owners_groups_but_not_of_the_role_admin
 }
 
 #[tokio::test]
-async fn a_rejected_login_ends_the_sessions_of_an_earlier_release() {
+async fn a_session_of_0_2_0_has_ended() {
     let (cluster, provider) = start().await;
     configure_provider(&cluster, &provider, json!({ "roles": { "ops": "admin" } })).await;
     // A session as 0.2.0 stored it: it has a fixed role, and lacks the claims from which rights are now derived.
     let session = json!({ "v": 1, "name": "carol", "role": "admin", "hash": "00", "is_session": true,
         "created_at_ms": cluster_member::now_ms(), "created_by": provider.url });
     cluster.put("/login/session/0123456789abcdef", &session).await;
-    assert_response(&cluster.call("admin", "GET /sso/sessions").await, 200, "carol");
-    assert_rejected(
-        &sign_in(&cluster, &provider, json!({ "upn": "carol", "groups": [] })).await,
-        "has no role",
-    );
+
     assert_eq!(cluster.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
     cluster.stop().await;
 }

@@ -8,7 +8,6 @@ use crate::record::{CurrentJob, DeploymentSavepoint, JobPhase, SnapshotAction, S
 const MAX_LISTED: usize = 50;
 /// The delay after a failed stop grows by this much with each failure.
 const STOP_RETRY_MS: u64 = 2_000;
-const PERIODIC_FAILED: &str = "a periodic savepoint failed";
 
 impl Draft<'_> {
     /// Records the results of the job's requests that are new.
@@ -37,8 +36,6 @@ impl Draft<'_> {
                     });
                     keep_last(savepoints, MAX_LISTED);
                     self.record.savepoint_failure = None;
-                    // An earlier release records it there.
-                    self.record.failure.take_if(|failure| failure.starts_with(PERIODIC_FAILED));
                     // Periodic ones would displace all other events.
                     if manual || request.action == SnapshotAction::Stop {
                         self.info(&format!("job {} has taken savepoint {path}", current.job));
@@ -56,7 +53,7 @@ impl Draft<'_> {
                     self.record.retry_at_ms = now_ms + delay_ms.min(MAX_STOP_RETRY_MS);
                 }
                 (_, None) if request.id.is_none() => {
-                    let failure = format!("{PERIODIC_FAILED}: {error}");
+                    let failure = format!("a periodic savepoint failed: {error}");
                     self.warn(&failure);
                     self.record.savepoint_failure = Some(failure);
                 }

@@ -73,9 +73,7 @@ pub struct Token {
 fields!(Token {
     /// True if a login has created it. `created_by` is then the issuer that vouched for the user.
     "is_session": bool => pub is_session, pub(crate) set_session;
-    /// The user's groups at the login, as far as teams had them as members then.
-    "groups": Vec<String> => pub groups, pub(crate) set_groups;
-    /// What the rights of a session are derived from. A session that version 0.2.0 has created lacks it.
+    /// What the rights of a session are derived from. A session without it has none.
     "attested": Option<Attested> => pub attested, pub(crate) set_attested;
 });
 

@@ -218,6 +218,7 @@ impl From<StoredDeployment> for Deployment {
             events: stored.events,
             extra: stored.extra,
         }
+        .migrated()
     }
 }
 

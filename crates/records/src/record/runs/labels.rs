@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::record::{Job, Run, RunToken};
+use crate::record::{Job, Run};
 use crate::refusal::Rejection;
 
 /// The labels of a run request, within their limits.
@@ -99,13 +99,5 @@ impl Run {
     /// Returns the labels that the run was submitted with.
     pub fn labels(&self) -> BTreeMap<String, String> {
         self.options().labels
-    }
-}
-
-impl RunToken {
-    /// Returns the labels that the run was submitted with. They are unknown if a dispatcher of an earlier release
-    /// completed the run.
-    pub fn labels(&self) -> Option<BTreeMap<String, String>> {
-        self.extra.contains_key("labels").then(|| self.options().labels)
     }
 }

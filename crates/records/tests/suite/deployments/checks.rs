@@ -173,8 +173,5 @@ fn the_stored_form_of_a_migrated_deployment_is_pinned() {
     let record: Deployment = from_bytes(stored).unwrap();
     let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
     assert_eq!(json(&to_bytes(&record)), json(stored));
-    assert!(
-        records::owner_rights::Migrated::is_migrated(&record)
-            && record.generations[0].run.jar_content.is_some()
-    );
+    assert!(record.extra.contains_key("kept_packages") && record.generations[0].run.jar_content.is_some());
 }

@@ -4,8 +4,8 @@
 //!    secret's owner sees and can withdraw.
 //! 2. The record gets its `kept_packages`: the private packages that it has in the same way, or through a member of two teams.
 //!    The field also marks the record as migrated, so a right that is withdrawn later is not granted again.
-//! 3. The grant of each live job is limited to the owner's rights. This step also covers the jobs that a dispatcher of an earlier
-//!    release admits later.
+//! 3. The grant of each live job is limited to the owner's rights. This step also covers an object of the user `admin`, or
+//!    without an owner, that is transferred to a team.
 //!
 //! No step writes to a job, so none restarts one.
 
@@ -13,18 +13,19 @@ use std::collections::BTreeSet;
 
 use meta_client::TypedKey;
 
-use super::OwnerRights;
+use super::{Step, StepPlan};
 use crate::keys::{SecretGrantKey, SecretKey, UnitKey};
 use crate::names::JobId;
+use crate::owner_rights::OwnerRights;
 use crate::ownership::Owned;
-use crate::plan::{Plan, TxnBuilder, put_kept};
+use crate::plan::{Plan, TxnBuilder, put_kept, unless_stale};
 use crate::record::{Deployment, FlinkApplication, PackageRef, Schedule};
 use crate::refusal::Rejection;
 use crate::secrets::{check_use, original_name, retired_key};
 use crate::view::{Scope, View};
 
 /// A deployment or a schedule.
-pub trait Migrated: Owned + Clone {
+pub(crate) trait Migrated: Owned + Clone {
     /// Returns each run that can start without a user's request, and whether an admin has applied it.
     fn runs(&self) -> Vec<(OwnerRights<'_>, bool)>;
     /// Returns the live jobs that it has admitted.
@@ -82,8 +83,24 @@ impl Migrated for Schedule {
     }
 }
 
+/// Returns the next step of a deployment or a schedule, if it needs one.
+pub(super) fn step<K>(cache: &View, key: &K) -> Result<Option<Step>, Rejection>
+where
+    K: TypedKey<Value: Migrated + PartialEq> + Clone + Send + Sync + 'static,
+{
+    // The watch cache has no people, so planning on it can fail.
+    if migrate(cache, key).is_ok_and(|plan| plan.is_empty()) {
+        return Ok(None);
+    }
+    let Some(known) = cache.readable(key)? else { return Ok(None) };
+    let (scope, own_key) = (scope(key, &known.value), key.clone());
+    Ok(Some(Step::new(key, scope, move |view| {
+        Ok(unless_stale(view, (&own_key, &known.value), || migrate(view, &own_key))?.map(Option::flatten))
+    })))
+}
+
 /// Selects the input of [`migrate`], given the record as it was just read.
-pub fn migration_scope<K: TypedKey<Value: Migrated>>(key: &K, record: &K::Value) -> Scope {
+fn scope<K: TypedKey<Value: Migrated>>(key: &K, record: &K::Value) -> Scope {
     let mut scope = Scope::default().and_key(key);
     for (rights, _) in record.runs() {
         scope = rights.add_memberships(scope);
@@ -94,12 +111,8 @@ pub fn migration_scope<K: TypedKey<Value: Migrated>>(key: &K, record: &K::Value)
     scope.and_all::<SecretKey>().and_all::<SecretGrantKey>()
 }
 
-/// Plans the next write for one deployment or schedule. The plan is empty when none is left. Its result is the secret
-/// that it allows the owner, if any. Scope: [`migration_scope`].
-pub fn migrate<K: TypedKey<Value: Migrated>>(
-    view: &View,
-    key: &K,
-) -> Result<Plan<Option<String>>, Rejection> {
+/// Plans the next write for one deployment or schedule. The plan is empty when none is left. Scope: [`scope`].
+fn migrate<K: TypedKey<Value: Migrated>>(view: &View, key: &K) -> StepPlan {
     let Some(stored) = view.readable(key)?.filter(|stored| stored.owned_by().is_some()) else {
         return Ok(Plan::already(None));
     };
@@ -112,7 +125,8 @@ pub fn migrate<K: TypedKey<Value: Migrated>>(
     if let Some(owner) = owner
         && let Some((txn, name)) = allow(view, secrets_from_admin(view, record)?, owner)?
     {
-        return Ok(txn.if_unchanged(key, &stored).returning(Some(name)));
+        let change = format!("allowed the owner {owner} the secret {name}, which an admin has applied");
+        return Ok(txn.if_unchanged(key, &stored).returning(Some(change)));
     }
     let mut kept = BTreeSet::new();
     for (rights, is_from_admin) in record.runs() {

@@ -1,12 +1,11 @@
-//! Completes the ledger of a schedule that 0.6.0 has written, from its history. Every read of the record calls this.
+//! Completes the ledger of a schedule from its history, which is all that releases up to 0.6.0 write.
 
-use super::history::MAX_ENTRIES;
-use super::timetable::{MAX_COUNTED, Timetable};
 use crate::record::{Mark, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
+use crate::schedules::{MAX_COUNTED, MAX_ENTRIES, Timetable};
 
 impl Schedule {
     /// Returns a digest of what the ledger follows: the timetable, the triggered runs that wait, and the history.
-    pub(super) fn history_digest(&self) -> u64 {
+    pub(crate) fn history_digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.policy.cron.as_bytes()).update(self.policy.time_zone.as_bytes());
         hasher.update(&(self.manual.len() as u64).to_le_bytes());
