@@ -15,7 +15,7 @@ use crate::deadline::Deadline;
 use crate::events::{Event, Events, Orders};
 use crate::spec::{AttemptDir, Cause};
 use crate::sys::{self, Forked};
-use crate::tree::kill_of_job_reporting;
+use crate::tree::kill_of_job;
 
 /// How a scan has ended.
 pub(super) enum Scan {
@@ -67,7 +67,7 @@ fn scan(dir: &AttemptDir, mark: &str, guard: Pid) -> bool {
         return false;
     }
     let mut noted = None;
-    let killed = kill_of_job_reporting(mark, TAKE_OVER_WITHIN, |obstacle| {
+    let killed = kill_of_job(mark, TAKE_OVER_WITHIN, |obstacle| {
         if noted.replace(obstacle) != Some(obstacle) {
             let _ = dir.note_wait(&obstacle.to_string());
         }

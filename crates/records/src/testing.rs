@@ -1,11 +1,14 @@
-//! Gives tests on the store in memory the permissions that dispatchers and nodes have in a secured cluster.
+//! Gives tests on the store in memory the permissions that dispatchers and nodes have in a secured cluster, and
+//! claims jobs for simulated nodes.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use meta_client::inspect::Inspect;
-use meta_client::{Kv, KvError, LeaseGranted, MemKv, Revisioned, Snapshot, Usage, WatchRequest, Watcher};
+use meta_client::{
+    Kv, KvError, LeaseGranted, MemKv, Revisioned, Snapshot, Stored, Usage, WatchRequest, Watcher,
+};
 use meta_types::{
     Access, Command, DeleteRangeReply, DeleteRangeRequest, KeyRange, LeaseId, Op, PutReply, PutRequest,
     RangeReply, RangeRequest, Revision, Txn, TxnReply,
@@ -13,6 +16,12 @@ use meta_types::{
 use record_kinds::node_identity::{confine, is_foreign};
 use record_kinds::profile::{DISPATCHER, NODE, Profile};
 
+use crate::jobs;
+use crate::keys::JobOwnerKey;
+use crate::names::JobId;
+use crate::plan::Plan;
+use crate::record::{Job, NodeRef, Resources};
+use crate::refusal::Rejection;
 use crate::view::View;
 
 const PERMISSION_DENIED: i32 = 7;
@@ -215,4 +224,23 @@ impl Kv for Restricted {
         let (caller, store, denials) = (self.caller.clone(), self.store.clone(), self.denials.clone());
         Some(Arc::new(Self { caller, client: self.client.apart()?, store, denials }))
     }
+}
+
+/// Returns the jobs that are placed on `me` and have no owner, oldest first. Scope: [`crate::Scope::jobs`].
+pub fn claimable(view: &View, me: &NodeRef) -> Result<Vec<(JobId, Stored<Job>)>, Rejection> {
+    let mut found = jobs::ownerless(view)?;
+    found.retain(|(_, job)| jobs::is_claimable(job, me));
+    Ok(found)
+}
+
+/// Returns what a node's jobs take, including those of an earlier incarnation. Scope: the owner keys.
+pub fn taken(view: &View, me: &NodeRef) -> Result<Resources, Rejection> {
+    let owners = view.all::<JobOwnerKey>()?.into_iter().map(|(_, owner)| owner);
+    let own = owners.filter(|owner| owner.node == me.node);
+    Ok(own.fold(Resources::default(), |sum, owner| sum.plus(owner.demand())))
+}
+
+/// Plans [`jobs::claim`] for a simulated node, which keeps no count of its jobs. Scope: [`crate::Scope::jobs`].
+pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<Plan<Revision>, Rejection> {
+    jobs::claim(view, job, me, lease, taken(view, me)?)
 }

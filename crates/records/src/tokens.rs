@@ -97,12 +97,12 @@ impl NewToken {
     }
 }
 
-/// The scope of every function in this module.
+/// Selects the tokens and the sessions.
 pub fn scope() -> Scope {
     Scope::default().and_all::<TokenKey>().and_all::<SessionKey>()
 }
 
-/// Like [`scope`], with which [`create`] and [`revoke`] also keep people from getting the rights of this user.
+/// Selects the input of [`create`] and [`revoke`], which also keep people from getting the rights of this user.
 pub fn scope_of(name: &str) -> Scope {
     scope().and_key(&users::key(name))
 }
@@ -197,8 +197,7 @@ pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<Stri
         if tokens.is_empty() { TxnBuilder::new() } else { users::reserve(view, name, Credential::Token)? };
     let txn = txn.if_none_modified_since(TokenKey::PREFIX, view.revision());
     let txn = tokens.iter().fold(txn, |txn, (key, token)| txn.if_unchanged(key, token).delete(key));
-    // A caller may have loaded only the tokens.
-    let mut sessions = view.all::<SessionKey>().unwrap_or_default();
+    let mut sessions = view.all::<SessionKey>()?;
     sessions.retain(|(key, session)| session.name == name && id.is_none_or(|id| id == key.id));
     let txn = sessions.iter().fold(txn, |txn, (key, session)| txn.if_unchanged(key, session).delete(key));
     let ids = tokens.into_iter().map(|(key, _)| key.id).chain(sessions.into_iter().map(|(key, _)| key.id));

@@ -58,10 +58,6 @@ pub(crate) fn check_no_person(
     name: &str,
     credential: Credential,
 ) -> Result<TxnBuilder, Rejection> {
-    // A program may have loaded only the scope that an earlier release needed.
-    if !view.knows(&key(name)) {
-        return Ok(TxnBuilder::new());
-    }
     if view.readable(&key(name))?.is_some_and(|user| user.person.is_some() && !user.linked) {
         return Err(Rejection::wrong_state(format!(
             "{name} is a person who signs in at the provider, and would get the rights of this {}: choose another \
@@ -75,7 +71,7 @@ pub(crate) fn check_no_person(
 /// Records that a credential has the name. No person signs in under a name whose record is unreadable, so that stays.
 pub fn reserve(view: &View, name: &str, credential: Credential) -> Result<TxnBuilder, Rejection> {
     let key = key(name);
-    if name == FIRST_ADMIN || !view.knows(&key) || view.read_error(&key)?.is_some() {
+    if name == FIRST_ADMIN || view.read_error(&key)?.is_some() {
         return Ok(TxnBuilder::new());
     }
     let mut user = view.get(&key)?.map(|stored| stored.value).unwrap_or_default();

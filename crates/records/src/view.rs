@@ -284,15 +284,8 @@ impl Scope {
         })
     }
 
-    /// Selects the input of [`crate::jobs::claim`]: the job, the nodes, and every owner key, which records the slots
-    /// that its job takes. Other jobs are left out: very many may be waiting, and a node can have more than one
-    /// transaction may read key by key.
-    pub fn claim(job: &JobId) -> Self {
-        Self::nodes().and_job(job).and_all::<JobOwnerKey>()
-    }
-
-    /// Selects the input of [`crate::jobs::claim_within`]: the job, and one node's registration and drain request.
-    pub fn claim_on(job: &JobId, node: &str) -> Self {
+    /// Selects the input of [`crate::jobs::claim`]: the job, and one node's registration and drain request.
+    pub fn claim(job: &JobId, node: &str) -> Self {
         let scope = Self::default().and_job(job);
         scope.and_key(&NodeKey { node: node.into() }).and_key(&NodeDrainKey { node: node.into() })
     }

@@ -90,7 +90,6 @@ impl Missing {
 }
 
 /// A file that the client must upload.
-// Released in `jobmaster`, so it cannot grow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MissingFile {
     /// The file's BLAKE3 hash.

@@ -9,7 +9,7 @@ use raft_tests::rounds::{STEADY_LEASE, steady_leases};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request, store_client};
 use records::jobs::{Ending, ended};
 use records::keys::JobOwnerKey;
-use records::record::{Exit, JobState};
+use records::record::{Exit, JobState, Usage};
 use records::{Class, Failure, JobId, Plan, Scope, View};
 use rustix::process::Signal;
 use testkit::{Rest, eventually_async};
@@ -102,7 +102,11 @@ async fn campaign_a_job_moves_when_its_node_is_paused_beyond_its_lease() {
 async fn plan_finish(kv: &EtcdKv, job: &JobId) -> (Revision, Revision, Plan<JobState>) {
     let view = View::load(kv, Scope::default().and_job(job)).await.unwrap();
     let epoch = view.get(&JobOwnerKey::new(job)).unwrap().expect("an owner").create_revision;
-    (epoch, view.revision(), ended(&view, job, epoch, &successful_exit()).expect("the owner may write"))
+    (
+        epoch,
+        view.revision(),
+        ended(&view, job, epoch, &successful_exit(), Usage::default()).expect("the owner may write"),
+    )
 }
 
 fn successful_exit() -> Ending {
@@ -129,7 +133,7 @@ async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
     // The test writes as the former node would. Its earlier transaction fails, and so does one built from a new read.
     assert_eq!(commit(&kv, finish_plan.txn(), read_revision).await.unwrap(), Commit::Conflict);
     let replanned = records::commit(&kv, &Scope::default().and_job(&id), |view| {
-        ended(view, &id, epoch, &successful_exit())
+        ended(view, &id, epoch, &successful_exit(), Usage::default())
     })
     .await;
     assert!(

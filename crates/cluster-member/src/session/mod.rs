@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::failure_report::report_failures;
 pub use self::keep_alive::KeepAlive;
-pub use self::registration::{Registered, Registration, UnusedLease, until_free};
+pub use self::registration::{Registered, Registration, UnusedLease};
 pub use self::security_report::{report_security, security_status};
 use crate::watch_cache::change_after;
 

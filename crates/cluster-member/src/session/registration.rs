@@ -129,16 +129,12 @@ impl<'a> Registration<'a> {
     }
 }
 
-/// Waits until `node` may register as `name`. Passes each rejection to `waiting`, and logs it when the reason changes.
-pub async fn until_free(kv: &dyn Kv, name: &str, node: &Node, waiting: impl Fn(&str)) -> Result<(), Failure> {
-    wait_for_name(kv, name, node, waiting).await.map(drop)
-}
-
 fn scope_of(name: &str) -> Scope {
     Scope::registration().and_key(&NodeSeenKey { node: name.to_owned() })
 }
 
-/// Like [`until_free`]. Returns the lease of another work directory's reservation, which has ended.
+/// Waits until `node` may register as `name`. Passes each rejection to `waiting`, and logs it when the reason changes.
+/// Returns the lease of another work directory's reservation, which has ended.
 async fn wait_for_name(
     kv: &dyn Kv,
     name: &str,

@@ -24,7 +24,7 @@ use process_kit::net::{BindError, Binding, Listen};
 use process_kit::serve::serve_with;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown};
 use thiserror::Error;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Gate;
@@ -307,7 +307,6 @@ fn app_state(
         rounds: Rounds::default(),
         queue: Arc::new(RunQueue::new(options.run_queue_max)),
         capacity: Arc::new(Capacity::new(options.run_submit_concurrent, metrics.overload().clone())),
-        submits: Arc::new(Semaphore::new(options.run_submit_concurrent as usize)),
         ending: shutdown.token(),
         options: Arc::new(options),
     })

@@ -31,12 +31,8 @@ pub struct StatusService(RestService);
 impl StatusService {
     /// Builds the service on the current runtime. If `is_secured`, it requires the credentials and roles that a
     /// dispatcher with `security.enable` does. Long polls return when `shutdown` begins.
-    pub fn new(kv: Arc<dyn Kv>, is_secured: bool, shutdown: &Shutdown) -> Result<Self, StartError> {
-        Self::counting_in(Metrics::new("replica").overload().clone(), kv, is_secured, shutdown)
-    }
-
-    /// Like [`Self::new`], and counts the requests that it rejects in the process's `overload`.
-    pub fn counting_in(
+    /// It counts the requests that it rejects in the process's `overload`.
+    pub fn new(
         overload: Overload,
         kv: Arc<dyn Kv>,
         is_secured: bool,

@@ -41,7 +41,7 @@ use records::keys::FrozenKey;
 use records::nodes::{is_draining, live_servers};
 use records::record::{Capability, Node};
 use records::{Committed, Failure, Plan, Rejection, Scope, View, commit, commit_from_guess};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::DispatcherOptions;
@@ -117,8 +117,6 @@ pub struct AppState {
     pub queue: Arc<RunQueue>,
     /// Bounds the submissions, uploads and lists in flight.
     pub(crate) capacity: Arc<Capacity>,
-    /// Unused. Earlier releases exported it.
-    pub submits: Arc<Semaphore>,
     /// Cancelled at shutdown, which makes long polls return the current state.
     pub ending: CancellationToken,
 }

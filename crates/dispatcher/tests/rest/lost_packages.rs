@@ -1,9 +1,10 @@
 //! Tests the placement of a job whose package no live node has.
 
 use meta_client::Kv as _;
-use records::jobs::{Release, claim, claimable, release_job};
+use records::jobs::{Release, release_job};
 use records::keys::{CopyKey, JobKey, NodeKey};
 use records::packages::{CopyReport, failed, present};
+use records::testing::{claim, claimable};
 use records::{Scope, View, commit};
 use serde_json::json;
 

@@ -129,7 +129,8 @@ async fn a_status_request_is_served_while_lists_are_rejected() {
     let store = Arc::new(Faulty::new(MemKv::new(), []));
     let shutdown = Shutdown::new();
     let is_secured = false;
-    let service = StatusService::new(store.clone(), is_secured, &shutdown).unwrap();
+    let overload = process_kit::Metrics::new("replica").overload().clone();
+    let service = StatusService::new(overload, store.clone(), is_secured, &shutdown).unwrap();
     let get = async |path: String| {
         service.respond(http::Request::get(path).body(Body::empty()).unwrap()).await.status().as_u16()
     };
@@ -153,7 +154,8 @@ async fn a_replica_with_a_quorum_reports_a_full_pool_as_overload_after_being_idl
     let store = Arc::new(Faulty::new(MemKv::new(), []));
     let shutdown = Shutdown::new();
     let is_secured = false;
-    let service = StatusService::new(store.clone(), is_secured, &shutdown).unwrap();
+    let overload = process_kit::Metrics::new("replica").overload().clone();
+    let service = StatusService::new(overload, store.clone(), is_secured, &shutdown).unwrap();
     sleep(60 * SECOND).await;
     // The service admits 32 requests at a time, and 1,024 more wait for at most 5 s. It rejects the rest at once, before
     // any read has returned.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use cluster_member::session::until_free;
+use cluster_member::session::Registration;
 use dispatcher::{Dispatcher, DispatcherOptions};
 use jobmaster::HostConfig;
 use meta_client::{Kv as _, MemKv, TypedKey as _};
@@ -81,11 +81,15 @@ async fn a_frozen_cluster_is_polled_rarely_and_the_unfreeze_is_seen_immediately(
     let kv = frozen().await;
     let polls = AtomicU32::new(0);
     let node = node();
-    // `until_free` waits until the node may register, and calls the closure with the reason for each rejection.
-    let waiting = until_free(&*kv, "n", &node, |why| {
-        assert!(why.contains("metactl cluster unfreeze"), "{why}");
-        polls.fetch_add(1, Ordering::Relaxed);
-    });
+    let registration = Registration::new(&*kv, "n", &node, Duration::from_secs(15));
+    // The second closure gets the reason for each rejection.
+    let waiting = registration.register(
+        || (),
+        |why| {
+            assert!(why.contains("metactl cluster unfreeze"), "{why}");
+            polls.fetch_add(1, Ordering::Relaxed);
+        },
+    );
     let mut waiting = std::pin::pin!(waiting);
     assert!(
         tokio::time::timeout(Duration::from_secs(60), &mut waiting).await.is_err(),
@@ -95,10 +99,7 @@ async fn a_frozen_cluster_is_polled_rarely_and_the_unfreeze_is_seen_immediately(
     // One poll at the start, and one every ten seconds.
     assert!((1..=7).contains(&polls), "{polls} polls in a minute");
     commit(&*kv, &Scope::registration(), unfreeze).await.unwrap();
-    tokio::time::timeout(Duration::from_millis(100), waiting)
-        .await
-        .expect("the watch reports the unfreeze")
-        .unwrap();
+    tokio::time::timeout(Duration::from_millis(100), waiting).await.expect("the watch reports the unfreeze");
 }
 
 fn node() -> Node {

@@ -154,25 +154,15 @@ impl Selector {
     }
 }
 
-/// Repeatedly kills every process whose marker starts with `mark`, until none is left or `within` has passed. Returns
-/// true if none is left. It tries for at least a second.
-pub fn kill_marked(mark: &str, within: Duration) -> bool {
-    kill_marked_except(mark, &[], within.max(USUAL_SCAN)).is_ok()
-}
-
-/// Like [`kill_marked`], but spares the processes whose marker is one of `spared`. The error is a killed process only if
-/// all that remain are.
-pub fn kill_marked_except(mark: &str, spared: &[String], within: Duration) -> Result<(), Obstacle> {
+/// Repeatedly kills every process whose marker starts with `mark` and is none of `spared`, until none is left or `within`
+/// has passed. The error is a killed process only if all that remain are.
+pub fn kill_marked(mark: &str, spared: &[String], within: Duration) -> Result<(), Obstacle> {
     kill_all(&Selector::new(MARK, mark, spared), within, |_| ())
 }
 
-/// Like [`kill_marked`], for the processes of all attempts of one job on this host.
-pub fn kill_of_job(mark: &str, within: Duration) -> bool {
-    kill_of_job_reporting(mark, within.max(USUAL_SCAN), |_| ()).is_ok()
-}
-
-/// Like [`kill_of_job`], and calls `waiting` after each round of a scan that takes long.
-pub(crate) fn kill_of_job_reporting(
+/// Like [`kill_marked`], for the processes of all attempts of one job on this host. It calls `waiting` after each round
+/// of a scan that takes long.
+pub(crate) fn kill_of_job(
     mark: &str,
     within: Duration,
     waiting: impl FnMut(Obstacle),
@@ -180,7 +170,8 @@ pub(crate) fn kill_of_job_reporting(
     kill_all(&Selector::new(JOB_MARK, mark, &[]), within, waiting)
 }
 
-/// Like [`kill_of_job`], but spares the processes whose marker is `spared`, and kills nothing after `within`.
+/// Kills the processes of all attempts of one job on this host, unless their marker is `spared`. Returns true if none is
+/// left. It kills nothing after `within`.
 pub fn kill_of_job_except(mark: &str, spared: &str, within: Duration) -> bool {
     kill_all(&Selector::new(JOB_MARK, mark, &[spared.to_owned()]), within, |_| ()).is_ok()
 }

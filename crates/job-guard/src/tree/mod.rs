@@ -15,9 +15,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, WaitOptions, wait};
 
 use self::bounded::read_each;
-pub(super) use self::marked::kill_of_job_reporting;
-pub use self::marked::{Obstacle, kill_marked_except, kill_of_job_except};
-pub use self::marked::{kill_marked, kill_of_job};
+pub(super) use self::marked::kill_of_job;
+pub use self::marked::{Obstacle, kill_marked, kill_of_job_except};
 use super::spec::AttemptDir;
 
 /// The environment variable that marks every process of an attempt.

@@ -10,7 +10,7 @@ use meta_client::KvError;
 use meta_types::Revision;
 use process_kit::browser::host_of;
 use records::fencing::WitnessChoice;
-use records::jobs::claim_within;
+use records::jobs::claim;
 use records::keys::{JobKey, NodeKey};
 use records::nodes::say_stopping;
 use records::{Failure, JobId, Parsed, Scope, View, commit_from_guess, mod_revision};
@@ -194,14 +194,14 @@ impl<'a> Claims<'a> {
                 break;
             }
             let lease = self.session.lease;
-            let scope = Scope::claim_on(&job, &me.node);
+            let scope = Scope::claim(&job, &me.node);
             self.local.unconfirmed.remove(&job);
             let used = self.local.used(self.running.values().map(|(job, _)| job));
             // An application takes over the process of its standby, so it needs no capacity beside that.
             let used = used.minus(self.host.standbys.demand(&job));
-            let claim = |view: &View| claim_within(view, &job, me, lease, used);
+            let planner = |view: &View| claim(view, &job, me, lease, used);
             let guess = View::guess(&scope, &[view]);
-            let claimed = commit_from_guess(&*self.host.kv, Some(&guess), &scope, claim).await;
+            let claimed = commit_from_guess(&*self.host.kv, Some(&guess), &scope, planner).await;
             match claimed {
                 Ok((done, after)) => self.start(job, done.result, None, Some(after)),
                 Err(Failure::Refused(rejection)) => {

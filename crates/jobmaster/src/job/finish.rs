@@ -8,7 +8,7 @@ use cluster_member::session::LEASE_NOT_FOUND;
 use meta_client::KvError;
 use meta_types::LeaseId;
 use records::history::with_output;
-use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended_using, main_failed_using, release_job};
+use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended, main_failed, release_job};
 use records::record::{Exit, ExitClass, JobState, Usage};
 use records::{Class, Committed, Failure, Plan, Rejection, View, commit_from_guess};
 use retry_policy::Policy;
@@ -103,7 +103,7 @@ impl Finisher<'_> {
             None
         };
         let planner = |view: &View, retention| {
-            let plan = ended_using(
+            let plan = ended(
                 view,
                 id,
                 epoch,
@@ -124,7 +124,7 @@ impl Finisher<'_> {
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
         let planner = |view: &View, retention| {
             let ending = Ending { state: JobState::Failed, exit: exit.clone(), created, retention, now_ms };
-            let plan = main_failed_using(view, id, epoch, &MainFailed { ending, ran_ms, dice }, self.usage)?;
+            let plan = main_failed(view, id, epoch, &MainFailed { ending, ran_ms, dice }, self.usage)?;
             Ok(with_output(view, id, epoch, plan, output.as_ref(), retention))
         };
         match self.write_last(planner).await? {

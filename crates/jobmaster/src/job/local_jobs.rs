@@ -112,8 +112,8 @@ mod tests {
     use bytes::Bytes;
     use meta_client::{Snapshot, TypedKey, record::to_bytes};
     use meta_types::{Event, EventKind, KeyRange, KeyValue};
-    use records::jobs::claimable;
     use records::record::{Job, JobOwner, JobSpec, JobState, PackageRef, Placed, RestartStrategy};
+    use records::testing::claimable;
     use records::{TriggerId, UnitId};
 
     use super::*;

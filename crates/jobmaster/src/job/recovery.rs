@@ -12,9 +12,7 @@ use meta_client::{Kv, KvError};
 use meta_types::{LeaseId, Revision};
 use records::fencing::evict;
 use records::history::with_output;
-use records::jobs::{
-    AfterFailure, Ending, MainFailed, Release, ended_using, is_kept, main_failed_using, release_job,
-};
+use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended, is_kept, main_failed, release_job};
 use records::keys::JobOwnerKey;
 use records::record::JobState;
 use records::{Failure, JobId, Plan, Scope, View, commit};
@@ -186,7 +184,7 @@ async fn report_end(
                 let params = MainFailed { ending, ran_ms: 0, dice: rand::random() };
                 let output = output_tail::read(reporter.jobs_dir, job, epoch).await;
                 let planner = |view: &View| {
-                    let plan = main_failed_using(view, job, epoch, &params, usage)?;
+                    let plan = main_failed(view, job, epoch, &params, usage)?;
                     Ok(with_output(view, job, epoch, plan, output.as_ref(), retention))
                 };
                 let after = commit(reporter.kv, &scope, planner).await?.result;
@@ -195,7 +193,7 @@ async fn report_end(
                     let _ = reporter.kv.lease_revoke(retention).await;
                 }
             } else {
-                commit(reporter.kv, &scope, |view| ended_using(view, job, epoch, &ending, usage)).await?;
+                commit(reporter.kv, &scope, |view| ended(view, job, epoch, &ending, usage)).await?;
             }
             tracing::info!(
                 %job,

@@ -3,7 +3,6 @@
 //! A repeated request continues the operation on this node. A new request of its owner rolls it back first.
 
 use records::keys::UnitKey;
-use records::ownership::Actor;
 use records::packages::{Reserve, coordinator_lost, is_repeated, resume, stalled};
 use records::record::PackageRef;
 use records::{Class, Scope, View};
@@ -24,9 +23,8 @@ pub(crate) struct Resumed {
 pub(crate) async fn resume_stalled(
     new: &Operation,
     request: &Reserve,
-    actor: &Actor,
 ) -> Result<Option<Resumed>, CreateError> {
-    match try_resume(new, request, actor).await {
+    match try_resume(new, request).await {
         // Another process got there first.
         Err(CreateError::Refused(rejection))
             if matches!(rejection.class, Class::WrongState | Class::Fenced) =>
@@ -37,11 +35,7 @@ pub(crate) async fn resume_stalled(
     }
 }
 
-async fn try_resume(
-    new: &Operation,
-    request: &Reserve,
-    actor: &Actor,
-) -> Result<Option<Resumed>, CreateError> {
+async fn try_resume(new: &Operation, request: &Reserve) -> Result<Option<Resumed>, CreateError> {
     let Operation { host, unit, .. } = new;
     let load = async || View::load(&*host.kv, Scope::operation(unit)).await.ok();
     let Some(view) = load().await else { return Ok(None) };
@@ -52,7 +46,7 @@ async fn try_resume(
     let _lock = host.turns.of(&unit.to_string()).lock_owned().await;
     let Some(view) = load().await else { return Ok(None) };
     let Some(found) = stalled(&view, unit)? else { return Ok(None) };
-    actor.check(&view, &UnitKey::new(unit))?;
+    request.actor.check(&view, &UnitKey::new(unit))?;
     let (op, lost) = (&found.op, &found.coordinator.node);
     let package = PackageRef { unit: unit.clone(), op: op.clone() };
     // Created before the write: the package agent rolls back this node's operations that are not running.

@@ -1,13 +1,11 @@
 //! Reserves a package's name and version, which is the first step of a create and of a register.
 
 use meta_types::LeaseId;
-use records::ownership::Actor;
-use records::packages::{Reservation, Reserve, Reserved, reserve_package};
+use records::packages::{Reserve, Reserved, reserve_package};
 use records::{Class, Rejection, UnitId, View};
 
 use crate::config::limits::REQUEST_KEPT;
 use crate::packages::failover::{Resumed, resume_stalled};
-use crate::packages::modes::FileModes;
 use crate::packages::operation::Operation;
 use crate::packages::retry::{RetryOn, retry};
 use crate::transfer::error::CreateError;
@@ -17,11 +15,9 @@ use crate::transfer::error::CreateError;
 pub(crate) async fn reserve(
     operation: &mut Operation,
     mut params: Reserve,
-    actor: &Actor,
-    modes: FileModes,
     retry_on: RetryOn,
 ) -> Result<Reserved, CreateError> {
-    if let Some(Resumed { operation: resumed, targets }) = resume_stalled(operation, &params, actor).await? {
+    if let Some(Resumed { operation: resumed, targets }) = resume_stalled(operation, &params).await? {
         *operation = resumed;
         return Ok(Reserved::Started { targets });
     }
@@ -29,7 +25,6 @@ pub(crate) async fn reserve(
     if let Some(request_id) = &operation.request {
         params.request = Some((request_id.clone(), grant_outcome_lease(operation).await?));
     }
-    let reservation = Reservation::from(&params).by(actor).recording_modes(modes == FileModes::Recorded);
     let digest = params.manifest.as_ref().map(|(digest, _)| digest);
     let outcome = retry(retry_on, operation.deadline, || async {
         let (mut scope, mut _manifest_lock) = (operation.scope(), None);
@@ -37,7 +32,7 @@ pub(crate) async fn reserve(
             scope = scope.and_manifest(digest);
             _manifest_lock = Some(operation.lock_manifest(digest).await?);
         }
-        let planner = |view: &View| reserve_package(view, reservation);
+        let planner = |view: &View| reserve_package(view, &params);
         Ok(records::commit(&*operation.host.kv, &scope, planner).await?.result)
     })
     .await;

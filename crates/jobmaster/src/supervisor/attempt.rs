@@ -12,7 +12,7 @@ use job_guard::extras::{Extras, Secrets};
 use job_guard::remove::remove_tree;
 use job_guard::sandbox::SANDBOX_ENV;
 use job_guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
-use job_guard::tree::kill_marked_except;
+use job_guard::tree::kill_marked;
 use meta_types::Revision;
 use records::JobId;
 use records::record::{Job, Usage};
@@ -218,7 +218,7 @@ impl Attempt {
             if !kill_adopted(TAKE_OVER_WITHIN) {
                 return Err("an adopted process has not exited".to_owned());
             }
-            kill_marked_except(&mark, &[], TAKE_OVER_WITHIN).map_err(|obstacle| obstacle.to_string())
+            kill_marked(&mark, &[], TAKE_OVER_WITHIN).map_err(|obstacle| obstacle.to_string())
         };
         while let Err(reason) = blocking(kill.clone()).await {
             tracing::error!(

@@ -22,7 +22,7 @@ use std::{fs, io};
 
 use job_guard::TAKE_OVER_WITHIN;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
-use job_guard::tree::{Obstacle, guarded_below, kill_marked_except};
+use job_guard::tree::{Obstacle, guarded_below, kill_marked};
 use records::JobId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -183,7 +183,7 @@ fn kill_attempts(
             unfinished.push((dir, lock));
         }
     }
-    let killed = kill_marked_except(&format!("{}/", jobs.display()), spared, TAKE_OVER_WITHIN);
+    let killed = kill_marked(&format!("{}/", jobs.display()), spared, TAKE_OVER_WITHIN);
     if killed.is_ok() {
         unfinished.iter().for_each(|(dir, _lock)| dir.remove_launch_files());
     }
@@ -210,8 +210,7 @@ impl Leftover {
 /// Kills the processes of an attempt that has no JobMaster. Blocks, usually for at most a few seconds.
 pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
     let _lock = take_lock(dir)?;
-    kill_marked_except(&dir.mark(), &[], TAKE_OVER_WITHIN)
-        .map_err(|obstacle| not_killed(dir.path(), obstacle))?;
+    kill_marked(&dir.mark(), &[], TAKE_OVER_WITHIN).map_err(|obstacle| not_killed(dir.path(), obstacle))?;
     dir.remove_launch_files();
     Ok(())
 }

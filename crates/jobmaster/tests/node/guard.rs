@@ -172,7 +172,7 @@ fn sigkill_of_the_guard_itself_kills_the_program() {
         guard.wait().unwrap();
         if isolation == Isolation::Subreaper {
             // Without a PID namespace the detached grandchild survives, and must be found by its marker.
-            assert!(kill_marked(&attempt.dir.mark(), TIMEOUT));
+            assert!(kill_marked(&attempt.dir.mark(), &[], TIMEOUT).is_ok());
         }
         until("no process of the attempt", || process_count(&attempt) == 0);
         assert_eq!(attempt.dir.read_exit().unwrap(), None);

@@ -13,10 +13,11 @@ use job_guard::control::Boottime;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
 use jobmaster::find_program;
 use meta_client::TypedKey;
-use records::jobs::{claim, start_attempt};
+use records::jobs::start_attempt;
 use records::keys::{JobKey, JobOwnerKey, PinKey, UseKey, below};
 use records::packages::{BeginUse, CopyReport, begin_use, present};
 use records::record::{JobSpec, JobState, Node as NodeRecord, PackageRef, RestartStrategy};
+use records::testing::claim;
 use records::{Scope, commit};
 
 use crate::common;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cluster_member::session::until_free;
+use cluster_member::session::Registration;
 use futures_util::StreamExt;
 use job_guard::spec::{AttemptDir, Cause, ExitRecord};
 use jobmaster::NodeOptions;
@@ -393,11 +393,12 @@ async fn a_restarting_node_keeps_its_name_reserved_for_its_work_directory() {
         // Stop the node as for a restart in place.
         node.shutdown.begin_restart();
         node.stop().await;
-        // That process must wait for the name. `until_free` reports why it waits through the callback.
+        // That process must wait for the name. `register` reports why it waits through the callback.
         let (reason_sender, mut reasons) = tokio::sync::mpsc::unbounded_channel();
         let report = |why: &str| drop(reason_sender.send(why.to_owned()));
+        let registration = Registration::new(&*cluster.kv, "a", &other_node, Duration::from_secs(15));
         tokio::select! {
-            _ = until_free(&*cluster.kv, "a", &other_node, report) => panic!("the name is free"),
+            _ = registration.register(|| (), report) => panic!("the name is free"),
             why = reasons.recv() => assert!(why.unwrap().contains("reserved for a restarting node")),
         }
         node = cluster.node("a").await;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use icp_store::{Digest, FileEntry, Manifest, peer};
 use process_kit::ByteSize;
 use records::keys::{CopyKey, ReqKey, UnitKey};
+use records::ownership::Actor;
 use records::packages::{Reserve, Targets, reserve_package};
 use records::record::{CopyState, Node as NodeRecord, Policy, ReqOutcome, Role, UnitOrigin, UnitState};
 use records::{Scope, UnitId, commit};
@@ -335,6 +336,8 @@ async fn announce_from_unreachable_node(cluster: &Cluster) -> meta_types::LeaseI
         request: Some(("r".into(), request_lease)),
         now_ms: 0,
         from: None,
+        actor: Actor::ANONYMOUS,
+        records_modes: false,
     };
     let scope = Scope::package(&app).and_manifest(&digest).and_request("r");
     commit(&*cluster.kv, &scope, |view| reserve_package(view, &intent)).await.unwrap();

@@ -189,10 +189,7 @@ impl Client<'_> {
                 let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
                 return Err(Rejection::wrong_state(reason));
             }
-            match deadline.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX)) {
-                Some(duration_ms) => nodes::drain_within(view, node, now, duration_ms),
-                None => nodes::drain(view, node, now.date_ms),
-            }
+            nodes::drain(view, node, now, deadline.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX)))
         };
         self.commit(&nodes::departures_scope(), "node list", drain).await?;
         let check = |view: &View| {

@@ -76,9 +76,8 @@ impl StatusRoutes {
     async fn start(&self, store: LocalStore) -> anyhow::Result<(Worker, StatusService)> {
         let (worker, shutdown) = (Worker::start().await?, self.shutdown.clone());
         let (is_secured, overload) = (store.is_secured(), store.overload().clone());
-        let service = async move {
-            StatusService::counting_in(overload, Arc::new(LocalKv(store)), is_secured, &shutdown)
-        };
+        let service =
+            async move { StatusService::new(overload, Arc::new(LocalKv(store)), is_secured, &shutdown) };
         let service = worker.run(service).await??;
         Ok((worker, service))
     }

@@ -1,7 +1,6 @@
 //! Lets a node claim a job that is placed on it, by putting `/job-owner/<job>` under its lease. The key's create
 //! revision is the epoch, which fences all other owners.
 
-use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
 use super::placement::{Server, Shape};
@@ -13,13 +12,6 @@ use crate::record::{Job, JobOwner, NodeRef, Resources};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
-/// Returns the jobs that are placed on `me` and have no owner, oldest first. Scope: [`crate::Scope::jobs`].
-pub fn claimable(view: &View, me: &NodeRef) -> Result<Vec<(JobId, Stored<Job>)>, Rejection> {
-    let mut jobs = super::ownerless(view)?;
-    jobs.retain(|(_, job)| is_placed_on(job, me));
-    Ok(jobs)
-}
-
 /// True if `me` may try to claim the job: it is placed there and has not ended.
 pub fn is_claimable(job: &Job, me: &NodeRef) -> bool {
     !job.state.is_terminal() && is_placed_on(job, me)
@@ -28,14 +20,9 @@ pub fn is_claimable(job: &Job, me: &NodeRef) -> bool {
 /// Claims a job and returns the epoch. A node that is draining or stopping claims nothing.
 ///
 /// A node must claim one job at a time, so that it does not allocate its capacity twice. Unclaimed placements take none
-/// here, so two jobs that were placed on the same slot do not block each other. Scope: [`crate::Scope::claim`].
-pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<Plan<Revision>, Rejection> {
-    claim_within(view, job, me, lease, taken(view, me)?)
-}
-
-/// Like [`claim`], for a node that counts what its other jobs take itself, so that the claim reads no record of
-/// another job or node. Scope: [`crate::Scope::claim_on`].
-pub fn claim_within(
+/// here, so two jobs that were placed on the same slot do not block each other. `taken` is what the node's other jobs take.
+/// The node counts that itself, so that the claim reads no record of another job or node. Scope: [`crate::Scope::claim`].
+pub fn claim(
     view: &View,
     job: &JobId,
     me: &NodeRef,
@@ -100,13 +87,6 @@ pub fn claim_within(
         .if_created_at(&NodeKey::new(&me.node), me.incarnation)
         .put_leased(&owner_key, &record, lease)
         .returning_with_revision(|epoch| epoch))
-}
-
-/// Returns what a node's jobs take, including those of an earlier incarnation. Scope: the owner keys.
-pub fn taken(view: &View, me: &NodeRef) -> Result<Resources, Rejection> {
-    let owners = view.all::<JobOwnerKey>()?.into_iter().map(|(_, owner)| owner);
-    let own = owners.filter(|owner| owner.node == me.node);
-    Ok(own.fold(Resources::default(), |sum, owner| sum.plus(owner.demand())))
 }
 
 /// True if the job is placed on this incarnation of the node.

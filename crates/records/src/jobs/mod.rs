@@ -47,7 +47,7 @@ pub use cancel::{Cancel, CancelResponse, KILLED_BY_ADMIN, request_cancel};
 pub(crate) use cancel::{cancel_live, store_cancel_request};
 pub(crate) use causes::MissingSnapshot;
 pub use causes::WaitCause;
-pub use claim::{claim, claim_within, claimable, is_claimable, taken};
+pub use claim::{claim, is_claimable};
 pub use continuity::{Continuation, NEWEST_STATE, Restart, continuation};
 pub use drive::{Drive, Driven, Step, drive, ownerless};
 pub use flink::report_problems;
@@ -58,15 +58,14 @@ pub use killed::may_restart_unstarted;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub use orphan::Orphan;
 pub use owner::{
-    Release, adopt, cancelling, created, ended, ended_using, release_job, say_waiting_at, start_attempt,
-    submit, warn,
+    Release, adopt, cancelling, created, ended, release_job, say_waiting_at, start_attempt, submit, warn,
 };
 pub(crate) use owner::{owned, update};
 pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
-pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
+pub use restart::{AfterFailure, MainFailed, main_failed};
 pub use restart_settings::duration_ms as flink_duration_ms;
 pub use restart_settings::{STRATEGY_TYPE, check_restart_keys, restart_strategy};
-pub use slots::{NodeLoad, NodeSlots, count_load, count_slots, free_slots};
+pub use slots::{NodeLoad, NodeSlots, count_load, count_slots};
 pub use snapshots::{TakeSavepoint, request_savepoint};
 pub use start::start_with_uses;
 pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};

@@ -165,18 +165,8 @@ pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>,
 }
 
 /// Ends a job that has no process left. One transaction writes its state and exit, and deletes its pins, uses, owner
-/// key and cancel request. Scope: the job ([`crate::Scope::and_job`]).
+/// key and cancel request. `usage` is what the attempt of `epoch` has used. Scope: the job ([`crate::Scope::and_job`]).
 pub fn ended(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    ending: &Ending,
-) -> Result<Plan<JobState>, Rejection> {
-    ended_using(view, job, epoch, ending, Usage::default())
-}
-
-/// Like [`ended`], and records what the attempt of `epoch` has used.
-pub fn ended_using(
     view: &View,
     job: &JobId,
     epoch: Revision,

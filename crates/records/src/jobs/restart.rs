@@ -8,7 +8,7 @@ use meta_types::Revision;
 
 use super::Ending;
 use super::killed::may_restart_unstarted;
-use super::owner::{ended_using, owned};
+use super::owner::{ended, owned};
 use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::plan::Plan;
@@ -44,18 +44,8 @@ pub enum AfterFailure {
 /// Records that main() failed and left no process. The job ends if a cancel request is pending, or if it fails before it
 /// is created in a way that no retry helps. Otherwise its restart strategy decides. A restart does not create the job, so
 /// its run completes only when a later attempt does, or when the last one fails.
-/// Scope: the job ([`crate::Scope::and_job`]).
+/// `usage` is what the attempt has used. Scope: the job ([`crate::Scope::and_job`]).
 pub fn main_failed(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    request: &MainFailed,
-) -> Result<Plan<AfterFailure>, Rejection> {
-    main_failed_using(view, job, epoch, request, Usage::default())
-}
-
-/// Like [`main_failed`], and records what the attempt has used.
-pub fn main_failed_using(
     view: &View,
     job: &JobId,
     epoch: Revision,
@@ -78,7 +68,7 @@ pub fn main_failed_using(
         _ => None,
     };
     let Some(restart) = restart else {
-        return Ok(ended_using(view, job, epoch, &request.ending, usage)?.map(AfterFailure::Over));
+        return Ok(ended(view, job, epoch, &request.ending, usage)?.map(AfterFailure::Over));
     };
     let owned = owned(view, job, epoch)?;
     owned.started()?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::placement::{Fleet, Server};
-use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::record::{Job, NodeRef, Resources};
 use crate::refusal::Rejection;
@@ -23,14 +22,7 @@ pub struct NodeSlots {
     pub has_flink: bool,
 }
 
-/// Returns the slots of every live node, without counting the job `except`. Scope: [`crate::Scope::jobs`].
-pub fn free_slots(view: &View, except: Option<&JobId>) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
-    let jobs = view.all::<JobKey>()?;
-    let counted = jobs.iter().filter(|(key, _)| Some(&key.job) != except);
-    count_slots(view, counted.map(|(key, job)| (&key.job, &job.value)))
-}
-
-/// Like [`free_slots`], for a caller that has already parsed the view's jobs. Scope: nodes, drains and job owners.
+/// Returns the slots of every live node, given the view's jobs. Scope: nodes, drains and job owners.
 pub fn count_slots<'a>(
     view: &View,
     jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,

@@ -9,22 +9,20 @@ use crate::time::{Deadline, Now};
 use crate::view::View;
 
 /// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays
-/// until it ends. Scope: [`crate::Scope::nodes`].
-pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
-    close(view, node, NodeDrain { since_ms: now_ms, ..NodeDrain::default() })
-}
-
-/// Like [`drain`], but batch jobs stay until they end, or until `deadline_ms`. Scope: [`crate::Scope::nodes`].
-pub fn drain_until(view: &View, node: &str, now_ms: u64, deadline_ms: u64) -> Result<Plan<()>, Rejection> {
-    drain_within(view, node, now_ms.min(deadline_ms).into(), deadline_ms.saturating_sub(now_ms))
-}
-
-/// Like [`drain_until`], with a deadline that no wall clock moves.
-pub fn drain_within(view: &View, node: &str, now: Now, duration_ms: u64) -> Result<Plan<()>, Rejection> {
+/// until it ends. With `within_ms`, batch jobs stay until they end, or for that long. Scope: [`crate::Scope::nodes`].
+pub fn drain(
+    view: &View,
+    node: &str,
+    now: impl Into<Now>,
+    within_ms: Option<u64>,
+) -> Result<Plan<()>, Rejection> {
+    let now = now.into();
     let mut record = NodeDrain { since_ms: now.date_ms, ..NodeDrain::default() };
-    let deadline = now.after(duration_ms);
-    record.set_deadline_ms(Some(deadline.date_ms));
-    record.set_steady_deadline_ms(deadline.steady_ms);
+    if let Some(duration_ms) = within_ms {
+        let deadline = now.after(duration_ms);
+        record.set_deadline_ms(Some(deadline.date_ms));
+        record.set_steady_deadline_ms(deadline.steady_ms);
+    }
     close(view, node, record)
 }
 

@@ -18,10 +18,7 @@ pub use departures::{
     DEPARTED_RETENTION, MAX_DEPARTED, departed, departures_scope, forget, mark_stopped, settle_departures,
 };
 pub(crate) use drain::is_batch;
-pub use drain::{
-    cancel_drain, cordon, drain, drain_until, drain_within, is_cordoned, is_draining, leaves_at, must_leave,
-    only_cordon,
-};
+pub use drain::{cancel_drain, cordon, drain, is_cordoned, is_draining, leaves_at, must_leave, only_cordon};
 pub use register::{Register, end_registration, register, say_stopping, update};
 pub use register::{register_unless_reserved, report_overload, reserve_name, reserving_lease};
 

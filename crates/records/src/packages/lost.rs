@@ -26,23 +26,11 @@ pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>
     purge(view, &key, &found, txn, &format!("coordinator {} was lost", found.coordinator.node))
 }
 
-/// Returns the package, operation id and epoch of each create operation that names `me` as its coordinator but is not
-/// running there.
+/// True if a create operation names `me` as its coordinator but is not running there.
 ///
 /// This happens if the response to the reservation was lost, or if the store was unavailable during a rollback. No
 /// other process may end such an operation while its coordinator is alive, so each coordinator periodically finds them
-/// and calls [`super::abort`]. Scope: [`crate::Scope::packages`].
-pub fn stranded(
-    view: &View,
-    me: &NodeRef,
-    is_running: impl Fn(&str) -> bool,
-) -> Result<Vec<(UnitId, String, u64)>, Rejection> {
-    let mut units = view.all::<UnitKey>()?;
-    units.retain(|(_, unit)| is_stranded(unit, me, &is_running));
-    Ok(units.into_iter().map(|(key, unit)| (key.unit, unit.op.clone(), unit.epoch)).collect())
-}
-
-/// Like [`stranded`], for one record that the caller has already parsed.
+/// and calls [`super::abort`].
 pub fn is_stranded(unit: &Unit, me: &NodeRef, is_running: impl Fn(&str) -> bool) -> bool {
     unit.state == UnitState::Creating && unit.coordinator == *me && !is_running(&unit.op)
 }

@@ -49,7 +49,7 @@ pub use finish::finish;
 pub(crate) use held::resembles_deployment;
 pub use held::{HolderKind, PackageHolder, cancel_removal, held_by};
 pub use jars::{AddJar, add_jar, delete_jar, jars};
-pub use lost::{coordinator_lost, dead_copy, is_stranded, stranded, sweep_private, take_over};
+pub use lost::{coordinator_lost, dead_copy, is_stranded, sweep_private, take_over};
 pub use notices::{
     drop_notices, has_tombstone, notice_key, noticed_package, notices_scope, shared_notice_key, tombstone_key,
 };
@@ -61,9 +61,9 @@ pub use refs::{JobHold, NodeHold, Refs, UseHold, refs};
 pub use register::{Inspections, adopted, inspected, inspections, was_ready};
 pub use remove::remove_as;
 pub use remove::{Preview, Removal, Remove, check_abortable, check_unheld, force_remove_as, preview, remove};
+pub use replicate::stand_in;
 pub use replicate::{ASSIGNED, assign_copies, lacking_holders};
-pub use replicate::{stand_in, substitutes};
-pub use reserve::{Reservation, Reserve, Reserved, Targets, check_create, reserve_package};
+pub use reserve::{Reserve, Reserved, Targets, check_create, reserve_package};
 pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve_for};
 pub use resume::{is_coordinated, is_repeated, resume, stalled, standby};

@@ -18,18 +18,13 @@ use crate::view::View;
 /// The incarnation in a copy record that a dispatcher has written for the node.
 pub const ASSIGNED: Revision = 0;
 
-/// Returns the additional nodes that should fetch the package. Every process computes the same result.
-///
-/// A copy record counts until it is deleted after its node's grace period, so a restart causes no replication. A node
-/// whose copy failed is skipped. A copy on a drained node counts only if no other node can take one.
-/// A package without a live, intact copy has no source to fetch from.
-/// Scope: [`crate::Scope::package`].
-pub fn substitutes(view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Rejection> {
-    Sites::of(view)?.substitutes(view, unit, found)
-}
-
 impl Sites {
-    /// Like [`substitutes`], for a caller that examines many packages.
+    /// Returns the additional nodes that should fetch the package. Every process computes the same result.
+    ///
+    /// A copy record counts until it is deleted after its node's grace period, so a restart causes no replication. A node
+    /// whose copy failed is skipped. A copy on a drained node counts only if no other node can take one.
+    /// A package without a live, intact copy has no source to fetch from.
+    /// Scope: [`crate::Scope::package`].
     pub fn substitutes(&self, view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Rejection> {
         if found.state != UnitState::Ready {
             return Ok(Vec::new());

@@ -56,6 +56,10 @@ pub struct Reserve {
     pub now_ms: u64,
     /// For a register operation, the directory on each target to copy the files from.
     pub from: Option<String>,
+    /// The user who owns the package, and its name if that is new.
+    pub actor: Actor,
+    /// The value of [`Unit::records_modes`].
+    pub records_modes: bool,
 }
 
 /// The result of a reservation.
@@ -90,38 +94,9 @@ pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rej
     actor.check(view, &NameKey::of(&unit.name))
 }
 
-/// A [`Reserve`] with its optional inputs. Released programs build that struct with a literal, so it cannot gain fields.
-#[derive(Debug, Clone, Copy)]
-pub struct Reservation<'a> {
-    request: &'a Reserve,
-    actor: &'a Actor,
-    records_modes: bool,
-}
-
-impl<'a> From<&'a Reserve> for Reservation<'a> {
-    fn from(request: &'a Reserve) -> Self {
-        Self { request, actor: &Actor::ANONYMOUS, records_modes: false }
-    }
-}
-
-impl<'a> Reservation<'a> {
-    /// Makes a user the owner of the package, and of its name if that is new.
-    pub fn by(self, actor: &'a Actor) -> Self {
-        Self { actor, ..self }
-    }
-
-    /// Sets whether the package records executable bits and empty directories ([`Unit::records_modes`]).
-    pub fn recording_modes(self, records_modes: bool) -> Self {
-        Self { records_modes, ..self }
-    }
-}
-
 /// Reserves name and version. Scope: [`crate::Scope::package`], the manifest, the request.
-pub fn reserve_package<'a>(
-    view: &View,
-    reservation: impl Into<Reservation<'a>>,
-) -> Result<Plan<Reserved>, Rejection> {
-    let Reservation { request, actor, records_modes } = reservation.into();
+pub fn reserve_package(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Rejection> {
+    let (actor, records_modes) = (&request.actor, request.records_modes);
     let key = UnitKey::new(&request.unit);
     let found = view.get(&key)?;
     if let Some(found) = &found

@@ -1,7 +1,6 @@
 //! Declares the typed fields that a record stores in its `extra`.
 //!
-//! Programs build the released record structs by literal, so those cannot grow. A later field is stored in `extra`,
-//! which every release preserves when it rewrites a record, and [`fields!`] gives it a type and accessors.
+//! Every release preserves `extra` when it rewrites a record. [`fields!`] gives a field there a type and accessors.
 
 use meta_client::{Extra, RecordError};
 use serde::{Deserialize, Serialize};

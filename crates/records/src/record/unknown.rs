@@ -1,6 +1,6 @@
 //! Preserves the fields of later releases in nested structs that cannot have a flattened `extra`.
 //!
-//! A struct that programs build by literal, or that is `Copy`, cannot gain that field. The struct that contains it keeps
+//! A struct that is `Copy`, for example, cannot have that field. The struct that contains it keeps
 //! the unknown fields instead: whatever its stored JSON has, and the JSON of the decoded value lacks.
 
 use serde_json::Value;

@@ -1,13 +1,12 @@
 //! Finds and adopts orphans: runs in progress that have no owner key in the same view. Because this is a state and not
 //! an event, a dispatcher cannot miss it.
 
-use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
 use crate::keys::{NodeKey, RunKey, RunOwnerKey};
 use crate::names::TriggerId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{NodeRef, Phase, Run, RunOwner};
+use crate::record::{NodeRef, Phase, RunOwner};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -17,18 +16,6 @@ pub fn orphans(view: &View) -> Result<Vec<TriggerId>, Rejection> {
     for (key, run) in view.all::<RunKey>()? {
         if run.phase != Phase::Completed && view.get(&RunOwnerKey::new(&key.trigger))?.is_none() {
             found.push(key.trigger);
-        }
-    }
-    Ok(found)
-}
-
-/// Returns the runs that `me` owns, each with its epoch. Scope: all runs and run owners.
-pub fn mine(view: &View, me: &NodeRef) -> Result<Vec<(TriggerId, Stored<Run>, Revision)>, Rejection> {
-    let mut found = Vec::new();
-    for (key, run) in view.all::<RunKey>()? {
-        let owner = view.get(&RunOwnerKey::new(&key.trigger))?;
-        if let Some(owner) = owner.filter(|o| o.node == me.node && o.incarnation == me.incarnation) {
-            found.push((key.trigger, run, owner.create_revision));
         }
     }
     Ok(found)

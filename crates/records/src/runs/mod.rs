@@ -25,7 +25,7 @@ mod trial;
 pub(crate) use admit::new_job;
 pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
 pub use admit::{MAX_PACKAGES, check_package_count};
-pub use adopt::{adopt, mine, orphans};
+pub use adopt::{adopt, orphans};
 pub use advance::{Advance, Advanced, advance, main_failure, shown_phase, would_complete};
 pub use delete::{Delete, Deleted, delete, is_settled};
 pub use hold::{hold, release, tokens_written_after};

@@ -6,9 +6,9 @@ use meta_types::{Op, Txn};
 use records::damaged::salvage_job;
 use records::jobs::{self, Cancel, CancelResponse, Driven, Ending};
 use records::keys::{JobAssignedKey, JobCancelKey, JobKey, JobOwnerKey};
-use records::record::{JobState, RunResult};
+use records::record::{JobState, RunResult, Usage};
 use records::runs::{self, Advance, Advanced, Delete};
-use records::{Class, JobId, mod_revision};
+use records::{Class, JobId, mod_revision, testing};
 
 use crate::world::{NOW_MS, Proc, World, admit_request, drive_request, job, trigger};
 
@@ -44,14 +44,14 @@ fn cancelling_an_unclaimed_job_ends_it_at_once() {
     let (world, a, _) = admitted_job();
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     // The job is now placed on the node. The node plans its claim before the cancellation, and commits it afterwards.
-    let late_claim = jobs::claim(&world.view(), &job(1), &a.me, a.lease).unwrap();
+    let late_claim = testing::claim(&world.view(), &job(1), &a.me, a.lease).unwrap();
     assert_eq!(
         world.must(|view| jobs::request_cancel(view, &cancel_request(&job(1)))),
         CancelResponse::Canceled
     );
     assert!(world.commit(late_claim).is_none());
     assert_eq!(
-        world.rejection_of(|view| jobs::claim(view, &job(1), &a.me, a.lease)).class,
+        world.rejection_of(|view| testing::claim(view, &job(1), &a.me, a.lease)).class,
         Class::WrongState
     );
     // The run's next step completes it with the cancellation as its failure cause.
@@ -138,7 +138,10 @@ fn delete_and_created_exclude_each_other() {
     // The process finished before the owner could kill it. The job still counts as cancelled, because the delete came
     // first.
     let created_after_all = Ending { state: JobState::Finished, created: true, ..canceled_ending() };
-    assert_eq!(world.must(|view| jobs::ended(view, &job(1), epoch, &created_after_all)), JobState::Canceled);
+    assert_eq!(
+        world.must(|view| jobs::ended(view, &job(1), epoch, &created_after_all, Usage::default())),
+        JobState::Canceled
+    );
     assert!(runs::is_settled(&world.view(), &job(1)).unwrap());
     assert!(world.must(|view| runs::delete(view, &delete_request())).settled, "deleting is idempotent");
     // The trigger id of a deleted run cannot be used again.

@@ -7,7 +7,7 @@ use records::jobs::{self, Driven};
 use records::keys::{JobKey, UnitKey};
 use records::record::{Capabilities, Capability, Engine, Job, Node, Placed, Role};
 use records::runs::{Admission, admit_run};
-use records::{Class, TxnBuilder, nodes};
+use records::{Class, TxnBuilder, nodes, testing};
 use serde_json::Value;
 
 use crate::world::{NOW_MS, Proc, World, admit_request, drive_request, job, node};
@@ -67,7 +67,7 @@ fn a_job_waits_for_a_capable_node_and_stays_held_from_older_dispatchers() {
 
     let new = capable_server(&world, Capability::JVM_OPTIONS);
     assert_eq!(drive(&world), Driven::Placed(new.me.clone()), "although the other node has more free slots");
-    let epoch = world.must(|view| jobs::claim(view, &job(1), &new.me, new.lease));
+    let epoch = world.must(|view| testing::claim(view, &job(1), &new.me, new.lease));
     assert_held(&world, "the owner can be lost at any time");
 
     // The owner releases the job with a real restart delay of 2 s. The record must keep both that delay and the hold.
@@ -121,7 +121,7 @@ fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
     let misplaced = Job { placed, ..stored.value.clone() };
     world.commit(TxnBuilder::new().if_unchanged(&key, &stored).put(&key, &misplaced).returning(())).unwrap();
     assert_eq!(
-        world.rejection_of(|view| jobs::claim(view, &job(1), &old.me, old.lease)).class,
+        world.rejection_of(|view| testing::claim(view, &job(1), &old.me, old.lease)).class,
         Class::NotYet
     );
     capable_server(&world, Capability::ENVIRONMENT);

@@ -3,7 +3,7 @@
 
 use records::Class;
 use records::keys::UnitKey;
-use records::packages::{self, Progress, Reserve, Targets, substitutes};
+use records::packages::{self, Progress, Reserve, Sites, Targets};
 use records::record::{Policy, UnitState};
 
 use crate::world::{FIRST_EPOCH, NO_BYTES_YET, PACKAGE_BYTES, Proc, World, content, report, reserve, unit};
@@ -12,7 +12,7 @@ use crate::world::{FIRST_EPOCH, NO_BYTES_YET, PACKAGE_BYTES, Proc, World, conten
 fn substitutes_of(world: &World, id: &str) -> Vec<String> {
     let (view, unit) = (world.view(), unit(id));
     let found = view.get(&UnitKey::new(&unit)).unwrap().unwrap();
-    substitutes(&view, &unit, &found).unwrap()
+    Sites::of(&view).unwrap().substitutes(&view, &unit, &found).unwrap()
 }
 
 /// Reports that `node` has a complete copy.

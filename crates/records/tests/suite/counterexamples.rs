@@ -8,9 +8,9 @@
 //! runs on one node's copy. `reserve(id, "x", ..)` begins a create with the content `x` and the operation id `op-x`.
 
 use records::packages::{self, Remove, Reserved};
-use records::record::{CopyState, UnitState};
+use records::record::{CopyState, UnitState, Usage};
 use records::runs::{self, differing_fields};
-use records::{Class, jobs};
+use records::{Class, jobs, testing};
 
 use crate::world::{
     FIRST_EPOCH, NO_BYTES_YET, NO_USES, NOW_MS, PACKAGE_BYTES, World, admit_request, begin, content,
@@ -52,12 +52,12 @@ fn a_coordinator_finds_and_aborts_its_stranded_create() {
     }
     let rejection = world.rejection_of(|view| packages::coordinator_lost(view, &unit("p:1"), "op-x"));
     assert_eq!(rejection.class, Class::WrongState, "only a live coordinator itself may abort its create");
-    assert!(packages::stranded(&world.view(), &b.me, |_| false).unwrap().is_empty());
-    let is_running = |op: &str| op == "op-y";
-    let found = packages::stranded(&world.view(), &a.me, is_running).unwrap();
-    assert_eq!(found, [(unit("p:1"), "op-x".to_owned(), FIRST_EPOCH)]);
-    let (stranded, op, epoch) = &found[0];
-    world.must(|view| packages::abort(view, stranded, op, *epoch, "stranded"));
+    let is_stranded = |id: &str, node: &Proc| {
+        let found = world.view().get(&UnitKey::new(&unit(id))).unwrap().unwrap();
+        packages::is_stranded(&found, &node.me, |running| running == "op-y")
+    };
+    assert!(is_stranded("p:1", &a) && !is_stranded("p:2", &a) && !is_stranded("p:1", &b));
+    world.must(|view| packages::abort(view, &unit("p:1"), "op-x", FIRST_EPOCH, "stranded"));
     world.must(|view| packages::finish(view, &unit("p:1"), "op-x"));
 }
 
@@ -161,7 +161,7 @@ fn a_use_cannot_begin_after_the_job_was_released() {
     let package = world.package("p:1", &a, "x");
     world.admit(&admit_request("t", job(1), &package, &d));
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
-    let epoch = world.must(|view| jobs::claim(view, &job(1), &a.me, a.lease));
+    let epoch = world.must(|view| testing::claim(view, &job(1), &a.me, a.lease));
     let intent = packages::BeginUse { epoch: Some(epoch), ..begin(&package, &job(1), &a) };
     let late = packages::begin_use(&world.view(), &intent).unwrap();
     world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "the node stops", NOW_MS)));
@@ -246,7 +246,7 @@ fn an_admitted_job_runs_and_fails_over_while_its_package_is_being_removed() {
     let epoch = world.launch(&job(1), second);
     let state = records::record::JobState::Finished;
     let ending = jobs::Ending { state, exit: Default::default(), created: true, retention: 0, now_ms: 0 };
-    world.must(|view| jobs::ended(view, &job(1), epoch, &ending));
+    world.must(|view| jobs::ended(view, &job(1), epoch, &ending, Usage::default()));
 
     // The job has ended, so the removal can finish.
     world.must(|view| packages::dropped(view, &report(&package.unit, &package.op, second)));

@@ -2,7 +2,7 @@
 
 use records::jobs::{self, Driven};
 use records::record::JobState;
-use records::{Class, nodes};
+use records::{Class, nodes, testing};
 
 use crate::failover::{OneJobCluster, cluster_with_job};
 use crate::world::{LATER_MS, NOW_MS, Proc, drive_request, job};
@@ -13,7 +13,7 @@ impl OneJobCluster {
     }
 
     fn drain(&self, node: &Proc) {
-        self.world.must(|view| nodes::drain(view, &node.me.node, NOW_MS));
+        self.world.must(|view| nodes::drain(view, &node.me.node, NOW_MS, None));
     }
 }
 
@@ -21,10 +21,10 @@ impl OneJobCluster {
 fn a_draining_node_claims_nothing_and_its_placed_job_moves_at_once() {
     let cluster = cluster_with_job();
     let node = cluster.place_job().clone();
-    let late = jobs::claim(&cluster.world.view(), &job(1), &node.me, node.lease).unwrap();
+    let late = testing::claim(&cluster.world.view(), &job(1), &node.me, node.lease).unwrap();
     cluster.drain(&node);
     assert!(cluster.world.commit(late).is_none(), "a claim that was planned before the drain must fail");
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &job(1), &node.me, node.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &job(1), &node.me, node.lease));
     assert_eq!(rejection.class, Class::NotYet);
     let other = cluster.other_node(&node).clone();
     assert_eq!(cluster.place_job().me, other.me);
@@ -62,10 +62,10 @@ fn a_job_that_leaves_the_only_node_waits() {
 fn only_a_live_node_that_runs_jobs_can_be_drained() {
     let cluster = cluster_with_job();
     // There is no node `c`, so the error lists the nodes. `d` is a dispatcher.
-    let rejection = cluster.world.rejection_of(|view| nodes::drain(view, "c", NOW_MS));
+    let rejection = cluster.world.rejection_of(|view| nodes::drain(view, "c", NOW_MS, None));
     assert_eq!(rejection.class, Class::NotFound, "{rejection}");
     assert!(rejection.text.contains("a, b"), "{rejection}");
-    let rejection = cluster.world.rejection_of(|view| nodes::drain(view, "d", NOW_MS));
+    let rejection = cluster.world.rejection_of(|view| nodes::drain(view, "d", NOW_MS, None));
     assert_eq!(rejection.class, Class::WrongState);
     assert!(rejection.text.contains("runs no jobs"));
     // Draining is idempotent.
@@ -83,7 +83,7 @@ fn a_stopping_node_claims_nothing() {
     let cluster = cluster_with_job();
     let node = cluster.place_job().clone();
     cluster.world.must(|view| nodes::say_stopping(view, &node.me));
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &job(1), &node.me, node.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &job(1), &node.me, node.lease));
     assert_eq!(rejection.class, Class::NotYet);
 }
 

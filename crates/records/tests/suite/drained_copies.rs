@@ -2,7 +2,7 @@
 //! closes a node to new jobs. A *drain* also moves its jobs and its copies of packages to other nodes.
 
 use records::keys::{NodeDrainKey, NodeKey, UnitKey};
-use records::packages::{self, NeededCopies, Remove, Reserve, Targets, needed_copies_by_node, substitutes};
+use records::packages::{self, NeededCopies, Remove, Reserve, Sites, Targets, needed_copies_by_node};
 use records::record::{Capability, PackageRef, Policy, UnitOrigin};
 use records::{UnitId, nodes};
 
@@ -27,7 +27,10 @@ fn report_present(world: &World, request: &Reserve, node: &Proc) {
 /// Returns the nodes that should fetch another copy of the package.
 fn assigned(world: &World, unit: &UnitId) -> Vec<String> {
     let view = world.view();
-    let mut nodes = substitutes(&view, unit, &view.get(&UnitKey::new(unit)).unwrap().unwrap()).unwrap();
+    let mut nodes = Sites::of(&view)
+        .unwrap()
+        .substitutes(&view, unit, &view.get(&UnitKey::new(unit)).unwrap().unwrap())
+        .unwrap();
     nodes.sort();
     nodes
 }
@@ -39,7 +42,7 @@ fn needed(world: &World, node: &str) -> NeededCopies {
 }
 
 fn drain(world: &World, node: &str) {
-    world.must(|view| nodes::drain(view, node, NOW_MS));
+    world.must(|view| nodes::drain(view, node, NOW_MS, None));
 }
 
 fn only_on(node: &Proc) -> Reserve {

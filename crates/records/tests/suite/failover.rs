@@ -9,9 +9,9 @@ use meta_client::TypedKey as _;
 use meta_types::{Op, Txn};
 use records::jobs::{self, Driven, Ending};
 use records::keys::JobOwnerKey;
-use records::record::{Exit, JobState, Phase, RestartStrategy, RunResult};
+use records::record::{Exit, JobState, Phase, RestartStrategy, RunResult, Usage};
 use records::runs::{self, Admission, Advance, Advanced};
-use records::{Class, packages};
+use records::{Class, packages, testing};
 
 use crate::world::{
     Created, LATER_MS, NO_LEASE, NOW_MS, PACKAGE_BYTES, Proc, World, admit_request, drive_request, job,
@@ -85,7 +85,7 @@ fn a_run_tracks_its_job_through_a_failover_and_the_old_owner_is_fenced() {
     cluster.world.kill(&first);
     let second = cluster.place_job().clone();
     assert_ne!(first.me.node, second.me.node);
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &job(1), &first.me, first.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &job(1), &first.me, first.lease));
     assert_eq!(rejection.class, Class::Fenced);
     let epoch = cluster.world.launch(&job(1), &second);
     assert!(epoch > old_epoch);
@@ -99,7 +99,9 @@ fn a_run_tracks_its_job_through_a_failover_and_the_old_owner_is_fenced() {
     assert_eq!(cluster.state(), JobState::Running);
     assert_eq!(advance_run(&cluster), Advanced::Completed(RunResult::Jobid(job(1))));
     // The end of the job deletes both of its references to the package: its pin and its use.
-    cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &ending(JobState::Finished, Created::Yes)));
+    cluster.world.must(|view| {
+        jobs::ended(view, &job(1), epoch, &ending(JobState::Finished, Created::Yes), Usage::default())
+    });
     let view = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap();
     assert_eq!(view.job.attempt, 2);
     assert_eq!(view.state(), JobState::Finished);
@@ -112,14 +114,15 @@ fn a_run_tracks_its_job_through_a_failover_and_the_old_owner_is_fenced() {
 fn delayed_transactions_of_a_dead_owner_fail() {
     let cluster = cluster_with_job();
     let first = cluster.place_job().clone();
-    let claim = cluster.world.must(|view| jobs::claim(view, &job(1), &first.me, first.lease));
+    let claim = cluster.world.must(|view| testing::claim(view, &job(1), &first.me, first.lease));
     let late_release =
         jobs::release_job(&cluster.world.view(), jobs::Release::new(&job(1), claim, "bye", NOW_MS)).unwrap();
     let epoch = cluster.world.launch(&job(1), &first);
     assert_eq!(epoch, claim, "a repeated claim returns the same epoch");
     let view = cluster.world.view();
     let late_created = jobs::created(&view, &job(1), epoch, LATER_MS).unwrap();
-    let late_end = jobs::ended(&view, &job(1), epoch, &ending(JobState::Failed, Created::No)).unwrap();
+    let late_end =
+        jobs::ended(&view, &job(1), epoch, &ending(JobState::Failed, Created::No), Usage::default()).unwrap();
     let late_mark = jobs::cancelling(&view, &job(1), epoch).unwrap();
     cluster.world.kill(&first);
     assert!(cluster.world.commit(late_release).is_none());
@@ -139,7 +142,9 @@ fn a_run_succeeds_once_its_job_was_created_even_if_a_later_attempt_fails() {
     let second = cluster.place_job().clone();
     assert_eq!(cluster.state(), JobState::Restarting);
     let epoch = cluster.world.launch(&job(1), &second);
-    cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &ending(JobState::Failed, Created::No)));
+    cluster.world.must(|view| {
+        jobs::ended(view, &job(1), epoch, &ending(JobState::Failed, Created::No), Usage::default())
+    });
     let run_epoch = runs::run(&cluster.world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
     let result = cluster.world.must(|view| runs::advance(view, &advance_request(run_epoch)));
     assert_eq!(result, Advanced::Completed(RunResult::Jobid(job(1))), "the first attempt created the job");
@@ -150,7 +155,7 @@ fn strategy_none_starts_main_at_most_once() {
     let cluster = cluster_with_edited_job(|request| request.spec.restart = RestartStrategy::None);
     // The owner dies after the claim but before the start, so the job may move.
     let first = cluster.place_job().clone();
-    cluster.world.must(|view| jobs::claim(view, &job(1), &first.me, first.lease));
+    cluster.world.must(|view| testing::claim(view, &job(1), &first.me, first.lease));
     cluster.world.kill(&first);
     let second = cluster.place_job().clone();
     // The owner dies after the start, so the job fails.
@@ -171,10 +176,13 @@ fn a_main_that_fails_before_it_creates_a_job_fails_the_run() {
     let epoch = cluster.world.launch(&job(1), &first);
     let exit = Exit { code: Some(3), text: "boom".into(), ..Exit::default() };
     let failure = Ending { exit, ..ending(JobState::Failed, Created::No) };
-    let plan = jobs::ended(&cluster.world.view(), &job(1), epoch, &failure).unwrap();
+    let plan = jobs::ended(&cluster.world.view(), &job(1), epoch, &failure, Usage::default()).unwrap();
     cluster.world.commit(plan).unwrap();
     // A retry after a lost response returns the same result.
-    assert_eq!(cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &failure)), JobState::Failed);
+    assert_eq!(
+        cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &failure, Usage::default())),
+        JobState::Failed
+    );
 
     // The dispatcher died; another adopts the run and completes it.
     cluster.world.kill(&cluster.d);
@@ -230,6 +238,6 @@ fn a_job_whose_owner_is_unreadable_is_listed_and_cannot_be_claimed() {
     world.kv.apply_txn(&Txn { success: vec![newer], ..Txn::default() }).unwrap();
     let listed: Vec<_> = jobs::jobs(&world.view()).unwrap().into_iter().map(|job| job.id).collect();
     assert_eq!(listed, [job(1), job(2)]);
-    let rejection = jobs::claim(&world.view(), &job(1), &server.me, server.lease).unwrap_err();
+    let rejection = testing::claim(&world.view(), &job(1), &server.me, server.lease).unwrap_err();
     assert_eq!(rejection.class, records::Class::Unreadable, "{rejection}");
 }

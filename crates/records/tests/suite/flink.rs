@@ -6,6 +6,7 @@ use records::jobs::{self, JobView};
 use records::keys::JobKey;
 use records::record::{Engine, Exit, Job, JobState, RunResult};
 use records::runs::{self, Advanced};
+use records::testing;
 
 use crate::failover::{OneJobCluster, advance_request, cluster_with_job};
 use crate::world::{LATER_MS, NOW_MS, World, admit_request, job, trigger};
@@ -75,7 +76,7 @@ fn every_step_of_a_start_has_a_wait_reason() {
     assert_eq!(job_view(&cluster).wait_reason(NOW_MS), None);
     let node = cluster.place_job().clone();
     assert!(reason().contains("to claim"), "{}", reason());
-    cluster.world.must(|view| jobs::claim(view, &job(1), &node.me, node.lease));
+    cluster.world.must(|view| testing::claim(view, &job(1), &node.me, node.lease));
     assert!(reason().contains("fetch the packages"), "{}", reason());
     let epoch = cluster.world.launch(&job(1), &node);
     assert!(reason().contains("main()"), "{}", reason());

@@ -6,7 +6,7 @@ use records::jobs::{self, Cancel};
 use records::keys::{JobKey, UseKey};
 use records::record::{PackageRef, Phase};
 use records::runs::{self, shown_phase};
-use records::{Class, Scope, View, commit_from_guess, try_commit_on_guess};
+use records::{Class, Scope, View, commit_from_guess, testing, try_commit_on_guess};
 
 use crate::world::{FullChecks, NOW_MS, Proc, World, admit_request, drive_request, job};
 
@@ -24,7 +24,7 @@ fn claimed_with_extra_packages(extra: usize) -> (World, Proc, Vec<PackageRef>, i
     world.full_checks = FullChecks::Always;
     world.admit(&request);
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
-    let epoch = world.must(|view| jobs::claim(view, &job(1), &node.me, node.lease));
+    let epoch = world.must(|view| testing::claim(view, &job(1), &node.me, node.lease));
     (world, node, packages, epoch)
 }
 

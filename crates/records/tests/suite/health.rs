@@ -268,7 +268,7 @@ fn a_node_with_a_full_disk_is_reported_and_gets_no_jobs_even_as_the_last_one() {
         kinds(&assess(&with_replicas_up(3), Some(&world.view())).unwrap()),
         [ReasonKind::NodeDiskFull]
     );
-    let is_closed = || records::jobs::free_slots(&world.view(), None).unwrap()[&full.me].closed;
+    let is_closed = || world.slots_of(&full).closed;
     assert!(is_closed());
     world.kill(&other);
     assert!(is_closed());

@@ -9,9 +9,9 @@ use records::jobs::{self, Cancel, Drive, Driven, Ending, MainFailed};
 use records::keys::JobKey;
 use records::packages::{self, BeginUse};
 use records::record::{
-    Exit, Job, JobState, OutputTail, Repeat, Repeats, RestartStrategy, StreamTail, display_wait_reason,
+    Exit, Job, JobState, OutputTail, Repeat, Repeats, RestartStrategy, StreamTail, Usage, display_wait_reason,
 };
-use records::{TxnBuilder, View};
+use records::{TxnBuilder, View, testing};
 
 use crate::failover::{OneJobCluster, cluster_with_edited_job, cluster_with_job};
 use crate::world::{
@@ -52,7 +52,7 @@ fn drive_at(cluster: &OneJobCluster, now_ms: u64) -> Driven {
 fn start_at(cluster: &OneJobCluster, now_ms: u64) -> (&Proc, i64) {
     drive_at(cluster, now_ms);
     let (id, node) = (job(1), cluster.place_job());
-    let epoch = cluster.world.must(|view| jobs::claim(view, &id, &node.me, node.lease));
+    let epoch = cluster.world.must(|view| testing::claim(view, &id, &node.me, node.lease));
     let used = BeginUse { epoch: Some(epoch), ..begin(&record(cluster).spec.program, &id, node) };
     cluster.world.must(|view| packages::begin_use(view, &used));
     cluster.world.must(|view| jobs::start_attempt(view, &id, epoch, now_ms + 1));
@@ -68,7 +68,7 @@ fn failure(now_ms: u64) -> MainFailed {
 }
 
 fn fail_at(cluster: &OneJobCluster, epoch: i64, now_ms: u64) {
-    cluster.world.must(|view| jobs::main_failed(view, &job(1), epoch, &failure(now_ms)));
+    cluster.world.must(|view| jobs::main_failed(view, &job(1), epoch, &failure(now_ms), Usage::default()));
 }
 
 /// Places and starts an attempt at the start of the period, and fails it at the end.
@@ -245,7 +245,7 @@ fn repeated_requests_are_bounded_and_do_not_write_the_job_record() {
     };
     let ending = Ending { retention: job_lease, ..failure(20).ending };
     // The owner plans the job's end before the repeats are recorded, and commits it afterwards.
-    let end = jobs::ended(&cluster.world.view(), &job(1), epoch, &ending).unwrap();
+    let end = jobs::ended(&cluster.world.view(), &job(1), epoch, &ending, Usage::default()).unwrap();
     // The same repeat, at time 15, is recorded only once.
     repeat(0, 15);
     repeat(0, 15);
@@ -281,7 +281,7 @@ fn the_output_of_the_first_and_the_last_three_attempts_is_kept() {
         let output =
             OutputTail::new(epoch, StreamTail::new(&[round as u8; 5000], 9000), StreamTail::new(b"", 0));
         cluster.world.must(|view| {
-            let plan = jobs::main_failed(view, &job(1), epoch, &failure(round * 10 + 5))?;
+            let plan = jobs::main_failed(view, &job(1), epoch, &failure(round * 10 + 5), Usage::default())?;
             Ok(history::with_output(view, &job(1), epoch, plan, Some(&output), lease))
         });
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meta_client::record::{from_bytes, to_bytes};
 use records::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
-use records::record::{RunToken, StatedRequest};
+use records::record::{RunToken, StatedRequest, Usage};
 use records::runs::{Advance, advance, release};
 use records::{Class, TxnBuilder, jobs};
 
@@ -49,7 +49,7 @@ fn a_run_expires_only_after_its_job_has_ended() {
 
     let state = records::record::JobState::Finished;
     let end = jobs::Ending { state, exit: Default::default(), created: true, retention: 0, now_ms: 3 };
-    world.must(|view| jobs::ended(view, &job(1), epoch, &end));
+    world.must(|view| jobs::ended(view, &job(1), epoch, &end, Usage::default()));
     let is_still_held = world.must(|view| release(view, &trigger("t"), lease, lease));
     assert!(!is_still_held);
     assert!(is_used(&world, &stated("d")));

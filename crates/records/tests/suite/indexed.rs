@@ -7,7 +7,7 @@ use meta_types::{LeaseId, Op, Txn};
 use records::index::{Checked, Indexer, is_trusted};
 use records::jobs::{self, Cancel, Ending};
 use records::nodes::{Register, register};
-use records::record::{Capability, Exit, JobState, PackageRef, Role};
+use records::record::{Capability, Exit, JobState, PackageRef, Role, Usage};
 use records::runs::{self, Advance};
 use records::{Plan, Rejection, View, invariants};
 
@@ -109,7 +109,7 @@ impl Indexed {
         self.complete(number);
         let (state, retention) = (JobState::Finished, self.retention);
         let ending = Ending { state, exit: Exit::default(), created: true, retention, now_ms: 2 };
-        move || self.write(|view| jobs::ended(view, &job(number), epoch, &ending))
+        move || self.write(|view| jobs::ended(view, &job(number), epoch, &ending, Usage::default()))
     }
 
     pub async fn check(&self, indexer: &mut Indexer) -> Checked {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use records::jobs::{self, Cancel, CancelResponse, Driven, Ending, ON_LOST_STORE, on_lost_store};
-use records::record::{Exit, JobOwner, JobSpec, JobState, OnLostStore, Role};
-use records::{Class, keys, packages};
+use records::record::{Exit, JobOwner, JobSpec, JobState, OnLostStore, Role, Usage};
+use records::{Class, keys, packages, testing};
 
 use crate::failover::{OneJobCluster, cluster_with_edited_job};
 use crate::world::{
@@ -50,7 +50,8 @@ fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
     for _ in 0..3 {
         assert_eq!(cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1)))), Driven::Settled);
     }
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &job(1), &second.me, second.lease));
+    let rejection =
+        cluster.world.rejection_of(|view| testing::claim(view, &job(1), &second.me, second.lease));
     assert_eq!(rejection.class, Class::Fenced);
     let reason = wait_reason(&cluster).expect("the job waits for its node");
     for word in [first.me.node.as_str(), "cancel --force"] {
@@ -75,7 +76,7 @@ fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
     cluster.world.kill(&Proc { me: other, lease });
     // The node returns. The kept job occupies a slot even before it is resumed.
     let returned = cluster.world.server(&first.me.node);
-    let free = jobs::free_slots(&cluster.world.view(), None).unwrap()[&returned.me].free;
+    let free = cluster.world.slots_of(&returned).free;
     assert_eq!(free, 3, "of four slots");
     // The node's use of the package expired with its old lease, and resuming needs a new one.
     assert_eq!(
@@ -97,7 +98,7 @@ fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
         retention: 0,
         now_ms: 9,
     };
-    cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &end));
+    cluster.world.must(|view| jobs::ended(view, &job(1), epoch, &end, Usage::default()));
     let done = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap();
     assert_eq!(done.state(), JobState::Finished);
     assert_eq!(done.job.attempt, 1);
@@ -175,7 +176,7 @@ fn a_forced_cancel_is_a_plain_cancel_while_the_node_is_alive() {
 fn a_kept_job_that_has_not_started_moves_when_its_nodes_lease_expires() {
     let cluster = cluster_with_edited_job(|request| request.spec.on_lost_store = OnLostStore::Keep);
     let first = cluster.place_job().clone();
-    cluster.world.must(|view| jobs::claim(view, &job(1), &first.me, first.lease));
+    cluster.world.must(|view| testing::claim(view, &job(1), &first.me, first.lease));
     cluster.world.kill(&first);
     assert_ne!(cluster.place_job().me, first.me);
 }

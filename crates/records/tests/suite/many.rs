@@ -3,10 +3,10 @@
 
 use meta_client::TypedKey;
 use records::jobs;
-use records::keys::{JobKey, ManifestKey};
+use records::keys::{JobKey, JobOwnerKey, ManifestKey};
 use records::packages::{collect_manifest, manifest_scope};
 use records::record::Placed;
-use records::{Class, Failure, Plan, Scope, TxnBuilder, View, commit};
+use records::{Class, Failure, Plan, Scope, TxnBuilder, View, commit, testing};
 
 use crate::world::{World, admit_request, content, drive_request, job};
 
@@ -28,7 +28,10 @@ async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
     for number in 1..=u128::from(slots) {
         let (id, placed) = (job(number), place(number));
         assert_eq!(placed, jobs::Driven::Placed(me.clone()));
-        let claimed = commit(&world.kv, &Scope::claim(&id), |view| jobs::claim(view, &id, me, lease)).await;
+        let claimed = commit(&world.kv, &Scope::claim(&id, &me.node).and_all::<JobOwnerKey>(), |view| {
+            testing::claim(view, &id, me, lease)
+        })
+        .await;
         assert!(claimed.unwrap().wrote, "job {number}");
     }
     // The node rejects one more job, even if a dispatcher with a stale view places it there.
@@ -39,7 +42,10 @@ async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
     let mut record = world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
     record.placed = Some(Placed { node: me.node.clone(), incarnation: me.incarnation, at_ms: 0 });
     put(&world, &JobKey::new(&id), &record);
-    let extra_claim = commit(&world.kv, &Scope::claim(&id), |view| jobs::claim(view, &id, me, lease)).await;
+    let extra_claim = commit(&world.kv, &Scope::claim(&id, &me.node).and_all::<JobOwnerKey>(), |view| {
+        testing::claim(view, &id, me, lease)
+    })
+    .await;
     assert!(matches!(extra_claim, Err(Failure::Refused(rejection)) if rejection.class == Class::NotYet));
 }
 

@@ -4,7 +4,7 @@ use meta_client::record::from_bytes;
 use records::jobs::{self, Cancel};
 use records::keys::{JobKey, RunOwnerKey, RunTokenKey, UnitKey};
 use records::ownership::{Actor, Owned};
-use records::packages::{self, Remove, Reservation, content_version, force_remove_as, reserve_package};
+use records::packages::{self, Remove, Reserve, content_version, force_remove_as, reserve_package};
 use records::record::{FlinkJob, PackageRef, Unit};
 use records::runs::{self, Advance, Delete};
 
@@ -17,7 +17,7 @@ fn users() -> (Actor, Actor) {
 /// Creates a READY package that belongs to `actor`.
 fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef {
     let request = reserve(id, "x", node);
-    world.must(|view| reserve_package(view, Reservation::from(&request).by(actor)));
+    world.must(|view| reserve_package(view, &Reserve { actor: actor.clone(), ..request.clone() }));
     world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), PACKAGE_BYTES));
     world.must(|view| packages::ready(view, &request.unit, &request.op, FIRST_EPOCH));
     PackageRef { unit: request.unit, op: request.op }
@@ -65,7 +65,7 @@ fn a_record_without_a_creator_needs_an_admin() {
     let key = UnitKey::new(&world.package("p:1", &node, "x").unit);
     assert!(alice.check(&world.view(), &key).unwrap_err().text.contains("no recorded owner"));
     world.rejection_of(|view| {
-        reserve_package(view, Reservation::from(&reserve("p:2", "y", &node)).by(&alice))
+        reserve_package(view, &Reserve { actor: alice.clone(), ..reserve("p:2", "y", &node) })
     });
     assert_eq!(Actor::admin("root").check(&world.view(), &key), Ok(()));
 }
@@ -76,11 +76,12 @@ fn two_users_cannot_both_get_a_version_of_a_new_name() {
     let (alice, bob) = users();
     let node = world.server("n");
     let racing =
-        reserve_package(&world.view(), Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob)).unwrap();
+        reserve_package(&world.view(), &Reserve { actor: bob.clone(), ..reserve("p:9.0.0", "y", &node) })
+            .unwrap();
     package_of(&world, &alice, "p:1.0.0", &node);
     assert_eq!(world.commit(racing), None);
     let rejection = world.rejection_of(|view| {
-        reserve_package(view, Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob))
+        reserve_package(view, &Reserve { actor: bob.clone(), ..reserve("p:9.0.0", "y", &node) })
     });
     assert!(rejection.text.contains("name p belongs to user alice"), "{rejection}");
 }
@@ -94,10 +95,11 @@ fn users_share_a_name_whose_versions_hash_their_content() {
     package_of(&world, &alice, &id("x"), &node);
     // Bob may add a version to the name, but only with the content that the version hashes.
     let forged = world.rejection_of(|view| {
-        reserve_package(view, Reservation::from(&reserve(&id("y"), "z", &node)).by(&bob))
+        reserve_package(view, &Reserve { actor: bob.clone(), ..reserve(&id("y"), "z", &node) })
     });
     assert!(forged.text.contains("is reserved"), "{forged}");
-    world.must(|view| reserve_package(view, Reservation::from(&reserve(&id("y"), "y", &node)).by(&bob)));
+    world
+        .must(|view| reserve_package(view, &Reserve { actor: bob.clone(), ..reserve(&id("y"), "y", &node) }));
 }
 
 #[test]

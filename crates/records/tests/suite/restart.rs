@@ -4,8 +4,9 @@
 //! A job is *created* once its node has reported it as RUNNING. A failure before that is final.
 
 use records::jobs::{self, AfterFailure, Driven, Ending, MainFailed};
-use records::record::{Backoff, Exit, Job, JobState, RestartStrategy, RunResult};
+use records::record::{Backoff, Exit, Job, JobState, RestartStrategy, RunResult, Usage};
 use records::runs::{self, Advanced};
+use records::testing;
 
 use crate::failover::{OneJobCluster, advance_request, cluster_with_edited_job};
 use crate::world::{Created, LATER_MS, NOW_MS, Proc, drive_request, job, trigger};
@@ -40,7 +41,7 @@ impl OneJobCluster {
     }
 
     fn fail(&self, epoch: i64, request: &MainFailed) -> AfterFailure {
-        self.world.must(|view| jobs::main_failed(view, &job(1), epoch, request))
+        self.world.must(|view| jobs::main_failed(view, &job(1), epoch, request, Usage::default()))
     }
 
     fn created(&self, epoch: i64) {
@@ -61,7 +62,9 @@ fn a_failed_main_restarts_after_its_delay_until_no_attempt_is_left() {
     let repeated = jobs::created(&cluster.world.view(), &job(1), epoch, LATER_MS).unwrap();
     assert!(repeated.is_empty(), "a repeated report writes nothing");
     // Plan an end of the job now, and commit it only after the failure.
-    let late_end = jobs::ended(&cluster.world.view(), &job(1), epoch, &failure(Created::Yes).ending).unwrap();
+    let late_end =
+        jobs::ended(&cluster.world.view(), &job(1), epoch, &failure(Created::Yes).ending, Usage::default())
+            .unwrap();
     assert_eq!(cluster.fail(epoch, &failure(Created::Yes)), AfterFailure::Restarts { pause_ms: 1000 });
     assert_eq!(cluster.state(), JobState::Restarting);
     let record = cluster.record();
@@ -182,7 +185,9 @@ fn a_cancel_request_prevents_a_restart() {
     let (_, epoch) = cluster.run();
     cluster.created(epoch);
     // A restart that was planned before the cancel request fails.
-    let late = jobs::main_failed(&cluster.world.view(), &job(1), epoch, &failure(Created::Yes)).unwrap();
+    let late =
+        jobs::main_failed(&cluster.world.view(), &job(1), epoch, &failure(Created::Yes), Usage::default())
+            .unwrap();
     cluster.world.must(|view| jobs::request_cancel(view, &cancel()));
     assert!(cluster.world.commit(late).is_none());
     assert!(matches!(cluster.fail(epoch, &failure(Created::Yes)), AfterFailure::Over(_)));
@@ -268,7 +273,7 @@ fn nodes_that_released_a_job_unstarted_are_tried_last_and_in_rotation() {
         };
         tried.push(node.clone());
         let lease = [&cluster.a, &cluster.b, &c].into_iter().find(|proc| proc.me == node).unwrap().lease;
-        let epoch = cluster.world.must(|view| jobs::claim(view, &job(1), &node, lease));
+        let epoch = cluster.world.must(|view| testing::claim(view, &job(1), &node, lease));
         cluster.world.must(|view| {
             jobs::release_job(
                 view,
@@ -301,7 +306,7 @@ fn a_released_attempt_ended_cleanly_and_a_lost_one_did_not() {
     assert!(cluster.record().ended_cleanly());
     // A node claims and releases the job without a start. The next attempt is then lost with its node.
     let node = cluster.place_job().clone();
-    let claim = cluster.world.must(|view| jobs::claim(view, &job(1), &node.me, node.lease));
+    let claim = cluster.world.must(|view| testing::claim(view, &job(1), &node.me, node.lease));
     cluster
         .world
         .must(|view| jobs::release_job(view, jobs::Release::new(&job(1), claim, "no package", NOW_MS)));

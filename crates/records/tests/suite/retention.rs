@@ -2,7 +2,7 @@
 //! its errors say when the run was admitted or deleted.
 
 use records::jobs::{self, Ending};
-use records::record::{Exit, JobState, Phase, Run, RunToken, StatedRequest, TokenEnd};
+use records::record::{Exit, JobState, Phase, Run, RunToken, StatedRequest, TokenEnd, Usage};
 use records::runs::{self, Admission, Advance, Delete};
 use records::{Class, packages};
 
@@ -51,7 +51,7 @@ impl AdmittedRun {
             retention: 0,
             now_ms: 2,
         };
-        self.world.must(|view| jobs::ended(view, &job(1), epoch, &ending));
+        self.world.must(|view| jobs::ended(view, &job(1), epoch, &ending, Usage::default()));
         // The completed run's record is attached to this lease, so revoking the lease expires the record.
         let run_lease = self.world.kv.grant(std::time::Duration::from_secs(60)).id;
         let run_epoch = runs::run(&self.world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();

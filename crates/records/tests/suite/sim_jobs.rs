@@ -4,9 +4,9 @@ use records::jobs::{self, Cancel, Ending};
 use records::keys::{CopyKey, JobKey, JobOwnerKey, RunKey, UnitKey, UseKey};
 use records::nodes;
 use records::packages::{self, BeginUse, CopyReport};
-use records::record::{Backoff, CopyState, JobState, OnLostStore, PackageRef, RestartStrategy};
+use records::record::{Backoff, CopyState, JobState, OnLostStore, PackageRef, RestartStrategy, Usage};
 use records::runs::{self, Advance, Delete};
-use records::{JobId, View};
+use records::{JobId, View, testing};
 
 use crate::sim::{DISPATCHERS, Effect, Main, SERVERS, Sim};
 use crate::world::{NO_BYTES_YET, NOW_MS, Proc, admit_request, begin, job, spec, stated, trigger};
@@ -40,7 +40,7 @@ impl Sim {
         if is_drained || self.faults_disabled {
             self.send("cancel_drain", &by, nodes::cancel_drain(&view, name), Effect::None);
         } else {
-            self.send("drain", &by, nodes::drain(&view, name, NOW_MS), Effect::None);
+            self.send("drain", &by, nodes::drain(&view, name, NOW_MS, None), Effect::None);
         }
     }
 
@@ -140,7 +140,7 @@ impl Sim {
     pub fn drain_running(&mut self) {
         let (Some(by), Some((_, node))) = (self.alive(&DISPATCHERS), self.some_running()) else { return };
         let name = &node.me.node;
-        self.send_now("drain", &by, nodes::drain(&self.world.view(), name, NOW_MS));
+        self.send_now("drain", &by, nodes::drain(&self.world.view(), name, NOW_MS, None));
         // Give the node a few steps to stop main() and release the job.
         for _ in 0..3 {
             self.work_of(&node);
@@ -252,8 +252,8 @@ impl Sim {
         let Some(node) = self.alive(&SERVERS) else { return };
         // A node claims one job at a time, on the newest view, and knows the outcome before the next.
         let view = self.world.view();
-        for (job, _) in jobs::claimable(&view, &node.me).unwrap() {
-            let plan = jobs::claim(&self.world.view(), &job, &node.me, node.lease);
+        for (job, _) in testing::claimable(&view, &node.me).unwrap() {
+            let plan = testing::claim(&self.world.view(), &job, &node.me, node.lease);
             self.send_now("claim", &node, plan);
         }
     }
@@ -288,7 +288,7 @@ impl Sim {
         if found.cancel_wished || given_up {
             self.given_up.insert((job.clone(), epoch));
             let state = if found.cancel_wished { JobState::Canceled } else { JobState::Failed };
-            let plan = jobs::ended(view, job, epoch, &ending_before_creation(state));
+            let plan = jobs::ended(view, job, epoch, &ending_before_creation(state), Usage::default());
             return self.send("ended", node, plan, Effect::None);
         }
         let program = found.job.spec.program.clone();
@@ -308,7 +308,13 @@ impl Sim {
             // This plan is never sent. It only tests whether the package may still be fetched.
             if packages::fetching(view, &report, NO_BYTES_YET).is_err() {
                 self.given_up.insert((job.clone(), epoch));
-                let plan = jobs::ended(view, job, epoch, &ending_before_creation(JobState::Failed));
+                let plan = jobs::ended(
+                    view,
+                    job,
+                    epoch,
+                    &ending_before_creation(JobState::Failed),
+                    Usage::default(),
+                );
                 return self.send("ended", node, plan, Effect::None);
             }
             let copy = view.get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
@@ -410,10 +416,15 @@ impl Sim {
             let jitter_seed = self.random_below(usize::MAX) as u32;
             let ran_ms = self.random_below(20) as u64;
             let request = jobs::MainFailed { ending: ending(exit_state, created), ran_ms, dice: jitter_seed };
-            let plan = jobs::main_failed(view, job, epoch, &request);
+            let plan = jobs::main_failed(view, job, epoch, &request, Usage::default());
             return self.send("main_failed", node, plan, Effect::None);
         }
-        self.send("ended", node, jobs::ended(view, job, epoch, &ending(exit_state, created)), Effect::None);
+        self.send(
+            "ended",
+            node,
+            jobs::ended(view, job, epoch, &ending(exit_state, created), Usage::default()),
+            Effect::None,
+        );
     }
 
     /// Decides randomly whether a running main() exits in this step. Kept jobs run longer, so that partitions hit them.

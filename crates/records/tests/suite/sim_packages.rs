@@ -191,7 +191,13 @@ impl Sim {
             },
             UnitState::Ready => {
                 // A substitute is a node that is chosen to replace a lost copy.
-                let substitute = || packages::substitutes(view, unit, found).unwrap().contains(&node.me.node);
+                let substitute = || {
+                    packages::Sites::of(view)
+                        .unwrap()
+                        .substitutes(view, unit, found)
+                        .unwrap()
+                        .contains(&node.me.node)
+                };
                 if copy.is_some() || dir_on_disk.is_some() || is_target || substitute() {
                     self.ensure_copy(node, unit, op, None);
                 }

@@ -127,7 +127,7 @@ impl Cluster {
             let is_due = |name: &&String| {
                 nodes::is_server(&view, name).unwrap() && status.nodes.iter().all(|copy| copy.node != **name)
             };
-            let substitutes = packages::substitutes(&view, &unit, &found).unwrap();
+            let substitutes = packages::Sites::of(&view).unwrap().substitutes(&view, &unit, &found).unwrap();
             let Some(next) = found.targets.iter().chain(&substitutes).find(is_due) else { return };
             self.fetch(next);
         }
@@ -305,5 +305,11 @@ fn a_lost_package_gets_no_further_substitutes() {
     let fetcher = cluster.members.iter().find(|member| member.is_alive).unwrap();
     world.must(|view| packages::fetching(view, &report(unit, op, &fetcher.process), NO_BYTES_YET));
     let found = world.view().get(&UnitKey::new(unit)).unwrap().unwrap();
-    assert!(packages::substitutes(&world.view(), unit, &found).unwrap().is_empty());
+    assert!(
+        packages::Sites::of(&world.view())
+            .unwrap()
+            .substitutes(&world.view(), unit, &found)
+            .unwrap()
+            .is_empty()
+    );
 }

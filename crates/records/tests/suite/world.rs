@@ -11,6 +11,7 @@ use meta_types::{LeaseId, Txn};
 use records::jobs;
 use records::keys::NodeKey;
 use records::nodes::{Register, register};
+use records::ownership::Actor;
 use records::packages::{self, BeginUse, CopyReport, Remove, Reserve, Targets};
 use records::record::{
     JobSpec, Manifest, ManifestFile, Node, NodeRef, PackageRef, Policy, RestartStrategy, Role, StatedRequest,
@@ -18,7 +19,7 @@ use records::record::{
 };
 use records::runs::{self, Admission};
 use records::testing::Caller;
-use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, invariants, step_violations};
+use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, invariants, step_violations, testing};
 
 /// The size of every test package.
 pub const PACKAGE_BYTES: u64 = 3;
@@ -283,13 +284,21 @@ impl World {
     /// an attempt. Returns the owner's epoch.
     pub fn launch(&self, id: &JobId, node: &Proc) -> i64 {
         let world = self.on(node);
-        let epoch = world.must(|view| jobs::claim(view, id, &node.me, node.lease));
+        let epoch = world.must(|view| testing::claim(view, id, &node.me, node.lease));
         world.must(|view| {
             let program = jobs::job(view, id)?.unwrap().job.spec.program.clone();
             packages::begin_use(view, &BeginUse { epoch: Some(epoch), ..begin(&program, id, node) })
         });
         world.must(|view| jobs::start_attempt(view, id, epoch, NOW_MS));
         epoch
+    }
+
+    /// Returns the slots of a live node.
+    pub fn slots_of(&self, node: &Proc) -> jobs::NodeSlots {
+        let view = self.view();
+        let all = view.all::<records::keys::JobKey>().unwrap();
+        let slots = jobs::count_slots(&view, all.iter().map(|(key, job)| (&key.job, &job.value)));
+        slots.unwrap()[&node.me].clone()
     }
 
     pub fn admit(&self, intent: &Admission) -> runs::Admitted {
@@ -331,6 +340,8 @@ pub fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
         request: None,
         now_ms: 0,
         from: None,
+        actor: Actor::ANONYMOUS,
+        records_modes: false,
     }
 }
 
@@ -376,7 +387,7 @@ pub fn lookup(
     trigger: &TriggerId,
     stated: &StatedRequest,
 ) -> Result<Option<runs::Admitted>, Rejection> {
-    let actor = records::ownership::Actor::ANONYMOUS;
+    let actor = Actor::ANONYMOUS;
     runs::find_admitted(view, runs::Lookup::new(trigger, stated, &Default::default(), &actor))
 }
 

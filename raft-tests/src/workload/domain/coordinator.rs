@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use records::ownership::Actor;
 use records::packages::{self, Progress, Reserve, Reserved, Targets};
 use records::record::{Manifest, ManifestFile, PackageRef, Policy, UnitOrigin};
 use records::{Scope, UnitId, View};
@@ -79,6 +80,8 @@ pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, crea
         request: create.request.clone().map(|request| (request, 0)), // Lease 0: the outcome never expires.
         now_ms: 0,
         from: None,
+        actor: Actor::ANONYMOUS,
+        records_modes: false,
     };
     let scope = Scope::package(&create.unit)
         .and_manifest(&digest)

@@ -10,7 +10,7 @@ use meta_client::{Commit, KvError, commit};
 use meta_types::Revision;
 use records::index;
 use records::jobs::{self, Drive};
-use records::keys::{CopyKey, IndexStatusKey, RunTokenKey, UnitKey};
+use records::keys::{CopyKey, IndexStatusKey, RunOwnerKey, RunTokenKey, UnitKey};
 use records::packages;
 use records::record::{
     Backoff, JobSpec, NodeRef, OnLostStore, Phase, RestartStrategy, RunResult, StatedRequest, TokenEnd,
@@ -89,7 +89,11 @@ impl Dispatcher {
         if let Some(trigger) = rng.pick(&orphans) {
             self.session.commit("run adopted", view, runs::adopt(view, trigger, me, *lease)).await;
         }
-        for (trigger, _, epoch) in runs::mine(view, me).unwrap_or_default() {
+        for (RunOwnerKey { trigger }, owner) in view.all::<RunOwnerKey>().unwrap_or_default() {
+            if owner.node != me.node || owner.incarnation != me.incarnation {
+                continue;
+            }
+            let epoch = owner.create_revision;
             let step = Advance { trigger, epoch, run_retention: 0, token_retention: 0, now_ms: 0 };
             self.session.commit("run advanced", view, runs::advance(view, &step)).await;
         }

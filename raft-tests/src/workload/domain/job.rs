@@ -12,7 +12,7 @@ use records::jobs::{self, Ending, MainFailed};
 use records::keys::JobOwnerKey;
 use records::nodes;
 use records::packages::{self, BeginUse, CopyReport};
-use records::record::{Job, JobState, OnLostStore, PackageRef, RestartStrategy};
+use records::record::{Job, JobState, OnLostStore, PackageRef, RestartStrategy, Usage};
 use records::{JobId, Scope, View};
 use tokio::time::Instant;
 
@@ -156,7 +156,7 @@ async fn supervise(node: &Node, rng: &mut WorkloadRng, mut guard: AttemptGuard<'
             let ran_ms = attempt.started_at.elapsed().as_millis() as u64;
             let random = rng.bits() as u32;
             let request = MainFailed { ending: ending(JobState::Failed, created), ran_ms, dice: random };
-            let failed = |view: &View| jobs::main_failed(view, &job, epoch, &request);
+            let failed = |view: &View| jobs::main_failed(view, &job, epoch, &request, Usage::default());
             session.execute("main failed", &scope, failed).await.map(drop)
         }
     };
@@ -294,7 +294,10 @@ async fn end_job(node: &Node, job: &JobId, epoch: Revision, state: JobState, cre
     let ending = ending(state, created);
     let scope = Scope::default().and_job(job);
     // A rejection means that the epoch has ended, and the next owner decides.
-    let _ = node.session.execute("job ended", &scope, |view| jobs::ended(view, job, epoch, &ending)).await;
+    let _ = node
+        .session
+        .execute("job ended", &scope, |view| jobs::ended(view, job, epoch, &ending, Usage::default()))
+        .await;
 }
 
 fn ending(state: JobState, created: bool) -> Ending {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use records::jobs;
 use records::keys::{CopyKey, JobOwnerKey, PinKey, UnitKey, below};
 use records::packages::{self, CopyReport};
-use records::record::{CopyState, PackageRef, Unit, UnitOrigin, UnitState};
+use records::record::{CopyState, PackageRef, Resources, Unit, UnitOrigin, UnitState};
 use records::{JobId, Scope, UnitId, View};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
@@ -174,11 +174,14 @@ impl Node {
                     self.release_if_abandoned(key.job, owner.create_revision).await;
                 }
             }
-            let claimable = jobs::claimable(&view, me).unwrap_or_default();
+            let mut claimable = jobs::ownerless(&view).unwrap_or_default();
+            claimable.retain(|(_, job)| jobs::is_claimable(job, me));
             let Some((job, _)) = rng.pick(&claimable) else { continue };
-            let scope = Scope::claim_on(job, &me.node);
-            let (lease, used_slots) = (self.session.lease, jobs::taken(&view, me).unwrap_or_default());
-            let claim = |view: &View| jobs::claim_within(view, job, me, lease, used_slots);
+            let scope = Scope::claim(job, &me.node);
+            let owners = view.all::<JobOwnerKey>().unwrap_or_default();
+            let own = owners.iter().filter(|(_, owner)| owner.node == me.node);
+            let taken = own.fold(Resources::default(), |sum, (_, owner)| sum.plus(owner.demand()));
+            let claim = |view: &View| jobs::claim(view, job, me, self.session.lease, taken);
             let claimed = self.session.execute("job claimed", &scope, claim);
             if let Ok(epoch) = claimed.await {
                 self.enqueue_job(&view, job.clone(), epoch, &job_sender);
@@ -343,9 +346,11 @@ impl Node {
     /// Rolls back the creates that this incarnation coordinates but no task is driving.
     async fn roll_back_stranded(&self, view: &View) {
         let coordinating = self.memory.lock().coordinating.clone();
-        let stranded = packages::stranded(view, &self.session.me, |op| coordinating.contains(op));
-        for (unit, op, epoch) in stranded.unwrap_or_default() {
-            let plan = packages::abort(view, &unit, &op, epoch, "nobody carries it");
+        for (key, unit) in view.all::<UnitKey>().unwrap_or_default() {
+            if !packages::is_stranded(&unit, &self.session.me, |op| coordinating.contains(op)) {
+                continue;
+            }
+            let plan = packages::abort(view, &key.unit, &unit.op, unit.epoch, "nobody carries it");
             self.session.commit("stranded create undone", view, plan).await;
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use meta_client::Stored;
 use records::keys::CopyKey;
+use records::ownership::Actor;
 use records::packages::{self, CopyReport, Inspections, Reserve, Reserved};
 use records::record::{CopyState, PackageRef, Policy, Unit, UnitOrigin};
 use records::{Scope, UnitId, View};
@@ -33,6 +34,8 @@ pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, cr
         request: None,
         now_ms: 0,
         from: None,
+        actor: Actor::ANONYMOUS,
+        records_modes: false,
     };
     let scope = Scope::package(&create.unit);
     let reserved =

@@ -99,7 +99,7 @@ impl RunUser {
         let owned = view.all::<JobOwnerKey>().unwrap_or_default();
         if let Some((_, owner)) = self.client.rng.pick(&owned) {
             user_session(&self.client)
-                .commit("node drained", &view, nodes::drain(&view, &owner.node, 0))
+                .commit("node drained", &view, nodes::drain(&view, &owner.node, 0, None))
                 .await;
         }
     }

@@ -33,11 +33,7 @@ pub(crate) async fn drain(
     let deadline = query.non_empty("deadline").map(str::parse::<TimeLimit>).transpose();
     let deadline = deadline.map_err(|error| bad_request(format!("deadline: {error}")))?;
     let now = app.clock.now();
-    commit(&app, &node, |view| match deadline {
-        Some(deadline) => nodes::drain_within(view, &node, now, deadline.millis()),
-        None => nodes::drain(view, &node, now.date_ms),
-    })
-    .await
+    commit(&app, &node, |view| nodes::drain(view, &node, now, deadline.map(TimeLimit::millis))).await
 }
 
 /// Cordons a node.

@@ -148,7 +148,7 @@ impl SecuredCluster {
         let mut request = NewToken::new(Secret::from_random(rand::random()), name, role, now_ms);
         request.expires_at_ms = expires_at_ms;
         request.is_additional = true;
-        commit(&self.kv, &tokens::scope(), |view| tokens::create(view, &request)).await.unwrap();
+        commit(&self.kv, &tokens::scope_of(name), |view| tokens::create(view, &request)).await.unwrap();
         request.secret.expose().to_owned()
     }
 

@@ -4,7 +4,7 @@ use meta_client::testing::faulty::Fault;
 use records::history::with_output;
 use records::jobs::{Ending, ended};
 use records::keys::RunKey;
-use records::record::{Exit, JobState, OutputTail, StreamTail};
+use records::record::{Exit, JobState, OutputTail, StreamTail, Usage};
 use records::{JobId, Scope, View, commit};
 use serde_json::{Value, json};
 
@@ -102,8 +102,10 @@ async fn the_stored_tail_is_served_when_the_node_is_gone() {
     let ending =
         Ending { state: JobState::Failed, exit: Exit::default(), created: false, retention: 0, now_ms: 9 };
     let output = OutputTail::new(epoch, StreamTail::new(b"", 0), StreamTail::new(b"0123456789", 110));
-    let planner =
-        |view: &View| Ok(with_output(view, &id, epoch, ended(view, &id, epoch, &ending)?, Some(&output), 0));
+    let planner = |view: &View| {
+        let plan = ended(view, &id, epoch, &ending, Usage::default())?;
+        Ok(with_output(view, &id, epoch, plan, Some(&output), 0))
+    };
     commit(&cluster.kv, &Scope::default().and_job(&id), planner).await.unwrap();
 
     // While the node lives, it serves the whole output. Afterwards the dispatcher serves the stored tail.

@@ -17,14 +17,15 @@ use meta_client::{Kv, TypedKey, WatchRequest};
 use meta_types::{KeyRange, LeaseId};
 use parking_lot::Mutex;
 use process_kit::Shutdown;
-use records::jobs::{Ending, MainFailed, claim, claimable, created, ended, main_failed, start_attempt};
+use records::jobs::{Ending, MainFailed, created, ended, main_failed, start_attempt};
 use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, UnitKey};
 use records::nodes::{Register, register};
 use records::packages::{BeginUse, begin_use};
 use records::record::{
     Copy, CopyState, Exit, Job, JobState, Manifest, ManifestFile, Node, NodeRef, Policy, Role, Unit,
-    UnitOrigin, UnitState,
+    UnitOrigin, UnitState, Usage,
 };
+use records::testing::{claim, claimable};
 use records::{JobId, Scope, TxnBuilder, UnitId, commit};
 use serde_json::{Value, json};
 
@@ -294,10 +295,12 @@ impl FakeNode {
         let scope = Scope::default().and_job(id);
         if state == JobState::Failed {
             let failure = MainFailed { ending, ran_ms: 0, dice: 0 };
-            let _ = commit(&self.0.kv, &scope, |view| main_failed(view, id, epoch, &failure)).await;
+            let _ =
+                commit(&self.0.kv, &scope, |view| main_failed(view, id, epoch, &failure, Usage::default()))
+                    .await;
             return;
         }
-        let _ = commit(&self.0.kv, &scope, |view| ended(view, id, epoch, &ending)).await;
+        let _ = commit(&self.0.kv, &scope, |view| ended(view, id, epoch, &ending, Usage::default())).await;
     }
 }
 

@@ -76,16 +76,19 @@ impl Coordinator {
             request: None,
             now_ms: now_ms(),
             from: None,
+            actor: self.actor.clone(),
+            records_modes: false,
         };
         // A store error goes back to the dispatcher at once, which can try a node that reaches the store.
         let retry_on = RetryOn::TransientRejections;
         let Content::List(FileList { manifest, modes, .. }) = content else {
-            return reserve(&mut self.operation, request, &self.actor, FileModes::Omitted, retry_on).await;
+            return reserve(&mut self.operation, request, retry_on).await;
         };
         self.check_space(params, manifest).await?;
         request.manifest = Some((manifest.digest().to_string(), to_record(manifest)));
         request.uploading = true;
-        match reserve(&mut self.operation, request, &self.actor, *modes, retry_on).await {
+        request.records_modes = *modes == FileModes::Recorded;
+        match reserve(&mut self.operation, request, retry_on).await {
             // The stored package has another digest, but may differ only in modes that one side does not record.
             Err(CreateError::Refused(rejection)) if rejection.class == Class::Exists => {
                 let stored = check_same_content(&self.operation, manifest, *modes).await?;

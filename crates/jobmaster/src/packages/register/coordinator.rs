@@ -15,7 +15,6 @@ use records::{UnitId, View};
 
 use super::report::{FailureKind, Findings, Report, Row, compare, unexpected};
 use super::{Register, RegisterError, Registered};
-use crate::packages::modes::FileModes;
 use crate::packages::operation::Operation;
 use crate::packages::reserve::reserve;
 use crate::packages::retry::{RetryOn, retry};
@@ -50,8 +49,10 @@ impl Coordinator {
             request: None,
             now_ms: now_ms(),
             from: self.params.from.clone(),
+            actor: actor.clone(),
+            records_modes: true,
         };
-        reserve(&mut self.operation, request, actor, FileModes::Recorded, RetryOn::Both).await
+        reserve(&mut self.operation, request, RetryOn::Both).await
     }
 
     /// Waits until every live target has reported its inspection.

@@ -235,7 +235,7 @@ impl Cluster {
     /// Marks a node as draining, so that no new job is placed on it.
     pub async fn drain(&self, node: &str) {
         let now_ms = 0;
-        commit(&*self.kv, &Scope::nodes(), |view| drain(view, node, now_ms)).await.unwrap();
+        commit(&*self.kv, &Scope::nodes(), |view| drain(view, node, now_ms, None)).await.unwrap();
     }
 
     pub async fn cancel_drain(&self, node: &str) {

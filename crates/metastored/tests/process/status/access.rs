@@ -62,7 +62,7 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
     let kv = EtcdKv::connect_with([&server.url], client_options(), admin).unwrap();
     let now_ms = 1;
     let token = NewToken::new(Secret::from_random([1; 32]), "vera", UserRole::Viewer, now_ms);
-    commit(&kv, &tokens::scope(), |view| tokens::create(view, &token)).await.unwrap();
+    commit(&kv, &tokens::scope_of(&token.name), |view| tokens::create(view, &token)).await.unwrap();
     let token = token.secret.expose();
     let unknown = Secret::from_random([2; 32]);
 
@@ -109,7 +109,7 @@ async fn a_secured_replica_applies_the_tokens_and_roles_of_the_rest_api() {
     .await;
     assert_eq!(send(client_of(&pki, "ops", Some(Role::Admin)).get(&runs)).await.status, 200);
 
-    commit(&kv, &tokens::scope(), |view| tokens::revoke(view, "vera", None)).await.unwrap();
+    commit(&kv, &tokens::scope_of("vera"), |view| tokens::revoke(view, "vera", None)).await.unwrap();
     eventually_async(TIMEOUT, "the token is rejected", || async {
         let HttpResponse { status, body } = send(anonymous.get(&runs).bearer_auth(token)).await;
         if status == 401 { Ok(()) } else { Err(body.to_string()) }

@@ -81,9 +81,4 @@ impl Job {
     pub fn is_application(&self) -> bool {
         matches!(self.role(), JobRole::JobManager | JobRole::HeldJob | JobRole::Check)
     }
-
-    /// True if the job runs a TaskManager of an application, or its standby JobManager. Neither has a run.
-    pub fn is_task_manager(&self) -> bool {
-        self.role().is_auxiliary()
-    }
 }

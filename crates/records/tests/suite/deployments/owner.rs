@@ -4,8 +4,8 @@
 use records::applications;
 use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart, WaitCause};
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey};
-use records::record::{Exit, Hold, Job, JobRole, JobState, SnapshotAction};
-use records::{JobId, deployments, packages};
+use records::record::{Exit, Hold, Job, JobRole, JobState, SnapshotAction, Usage};
+use records::{JobId, deployments, packages, testing};
 
 use super::flink::FlinkJob;
 use super::model::Model;
@@ -41,7 +41,7 @@ impl Model {
             let owned = &Owned { id, job: job.value, epoch };
             let end = |state| {
                 let ending = self.ending(owned, state, failure(None, "boom"));
-                self.on_node().must(|view| jobs::ended(view, &owned.id, epoch, &ending));
+                self.on_node().must(|view| jobs::ended(view, &owned.id, epoch, &ending, Usage::default()));
             };
             let version = owned.job.spec.args[0].as_str();
             match version {
@@ -62,7 +62,8 @@ impl Model {
                         created: true,
                         ..self.ending(owned, JobState::Finished, Exit::default())
                     };
-                    self.on_node().must(|view| jobs::ended(view, &owned.id, epoch, &ending));
+                    self.on_node()
+                        .must(|view| jobs::ended(view, &owned.id, epoch, &ending, Usage::default()));
                 }
                 // An early start reports that it is ready, and waits.
                 _ if hold == Hold::Starting => {
@@ -87,7 +88,7 @@ impl Model {
             return epoch;
         }
         if jobs::is_claimable(job, &me.me) && view.get(&JobCancelKey::new(id)).unwrap().is_none() {
-            self.on_node().must(|view| jobs::claim(view, id, &me.me, me.lease));
+            self.on_node().must(|view| testing::claim(view, id, &me.me, me.lease));
         } else {
             self.world.must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, ..drive_request(id) }));
         }
@@ -199,7 +200,8 @@ impl Model {
     fn job_manager_failed(&self, owned: &Owned) {
         let ending = self.ending(owned, JobState::Failed, failure(None, "the JobManager has exited"));
         let failed = MainFailed { ending, ran_ms: u64::MAX / 2, dice: JITTER_SEED };
-        self.on_node().must(|view| jobs::main_failed(view, &owned.id, owned.epoch, &failed));
+        self.on_node()
+            .must(|view| jobs::main_failed(view, &owned.id, owned.epoch, &failed, Usage::default()));
     }
 
     fn observe(&self, owned: &Owned, seen: Observed) -> Job {
@@ -333,8 +335,9 @@ impl Model {
     }
 
     fn end(&mut self, owned: &Owned, state: JobState, exit: Exit) {
-        self.on_node()
-            .must(|view| jobs::ended(view, &owned.id, owned.epoch, &self.ending(owned, state, exit)));
+        self.on_node().must(|view| {
+            jobs::ended(view, &owned.id, owned.epoch, &self.ending(owned, state, exit), Usage::default())
+        });
         if owned.job.is_application() {
             self.flink.kill_job_manager();
         }

@@ -7,7 +7,7 @@ use records::keys::{JobCancelKey, JobKey, ScheduleKey};
 use records::ownership::Actor;
 use records::record::{
     Capability, Exit, Job, JobState, Overlap, PackageRef, RestartStrategy, Role, RunTemplate, Schedule,
-    SchedulePolicy,
+    SchedulePolicy, Usage,
 };
 use records::schedules::{self, Advance, Advanced, ScheduleChange, ScheduleChanged, ScheduleRequest};
 use records::{JobId, Plan, Rejection, View, nodes};
@@ -153,7 +153,7 @@ impl Model {
         let epoch = self.launch(&id);
         let ending =
             Ending { state, exit: Exit::default(), created: true, retention: 0, now_ms: self.now_ms };
-        self.world.on(&self.node).must(|view| jobs::ended(view, &id, epoch, &ending));
+        self.world.on(&self.node).must(|view| jobs::ended(view, &id, epoch, &ending, Usage::default()));
     }
 
     pub fn cancel(&self, job: &JobId) {

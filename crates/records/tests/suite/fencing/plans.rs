@@ -212,15 +212,15 @@ fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() 
     assert_eq!(leave(), [None, None]);
     assert_eq!(nodes::is_draining(&cluster.world.view(), "c"), Ok(true));
     let deadline_ms = 900;
-    cluster.world.must(|view| nodes::drain_until(view, "c", 1, deadline_ms));
+    cluster.world.must(|view| nodes::drain(view, "c", 1, Some(deadline_ms - 1)));
     cluster.world.must(|view| nodes::cordon(view, "c", 2));
     assert_eq!(leave(), [Some(deadline_ms), Some(0)], "a later cordon does not end the drain");
-    cluster.world.must(|view| nodes::drain(view, "c", 3));
+    cluster.world.must(|view| nodes::drain(view, "c", 3, None));
     assert_eq!(leave(), [Some(0), Some(0)]);
 
     // The deadline follows steady time, not the wall clock.
     let (start, duration_ms) = (Now { date_ms: 5_000, steady_ms: Some(100) }, 900);
-    cluster.world.must(|view| nodes::drain_within(view, "c", start, duration_ms));
+    cluster.world.must(|view| nodes::drain(view, "c", start, Some(duration_ms)));
     let must_leave = |now| nodes::must_leave(&cluster.world.view(), "c", &batch, now);
     assert!(!must_leave(Now { date_ms: u64::MAX, steady_ms: Some(999) }));
     assert!(must_leave(Now { date_ms: 0, steady_ms: Some(1_000) }));

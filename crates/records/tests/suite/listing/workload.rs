@@ -8,7 +8,7 @@ use records::index::IndexStatus;
 use records::jobs::{self, Cancel, Driven, Ending};
 use records::keys::{CopyKey, IndexStatusKey, JobKey, NodeKey, RunKey, RunOwnerKey};
 use records::ownership::Actor;
-use records::record::{Capability, Exit, JobState, PackageRef};
+use records::record::{Capability, Exit, JobState, PackageRef, Usage};
 use records::runs::{self, Advance, Delete};
 use records::{JobId, Plan, Rejection, TriggerId, TxnBuilder, View};
 
@@ -147,7 +147,7 @@ impl Workload {
             (_, Some(epoch)) => {
                 let state = [JobState::Finished, JobState::Failed][self.random_below(2)];
                 let ending = Ending { state, exit: Exit::default(), created: true, retention, now_ms };
-                self.commit_if_allowed(|view| jobs::ended(view, &id, epoch, &ending));
+                self.commit_if_allowed(|view| jobs::ended(view, &id, epoch, &ending, Usage::default()));
             }
             // The job is placed and started.
             (_, None) => {

@@ -7,7 +7,7 @@ use records::applications::{self, Credential, Due, Preparation, TaskManagerRow, 
 use records::history::{AttemptOutcome, timeline};
 use records::jobs::{AfterFailure, Cancel, Ending, MainFailed, main_failed, request_cancel};
 use records::keys::{FlinkApplicationKey, JobOwnerKey};
-use records::record::{Encrypted, Exit, FlinkApplication, Job, JobState};
+use records::record::{Encrypted, Exit, FlinkApplication, Job, JobState, Usage};
 use records::{JobId, View};
 use serde_json::{Value, json};
 
@@ -179,7 +179,13 @@ fn report_signal_9(cluster: &Cluster, id: &JobId, class: &str, created: Created)
     let exit = Exit { signal: Some(9), class: Some(class.into()), ..Exit::default() };
     let ending = Ending { state: JobState::Failed, exit, created, retention: 0, now_ms: cluster.now_ms };
     cluster.world.must(|view| {
-        main_failed(view, id, epoch, &MainFailed { ending: ending.clone(), ran_ms: 0, dice: JITTER_SEED })
+        main_failed(
+            view,
+            id,
+            epoch,
+            &MainFailed { ending: ending.clone(), ran_ms: 0, dice: JITTER_SEED },
+            Usage::default(),
+        )
     })
 }
 

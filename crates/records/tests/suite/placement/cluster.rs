@@ -8,11 +8,11 @@ use records::ownership::Actor;
 use records::quotas::{self, Fences};
 use records::record::{
     Capability, Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, RestartStrategy, Role,
-    RunOptions,
+    RunOptions, Usage,
 };
 use records::secrets::Cipher;
 use records::time::Now;
-use records::{JobId, TxnBuilder, View, nodes};
+use records::{JobId, TxnBuilder, View, nodes, testing};
 use serde_json::Value;
 
 use crate::world::{FullChecks, JITTER_SEED, PACKAGE_BYTES, Proc, World, admit_request, job, node};
@@ -192,13 +192,13 @@ impl Cluster {
                 continue;
             };
             let current = self.world.view();
-            let mut taken = jobs::taken(&current, &server.me).unwrap();
+            let mut taken = testing::taken(&current, &server.me).unwrap();
             // A JobManager takes over the process of its standby, so the standby's capacity counts as free for it.
             let standby_node = found.standby_job(&id).and_then(|standby| self.owner(&standby));
             if standby_node.as_ref() == Some(&server.me.node) {
                 taken = taken.minus(found.demand());
             }
-            let Ok(claim) = jobs::claim_within(&current, &id, &server.me, server.lease, taken) else {
+            let Ok(claim) = jobs::claim(&current, &id, &server.me, server.lease, taken) else {
                 continue;
             };
             let epoch = self.world.on(server).commit(claim).unwrap();
@@ -243,7 +243,7 @@ impl Cluster {
         let exit = Exit { class: None, text: String::new(), code: Some(0), signal: None };
         let end =
             Ending { state: JobState::Finished, exit, created: true, retention: 0, now_ms: self.now_ms };
-        self.world.must(|view| jobs::ended(view, id, epoch, &end));
+        self.world.must(|view| jobs::ended(view, id, epoch, &end, Usage::default()));
     }
 
     /// Reports that the main() of a job that has an owner has failed after running for `ran_ms`.
@@ -253,7 +253,7 @@ impl Cluster {
         let ending =
             Ending { state: JobState::Failed, exit, created: true, retention: 0, now_ms: self.now_ms };
         let failure = MainFailed { ending, ran_ms, dice: JITTER_SEED };
-        self.world.must(|view| jobs::main_failed(view, id, epoch, &failure));
+        self.world.must(|view| jobs::main_failed(view, id, epoch, &failure, Usage::default()));
     }
 
     pub fn record(&self, id: &JobId) -> Job {

@@ -17,7 +17,7 @@ use records::record::{
     Encrypted, Job, JobOwner, JobState, Node, Placed, Quota, Resources, SealedSecrets, Secret, SecretGrant,
 };
 use records::secrets::{self, PutSecret};
-use records::{Class, TxnBuilder};
+use records::{Class, TxnBuilder, testing};
 use serde_json::{Value, json};
 
 use self::cluster::{Capacity, Cluster, FakeCipher, GIB, KNOWN_KEY, Slots};
@@ -76,12 +76,12 @@ fn a_drained_job_prefers_a_recently_rebooted_node() {
         let id = cluster.submit("u", Slots(1), json!({}));
         cluster.start_in_zone("waiting", Capacity { slots: 8, gib: 1, cpus: 1 }, "y");
         // Close the larger node for one tick, so that the job starts on node `a`.
-        cluster.world.must(|view| records::nodes::drain(view, "waiting", NOW_MS));
+        cluster.world.must(|view| records::nodes::drain(view, "waiting", NOW_MS, None));
         cluster.tick();
         cluster.world.must(|view| records::nodes::cancel_drain(view, "waiting"));
         cluster.start_in_zone("rebooted", Capacity { slots: 1, gib: 1, cpus: 1 }, "x");
         cluster.now_ms += hours_ago * 3_600_000;
-        cluster.world.must(|view| records::nodes::drain(view, "a", NOW_MS));
+        cluster.world.must(|view| records::nodes::drain(view, "a", NOW_MS, None));
         let epoch = cluster.record(&id).attempts[0].epoch;
         cluster
             .world
@@ -125,7 +125,8 @@ fn the_claim_rejects_a_placement_that_would_overcommit() {
     let placed = Some(Placed { node: "a".into(), incarnation: server.me.incarnation, at_ms: 0 });
     let misplaced = Job { placed, ..stored.value.clone() };
     cluster.world.kv.apply_txn(TxnBuilder::new().put(&key, &misplaced).returning(()).txn()).unwrap();
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &second, &server.me, server.lease));
+    let rejection =
+        cluster.world.rejection_of(|view| testing::claim(view, &second, &server.me, server.lease));
     assert!(rejection.class == Class::NotYet && rejection.text.contains("3GiB"), "{rejection}");
 }
 

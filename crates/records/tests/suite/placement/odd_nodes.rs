@@ -5,7 +5,7 @@ use meta_client::record::to_bytes;
 use records::health::{Observed, ReasonKind, odd_hosts};
 use records::keys::NodeKey;
 use records::record::{Fault, RestartStrategy};
-use records::{Class, JobId, jobs, nodes};
+use records::{Class, JobId, jobs, nodes, testing};
 use serde_json::{Value, json};
 
 use super::applications::{reconcile, submit_application, task_managers, with_flink_nodes};
@@ -97,7 +97,7 @@ fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     let process_job = cluster.submit("u", Slots(1), json!({}));
     cluster.assert_waits(&process_job, "node n0 cannot start Java");
     // `closed` means that the node takes no new process jobs.
-    assert!(jobs::free_slots(&cluster.world.view(), None).unwrap()[&cluster.nodes["n0"].me].closed);
+    assert!(cluster.world.slots_of(&cluster.nodes["n0"]).closed);
     set_fault(&cluster, "n0", &Fault::JAVA, None);
     assert_eq!(cluster.tick(), [process_job]);
 }
@@ -134,7 +134,7 @@ fn a_broken_node_claims_no_job_that_is_placed_on_it() {
     }
     set_fault(&cluster, "0", &Fault::JAVA, Some("cannot start Java"));
     let server = &cluster.nodes["0"];
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &server.me, server.lease));
     assert_eq!(rejection.class, Class::NotYet);
     assert_eq!(&*rejection.text, "node 0 cannot start Java");
 }
@@ -193,7 +193,7 @@ fn a_node_without_a_sandbox_gets_no_job_and_claims_none() {
     }
     set_fault(&cluster, "0", &Fault::SANDBOX, Some("has no sandbox"));
     let server = &cluster.nodes["0"];
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &server.me, server.lease));
     assert_eq!(&*rejection.text, "node 0 has no sandbox");
     assert!((0..5).all(|_| cluster.tick().is_empty()));
     let reason = "no working node can take the job: node 0 has no sandbox";

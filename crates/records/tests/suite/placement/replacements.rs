@@ -68,7 +68,7 @@ fn start_application(cluster: &mut Cluster, Standbys(standby): Standbys) -> JobI
 fn drain_task_manager(cluster: &mut Cluster, id: &JobId) -> JobId {
     let old = task_managers(cluster, id).remove(0);
     let node = cluster.owner(&old).unwrap();
-    cluster.world.must(|view| nodes::drain(view, &node, NOW_MS));
+    cluster.world.must(|view| nodes::drain(view, &node, NOW_MS, None));
     settle(cluster);
     old
 }
@@ -178,7 +178,7 @@ fn a_standby_keeps_its_capacity_while_its_job_manager_is_being_drained() {
     let [old, new] = [&id, &standby].map(|job| cluster.owner(job).unwrap());
     // With this job, the node that is not drained is too small for the standby and all other processes.
     cluster.submit("u", Slots(1), json!({ "memory": "1GiB" }));
-    cluster.world.must(|view| nodes::drain(view, &old, NOW_MS));
+    cluster.world.must(|view| nodes::drain(view, &old, NOW_MS, None));
     settle(&mut cluster);
     assert!(!is_cancelled(&cluster, &standby));
     release(&mut cluster, &id);

@@ -146,7 +146,7 @@ impl Scenario {
                 }
             }
             Event::Drain(node) | Event::Cordon(node) if !self.cluster.nodes.contains_key(&name(node)) => {}
-            Event::Drain(node) => world.must(|view| nodes::drain(view, &name(node), NOW_MS)),
+            Event::Drain(node) => world.must(|view| nodes::drain(view, &name(node), NOW_MS, None)),
             Event::Cordon(node) => world.must(|view| nodes::cordon(view, &name(node), NOW_MS)),
             Event::LoseHost(node) => {
                 if let Some(server) = self.cluster.nodes.remove(&name(node)) {
